@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::file::{Content, ContentCall, FileState, Held, write_back_due};
 use super::map::chunks_of;
-use super::plan::{Piece, PieceWhat, Plan, Step};
+use super::plan::{Piece, PieceWhat, Plan, Step, join};
 use crate::attr::{Attr, SetAttr};
 use crate::client::Client;
 use crate::client::ops::{Single, Then};
@@ -170,6 +170,9 @@ fn data_op(content: &Content, fence: Fence, piece: Piece) -> Option<(DataOp, Byt
     let (chunk, _) = content.chunk(piece.chunk)?;
     Some(match piece.what {
         PieceWhat::Write(parts) => write_op(chunk, fence, parts),
+        PieceWhat::Row(offset, parts) => {
+            write_op(chunk, fence, Vec::from([(offset, join(&parts))]))
+        }
         PieceWhat::Zero(offset, len) => (
             DataOp::Zero {
                 chunk,

@@ -34,6 +34,9 @@ pub(super) struct Piece {
 pub(super) enum PieceWhat {
     /// Bytes, each at its offset: a request costs the same whether it has one such part or many small ones.
     Write(Vec<(u32, Bytes)>),
+    /// Many bytes from an offset on, as they were written. They are joined when they go out: to copy all that is dirty first
+    /// would keep the disks waiting, and take its memory twice.
+    Row(u32, Vec<Bytes>),
     /// An offset and a length.
     Zero(u32, u32),
 }
@@ -142,17 +145,30 @@ impl Piece {
     }
 }
 
+/// One after the other; a single one is not copied.
+pub(super) fn join(parts: &[Bytes]) -> Bytes {
+    match parts {
+        [only] => only.clone(),
+        parts => parts.concat().into(),
+    }
+}
+
 /// Cuts and joins pieces so that each lies in one chunk and neighbours go together.
 fn cut_up(over: &[(u64, Bytes)]) -> VecDeque<Piece> {
     let mut pieces: VecDeque<Piece> = VecDeque::new();
-    let mut joined: Vec<u8> = Vec::new();
-    let mut start = 0_u64;
-    let mut flush = |start: u64, joined: &mut Vec<u8>| {
-        if joined.is_empty() {
+    let mut joined: Vec<Bytes> = Vec::new();
+    let (mut start, mut end) = (0_u64, 0_u64);
+    let mut flush = |start: u64, joined: &mut Vec<Bytes>| {
+        let parts = core::mem::take(joined);
+        if parts.is_empty() {
             return;
         }
         let (chunk, offset) = (start / CHUNK_BYTES, in_chunk(start));
-        let bytes = Bytes::from(core::mem::take(joined));
+        if parts.iter().map(Bytes::len).sum::<usize>() >= EXTENT_PAYLOAD_BYTES_MIN {
+            let what = PieceWhat::Row(offset, parts);
+            return pieces.push_back(Piece { chunk, what });
+        }
+        let bytes = join(&parts);
         let last = pieces.back_mut();
         if !last.is_some_and(|last| last.takes(chunk, offset, &bytes)) {
             let what = PieceWhat::Write(vec![(offset, bytes)]);
@@ -162,7 +178,6 @@ fn cut_up(over: &[(u64, Bytes)]) -> VecDeque<Piece> {
     for (offset, piece) in over {
         let (mut offset, mut rest) = (*offset, piece.clone());
         while !rest.is_empty() {
-            let end = start + u64::try_from(joined.len()).expect("a length fits u64");
             if offset != end || end.is_multiple_of(CHUNK_BYTES) {
                 flush(start, &mut joined);
                 start = offset;
@@ -173,7 +188,8 @@ fn cut_up(over: &[(u64, Bytes)]) -> VecDeque<Piece> {
                 .min(usize::try_from(room).expect("within a chunk"));
             let head = rest.split_to(taken);
             offset += u64::try_from(taken).expect("a length fits u64");
-            joined.extend_from_slice(&head);
+            end = offset;
+            joined.push(head);
         }
     }
     flush(start, &mut joined);
