@@ -27,6 +27,7 @@ use std::process::ExitCode;
 use arguments::{Command, Invocation};
 
 fn main() -> ExitCode {
+    polyfs_runtime_tokio::prepare_heap();
     abort_on_panic();
     let invocation = match arguments::parse(std::env::args_os().collect()) {
         Ok(invocation) => invocation,

@@ -33,6 +33,9 @@ pub(crate) fn run(options: &NodeOptions) -> anyhow::Result<()> {
 async fn serve(options: &NodeOptions) -> anyhow::Result<()> {
     warn_if_open(&options.listen);
     let runtime = TokioRuntime::new();
+    if options.mount.is_some() {
+        runtime.keep_log_apart();
+    }
     let advertise = options.advertise.as_deref();
     let ground = Ground::open(&runtime, &options.data, &options.listen, advertise).await?;
     let config = JoinConfig {

@@ -53,6 +53,9 @@ pub(crate) fn run(options: &Up) -> anyhow::Result<()> {
 async fn up(options: &Up, addresses: &Addresses, data: &Path) -> anyhow::Result<()> {
     none_is_left_out(data, options.nodes)?;
     let runtime = TokioRuntime::new();
+    if options.listen.is_some() {
+        runtime.keep_log_apart();
+    }
     let mut end = signals::end()?;
     let mut nodes = tokio::select! {
         biased;

@@ -2,7 +2,7 @@
 //!
 //! Owns the system calls behind the store's seam to disks. O_DIRECT is a wish: a filesystem that refuses it (at open,
 //! or at the first access as some network filesystems do) gets the same file without. Deliberately has no cache and
-//! no queue of its own: every call is one or two system calls, made on the caller's thread.
+//! no queue of its own: all system calls are made on the caller's thread.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -11,12 +11,14 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
 
 use nix::sys::statfs;
 use nix::sys::statvfs::statvfs;
 use polyfs_store::disk::{Dir, Disk, DiskError, OpenMode, Space};
 
 use crate::errno::disk_error;
+use crate::precedence::{self, Precedence};
 
 /// What O_DIRECT asks of offsets, lengths and buffers, in bytes.
 const DIRECT_ALIGNMENT: usize = 4096;
@@ -31,6 +33,7 @@ pub struct TokioDir {
 struct Inner {
     path: PathBuf,
     handle: File,
+    precedence: Arc<Precedence>,
 }
 
 /// One open file of the host.
@@ -39,6 +42,7 @@ pub struct FileDisk {
     file: File,
     name: String,
     direct: AtomicBool,
+    precedence: Arc<Precedence>,
 }
 
 impl TokioDir {
@@ -53,7 +57,11 @@ impl TokioDir {
         let handle = File::open(path).map_err(failed)?;
         let path = path.to_owned();
         Ok(Self {
-            inner: Arc::new(Inner { path, handle }),
+            inner: Arc::new(Inner {
+                path,
+                handle,
+                precedence: Arc::default(),
+            }),
         })
     }
 
@@ -97,6 +105,7 @@ impl Dir for TokioDir {
             file: file.map_err(|error| disk_error(&error, name, 0))?,
             name: name.to_owned(),
             direct: AtomicBool::new(direct),
+            precedence: Arc::clone(&self.inner.precedence),
         })
     }
 
@@ -227,7 +236,21 @@ impl Disk for FileDisk {
 
     fn write_synced(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         let memory = (bytes.as_ptr(), bytes.len());
+        self.precedence.awaited(Instant::now(), bytes.len());
         self.transfer(offset, memory, |file| write_through(file, offset, bytes))
+    }
+
+    fn write_behind(&self, mut offset: u64, mut bytes: &[u8]) -> Result<(), DiskError> {
+        while !bytes.is_empty() {
+            let turn = self.precedence.turn(Instant::now(), bytes.len());
+            if turn.pauses {
+                std::thread::sleep(precedence::PAUSE);
+            }
+            let (piece, rest) = bytes.split_at(turn.bytes);
+            self.write_at(offset, piece)?;
+            (offset, bytes) = (offset + piece.len() as u64, rest);
+        }
+        Ok(())
     }
 
     fn set_len(&self, bytes: u64) -> Result<(), DiskError> {

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Instant;
 
@@ -26,6 +27,8 @@ pub(crate) struct Lanes {
     checkpoint: Queue,
     read: Queue,
     log_pace: Arc<Pace>,
+    /// However quick the log is, its own thread writes it.
+    always_apart: AtomicBool,
 }
 
 impl Lanes {
@@ -39,7 +42,13 @@ impl Lanes {
             checkpoint: Queue::start("polyfs-ckpt", 1),
             read: Queue::start("polyfs-read", READ_THREADS),
             log_pace: Arc::default(),
+            always_apart: AtomicBool::new(false),
         }
+    }
+
+    /// From now on no job is left to whoever asked for it.
+    pub(crate) fn keep_apart(&self) {
+        self.always_apart.store(true, Ordering::Relaxed);
     }
 
     /// Puts a job at the end of a lane's queue. True when no thread was woken for it: then whoever asked calls
@@ -53,7 +62,8 @@ impl Lanes {
                     job();
                     pace.note(begun.elapsed());
                 });
-                self.log.push(timed, self.log_pace.is_quick())
+                let apart = self.always_apart.load(Ordering::Relaxed);
+                self.log.push(timed, self.log_pace.is_quick() && !apart)
             }
             Lane::Checkpoint => self.checkpoint.push(job, false),
             Lane::Read => self.read.push(job, false),
@@ -179,6 +189,14 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[test]
+    fn a_log_that_is_kept_apart_is_written_by_its_thread_however_quick() {
+        let lanes = Lanes::new();
+        (0..1000).for_each(|_| lanes.log_pace.note(Duration::ZERO));
+        lanes.keep_apart();
+        assert!(!lanes.push(Lane::Log, Box::new(|| ())));
+    }
 
     #[test]
     fn a_quick_log_is_written_by_whoever_asks_in_order_with_what_its_thread_does() {

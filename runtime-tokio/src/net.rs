@@ -30,6 +30,8 @@ const PIECES_MAX: usize = 64;
 const READ_BYTES: usize = 64 << 10;
 /// The same while a stranger's greeting is awaited.
 const READ_BYTES_SMALL: usize = 1 << 10;
+/// A frame with so many bytes takes longer to copy and check than a system call or a turn of the executor.
+const LARGE_BYTES: usize = 512 << 10;
 
 /// The network of this machine.
 #[derive(Clone, Copy, Debug, Default)]
@@ -70,6 +72,8 @@ pub struct SocketReceiver {
     decoder: Decoder,
     buffer: BytesMut,
     ended: bool,
+    /// The last frame was large: it is passed on before the next is read, or the disk would wait for all of a burst.
+    yields: bool,
 }
 
 fn failed(error: &io::Error) -> NetError {
@@ -102,6 +106,7 @@ fn connection((read, write): (ReadHalf, WriteHalf)) -> Connection {
         decoder: Decoder::default(),
         buffer: BytesMut::new(),
         ended: false,
+        yields: false,
     };
     (sender, receiver)
 }
@@ -205,18 +210,24 @@ impl FrameSender for SocketSender {
                 "an earlier frame was sent only in part".into(),
             ));
         }
-        let mut laid_out = Vec::with_capacity(frames.len() * 3);
-        for frame in frames {
-            lay_out(frame, &mut laid_out)?;
-        }
-        let mut pieces = std::mem::take(&mut *self.way.rest());
-        pieces.append(&mut laid_out);
-        self.broken = true;
-        let half = self.way.half();
+        let mut pieces = Vec::with_capacity(frames.len() * 3);
+        let mut frames = frames.into_iter();
         loop {
-            match write_some(half, &mut pieces).map_err(|error| failed(&error))? {
-                Written::All => break,
-                Written::Part => half.writable().await.map_err(|error| failed(&error))?,
+            // A large one is on its way while the next one's checksum is computed.
+            for frame in frames.by_ref() {
+                let is_large = is_large(&frame);
+                lay_out(frame, &mut pieces)?;
+                if is_large {
+                    break;
+                }
+            }
+            pieces.splice(..0, self.way.rest().drain(..));
+            self.broken = true;
+            write_all(self.way.half(), &mut pieces)
+                .await
+                .map_err(|error| failed(&error))?;
+            if frames.len() == 0 {
+                break;
             }
         }
         self.broken = false;
@@ -270,6 +281,17 @@ impl Shortcut for Direct {
         *self.0.rest() = pieces;
         Tried::Begun
     }
+}
+
+fn is_large(frame: &Frame) -> bool {
+    frame.payload.iter().map(Bytes::len).sum::<usize>() >= LARGE_BYTES
+}
+
+async fn write_all(half: &WriteHalf, pieces: &mut Vec<Bytes>) -> io::Result<()> {
+    while let Written::Part = write_some(half, pieces)? {
+        half.writable().await?;
+    }
+    Ok(())
 }
 
 /// Appends a frame as it is sent.
@@ -357,7 +379,11 @@ impl FrameReceiver for SocketReceiver {
         if self.ended {
             return Err(NetError::Closed);
         }
+        if std::mem::take(&mut self.yields) {
+            tokio::task::yield_now().await;
+        }
         let result = self.next_frame().await;
+        self.yields = result.as_ref().is_ok_and(is_large);
         self.ended = result.is_err();
         result
     }

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// On a disk that takes less than this for a write with its sync, waking a thread for it and being woken by that thread cost
-/// as much as the write (docs/decisions/2026-12-24-quick-logs.md).
-const QUICK: Duration = Duration::from_micros(120);
-/// The last so many writes count, more or less: one of a second keeps a disk from being quick for some 300 more.
+/// a tenth of a commit or more (docs/decisions/2026-12-24-quick-logs.md).
+const QUICK: Duration = Duration::from_micros(400);
+/// The last so many writes count, more or less: one of a second keeps a disk from being quick for some 250 more.
 const MEMORY: u64 = 64;
 
 /// A running mean. A disk is slow until it has shown otherwise.

@@ -45,6 +45,12 @@ impl TokioRuntime {
             executor: Handle::current(),
         }
     }
+
+    /// The log is never written on the executor's thread, which costs a commit some 40 us: for a process with a mount that other
+    /// nodes would go on serving if this one's disk hung.
+    pub fn keep_log_apart(&self) {
+        self.lanes.keep_apart();
+    }
 }
 
 impl Default for TokioRuntime {

@@ -69,6 +69,12 @@ pub trait Disk: Send + Sync + 'static {
         self.write_at(offset, bytes)?;
         self.sync_data()
     }
+    /// As [`write_at`](Self::write_at), of bytes that nobody waits for: it may take its time, to stay out of the way of
+    /// [`write_synced`](Self::write_synced) in the same directory.
+    fn write_behind(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+        self.write_at(offset, bytes)
+    }
+
     /// Cuts or extends the file with zeros.
     fn set_len(&self, bytes: u64) -> Result<(), DiskError>;
     /// Reserves space for a range without changing what it reads as (fallocate, mode 0: extends the length).

@@ -12,14 +12,14 @@ use polyfs_core::ids::Lineage;
 use polyfs_core::limits::{CHUNK_BYTES, PAGE_BYTES};
 
 use super::allocator::Changes;
-use super::data_file::Way;
+use super::data_file::{Way, Writer};
 use super::files::{BLOCK, DataFiles};
 use super::page_map::{PAGES_PER_CHUNK, PageMap, PageSum, Piece};
 use super::run::BlockRun;
 use crate::aligned::AlignedBuffer;
 use crate::disk::Dir;
 use crate::extent_ref::ExtentRef;
-use crate::state::{Share, StoreError};
+use crate::state::StoreError;
 
 /// Where page maps are read from.
 pub trait PageMaps {
@@ -361,7 +361,7 @@ impl<D: Dir, M: PageMapsMut> ChunkPages<'_, D, M> {
             block += old.run().count;
         }
         self.files
-            .write_blocks(run, buffer.as_slice(), Share::Data)?;
+            .write_blocks(run, buffer.as_slice(), Writer::Request)?;
         changes.dropped.extend(map.replace(&all, pieces).0);
         self.maps.store(key, map)?;
         Ok(true)

@@ -21,6 +21,15 @@ pub(crate) enum Way {
     PastCache,
 }
 
+/// Who writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Writer {
+    /// One that a client may be waiting for.
+    Request,
+    /// A checkpoint: what it writes is in the log already.
+    Checkpoint,
+}
+
 #[derive(Debug)]
 pub(super) struct DataFile<F> {
     pub(super) disk: F,
@@ -77,9 +86,16 @@ impl<F: Disk> DataFile<F> {
 
     /// Writes `bytes`, which are aligned; past the cache where that would write their neighbours again. A sync covers both
     /// ways: it is the file's, not the handle's (fdatasync(2)).
-    pub(super) fn write(&self, way: Way, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+    pub(super) fn write(
+        &self,
+        by: Writer,
+        way: Way,
+        offset: u64,
+        bytes: &[u8],
+    ) -> Result<(), DiskError> {
         match (&self.cached, way) {
             (Some(cached), Way::ThroughCache) if self.alone => cached.write_at(offset, bytes),
+            _ if by == Writer::Checkpoint => self.disk.write_behind(offset, bytes),
             _ => self.disk.write_at(offset, bytes),
         }
     }

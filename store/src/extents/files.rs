@@ -14,7 +14,7 @@ use polyfs_core::limits::PAGE_BYTES;
 
 use super::allocator::{Allocator, Changes};
 use super::checksum::Crc;
-use super::data_file::{DataFile, Way};
+use super::data_file::{DataFile, Way, Writer};
 use super::run::BlockRun;
 use crate::aligned::AlignedBuffer;
 use crate::disk::{Dir, Disk, DiskError, OpenMode};
@@ -337,7 +337,7 @@ impl<D: Dir> DataFiles<D> {
         buffer.resize(lead);
         buffer.extend(bytes);
         buffer.pad();
-        self.write_blocks(run, buffer.as_slice(), Share::Data)?;
+        self.write_blocks(run, buffer.as_slice(), Writer::Request)?;
         self.spare().replace(buffer);
         let sequence = self.sequence.fetch_add(1, Ordering::AcqRel) + 1;
         Ok(Written { pin, sequence })
@@ -604,12 +604,12 @@ impl<D: Dir> DataFiles<D> {
     }
 
     /// Writes whole blocks; `bytes` is aligned and as long as the run. Where the filesystem finds no room for a hole the reserve
-    /// gives it, up to a share.
+    /// gives it, up to the writer's share.
     pub(crate) fn write_blocks(
         &self,
         run: BlockRun,
         bytes: &[u8],
-        share: Share,
+        by: Writer,
     ) -> Result<(), StoreError> {
         assert_eq!(
             bytes.len(),
@@ -620,7 +620,12 @@ impl<D: Dir> DataFiles<D> {
             .file(run.file)
             .expect("an allocated run lies in a file");
         let way = self.way_to_write(run);
-        let write = || file.write(way, u64::from(run.first) * BLOCK, bytes);
+        let share = match by {
+            Writer::Request => Share::Data,
+            // Without it no checkpoint is made, and nothing that was deleted gives room.
+            Writer::Checkpoint => Share::Database,
+        };
+        let write = || file.write(by, way, u64::from(run.first) * BLOCK, bytes);
         let written = match (write(), self.reserve.get()) {
             // The run is a hole, and what was ordered must be stored (P10).
             (Err(DiskError::Full), Some(reserve)) => reserve.growing(share, write),

@@ -5,7 +5,7 @@
 //!             └─dropped before the freeze─▶ doomed: readers may still look, no checkpoint needs it
 //! ```
 //! A small overwrite is in the log, and until the next checkpoint nothing durable refers to its pages: so they need not
-//! be on the disk, and those that are overwritten again before it never go there. Owns their bytes and which of them a
+//! be on the disk, and those that are overwritten again before it need never go there. Owns their bytes and which of them a
 //! checkpoint has to write. Deliberately knows no page map; when a block is free again the allocator says so.
 
 use std::collections::BTreeMap;
@@ -13,16 +13,19 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use polyfs_core::limits::PAGE_BYTES;
 
+use super::data_file::Writer;
 use super::files::DataFiles;
 use super::run::BlockRun;
 use crate::aligned::AlignedBuffer;
 use crate::disk::Dir;
-use crate::state::{Share, StoreError};
+use crate::state::StoreError;
 
 /// Blocks written at once at most: 1 MiB.
 const WRITE_BLOCKS_MAX: u32 = 256;
 /// A longer run is worth a write of its own, and not the memory.
 const RUN_BLOCKS_MAX: u32 = 16;
+/// To write so many blocks that nobody needs costs less than to begin another write behind them.
+const GAP_BLOCKS_MAX: u32 = 8;
 
 type Blocks = BTreeMap<(u32, u32), Bytes>;
 
@@ -33,6 +36,8 @@ pub(crate) struct FreshBlocks {
     waiting: Blocks,
     /// What the checkpoint under way writes; what one that failed did not.
     writing: Blocks,
+    /// Put and dropped since the last freeze: not free before the next checkpoint is durable.
+    dropped: Blocks,
     /// No page map names them since before a freeze.
     doomed: Blocks,
 }
@@ -53,12 +58,12 @@ fn take_out(blocks: &mut Blocks, run: BlockRun) -> Vec<((u32, u32), Bytes)> {
 impl FreshBlocks {
     /// How many there are.
     pub(crate) fn len(&self) -> usize {
-        self.waiting.len() + self.writing.len() + self.doomed.len()
+        self.waiting.len() + self.writing.len() + self.dropped.len() + self.doomed.len()
     }
 
     /// Whether there is one of these.
     pub(crate) fn has_any_of(&self, run: BlockRun) -> bool {
-        let all = [&self.waiting, &self.writing, &self.doomed];
+        let all = [&self.waiting, &self.writing, &self.dropped, &self.doomed];
         all.into_iter()
             .any(|blocks| within(blocks, run).next().is_some())
     }
@@ -76,25 +81,39 @@ impl FreshBlocks {
 
     /// No page map names these any more, as of a commit that no checkpoint has yet.
     pub(crate) fn dropped(&mut self, run: BlockRun) {
-        let doomed = take_out(&mut self.waiting, run);
-        self.doomed.extend(doomed);
+        self.dropped.extend(take_out(&mut self.waiting, run));
     }
 
     /// These are free: nobody looks at them any more.
     pub(crate) fn forget(&mut self, run: BlockRun) {
-        for blocks in [&mut self.waiting, &mut self.writing, &mut self.doomed] {
+        for blocks in [
+            &mut self.waiting,
+            &mut self.writing,
+            &mut self.dropped,
+            &mut self.doomed,
+        ] {
             take_out(blocks, run);
         }
     }
 
-    /// What has been put so far is the checkpoint's to write.
+    /// What has been put so far is the checkpoint's to write. So are a few dropped blocks between two others: one long write
+    /// costs less than two short ones.
     pub(crate) fn freeze(&mut self) {
+        let neighbours = self.waiting.keys().zip(self.waiting.keys().skip(1));
+        for (&(file, before), &(_, behind)) in neighbours.filter(|(one, next)| one.0 == next.0) {
+            let (first, count) = (before + 1, behind - before - 1);
+            let gap = BlockRun { file, first, count };
+            if count <= GAP_BLOCKS_MAX && within(&self.dropped, gap).count() == count as usize {
+                self.writing.extend(take_out(&mut self.dropped, gap));
+            }
+        }
+        self.doomed.append(&mut self.dropped);
         self.writing.append(&mut self.waiting);
     }
 
     /// Those of a run that are here, with their place in it.
     pub(crate) fn of(&self, run: BlockRun) -> Vec<(usize, Bytes)> {
-        let all = [&self.waiting, &self.writing, &self.doomed].into_iter();
+        let all = [&self.waiting, &self.writing, &self.dropped, &self.doomed].into_iter();
         let found = all.flat_map(|blocks| within(blocks, run));
         let placed = found.map(|(block, bytes)| {
             let place = usize::try_from(block - run.first).expect("a run fits memory");
@@ -142,7 +161,7 @@ impl<D: Dir> DataFiles<D> {
         }
         let mut buffer = AlignedBuffer::new(bytes.len());
         buffer.extend(&bytes);
-        self.write_blocks(run, buffer.as_slice(), Share::Data)
+        self.write_blocks(run, buffer.as_slice(), Writer::Request)
     }
 
     /// Writes what was put before the last freeze, sorted and joined; durable with the next sync.
@@ -161,8 +180,7 @@ impl<D: Dir> DataFiles<D> {
             for block in &blocks {
                 buffer.extend(block);
             }
-            // Without it no checkpoint is made, and nothing that was deleted gives room.
-            self.write_blocks(run, buffer.as_slice(), Share::Database)?;
+            self.write_blocks(run, buffer.as_slice(), Writer::Checkpoint)?;
             take_out(&mut self.space().fresh.writing, run);
             from = (run.file, run.end());
         }
@@ -201,19 +219,22 @@ mod tests {
     }
 
     #[test]
-    fn what_is_overwritten_before_the_freeze_is_never_written_and_the_rest_is_joined() {
+    fn what_is_overwritten_before_the_freeze_is_written_only_to_join_its_neighbours() {
         let mut fresh = FreshBlocks::default();
         fresh.put(run(10, 3), bytes(&[1, 2, 3]));
         fresh.put(run(13, 1), bytes(&[4]));
         fresh.put(run(20, 1), bytes(&[5]));
-        fresh.dropped(run(11, 1));
+        fresh.put(run(21, 11), bytes(&[7; 11]));
+        for unneeded in [run(11, 1), run(21, GAP_BLOCKS_MAX + 1), run(31, 1)] {
+            fresh.dropped(unneeded);
+        }
         fresh.freeze();
         fresh.dropped(run(13, 1));
         fresh.put(run(14, 1), bytes(&[6]));
         let expected = [
-            (run(10, 1), vec![1]),
-            (run(12, 2), vec![3, 4]),
+            (run(10, 4), vec![1, 2, 3, 4]),
             (run(20, 1), vec![5]),
+            (run(30, 1), vec![7]),
         ];
         assert_eq!(to_write(&fresh), expected);
         let found = fresh.of(run(9, 6)).into_iter();

@@ -84,7 +84,7 @@ impl Default for LogConfig {
             segments_max: 16,
             segments_spare: 2,
             batch_bytes_max: 8 << 20,
-            cache_bytes_max: 64 << 20,
+            cache_bytes_max: 16 << 20,
         }
     }
 }

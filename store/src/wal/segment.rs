@@ -258,7 +258,7 @@ fn fill<D: Dir>(dir: &D, shape: Shape, id: SegmentId) -> Result<D::Disk, LogErro
     while offset < shape.segment_bytes {
         let left = usize::try_from(shape.segment_bytes - offset).unwrap_or(ZEROS_BYTES);
         let bytes = &zeros.as_slice()[..left.min(ZEROS_BYTES)];
-        disk.write_at(offset, bytes)?;
+        disk.write_behind(offset, bytes)?;
         offset += bytes.len() as u64;
     }
     disk.write_at(0, shape.encode_header(id).as_slice())?;
