@@ -32,7 +32,9 @@ impl Atlas {
         let mut nodes = self.nodes.clone();
         let hits_node = scope == Scope::Node || fault.needs_others();
         let is_other = !hits_node || nodes.insert(node);
-        let must_be_spared = fault.needs_others() || hits_node && !self.nodes.is_empty();
+        // What has failed a sync counts for a minute only together with every other voter (P10).
+        let needs_others = fault.needs_others() || fault == Fault::SyncFails && is_any_lost(shared);
+        let must_be_spared = needs_others || hits_node && !self.nodes.is_empty();
         let is_spared = is_other
             && (!must_be_spared || keep_majorities(&nodes, shared))
             && (fault != Fault::SyncFails || !is_any_suspect(shared));
@@ -53,6 +55,15 @@ fn is_any_suspect(shared: &Shared) -> bool {
         let mut held = groups.iter().map(|group| group.replica());
         held.any(|held| node.is_suspect(held.group(), held.id()))
     })
+}
+
+/// Whether some group has a voter that is not there, or whose vote does not count.
+fn is_any_lost(shared: &Shared) -> bool {
+    voters(shared)
+        .into_values()
+        .flatten()
+        .flatten()
+        .any(|voter| voter.is_none())
 }
 
 /// Whether each group has a majority of its voters on other nodes, with all they have promised.
