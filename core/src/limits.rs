@@ -47,6 +47,12 @@ pub const CLOCK_DRIFT_PPM: u32 = 10_000;
 pub const DEAD_AFTER: Duration = Duration::from_secs(30 * 60);
 /// A leader whose log has not synced for this long stops its heartbeats (P2).
 pub const STALLED_DISK: Duration = Duration::from_secs(1);
+/// Bulk data is held back for so long at most from a follower that its group commits without.
+pub const BACKLOG_WAIT_MAX: Duration = Duration::from_millis(750);
+/// ... and so many bytes of it, by all leaders of a node together.
+pub const BACKLOG_BYTES_MAX: usize = 128 << 20;
+/// A follower that has room keeps entries in its log for so long after they were applied.
+pub const FOLLOWER_KEEPS_LOG: Duration = Duration::from_secs(3);
 /// An undecided transaction older than this may be aborted (P7).
 pub const INTENT_LIFE: Duration = Duration::from_secs(1);
 /// Dirty data is written back after this at the latest (P9).
@@ -123,6 +129,11 @@ pub const RESERVE_BYTES_MIN: u64 = 256 << 20;
 pub const RESERVE_BYTES_MAX: u64 = 1 << 30;
 
 const _: () = {
+    assert!(
+        BACKLOG_WAIT_MAX.as_millis() + RAFT_ELECTION_MAX.as_millis()
+            < FOLLOWER_KEEPS_LOG.as_millis(),
+        "the next leader still has what the last one held back"
+    );
     assert!(
         RAFT_HEARTBEAT.as_millis() * 4 <= RAFT_ELECTION_MIN.as_millis(),
         "three lost heartbeats must not unseat a leader"

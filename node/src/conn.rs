@@ -146,6 +146,11 @@ impl Conn {
         self.out.lock().is_some()
     }
 
+    /// About how many bytes the network has not taken yet.
+    pub(crate) fn queued_bytes(&self) -> usize {
+        self.queued.load(Ordering::Acquire)
+    }
+
     /// Queues a frame. That it was queued says nothing of its arrival.
     ///
     /// # Errors

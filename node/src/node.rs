@@ -34,6 +34,7 @@ use crate::heartbeat::Known;
 use crate::links::Links;
 use crate::master::Master;
 use crate::raft::log_driver::SharedLog;
+use crate::raft::network::Backlogs;
 use crate::raft::replica::{Ground, OpenError, Replica};
 use crate::raft::state::{CheckpointError, CreateError, Machine, ReplicaRecord, SharedState};
 use crate::raft::witness::Witness;
@@ -237,7 +238,9 @@ impl<R: Runtime> Node<R> {
         );
         let state = SharedState::new(runtime.clone(), store.db)?;
         let links = Links::new(runtime.clone(), me);
+        let full_nodes = Arc::default();
         let ground = Ground {
+            backlogs: Backlogs::new(Arc::clone(&full_nodes)),
             runtime: runtime.clone(),
             log,
             state,
@@ -249,7 +252,7 @@ impl<R: Runtime> Node<R> {
             machines,
             groups: Mutex::default(),
             sessions: Arc::default(),
-            full_nodes: Arc::default(),
+            full_nodes,
             master: OnceLock::new(),
             router: OnceLock::new(),
             peers: Mutex::default(),
@@ -667,6 +670,7 @@ impl<R: Runtime> Node<R> {
     }
 
     async fn checkpoint_often(self) {
+        let mut trail = shorten::Trail::default();
         while !self.inner.stopped.load(Ordering::Acquire) {
             // P10: every second, or when log or memory need room; then not faster than it can help.
             self.runtime().sleep(CHECKPOINT_PAUSE).await;
@@ -675,7 +679,7 @@ impl<R: Runtime> Node<R> {
             let early = R::Async::select2(ground.log.needs_room(), ground.state.crowded());
             let _ = R::Async::timeout(rest, early).await;
             match self.checkpoint().await {
-                Ok(()) => self.shorten_logs().await,
+                Ok(()) => self.shorten_logs(&mut trail).await,
                 Err(error) => self.checkpoint_failed(&error),
             }
         }

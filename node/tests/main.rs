@@ -11,6 +11,7 @@
 mod support;
 
 mod ailing;
+mod bursts;
 mod failures;
 mod fsck;
 mod groups;

@@ -36,7 +36,8 @@ fn all_run(world: &World) {
 
 #[test]
 fn a_full_log_delays_a_busy_group_and_stops_nobody() {
-    // In 15 a node died whose log said that more was committed than it held.
+    // In 15 a node died whose log said that more was committed than it held. In 1 a follower was to apply more than
+    // its log had room for, and made none meanwhile.
     each(seeds(1..4).chain([15]), async |seed| {
         let mut world = World::with_log(seed, small()).await;
         // Six groups that are written once, in what will be the oldest segment, and then hardly ever.
@@ -101,5 +102,24 @@ fn batches_do_not_wait_for_a_segment_that_is_made() {
         };
         let filled = tokio::time::timeout(Duration::from_secs(1), fill_one).await;
         assert!(filled.is_ok(), "a batch waited");
+    });
+}
+
+/// Its leader needs room, and offers it a snapshot of what it was sent already.
+#[test]
+fn a_follower_that_was_sent_more_than_its_log_holds_catches_up() {
+    each(seeds(1..4), async |seed| {
+        let world = World::with_log(seed, small()).await;
+        world.put(0, 0, Bytes::new()).await;
+        world.converge().await;
+        let slow = name(1 + world.leader().expect("it took a write") % NODES);
+        world.fabric.stop_disk(&slow);
+        let payload = Bytes::from(vec![7; 60_000]);
+        let puts = (1..=80).map(|key| world.put(key, key, payload.clone()));
+        futures::future::join_all(puts).await;
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        world.fabric.let_disk_go_on(&slow);
+        world.converge().await;
+        all_run(&world);
     });
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use polyfs_core::limits::BACKLOG_WAIT_MAX;
 use polyfs_core::vfs::Call;
 
 use crate::support::cluster::Cluster;
@@ -34,6 +35,7 @@ fn what_removed_files_had_comes_back_on_every_node() {
             let content = vec![u8::try_from(number + 1).expect("small"); FILE_BYTES];
             mount.write(dir, &name_of(number), &content).await;
         }
+        tokio::time::sleep(2 * BACKLOG_WAIT_MAX).await;
         let full = used(&cluster);
         let all = u64::try_from(FILES * FILE_BYTES).expect("small");
         assert!(full.iter().all(|used| *used >= all), "{full:?}");

@@ -2,21 +2,25 @@
 //!
 //! Owns the decision. openraft purges, of what is durable in the state; the log itself drops files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use openraft::metrics::RaftMetrics;
 use openraft_rt::Instant as _;
 use openraft_rt::watch::WatchReceiver;
+use polyfs_core::ids::GroupId;
+use polyfs_core::limits::FOLLOWER_KEEPS_LOG;
+use polyfs_core::time::Instant;
 use polyfs_store::wal::Pressure;
 
 use super::Node;
-use crate::raft::config::LOG_ENTRIES_KEPT;
 use crate::raft::types::{LogId, TypeConfig};
 use crate::runtime::Runtime;
 
 /// A group's log is shortened when it is longer than this.
 const LOG_ENTRIES_MAX: u64 = 8192;
+/// When a log is shortened, so many of its last entries stay for members that lack a little.
+const LOG_ENTRIES_KEPT: u64 = 1000;
 /// File data that only the log still refers to may take so many bytes; then the log is purged of what all members have.
 const KEPT_BYTES_MAX: u64 = 16 << 20;
 /// As [`KEPT_BYTES_MAX`], whatever a member lacks: it is brought up to date by a snapshot when it comes back.
@@ -52,6 +56,14 @@ impl Span {
         }
     }
 
+    /// Up to where it may go while the log has room; `holds_data` when much file data is kept for logs alone.
+    fn spare(&self, holds_data: bool) -> u64 {
+        // What a member lacks stays in its leader's log: a snapshot would cost far more.
+        let all_have = self.slowest.unwrap_or(u64::MAX).min(self.applied);
+        let old = self.is_long().then(|| self.applied - LOG_ENTRIES_KEPT);
+        old.max(holds_data.then_some(all_have)).unwrap_or(0)
+    }
+
     /// Whether it is to go, but for its last entries, which nobody who was heard of lacks more of.
     fn is_long(&self) -> bool {
         let lacks_no_more = |matched| matched + LOG_ENTRIES_KEPT >= self.applied;
@@ -60,10 +72,38 @@ impl Span {
     }
 }
 
+/// How far the groups had applied at the last checkpoints. A follower does not know what the others lack, but it may be the
+/// next to lead: then whoever its leader had spared needs its latest entries, or a snapshot before anything is committed again.
+#[derive(Default)]
+pub(super) struct Trail(VecDeque<(Instant, BTreeMap<GroupId, u64>)>);
+
+impl Trail {
+    /// How far a group had applied [`FOLLOWER_KEEPS_LOG`] ago, or before; 0 when that is not known.
+    fn settled(&self, now: Instant, group: GroupId) -> u64 {
+        let old = self
+            .0
+            .iter()
+            .rfind(|(at, _)| now.since(*at) >= FOLLOWER_KEEPS_LOG);
+        old.and_then(|(_, applied)| applied.get(&group).copied())
+            .unwrap_or(0)
+    }
+
+    fn note(&mut self, now: Instant, applied: BTreeMap<GroupId, u64>) {
+        while self
+            .0
+            .get(1)
+            .is_some_and(|(at, _)| now.since(*at) >= FOLLOWER_KEEPS_LOG)
+        {
+            self.0.pop_front();
+        }
+        self.0.push_back((now, applied));
+    }
+}
+
 impl<R: Runtime> Node<R> {
     /// Lets openraft purge what a checkpoint has made unnecessary: of long logs, and of all when the log needs room or
     /// holds file data that nothing else refers to any more.
-    pub(super) async fn shorten_logs(&self) {
+    pub(super) async fn shorten_logs(&self, trail: &mut Trail) {
         let kept = self.inner.ground.state.kept_by_log();
         let tight = self.inner.ground.log.pressure() > Pressure::None
             || kept > KEPT_BYTES_AT_ALL
@@ -71,22 +111,26 @@ impl<R: Runtime> Node<R> {
         if tight {
             self.drop_lost_logs().await;
         }
+        // Before the disk is full: by then writers would be told so.
+        let can_keep = kept < self.room().free && !cfg!(planted = "follower_purges_at_once");
+        let (now, mut reached) = (self.runtime().now().mono, BTreeMap::new());
         for group in self.groups() {
-            let raft = group.replica().raft();
+            let (id, raft) = (group.replica().group(), group.replica().raft());
             let span = Span::of(&raft.metrics().borrow_watched());
-            let (applied, purged) = (span.applied, span.purged);
-            if applied > purged && (tight || span.is_long()) {
+            reached.insert(id, span.applied);
+            let spare = span.spare(kept > KEPT_BYTES_MAX);
+            let spare = match span.slowest {
+                _ if tight => span.applied,
+                None if can_keep => spare.min(trail.settled(now, id)),
+                None | Some(_) => spare,
+            };
+            if spare > span.purged {
                 // A replica that is stopping needs no shorter log.
-                let _ = raft.trigger().snapshot().await;
-            }
-            // What a member lacks stays in its leader's log: a snapshot would cost far more.
-            let spare = if tight { None } else { span.slowest };
-            let spare = spare.map_or(applied, |slowest| slowest.min(applied));
-            if spare > purged && (tight || kept > KEPT_BYTES_MAX) {
                 let _ = raft.trigger().snapshot().await;
                 let _ = raft.trigger().purge_log(spare).await;
             }
         }
+        trail.note(now, reached);
     }
 }
 

@@ -17,9 +17,6 @@ const APPEND_ENTRIES_MAX: u64 = if cfg!(planted = "appends_of_any_length") {
     16
 };
 
-/// When a log is shortened, so many of its last entries stay for members that lack a little.
-pub const LOG_ENTRIES_KEPT: u64 = 1000;
-
 fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).expect("the spans of limits are small")
 }
@@ -41,7 +38,7 @@ pub fn config() -> Arc<Config> {
         enable_pre_vote: Some(true),
         // Snapshots are views of the state, not built ahead; what may be purged the node decides after a checkpoint.
         snapshot_policy: SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: LOG_ENTRIES_KEPT,
+        max_in_snapshot_log_to_keep: u64::MAX,
         // A snapshot is bounded by its own progress, not by a clock.
         install_snapshot_timeout: millis(Duration::from_secs(3600)),
         max_payload_entries: 256,

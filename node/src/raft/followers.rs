@@ -13,6 +13,7 @@ use polyfs_core::ids::ReplicaId;
 use polyfs_core::time::Instant;
 
 use super::promises::Acknowledged;
+use super::types::Vote;
 
 /// How much later the others may hear.
 pub(super) const REST: Duration = Duration::from_millis(8);
@@ -29,6 +30,8 @@ const FASTER: u32 = 4;
 pub(super) struct Followers {
     /// Outlasts the pipes.
     pub(super) acknowledged: Acknowledged,
+    /// The leadership that is being handed over: its heir needs all of the log at once.
+    pub(super) handed_over: Option<Vote>,
     order: Vec<Follower>,
     pipes: u64,
     /// What is on its way and not known to be committed: the last index of a request, and when it first went out.
@@ -146,6 +149,28 @@ impl Followers {
         prompt(&&self.order[place]) && votes.count() >= electorate.followers_needed()
     }
 
+    /// Whether a voter is not needed for now: those before it make a majority with the leader, and have acknowledged to its
+    /// leadership `vote` all up to `committed`. One that is silent or slow has not, as soon as anything is committed without it.
+    pub(super) fn is_spare(
+        &self,
+        pipe: PipeId,
+        electorate: &Electorate,
+        vote: Vote,
+        committed: u64,
+    ) -> bool {
+        let Some(place) = self.place(pipe) else {
+            return false;
+        };
+        let votes = |follower: &Follower| electorate.voters.contains(&follower.id);
+        let level = self.order[..place].iter().filter(|follower| {
+            let has = self.acknowledged.by(follower.id, vote);
+            votes(follower) && has.is_some_and(|has| has.index() >= committed)
+        });
+        self.handed_over != Some(vote)
+            && votes(&self.order[place])
+            && level.count() >= electorate.followers_needed()
+    }
+
     fn place(&self, pipe: PipeId) -> Option<usize> {
         self.order.iter().position(|follower| follower.pipe == pipe)
     }
@@ -224,6 +249,32 @@ mod tests {
         assert_eq!(waiting(&followers, pipes, 101), [false, false]);
         followers.left_alone(pipes[0]);
         assert_eq!(waiting(&followers, pipes, 99), [false, false]);
+    }
+
+    #[test]
+    fn one_is_spare_while_those_before_it_have_all_that_is_committed() {
+        let (mut followers, pipes) = group::<2>(0);
+        let vote = Vote::new_committed(1, LEADER.0);
+        for id in [0, 1] {
+            followers
+                .acknowledged
+                .note(ReplicaId(id), vote, super::super::types::log_id(1, 7));
+        }
+        let spare = |voters, vote, committed| {
+            pipes.map(|pipe| followers.is_spare(pipe, &electorate(voters), vote, committed))
+        };
+        assert_eq!(spare(2, vote, 7), [false, true]);
+        assert_eq!(spare(2, vote, 8), [false, false], "the first lags");
+        assert_eq!(spare(4, vote, 7), [false, false], "two of five are down");
+        assert_eq!(
+            spare(1, vote, 7),
+            [false, false],
+            "a learner is to catch up"
+        );
+        assert_eq!(
+            spare(2, Vote::new_committed(2, LEADER.0), 7),
+            [false, false]
+        );
     }
 
     const NOT: Option<Duration> = None;

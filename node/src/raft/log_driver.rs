@@ -449,23 +449,6 @@ impl<R: Runtime> Books<R> {
         });
     }
 
-    /// What waits for its payloads' place. What was truncated or purged meanwhile needs none: it must not keep others
-    /// waiting for room.
-    fn take_staged(&mut self) -> VecDeque<Staged<R>> {
-        let mut staged = std::mem::take(&mut self.staged);
-        for append in &mut staged {
-            let here = self.staged_entries.get(&append.group);
-            let stage = |index| Some(here?.get(&index)?.stage);
-            for entry in &mut append.entries {
-                let wanted = stage(entry.index) == Some(entry.stage);
-                if !wanted && !cfg!(planted = "unwanted_payload_waits") {
-                    entry.payload = Bytes::new();
-                }
-            }
-        }
-        staged
-    }
-
     fn is_full(&self) -> bool {
         self.index.pressure() == Pressure::Full && !cfg!(planted = "full_log_ends_replica")
     }

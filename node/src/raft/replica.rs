@@ -26,7 +26,7 @@ use super::config::config;
 use super::hold::Hold;
 use super::log::GroupLog;
 use super::log_driver::SharedLog;
-use super::network::{Networks, append_request};
+use super::network::{Backlogs, Networks, append_request};
 use super::promises::breaks_promise;
 use super::snapshot::Stage;
 use super::state::{GroupState, Machine, ReplicaRecord, SharedState};
@@ -57,6 +57,8 @@ pub struct Ground<R: Runtime> {
     pub state: SharedState<R>,
     /// The other nodes.
     pub links: Links<R>,
+    /// What its leaders have not sent them yet.
+    pub backlogs: Backlogs,
     /// Who is told of votes.
     pub witness: Witness,
 }
@@ -68,6 +70,7 @@ impl<R: Runtime> Clone for Ground<R> {
             log: self.log.clone(),
             state: self.state.clone(),
             links: self.links.clone(),
+            backlogs: self.backlogs.clone(),
             witness: self.witness.clone(),
         }
     }
@@ -356,6 +359,26 @@ impl<R: Runtime> Replica<R> {
         self.stage.close().await;
     }
 
+    /// A snapshot of less than the log has only tells how far that is committed (Raft, section 7). Installed, it would set back
+    /// how far openraft takes the log to be written.
+    async fn commit_if_logged(&self, vote: Vote, last: Option<LogId>) -> Result<(), Refused> {
+        let logged = self.raft.metrics().borrow_watched().last_log_index;
+        if logged > last.map(|id| id.index()) && !cfg!(planted = "snapshot_behind_log_installed") {
+            let commit = AppendEntriesRequest {
+                vote,
+                prev_log_id: last,
+                entries: Vec::new(),
+                leader_commit: last,
+            };
+            // Another entry there, or a later leader: installing finds out as well.
+            self.raft
+                .append_entries(commit)
+                .await
+                .map_err(|_| Refused::Stopping)?;
+        }
+        Ok(())
+    }
+
     async fn install(
         &self,
         from: Vote,
@@ -363,6 +386,7 @@ impl<R: Runtime> Replica<R> {
         pieces: u64,
     ) -> Result<RaftReply, Refused> {
         let last = meta.last_log_id;
+        self.commit_if_logged(from, last).await?;
         let staged = self.stage.end(meta, pieces).await;
         let staged = staged.ok_or(Refused::NoReplica)?;
         let lineage = staged.snapshot.staged();
@@ -381,12 +405,13 @@ impl<R: Runtime> Replica<R> {
 
     async fn append(
         &self,
-        request: AppendEntriesRequest<TypeConfig<R>>,
+        mut request: AppendEntriesRequest<TypeConfig<R>>,
         acknowledged: Option<LogId>,
     ) -> Result<RaftReply, Refused> {
         let prev = request.prev_log_id;
         self.hold
             .leader_says(request.vote.leader_id.term, request.leader_commit);
+        request.leader_commit = self.state.log.to_apply(self.group, request.leader_commit);
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
         let response = self
             .raft
@@ -422,8 +447,10 @@ impl<R: Runtime> Replica<R> {
         let hold = Arc::clone(&self.hold);
         let promised = Arc::new(Mutex::new(None));
         let told = Arc::clone(&promised);
-        let requests = requests.map(move |(request, acknowledged): Append<R>| {
+        let (log, group) = (self.state.log.clone(), self.group);
+        let requests = requests.map(move |(mut request, acknowledged): Append<R>| {
             hold.leader_says(request.vote.leader_id.term, request.leader_commit);
+            request.leader_commit = log.to_apply(group, request.leader_commit);
             let mut promised = told.lock();
             *promised = acknowledged.max(*promised);
             request
@@ -484,8 +511,7 @@ async fn open_raft<R: Runtime>(
     turn: &Arc<Turn<R>>,
 ) -> Result<Raft<R>, Fatal<TypeConfig<R>>> {
     let networks = Networks::new(
-        ground.links.clone(),
-        ground.log.clone(),
+        ground,
         state.clone(),
         group,
         id,

@@ -15,6 +15,9 @@ use polyfs_store::wal::{LogError, PayloadRef};
 use super::{BULK_BYTES_MAX, Books, Bulk, Pins, SharedLog, Staged};
 use crate::runtime::Runtime;
 
+/// So many bytes of payloads share a sync, if there are as many.
+const ROUND_BYTES_MIN: usize = 4 << 20;
+
 impl<R: Runtime> SharedLog<R> {
     /// Waits for the appends of a group whose payloads are still on their way to extents: what is queued next would
     /// overtake them. Not for those that wait for room: that may take this group's own next purge.
@@ -94,6 +97,47 @@ pub(super) fn in_log(payload: Bytes) -> PayloadRef {
 }
 
 impl<R: Runtime> Books<R> {
+    /// The next of what waits for its payloads' place. What was truncated or purged meanwhile needs none: it must not keep others
+    /// waiting for room.
+    pub(super) fn take_staged(&mut self) -> VecDeque<Staged<R>> {
+        let count = self.next_round();
+        let mut staged: VecDeque<_> = self.staged.drain(..count).collect();
+        for append in &mut staged {
+            let here = self.staged_entries.get(&append.group);
+            let stage = |index| Some(here?.get(&index)?.stage);
+            for entry in &mut append.entries {
+                let wanted = stage(entry.index) == Some(entry.stage);
+                if !wanted && !cfg!(planted = "unwanted_payload_waits") {
+                    entry.payload = Bytes::new();
+                }
+            }
+        }
+        staged
+    }
+
+    /// How many appends share the next sync: half of what waits, so that the disk has the other half while the first is
+    /// acknowledged and its writers send more. All when some find no room: those behind them may make it.
+    fn next_round(&self) -> usize {
+        if self.no_room {
+            return self.staged.len();
+        }
+        let bytes = |append: &Staged<R>| {
+            append
+                .entries
+                .iter()
+                .map(|entry| entry.payload.len())
+                .sum::<usize>()
+        };
+        let half = self.staged.iter().map(bytes).sum::<usize>() / 2;
+        let (most, mut taken) = (half.max(ROUND_BYTES_MIN), 0);
+        let round = self.staged.iter().take_while(|append| {
+            let fits = taken < most;
+            taken += bytes(append);
+            fits
+        });
+        round.count()
+    }
+
     /// The payload of an extent, if it is still in memory.
     pub(in crate::raft) fn bulk(&self, group: GroupId, index: u64, term: u64) -> Option<Bytes> {
         let bulk = self.bulk.get(&(group, index))?;

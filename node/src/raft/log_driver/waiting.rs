@@ -13,7 +13,7 @@ use polyfs_core::ids::GroupId;
 use polyfs_store::wal::{LogError, Standing};
 
 use super::{Books, FULL_PAUSE, SharedLog, Waiter};
-use crate::raft::types::LogId;
+use crate::raft::types::{LogId, log_id};
 use crate::runtime::Runtime;
 
 /// Where one who waits is told.
@@ -101,6 +101,25 @@ impl<R: Runtime> SharedLog<R> {
                 books.behind_staged()?
             };
             self.wait_for_staged(told).await?;
+        }
+    }
+
+    /// Of what a leader says is committed, what a follower is to apply now: no more than is in the index, and the rest at the
+    /// next word. openraft builds a snapshot behind all applying that it has ordered, and purges only after one: applying that
+    /// waits for room would keep it from being made.
+    pub(in crate::raft) fn to_apply(
+        &self,
+        group: GroupId,
+        committed: Option<LogId>,
+    ) -> Option<LogId> {
+        let term = committed?.committed_leader_id().term;
+        let entries = self.books().index.group(group).and_then(|log| log.entries);
+        // Of two entries of one term the earlier is in every log that has the later (Raft's log matching property).
+        match entries.filter(|entries| entries.last_term == term) {
+            Some(entries) if !cfg!(planted = "applying_blocks_purge") => {
+                committed.min(Some(log_id(term, entries.last)))
+            }
+            _ => committed,
         }
     }
 

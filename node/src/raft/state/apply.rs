@@ -7,13 +7,15 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use openraft::EntryPayload;
 use openraft::storage::EntryResponder;
+use openraft::{EntryPayload, RaftLogReader as _};
+use polyfs_core::limits::EXTENT_PAYLOAD_BYTES_MIN;
 use polyfs_store::disk::DiskError;
 use polyfs_store::state::StoreError;
 
 use super::{GroupState, ReplicaRecord};
 use crate::raft::kv::BatchKv;
+use crate::raft::log::GroupLog;
 use crate::raft::types::{Entry, GroupApplied, StoredMembership, TypeConfig};
 use crate::runtime::Runtime;
 
@@ -62,8 +64,29 @@ impl<R: Runtime> GroupState<R> {
             let before = ended.map_err(io::Error::other)?;
             let count = entries.partition_point(|(entry, _)| entry.log_id.index() < before);
             let later = entries.split_off(count);
+            for (entry, _) in &mut entries {
+                self.find_extent(entry).await?;
+            }
             self.apply_entered(entries).await?;
             entries = later;
+        }
+        Ok(())
+    }
+
+    /// An entry that others had committed before its payload was stored here was read without its extent: applied as it is,
+    /// its bytes would be written a second time.
+    async fn find_extent(&self, entry: &mut Entry) -> io::Result<()> {
+        let EntryPayload::Normal(command) = &entry.payload else {
+            return Ok(());
+        };
+        let lacks = command.extent.is_none() && command.payload.len() >= EXTENT_PAYLOAD_BYTES_MIN;
+        if lacks && !cfg!(planted = "payload_written_twice") {
+            let index = entry.log_id.index();
+            let mut log = GroupLog::new(self.log.clone(), self.group);
+            let stored = log.try_get_log_entries(index..=index).await?.pop();
+            if let Some(stored) = stored.filter(|stored| stored.log_id == entry.log_id) {
+                *entry = stored;
+            }
         }
         Ok(())
     }

@@ -1,0 +1,455 @@
+//! A leader's appends on their way to one follower.
+//!
+//! Owns when each goes out, and what an answer may be taken for. Deliberately does not decide who can wait: that is for
+//! [`Followers`] and [`Backlog`] to say.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::channel::mpsc;
+use futures::{Stream, StreamExt};
+use openraft::OptionalSend;
+use openraft::errors::RPCError;
+use openraft_rt::{AsyncRuntime, Instant as _, Select3};
+use parking_lot::Mutex;
+use polyfs_core::limits::{EXTENT_PAYLOAD_BYTES_MIN, RAFT_ELECTION_MIN, REQUEST_DEADLINE};
+
+use super::backlog::{Append, Backlog};
+use super::{
+    AppendItem, Config, DISK_STANDS_STILL, Network, Request, append_head, falls_silent,
+    stream_result, unreachable_rpc,
+};
+use crate::alarm::Alarm;
+use crate::conn::{Appended, Conn};
+use crate::raft::followers::{Electorate, Followers, PipeId, REST};
+use crate::raft::log_driver::SharedLog;
+use crate::raft::state::GroupState;
+use crate::raft::types::{LogId, Vote, entry_bytes};
+use crate::runtime::Runtime;
+use crate::wire::{AppendHead, Ends, Message, Refused};
+
+/// An append without entries waits this long for one with, to go along with it: openraft sends one for each commit.
+const HOLD: Duration = Duration::from_millis(5);
+
+/// While entries go out a follower is told no more often than this how far the group has committed: it applies several
+/// at once then. Nobody waits for that but whoever becomes leader.
+const TELL_COMMIT: Duration = Duration::from_millis(5);
+
+/// How long nothing at all may happen before a pipe looks around.
+const IDLE: Duration = Duration::from_secs(3600);
+
+/// After a request with so many bytes, or entries, the next goes out at once: there may be much to catch up with.
+const LARGE_BYTES: usize = 256 << 10;
+const MANY_ENTRIES: usize = 64;
+
+/// Requests on their way at a time.
+const WINDOW: usize = 32;
+/// While so many bytes wait in its connection a backlog has one request on its way: heartbeats go out behind them, and the
+/// backlogs of all groups may end at once.
+const BACKLOG_QUEUED_BYTES_MAX: usize = 4 << 20;
+/// Else it has so many: they are large, and each must be answered in time.
+const BACKLOG_WINDOW: usize = 16;
+
+/// The sending end of a stream on its connection; closes it when dropped.
+struct Line {
+    conn: Arc<Conn>,
+    ends: Ends,
+    stream: u64,
+}
+
+impl Line {
+    fn send(&self, head: AppendHead, payload: Vec<Bytes>) -> Result<(), Refused> {
+        self.conn.send(
+            &Message::Append {
+                ends: self.ends,
+                stream: self.stream,
+                head,
+            },
+            payload,
+        )
+    }
+}
+
+impl<R: Runtime, S> Drop for Pipe<R, S> {
+    fn drop(&mut self) {
+        self.followers.lock().left_alone(self.id);
+    }
+}
+
+impl Drop for Line {
+    fn drop(&mut self) {
+        self.conn.close_stream(self.stream);
+    }
+}
+
+/// An answer tells who leads for so long after its request: what a follower stands by its leader, less something for clocks
+/// that drift. openraft
+/// takes an answer for one to everything of the same end, also to what was asked since without entries, and lets reads go
+/// by that: a later answer could be of a follower that has elected somebody else before the read.
+const ANSWER_COUNTS: Duration = RAFT_ELECTION_MIN.saturating_sub(Duration::from_millis(100));
+
+/// Appends under way: requests go out as they come, results come back in the same order.
+pub(super) struct Pipe<R: Runtime, S> {
+    line: Line,
+    /// The leadership that sends: openraft begins another stream for another.
+    vote: Vote,
+    log: SharedLog<R>,
+    state: GroupState<R>,
+    id: PipeId,
+    followers: Arc<Mutex<Followers>>,
+    input: Option<S>,
+    /// While requests wait for company, unasked for.
+    resting: Option<Rest<<R::Async as AsyncRuntime>::Instant>>,
+    backlog: Backlog,
+    results: mpsc::UnboundedReceiver<Appended>,
+    /// An entry-less request that waits for company, and until when.
+    held: Option<(Request<R>, <R::Async as AsyncRuntime>::Instant)>,
+    /// How far the group has committed, as the other end was told last, and when.
+    told: Option<(Option<LogId>, <R::Async as AsyncRuntime>::Instant)>,
+    /// For each request on its way: when it was sent.
+    sent: VecDeque<<R::Async as AsyncRuntime>::Instant>,
+    asks: Asks<<R::Async as AsyncRuntime>::Instant>,
+    alarm: Alarm<R::Async>,
+    ready: VecDeque<AppendItem<R>>,
+    ended: bool,
+}
+
+/// Requests without entries that openraft waits to see answered, sent as such or not: the ends of their logs, and when each
+/// was made.
+struct Asks<I>(VecDeque<(Option<LogId>, I)>);
+
+impl<I: PartialOrd> Asks<I> {
+    fn asked(&mut self, end: Option<LogId>, now: I) {
+        match self.0.back_mut() {
+            Some(last) if last.0 == end => last.1 = now,
+            _ => self.0.push_back((end, now)),
+        }
+    }
+
+    /// An answer matches this far, to what was sent then: whether it is taken for one to a request that was made since.
+    fn answered(&mut self, matching: Option<LogId>, sent: I) -> bool {
+        let mut since = false;
+        while let Some((_, made)) = self.0.pop_front_if(|(end, _)| *end <= matching) {
+            since |= made > sent && !cfg!(planted = "late_answers_count");
+        }
+        since
+    }
+}
+
+/// When a pipe that rests looks whether it is needed, and when it ends in any case.
+#[derive(Clone, Copy)]
+struct Rest<I> {
+    look: I,
+    end: I,
+}
+
+impl<R: Runtime, S> Pipe<R, S>
+where
+    S: Stream<Item = Request<R>> + OptionalSend + Unpin + 'static,
+{
+    /// Opens a stream and sends its first request.
+    pub(super) fn open(
+        network: &Network<R>,
+        first: &Request<R>,
+        input: S,
+    ) -> Result<Self, RPCError<Config<R>>> {
+        let conn = network.conn().map_err(unreachable_rpc)?;
+        let opened = conn.open_stream();
+        let (stream, results) = opened.map_err(|why| unreachable_rpc(&why.to_string()))?;
+        let mut pipe = Self {
+            line: Line {
+                conn,
+                ends: network.ends,
+                stream,
+            },
+            vote: first.vote,
+            log: network.log.clone(),
+            state: network.state.clone(),
+            id: network.followed(),
+            followers: Arc::clone(&network.followers),
+            input: Some(input),
+            resting: None,
+            backlog: Backlog::new(network.backlogs.clone()),
+            results,
+            held: None,
+            told: None,
+            sent: VecDeque::new(),
+            asks: Asks(VecDeque::new()),
+            alarm: Alarm::default(),
+            ready: VecDeque::new(),
+            ended: false,
+        };
+        pipe.send(first).map_err(unreachable_rpc)?;
+        Ok(pipe)
+    }
+
+    /// The next result; none when there will be no more.
+    pub(super) async fn next(&mut self) -> Option<AppendItem<R>> {
+        loop {
+            if let Some(item) = self.ready.pop_front() {
+                return Some(item);
+            }
+            // The output ends when the input has: else the group has a leader and never commits.
+            let all_sent = self.input.is_none() && self.held.is_none() && self.backlog.is_empty();
+            if self.ended || (all_sent && self.sent.is_empty()) {
+                return None;
+            }
+            if let Err(why) = self.step().await {
+                self.ended = true;
+                return Some(Err(unreachable_rpc(why)));
+            }
+        }
+    }
+
+    /// Waits for whatever comes first: a result, a request, or a time.
+    async fn step(&mut self) -> Result<(), &'static str> {
+        self.send_backlog()?;
+        let answer_by = self.sent.front().map(|sent| *sent + REQUEST_DEADLINE);
+        let held_until = self.held.as_ref().map(|(_, until)| *until);
+        let look = self.resting.map(|rest| rest.look);
+        let review = self.backlog.waits().then(|| NowPlus::now_plus(REST));
+        let times = [answer_by, held_until, look, review].into_iter().flatten();
+        let wake = times.min().unwrap_or_else(|| NowPlus::now_plus(IDLE));
+        let asks = match self.backlog.is_empty() {
+            true => self.sent.len() < WINDOW && self.resting.is_none(),
+            false => self.backlog.has_room(),
+        };
+        let input = self.input.as_mut().filter(|_| asks);
+        let next_request = async {
+            match input {
+                Some(input) => input.next().await,
+                None => std::future::pending().await,
+            }
+        };
+        let came = R::Async::select3(self.results.next(), next_request, self.alarm.until(wake));
+        match came.await {
+            Select3::First(Some(result)) => self.answered(result),
+            Select3::First(None) => Err("the connection broke"),
+            Select3::Second(Some(request)) => self.requested(request),
+            Select3::Second(None) => {
+                self.input = None;
+                self.send_held()
+            }
+            Select3::Third(()) if answer_by.is_some_and(|by| by <= wake) => {
+                Err("no answer in time")
+            }
+            Select3::Third(()) if look.is_some_and(|look| look <= wake) => {
+                let rest = self.resting.expect("it has a time to look");
+                self.rest_until(rest.end, <R::Async as AsyncRuntime>::Instant::now());
+                Ok(())
+            }
+            Select3::Third(()) => self.send_held(),
+        }
+    }
+
+    /// Sends what the backlog has, once it can wait no longer.
+    fn send_backlog(&mut self) -> Result<(), &'static str> {
+        if self.backlog.waits() {
+            let is_spare = self.input.is_some() && self.is_spare();
+            let now = self.log.runtime().now().mono;
+            self.backlog
+                .review(now, self.state.applied_index(), is_spare);
+        }
+        while self.sent.len() < BACKLOG_WINDOW
+            && (self.sent.is_empty() || self.line.conn.queued_bytes() < BACKLOG_QUEUED_BYTES_MAX)
+            && let Some(append) = self.backlog.pop()
+        {
+            self.held = None;
+            self.send(&Request::<R> {
+                vote: self.vote,
+                prev_log_id: append.prev,
+                entries: append.entries,
+                leader_commit: append.commit,
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Whether others make a majority that has all that is committed.
+    fn is_spare(&self) -> bool {
+        let (electorate, committed) = (self.electorate(), self.state.applied_index());
+        self.followers
+            .lock()
+            .is_spare(self.id, &electorate, self.vote, committed)
+    }
+
+    /// Bulk data on its way to a majority of others; what is committed already this follower is catching up with.
+    fn begins_backlog(&self, request: &Request<R>) -> bool {
+        let mut bulk = request
+            .entries
+            .iter()
+            .filter(|entry| entry_bytes(entry) >= EXTENT_PAYLOAD_BYTES_MIN);
+        bulk.any(|entry| entry.log_id.index() > self.state.applied_index()) && self.is_spare()
+    }
+
+    fn answered(&mut self, result: Appended) -> Result<(), &'static str> {
+        let sent = self.sent.pop_front().ok_or("an answer to nothing")?;
+        if result.is_ok() {
+            let took = <R::Async as AsyncRuntime>::Instant::now() - sent;
+            let asked_since = self.asks.answered(result.ok().flatten(), sent);
+            if asked_since && took > ANSWER_COUNTS {
+                return Err("an answer came too late to tell who leads");
+            }
+            let now = self.log.runtime().now().mono;
+            let mut followers = self.followers.lock();
+            followers.answered(self.id, now, took);
+            if let Ok(Some(matching)) = result {
+                let to = self.line.ends.to;
+                followers.acknowledged.note(to, self.vote, matching);
+            }
+        }
+        self.ended = result.is_err();
+        self.ready.push_back(stream_result::<R>(result));
+        Ok(())
+    }
+
+    fn requested(&mut self, request: Request<R>) -> Result<(), &'static str> {
+        if request.entries.is_empty() {
+            let now = <R::Async as AsyncRuntime>::Instant::now();
+            self.asks.asked(request.prev_log_id, now);
+        }
+        if !self.backlog.is_empty() || self.begins_backlog(&request) {
+            assert_eq!(request.vote, self.vote, "a stream is of one leadership");
+            let append = Append {
+                prev: request.prev_log_id,
+                entries: request.entries,
+                commit: request.leader_commit,
+            };
+            self.backlog.push(self.log.runtime().now().mono, append);
+            return Ok(());
+        }
+        if request.entries.is_empty() {
+            let until = <R::Async as AsyncRuntime>::Instant::now_plus(HOLD);
+            // A second one says all that the first did, and must not wait longer.
+            let until = self.held.take().map_or(until, |(_, until)| until);
+            self.held = Some((request, until));
+            return Ok(());
+        }
+        // What was held is answered together with what follows it: an answer says how far the log matches.
+        self.held = None;
+        let now = <R::Async as AsyncRuntime>::Instant::now();
+        self.rest(&request, now);
+        match self.told {
+            Some((committed, at))
+                if now < at + TELL_COMMIT && committed < request.leader_commit =>
+            {
+                let told_later = Request::<R> {
+                    vote: request.vote,
+                    prev_log_id: request.entries.last().map(|entry| entry.log_id),
+                    entries: Vec::new(),
+                    leader_commit: request.leader_commit,
+                };
+                let mut request = request;
+                request.leader_commit = committed;
+                // Along with the next entries, if such come soon after its time.
+                self.held = Some((told_later, at + TELL_COMMIT + HOLD));
+                self.send(&request)
+            }
+            _ => self.send(&request),
+        }
+    }
+
+    /// What comes next may wait for company, if the group commits without this follower.
+    fn rest(&mut self, request: &Request<R>, now: <R::Async as AsyncRuntime>::Instant) {
+        let many = request.entries.len() >= MANY_ENTRIES;
+        if !many && request.entries.iter().map(entry_bytes).sum::<usize>() < LARGE_BYTES {
+            self.rest_until(now + REST, now);
+        }
+    }
+
+    /// It waits until `end` at the latest, if the group commits without this follower until it looks again.
+    fn rest_until(
+        &mut self,
+        end: <R::Async as AsyncRuntime>::Instant,
+        now: <R::Async as AsyncRuntime>::Instant,
+    ) {
+        let mono = self.log.runtime().now().mono;
+        let mut followers = self.followers.lock();
+        let waits = now < end && followers.may_wait(self.id, &self.electorate(), mono);
+        let unless_late = followers.may_rest_for(self.state.applied_index(), mono);
+        self.resting = unless_late.filter(|_| waits).map(|span| Rest {
+            look: end.min(now + span),
+            end,
+        });
+    }
+
+    fn electorate(&self) -> Electorate {
+        Electorate {
+            leader: self.line.ends.from,
+            voters: self.state.voters(),
+        }
+    }
+
+    fn send_held(&mut self) -> Result<(), &'static str> {
+        match self.held.take() {
+            Some((held, _)) => self.send(&held),
+            None => Ok(()),
+        }
+    }
+
+    fn send(&mut self, request: &Request<R>) -> Result<(), &'static str> {
+        if falls_silent(&self.log, self.line.ends.group) {
+            return Err(DISK_STANDS_STILL);
+        }
+        let acknowledged = {
+            let followers = self.followers.lock();
+            followers.acknowledged.by(self.line.ends.to, request.vote)
+        };
+        let (head, payload) = append_head(request, acknowledged);
+        let now = <R::Async as AsyncRuntime>::Instant::now();
+        if self
+            .told
+            .is_none_or(|(committed, _)| committed < request.leader_commit)
+        {
+            self.told = Some((request.leader_commit, now));
+        }
+        self.line
+            .send(head, payload)
+            .map_err(|_| "the connection does not take more")?;
+        if let Some(last) = request.entries.last() {
+            let mono = self.log.runtime().now().mono;
+            let applied = self.state.applied_index();
+            let mut followers = self.followers.lock();
+            followers.sent(last.log_id.index(), applied, mono);
+        }
+        self.sent.push_back(now);
+        Ok(())
+    }
+}
+
+/// Instants of openraft's runtime, by distance.
+trait NowPlus: Sized {
+    fn now_plus(span: Duration) -> Self;
+}
+
+impl<I: openraft_rt::Instant> NowPlus for I {
+    fn now_plus(span: Duration) -> Self {
+        I::now() + span
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Asks;
+    use crate::raft::types::log_id;
+    use std::collections::VecDeque;
+
+    /// openraft credits an answer to all requests whose end it reaches.
+    #[test]
+    fn an_answer_is_taken_for_one_to_what_was_asked_since() {
+        let end = |index| Some(log_id(1, index));
+        let mut asks = Asks(VecDeque::new());
+        assert!(!asks.answered(end(3), 1), "nothing was asked");
+        asks.asked(end(4), 10);
+        assert!(!asks.answered(end(3), 20), "it does not reach so far");
+        assert!(!asks.answered(end(4), 20), "it was sent after that");
+        asks.asked(end(5), 30);
+        asks.asked(end(5), 40);
+        asks.asked(end(6), 50);
+        assert!(asks.answered(end(5), 35), "the second came since");
+        assert!(!asks.answered(end(5), 35), "once");
+        assert!(asks.answered(end(9), 35), "so did the third");
+    }
+}
