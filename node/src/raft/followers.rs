@@ -149,7 +149,7 @@ impl Followers {
         prompt(&&self.order[place]) && votes.count() >= electorate.followers_needed()
     }
 
-    /// Whether a voter is not needed for now: those before it make a majority with the leader, and have acknowledged to its
+    /// Whether commits need not wait for a voter: those before it make a majority with the leader, and have acknowledged to its
     /// leadership `vote` all up to `committed`. One that is silent or slow has not, as soon as anything is committed without it.
     pub(super) fn is_spare(
         &self,
