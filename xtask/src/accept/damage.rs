@@ -10,6 +10,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use nix::sys::signal::Signal;
 
 use super::bad_input::SAID_MAX;
 use super::cluster::Cluster;
@@ -42,8 +43,8 @@ const BLOCK: usize = 4096;
 /// The file whose bytes in a data file get a single wrong bit, and which of its blocks.
 const VICTIM: u64 = 55;
 const VICTIM_BLOCK: usize = 7;
-/// For so long the victim is written after a checkpoint; the next comes a second after the last.
-const UNREAD: Duration = Duration::from_millis(200);
+/// Some heartbeats of a node to its master.
+const HEARD: Duration = Duration::from_secs(3);
 const COPY: &str = r#"rm -rf "$2"; cp -a --sparse=always "$1" "$2""#;
 const COPY_LIMIT: Duration = Duration::from_secs(60);
 
@@ -321,7 +322,6 @@ fn lie(
         Ok(()) => {
             // What it serves is whole. What is not was given up for good, and comes to it anew from the others.
             kind.await_named(&log)?;
-            cluster.heal(3)?;
             kill_unread(cluster, mount)?;
             "serves the rest"
         }
@@ -340,18 +340,24 @@ fn lie(
 /// Kills the first node such that its next start reads the victim: a start reads what came since the last checkpoint.
 fn kill_unread(cluster: &mut Cluster, mount: &Mount) -> Result<()> {
     let written = || std::fs::metadata(cluster.data(0).join("state.redb"))?.modified();
-    let before = written()?;
+    // A master that has yet to hear of a lost replica says that all is well.
+    std::thread::sleep(HEARD);
+    cluster.heal(3)?;
+    // One follower of three may be spared for a while. Without the second node, the first has whatever is acknowledged.
+    cluster.signal(1, Signal::SIGSTOP)?;
     let started = Instant::now();
-    while written()? == before {
-        ensure!(started.elapsed() < SAID_MAX, "no checkpoint");
-        write(&mount.point, 0)?;
-    }
-    // Not only once: one follower of three may hear of it a little later.
-    let started = Instant::now();
-    while started.elapsed() < UNREAD {
+    loop {
+        let before = written()?;
         write(&mount.point, VICTIM)?;
+        cluster.signal(0, Signal::SIGSTOP)?;
+        if written()? == before {
+            break;
+        }
+        cluster.signal(0, Signal::SIGCONT)?;
+        ensure!(started.elapsed() < COPY_LIMIT, "checkpoints never pause");
     }
-    cluster.kill(0)
+    cluster.kill(0)?;
+    cluster.signal(1, Signal::SIGCONT)
 }
 
 /// Everything is as it was written, and more can be.
