@@ -7,6 +7,7 @@ use bytes::Bytes;
 use polyfs_core::ids::GroupId;
 use polyfs_core::request::Space;
 use polyfs_node::runtime::Lane;
+use polyfs_store::disk::Dir as _;
 use polyfs_store::wal::LogConfig;
 
 use crate::support::world::*;
@@ -121,5 +122,25 @@ fn a_follower_that_was_sent_more_than_its_log_holds_catches_up() {
         world.fabric.let_disk_go_on(&slow);
         world.converge().await;
         all_run(&world);
+    });
+}
+
+/// Each segment that is made costs the disk as much as one that is written, and every start reads it.
+#[test]
+fn a_log_goes_round_in_as_few_segments_as_its_load_needs() {
+    once(async {
+        let world = World::with_log(9, small()).await;
+        world.found(GroupId(20), Space::Meta).await;
+        // A segment in some ten seconds, and more than twenty of them.
+        for key in 0..240 {
+            world.put(key % 4, key, Bytes::from(vec![7; 20_000])).await;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        for (node, dir) in &world.dirs {
+            let names = dir.list().expect("its disk is well");
+            let segments = names.iter().filter(|name| name.starts_with("log-")).count();
+            assert!(segments <= 4, "node {node} has {segments} segments");
+        }
+        world.converge().await;
     });
 }

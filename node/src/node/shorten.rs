@@ -56,12 +56,12 @@ impl Span {
         }
     }
 
-    /// Up to where it may go while the log has room; `holds_data` when much file data is kept for logs alone.
-    fn spare(&self, holds_data: bool) -> u64 {
+    /// Up to where it may go while the log has room; up to `wanted` its entries take space that is better used anew.
+    fn spare(&self, wanted: u64) -> u64 {
         // What a member lacks stays in its leader's log: a snapshot would cost far more.
         let all_have = self.slowest.unwrap_or(u64::MAX).min(self.applied);
         let old = self.is_long().then(|| self.applied - LOG_ENTRIES_KEPT);
-        old.max(holds_data.then_some(all_have)).unwrap_or(0)
+        old.unwrap_or(0).max(wanted.min(all_have))
     }
 
     /// Whether it is to go, but for its last entries, which nobody who was heard of lacks more of.
@@ -101,8 +101,8 @@ impl Trail {
 }
 
 impl<R: Runtime> Node<R> {
-    /// Lets openraft purge what a checkpoint has made unnecessary: of long logs, and of all when the log needs room or
-    /// holds file data that nothing else refers to any more.
+    /// Lets openraft purge what a checkpoint has made unnecessary: of long logs, of those that would make the node's log
+    /// grow, and of all when it needs room or holds file data that nothing else refers to any more.
     pub(super) async fn shorten_logs(&self, trail: &mut Trail) {
         let kept = self.inner.ground.state.kept_by_log();
         let tight = self.inner.ground.log.pressure() > Pressure::None
@@ -114,11 +114,16 @@ impl<R: Runtime> Node<R> {
         // Before the disk is full: by then writers would be told so.
         let can_keep = kept < self.room().free && !cfg!(planted = "follower_purges_at_once");
         let (now, mut reached) = (self.runtime().now().mono, BTreeMap::new());
+        // A segment that is made costs the disk as much as one that is written, and every start reads it.
+        let in_the_way = self.inner.ground.log.in_the_way();
         for group in self.groups() {
             let (id, raft) = (group.replica().group(), group.replica().raft());
             let span = Span::of(&raft.metrics().borrow_watched());
             reached.insert(id, span.applied);
-            let spare = span.spare(kept > KEPT_BYTES_MAX);
+            let spare = span.spare(match kept > KEPT_BYTES_MAX {
+                true => span.applied,
+                false => in_the_way.get(&id).copied().unwrap_or(0),
+            });
             let spare = match span.slowest {
                 _ if tight => span.applied,
                 None if can_keep => spare.min(trail.settled(now, id)),

@@ -151,6 +151,8 @@ pub(super) struct Books<R: Runtime> {
     committed: BTreeMap<GroupId, (u64, Bytes)>,
     last_ticket: Ticket,
     writing_since: Option<Instant>,
+    /// Nothing is carried forward before this.
+    carry_from: Instant,
     /// The log is full, and staged entries wait until it is not.
     no_room: bool,
     /// Who waits for room on the disk, and since when.
@@ -231,6 +233,7 @@ impl<R: Runtime> SharedLog<R> {
             committed: BTreeMap::new(),
             last_ticket: Ticket(0),
             writing_since: None,
+            carry_from: Instant::default(),
             no_room: false,
             no_disk: BTreeMap::new(),
             failure: None,
@@ -387,6 +390,12 @@ impl<R: Runtime> SharedLog<R> {
     pub fn holders(&self) -> Vec<GroupId> {
         let holders = self.books().index.holders();
         holders.into_iter().map(|(group, ..)| group).collect()
+    }
+
+    /// Up to which index groups would have to be purged for the log not to grow; empty while it is not about to.
+    #[must_use]
+    pub fn in_the_way(&self) -> BTreeMap<GroupId, u64> {
+        self.books().index.in_the_way()
     }
 
     /// Waits until the log needs room: a checkpoint is due; for one task.

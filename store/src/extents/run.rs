@@ -82,19 +82,13 @@ impl RunSet {
 
     /// The runs of this set that overlap `run`, whole.
     fn overlapping(&self, run: BlockRun) -> Vec<BlockRun> {
-        let before = self
-            .runs
-            .range((run.file, 0)..(run.file, run.first))
-            .next_back();
-        let inside = self
-            .runs
-            .range((run.file, run.first)..(run.file, run.end()));
-        before
-            .into_iter()
-            .chain(inside)
+        let before_end = self.runs.range(..(run.file, run.end())).rev();
+        let mut found: Vec<_> = before_end
             .map(|(&(file, first), &count)| BlockRun { file, first, count })
-            .filter(|found| found.end() > run.first)
-            .collect()
+            .take_while(|found| found.file == run.file && found.end() > run.first)
+            .collect();
+        found.reverse();
+        found
     }
 
     /// The parts of `run` that are in this set.

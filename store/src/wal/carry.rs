@@ -4,6 +4,8 @@
 //! little is copied into the queue, again as new records; much is left, and its holders are named for the node to
 //! purge. A copy counts instead of the original only when it is durable. Deliberately reads no disk itself.
 
+use std::collections::BTreeMap;
+
 use polyfs_core::ids::GroupId;
 
 use super::Ticket;
@@ -11,6 +13,9 @@ use super::group::{GroupLog, Release};
 use super::index::{Found, LogIndex, Pressure, Queued, look};
 use super::record::{LogEntry, Record};
 use super::segment::SegmentId;
+
+/// Quiet groups together hold no more than this part of a segment: some hundred entries, each of which may cost a read.
+const QUIET_PART: u64 = 512;
 
 /// A segment whose content is on its way to the log's end.
 #[derive(Clone, Copy, Debug)]
@@ -68,6 +73,23 @@ impl LogIndex {
         if self.disk_is_full { 0 } else { more }
     }
 
+    /// Up to which index groups would have to be purged for the log not to grow when it begins its next segment; empty while
+    /// it has enough. Those that hold least are carried instead: a member that is away needs no snapshot of them then.
+    #[must_use]
+    pub fn in_the_way(&self) -> BTreeMap<GroupId, u64> {
+        if self.layout.reusable > self.config.segments_spare || cfg!(planted = "log_grows_unneeded")
+        {
+            return BTreeMap::new();
+        }
+        let (mut holders, mut carried) = (self.holders(), 0);
+        holders.sort_by_key(|(_, bytes, _)| *bytes);
+        let heavy = holders.into_iter().skip_while(|(_, bytes, _)| {
+            carried += bytes;
+            carried <= self.segment_bytes / QUIET_PART
+        });
+        heavy.map(|(group, _, upto)| (group, upto)).collect()
+    }
+
     /// What to copy so that the oldest segment becomes free; None when there is room, when it is under way, or when it
     /// would be too much (then [`Self::holders`] are to be purged, or a segment made). Load its stored entries
     /// and hand both to [`Self::carry`].
@@ -82,9 +104,9 @@ impl LogIndex {
         // Cheaper than another segment: little; when there can be no other: up to half.
         let part = if self.growable() > 0 { 16 } else { 2 };
         let bytes = self.live.bytes(segment);
-        // Early enough that appends are not refused meanwhile.
+        // Early enough that no segment is made, and no append refused, meanwhile.
         let wanted = if self.growable() > 0 {
-            self.config.segments_spare
+            self.config.segments_spare + 1
         } else {
             self.high() + 1
         };

@@ -5,17 +5,22 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use polyfs_store::wal::{Found, NewSegment, Pressure};
 
 use super::{DISK_FULL_PAUSE, Inner};
 use crate::runtime::{Lane, Runtime};
 
+/// What could not be read is tried again after this: batches wait for each try.
+const CARRY_PAUSE: Duration = Duration::from_secs(1);
+
 impl<R: Runtime> Inner<R> {
     /// P10: what quiet groups still need of the oldest segment is copied to the log's end, so that the segment can be
     /// written anew.
     pub(super) async fn carry_forward(self: &Arc<Self>) {
-        if cfg!(planted = "nothing_carried_forward") {
+        let pauses = self.runtime.now().mono < self.books.lock().carry_from;
+        if pauses || cfg!(planted = "nothing_carried_forward") {
             return;
         }
         let Some(mut plan) = self.books.lock().index.plan_carry() else {
@@ -42,8 +47,11 @@ impl<R: Runtime> Inner<R> {
         books.writing_since = before;
         match loaded {
             Ok(entries) => books.index.carry(&plan, entries),
-            // Purged meanwhile, or damaged: then whoever reads it says so; the next batch tries again.
-            Err(error) => tracing::warn!(%error, ?group_of, "nothing is carried forward"),
+            // Purged meanwhile, or damaged: then whoever reads it says so.
+            Err(error) => {
+                books.carry_from = self.runtime.now().mono + CARRY_PAUSE;
+                tracing::warn!(%error, ?group_of, "nothing is carried forward");
+            }
         }
     }
 

@@ -302,3 +302,21 @@ fn the_default_log_works_and_replays() {
     assert_eq!(says, rig.now);
     assert_eq!(rig.reopen().says(), says);
 }
+
+#[test]
+fn busy_groups_are_in_the_way_of_a_log_that_would_grow_and_quiet_ones_are_not() {
+    let mut rig = Rig::new(LogConfig {
+        segment_bytes: 64 << 10,
+        ..small()
+    });
+    rig.push(entry(2, 1, 1, in_log(1, 1))).unwrap();
+    let mut index = 0;
+    while rig.log.writer.layout().in_use.len() < 2 {
+        assert!(rig.log.index.in_the_way().is_empty());
+        index += 1;
+        rig.push(entry(1, index, 1, in_log(3000, 1))).unwrap();
+        rig.turn().unwrap();
+    }
+    assert_eq!(rig.log.index.holders().len(), 2);
+    assert_eq!(rig.log.index.in_the_way(), [(GroupId(1), index - 1)].into());
+}

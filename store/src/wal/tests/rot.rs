@@ -177,7 +177,13 @@ fn a_flip_in_the_very_last_batch_is_a_torn_tail_if_no_mark_followed() {
 
 #[test]
 fn a_lost_segment_and_a_damaged_segment_header_are_corruption() {
-    let (dir, config, batches) = grown(1);
+    // Only a later segment can tell of it. A log without its newest is an older log: the state and the leaders tell that.
+    let spans_two = |batches: &[Place]| {
+        batches
+            .iter()
+            .any(|place| place.header.segment != batches[0].header.segment)
+    };
+    let (dir, config, batches) = (1..20).map(grown).find(|log| spans_two(&log.2)).unwrap();
     let needed = batches[0].header.segment.to_string();
     let image = dir.image(&needed);
     let affected = Affected::All;
