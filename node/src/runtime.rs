@@ -45,6 +45,11 @@ pub trait Runtime: Clone + Send + Sync + 'static {
     fn rest(&self, span: Duration) -> impl Future<Output = ()> + Send {
         self.sleep(span)
     }
+    /// Lets go first what is ready on this thread, and what that makes ready, within bounds. For work that nobody waits for;
+    /// where computing takes no time there is nothing to gain by it.
+    fn give_way(&self) -> impl Future<Output = ()> + Send {
+        std::future::ready(())
+    }
 }
 
 /// A thread of its own for blocking work, in production.

@@ -111,6 +111,11 @@ impl Runtime for TokioRuntime {
     fn rest(&self, span: Duration) -> impl Future<Output = ()> + Send {
         Tokio::sleep_until(grid::next(TokioInstant::now() + span, grid::SLOT))
     }
+
+    fn give_way(&self) -> impl Future<Output = ()> + Send {
+        // It comes back when tokio next looks for events: with nothing else to do, or after 61 turns.
+        tokio::task::yield_now()
+    }
 }
 
 /// Lets the tasks that are ready go first, and those that they make ready: what a leader writes to its own log it also

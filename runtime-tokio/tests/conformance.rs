@@ -6,6 +6,7 @@
 )]
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::Bytes;
@@ -345,4 +346,27 @@ fn work_that_panics_ends_the_process() {
         .unwrap();
     assert_eq!(output.status.signal(), Some(libc::SIGABRT), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("a law"));
+}
+
+/// From an append to its acknowledgement a follower's tasks take a dozen turns.
+#[test]
+fn who_gives_way_comes_after_a_chain_of_tasks_but_not_after_an_endless_one() {
+    fn chain(runtime: TokioRuntime, left: Arc<AtomicU32>) {
+        runtime.clone().spawn(async move {
+            if left.fetch_sub(1, Ordering::Relaxed) > 1 {
+                chain(runtime, left);
+            }
+        });
+    }
+    for (turns, ends_first) in [(20, true), (u32::MAX, false)] {
+        run(async move {
+            let polite = tokio::spawn(async move {
+                let (runtime, left) = (TokioRuntime::new(), Arc::new(AtomicU32::new(turns)));
+                chain(runtime.clone(), left.clone());
+                runtime.give_way().await;
+                left.load(Ordering::Relaxed) == 0
+            });
+            assert_eq!(polite.await.unwrap(), ends_first);
+        });
+    }
 }

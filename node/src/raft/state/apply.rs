@@ -59,6 +59,10 @@ impl<R: Runtime> GroupState<R> {
         &self,
         mut entries: Vec<EntryResponder<TypeConfig<R>>>,
     ) -> io::Result<()> {
+        // A follower hears of commits along with the next entries, and its leader waits for those to be logged.
+        if entries.iter().all(|(_, responder)| responder.is_none()) {
+            self.log.runtime().give_way().await;
+        }
         while let Some((first, _)) = entries.first() {
             let ended = self.log.entered(self.group, first.log_id.index()).await;
             let before = ended.map_err(io::Error::other)?;
