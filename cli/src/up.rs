@@ -65,6 +65,11 @@ async fn up(options: &Up, addresses: &Addresses, data: &Path) -> anyhow::Result<
     let first = nodes.first_mut().context("there is at least one node")?;
     let (node, over) = (first.node.clone(), first.over());
     let result = mount_and_serve(node, over, &options.mountpoint, &mut end).await;
+    if options.listen.is_some() && matches!(result, Ok(Ended::Unmounted)) {
+        tracing::warn!(
+            "unmounted: this node and its waypoint end too; run polyfs up again if other nodes count on them"
+        );
+    }
     for serving in nodes {
         serving.stop().await;
     }

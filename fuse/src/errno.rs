@@ -3,7 +3,7 @@
 use fuser::Errno;
 use polyfs_core::error::FsError;
 
-/// The number the kernel wants for an error.
+/// The number the kernel wants for an error. EIO tells a program nothing, so the log says more.
 pub(crate) fn errno(error: FsError) -> Errno {
     match error {
         FsError::NotFound => Errno::ENOENT,
@@ -32,6 +32,11 @@ pub(crate) fn errno(error: FsError) -> Errno {
         FsError::Loop => Errno::ELOOP,
         FsError::Unsupported => Errno::EOPNOTSUPP,
         FsError::Busy => Errno::EBUSY,
-        FsError::Io => Errno::EIO,
+        FsError::Io => {
+            tracing::warn!(
+                "a call fails with EIO: the cluster did not answer in time, or data is damaged or lost; see polyfs status"
+            );
+            Errno::EIO
+        }
     }
 }
