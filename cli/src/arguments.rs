@@ -24,7 +24,8 @@ pub(crate) struct Invocation {
     /// Read flags from this TOML file; its keys are the flags' names. What is typed wins over it, and it over the environment.
     #[arg(long, global = true, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// What to log on stderr: a level (error, warn, info, debug, trace) or a filter such as polyfs_node=debug.
+    /// What to log on stderr: a level (error, warn, info) or a filter such as warn,polyfs=info. In a release build debug and
+    /// trace mean info.
     #[arg(long, global = true, value_name = "FILTER", env = "POLYFS_LOG", value_parser = values::log_filter)]
     pub(crate) log: Option<String>,
     #[command(subcommand)]
@@ -41,7 +42,7 @@ pub(crate) enum Command {
     Waypoint(WaypointOptions),
     /// Mount a cluster's filesystem on this machine.
     Mount(Mount),
-    /// Unmount a filesystem.
+    /// Unmount a filesystem. If `polyfs up` mounted it, that ends too, with its node and its waypoint.
     Umount(Umount),
     /// Say how a cluster is doing, and why.
     Status(Ask),

@@ -38,7 +38,7 @@ impl Door {
             UnixListener::from_std(listener)
         };
         let listener = listen()
-            .inspect_err(|error| tracing::debug!(%error, "who unmounts can't wait"))
+            .inspect_err(|error| tracing::info!(%error, "who unmounts can't wait"))
             .ok()?;
         Some(Self {
             listener: Some(listener),

@@ -5,6 +5,7 @@
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
+use tracing::level_filters::{LevelFilter, STATIC_MAX_LEVEL};
 use tracing_subscriber::EnvFilter;
 
 /// The longest host name (RFC 1035), in bytes.
@@ -93,13 +94,26 @@ pub(crate) fn log_filter(text: &str) -> Result<String, String> {
     let mut words = parts.filter(|part| !part.is_empty() && !part.contains(['=', '[']));
     if let Some(word) = words.find(|word| !LEVELS.contains(&word.to_ascii_lowercase().as_str())) {
         return Err(format!(
-            "{word:?} is no level: write error, warn, info, debug, trace or off, or PART=LEVEL such as polyfs_node=debug"
+            "{word:?} is no level: write error, warn, info or off, or PART=LEVEL such as polyfs_node=info"
         ));
     }
-    match EnvFilter::try_new(text) {
-        Ok(_) => Ok(text.to_owned()),
+    let text = at_most(STATIC_MAX_LEVEL, text);
+    match EnvFilter::try_new(&text) {
+        Ok(_) => Ok(text),
         Err(error) => Err(error.to_string()),
     }
+}
+
+/// Who asks for more than a build has gets all that it has.
+fn at_most(most: LevelFilter, filter: &str) -> String {
+    let lowered = filter.split(',').map(|part| {
+        let (of, level) = part.split_at(part.rfind('=').map_or(0, |at| at + 1));
+        match level.trim().parse::<LevelFilter>() {
+            Ok(level) if level > most => format!("{of}{most}"),
+            _ => part.to_owned(),
+        }
+    });
+    lowered.collect::<Vec<_>>().join(",")
 }
 
 /// A failure domain.
@@ -168,13 +182,23 @@ mod tests {
     }
 
     #[test]
+    fn a_level_that_a_build_lacks_is_its_finest() {
+        let asked = "DEBUG,polyfs=trace,openraft=warn";
+        assert_eq!(
+            at_most(LevelFilter::INFO, asked),
+            "info,polyfs=info,openraft=warn"
+        );
+        assert_eq!(at_most(LevelFilter::TRACE, asked), asked);
+    }
+
+    #[test]
     fn a_log_filter_names_levels() {
         for good in [
             "",
             "warn",
             "INFO",
             "warn,openraft=error",
-            "polyfs_node::raft=debug",
+            "polyfs_node::raft=info",
         ] {
             assert_eq!(log_filter(good).as_deref(), Ok(good));
         }

@@ -52,7 +52,7 @@ impl Filesystem for Adapter {
         ];
         for flag in wanted {
             if config.add_capabilities(flag).is_err() {
-                tracing::debug!(?flag, "this kernel does not offer a capability");
+                tracing::info!(?flag, "this kernel does not offer a capability");
             }
         }
         let maps = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);

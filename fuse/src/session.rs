@@ -258,7 +258,7 @@ fn drop_name(notifier: &Notifier, (dir, name): &Place) {
     if let Err(error) = notifier.inval_entry(*dir, name)
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::debug!(?dir, ?name, %error, "the kernel could not be told to drop a name");
+        tracing::info!(?dir, ?name, %error, "the kernel could not be told to drop a name");
     }
 }
 
@@ -267,7 +267,7 @@ fn drop_pages(notifier: &Notifier, number: INodeNo) {
     if let Err(error) = notifier.inval_inode(number, 0, 0)
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::debug!(?number, %error, "the kernel could not be told to drop an inode");
+        tracing::info!(?number, %error, "the kernel could not be told to drop an inode");
     }
 }
 
@@ -279,7 +279,7 @@ fn drop_attr(notifier: Notifier, numbers: Numbers) -> impl Fn(Ino) + Send + Sync
         if let Err(error) = notifier.inval_inode(numbers.number(ino), -1, 0)
             && error.kind() != io::ErrorKind::NotFound
         {
-            tracing::debug!(?ino, %error, "the kernel could not be told to drop attributes");
+            tracing::info!(?ino, %error, "the kernel could not be told to drop attributes");
         }
     }
 }
@@ -291,7 +291,7 @@ fn raise_read_ahead(path: &Path) {
     };
     let setting = format!("/sys/class/bdi/{device}/read_ahead_kb");
     if let Err(error) = std::fs::write(&setting, READ_AHEAD_KIB.to_string()) {
-        tracing::debug!(setting, %error, "the kernel's read-ahead stays as it is");
+        tracing::info!(setting, %error, "the kernel's read-ahead stays as it is");
     }
 }
 

@@ -342,7 +342,7 @@ impl<R: Runtime> Access<R> {
                         return true;
                     }
                 }
-                Err(error) => tracing::debug!(address, %error, "a member is not there"),
+                Err(error) => tracing::info!(address, %error, "a member is not there"),
             }
         }
         false

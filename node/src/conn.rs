@@ -235,7 +235,7 @@ impl Conn {
         };
         if let Err(refused) = self.send(&Message::Reply { id, body }, payload) {
             // The asker's deadline covers it.
-            tracing::debug!(%refused, "an answer was not sent");
+            tracing::info!(%refused, "an answer was not sent");
         }
     }
 
@@ -285,7 +285,7 @@ impl Conn {
                 Outgoing::Rest => None,
             });
             if let Err(error) = sender.send(frames.collect()).await {
-                tracing::debug!(%error, "a connection broke");
+                tracing::info!(%error, "a connection broke");
                 break;
             }
             // Only now may somebody else send.
@@ -310,7 +310,7 @@ impl Conn {
             let message = match received {
                 Ok(frame) => Message::of(frame),
                 Err(error) => {
-                    tracing::debug!(%error, "a connection ended");
+                    tracing::info!(%error, "a connection ended");
                     break;
                 }
             };

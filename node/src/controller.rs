@@ -168,7 +168,7 @@ impl<R: Runtime> Master<R> {
 
     /// What is lost on the way comes again.
     fn direct(self: &Arc<Self>, node: NodeId, directives: Vec<Directive>) {
-        tracing::debug!(%node, ?directives, "directing");
+        tracing::info!(%node, ?directives, "directing");
         if node == self.node.identity().node {
             return self.node.obey(directives);
         }
@@ -186,7 +186,7 @@ impl<R: Runtime> Master<R> {
         let master = Arc::clone(self);
         self.node.runtime().spawn(async move {
             for entry in entries {
-                tracing::debug!(?entry, "proposing");
+                tracing::info!(?entry, "proposing");
                 master.propose(entry).await;
             }
             master.end_proposing();

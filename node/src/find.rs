@@ -192,7 +192,7 @@ impl<R: Runtime> Finder<R> {
             if self.runtime.now().mono + PAUSE >= give_up {
                 return Err(error);
             }
-            tracing::debug!(%error, "no cluster was found yet");
+            tracing::info!(%error, "no cluster was found yet");
             self.runtime.sleep(PAUSE).await;
         }
     }

@@ -223,7 +223,7 @@ impl<R: Runtime> Node<R> {
         if self.known().in_touch(now) {
             self.obey(directives);
         } else {
-            tracing::debug!(?directives, "may be old news: not carried out");
+            tracing::info!(?directives, "may be old news: not carried out");
         }
     }
 

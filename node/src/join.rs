@@ -233,7 +233,7 @@ impl<R: Runtime> Driver<R> {
             let reply = match ask(&runtime, &address, request).await {
                 Ok(reply) => Some(reply),
                 Err(error) => {
-                    tracing::debug!(waypoint = address, %error, "no answer from a waypoint");
+                    tracing::info!(waypoint = address, %error, "no answer from a waypoint");
                     None
                 }
             };
@@ -360,7 +360,7 @@ fn introduce<R: Runtime>(node: &Node<R>, addresses: Vec<String>) {
         let links = node.links().clone();
         node.runtime().spawn(async move {
             if let Err(error) = links.introduce(&address).await {
-                tracing::debug!(address, %error, "a member does not answer at a new address");
+                tracing::info!(address, %error, "a member does not answer at a new address");
             }
         });
     }

@@ -249,7 +249,7 @@ impl<R: Runtime> Links<R> {
         match error {
             None => peer.failures = 0,
             Some(error) => {
-                tracing::debug!(%node, address, %error, "could not connect");
+                tracing::info!(%node, address, %error, "could not connect");
                 let pause = BACKOFF_MIN * 2_u32.pow(peer.failures.min(10));
                 peer.failures += 1;
                 peer.not_before = self.inner.runtime.now().mono + pause.min(BACKOFF_MAX);
@@ -320,9 +320,9 @@ impl<R: Runtime> Links<R> {
                             match R::Async::timeout(GREETING, greeted).await {
                                 Ok(Ok(())) => {}
                                 Ok(Err(error)) => {
-                                    tracing::debug!(from, %error, "a connection was not made");
+                                    tracing::info!(from, %error, "a connection was not made");
                                 }
-                                Err(_) => tracing::debug!(from, "no greeting in time"),
+                                Err(_) => tracing::info!(from, "no greeting in time"),
                             }
                             drop(waiting);
                         });

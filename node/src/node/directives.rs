@@ -77,7 +77,7 @@ impl<R: Runtime> Node<R> {
             }
             let node = self.clone();
             self.runtime().spawn(async move {
-                tracing::debug!(?directive, "carrying out");
+                tracing::info!(?directive, "carrying out");
                 if let Err(error) = node.carry_out(directive).await {
                     tracing::warn!(%group, %error, "a directive could not be carried out");
                 }
@@ -111,7 +111,7 @@ impl<R: Runtime> Node<R> {
                     let change = ChangeMembers::RemoveNodes(gone);
                     let changed = leader.raft().change_membership(change, false).await;
                     // It comes again while it is needed.
-                    drop(changed.inspect_err(|error| tracing::debug!(%group, %error, "not yet")));
+                    drop(changed.inspect_err(|error| tracing::info!(%group, %error, "not yet")));
                 }
                 Ok(())
             }
@@ -159,7 +159,7 @@ impl<R: Runtime> Node<R> {
         }
         let added = leader.raft().add_learner(replica.0, (), false).await;
         // It comes again while it is needed.
-        drop(added.inspect_err(|error| tracing::debug!(%group, %error, "not yet")));
+        drop(added.inspect_err(|error| tracing::info!(%group, %error, "not yet")));
         Ok(())
     }
 
@@ -210,7 +210,7 @@ impl<R: Runtime> Node<R> {
         let goal: BTreeSet<u64> = voters.iter().map(|replica| replica.0).collect();
         let changed = leader.raft().change_membership(goal, false).await;
         if let Err(error) = changed {
-            tracing::debug!(%group, %error, "the voters are not changed yet");
+            tracing::info!(%group, %error, "the voters are not changed yet");
         }
     }
 

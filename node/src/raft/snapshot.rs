@@ -125,7 +125,7 @@ async fn carry<R: Runtime>(
         match send_pieces(network, vote, meta, view, lineage, there).await {
             Ok(vote) => return Ok(vote),
             Err(Broken::Way(why)) => {
-                tracing::debug!(why, "a snapshot's way broke; it goes on where it was");
+                tracing::info!(why, "a snapshot's way broke; it goes on where it was");
             }
             Err(Broken::Source(error)) => {
                 // Trying again would read the same bytes: this replica can't be the source (P1).

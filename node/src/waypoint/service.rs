@@ -151,8 +151,8 @@ impl<R: Runtime> Service<R> {
                         let served = R::Async::timeout(PATIENCE, service.serve(sender, receiver));
                         match served.await {
                             Ok(Ok(())) => {}
-                            Ok(Err(error)) => tracing::debug!(from, %error, "a connection ended"),
-                            Err(_) => tracing::debug!(from, "no question in time"),
+                            Ok(Err(error)) => tracing::info!(from, %error, "a connection ended"),
+                            Err(_) => tracing::info!(from, "no question in time"),
                         }
                         drop(open);
                     });

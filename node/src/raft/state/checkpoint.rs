@@ -98,7 +98,7 @@ impl<R: Runtime> SharedState<R> {
         loop {
             match self.checkpoint(log).await {
                 Err(error) if error.passes() && wanted() => {
-                    tracing::debug!(%error, "no checkpoint yet");
+                    tracing::info!(%error, "no checkpoint yet");
                     self.inner.runtime.sleep(CHECKPOINT_RETRY).await;
                 }
                 made => return made.map(drop),
