@@ -9,7 +9,9 @@
 //! rule of the protocol: what is right is said by the reference filesystem and the audit.
 #![warn(missing_docs)]
 
+pub mod alarms;
 pub mod cluster;
+mod marks;
 pub mod sequences;
 mod verdict;
 pub mod workload;

@@ -32,6 +32,8 @@ use polyfs_store::wal::LogConfig;
 use rand::SeedableRng as _;
 use rand_chacha::ChaCha8Rng;
 
+use crate::alarms::Alarms;
+use crate::marks::Seen;
 use crate::verdict;
 use crate::workload::{Failure, Notes, Seat, User};
 
@@ -53,6 +55,8 @@ pub struct Run {
     pub root: Ino,
     /// What the audit found at the end.
     pub findings: Vec<String>,
+    /// Errors that were logged.
+    pub alarms: Alarms,
     /// Its fingerprint.
     pub trace: Trace,
     /// Its events in words, when they were asked for.
@@ -88,6 +92,8 @@ pub fn run(seed: u64, keep_text: bool) -> Run {
         if keep_text {
             world.keep_trace_text();
         }
+        let seen = Seen::default();
+        let _listening = seen.listen();
         let (shared, machine) = (Shared::default(), world.machine("one"));
         slow_down(&world, &machine);
         // Inline files, then chunks.
@@ -118,6 +124,7 @@ pub fn run(seed: u64, keep_text: bool) -> Run {
             history: shared.notes.history(),
             root,
             findings,
+            alarms: seen.alarms(),
             trace: world.trace(),
             text: world.trace_text(),
             ended: shared.notes.ended(),
@@ -283,6 +290,7 @@ impl Run {
         if self.ended < CALLS_MIN {
             return Err(format!("only {} calls ended", self.ended));
         }
-        verdict::judge(&self.history, self.root)
+        verdict::judge(&self.history, self.root)?;
+        self.alarms.judge(&[])
     }
 }

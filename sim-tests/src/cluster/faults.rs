@@ -154,6 +154,20 @@ impl Fault {
         }
     }
 
+    /// Words of the errors that may be logged for it: a replica stops at what its disk says, and is then asked in vain.
+    pub(super) fn alarms(self) -> &'static [&'static str] {
+        match self {
+            Self::SyncFails | Self::Rot => &[
+                "std::io::error::Error",
+                "IOFlushed error",
+                "raft stopped",
+                "from RaftCore",
+                "to RaftCore",
+            ],
+            _ => &[],
+        }
+    }
+
     /// Whether what it hits must not be needed: there may be no room, or nothing left, where it was.
     pub(super) fn needs_others(self) -> bool {
         matches!(self, Self::Full | Self::Rot | Self::SetBack)
@@ -234,6 +248,7 @@ impl Course {
     }
 
     async fn strike(&self, fault: Fault, number: usize) {
+        self.struck.lock().push(fault);
         let node = &self.machines.nodes[number];
         match fault {
             Fault::NodeCrash | Fault::LeaderCrash => self.cut_power(number).await,

@@ -18,7 +18,7 @@ use polyfs_node::raft::types::Vote;
 use polyfs_node::raft::witness::Granted;
 use polyfs_runtime_sim::SimRuntime;
 
-use super::marks::Seen;
+use crate::marks::Seen;
 
 /// What was promised and broken. Clones are the same.
 #[derive(Clone, Default)]

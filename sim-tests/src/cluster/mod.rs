@@ -13,7 +13,6 @@ mod atlas;
 mod comparison;
 mod faults;
 mod laws;
-mod marks;
 mod plan;
 mod programs;
 mod recovery;
@@ -35,11 +34,13 @@ use polyfs_node::node::Node;
 use polyfs_node::runtime::Lane;
 use polyfs_runtime_sim::{Image, LinkSettings, Machine, SimRuntime, Survivors, Trace, World};
 
+use crate::alarms::Alarms;
+use crate::marks::Seen;
 use crate::verdict;
 use crate::workload::{Failure, Notes, Seat};
 
+pub use crate::marks::Marks;
 pub use faults::Fault;
-pub use marks::Marks;
 pub use plan::Plan;
 pub(crate) use programs::audit;
 
@@ -65,10 +66,14 @@ pub struct Run {
     pub findings: Vec<String>,
     /// What went wrong, and when.
     pub faults: Vec<(Duration, String)>,
+    /// The kinds of those faults.
+    pub struck: Vec<Fault>,
     /// Calls that failed with EIO.
     pub failures: Vec<Failure>,
     /// Mounts that stood still or were cut off.
     pub disturbed: BTreeSet<Seat>,
+    /// Errors that were logged.
+    pub alarms: Alarms,
     /// Its fingerprint.
     pub trace: Trace,
     /// Its events in words, when they were asked for.
@@ -124,7 +129,7 @@ struct Shared {
     /// How many did.
     renewed: Arc<Mutex<usize>>,
     laws: laws::Laws,
-    seen: marks::Seen,
+    seen: Seen,
 }
 
 impl Shared {
@@ -231,6 +236,7 @@ struct Course {
     /// What is on a new disk.
     empty: Image,
     disturbed: Mutex<BTreeSet<Seat>>,
+    struck: Mutex<Vec<Fault>>,
 }
 
 /// Runs a seed, and keeps its events as text if asked to.
@@ -285,6 +291,7 @@ impl Course {
             machines,
             chronicle: Chronicle(Arc::clone(&plan), Mutex::default()),
             disturbed: Mutex::default(),
+            struck: Mutex::default(),
             plan,
         }
     }
@@ -370,12 +377,14 @@ impl Course {
             findings,
             faults: self.chronicle.1.lock().clone(),
             failures: self.shared.notes.failures(),
+            struck: self.struck.into_inner(),
             disturbed: self.disturbed.into_inner(),
             trace: self.world.trace(),
             text: self.world.trace_text(),
             ended: self.shared.notes.ended(),
             formed,
             served,
+            alarms: self.shared.seen.alarms(),
             marks: self.shared.seen.marks(),
             took: self.world.now(),
             clusters,
@@ -476,7 +485,17 @@ impl Run {
         if !unexcused.is_empty() {
             return Err(format!("calls failed: {unexcused:#?}"));
         }
-        verdict::judge(&self.history, self.root)
+        verdict::judge(&self.history, self.root)?;
+        self.alarms.judge(&self.expected_alarms())
+    }
+
+    fn expected_alarms(&self) -> Vec<&'static str> {
+        let alarms = self.struck.iter().flat_map(|fault| fault.alarms());
+        let mut expected: Vec<_> = alarms.copied().collect();
+        if self.plan.nodes < 3 || !self.disturbed.is_empty() {
+            expected.push("writes could not be saved");
+        }
+        expected
     }
 
     /// Leases run out where nobody can renew them: at a mount that stood still or was cut off, and when the only node, or the only voter, is

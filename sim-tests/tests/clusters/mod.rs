@@ -106,11 +106,10 @@ fn child() {
     let Some(seed) = support::of_child() else {
         return;
     };
-    let run = cluster::run(seed, std::env::var_os(support::TRACE).is_some());
-    support::tell(run.trace.hash, run.trace.events, &run.text);
+    support::tell(&cluster::run(seed, true).text);
 }
 
 #[test]
 fn same_seed_same_trace() {
-    support::assert_same_trace(support::wanted(DEFAULT).start, "clusters::child");
+    support::assert_same_traces(support::wanted(DEFAULT), "clusters::child");
 }

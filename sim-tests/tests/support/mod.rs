@@ -5,10 +5,12 @@ use std::process::Command;
 
 /// Set in a child: the seed it runs.
 pub(crate) const CHILD: &str = "POLYFS_SIM_CHILD";
-/// Where a child writes what happened, an event a line, if anywhere.
-pub(crate) const TRACE: &str = "POLYFS_TEST_TRACE";
+/// How the lines of a child begin that are its trace.
+const EVENT: &str = "event ";
+/// So many of the wanted seeds are run twice.
+const SAMPLE: usize = 3;
 /// A run has at least so many events.
-const EVENTS_MIN: u64 = 10_000;
+const EVENTS_MIN: usize = 10_000;
 
 /// POLYFS_SEED=N one, POLYFS_SEEDS=A..B several (B excluded), else `default`.
 pub(crate) fn wanted(default: Range<u64>) -> Range<u64> {
@@ -53,42 +55,58 @@ pub(crate) fn of_child() -> Option<u64> {
 }
 
 /// In a child: tells what the parent compares.
-pub(crate) fn tell(hash: u64, events: u64, text: &[String]) {
-    if let Some(path) = std::env::var_os(TRACE) {
-        std::fs::write(path, text.join("\n")).expect("the trace can be written");
+pub(crate) fn tell(trace: &[String]) {
+    println!("\n{EVENT}{}", trace.join(&format!("\n{EVENT}")));
+}
+
+/// Runs the first few seeds in two processes each, and compares every event.
+pub(crate) fn assert_same_traces(seeds: Range<u64>, child: &str) {
+    for seed in seeds.take(SAMPLE) {
+        let (one, other) = (in_child(seed, child), in_child(seed, child));
+        assert!(one.len() >= EVENTS_MIN, "only {} events", one.len());
+        if let Some(difference) = first_difference(&one, &other) {
+            panic!("seed {seed} in two processes: {difference}");
+        }
     }
-    println!("trace {hash:016x} events {events}.");
 }
 
-/// Runs a seed in two processes and compares.
-pub(crate) fn assert_same_trace(seed: u64, child: &str) {
-    let (first, events) = in_child(seed, child);
-    assert!(events >= EVENTS_MIN, "the world was busy: {events} events");
-    assert_eq!(
-        first,
-        in_child(seed, child).0,
-        "seed {seed} in two processes"
-    );
+fn first_difference(one: &[String], other: &[String]) -> Option<String> {
+    let at = (0..one.len().max(other.len())).find(|at| one.get(*at) != other.get(*at))?;
+    let [here, there] =
+        [one, other].map(|trace| trace.get(at).map_or("the end", |event| event.trim()));
+    Some(format!(
+        "event {at} is `{here}` in one and `{there}` in the other"
+    ))
 }
 
-fn in_child(seed: u64, child: &str) -> (String, u64) {
+fn in_child(seed: u64, child: &str) -> Vec<String> {
     let program = std::env::current_exe().expect("a test knows its program");
     let output = Command::new(program)
         .args(["--exact", child, "--nocapture"])
         .env(CHILD, seed.to_string())
         .output()
         .expect("a test can run itself");
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
+    let said = String::from_utf8_lossy(&output.stdout);
     assert!(
         output.status.success(),
         "seed {seed}: {said}\n{}",
         String::from_utf8_lossy(&output.stderr)
     );
-    let line = said
-        .lines()
-        .find_map(|line| line.split_once("trace ").map(|(_, rest)| rest.to_owned()))
-        .unwrap_or_else(|| panic!("a child tells its trace: {said}"));
-    let (_, events) = line.split_once("events ").expect("it tells the events");
-    let events = events.trim_end_matches('.').parse().expect("a number");
-    (line, events)
+    let events = said.lines().filter_map(|line| line.strip_prefix(EVENT));
+    events.map(str::to_owned).collect()
+}
+
+#[test]
+fn the_first_difference_of_two_traces_is_named() {
+    let trace = |events: &str| events.split(' ').map(str::to_owned).collect::<Vec<_>>();
+    let against = |other| first_difference(&trace("a b c"), &trace(other));
+    assert_eq!(against("a b c"), None);
+    assert_eq!(
+        against("a x y").as_deref(),
+        Some("event 1 is `b` in one and `x` in the other")
+    );
+    assert_eq!(
+        against("a b c d").as_deref(),
+        Some("event 3 is `the end` in one and `d` in the other")
+    );
 }

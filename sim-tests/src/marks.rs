@@ -13,6 +13,8 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::{DefaultGuard, Interest};
 use tracing::{Dispatch, Event, Level, Metadata, Subscriber};
 
+use crate::alarms::Alarms;
+
 /// How often each thing was seen.
 pub type Marks = BTreeMap<&'static str, u64>;
 
@@ -45,19 +47,38 @@ const SAID: [(&str, &str); 8] = [
 
 /// What was seen so far. Clones are the same.
 #[derive(Clone, Default)]
-pub(super) struct Seen(Arc<Mutex<Marks>>);
+pub(crate) struct Seen {
+    marks: Arc<Mutex<Marks>>,
+    alarms: Arc<Mutex<Alarms>>,
+}
 
 impl Seen {
-    pub(super) fn mark(&self, what: &'static str) {
-        *self.0.lock().entry(what).or_default() += 1;
+    pub(crate) fn mark(&self, what: &'static str) {
+        *self.marks.lock().entry(what).or_default() += 1;
     }
 
-    pub(super) fn marks(&self) -> Marks {
-        self.0.lock().clone()
+    pub(crate) fn marks(&self) -> Marks {
+        self.marks.lock().clone()
+    }
+
+    pub(crate) fn alarms(&self) -> Alarms {
+        self.alarms.lock().clone()
+    }
+
+    fn hear(&self, event: &Event<'_>) {
+        let (mut words, metadata) = (Words::default(), event.metadata());
+        event.record(&mut words);
+        if let Some((_, mark)) = SAID.iter().find(|(begin, _)| words.0.starts_with(begin)) {
+            self.mark(mark);
+        }
+        if *metadata.level() == Level::ERROR {
+            let line = format!("{}: {}", metadata.target(), words.0);
+            self.alarms.lock().0.insert(line);
+        }
     }
 
     /// Hears what is logged on this thread, where all of a run happens; whoever listened before goes on to.
-    pub(super) fn listen(&self) -> DefaultGuard {
+    pub(crate) fn listen(&self) -> DefaultGuard {
         let ear = Ear {
             seen: self.clone(),
             next: tracing::dispatcher::get_default(Dispatch::clone),
@@ -71,27 +92,30 @@ struct Ear {
     next: Dispatch,
 }
 
-fn is_ours(metadata: &Metadata<'_>) -> bool {
-    metadata.is_event()
-        && *metadata.level() <= Level::DEBUG
-        && metadata.target().starts_with("polyfs_")
+/// What the product says, and the errors of its libraries.
+fn is_heard(metadata: &Metadata<'_>) -> bool {
+    let least = match metadata.target().starts_with("polyfs_") {
+        true => Level::INFO,
+        false => Level::ERROR,
+    };
+    metadata.is_event() && *metadata.level() <= least
 }
 
 impl Subscriber for Ear {
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
-        match is_ours(metadata) {
+        match is_heard(metadata) {
             true => Interest::always(),
             false => self.next.register_callsite(metadata),
         }
     }
 
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        is_ours(metadata) || self.next.enabled(metadata)
+        is_heard(metadata) || self.next.enabled(metadata)
     }
 
     fn event(&self, event: &Event<'_>) {
-        if is_ours(event.metadata()) {
-            event.record(&mut Words(&self.seen));
+        if is_heard(event.metadata()) {
+            self.seen.hear(event);
         }
         if self.next.enabled(event.metadata()) {
             self.next.event(event);
@@ -128,17 +152,13 @@ impl Subscriber for Ear {
 }
 
 /// Finds a line's words among its fields.
-struct Words<'a>(&'a Seen);
+#[derive(Default)]
+struct Words(String);
 
-impl Visit for Words<'_> {
+impl Visit for Words {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
-        if field.name() != "message" {
-            return;
-        }
-        let words = format!("{value:?}");
-        let said = SAID.iter().find(|(begin, _)| words.starts_with(begin));
-        if let Some((_, mark)) = said {
-            self.0.mark(mark);
+        if field.name() == "message" {
+            self.0 = format!("{value:?}");
         }
     }
 }
