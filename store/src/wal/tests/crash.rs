@@ -7,7 +7,12 @@ use crate::wal::Verdict;
 /// order.
 fn run(seed: u64) -> [u64; 4] {
     let mut dice = Dice::new(seed);
-    let config = small();
+    let mut config = small();
+    if seed % 4 == 3 {
+        // So that the power often fails in a batch that begins one segment and leaves another behind. This log is never
+        // full: where one batch may fill a segment, the last one is too small a reserve.
+        (config.segment_bytes, config.segments_max) = (16 << 10, 1000);
+    }
     let mut dir = MemoryDir::new(seed);
     create(&dir, &config, LIFE).unwrap();
     let mut model = Model::default();

@@ -137,7 +137,8 @@ impl Rig {
             let entries = reader.load(plan.found.clone())?;
             index.carry(&plan, entries);
             self.carried += 1;
-        } else if let Some(wanted) = writer.wants_segment() {
+        }
+        if let Some(wanted) = writer.wants_segment() {
             writer.adopt(wanted.make(&self.dir)?);
         }
         let batch = match index.take_batch()? {
