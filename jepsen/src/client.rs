@@ -274,6 +274,11 @@ impl Client {
         matches!(locked, Some(Ok(_)))
     }
 
+    /// From now on that is a lock of flock(2), not of fcntl(2): here each excludes the other (docs/semantics.md).
+    pub(crate) fn use_flock(&mut self) {
+        self.descriptors.uses_flock = true;
+    }
+
     /// Frees that lock.
     pub(crate) fn unlock(&mut self, Open { ino, handle }: Open) {
         let (owner, start, end) = (LockOwner(handle.0), 0, u64::MAX);

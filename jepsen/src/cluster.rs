@@ -78,6 +78,8 @@ pub(crate) struct Cluster {
     /// Whether each node has a small disk of its own, which can be filled.
     own_disks: bool,
     starts: usize,
+    /// Nodes that have yet to say that they serve.
+    launched: Vec<usize>,
     /// Some node lost its data: health stays `degraded` until the master gives up who it was.
     has_ghosts: bool,
     /// Dropped last: what runs on it ends first.
@@ -104,6 +106,7 @@ impl Cluster {
             seats: (0..mounts).map(seat).collect(),
             own_disks: plan.own_disks,
             starts: 0,
+            launched: Vec::new(),
             has_ghosts: false,
             network: Network::new(1 + nodes + mounts)?,
         };
@@ -112,7 +115,7 @@ impl Cluster {
         }
         cluster.start_waypoint()?;
         (0..nodes).try_for_each(|node| cluster.launch(node))?;
-        (0..nodes).try_for_each(|node| cluster.ready(node))?;
+        cluster.ready()?;
         cluster.heal()?;
         (0..mounts).try_for_each(|mount| cluster.mount(mount))?;
         Ok(cluster)
@@ -179,6 +182,10 @@ impl Cluster {
 
     /// Leaves no room on a node's disk, which must be its own.
     pub(crate) fn fill(&self, node: usize) -> Result<()> {
+        ensure!(
+            self.own_disks,
+            "the disk of this machine is not to be filled"
+        );
         disk::fill(&self.disk(node))
     }
 
@@ -204,15 +211,18 @@ impl Cluster {
             CAPACITY,
         ];
         self.nodes[node] = Some(self.daemon(&format!("node-{node}"), machine, &arguments)?);
+        self.launched.push(node);
         Ok(())
     }
 
-    /// Waits until a launched node serves.
-    pub(crate) fn ready(&mut self, node: usize) -> Result<()> {
-        let daemon = self.nodes[node]
-            .as_mut()
-            .context("the node is not running")?;
-        daemon.wait_line("ready", START_LIMIT).map(drop)
+    /// Waits until the nodes serve that were launched.
+    pub(crate) fn ready(&mut self) -> Result<()> {
+        for node in std::mem::take(&mut self.launched) {
+            let daemon = self.nodes[node].as_mut();
+            let daemon = daemon.context("the node is not running")?;
+            daemon.wait_line("ready", START_LIMIT)?;
+        }
+        Ok(())
     }
 
     /// kill -9 of a node.

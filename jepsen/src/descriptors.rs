@@ -4,7 +4,7 @@
 //! exactly the inode that the history says, whatever its name is by now. Deliberately notes nothing.
 
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io::Write as _;
 use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
@@ -31,6 +31,8 @@ pub(crate) struct Descriptors {
     inodes: BTreeMap<Ino, OwnedFd>,
     open: BTreeMap<Handle, File>,
     next: u64,
+    /// Whole files are locked with flock(2).
+    pub(crate) uses_flock: bool,
 }
 
 type Ended = Result<Reply, Errno>;
@@ -74,6 +76,7 @@ impl Descriptors {
             inodes: [(attr.ino, root)].into(),
             open: BTreeMap::new(),
             next: first,
+            uses_flock: false,
         };
         Ok((descriptors, attr))
     }
@@ -348,6 +351,9 @@ impl Descriptors {
     }
 
     fn lock(&self, handle: Handle, kind: i32, (start, end): (u64, u64), wait: bool) -> Ended {
+        if self.uses_flock && (start, end) == (0, u64::MAX) && !wait {
+            return flock(self.file(handle)?, kind);
+        }
         let len = if end == u64::MAX { 0 } else { end - start + 1 };
         let kind = i16::try_from(kind).map_err(|_| Errno::EINVAL)?;
         let whence = i16::try_from(libc::SEEK_SET).map_err(|_| Errno::EINVAL)?;
@@ -372,6 +378,19 @@ impl Descriptors {
         let file = self.open.remove(&handle).ok_or(Errno::EBADF)?;
         nix::unistd::close(file)?;
         Ok(Reply::Done)
+    }
+}
+
+fn flock(file: &File, kind: i32) -> Ended {
+    let done = match kind {
+        libc::F_RDLCK => file.try_lock_shared(),
+        libc::F_WRLCK => file.try_lock(),
+        _ => file.unlock().map_err(TryLockError::Error),
+    };
+    match done {
+        Ok(()) => Ok(Reply::Done),
+        Err(TryLockError::WouldBlock) => Err(Errno::EAGAIN),
+        Err(TryLockError::Error(cause)) => Err(error(&cause)),
     }
 }
 

@@ -19,10 +19,10 @@ fn image(disk: &Path) -> PathBuf {
     disk.with_extension("image")
 }
 
-/// Makes one and mounts it at `disk`.
+/// Makes one and mounts it at `disk`. Nothing of it is reserved for root, who runs the nodes.
 pub(crate) fn make(disk: &Path) -> Result<()> {
     let script = format!(
-        r#"mkdir -p "$1"; truncate -s {SIZE} "$2"; mkfs.ext4 -q "$2"; mount -o loop "$2" "$1""#
+        r#"mkdir -p "$1"; truncate -s {SIZE} "$2"; mkfs.ext4 -q -m 0 "$2"; mount -o loop "$2" "$1""#
     );
     bash("a disk for a node", &script, &[disk, &image(disk)])
 }

@@ -1,11 +1,12 @@
 //! What clients felt of a run, in figures.
 //!
-//! Owns what counts as a gap: how long nobody's calls succeeded, and how long the slowest call took.
+//! Owns which are told. Deliberately judges none.
 
 use std::fmt;
 use std::time::Duration;
 
 use crate::log::{Noted, Timing};
+use crate::verdict::gaps::{self, Gap};
 
 /// See the module.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -17,8 +18,8 @@ pub(crate) struct Figures {
     unknown: usize,
     /// The longest that a call took.
     slowest: Duration,
-    /// The longest time in which no call of anybody ended well.
-    gap: Duration,
+    /// The longest of each cause.
+    gaps: Vec<Gap>,
     faults: usize,
 }
 
@@ -33,14 +34,6 @@ impl Figures {
         };
         let events = noted.history.events().iter().zip(&noted.timings);
         let unknown = events.filter(|(event, timing)| made(timing) && event.ended.is_none());
-        let mut ends: Vec<u64> = noted
-            .timings
-            .iter()
-            .filter(|timing| timing.errno.is_none())
-            .filter_map(|timing| timing.returned)
-            .collect();
-        ends.sort_unstable();
-        let gap = ends.windows(2).map(|pair| pair[1] - pair[0]).max();
         Self {
             calls: noted.timings.iter().filter(made).count(),
             promises: noted.promises.len(),
@@ -51,7 +44,7 @@ impl Figures {
                 .filter_map(took)
                 .max()
                 .unwrap_or_default(),
-            gap: Duration::from_nanos(gap.unwrap_or_default()),
+            gaps: gaps::longest(noted),
             faults: noted.faults.len(),
         }
     }
@@ -64,7 +57,7 @@ impl fmt::Display for Figures {
             promises,
             unknown,
             slowest,
-            gap,
+            gaps,
             faults,
         } = self;
         if *promises > 0 {
@@ -72,9 +65,10 @@ impl fmt::Display for Figures {
         }
         write!(
             f,
-            "{calls} calls, {unknown} of unknown end, {faults} faults, slowest call {:.2} s, longest time without any success {:.2} s",
+            "{calls} calls, {unknown} of unknown end, {faults} faults, slowest call {:.2} s",
             slowest.as_secs_f64(),
-            gap.as_secs_f64()
-        )
+        )?;
+        gaps.iter()
+            .try_for_each(|gap| write!(f, ", {}", gap.words()))
     }
 }

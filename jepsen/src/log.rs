@@ -3,6 +3,7 @@
 //! Owns the order of things: calls are noted under one lock, before they are made and after they have ended, so what the
 //! history calls earlier was earlier. Deliberately judges nothing.
 
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -28,14 +29,27 @@ pub(crate) struct Timing {
     pub(crate) errno: Option<i32>,
 }
 
+/// How far a fault reaches: it says how long clients may have to wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Reach {
+    /// One node or waypoint at most.
+    Node,
+    /// Several nodes: a majority may be lost, or the leaders of two regions parted.
+    Majority,
+    /// A mount: what it had locked is free when its session has run out (P8).
+    Mount,
+}
+
 /// Something that was done to the cluster, and for how long.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Fault {
     /// What.
     pub(crate) what: String,
+    /// See there.
+    pub(crate) reach: Reach,
     /// Nanoseconds since the run began.
     pub(crate) from: u64,
-    /// The same.
+    /// The same: the network is whole again, and processes have been started, though they don't serve yet.
     pub(crate) to: u64,
 }
 
@@ -46,10 +60,12 @@ pub(crate) struct Noted {
     pub(crate) history: History,
     /// Of each of its events.
     pub(crate) timings: Vec<Timing>,
+    /// From when to when clients were told to work.
+    pub(crate) work: Range<u64>,
     /// In order.
     pub(crate) faults: Vec<Fault>,
-    /// What was acknowledged outside the history.
-    pub(crate) promises: Vec<String>,
+    /// What was acknowledged outside the history, and when.
+    pub(crate) promises: Vec<(u64, String)>,
 }
 
 /// See the module. Clones note into the same log.
@@ -120,14 +136,24 @@ impl Log {
     }
 
     /// Something was done to the cluster from then until now.
-    pub(crate) fn fault(&self, what: String, from: u64) {
+    pub(crate) fn fault(&self, what: String, reach: Reach, from: u64) {
         let to = self.now();
-        self.noted.lock().faults.push(Fault { what, from, to });
+        self.noted.lock().faults.push(Fault {
+            what,
+            reach,
+            from,
+            to,
+        });
+    }
+
+    /// Clients have worked from then until now.
+    pub(crate) fn worked(&self, from: u64) {
+        self.noted.lock().work = from..self.now();
     }
 
     /// Something was acknowledged that no call of the history tells.
     pub(crate) fn promise(&self, what: String) {
-        self.noted.lock().promises.push(what);
+        self.noted.lock().promises.push((self.now(), what));
     }
 
     /// All of it, so far.

@@ -94,9 +94,12 @@ struct Run {
     /// Leave the nodes' data of failed runs in place too: some GB each
     #[arg(long)]
     keep: bool,
-    /// The polyfs to check
-    #[arg(long, default_value = "target/release/polyfs", value_name = "PATH")]
-    binary: PathBuf,
+    /// Allow gaps so many times as long, on a machine that has other work
+    #[arg(long, default_value_t = 1, value_name = "TIMES", value_parser = clap::value_parser!(u32).range(1..=100))]
+    slack: u32,
+    /// The polyfs to check [default: what `cargo build --release` has built]
+    #[arg(long, value_name = "PATH")]
+    binary: Option<PathBuf>,
 }
 
 fn main() -> ExitCode {
@@ -159,11 +162,12 @@ fn all(arguments: &Run) -> Result<bool> {
         "a node, a mount and a job at least"
     );
     let pairs = pairs(arguments)?;
-    let binary = arguments.binary.canonicalize();
-    let binary = binary.with_context(|| {
+    let built = std::env::current_exe()?.with_file_name("../release/polyfs");
+    let binary = arguments.binary.as_ref().unwrap_or(&built);
+    let binary = binary.canonicalize().with_context(|| {
         format!(
             "{}: build it with `cargo build --release`",
-            arguments.binary.display()
+            binary.display()
         )
     })?;
     if let [(workload, nemesis)] = pairs[..] {
@@ -215,6 +219,7 @@ fn one(
         } else {
             Cache::Bypassed
         },
+        slack: arguments.slack,
         seed: arguments.seed,
     };
     run_and_judge(&setup, &home, arguments.keep)

@@ -9,9 +9,10 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand_chacha::ChaCha8Rng;
 
 use crate::cluster::Cluster;
+use crate::log::Reach;
 use crate::network::Machine;
 
-/// What ends a fault; the network heals anyway.
+/// What ends a fault, without waiting for the nodes that it starts; the network heals anyway.
 pub(crate) type Undo = Box<dyn FnOnce(&mut Cluster) -> Result<()>>;
 
 /// A fault that has begun.
@@ -19,7 +20,24 @@ pub(crate) struct Harm {
     /// In words.
     pub(crate) what: String,
     /// See there.
+    pub(crate) reach: Reach,
+    /// See there.
     pub(crate) undo: Undo,
+}
+
+impl Harm {
+    fn reaching(self, reach: Reach) -> Self {
+        Self { reach, ..self }
+    }
+
+    /// Both at a time.
+    fn and(self, other: Self) -> Self {
+        Self {
+            what: format!("{}; {}", self.what, other.what),
+            reach: Reach::Majority.max(self.reach).max(other.reach),
+            undo: Box::new(|cluster| (self.undo)(cluster).and_then(|()| (other.undo)(cluster))),
+        }
+    }
 }
 
 /// A kind of fault.
@@ -28,29 +46,48 @@ pub(crate) struct Nemesis {
     pub(crate) name: &'static str,
     /// In one line.
     pub(crate) about: &'static str,
-    /// Whether calls may fail with EIO or ENOSPC: a majority is missing, or the disk is full.
-    pub(crate) calls_may_fail: bool,
     /// Begins one.
     pub(crate) begin: fn(&mut Cluster, &mut ChaCha8Rng) -> Result<Harm>,
 }
 
+impl Nemesis {
+    /// Whether it may fill a disk: each node needs one of its own then.
+    pub(crate) fn fills_disks(&self) -> bool {
+        ["full", "mixed"].contains(&self.name)
+    }
+}
+
+/// Those that end or stop the processes of nodes.
+const OF_NODES: &[&str] = &["kill", "pause"];
+/// Those of the network.
+const OF_WAYS: &[&str] = &[
+    "halves",
+    "ring",
+    "bridge",
+    "one-way",
+    "isolated-master",
+    "slow",
+];
+/// Those of other processes.
+const OF_OTHERS: &[&str] = &["waypoint", "clients"];
+
 /// All of them.
 pub(crate) const TABLE: &[Nemesis] = &[
-    gentle("none", "nothing: what a quiet cluster does", |_, _| {
+    nemesis("none", "nothing: what a quiet cluster does", |_, _| {
         harm("nothing", |_| Ok(()))
     }),
-    gentle(
+    nemesis(
         "kill",
         "kill -9 of a node, which comes back",
         |cluster, random| {
             let node = any(cluster, random);
             cluster.kill(node)?;
             harm(format!("node {node} killed"), move |cluster| {
-                start(cluster, node)
+                cluster.launch(node)
             })
         },
     ),
-    gentle(
+    nemesis(
         "pause",
         "a node stands still (SIGSTOP)",
         |cluster, random| {
@@ -61,18 +98,18 @@ pub(crate) const TABLE: &[Nemesis] = &[
             })
         },
     ),
-    harsh(
+    nemesis(
         "restart-all",
         "kill -9 of all nodes at once",
         |cluster, _| {
             (0..cluster.size()).try_for_each(|node| cluster.kill(node))?;
-            (0..cluster.size()).try_for_each(|node| cluster.launch(node))?;
-            harm("all nodes killed and started", |cluster| {
-                (0..cluster.size()).try_for_each(|node| cluster.ready(node))
-            })
+            let harm = harm("all nodes killed", |cluster| {
+                (0..cluster.size()).try_for_each(|node| cluster.launch(node))
+            });
+            Ok(harm?.reaching(Reach::Majority))
         },
     ),
-    gentle(
+    nemesis(
         "halves",
         "the nodes in two parts that don't hear each other; mounts reach both",
         |cluster, random| {
@@ -80,23 +117,20 @@ pub(crate) const TABLE: &[Nemesis] = &[
             machines.shuffle(random);
             let (one, other) = machines.split_at(machines.len() / 2);
             cluster.network.part(one, other)?;
-            harm(
-                format!("{} cut off from the other nodes", names(one)),
-                |_| Ok(()),
-            )
+            parted(format!("{} cut off from the other nodes", names(one)))
         },
     ),
-    gentle(
+    nemesis(
         "ring",
         "every node hears a majority, no two the same",
         |cluster, random| {
             let mut machines = cluster.machines();
             machines.shuffle(random);
             ring(cluster, &machines)?;
-            harm(format!("ring of {}", names(&machines)), |_| Ok(()))
+            parted(format!("ring of {}", names(&machines)))
         },
     ),
-    gentle(
+    nemesis(
         "bridge",
         "two halves that only one node hears both of",
         |cluster, random| {
@@ -105,13 +139,14 @@ pub(crate) const TABLE: &[Nemesis] = &[
             machines.pop();
             let (one, other) = machines.split_at(machines.len() / 2);
             cluster.network.part(one, other)?;
-            harm(
-                format!("{} and {} cut apart but for one", names(one), names(other)),
-                |_| Ok(()),
-            )
+            parted(format!(
+                "{} and {} cut apart but for one",
+                names(one),
+                names(other)
+            ))
         },
     ),
-    gentle(
+    nemesis(
         "one-way",
         "a node that hears the others and is not heard, or the reverse",
         |cluster, random| {
@@ -136,7 +171,7 @@ pub(crate) const TABLE: &[Nemesis] = &[
             )
         },
     ),
-    gentle(
+    nemesis(
         "isolated-master",
         "the master alone, cut off from all other nodes",
         |cluster, random| {
@@ -151,7 +186,7 @@ pub(crate) const TABLE: &[Nemesis] = &[
             )
         },
     ),
-    gentle(
+    nemesis(
         "slow",
         "a node behind a line of 2 Mbit/s",
         |cluster, random| {
@@ -160,7 +195,7 @@ pub(crate) const TABLE: &[Nemesis] = &[
             harm(format!("{} slow", names(&[machine])), |_| Ok(()))
         },
     ),
-    gentle(
+    nemesis(
         "full",
         "the disk of a node full to the last byte",
         |cluster, random| {
@@ -171,7 +206,7 @@ pub(crate) const TABLE: &[Nemesis] = &[
             })
         },
     ),
-    gentle(
+    nemesis(
         "wipe",
         "a node loses all its data and comes back empty",
         // Always the same: nothing replaces what was lost before the master gives the old node up.
@@ -179,68 +214,73 @@ pub(crate) const TABLE: &[Nemesis] = &[
             let node = cluster.size() - 1;
             cluster.wipe(node)?;
             harm(format!("node {node} wiped"), move |cluster| {
-                start(cluster, node)
+                cluster.launch(node)
             })
         },
     ),
-    gentle("waypoint", "the waypoint killed", |cluster, _| {
+    nemesis("waypoint", "the waypoint killed", |cluster, _| {
         cluster.kill_waypoint()?;
         harm("waypoint killed", Cluster::start_waypoint)
     }),
-    gentle(
+    nemesis(
         "clients",
         "a mount killed under its clients, who go on with a new one",
         |cluster, random| {
             let mount = random.random_range(0..cluster.seats().len());
             cluster.kill_mount(mount)?;
-            harm(format!("mount {mount} killed"), move |cluster| {
+            let harm = harm(format!("mount {mount} killed"), move |cluster| {
                 cluster.mount(mount)
-            })
+            });
+            Ok(harm?.reaching(Reach::Mount))
         },
     ),
-    gentle(
+    nemesis(
         "mixed",
-        "any of those that leave a majority, one after the other",
+        "any of these but `wipe`, one after the other",
         |cluster, random| {
-            let gentle: Vec<&Nemesis> = TABLE
-                .iter()
-                .filter(|other| {
-                    !other.calls_may_fail && !["mixed", "none", "wipe"].contains(&other.name)
-                })
-                .collect();
-            let nemesis = gentle.choose(random).expect("there are some");
-            (nemesis.begin)(cluster, random)
+            let all = [OF_NODES, OF_WAYS, OF_OTHERS, &["restart-all", "full"]];
+            one_of(&all.concat(), cluster, random)
+        },
+    ),
+    nemesis(
+        "combined",
+        "a fault of the network and a node killed or paused, at times the waypoint or a mount too",
+        |cluster, random| {
+            let mut harm = one_of(OF_WAYS, cluster, random)?;
+            harm = harm.and(one_of(OF_NODES, cluster, random)?);
+            if random.random() {
+                harm = harm.and(one_of(OF_OTHERS, cluster, random)?);
+            }
+            Ok(harm)
         },
     ),
 ];
 
 type Begin = fn(&mut Cluster, &mut ChaCha8Rng) -> Result<Harm>;
 
-/// One that leaves a majority, so that no call may fail.
-const fn gentle(name: &'static str, about: &'static str, begin: Begin) -> Nemesis {
-    Nemesis {
-        name,
-        about,
-        calls_may_fail: false,
-        begin,
-    }
+const fn nemesis(name: &'static str, about: &'static str, begin: Begin) -> Nemesis {
+    Nemesis { name, about, begin }
 }
 
-const fn harsh(name: &'static str, about: &'static str, begin: Begin) -> Nemesis {
-    Nemesis {
-        name,
-        about,
-        calls_may_fail: true,
-        begin,
-    }
+fn one_of(names: &[&str], cluster: &mut Cluster, random: &mut ChaCha8Rng) -> Result<Harm> {
+    let name = names.choose(random).expect("there are some");
+    let nemesis = TABLE.iter().find(|nemesis| nemesis.name == *name);
+    (nemesis.expect("a name of the table").begin)(cluster, random)
 }
 
+/// Of the ways between several nodes.
+fn parted(what: String) -> Result<Harm> {
+    Ok(harm(what, |_| Ok(()))?.reaching(Reach::Majority))
+}
+
+/// Of one node.
 fn harm(
     what: impl Into<String>,
     undo: impl FnOnce(&mut Cluster) -> Result<()> + 'static,
 ) -> Result<Harm> {
     Ok(Harm {
         what: what.into(),
+        reach: Reach::Node,
         undo: Box::new(undo),
     })
 }
@@ -255,11 +295,6 @@ fn others(cluster: &Cluster, machine: Machine) -> Vec<Machine> {
         .into_iter()
         .filter(|other| *other != machine)
         .collect()
-}
-
-fn start(cluster: &mut Cluster, node: usize) -> Result<()> {
-    cluster.launch(node)?;
-    cluster.ready(node)
 }
 
 /// Each hears itself and its neighbours on both sides, as many as make a majority.

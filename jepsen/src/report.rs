@@ -11,7 +11,7 @@ use polyfs_timeline::{Chart, Kind, LaneId, Page, Scale, Series, Span, Table, Tim
 use crate::figures::Figures;
 use crate::log::{Noted, Timing};
 use crate::run::Outcome;
-use crate::verdict::{Anomaly, line};
+use crate::verdict::{Anomaly, gaps, line};
 
 /// The page as HTML.
 pub(crate) fn html(title: &str, outcome: &Outcome) -> String {
@@ -25,6 +25,7 @@ pub(crate) fn html(title: &str, outcome: &Outcome) -> String {
     page.add("", format!("{verdict}: {}.", Figures::of(noted)));
     page.add("How long calls took", latencies(noted));
     page.add("Calls that ended well", throughput(noted));
+    page.add("The longest waits", waits(noted));
     if !noted.faults.is_empty() {
         page.add("What was done to the cluster", faults(noted));
     }
@@ -84,10 +85,21 @@ fn throughput(noted: &Noted) -> Chart {
     chart
 }
 
+fn time(nanos: u64) -> String {
+    format!("{:.1} s", at(nanos).as_secs_f64())
+}
+
+fn waits(noted: &Noted) -> Table {
+    let mut table = Table::new(["from", "to", "counts as"]);
+    for gap in gaps::longest(noted) {
+        table.row([time(gap.during.start), time(gap.during.end), gap.words()]);
+    }
+    table
+}
+
 fn faults(noted: &Noted) -> Table {
     let mut table = Table::new(["from", "to", "what"]);
     for fault in &noted.faults {
-        let time = |nanos| format!("{:.1} s", at(nanos).as_secs_f64());
         table.row([time(fault.from), time(fault.to), fault.what.clone()]);
     }
     table

@@ -13,7 +13,7 @@ use rand_chacha::ChaCha8Rng;
 
 use crate::client::Cache;
 use crate::cluster::{Cluster, Plan};
-use crate::log::{Log, Noted};
+use crate::log::{Log, Noted, Reach};
 use crate::nemesis::Nemesis;
 use crate::seats::Seat;
 use crate::verdict::{self, Anomaly};
@@ -38,6 +38,8 @@ pub(crate) struct Setup {
     pub(crate) clients: usize,
     pub(crate) span: Duration,
     pub(crate) cache: Cache,
+    /// Gaps may be so many times as long as they should.
+    pub(crate) slack: u32,
     /// What is drawn by chance: the same calls and faults, though not at the same moments.
     pub(crate) seed: u64,
 }
@@ -66,7 +68,7 @@ pub(crate) fn run(setup: &Setup) -> Result<Outcome> {
         home: setup.home.clone(),
         nodes: setup.nodes,
         mounts: setup.mounts,
-        own_disks: setup.nemesis.name == "full",
+        own_disks: setup.nemesis.fills_disks(),
         cache: setup.cache,
     };
     let mut cluster = Cluster::start(&plan, &log)?;
@@ -74,16 +76,19 @@ pub(crate) fn run(setup: &Setup) -> Result<Outcome> {
     let mut first = seats[0].client(setup.clients)?;
     (setup.workload.prepare)(&mut first);
     drop(first);
-    let threads = begin(setup, &seats);
+    let (began, threads) = (log.now(), begin(setup, &seats));
     let mut random = ChaCha8Rng::seed_from_u64(setup.seed);
     let suffered = suffer(setup, &mut cluster, &log, &mut random);
+    log.worked(began);
     let mut findings = end(&seats, threads);
     suffered?;
     findings.extend(cluster.heal().err().map(|error| format!("{error:#}")));
     findings.extend(read_back(setup, &mut cluster, &log)?);
     findings.extend(cluster.fsck()?.map(|found| format!("fsck says\n{found}")));
     let noted = log.noted();
-    findings.extend(failed_calls(setup.nemesis, &noted));
+    findings.extend(failed_calls(&noted));
+    findings.extend(verdict::gaps::too_long(&noted, setup.slack));
+    findings.extend(verdict::alarms::in_logs(&setup.home)?);
     let root = seats[0].client(setup.clients + 1)?.root;
     let anomalies = verdict::order(&noted.history, root, setup.workload.order);
     Ok(Outcome {
@@ -121,7 +126,14 @@ fn suffer(setup: &Setup, cluster: &mut Cluster, log: &Log, random: &mut ChaCha8R
         cluster.network.heal()?;
         let what = harm.what.clone();
         (harm.undo)(cluster).with_context(|| format!("after {what}"))?;
-        log.fault(what, from);
+        // Of one node or two, one is the majority.
+        let least = if setup.nodes < 3 {
+            Reach::Majority
+        } else {
+            Reach::Node
+        };
+        log.fault(what, harm.reach.max(least), from);
+        cluster.ready()?;
     }
 }
 
@@ -150,8 +162,8 @@ fn read_back(setup: &Setup, cluster: &mut Cluster, log: &Log) -> Result<Vec<Stri
     Ok((setup.workload.finish)(&mut last, &log.noted()))
 }
 
-/// A fault that leaves a majority shows as a pause, never as an error.
-fn failed_calls(nemesis: &Nemesis, noted: &Noted) -> Vec<String> {
+/// Faults end before a call's deadline: they show as a pause, never as an error.
+fn failed_calls(noted: &Noted) -> Vec<String> {
     let failed = noted.history.events().iter().zip(&noted.timings);
     let failed = failed.filter(|(_, timing)| {
         timing.errno == Some(nix::libc::EIO) || timing.errno == Some(nix::libc::ENOSPC)
@@ -165,9 +177,5 @@ fn failed_calls(nemesis: &Nemesis, noted: &Noted) -> Vec<String> {
             verdict::line(event)
         )
     });
-    if nemesis.calls_may_fail {
-        Vec::new()
-    } else {
-        told.collect()
-    }
+    told.collect()
 }

@@ -2,7 +2,9 @@
 //!
 //! Owns the choice of checkers; the order of calls is the model's to judge, as in simulation. One file per further rule.
 
+pub(crate) mod alarms;
 pub(crate) mod counter;
+pub(crate) mod gaps;
 pub(crate) mod listing;
 
 use std::collections::BTreeMap;

@@ -79,6 +79,7 @@ fn finish(client: &mut Client, noted: &Noted) -> Vec<String> {
     let missing = noted
         .promises
         .iter()
+        .map(|(_, id)| id)
         .filter(|id| !there.contains(id.as_str()));
     wrong.extend(missing.map(|id| format!("transaction {id} was acknowledged and is not there")));
     wrong

@@ -11,7 +11,7 @@ use crate::verdict::counter;
 /// See the module.
 pub(super) const LOCKS: Workload = Workload {
     name: "locks",
-    about: "a counter read and raised under a lock of another file",
+    about: "a counter read and raised under a lock of another file, by flock and by fcntl",
     prepare,
     work: |_| Box::new(Locks),
     order: Order::ByFile,
@@ -46,6 +46,9 @@ impl Work for Locks {
         else {
             return;
         };
+        if client.number % 2 == 1 {
+            client.use_flock();
+        }
         if !client.lock(lock) {
             // Lost locks shut a descriptor out for good (docs/semantics.md): a new one can lock again.
             if random.random_ratio(1, 50) {

@@ -48,7 +48,9 @@ pub(super) const CLIENTS: Line = Line {
 fn scenario(context: &Context, workload: &str, nemesis: &str) -> Result<Figure> {
     let place = (context.root.as_path(), context.target.as_path());
     let mut command = jepsen::scenario(place, (workload, nemesis), SECONDS)?;
+    // As all lines of CI, whose machine is shared: `cargo xtask nightly` allows none.
     command
+        .args(["--slack", "3"])
         .arg("--binary")
         .arg(&context.binary)
         .arg("--out")

@@ -1,0 +1,155 @@
+//! Clients don't wait long: 3 s whatever happens to one node, 5 s from when a greater loss is repaired.
+//!
+//! Owns what a gap is: the time that any one call took, and the time between two successes of whoever. So a region that
+//! does not answer is seen, though others do.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use polyfs_core::limits::{LEASE_TERM, SESSION_TERM};
+
+use crate::log::{Fault, Noted, Reach};
+
+/// The longest gap that a fault of this reach may cause.
+fn bound(reach: Reach) -> Duration {
+    match reach {
+        Reach::Node => Duration::from_secs(3),
+        Reach::Majority => Duration::from_secs(5),
+        Reach::Mount => SESSION_TERM + LEASE_TERM,
+    }
+}
+
+/// A time in which somebody waited.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Gap {
+    /// Nanoseconds since the run began.
+    pub(crate) during: Range<u64>,
+    /// What it is put down to.
+    pub(crate) cause: Reach,
+    /// All of it under the fault of a node, else what came after the repair.
+    pub(crate) counted: Duration,
+}
+
+impl Gap {
+    /// A greater fault answers for a wait that it met before that was too long, or that began while the cluster got over it.
+    fn of(during: Range<u64>, faults: &[Fault]) -> Self {
+        let at = Duration::from_nanos;
+        let (mut since, mut cause) = (at(during.start), Reach::Node);
+        for fault in faults.iter().filter(|fault| fault.reach != Reach::Node) {
+            let due = since + bound(cause);
+            let meets = fault.from < during.end && at(fault.from) < due;
+            if meets && at(fault.to) + bound(fault.reach) > due {
+                (since, cause) = (at(fault.to), fault.reach);
+            }
+        }
+        let counted = at(during.end).saturating_sub(since.max(at(during.start)));
+        Self {
+            during,
+            cause,
+            counted,
+        }
+    }
+
+    /// For people.
+    pub(crate) fn words(&self) -> String {
+        let what = match self.cause {
+            Reach::Node => "gap",
+            Reach::Majority => "gap after a repair",
+            Reach::Mount => "gap after a mount came back",
+        };
+        format!("{what} {:.2} s", self.counted.as_secs_f64())
+    }
+}
+
+/// The longest gap of each cause.
+pub(crate) fn longest(noted: &Noted) -> Vec<Gap> {
+    let gaps = waits(noted).into_iter();
+    let mut gaps: Vec<Gap> = gaps.map(|wait| Gap::of(wait, &noted.faults)).collect();
+    gaps.sort_by_key(|gap| (gap.cause, std::cmp::Reverse(gap.counted)));
+    gaps.dedup_by_key(|gap| gap.cause);
+    gaps
+}
+
+/// Those that are longer than `slack` times what they may be.
+pub(crate) fn too_long(noted: &Noted, slack: u32) -> Vec<String> {
+    let tell = |gap: Gap| {
+        let most = bound(gap.cause) * slack;
+        let [from, to] = [gap.during.start, gap.during.end].map(Duration::from_nanos);
+        let words = gap.words();
+        (gap.counted > most)
+            .then(|| format!("{words}, more than {most:?}: a wait from {from:.2?} to {to:.2?}"))
+    };
+    longest(noted).into_iter().filter_map(tell).collect()
+}
+
+fn waits(noted: &Noted) -> Vec<Range<u64>> {
+    let Noted { timings, work, .. } = noted;
+    let good = timings.iter().filter(|timing| timing.errno.is_none());
+    let promised = noted.promises.iter().map(|(at, _)| *at);
+    let successes = good.filter_map(|timing| timing.returned).chain(promised);
+    let mut successes: Vec<u64> = successes.filter(|at| work.contains(at)).collect();
+    successes.extend([work.start, work.end]);
+    successes.sort_unstable();
+    let calls = timings
+        .iter()
+        .filter(|timing| work.contains(&timing.invoked));
+    let calls = calls.filter_map(|timing| Some(timing.invoked..timing.returned?));
+    let between = successes.windows(2).map(|pair| pair[0]..pair[1]);
+    calls.chain(between).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::Timing;
+
+    const SECOND: u64 = 1_000_000_000;
+
+    /// A minute in which somebody succeeds every second, and one call takes these seconds.
+    fn run(call: Range<u64>, faults: &[(Reach, u64, u64)]) -> Noted {
+        let fault = |(reach, from, to): &(Reach, u64, u64)| Fault {
+            what: String::new(),
+            reach: *reach,
+            from: from * SECOND,
+            to: to * SECOND,
+        };
+        Noted {
+            timings: vec![Timing {
+                invoked: call.start * SECOND,
+                returned: Some(call.end * SECOND),
+                ..Timing::default()
+            }],
+            work: 0..60 * SECOND,
+            faults: faults.iter().map(fault).collect(),
+            promises: (0..60).map(|at| (at * SECOND, String::new())).collect(),
+            ..Noted::default()
+        }
+    }
+
+    fn holds(call: Range<u64>, faults: &[(Reach, u64, u64)]) -> bool {
+        too_long(&run(call, faults), 1).is_empty()
+    }
+
+    #[test]
+    fn one_slow_call_is_a_gap_though_others_succeed() {
+        assert!(holds(10..13, &[(Reach::Node, 10, 18)]));
+        assert!(!holds(10..14, &[(Reach::Node, 10, 18)]));
+    }
+
+    #[test]
+    fn a_lost_majority_counts_from_its_repair() {
+        let lost = [(Reach::Majority, 10, 18)];
+        assert!(holds(9..23, &lost));
+        assert!(!holds(9..24, &lost));
+        assert!(!holds(6..18, &lost), "too long before it was lost");
+        assert!(!holds(21..25, &lost), "long after it was back");
+    }
+
+    #[test]
+    fn silence_until_the_end_is_a_gap() {
+        let mut noted = run(0..1, &[]);
+        noted.promises.truncate(55);
+        assert_eq!(too_long(&noted, 1).len(), 1);
+        assert!(too_long(&noted, 2).is_empty());
+    }
+}
