@@ -57,6 +57,8 @@ pub enum Finding {
     ChunkDamaged { chunk: ChunkName },
     /// A chunk is there that no map names and nothing will free.
     ChunkUnclaimed { chunk: ChunkName },
+    /// Directories that are inside each other, by number: no path leads to them.
+    Cycle { dirs: Vec<Ino> },
 }
 
 impl Finding {
@@ -80,6 +82,7 @@ impl Finding {
             Self::ChunkMissing { .. } => "chunk-missing",
             Self::ChunkDamaged { .. } => "chunk-damaged",
             Self::ChunkUnclaimed { .. } => "chunk-unclaimed",
+            Self::Cycle { .. } => "cycle",
         }
     }
 
@@ -103,6 +106,7 @@ impl Finding {
             Self::ChunkMissing { chunk }
             | Self::ChunkDamaged { chunk }
             | Self::ChunkUnclaimed { chunk } => alloc::vec![chunk.ino],
+            Self::Cycle { dirs } => dirs.clone(),
             Self::Undecodable { .. } => Vec::new(),
         }
     }
@@ -148,6 +152,10 @@ impl fmt::Display for Finding {
             } => write!(
                 f,
                 "directory {dir:?} has {entries} entries but counts {counted}"
+            ),
+            Self::Cycle { dirs } => write!(
+                f,
+                "directories {dirs:?} are inside each other: no path leads to them"
             ),
             Self::NoFragment { dir } => write!(f, "directory {dir:?} has entries but no fragment"),
             Self::Forgotten { ino } => {

@@ -1,6 +1,6 @@
 //! What must hold in the state of a cluster's meta regions together (fsck, and every simulation's end).
 //!
-//! Owns the checks: every entry has its inode, link counts match, fragments count their entries, parents are right, runs
+//! Owns the checks: every entry has its inode, link counts match, fragments count their entries, parents are right and lead to a root, runs
 //! don't overlap, what is kept of an inode has one. Works on records as they are stored, in any order. Deliberately does
 //! not know whether the records were read at one moment: whoever reads a living cluster reads what looks wrong again.
 
@@ -87,15 +87,7 @@ pub struct Census {
 /// # Errors
 /// As [`KvError`].
 pub fn meta(regions: &[&dyn KvRead]) -> Result<Vec<String>, KvError> {
-    let mut census = Census::default();
-    for state in regions {
-        for kind in KINDS {
-            let (from, to) = key::all_of(*kind);
-            for (key, value) in state.scan(&from, &to, usize::MAX)? {
-                census.take(&key, &value);
-            }
-        }
-    }
+    let census = Census::at_rest(regions)?;
     let mut words: Vec<String> = census
         .judge()
         .iter()
@@ -107,6 +99,23 @@ pub fn meta(regions: &[&dyn KvRead]) -> Result<Vec<String>, KvError> {
 }
 
 impl Census {
+    /// Of all that these meta regions hold.
+    ///
+    /// # Errors
+    /// As [`KvError`].
+    pub fn at_rest(regions: &[&dyn KvRead]) -> Result<Self, KvError> {
+        let mut census = Self::default();
+        for state in regions {
+            for kind in KINDS {
+                let (from, to) = key::all_of(*kind);
+                for (key, value) in state.scan(&from, &to, usize::MAX)? {
+                    census.take(&key, &value);
+                }
+            }
+        }
+        Ok(census)
+    }
+
     /// A census of these inodes alone: their records, and the entries that name them or are theirs.
     #[must_use]
     pub fn of(subjects: BTreeSet<Ino>) -> Self {
@@ -225,6 +234,7 @@ impl Census {
     pub fn judge(&self) -> Vec<Finding> {
         let mut findings = self.damaged.clone();
         self.judge_names(&mut findings);
+        self.judge_ancestors(&mut findings);
         for (ino, inode) in &self.inodes {
             self.judge_inode(*ino, inode, &mut findings);
         }
@@ -273,6 +283,28 @@ impl Census {
                     }),
                     Some(_) => {}
                 }
+            }
+        }
+    }
+
+    /// In a cycle every count is right, and every parent.
+    fn judge_ancestors(&self, findings: &mut Vec<Finding>) {
+        let parent = |ino: Ino| {
+            let dir = self.inodes.get(&ino)?;
+            let is_named = dir.kind == FileKind::Directory && dir.nlink > 0;
+            (is_named && dir.parent != ino).then_some(dir.parent)
+        };
+        let mut walked = BTreeSet::new();
+        for first in self.inodes.keys() {
+            let (mut at, mut path) = (*first, Vec::new());
+            while let Some(above) = parent(at).filter(|_| walked.insert(at)) {
+                path.push(at);
+                at = above;
+            }
+            if let Some(begin) = path.iter().position(|dir| *dir == at) {
+                let mut dirs = path.split_off(begin);
+                dirs.sort_unstable();
+                findings.push(Finding::Cycle { dirs });
             }
         }
     }

@@ -280,3 +280,19 @@ fn what_a_transaction_concerns_is_known() {
     }
     assert_eq!(census.moving(), &BTreeSet::from([SUB, FILE]));
 }
+
+#[test]
+fn directories_inside_each_other_are_found_though_every_count_is_right() {
+    let [one, other] = [3, 4].map(|bucket| Ino::new(Place::new(Bucket(bucket), 0), 1));
+    let found = after(|state| {
+        for (dir, parent) in [(one, other), (other, one)] {
+            let mut inode = new(FileKind::Directory, parent);
+            inode.nlink = 3;
+            inode::put(state, dir, &inode).expect("memory does not fail");
+            name(state, parent, b"in", dir, FileKind::Directory);
+            count(state, parent, 1);
+        }
+    });
+    let dirs = vec![one, other];
+    assert_eq!(found, vec![Finding::Cycle { dirs }]);
+}
