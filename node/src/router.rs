@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::channel::oneshot;
+use openraft_rt::{AsyncRuntime as _, Select2};
 use parking_lot::Mutex;
 use polyfs_core::client::port::{MasterReply, MasterRequest, RegionLine};
 use polyfs_core::ids::{NodeId, Renewal, SessionId};
@@ -112,23 +113,59 @@ impl<R: Runtime> Router<R> {
             let target = line
                 .leader
                 .or_else(|| line.replicas.first().map(|held| held.node))?;
-            match self.put(target, &line, body.clone()).await {
-                Some(Answer::Refused(Refusal::NotLeader {
+            let asked = self.put_to_leader(target, &line, &body);
+            match R::Async::timeout(REQUEST_DEADLINE, asked).await {
+                Ok(Answer::Refused(Refusal::NotLeader {
                     leader: Some((node, _)),
                 })) => {
                     self.note_leader(&line, node);
                 }
-                Some(Answer::Refused(_)) | None => {
-                    self.forget();
+                Ok(Answer::Refused(_)) | Err(_) => {
+                    // Meanwhile: the master may be gone with that leader.
+                    let router = self.clone();
+                    self.node
+                        .runtime()
+                        .spawn(async move { router.fetch().await });
                     self.node.runtime().sleep(PAUSE).await;
                 }
-                Some(answer) => return Some(answer),
+                Ok(answer) => return Some(answer),
             }
         }
         None
     }
 
-    /// One request to a node; `None` when it does not answer in time.
+    /// The answer of who was the leader, or of its successor if that comes first. Whatever is asked here may be asked twice.
+    async fn put_to_leader(&self, last: NodeId, line: &RegionLine, body: &RequestBody) -> Answer {
+        let of_last = async {
+            loop {
+                match self.put(last, line, body.clone()).await {
+                    Some(Answer::Refused(Refusal::NotLeader { leader: None })) | None => {
+                        self.node.runtime().sleep(PAUSE).await;
+                    }
+                    Some(answer) => return answer,
+                }
+            }
+        };
+        let of_successor = async {
+            loop {
+                self.node.runtime().sleep(PAUSE).await;
+                for other in &line.replicas {
+                    if other.node != last
+                        && let Some(answer) = self.put(other.node, line, body.clone()).await
+                        && !matches!(answer, Answer::Refused(_))
+                    {
+                        self.note_leader(line, other.node);
+                        return answer;
+                    }
+                }
+            }
+        };
+        match R::Async::select2(of_last, of_successor).await {
+            Select2::First(answer) | Select2::Second(answer) => answer,
+        }
+    }
+
+    /// One request to a node; `None` when there is no way to it.
     async fn put(&self, target: NodeId, line: &RegionLine, body: RequestBody) -> Option<Answer> {
         let header = Header {
             group: line.group,
@@ -155,18 +192,9 @@ impl<R: Runtime> Router<R> {
                     .map(|(reply, _)| reply)
             }
         };
-        match self.within_deadline(reply).await? {
+        match reply.await? {
             Reply::Answer(answer) => Some(answer),
             _ => None,
-        }
-    }
-
-    async fn within_deadline<T>(&self, work: impl Future<Output = Option<T>> + Send) -> Option<T> {
-        use openraft_rt::{AsyncRuntime as _, Select2};
-        let sleep = self.node.runtime().sleep(REQUEST_DEADLINE);
-        match R::Async::select2(work, sleep).await {
-            Select2::First(done) => done,
-            Select2::Second(()) => None,
         }
     }
 
@@ -175,8 +203,7 @@ impl<R: Runtime> Router<R> {
         if let Some(line) = self.known(space, place) {
             return Some(line);
         }
-        let lines = self.fetch().await?;
-        *self.lines.lock() = lines;
+        self.fetch().await;
         self.known(space, place)
     }
 
@@ -194,15 +221,11 @@ impl<R: Runtime> Router<R> {
         }
     }
 
-    fn forget(&self) {
-        self.lines.lock().clear();
-    }
-
-    /// The map, from the master.
-    async fn fetch(&self) -> Option<Vec<RegionLine>> {
-        match self.node.ask_master(MasterRequest::Map).await? {
-            MasterReply::Map { lines, .. } => Some(lines),
-            _ => None,
+    /// Asks the master for the map; without an answer the old one stays.
+    async fn fetch(&self) {
+        if let Some(MasterReply::Map { lines, .. }) = self.node.ask_master(MasterRequest::Map).await
+        {
+            *self.lines.lock() = lines;
         }
     }
 }

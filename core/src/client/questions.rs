@@ -30,7 +30,7 @@ use crate::time::Instant;
 const IN_FLIGHT_PER_REGION: u32 = 128;
 /// First and longest pause before a repetition.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// What was refused for so long because disks are full fails, though an earlier copy of it may still be on its way.
 const NO_ROOM_PATIENCE: Duration = Duration::from_secs(3);

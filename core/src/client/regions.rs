@@ -29,7 +29,9 @@ impl RegionMap {
                     line.epoch = old.epoch;
                     line.places = old.places;
                 }
-                line.leader = line.leader.or(old.leader);
+                // The master hears of an election later than those who ask the replicas.
+                let holds = |node: &NodeId| line.replicas.iter().any(|held| held.node == *node);
+                line.leader = old.leader.filter(holds).or(line.leader).or(old.leader);
             }
             fresh.insert(line.group, line);
         }
@@ -72,6 +74,18 @@ impl RegionMap {
     pub(super) fn mend_leader(&mut self, group: GroupId, leader: Option<NodeId>) {
         if let Some(line) = self.lines.get_mut(&group) {
             line.leader = leader;
+        }
+    }
+
+    /// A node fell silent and has lost a leadership. It has probably lost all: the next replica says so sooner than its
+    /// silence would, region by region.
+    pub(super) fn pass_over(&mut self, node: NodeId) {
+        for line in self
+            .lines
+            .values_mut()
+            .filter(|line| line.leader == Some(node))
+        {
+            line.leader = Self::node_for(line, Some(node));
         }
     }
 

@@ -109,6 +109,9 @@ impl Client {
         self.files.leaders.led.insert(by.group, led);
         if is_new {
             self.views.led(by);
+            if let Some(gone) = before.filter(|led| led.in_doubt && led.node != node) {
+                self.regions.pass_over(gone.node);
+            }
             self.regions.mend_leader(by.group, Some(node));
             self.hurry(by.group, node);
         }

@@ -35,6 +35,8 @@ use crate::txn::{Decision, Step, TxnId, TxnReply, TxnRequest};
 const ATTEMPTS_MAX: u32 = 8;
 /// The longest pause after the first conflict; it doubles with each.
 const PAUSE: Duration = Duration::from_millis(4);
+/// ... so often at most: a pause of a second would come on top of the election that it waited for.
+const DOUBLINGS_MAX: u32 = 4;
 /// How soon participants that could not be told of a decision are told again.
 const TELL_AGAIN: Duration = Duration::from_millis(200);
 
@@ -405,7 +407,8 @@ impl Leader {
         let Some(attempts) = self.txns.get(&txn).map(|running| running.attempts) else {
             return;
         };
-        let longest = u64::try_from(PAUSE.as_micros()).unwrap_or(u64::MAX) << attempts.min(8);
+        let longest =
+            u64::try_from(PAUSE.as_micros()).unwrap_or(u64::MAX) << attempts.min(DOUBLINGS_MAX);
         let pause = Duration::from_micros(1 + self.random_below(longest));
         if let Some(running) = self.txns.get_mut(&txn) {
             running.attempts += 1;
