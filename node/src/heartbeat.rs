@@ -185,7 +185,8 @@ impl<R: Runtime> Node<R> {
         let replica = self.replica(group)?;
         let leader = replica.raft().metrics().borrow_watched().current_leader?;
         if leader == replica.id().0 {
-            return Some(self.identity().node);
+            // After a start the vote still names it.
+            return replica.raft().is_leader().then(|| self.identity().node);
         }
         self.links().node_of(group, ReplicaId(leader))
     }

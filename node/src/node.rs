@@ -1,11 +1,12 @@
 //! A node: its store, its groups, its connections.
 //!
-//! Owns the replicas on this machine, their births and ends, checkpoints, and the watch over the disk. Deliberately
+//! Owns the replicas on this machine, their births and ends. Deliberately
 //! knows neither who the master is nor what a client wants: see [`crate::server`].
 
 mod ailing;
 mod directives;
 mod shorten;
+mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,13 +14,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft_rt::AsyncRuntime;
 use openraft_rt::watch::WatchReceiver;
 use parking_lot::Mutex;
 use polyfs_core::client::port::MasterRequest;
 use polyfs_core::codec;
 use polyfs_core::ids::{GroupId, Lineage, NodeId, Renewal, ReplicaId, SessionId, StoreId};
-use polyfs_core::limits::RAFT_HEARTBEAT;
 use polyfs_core::region::kv::{Kv, KvError};
 use polyfs_core::request::{Answer, Assertion, Refusal, Request};
 use polyfs_store::disk::DiskError;
@@ -44,12 +43,8 @@ use crate::runtime::{Lane, Net, NetError, Runtime};
 use crate::server::Server;
 use crate::sessions::Sessions;
 use crate::store::{Found, Store};
-use crate::wire::{Members, Message, NodeIdentity, Reply};
+use crate::wire::{Members, NodeIdentity, Reply};
 
-/// A checkpoint is due this often (P10).
-const CHECKPOINT_EVERY: Duration = Duration::from_secs(1);
-/// ... or when the log needs room, but at most this often.
-const CHECKPOINT_PAUSE: Duration = Duration::from_millis(20);
 /// After a torn tail nothing is promised for this long, unless a leader brings the replica level first (P10).
 const TORN_SILENCE: Duration = Duration::from_secs(5);
 /// P10: so long a suspect one leaves the votes to healthy ones, if no leader has brought it level before.
@@ -246,6 +241,7 @@ impl<R: Runtime> Node<R> {
             state,
             links,
             witness: Witness::default(),
+            started: store.taken,
         };
         let inner = Inner {
             ground,
@@ -667,67 +663,6 @@ impl<R: Runtime> Node<R> {
         let ground = &self.inner.ground;
         ground.state.checkpoint(&ground.log).await?;
         Ok(())
-    }
-
-    async fn checkpoint_often(self) {
-        let mut trail = shorten::Trail::default();
-        while !self.inner.stopped.load(Ordering::Acquire) {
-            // P10: every second, or when log or memory need room; then not faster than it can help.
-            self.runtime().sleep(CHECKPOINT_PAUSE).await;
-            let rest = CHECKPOINT_EVERY.saturating_sub(CHECKPOINT_PAUSE);
-            let ground = &self.inner.ground;
-            let early = R::Async::select2(ground.log.needs_room(), ground.state.crowded());
-            let _ = R::Async::timeout(rest, early).await;
-            match self.checkpoint().await {
-                Ok(()) => self.shorten_logs(&mut trail).await,
-                Err(error) => self.checkpoint_failed(&error),
-            }
-        }
-    }
-
-    /// P2: openraft's heartbeats need no disk, so a stalled one must be noticed here.
-    async fn watch_the_disk(self) {
-        let mut silent = BTreeSet::new();
-        while !self.inner.stopped.load(Ordering::Acquire) {
-            self.runtime().rest(RAFT_HEARTBEAT).await;
-            if let Err(error) = self.inner.ground.state.look_at_space().await {
-                tracing::info!(%error, "how full the disk is can't be told");
-            }
-            if let Some(why) = self.inner.ground.state.poisoned() {
-                self.health().end(NodeEnd::Poisoned(why));
-            }
-            self.heartbeats_follow(&mut silent);
-        }
-    }
-
-    /// P10: the leaders of this node's groups take no more payloads then.
-    async fn say_when_full(self) {
-        while !self.is_stopped() {
-            self.runtime().rest(RAFT_HEARTBEAT).await;
-            if self.inner.ground.state.reserve_only() {
-                self.links().tell_all(&Message::Full);
-            }
-        }
-    }
-
-    /// Heartbeats of groups that the disk keeps from going on stop, and begin again afterwards.
-    fn heartbeats_follow(&self, silent: &mut BTreeSet<(GroupId, ReplicaId)>) {
-        let failed = self.failure().is_some();
-        for group in self.groups() {
-            let replica = group.replica();
-            let who = (replica.group(), replica.id());
-            let well = !failed && !self.inner.ground.log.stands_still(who.0);
-            let beat = well || cfg!(planted = "heartbeats_without_disk");
-            let changed = if beat {
-                silent.remove(&who)
-            } else {
-                silent.insert(who)
-            };
-            if changed {
-                tracing::warn!(group = %who.0, beat, "the disk keeps a group waiting, or does no longer: heartbeats follow");
-                replica.raft().runtime_config().heartbeat(beat);
-            }
-        }
     }
 
     fn failure(&self) -> Option<String> {

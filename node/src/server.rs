@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use polyfs_core::client::port::{Joiner, MasterRequest};
 
 use crate::conn::{Conn, Incoming, Peer};
 use crate::node::Node;
@@ -43,11 +44,13 @@ impl<R: Runtime> Server<R> {
         if holder.is_some_and(|holder| holder != peer.node) {
             return Err(Refused::NotYours);
         }
-        let replica = self.node.replica(ends.group).ok_or(Refused::NoReplica)?;
-        if replica.id() != ends.to && !cfg!(planted = "any_replica_answers") {
-            return Err(Refused::NoReplica);
-        }
-        Ok(replica)
+        let replica = self.node.replica(ends.group);
+        let is_meant =
+            |replica: &Replica<R>| replica.id() == ends.to || cfg!(planted = "any_replica_answers");
+        replica.filter(is_meant).ok_or_else(|| {
+            tracing::debug!(?ends, "a frame for a replica that is not here is refused");
+            Refused::NoReplica
+        })
     }
 
     fn append(
@@ -110,6 +113,14 @@ impl<R: Runtime> Server<R> {
                 self.node
                     .renew_leases(session, renewal, assertions, Box::new(answer));
             }
+            Call::Master(MasterRequest::Join(joiner)) if self.goes_by_masters_id(from, &joiner) => {
+                let (node, from) = (self.node.clone(), Arc::clone(from));
+                self.node.runtime().spawn(async move {
+                    let reply = node.ask_master(MasterRequest::Join(joiner)).await;
+                    let reply = reply.map_or(Reply::NotMaster { leader: None }, Reply::Master);
+                    from.reply(id, reply, Bytes::new());
+                });
+            }
             Call::Master(request) => {
                 let from = Arc::clone(from);
                 let answer = move |reply, payload| from.reply(id, reply, payload);
@@ -124,6 +135,12 @@ impl<R: Runtime> Server<R> {
 }
 
 impl<R: Runtime> Server<R> {
+    /// Whether a node tells of its own start, and the master is said to be that very node. It may be a second process on a
+    /// copy of the same store, which the master has to refuse (P1); and no node dials its own id. So we ask in its place.
+    fn goes_by_masters_id(&self, from: &Conn, joiner: &Joiner) -> bool {
+        matches!(from.peer(), Peer::Node(peer) if peer.store == joiner.store && self.node.master_node() == Some(peer.node))
+    }
+
     /// What only nodes say to each other.
     fn cluster_call(&self, from: &Arc<Conn>, id: u64, body: Call) {
         let Peer::Node(peer) = from.peer() else {

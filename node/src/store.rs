@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use polyfs_core::ids::{GroupId, Lineage, StoreId};
+use polyfs_core::time::Instant;
 use polyfs_store::disk::{Dir, DiskError};
 use polyfs_store::extents::Pin;
 use polyfs_store::state::{
@@ -48,6 +49,8 @@ pub struct Store<R: Runtime> {
     /// The last batch was cut, now or shortly before an earlier end: what it held may have been acknowledged (P10).
     pub(crate) torn: bool,
     pub(crate) found: Found,
+    /// When opening began: the directory was this process's alone by then.
+    pub(crate) taken: Instant,
 }
 
 /// What a start finds of the disk's failures.
@@ -117,10 +120,11 @@ impl<R: Runtime> Store<R> {
         config: StoreConfig,
     ) -> Result<Self, StoreOpenError> {
         let draw = u128::from(runtime.random()) << 64 | u128::from(runtime.random());
+        let taken = runtime.now().mono;
         let life = runtime.random().max(1);
         runtime
             .blocking(Lane::Checkpoint, move || {
-                Self::open_now(dir, &config, StoreId(draw), life)
+                Self::open_now(dir, &config, StoreId(draw), life, taken)
             })
             .await
     }
@@ -130,6 +134,7 @@ impl<R: Runtime> Store<R> {
         config: &StoreConfig,
         draw: StoreId,
         life: u64,
+        taken: Instant,
     ) -> Result<Self, StoreOpenError> {
         let names = dir.list()?;
         let holds = |name: &String| name == STATE_FILE || name.starts_with("log-");
@@ -210,6 +215,7 @@ impl<R: Runtime> Store<R> {
             pins: opened.pins,
             torn,
             found,
+            taken,
         })
     }
 }

@@ -61,6 +61,8 @@ pub struct Ground<R: Runtime> {
     pub backlogs: Backlogs,
     /// Who is told of votes.
     pub witness: Witness,
+    /// By then the process before this one had ended.
+    pub started: Instant,
 }
 
 impl<R: Runtime> Clone for Ground<R> {
@@ -71,6 +73,7 @@ impl<R: Runtime> Clone for Ground<R> {
             state: self.state.clone(),
             links: self.links.clone(),
             backlogs: self.backlogs.clone(),
+            started: self.started,
             witness: self.witness.clone(),
         }
     }
@@ -173,7 +176,8 @@ impl<R: Runtime> Replica<R> {
         let now = ground.runtime.now().mono;
         let guarded = !(newborn || alone || cfg!(planted = "votes_after_restart"));
         let no_votes_before = if guarded {
-            now + RAFT_ELECTION_MAX
+            // What the process before has promised runs out while the store is read.
+            ground.started + RAFT_ELECTION_MAX
         } else {
             now
         };
@@ -331,8 +335,8 @@ impl<R: Runtime> Replica<R> {
                     |taken| Ok(RaftReply::Transfer(taken.map_err(transfer_refusal))),
                 )
             }
-            RaftCall::SnapshotBegin { meta, .. } => {
-                let there = self.stage.begin(&meta).await;
+            RaftCall::SnapshotBegin { from_leader, meta } => {
+                let there = self.stage.begin(from_leader, &meta).await;
                 there.map(RaftReply::SnapshotAt).ok_or(Refused::NoReplica)
             }
             RaftCall::SnapshotPiece(piece) => match self.stage.piece(piece, payload).await {

@@ -321,6 +321,8 @@ pub fn take_in<D: Dir>(
 /// A snapshot on its way in.
 #[derive(Debug)]
 pub(super) struct Staging {
+    /// The leader that began it.
+    from: Vote,
     last: Option<LogId>,
     lineage: Lineage,
     pieces: u64,
@@ -355,16 +357,20 @@ impl<R: Runtime> Stage<R> {
     }
 
     /// How many pieces of a snapshot are there; another one's are dropped. None when nothing is taken any more.
-    pub(super) async fn begin(&self, meta: &SnapshotMeta) -> Option<u64> {
+    pub(super) async fn begin(&self, from: Vote, meta: &SnapshotMeta) -> Option<u64> {
         let mut staging = self.staging.lock().await;
         if self.closed.load(Ordering::Relaxed) {
             return None;
+        }
+        if staging.as_ref().is_some_and(|staging| staging.from != from) {
+            tracing::info!("the leader changed while a snapshot was on its way here");
         }
         if let Some(old) = staging.take_if(|staging| staging.last != meta.last_log_id) {
             self.state.forget_lineage(&self.runtime, old.lineage);
         }
         let last = meta.last_log_id;
         let fresh = || Staging {
+            from,
             last,
             lineage: Lineage(self.runtime.random()),
             pieces: 0,
