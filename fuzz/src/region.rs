@@ -26,6 +26,7 @@ fn config(shape: u8) -> Config {
         clients: 1 + u32::from(shape >> 1 & 1),
         threads: 1,
         calls: 0,
+        mix: polyfs_model::generate::Mix::Even,
         file_bytes_max: FILE_BYTES_MAX[usize::from(shape >> 2 & 3)],
         loss_per_mille: 0,
         late_per_mille: 0,

@@ -246,8 +246,8 @@ pub(crate) const TABLE: &[Nemesis] = &[
         "combined",
         "a fault of the network and a node killed or paused, at times the waypoint or a mount too",
         |cluster, random| {
-            let mut harm = one_of(OF_WAYS, cluster, random)?;
-            harm = harm.and(one_of(OF_NODES, cluster, random)?);
+            let mut harm = one_of(OF_NODES, cluster, random)?;
+            harm = harm.and(one_of(OF_WAYS, cluster, random)?);
             if random.random() {
                 harm = harm.and(one_of(OF_OTHERS, cluster, random)?);
             }
@@ -285,8 +285,11 @@ fn harm(
     })
 }
 
+/// Mostly the master: it leads the regions too, until a fault parts them, and followers are hardly missed.
 fn any(cluster: &Cluster, random: &mut ChaCha8Rng) -> usize {
-    random.random_range(0..cluster.size())
+    let drawn = random.random_range(0..cluster.size());
+    let master = random.random_ratio(2, 3).then(|| cluster.master());
+    master.flatten().unwrap_or(drawn)
 }
 
 fn others(cluster: &Cluster, machine: Machine) -> Vec<Machine> {

@@ -78,6 +78,8 @@ pub(crate) fn run(setup: &Setup) -> Result<Outcome> {
     drop(first);
     let (began, threads) = (log.now(), begin(setup, &seats));
     let mut random = ChaCha8Rng::seed_from_u64(setup.seed);
+    // Each workload meets other faults.
+    random.set_stream(setup.workload.name.bytes().map(u64::from).sum());
     let suffered = suffer(setup, &mut cluster, &log, &mut random);
     log.worked(began);
     let mut findings = end(&seats, threads);

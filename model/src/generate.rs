@@ -23,6 +23,32 @@ const OPEN_MAX: usize = 6;
 /// An open file, and how it was opened.
 type Opened = (Ino, Handle, OpenFlags);
 
+/// What most calls are about. Where everything is as likely, few things meet their like.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mix {
+    /// Some of everything.
+    Even,
+    /// Names that are made, linked, moved and removed.
+    Names,
+    /// Directories that are moved into each other.
+    Directories,
+    /// What is in open files.
+    Content,
+}
+
+impl Mix {
+    /// By a random number: even for half of them.
+    #[must_use]
+    pub const fn draw(random: u64) -> Self {
+        match random % 6 {
+            0 => Self::Names,
+            1 => Self::Directories,
+            2 => Self::Content,
+            _ => Self::Even,
+        }
+    }
+}
+
 /// What one client knows, and what it does next.
 #[derive(Clone, Debug)]
 pub struct Workload {
@@ -31,6 +57,7 @@ pub struct Workload {
     open: Vec<Opened>,
     /// How large files get, in bytes: small ones stay inline, larger ones have chunks.
     size_max: u64,
+    mix: Mix,
 }
 
 impl Workload {
@@ -42,7 +69,14 @@ impl Workload {
             files: Vec::new(),
             open: Vec::new(),
             size_max,
+            mix: Mix::Even,
         }
+    }
+
+    /// The same with another mix than the even one.
+    #[must_use]
+    pub fn of(self, mix: Mix) -> Self {
+        Self { mix, ..self }
     }
 
     /// Learns from how a call ended.
@@ -95,6 +129,14 @@ impl Workload {
                 owner: None,
             };
         }
+        match self.mix {
+            Mix::Directories => return self.on_directories(random),
+            Mix::Names if random.random_ratio(2, 3) => return self.on_names(random),
+            Mix::Content if !self.open.is_empty() && random.random_ratio(2, 3) => {
+                return self.on_open_file(random);
+            }
+            Mix::Even | Mix::Names | Mix::Content => {}
+        }
         if !self.open.is_empty() && random.random_ratio(1, 2) {
             return self.on_open_file(random);
         }
@@ -129,6 +171,30 @@ impl Workload {
             self.dirs[0]
         } else {
             pick(&self.dirs, random)
+        }
+    }
+
+    /// Few directories, which all clients know, under fewer names: two renames may make a cycle that neither makes alone.
+    fn on_directories(&self, random: &mut impl Rng) -> Call {
+        let mut place = || (pick(&self.dirs, random), name_of(random.random_range(0..2)));
+        let ((dir, name), (to_dir, to_name)) = (place(), place());
+        let mode = match random.random_range(0..10) {
+            0..3 if self.dirs.len() < DIRS_MAX - 1 => {
+                let new = new(FileKind::Directory, random);
+                return Call::Make { dir, name, new };
+            }
+            3..5 => return Call::Lookup { dir, name },
+            5 => RenameMode::Exchange,
+            _ => RenameMode::NoReplace,
+        };
+        let victim = None;
+        Call::Rename {
+            dir,
+            name,
+            to_dir,
+            to_name,
+            mode,
+            victim,
         }
     }
 
@@ -341,7 +407,11 @@ fn pick(known: &[Ino], random: &mut impl Rng) -> Ino {
 }
 
 fn name(random: &mut impl Rng) -> Vec<u8> {
-    format!("n{}", random.random_range(0..NAMES)).into_bytes()
+    name_of(random.random_range(0..NAMES))
+}
+
+fn name_of(number: u32) -> Vec<u8> {
+    format!("n{number}").into_bytes()
 }
 
 fn bytes(random: &mut impl Rng, len: u64) -> Bytes {

@@ -5,9 +5,12 @@
 //! async runtime, no disk and no real consensus.
 
 mod content;
+pub mod failure;
 pub mod generate;
 pub mod history;
 pub mod linearize;
+pub mod marks;
 pub mod reference;
 pub mod script;
 pub mod toy;
+pub mod words;

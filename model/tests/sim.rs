@@ -5,15 +5,17 @@
 
 mod explain;
 
-use std::any::Any;
 use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::time::Duration;
 
+use polyfs_model::failure::said;
+use polyfs_model::generate::Mix;
 use polyfs_model::history::{Event, History, Kind};
 use polyfs_model::linearize::{self, Verdict};
-use polyfs_model::toy::{Config, Marks, Tell, World};
+use polyfs_model::marks::Marks;
+use polyfs_model::toy::{Config, MARKS, Tell, World};
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
@@ -31,6 +33,8 @@ const DELEGATE_LOCKS_FROM: u32 = 1;
 const CALLS: u32 = 500;
 /// A call takes at most so long, in simulated time, where nothing goes wrong.
 const CALL_MAX: Duration = Duration::from_secs(3);
+/// The same where up to nine callers do little but move directories: they take turns at one lock, in no fair order.
+const CALL_MAX_MOVING: Duration = Duration::from_secs(10);
 
 /// A call takes at most so long whatever goes wrong: its deadline, and what a mount that stands still adds to it.
 const CALL_MAX_ROUGH: Duration = Duration::from_secs(37);
@@ -112,6 +116,7 @@ fn config(seed: u64, weather: Weather) -> Config {
         delay_max: Duration::from_millis(random.random_range(1..20)),
         fault_every: rough.then(|| Duration::from_millis(random.random_range(500..5000))),
         epoch_every: regrown.then(|| Duration::from_millis(random.random_range(300..2000))),
+        mix: Mix::draw(random.random()),
         stormy,
         tell: match std::env::var("POLYFS_TELL") {
             Ok(_) => Tell::Print,
@@ -149,7 +154,11 @@ fn nothing_hurt(world: &World) -> Result<(), Failure> {
         return Err(Failure::call(why, event));
     }
     let (took, event) = world.slowest();
-    if took > CALL_MAX {
+    let most = match world.mix() {
+        Mix::Directories => CALL_MAX_MOVING,
+        Mix::Even | Mix::Names | Mix::Content => CALL_MAX,
+    };
+    if took > most {
         let why = format!("took {took:?} where nothing went wrong");
         return Err(Failure::call(why, &events[event]));
     }
@@ -270,7 +279,9 @@ const REGROWN_MARKS: [&str; 3] = ["new epoch", "request of another epoch", "refu
 
 /// A range that exercises nothing of a rule says nothing about it.
 fn all_marked(marks: &Marks, weather: Weather) {
-    eprintln!("{marks:#?}");
+    if *marks != Marks::of(MARKS) {
+        eprintln!("{marks}");
+    }
     let usual = std::env::var("POLYFS_SEED").is_err() && std::env::var("POLYFS_SEEDS").is_err();
     let mut required = CALM_MARKS.to_vec();
     // Of regrown regions there are too few seeds for all that others meet in many.
@@ -285,7 +296,7 @@ fn all_marked(marks: &Marks, weather: Weather) {
         }
         Weather::Regrown => required.extend(REGROWN_MARKS),
     }
-    required.retain(|mark| !marks.contains_key(mark));
+    required.retain(|mark| marks.times(mark) == 0);
     assert!(
         !usual || required.is_empty(),
         "never happened: {required:?}"
@@ -295,9 +306,7 @@ fn all_marked(marks: &Marks, weather: Weather) {
 fn run(seed: u64, weather: Weather, marks: &mut Marks) -> Result<(), String> {
     let mut world = World::new(config(seed, weather), seed);
     let judged = judge(&mut world, weather);
-    for (mark, times) in world.marks() {
-        *marks.entry(mark).or_default() += times;
-    }
+    marks.add(world.marks());
     judged.map_err(|failure| {
         tell(&world);
         failure.text
@@ -308,11 +317,6 @@ fn run(seed: u64, weather: Weather, marks: &mut Marks) -> Result<(), String> {
 fn judge(world: &mut World, weather: Weather) -> Result<(), Failure> {
     world.run(Duration::from_secs(3600));
     world.settle(Duration::from_secs(60));
-    for (group, states) in world.states() {
-        if states.windows(2).any(|pair| pair[0] != pair[1]) {
-            return Err(Failure::of(format!("replicas of {group} differ")));
-        }
-    }
     let findings = world.audit();
     if !findings.is_empty() {
         return Err(Failure::of(format!("the audit found: {findings:#?}")));
@@ -355,13 +359,6 @@ fn stopped_at(history: &History, longest: usize, stuck: Vec<(usize, String)>) ->
     }
 }
 
-/// What a panic said.
-fn said(panic: &(dyn Any + Send)) -> String {
-    let text = panic.downcast_ref::<String>().cloned();
-    text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()))
-        .unwrap_or_else(|| "a panic".into())
-}
-
 /// After so many failed seeds a test gives up: POLYFS_FAILURES says otherwise.
 fn failures_max() -> usize {
     let asked = std::env::var("POLYFS_FAILURES").ok();
@@ -373,7 +370,7 @@ fn failures_max() -> usize {
 /// Runs one of `PARTS` parts of the seeds, so that they run side by side.
 fn part_passes(part: u64, weather: Weather) {
     let mut failed = Vec::new();
-    let mut marks = Marks::new();
+    let mut marks = Marks::of(MARKS);
     let part = seeds(weather).filter(|seed| seed % PARTS == part);
     for seed in part {
         let result = std::panic::catch_unwind(AssertUnwindSafe(|| run(seed, weather, &mut marks)));

@@ -37,4 +37,4 @@ pub use executor::{
 pub use net::{LinkSettings, SimListener, SimNet, SimReceiver, SimSender};
 pub use runtime::SimRuntime;
 pub use trace::Trace;
-pub use world::{Machine, Network, World};
+pub use world::{Machine, Network, World, true_time};

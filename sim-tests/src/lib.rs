@@ -11,6 +11,7 @@
 
 pub mod alarms;
 pub mod cluster;
+mod file;
 mod marks;
 pub mod sequences;
 mod verdict;

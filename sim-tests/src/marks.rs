@@ -3,11 +3,11 @@
 //! Owns the names, and the ear for what the product says in its log: so the product carries no trace of being watched.
 //! Deliberately judges nothing.
 
-use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use polyfs_model::marks::{Marks, Table};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::{DefaultGuard, Interest};
@@ -15,18 +15,77 @@ use tracing::{Dispatch, Event, Level, Metadata, Subscriber};
 
 use crate::alarms::Alarms;
 
-/// How often each thing was seen.
-pub type Marks = BTreeMap<&'static str, u64>;
+/// All marks of clusters of whole nodes.
+pub const MARKS: &Table = &[
+    (
+        "P1",
+        &[
+            "copy of a data directory refused",
+            "damaged replica retired",
+            "data directory of before refused",
+            "frame for an absent replica refused",
+            "replica replaced",
+        ],
+    ),
+    (
+        "P2",
+        &[
+            "gap under the fault of one node judged",
+            "heartbeats without disk",
+            "leader changed while a replica was made",
+            "leadership handed over",
+            "several faults at a time",
+            "two leaders at a time",
+            "went on without some nodes",
+        ],
+    ),
+    (
+        "P3",
+        &["founding conflict resolved", "founding or joining waits"],
+    ),
+    (
+        "P5",
+        &[
+            "leader changed during a snapshot",
+            "power cut during a snapshot",
+            "snapshot interrupted and gone on with",
+            "unborn replica refused",
+        ],
+    ),
+    ("P8", &["writes lost, and their writers told"]),
+    (
+        "P10",
+        &[
+            "deleted when full",
+            "disk full",
+            "power cut during a start",
+            "replica suspected after a failed sync",
+            "sync failed on all nodes at once",
+            "torn log",
+            "torn logs on several nodes at once",
+            "torn logs on all nodes at once",
+            "write gone astray",
+        ],
+    ),
+];
 
 /// How a line of the log begins, and what it shows to have happened.
-const SAID: [(&str, &str); 8] = [
+const SAID: &[(&str, &str)] = &[
+    (
+        "the leader changed while a snapshot",
+        "leader changed during a snapshot",
+    ),
+    (
+        "a frame for a replica that is not here",
+        "frame for an absent replica refused",
+    ),
+    (
+        "waiting: a waypoint refused our claim",
+        "founding conflict resolved",
+    ),
     (
         "a snapshot's way broke",
         "snapshot interrupted and gone on with",
-    ),
-    (
-        "a piece of a snapshot was not taken",
-        "piece of a snapshot refused",
     ),
     (
         "a sync failed before this start: this replica",
@@ -46,15 +105,24 @@ const SAID: [(&str, &str); 8] = [
 ];
 
 /// What was seen so far. Clones are the same.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct Seen {
     marks: Arc<Mutex<Marks>>,
     alarms: Arc<Mutex<Alarms>>,
 }
 
+impl Default for Seen {
+    fn default() -> Self {
+        Self {
+            marks: Arc::new(Mutex::new(Marks::of(MARKS))),
+            alarms: Arc::default(),
+        }
+    }
+}
+
 impl Seen {
     pub(crate) fn mark(&self, what: &'static str) {
-        *self.marks.lock().entry(what).or_default() += 1;
+        self.marks.lock().note(what);
     }
 
     pub(crate) fn marks(&self) -> Marks {
@@ -95,7 +163,7 @@ struct Ear {
 /// What the product says, and the errors of its libraries.
 fn is_heard(metadata: &Metadata<'_>) -> bool {
     let least = match metadata.target().starts_with("polyfs_") {
-        true => Level::INFO,
+        true => Level::DEBUG,
         false => Level::ERROR,
     };
     metadata.is_event() && *metadata.level() <= least

@@ -34,6 +34,20 @@ pub(crate) fn judge_from(start: &Tree, history: &History) -> Result<(), String> 
     }
 }
 
+/// The calls that fit into no order, each with what a filesystem would have answered.
+pub(crate) fn misfits(history: &History, root: Ino) -> Vec<(Event, String)> {
+    let history = history.with_parts_of_unknown_ends();
+    let Verdict::Violated { stuck, .. } = linearize::check(&Tree::new(root, 0o755, 0, 0), &history)
+    else {
+        return Vec::new();
+    };
+    let history = history.in_order();
+    let stuck = stuck
+        .into_iter()
+        .map(|(number, why)| (history.events()[number].clone(), shortened(&why)));
+    stuck.filter(|(event, _)| event.ended.is_some()).collect()
+}
+
 fn tell(history: &History, longest: usize, stuck: &[(usize, String)]) -> String {
     let history = history.in_order();
     let events = history.events();

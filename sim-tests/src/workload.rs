@@ -20,6 +20,7 @@ use polyfs_model::generate::Workload;
 use polyfs_model::history::{ClientId, Event, History, Kind};
 use polyfs_node::Runtime;
 use polyfs_node::client::ClientHandle;
+use polyfs_runtime_sim::true_time;
 use rand::{Rng, RngExt as _};
 
 /// Calls under way at a time, at most.
@@ -36,7 +37,7 @@ pub struct Notes(Arc<Mutex<Noted>>);
 #[derive(Default)]
 struct Noted {
     history: History,
-    mounts: u32,
+    mounts: BTreeMap<ClientId, Seat>,
     /// The newest mount of each seat, and what it has open.
     seats: BTreeMap<Seat, (ClientId, BTreeMap<Handle, Ino>)>,
     ended: usize,
@@ -47,7 +48,11 @@ struct Noted {
     /// Mounts whose sessions have ended, and the calls that were under way then.
     forgotten: BTreeMap<ClientId, BTreeSet<usize>>,
     failures: Vec<Failure>,
+    times: Times,
 }
+
+/// When each call was made and answered, by its number.
+pub(crate) type Times = BTreeMap<usize, (Duration, Option<Duration>)>;
 
 /// A place in the world where one mount after the other works.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -87,8 +92,13 @@ impl Notes {
             }
         }
         noted.under_way.remove(&seat);
-        noted.mounts += 1;
-        let id = ClientId(noted.mounts);
+        let id = ClientId(
+            noted
+                .mounts
+                .last_key_value()
+                .map_or(1, |(last, _)| last.0 + 1),
+        );
+        noted.mounts.insert(id, seat);
         noted.seats.insert(seat, (id, BTreeMap::new()));
         id
     }
@@ -121,6 +131,15 @@ impl Notes {
     #[must_use]
     pub fn failures(&self) -> Vec<Failure> {
         self.0.lock().failures.clone()
+    }
+
+    pub(crate) fn times(&self) -> Times {
+        self.0.lock().times.clone()
+    }
+
+    /// Where a mount is or was.
+    pub(crate) fn seat_of(&self, client: ClientId) -> Seat {
+        self.0.lock().mounts[&client]
     }
 
     fn invoke(&self, client: ClientId, call: Call) -> usize {
@@ -160,11 +179,13 @@ impl Notes {
     fn asks(&self, seat: Seat, event: usize) {
         let mut noted = self.0.lock();
         noted.under_way.entry(seat).or_default().insert(event);
+        noted.times.insert(event, (true_time(), None));
     }
 
     fn has_answer(&self, seat: Seat, event: usize) {
         let mut noted = self.0.lock();
         noted.under_way.entry(seat).or_default().remove(&event);
+        noted.times.entry(event).or_default().1 = Some(true_time());
         *noted.answered.entry(seat).or_default() += 1;
     }
 
@@ -242,9 +263,8 @@ impl<R: Runtime> User<R> {
         }
     }
 
-    /// Makes random calls for as long as the machine lives. Files get up to `size_max` bytes.
-    pub async fn work(&self, root: Ino, size_max: u64, random: &mut impl Rng) {
-        let mut workload = Workload::new(root, size_max);
+    /// Makes random calls for as long as the machine lives.
+    pub async fn work(&self, mut workload: Workload, random: &mut impl Rng) {
         let mut links = BTreeSet::new();
         loop {
             let mut together = Vec::new();
@@ -277,6 +297,20 @@ impl<R: Runtime> User<R> {
             }
             let pause = random.random_range(0..120);
             self.runtime.sleep(Duration::from_millis(pause)).await;
+        }
+    }
+
+    /// The directory for files of which the history does not tell: random calls never look into it.
+    pub(crate) async fn aside(&self, dir: Ino) -> Ino {
+        let name = || b"aside".to_vec();
+        loop {
+            let found = self.call(Call::Lookup { dir, name: name() }).await;
+            if let Ok(Reply::Attr(attr)) = found {
+                return attr.ino;
+            }
+            let (name, new) = (name(), crate::file::new(FileKind::Directory));
+            self.call(Call::Make { dir, name, new }).await.ok();
+            self.runtime.sleep(Duration::from_millis(10)).await;
         }
     }
 

@@ -17,6 +17,7 @@ use polyfs_core::region::audit;
 use polyfs_core::region::kv::{Kv as _, KvError, KvRead};
 use polyfs_core::region::mem::MemKv;
 use polyfs_core::request::Space;
+use polyfs_model::generate::Workload;
 use polyfs_model::history::History;
 use polyfs_node::client::{self, ClientHandle};
 use polyfs_node::founding::{self, Founding};
@@ -187,7 +188,8 @@ async fn live(runtime: SimRuntime, shared: Shared, size_max: u64) {
         std::future::pending::<()>().await;
     }
     let mut random = ChaCha8Rng::seed_from_u64(runtime.random());
-    user.work(root, size_max, &mut random).await;
+    let workload = Workload::new(root, size_max);
+    user.work(workload, &mut random).await;
 }
 
 /// What `polyfs up` does.

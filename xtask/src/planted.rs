@@ -132,8 +132,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 
 fn draw(workspace: &Workspace, chosen: &[&Planted], picture: &Path) -> Result<()> {
     let mut drawn = chosen.iter();
-    let planted = drawn.find(|planted| planted.package == "polyfs-model");
-    let planted = planted.context("only seeds of the machine floor are drawn")?;
+    let planted = drawn.find(|planted| {
+        planted.package == "polyfs-model" || planted.test.starts_with("clusters::")
+    });
+    let planted = planted.context("only seeds of machines and of clusters are drawn")?;
     let found = Hunt::begin(workspace, planted)?.draw(&std::path::absolute(picture)?)?;
     let median = None;
     let row = Row {

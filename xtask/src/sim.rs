@@ -1,8 +1,10 @@
-//! Running seeds of a simulation, each range in a process of its own.
+//! Running seeds of a simulation, each in a process of its own.
 //!
 //! Owns how seeds are handed to a test (`POLYFS_SEED`, `POLYFS_SEEDS`) and how a failing one is found and reported.
-//! What a seed means is the test's business. A seed that is run twice in one process may differ, so a failing range is
-//! run again seed by seed, each in a fresh process.
+//! What a seed means is the test's business. Sequences that begin alike share a process; if that fails, they are run again
+//! one by one.
+
+mod coverage;
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -13,8 +15,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
+use self::coverage::Coverage;
 use crate::workspace::Workspace;
-use polyfs_processes::{self as process, Echo};
+use polyfs_processes::{self as process, Echo, Finished};
 
 /// `cargo xtask sim`.
 #[derive(clap::Args)]
@@ -34,8 +37,8 @@ pub(crate) struct Arguments {
     /// A range of seeds, the end not included
     #[arg(long, value_name = "A..B", default_value = "0..100", value_parser = parse_range)]
     seeds: Range<u64>,
-    /// Processes side by side
-    #[arg(long, default_value_t = 2)]
+    /// Processes side by side: one for each core
+    #[arg(long, default_value_t = cores())]
     jobs: usize,
     /// Build with optimisation: worth it from some minutes of seeds on
     #[arg(long)]
@@ -43,16 +46,20 @@ pub(crate) struct Arguments {
     /// Stop after the first failing seed
     #[arg(long)]
     fail_fast: bool,
-    /// Of the machine floor: find the smallest run that fails as --seed does in --weather, and draw it
-    #[arg(long, requires_all = ["seed", "weather"])]
+    /// Find the smallest run that fails as --seed does, and draw it: of clusters, or of machines in one --weather
+    #[arg(long, requires = "seed")]
     explain: bool,
     /// Where the picture goes: a page, or the timeline alone if it ends in .svg [default: below the target directory]
     #[arg(long, value_name = "FILE", requires = "explain")]
     out: Option<PathBuf>,
 }
 
+fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
 impl Arguments {
-    /// Many seeds, with optimisation.
+    /// Many seeds, with the assertions and overflow checks that a release build lacks.
     pub(crate) fn many(floor: Floor, depth: Option<u8>, seeds: Range<u64>) -> Self {
         Self {
             floor,
@@ -60,8 +67,8 @@ impl Arguments {
             depth,
             seed: None,
             seeds,
-            jobs: 2,
-            release: true,
+            jobs: cores(),
+            release: false,
             fail_fast: false,
             explain: false,
             out: None,
@@ -126,11 +133,18 @@ impl Floor {
         }
     }
 
+    /// So many seeds meet every coverage mark.
+    fn seeds_for_all_marks(self) -> u64 {
+        match self {
+            Self::Machine => 4_000,
+            Self::Node | Self::Cluster | Self::Sequence => 300,
+        }
+    }
+
     /// How many seeds one process may run.
     fn seeds_per_process(self) -> u64 {
         match self {
-            Self::Machine => 200,
-            Self::Node | Self::Cluster => 1,
+            Self::Machine | Self::Node | Self::Cluster => 1,
             // What a node that lost its power had in memory stays there.
             Self::Sequence => 250,
         }
@@ -195,7 +209,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let commit = workspace.commit();
     if let Some(seed) = arguments.seed {
         println!("seed {seed} of {} at {commit}", floor.name());
-        let finished = finder.attempt(&(seed..seed + 1), Echo::Show)?;
+        let finished = finder.attempt(&(seed..seed + 1), Echo::Show)?.success();
         if let Some(picture) = &finder.picture {
             ensure!(!finished, "seed {seed} holds: there is nothing to explain");
             ensure!(picture.is_file(), "the seed fails, and was not drawn");
@@ -211,6 +225,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         fail_fast: arguments.fail_fast,
         open: Mutex::new(pieces(&arguments.seeds, floor, arguments.jobs)),
         failed: Mutex::new(Vec::new()),
+        coverage: Mutex::default(),
     };
     std::thread::scope(|scope| {
         let workers: Vec<_> = (0..arguments.jobs.max(1))
@@ -223,9 +238,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         .failed
         .into_inner()
         .unwrap_or_else(PoisonError::into_inner);
+    let coverage = swarm
+        .coverage
+        .into_inner()
+        .unwrap_or_else(PoisonError::into_inner);
+    let count = arguments.seeds.end - arguments.seeds.start;
     println!(
-        "{} seeds of {} at {}, {} failing, {:.1} s",
-        arguments.seeds.end - arguments.seeds.start,
+        "{coverage}{count} seeds of {} at {}, {} failing, {:.1} s",
         floor.name(),
         swarm.commit,
         failed.len(),
@@ -234,17 +253,24 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     if !failed.is_empty() {
         bail!("failing seeds: {failed:?}");
     }
+    if arguments.weather.is_none() && count >= floor.seeds_for_all_marks() {
+        coverage.judge()?;
+    }
     Ok(())
 }
 
 /// The file for `--explain`, which is not there yet.
 fn picture(workspace: &Workspace, arguments: &Arguments) -> Result<Option<PathBuf>> {
-    let (true, Some(seed), Some(weather)) = (arguments.explain, arguments.seed, arguments.weather)
-    else {
+    let (true, Some(seed)) = (arguments.explain, arguments.seed) else {
         return Ok(None);
     };
+    let world = match (arguments.floor, arguments.weather) {
+        (Floor::Machine, Some(weather)) => weather.name(),
+        (Floor::Cluster, _) => Floor::Cluster.name(),
+        _ => bail!("--explain needs --floor cluster, or a --weather of the machine floor"),
+    };
     let usual = || {
-        let name = format!("{}-{seed}.html", weather.name());
+        let name = format!("{world}-{seed}.html");
         workspace.target.join("explained").join(name)
     };
     let file = std::path::absolute(arguments.out.clone().unwrap_or_else(usual))?;
@@ -278,6 +304,7 @@ struct Swarm {
     fail_fast: bool,
     open: Mutex<VecDeque<Range<u64>>>,
     failed: Mutex<Vec<u64>>,
+    coverage: Mutex<Coverage>,
 }
 
 impl Swarm {
@@ -292,12 +319,25 @@ impl Swarm {
             let Some(piece) = next else {
                 return Ok(());
             };
-            if self.finder.attempt(&piece, Echo::Hide)? {
+            let finished = self.finder.attempt(&piece, Echo::Hide)?;
+            self.coverage
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .read(&finished.text);
+            if finished.success() {
+                continue;
+            }
+            if piece.end - piece.start == 1 {
+                self.report(&[piece.start]);
                 continue;
             }
             let mut found = Vec::new();
             for seed in piece.clone() {
-                if !self.finder.attempt(&(seed..seed + 1), Echo::Hide)? {
+                if !self
+                    .finder
+                    .attempt(&(seed..seed + 1), Echo::Hide)?
+                    .success()
+                {
                     found.push(seed);
                     if self.fail_fast {
                         break;
@@ -339,8 +379,8 @@ impl Swarm {
 }
 
 impl Finder {
-    /// One process for a range; whether it passed.
-    fn attempt(&self, seeds: &Range<u64>, echo: Echo) -> Result<bool> {
+    /// One process for a range.
+    fn attempt(&self, seeds: &Range<u64>, echo: Echo) -> Result<Finished> {
         let mut command = process::command(&self.binary);
         command.args(tests_of(self.floor, self.weather));
         command.args(["--nocapture", "--test-threads", "1"]);
@@ -363,7 +403,7 @@ impl Finder {
             self.binary.display(),
             self.floor.name()
         );
-        Ok(finished.success())
+        Ok(finished)
     }
 }
 
@@ -374,22 +414,21 @@ fn build(workspace: &Workspace, floor: Floor, release: bool) -> Result<PathBuf> 
         .package(package)
         .with_context(|| format!("there is no {package}"))?
         .folder();
-    ensure!(
-        folder.join(format!("tests/{TEST_BINARY}.rs")).is_file(),
-        "{}/tests/{TEST_BINARY}.rs does not exist yet",
-        folder.display()
-    );
-    let mut command = workspace.cargo(&["test", "--no-run", "--package", package]);
+    let source = folder.join(format!("tests/{TEST_BINARY}.rs"));
+    // As `verify` builds it, or all of it would be built once more; but a release of the product has no debug lines to hear.
+    let which: &[&str] = if release {
+        &["--release", "--package", package]
+    } else {
+        &["--workspace"]
+    };
+    let mut command = workspace.cargo(&[&["test", "--no-run"], which].concat());
     command.args(["--test", TEST_BINARY, "--message-format", "json"]);
-    if release {
-        command.arg("--release");
-    }
     let text = process::check("the build", &mut command, BUILD_LIMIT)?;
     let messages = text
         .lines()
         .filter_map(|line| serde_json::from_str::<Value>(line).ok());
     messages
-        .filter(|message| message["target"]["name"] == TEST_BINARY)
+        .filter(|message| message["target"]["src_path"].as_str() == source.to_str())
         .find_map(|message| message["executable"].as_str().map(PathBuf::from))
         .context("cargo did not say where the test binary is")
 }

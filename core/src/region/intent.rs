@@ -285,6 +285,7 @@ pub(super) fn blocks_step(
             };
             found.extend(all.into_iter().filter(|held| !counting(held)));
         }
+        Step::RenameLock { .. } if cfg!(planted = "rename_lock_shared") => {}
         Step::RenameLock { .. } => {
             let anybody = TxnId::nobody();
             found.extend(exactly(state, &guarded(step, places, &anybody))?);

@@ -33,6 +33,11 @@ impl MemKv {
         &mut bytes[start..end]
     }
 
+    /// The chunks that have bytes here.
+    pub fn chunk_names(&self) -> impl Iterator<Item = ChunkName> {
+        self.chunks.keys().copied()
+    }
+
     /// All pairs, for audits and comparisons.
     #[must_use]
     pub fn pairs(&self) -> &BTreeMap<Vec<u8>, Vec<u8>> {

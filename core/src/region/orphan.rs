@@ -53,7 +53,7 @@ pub(super) fn is_lost_to(
 /// A session is over: it holds nothing open.
 pub(super) fn strike_everywhere(state: &mut dyn Kv, session: SessionId) -> Result<(), KvError> {
     for (ino, sessions) in list(state, usize::MAX)? {
-        if sessions.contains(&session) {
+        if sessions.contains(&session) && !cfg!(planted = "dead_keep_orphans") {
             strike(state, ino, session)?;
         }
     }
@@ -95,7 +95,9 @@ pub fn list_after(
 /// Nobody names it, nobody holds it open: everything of it goes, its chunks' names become garbage.
 fn free(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
     let freed = runs::rewrite(state, ino, 0, u64::MAX, |_| None)?;
-    garbage::add(state, ino, &freed)?;
+    if !cfg!(planted = "freed_chunks_forgotten") {
+        garbage::add(state, ino, &freed)?;
+    }
     xattr::drop_all(state, ino)?;
     lock::drop_all(state, ino)?;
     state.delete(&key::of_inode(Kind::Inline, ino))?;

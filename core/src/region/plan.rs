@@ -439,7 +439,7 @@ impl Rename<'_> {
 
     /// Whether a directory would become its own ancestor, as far as ancestors are to be seen here.
     fn below_itself(&self, state: &dyn KvRead, places: Places) -> Result<Below, KvError> {
-        if !self.crosses() {
+        if !self.crosses() || cfg!(planted = "moved_below_itself") {
             return Ok(Below::No);
         }
         let mut verdict = Below::No;

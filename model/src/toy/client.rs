@@ -385,7 +385,7 @@ impl World {
     }
 
     fn mounted(&mut self, client: ClientId, root: Ino, delay: Duration) {
-        let workload = Workload::new(root, self.config.file_bytes_max);
+        let workload = Workload::new(root, self.config.file_bytes_max).of(self.config.mix);
         if let Some(again) = self.course.again() {
             again.mounted(client, root);
         }

@@ -13,6 +13,8 @@ use polyfs_core::region::leader::port::Token;
 use polyfs_core::region::mem::MemKv;
 use polyfs_core::request::{Answer, Refusal};
 
+use super::marks::Reader;
+
 /// A term; 0 is before the first election.
 pub(super) type Term = u64;
 
@@ -60,6 +62,7 @@ pub(super) struct Group {
     pub(super) term: Term,
     pub(super) leader: Option<NodeId>,
     log: Vec<Entry>,
+    pub(super) reader: Reader,
     pub(super) replicas: BTreeMap<NodeId, Replica>,
 }
 
@@ -128,6 +131,7 @@ impl Group {
             term: 0,
             leader: None,
             log: Vec::new(),
+            reader: Reader::default(),
             replicas: nodes.map(replica).collect(),
         }
     }
@@ -188,6 +192,12 @@ impl Group {
             } = entry;
             let applied = replica.apply(change);
             replica.applied += 1;
+            if let Change::Command(proposal) = change
+                && replica.applied > self.reader.read
+            {
+                self.reader.read = replica.applied;
+                self.reader.take(&proposal.command, &applied);
+            }
             if *term == replica.term && replica.leader.is_some() {
                 yielded.push(Yielded {
                     token: *token,
@@ -207,6 +217,7 @@ impl Group {
         }
         if self.leader == Some(node) {
             self.leader = None;
+            self.reader.leader_crashed();
         }
     }
 }

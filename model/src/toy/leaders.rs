@@ -392,11 +392,11 @@ impl World {
         } else {
             usize::MAX
         };
-        let yielded = self
-            .groups
-            .get_mut(&group)
-            .expect("a known group")
-            .apply(node, entries);
+        let applying = self.groups.get_mut(&group).expect("a known group");
+        let yielded = applying.apply(node, entries);
+        for mark in std::mem::take(&mut applying.reader.found) {
+            self.mark(mark);
+        }
         for entry in yielded {
             let input = Input::Applied {
                 token: entry.token,
@@ -580,7 +580,7 @@ impl World {
         }
         question.answers.push(answer);
         question.open.remove(0);
-        question.tries = 0;
+        let id = self.router.go_on(id);
         self.router_send(id);
     }
 

@@ -2,21 +2,124 @@
 //!
 //! Derived from the events of the simulation alone, so that core carries no trace of it. Owns the names.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use polyfs_core::region::command::CommandBody;
+use polyfs_core::ids::SessionId;
+use polyfs_core::region::command::{Applied, Command, CommandBody};
 use polyfs_core::region::leader::port::Input;
 use polyfs_core::request::{
-    Answer, ContentOp, DataQuery, LeaseDone, LeaseKind, MetaOp, MetaQuery, MetaReply, RecallKind,
-    Refusal, RequestBody,
+    Answer, ContentOp, DataOp, DataQuery, LeaseDone, LeaseKind, MetaOp, MetaQuery, MetaReply,
+    RecallKind, Refusal, RequestBody, SlotUse,
 };
-use polyfs_core::txn::Decision;
+use polyfs_core::txn::{Decision, Step, TxnId};
 use polyfs_core::vfs::RenameMode;
 
 use super::events::Event;
+use crate::marks::Table;
 
-/// How often each thing was seen.
-pub type Marks = BTreeMap<&'static str, u64>;
+/// All marks of the machine floor.
+pub const MARKS: &Table = &[
+    ("P4", &["name found, inode elsewhere"]),
+    (
+        "P5",
+        &[
+            "new epoch",
+            "redirected",
+            "refused: epoch",
+            "request of another epoch",
+        ],
+    ),
+    (
+        "P6",
+        &[
+            "copy from the past refused",
+            "request late",
+            "retry answered from its slot",
+        ],
+    ),
+    (
+        "P7",
+        &[
+            "abort after its coordinator died",
+            "entry met an intent",
+            "exchange",
+            "refused: busy",
+            "refused: changed",
+            "rename lock asked for",
+            "transaction aborted",
+            "transaction committed",
+        ],
+    ),
+    (
+        "P8",
+        &[
+            "answered from a view",
+            "change waited for a term",
+            "change waited for a view",
+            "change waited for assertions",
+            "entry of an ended session refused",
+            "exclusive lease awaited",
+            "flush answered",
+            "flush recalled",
+            "lease given back",
+            "lease recalled",
+            "lease recalled to be shared",
+            "lease shared",
+            "lock call left to the mount",
+            "lock in the way",
+            "locked without asking",
+            "locks delegated",
+            "locks recalled",
+            "locks returned at close",
+            "locks returned unused",
+            "locks returned, none held",
+            "locks returned, some held",
+            "mount died",
+            "mount paused",
+            "read without a round",
+            "recall of a flush lost",
+            "recall of a lease lost",
+            "recall of a view lost",
+            "recall of locks lost",
+            "refused: fenced",
+            "refused: no lease",
+            "session ended",
+            "session ended with locks delegated",
+            "session fenced with writes in flight",
+            "takeover",
+            "view forgotten",
+            "view granted",
+            "view recalled",
+            "zombie entry refused by a fence",
+        ],
+    ),
+    (
+        "P9",
+        &[
+            "chunks committed",
+            "chunks freed",
+            "chunks named",
+            "cut carried out",
+            "cut refused",
+            "garbage reclaimed",
+            "inline to chunks",
+            "inline written",
+            "mount died after fsync",
+            "orphan asked after",
+            "orphan disowned",
+            "time told later",
+            "truncated",
+        ],
+    ),
+    (
+        "P11",
+        &[
+            "answered by the kernel",
+            "the kernel dropped what it was told to keep",
+            "the kernel waited for a call to drop its pages",
+        ],
+    ),
+];
 
 /// What an event shows to have happened, if it is of interest.
 pub(super) fn of(event: &Event) -> Option<&'static str> {
@@ -43,7 +146,6 @@ fn of_request(body: &RequestBody) -> Option<&'static str> {
             patient: true,
             ..
         }) => Some("exclusive lease awaited"),
-        RequestBody::MetaQuery(MetaQuery::Map { .. }) => Some("rest of a map asked for"),
         RequestBody::DataQuery(DataQuery::Read { led: Some(_), .. }) => {
             Some("read without a round")
         }
@@ -82,6 +184,10 @@ fn of_command(body: &CommandBody) -> Option<&'static str> {
         }),
         CommandBody::Meta(MetaOp::Reclaimed { .. }) => Some("garbage reclaimed"),
         CommandBody::Meta(MetaOp::Takeover { .. }) => Some("takeover"),
+        CommandBody::Prepare { steps, .. } => {
+            let is_lock = |step: &Step| matches!(step, Step::RenameLock { .. });
+            steps.iter().any(is_lock).then_some("rename lock asked for")
+        }
         CommandBody::Decide { decision, .. } => Some(match decision {
             Decision::Commit(_) => "transaction committed",
             Decision::Abort => "transaction aborted",
@@ -129,4 +235,77 @@ fn of_answer(answer: &Answer) -> Option<&'static str> {
         Answer::Refused(Refusal::NoLease) => Some("refused: no lease"),
         _ => None,
     }
+}
+
+/// Reads a group's log along, for marks that no entry shows by itself.
+#[derive(Default)]
+pub(super) struct Reader {
+    /// Entries read.
+    pub(super) read: usize,
+    /// Marks that nobody has fetched yet.
+    pub(super) found: Vec<&'static str>,
+    /// The last sequence that each slot has answered.
+    answered: BTreeMap<(SessionId, u8), u64>,
+    undecided: BTreeSet<TxnId>,
+    /// Undecided when their coordinator's node crashed.
+    bereft: BTreeSet<TxnId>,
+}
+
+impl Reader {
+    pub(super) fn leader_crashed(&mut self) {
+        self.bereft.append(&mut self.undecided);
+    }
+
+    pub(super) fn take(&mut self, command: &Command, applied: &Applied) {
+        let marks = [
+            self.of_slot(command, applied),
+            self.of_transaction(&command.body),
+            of_refusal(&command.body, applied),
+        ];
+        self.found.extend(marks.into_iter().flatten());
+    }
+
+    fn of_slot(&mut self, command: &Command, applied: &Applied) -> Option<&'static str> {
+        let SlotUse { slot, sequence } = command.slot?;
+        let asks = matches!(command.body, CommandBody::Meta(_) | CommandBody::Data(_));
+        let is_done = asks && matches!(applied, Applied::Answer(Answer::Meta(_) | Answer::Data(_)));
+        let was_done =
+            is_done && self.answered.insert((command.session, slot), sequence) == Some(sequence);
+        was_done.then_some("retry answered from its slot")
+    }
+
+    fn of_transaction(&mut self, body: &CommandBody) -> Option<&'static str> {
+        if let CommandBody::Begin { txn, .. } = body {
+            self.undecided.insert(*txn);
+        }
+        let CommandBody::Decide { txn, decision, .. } = body else {
+            return None;
+        };
+        self.undecided.remove(txn);
+        (self.bereft.remove(txn) && *decision == Decision::Abort)
+            .then_some("abort after its coordinator died")
+    }
+}
+
+fn of_refusal(body: &CommandBody, applied: &Applied) -> Option<&'static str> {
+    let Applied::Answer(Answer::Refused(refusal)) = applied else {
+        return matches!(applied, Applied::Blocked(_)).then_some("entry met an intent");
+    };
+    Some(match (refusal, body) {
+        (Refusal::OldSequence, _) => "copy from the past refused",
+        (Refusal::SessionEnded, _) => "entry of an ended session refused",
+        (Refusal::Fenced, CommandBody::Data(DataOp::Write { .. } | DataOp::Scatter { .. })) => {
+            "session fenced with writes in flight"
+        }
+        (
+            Refusal::Fenced | Refusal::NoLease,
+            CommandBody::Data(DataOp::Zero { .. })
+            | CommandBody::Meta(MetaOp::Content {
+                change: ContentOp::Truncate { .. } | ContentOp::CutDone { .. },
+                ..
+            }),
+        ) => "cut refused",
+        (Refusal::Fenced, _) => "zombie entry refused by a fence",
+        _ => return None,
+    })
 }

@@ -6,6 +6,7 @@
 //! simulation doubt that.
 
 mod account;
+mod checkers;
 mod client;
 mod consensus;
 mod course;
@@ -18,6 +19,6 @@ mod smaller;
 mod world;
 
 pub use account::{Account, Lasting, Message, Moment, Party, State, Tell, Timed};
-pub use marks::Marks;
+pub use marks::MARKS;
 pub use smaller::{Case, Parts};
 pub use world::{Config, Fault, World};

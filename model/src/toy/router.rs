@@ -73,6 +73,20 @@ impl Router {
         self.questions.insert(self.next, question);
         self.next
     }
+
+    /// The next part is asked under another number: a second answer to the last one is none to it.
+    pub(super) fn go_on(&mut self, id: u64) -> u64 {
+        let question = self.questions.remove(&id).expect("it was just answered");
+        self.next += 1;
+        self.questions.insert(
+            self.next,
+            Question {
+                tries: 0,
+                ..question
+            },
+        );
+        self.next
+    }
 }
 
 impl Question {

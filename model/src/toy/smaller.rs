@@ -278,6 +278,7 @@ mod tests {
             clients: 3,
             threads: 2,
             calls: 150,
+            mix: crate::generate::Mix::Even,
             file_bytes_max: 5000,
             loss_per_mille: 20,
             late_per_mille: 5,

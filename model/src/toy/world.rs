@@ -15,9 +15,7 @@ use polyfs_core::client::port::{RegionLine, ReplicaPlace};
 use polyfs_core::ids::{Epoch, GroupId, NodeId, VolumeId};
 use polyfs_core::limits::SESSION_TERM;
 use polyfs_core::place::{Ino, PLACES, Place, Places, Salt};
-use polyfs_core::region::audit;
 use polyfs_core::region::command::Descriptor;
-use polyfs_core::region::kv::KvRead;
 use polyfs_core::region::mem::MemKv;
 use polyfs_core::request::{Request, Space};
 use polyfs_core::time::{Instant, Now, Timestamp};
@@ -29,7 +27,9 @@ use super::course::{Course, What};
 use super::events::{Askers, Event, Name, Own, Schedule};
 use super::master::Master;
 use super::router::Router;
+use crate::generate::Mix;
 use crate::history::{ClientId, History};
+use crate::marks::Marks;
 use crate::reference::Tree;
 use crate::script::Script;
 
@@ -48,6 +48,8 @@ pub struct Config {
     pub calls: u32,
     /// How large files get, in bytes.
     pub file_bytes_max: u64,
+    /// What calls are mostly about.
+    pub mix: Mix,
     /// Of 1000 messages, how many are lost.
     pub loss_per_mille: u32,
     /// Of 1000 requests of mounts, how many come late: after others that were sent later, or after their mount's end.
@@ -108,7 +110,7 @@ pub struct World {
     pub(super) slowest: (Duration, usize),
     /// Calls that ended in EIO too early, of mounts that had lost nothing: after what time, and which events.
     pub(super) early_errors: Vec<(Duration, usize)>,
-    marks: super::Marks,
+    marks: Marks,
     pub(super) course: Course,
     pub(super) account: Account,
     pub(super) calls_left: u32,
@@ -194,7 +196,7 @@ impl World {
             history: History::default(),
             slowest: (Duration::ZERO, 0),
             early_errors: Vec::new(),
-            marks: super::Marks::new(),
+            marks: Marks::of(super::MARKS),
             course,
             account: Account::default(),
             cut_off: BTreeSet::new(),
@@ -260,7 +262,7 @@ impl World {
             }
             let event = self.next_event();
             if let Some(mark) = super::marks::of(&event) {
-                *self.marks.entry(mark).or_default() += 1;
+                self.marks.note(mark);
             }
             self.happen_and_tell(event);
         }
@@ -337,7 +339,7 @@ impl World {
 
     /// What was exercised, and how often.
     #[must_use]
-    pub const fn marks(&self) -> &super::Marks {
+    pub const fn marks(&self) -> &Marks {
         &self.marks
     }
 
@@ -350,6 +352,12 @@ impl World {
         let mut lines = self.lines.iter();
         let line = lines.find(|line| line.group == group);
         line.expect("a known group").space
+    }
+
+    /// What its calls are mostly about.
+    #[must_use]
+    pub const fn mix(&self) -> Mix {
+        self.config.mix
     }
 
     /// All nodes.
@@ -381,27 +389,6 @@ impl World {
                     .collect(),
             )
         })
-    }
-
-    /// What the audit finds wrong, in one replica of each region.
-    ///
-    /// # Panics
-    /// When a state can't be read: memory does not fail.
-    #[must_use]
-    pub fn audit(&self) -> Vec<String> {
-        let (meta, data) = (self.states_of(Space::Meta), self.states_of(Space::Data));
-        let mut found = audit::meta(&meta).expect("memory does not fail");
-        found.extend(audit::beyond_ends(&meta, &data).expect("memory does not fail"));
-        found
-    }
-
-    fn states_of(&self, space: Space) -> Vec<&dyn KvRead> {
-        let state = |line: &RegionLine| {
-            let replica = self.groups[&line.group].replicas.values().next();
-            &replica.expect("a group has replicas").state as &dyn KvRead
-        };
-        let lines = self.lines.iter().filter(|line| line.space == space);
-        lines.map(state).collect()
     }
 
     /// Simulated time and its machines' clocks, which all run alike here.
@@ -728,7 +715,7 @@ impl World {
     }
 
     pub(super) fn mark(&mut self, mark: &'static str) {
-        *self.marks.entry(mark).or_default() += 1;
+        self.marks.note(mark);
     }
 }
 

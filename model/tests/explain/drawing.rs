@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use polyfs_model::history::Event;
 use polyfs_model::toy::{Party, State, Timed, World};
+use polyfs_model::words::Names;
 use polyfs_timeline::{Arrow, Kind, LaneId, Page, Point, Scale, Section, Span, Table, Timeline};
 
-use super::words::Names;
 use super::{Explained, Failure};
 
 type Lanes = BTreeMap<Party, LaneId>;

@@ -4,14 +4,14 @@
 //! a page looks `polyfs_timeline`'s.
 
 mod drawing;
-mod words;
 
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
 
+use polyfs_model::failure::{law, said};
 use polyfs_model::toy::{Case, Config, Parts, Tell, World};
 
-use super::{Failure, Weather, config, judge, said};
+use super::{Failure, Weather, config, judge};
 
 /// Runs that making a seed smaller may take.
 const RUNS_MAX: u32 = 3000;
@@ -74,13 +74,6 @@ fn failure_of(world: &mut World, weather: Weather) -> Option<Failure> {
         Ok(judged) => judged.err(),
         Err(panic) => Some(Failure::of(said(panic.as_ref()))),
     }
-}
-
-/// What of a failure's text says which law was broken: what comes before the first figure or detail.
-fn law(text: &str) -> &str {
-    let text = text.strip_prefix("the checker gave up; ").unwrap_or(text);
-    let end = text.find(|character: char| character.is_ascii_digit() || character == ':');
-    &text[..end.unwrap_or(text.len())]
 }
 
 fn summary(explained: &Explained) -> String {

@@ -28,6 +28,8 @@ enum Fate {
     Lost,
     Kept,
     Torn,
+    /// Torn before its last byte that is not zero: a tear in the padding of a short record does no harm.
+    CutShort,
 }
 
 impl Mood {
@@ -48,10 +50,11 @@ impl Mood {
                 2 | 3 => Fate::Kept,
                 _ => Fate::Torn,
             },
-            Self::Writing => match chance::below(4) {
+            Self::Writing => match chance::below(8) {
                 0 => Fate::Lost,
                 1 => Fate::Kept,
-                _ => Fate::Torn,
+                2 | 3 => Fate::Torn,
+                _ => Fate::CutShort,
             },
         }
     }
@@ -144,7 +147,13 @@ fn settle(file: &mut File, mood: Mood, stats: &mut DiskStats) {
                 stats.torn += 1;
                 tear(*offset, bytes).apply(&mut file.durable);
             }
-            (Fate::Kept | Fate::Torn, change) => {
+            (Fate::CutShort, Change::Write(offset, bytes)) => {
+                stats.torn += 1;
+                let last = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
+                let kept = &bytes[..chance::index(last + 1)];
+                Change::Write(*offset, kept.into()).apply(&mut file.durable);
+            }
+            (Fate::Kept | Fate::Torn | Fate::CutShort, change) => {
                 stats.kept += 1;
                 change.apply(&mut file.durable);
             }

@@ -34,6 +34,12 @@ struct Inner {
     machines: Mutex<u32>,
 }
 
+/// True time since the run on this thread began, whatever the clock of a machine says: for those who watch it.
+#[must_use]
+pub fn true_time() -> Duration {
+    Duration::from_nanos(context::true_now())
+}
+
 impl World {
     /// Runs a test in a world of its own, on a thread of its own; everything random in it follows from the seed.
     ///
@@ -111,7 +117,7 @@ impl World {
     /// True time since the run began.
     #[must_use]
     pub fn now(&self) -> Duration {
-        Duration::from_nanos(context::true_now())
+        true_time()
     }
 
     /// Lets true time pass.

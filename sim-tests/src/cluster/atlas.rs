@@ -37,7 +37,10 @@ impl Atlas {
         let must_be_spared = needs_others || hits_node && !self.nodes.is_empty();
         let is_spared = is_other
             && (!must_be_spared || keep_majorities(&nodes, shared))
-            && (fault != Fault::SyncFails || !is_any_suspect(shared));
+            && (fault != Fault::SyncFails || suspects(shared) == 0)
+            && (!matches!(scope, Scope::Node | Scope::Everything) || suspects(shared) < 2)
+            && (fault != Fault::AllSyncsFail
+                || !is_any_lost(shared) && shared.rotten.lock().is_empty());
         if is_free && is_spared {
             self.nodes = nodes;
             self.faults.push(fault);
@@ -46,15 +49,16 @@ impl Atlas {
     }
 }
 
-/// Whether a replica is left that stands on a disk that failed a sync: it leaves the votes to others for a minute, and they
+/// How many nodes have a replica left that stands on a disk that failed a sync: it leaves the votes to others for a minute, and they
 /// must be there (P10).
-fn is_any_suspect(shared: &Shared) -> bool {
+pub(super) fn suspects(shared: &Shared) -> usize {
     let nodes = shared.nodes.lock();
-    nodes.values().any(|node| {
+    let suspects = nodes.values().filter(|node| {
         let groups = node.groups();
         let mut held = groups.iter().map(|group| group.replica());
         held.any(|held| node.is_suspect(held.group(), held.id()))
-    })
+    });
+    suspects.count()
 }
 
 /// Whether some group has a voter that is not there, or whose vote does not count.

@@ -1,9 +1,11 @@
 //! What goes wrong in a cluster, in rounds of one thing or several at a time.
 //!
 //! Owns the kinds of faults and the drawing of a round. How each is carried out, its end included, is below: [`power`] for
-//! what restarts machines, [`ways`] for what slows or parts them, [`disks`] for what disks do.
+//! what restarts machines, [`ways`] for what slows or parts them, [`disks`] for what disks do, [`groups`] for what
+//! happens to leaders, logs and members.
 
 mod disks;
+mod groups;
 mod power;
 mod ways;
 
@@ -76,9 +78,19 @@ pub enum Fault {
     Rot,
     /// A node starts with a data directory of before.
     SetBack,
+    /// Another machine starts with a copy of a node's data directory.
+    Copied,
+    /// A sync fails on every node at once.
+    AllSyncsFail,
+    /// A node hands over all groups that it leads.
+    Handover,
+    /// Logs are purged while a node is away, and the power of sender or receiver fails during the snapshots.
+    SnapshotCut,
+    /// A leader feeds a replica that nobody has made.
+    Unborn,
 }
 
-pub(super) const FAULTS: [Fault; 30] = [
+pub(super) const FAULTS: [Fault; 36] = [
     Fault::NodeCrash,
     Fault::NodeCrash,
     Fault::LeaderCrash,
@@ -109,6 +121,12 @@ pub(super) const FAULTS: [Fault; 30] = [
     Fault::Full,
     Fault::Rot,
     Fault::SetBack,
+    Fault::Copied,
+    Fault::AllSyncsFail,
+    Fault::Handover,
+    Fault::SnapshotCut,
+    Fault::SnapshotCut,
+    Fault::Unborn,
 ];
 
 /// What a fault concerns: two with the same scope would undo each other, but for those of nodes.
@@ -122,6 +140,8 @@ pub(super) enum Scope {
     Waypoint,
     /// How good the ways are.
     Ways,
+    /// Who leads, and who learns.
+    Groups,
     /// All clocks.
     Clocks,
     /// More than may be at fault beside anything else.
@@ -148,16 +168,22 @@ impl Fault {
             Self::Waypoint => Scope::Waypoint,
             Self::Weather | Self::Slow => Scope::Ways,
             Self::Clocks => Scope::Clocks,
-            Self::VoterCrash | Self::Blackout | Self::Moved | Self::Halves | Self::SetBack => {
-                Scope::Everything
-            }
+            Self::Handover | Self::Unborn => Scope::Groups,
+            Self::VoterCrash
+            | Self::Blackout
+            | Self::Moved
+            | Self::Halves
+            | Self::SetBack
+            | Self::Copied
+            | Self::AllSyncsFail
+            | Self::SnapshotCut => Scope::Everything,
         }
     }
 
     /// Words of the errors that may be logged for it: a replica stops at what its disk says, and is then asked in vain.
     pub(super) fn alarms(self) -> &'static [&'static str] {
         match self {
-            Self::SyncFails | Self::Rot => &[
+            Self::SyncFails | Self::AllSyncsFail | Self::Rot => &[
                 "std::io::error::Error",
                 "IOFlushed error",
                 "raft stopped",
@@ -170,7 +196,10 @@ impl Fault {
 
     /// Whether what it hits must not be needed: there may be no room, or nothing left, where it was.
     pub(super) fn needs_others(self) -> bool {
-        matches!(self, Self::Full | Self::Rot | Self::SetBack)
+        matches!(
+            self,
+            Self::Full | Self::Rot | Self::SetBack | Self::Copied | Self::SnapshotCut
+        )
     }
 }
 
@@ -209,19 +238,23 @@ impl Course {
     /// Something goes wrong, often several things at a time, and is right again.
     pub(super) async fn some_faults(&self) {
         let mut atlas = Atlas::default();
-        let mut together = Vec::new();
-        for _ in 0..[1, 1, 1, 2, 3, 4][self.below(6)] {
+        let (mut together, mut is_of_one, began) = (Vec::new(), false, self.world.now());
+        let count = [1, 1, 1, 2, 3, 4][self.below(6)];
+        for _ in 0..if self.plan.singly { 1 } else { count } {
             let fault = self.plan.mix[self.below(self.plan.mix.len())];
             let number = self.victim(fault);
             if atlas.admits(fault, number, &self.shared) {
                 let delay = Duration::from_millis(self.world.random() % APART);
                 let is_first = together.is_empty();
+                is_of_one = is_first && self.is_of_one_node(fault, number);
                 together.push(async move {
                     if !is_first {
                         self.world.sleep(delay).await;
                     }
                     self.note(format!("{fault:?} of node {number}"));
+                    let struck = self.shared.story.strikes(fault, number);
                     self.strike(fault, number).await;
+                    self.shared.story.is_over(struck);
                     self.note(format!("{fault:?} of node {number} is over"));
                 });
             }
@@ -230,25 +263,28 @@ impl Course {
             self.shared.seen.mark("several faults at a time");
         }
         join_all(together).await;
-    }
-
-    /// The node that a fault hits, if it hits one.
-    fn victim(&self, fault: Fault) -> usize {
-        match fault {
-            Fault::LeaderCrash | Fault::VoterCrash | Fault::Stall => {
-                let groups: Vec<_> = self.shared.groups().into_iter().collect();
-                let drawn = self.below(groups.len().max(1));
-                let leader = groups
-                    .get(drawn)
-                    .and_then(|group| self.shared.leader(*group));
-                leader.unwrap_or(0)
-            }
-            _ => self.below(self.plan.nodes),
+        if is_of_one {
+            self.judge_gap(began).await;
         }
     }
 
+    /// The node that a fault hits, if it hits one: often a leader.
+    fn victim(&self, fault: Fault) -> usize {
+        let aims = matches!(
+            fault,
+            Fault::LeaderCrash | Fault::VoterCrash | Fault::Stall | Fault::Handover | Fault::Unborn
+        );
+        if !aims && !self.plan.singly && self.below(3) > 0 {
+            return self.below(self.plan.nodes);
+        }
+        let groups: Vec<_> = self.shared.groups().into_iter().collect();
+        let group = groups.get(self.below(groups.len().max(1)));
+        group
+            .and_then(|group| self.shared.leader(*group))
+            .unwrap_or(0)
+    }
+
     async fn strike(&self, fault: Fault, number: usize) {
-        self.struck.lock().push(fault);
         let node = &self.machines.nodes[number];
         match fault {
             Fault::NodeCrash | Fault::LeaderCrash => self.cut_power(number).await,
@@ -290,11 +326,25 @@ impl Course {
                 self.shared.notes.forget(seat);
             }
             Fault::Stall => self.stall(number).await,
-            Fault::SyncFails => self.fail_sync(number).await,
+            Fault::SyncFails => drop(self.fail_sync(number).await),
             Fault::Full => self.fill(number).await,
             Fault::Rot => self.rot(number).await,
             Fault::SetBack => self.set_back(number).await,
+            Fault::Copied => self.copy(number).await,
+            Fault::AllSyncsFail => self.fail_all_syncs().await,
+            Fault::Handover => self.hand_over(number).await,
+            Fault::SnapshotCut => self.cut_snapshot(number).await,
+            Fault::Unborn => self.feed_unborn(number).await,
         }
+    }
+
+    /// Whether it comes true within so many seconds.
+    async fn soon(&self, seconds: u64, is_true: impl Fn() -> bool) -> bool {
+        let patience = self.world.now() + Duration::from_secs(seconds);
+        while !is_true() && self.world.now() < patience {
+            self.world.sleep(Duration::from_millis(10)).await;
+        }
+        is_true()
     }
 
     fn some_mount(&self) -> &Machine {

@@ -1,6 +1,6 @@
 //! A world of nodes, waypoints and mounts in which one thing after the other goes wrong, or several at a time.
 //!
-//! Owns the order of a run and the verdict over it. A run:
+//! Owns the order of a run. A run:
 //!
 //! ```text
 //! formation ──▶ work, rounds of faults ──▶ some nodes gone for good ──▶ power cut of everything ──▶ read back, audit, compare replicas
@@ -10,15 +10,16 @@
 //! say EIO, of files of which it has said that changes are lost (P8), or if its session ended under the call (P6).
 
 mod atlas;
-mod comparison;
+mod checkers;
+mod explain;
 mod faults;
-mod laws;
 mod plan;
 mod programs;
-mod recovery;
+mod story;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,24 +31,27 @@ use polyfs_core::master::controller::health::Verdict as Health;
 use polyfs_core::master::status::ClusterStatus;
 use polyfs_core::place::Ino;
 use polyfs_model::history::History;
+use polyfs_model::marks::Marks;
 use polyfs_node::node::Node;
 use polyfs_node::runtime::Lane;
-use polyfs_runtime_sim::{Image, LinkSettings, Machine, SimRuntime, Survivors, Trace, World};
+use polyfs_runtime_sim::{Image, Machine, SimRuntime, Survivors, Trace, World};
 
+use self::checkers::consensus::Laws;
+use self::checkers::durability::Promises;
+use self::checkers::{deletes, orphans, replicas};
+use self::story::Story;
 use crate::alarms::Alarms;
 use crate::marks::Seen;
-use crate::verdict;
 use crate::workload::{Failure, Notes, Seat};
 
-pub use crate::marks::Marks;
+pub use crate::marks::MARKS;
+pub use explain::explain;
 pub use faults::Fault;
 pub use plan::Plan;
 pub(crate) use programs::audit;
 
-/// The least simulated time of work.
-const WORK: Duration = Duration::from_secs(60);
-/// The least number of calls.
-const CALLS_MIN: usize = 300;
+/// The least number of calls for each second of work.
+const CALLS_PER_SECOND: u64 = 5;
 /// Past this nothing moves any more.
 const PATIENCE: Duration = Duration::from_secs(180);
 /// How often is looked.
@@ -62,10 +66,10 @@ pub struct Run {
     pub history: History,
     /// The volume's root.
     pub root: Ino,
-    /// What is wrong with what is stored.
+    /// What checkers have found on the way.
     pub findings: Vec<String>,
-    /// What went wrong, and when.
-    pub faults: Vec<(Duration, String)>,
+    /// The plan, and what went wrong when, for people.
+    pub story: String,
     /// The kinds of those faults.
     pub struck: Vec<Fault>,
     /// Calls that failed with EIO.
@@ -88,7 +92,7 @@ pub struct Run {
     pub marks: Marks,
     /// Simulated time it took.
     pub took: Duration,
-    /// Clusters that nodes belong to: one.
+    /// Clusters that nodes have served: one.
     pub clusters: BTreeSet<ClusterId>,
     /// How often machines were started.
     pub starts: u64,
@@ -104,6 +108,8 @@ enum Phase {
     Work,
     /// One mount reads back.
     End,
+    /// It fills all disks, and empties them.
+    Full,
 }
 
 /// The volume's root, and what the audit found.
@@ -128,7 +134,12 @@ struct Shared {
     rotten: Arc<Mutex<BTreeSet<usize>>>,
     /// How many did.
     renewed: Arc<Mutex<usize>>,
-    laws: laws::Laws,
+    /// What each node is to do next.
+    orders: Arc<Mutex<BTreeMap<usize, Vec<programs::Order>>>>,
+    clusters: Arc<Mutex<BTreeSet<ClusterId>>>,
+    promises: Promises,
+    story: Story,
+    laws: Laws,
     seen: Seen,
 }
 
@@ -214,29 +225,15 @@ impl Machines {
     }
 }
 
-/// What went wrong, and when. A run that ends with a panic tells it all the same.
-struct Chronicle(Arc<Plan>, Mutex<Vec<(Duration, String)>>);
-
-impl Drop for Chronicle {
-    #[expect(clippy::print_stderr, reason = "beside the panic's own words")]
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("{:#?}", (&self.0, &self.1.lock()));
-        }
-    }
-}
-
 /// One run under way.
 struct Course {
     world: World,
     plan: Arc<Plan>,
     shared: Shared,
     machines: Machines,
-    chronicle: Chronicle,
     /// What is on a new disk.
     empty: Image,
     disturbed: Mutex<BTreeSet<Seat>>,
-    struck: Mutex<Vec<Fault>>,
 }
 
 /// Runs a seed, and keeps its events as text if asked to.
@@ -244,12 +241,33 @@ struct Course {
 /// # Panics
 /// When a machine's program does, or nothing moves any more; the seed is printed then.
 #[must_use]
+#[expect(clippy::print_stderr, reason = "beside the panic's own words")]
 pub fn run(seed: u64, keep_text: bool) -> Run {
+    let witnesses = Witnesses::default();
+    let run = || run_as(seed, None, keep_text, witnesses.clone());
+    std::panic::catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
+        eprint!("{}", witnesses.story);
+        std::panic::resume_unwind(panic)
+    })
+}
+
+/// Those who can tell of a run, also when it has ended in a panic.
+#[derive(Clone, Default)]
+struct Witnesses {
+    notes: Notes,
+    story: Story,
+    laws: Laws,
+}
+
+/// With another plan than the seed's, if there is one.
+fn run_as(seed: u64, other: Option<Plan>, keep_text: bool, witnesses: Witnesses) -> Run {
     World::run(seed, async move |world| {
         if keep_text {
             world.keep_trace_text();
         }
-        let course = Course::begin(world);
+        // Drawn in any case: what follows is the same until the plans differ.
+        let drawn = Plan::draw(&world);
+        let course = Course::begin(world, other.unwrap_or(drawn), witnesses);
         let _listening = course.shared.seen.listen();
         let formed = course.form().await;
         course.work().await;
@@ -259,9 +277,15 @@ pub fn run(seed: u64, keep_text: bool) -> Run {
 }
 
 impl Course {
-    fn begin(world: World) -> Self {
-        let plan = Arc::new(Plan::draw(&world));
-        let shared = Shared::default();
+    fn begin(world: World, plan: Plan, Witnesses { notes, story, laws }: Witnesses) -> Self {
+        story.begin(&plan);
+        let plan = Arc::new(plan);
+        let shared = Shared {
+            notes,
+            story,
+            laws,
+            ..Shared::default()
+        };
         let start_waypoint = |name: String| {
             let waypoint = world.machine(&name);
             waypoint.start(programs::waypoint);
@@ -272,7 +296,7 @@ impl Course {
             nodes: Vec::new(),
             mounts: Vec::new(),
         };
-        world.network().set_all(LinkSettings::default());
+        world.network().set_all(plan.ways());
         *shared.addresses.lock() = programs::addresses(plan.nodes, 0);
         for (number, address) in shared.addresses.lock().iter().enumerate() {
             let machine = world.machine_at(&format!("node{number}"), *address);
@@ -289,9 +313,7 @@ impl Course {
             world,
             shared,
             machines,
-            chronicle: Chronicle(Arc::clone(&plan), Mutex::default()),
             disturbed: Mutex::default(),
-            struck: Mutex::default(),
             plan,
         }
     }
@@ -306,7 +328,7 @@ impl Course {
             self.machines.nodes[number].start(move |runtime| {
                 programs::node(runtime, shared.clone(), Arc::clone(&plan), number)
             });
-            let pause = self.world.random() % 3_000;
+            let pause = self.world.random() % self.plan.starts_apart;
             self.world.sleep(Duration::from_millis(pause)).await;
         }
         for (number, machine) in self.machines.mounts.iter().enumerate() {
@@ -325,7 +347,7 @@ impl Course {
     }
 
     async fn work(&self) {
-        let end = self.world.now() + WORK;
+        let end = self.world.now() + self.plan.work;
         for _ in 0..self.plan.rounds {
             let pause = 2_000 + self.world.random() % 6_000;
             self.world.sleep(Duration::from_millis(pause)).await;
@@ -336,7 +358,7 @@ impl Course {
             self.world.sleep(LOOK).await;
         }
         self.until("calls end", |course| {
-            course.shared.notes.ended() >= CALLS_MIN
+            course.shared.notes.ended() as u64 >= CALLS_PER_SECOND * course.plan.work.as_secs()
         })
         .await;
     }
@@ -353,7 +375,7 @@ impl Course {
         self.shared.nodes.lock().clear();
         *self.shared.status.lock() = (0, None);
         self.world.network().heal();
-        self.world.network().set_all(LinkSettings::default());
+        self.world.network().set_all(self.plan.ways());
         for machine in &self.machines.nodes {
             machine.restart();
         }
@@ -363,21 +385,31 @@ impl Course {
         })
         .await;
         self.until_well("the cluster is well at the end").await;
-        let differences = comparison::replicas(&self.world, &self.shared).await;
         let end = self.shared.end.lock().take();
         let (root, mut findings) = end.expect("it was waited for");
-        findings.extend(differences);
-        findings.extend(self.shared.laws.broken());
-        let identity = |node: &Node<SimRuntime>| node.identity().cluster;
-        let clusters = self.shared.nodes.lock().values().map(identity).collect();
+        findings.extend(orphans::left(&self.world, &self.shared).await);
+        if self.plan.fills {
+            self.fill_all().await;
+        }
+        findings.extend(replicas::differences(&self.world, &self.shared).await);
+        findings.extend(self.shared.laws.broken().into_keys());
+        let may_lose = |seat| self.plan.nodes < 3 || self.disturbed.lock().contains(&seat);
+        findings.extend(self.shared.promises.broken(may_lose));
+        let clusters = self.shared.clusters.lock().clone();
         Run {
             plan: Plan::clone(&self.plan),
             history: self.shared.notes.history(),
             root,
             findings,
-            faults: self.chronicle.1.lock().clone(),
+            story: self.shared.story.to_string(),
             failures: self.shared.notes.failures(),
-            struck: self.struck.into_inner(),
+            struck: self
+                .shared
+                .story
+                .faults()
+                .iter()
+                .map(|struck| struck.fault)
+                .collect(),
             disturbed: self.disturbed.into_inner(),
             trace: self.world.trace(),
             text: self.world.trace_text(),
@@ -389,6 +421,21 @@ impl Course {
             took: self.world.now(),
             clusters,
             starts: self.machines.all().map(Machine::starts).sum(),
+        }
+    }
+
+    async fn fill_all(&self) {
+        self.note("all disks fill up");
+        for node in &self.machines.nodes {
+            node.disk().leave_free(deletes::LEFT_BYTES);
+        }
+        *self.shared.phase.lock() = Phase::Full;
+        self.until("full disks are emptied", |course| {
+            course.shared.is_in(Phase::End)
+        })
+        .await;
+        for node in &self.machines.nodes {
+            node.disk().set_capacity(1 << 40);
         }
     }
 
@@ -437,10 +484,14 @@ impl Course {
     }
 
     fn despair(&self, what: &str) -> ! {
+        let why = match atlas::keep_majorities(&BTreeSet::new(), &self.shared) {
+            true => "every group has a majority of sound voters, so this is a bug of liveness",
+            false => "some group has lost the majority of its sound voters",
+        };
         let nodes = self.shared.nodes.lock();
         let nodes: Vec<_> = nodes.values().map(Node::status).collect();
         panic!(
-            "never: {what}\nmaster {:#?}\nnodes {nodes:#?}\nmounted {} ended {}\nfailures {:#?}",
+            "never {what}: {why}\nmaster {:#?}\nnodes {nodes:#?}\nmounted {} ended {}\nfailures {:#?}",
             self.shared.status.lock(),
             self.shared.mounted.lock(),
             self.shared.notes.ended(),
@@ -451,7 +502,7 @@ impl Course {
     fn note(&self, what: impl Into<String>) {
         let (now, what) = (self.world.now(), what.into());
         tracing::info!(?now, "{what}");
-        self.chronicle.1.lock().push((now, what));
+        self.shared.story.remark(what);
     }
 }
 
@@ -463,45 +514,4 @@ fn slow_down(world: &World, machine: &Machine) {
     machine.disk().set_delay(Lane::Log, millis(1, 4));
     machine.disk().set_delay(Lane::Checkpoint, millis(2, 30));
     machine.disk().set_delay(Lane::Read, millis(0, 3));
-}
-
-impl Run {
-    /// Whether all is as it must be; what is not, in words.
-    ///
-    /// # Errors
-    /// What is wrong.
-    pub fn judge(&self) -> Result<(), String> {
-        if self.clusters.len() != 1 {
-            return Err(format!(
-                "nodes are in several clusters: {:?}",
-                self.clusters
-            ));
-        }
-        if !self.findings.is_empty() {
-            return Err(format!("what is stored is wrong: {:#?}", self.findings));
-        }
-        let failures = self.failures.iter();
-        let unexcused: Vec<_> = failures.filter(|failure| !self.excuses(failure)).collect();
-        if !unexcused.is_empty() {
-            return Err(format!("calls failed: {unexcused:#?}"));
-        }
-        verdict::judge(&self.history, self.root)?;
-        self.alarms.judge(&self.expected_alarms())
-    }
-
-    fn expected_alarms(&self) -> Vec<&'static str> {
-        let alarms = self.struck.iter().flat_map(|fault| fault.alarms());
-        let mut expected: Vec<_> = alarms.copied().collect();
-        if self.plan.nodes < 3 || !self.disturbed.is_empty() {
-            expected.push("writes could not be saved");
-        }
-        expected
-    }
-
-    /// Leases run out where nobody can renew them: at a mount that stood still or was cut off, and when the only node, or the only voter, is
-    /// at fault. What was dirty under them may be lost, and its mount says so (P8).
-    fn excuses(&self, failure: &Failure) -> bool {
-        failure.was_forgotten
-            || failure.was_lost && (self.plan.nodes < 3 || self.disturbed.contains(&failure.seat))
-    }
 }

@@ -3,7 +3,10 @@
 //! Owns the odds. Each world has a mix of faults of its own: where everything may happen, few things ever happen twice in
 //! a row, or alone.
 
-use polyfs_runtime_sim::World;
+use std::time::Duration;
+
+use polyfs_model::generate::Mix;
+use polyfs_runtime_sim::{LinkSettings, World};
 
 use super::faults::{FAULTS, Fault};
 
@@ -11,7 +14,7 @@ use super::faults::{FAULTS, Fault};
 const MIX_MIN: usize = 3;
 
 /// What a seed draws.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     /// Nodes.
     pub nodes: usize,
@@ -29,10 +32,24 @@ pub struct Plan {
     pub grows_at_work: bool,
     /// Founding waits for all nodes.
     pub expects_all: bool,
+    /// Nodes start within so many milliseconds of each other: those that start together all want to found.
+    pub starts_apart: u64,
+    /// The longest that a frame is on its way while nothing is wrong: what is left of each timeout.
+    pub latency: Duration,
+    /// What random calls are mostly about.
+    pub calls: Mix,
+    /// Mounts make large writes beside them.
+    pub bulk: bool,
+    /// In the end all disks are filled.
+    pub fills: bool,
+    /// The least simulated time of work.
+    pub work: Duration,
     /// Files get up to so many bytes.
     pub size_max: u64,
     /// How many times something goes wrong during work, or several things at once.
     pub rounds: usize,
+    /// One thing at a time, to a leader.
+    pub singly: bool,
     /// What may; the likelier ones more than once.
     pub mix: Vec<Fault>,
 }
@@ -42,7 +59,7 @@ impl Plan {
         let below = |bound: u64| usize::try_from(world.random() % bound).expect("few");
         let nodes = [3, 3, 3, 3, 3, 3, 3, 3, 5, 5, 5, 1, 2, 4, 7, 9][below(16)];
         let mount_inside = (below(3) == 0).then(|| below(nodes as u64));
-        Self {
+        let plan = Self {
             nodes,
             waypoints: [1, 1, 2, 3][below(4)],
             zones: [0, 0, 2, 3][below(4)],
@@ -55,9 +72,44 @@ impl Plan {
             },
             grows_at_work: below(4) == 0,
             expects_all: below(2) == 0,
+            starts_apart: [1, 3_000][below(2)],
+            latency: Duration::from_millis([2, 2, 5, 15][below(4)]),
+            calls: Mix::draw(world.random()),
+            bulk: below(2) == 0,
+            fills: below(4) == 0,
+            work: Duration::from_secs(60),
             size_max: [3_000, 20_000, 150_000][below(3)],
             rounds: 3 + below(4),
+            singly: false,
             mix: draw_mix(world),
+        };
+        if nodes >= 3 && below(5) == 0 {
+            plan.for_gaps()
+        } else {
+            plan
+        }
+    }
+
+    /// A world in which every fault is one whose gap is judged.
+    fn for_gaps(self) -> Self {
+        Self {
+            singly: true,
+            rounds: 6,
+            mount_inside: None,
+            latency: Duration::from_millis(2),
+            mix: FAULTS
+                .into_iter()
+                .filter(|fault| fault.is_of_one_machine())
+                .collect(),
+            ..self
+        }
+    }
+
+    /// The ways between machines while nothing is wrong with them.
+    pub(super) fn ways(&self) -> LinkSettings {
+        LinkSettings {
+            delay: Duration::from_millis(1)..self.latency,
+            ..LinkSettings::default()
         }
     }
 

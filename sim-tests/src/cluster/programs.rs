@@ -8,11 +8,15 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft_rt::watch::WatchReceiver as _;
 use polyfs_core::client::ClientConfig;
 use polyfs_core::client::port::{MasterReply, MasterRequest};
 use polyfs_core::ids::{GroupId, NodeId};
 use polyfs_core::limits::WRITE_BACK_BYTES_MAX;
+use polyfs_core::master::controller::Directive;
 use polyfs_core::place::Ino;
+use polyfs_core::time::Instant;
+use polyfs_model::generate::Workload;
 use polyfs_node::access::Access;
 use polyfs_node::client::{self, ClientHandle};
 use polyfs_node::find::Finder;
@@ -20,7 +24,7 @@ use polyfs_node::founding::{self, Founding};
 use polyfs_node::fsck;
 use polyfs_node::join::{Broken, JoinConfig, join};
 use polyfs_node::node::Node;
-use polyfs_node::runtime::{Listener as _, Net as _};
+use polyfs_node::runtime::Net as _;
 use polyfs_node::store::{Store, StoreConfig};
 use polyfs_node::waypoint;
 use polyfs_node::{Runtime as _, machines};
@@ -29,6 +33,7 @@ use polyfs_store::disk::Dir as _;
 use rand::SeedableRng as _;
 use rand_chacha::ChaCha8Rng;
 
+use super::checkers::deletes;
 use super::{Phase, Plan, Shared};
 use crate::workload::{Seat, User};
 use crate::world::small;
@@ -39,6 +44,14 @@ const LOOK: Duration = Duration::from_millis(250);
 pub(super) const INSIDE: Seat = Seat(100);
 
 type AnyError = Box<dyn Error + Send + Sync>;
+
+/// What a node is made to do, of the things that it may do at any time.
+pub(super) enum Order {
+    /// As if the master had said it.
+    Obey(Directive),
+    /// As if its log were full.
+    Purge,
+}
 
 fn waypoints(plan: &Plan) -> Vec<String> {
     plan.waypoint_names()
@@ -71,16 +84,31 @@ pub(super) async fn waypoint(runtime: SimRuntime) {
 
 /// A small store that keeps as many spare segments as a large one: with fewer a log takes itself for full from the first
 /// time that its disk has no room for another one.
-fn config() -> StoreConfig {
+fn config(plan: &Plan) -> StoreConfig {
     let mut config = small();
     config.log.segments_spare = 2;
+    if plan.fills {
+        config.state.reserve.bytes_min = deletes::RESERVE_BYTES;
+    }
     config
 }
 
 /// `polyfs node`.
 pub(super) async fn node(runtime: SimRuntime, shared: Shared, plan: Arc<Plan>, number: usize) {
-    let came_up = come_up(&runtime, &shared, &plan, number).await;
-    let (node, mut broken, look) = match came_up {
+    let address = match plan.by_address {
+        true => format!("{}:7000", shared.addresses.lock()[number]),
+        false => format!("node{number}:7000"),
+    };
+    let watched = |node: &Node<SimRuntime>, started| -> Box<dyn Fn() + Send> {
+        let remembers = !shared.is_rotten(number);
+        Box::new(
+            shared
+                .laws
+                .came_up(number, node, started, remembers, &shared.seen),
+        )
+    };
+    let came_up = come_up(&runtime, &plan, (number, address), watched).await;
+    let (node, broken, look) = match came_up {
         Ok(up) => up,
         // The power failed while it started: this task is about to end.
         Err(_) if runtime.dir().list().is_err() => return std::future::pending().await,
@@ -88,15 +116,15 @@ pub(super) async fn node(runtime: SimRuntime, shared: Shared, plan: Arc<Plan>, n
         Err(error) => panic!("node {number} with a good disk does not come up: {error}"),
     };
     shared.nodes.lock().insert(number, node.clone());
-    mark_torn(&shared);
+    shared.clusters.lock().insert(node.identity().cluster);
+    shared.orders.lock().remove(&number);
+    mark_torn(&shared, &plan);
+    runtime.spawn(take_orders(node.clone(), shared.clone(), number));
     runtime.spawn(watch(node.clone(), shared.clone(), look));
     if plan.mount_inside == Some(number) {
         runtime.spawn(mount_inside(node.clone(), shared.clone(), plan));
     }
-    let over = async { node.health().over().await.to_string() };
-    let broken = async { broken.wait().await.to_string() };
-    let why = futures::future::select(Box::pin(over), Box::pin(broken));
-    let why = why.await.factor_first().0;
+    let why = end_of(&node, broken).await;
     if runtime.dir().list().is_err() {
         return std::future::pending().await;
     }
@@ -108,22 +136,32 @@ pub(super) async fn node(runtime: SimRuntime, shared: Shared, plan: Arc<Plan>, n
     );
 }
 
-/// A node, what ends it, and what looks at the leaders among its replicas.
-type CameUp = (Node<SimRuntime>, Broken, Box<dyn Fn() + Send>);
+/// `polyfs node` on a machine of that name, with the data directory of another one.
+pub(super) async fn copy(runtime: SimRuntime, plan: Arc<Plan>, name: String, of: usize) {
+    let came_up = come_up(&runtime, &plan, (of, format!("{name}:7000")), |_, _| ()).await;
+    if let Ok((node, broken, ())) = came_up {
+        end_of(&node, broken).await;
+    }
+}
 
-async fn come_up(
+/// Why a node must not go on, when it comes to that.
+async fn end_of(node: &Node<SimRuntime>, mut broken: Broken) -> String {
+    let over = async { node.health().over().await.to_string() };
+    let broken = async { broken.wait().await.to_string() };
+    let why = futures::future::select(Box::pin(over), Box::pin(broken));
+    why.await.factor_first().0
+}
+
+/// A node, what ends it, and what `watched` made of it as soon as it was started.
+async fn come_up<T>(
     runtime: &SimRuntime,
-    shared: &Shared,
     plan: &Plan,
-    number: usize,
-) -> Result<CameUp, AnyError> {
+    (number, address): (usize, String),
+    watched: impl FnOnce(&Node<SimRuntime>, Instant) -> T,
+) -> Result<(Node<SimRuntime>, Broken, T), AnyError> {
     let listener = runtime.net().listen("0.0.0.0:7000").await?;
-    drop(listener.address());
-    let address = match plan.by_address {
-        true => format!("{}:7000", shared.addresses.lock()[number]),
-        false => format!("node{number}:7000"),
-    };
-    let mut store = Store::open(runtime, Arc::new(runtime.dir()), config()).await?;
+    let started = runtime.now().mono;
+    let mut store = Store::open(runtime, Arc::new(runtime.dir()), config(plan)).await?;
     let process = u128::from(runtime.random()) << 64 | u128::from(runtime.random());
     let expect = if plan.expects_all { plan.nodes } else { 1 };
     let config = JoinConfig {
@@ -136,15 +174,8 @@ async fn come_up(
     };
     let joined = join(runtime, &mut store, config, process).await?;
     let machines = Arc::new(machines::of_group);
-    let started = runtime.now().mono;
     let node = Node::start_on(runtime.clone(), store, (listener, address), machines).await?;
-    let look = Box::new(shared.laws.came_up(
-        number,
-        &node,
-        started,
-        !shared.is_rotten(number),
-        &shared.seen,
-    ));
+    let look = watched(&node, started);
     if joined.node == NodeId(1) {
         let founding = Founding {
             uid: 0,
@@ -160,7 +191,7 @@ async fn come_up(
 }
 
 /// Replicas that have lost the end of their log leave the votes to others, if there are others.
-fn mark_torn(shared: &Shared) {
+fn mark_torn(shared: &Shared, plan: &Plan) {
     let nodes = shared.nodes.lock();
     let is_torn = |node: &&Node<SimRuntime>| {
         let groups = node.groups();
@@ -170,6 +201,7 @@ fn mark_torn(shared: &Shared) {
     match nodes.values().filter(is_torn).count() {
         0 => {}
         1 => shared.seen.mark("torn log"),
+        all if all == plan.nodes => shared.seen.mark("torn logs on all nodes at once"),
         _ => shared.seen.mark("torn logs on several nodes at once"),
     }
 }
@@ -197,6 +229,32 @@ async fn watch(node: Node<SimRuntime>, shared: Shared, look: Box<dyn Fn() + Send
     }
 }
 
+async fn take_orders(node: Node<SimRuntime>, shared: Shared, number: usize) {
+    loop {
+        let orders = shared.orders.lock().remove(&number);
+        for order in orders.into_iter().flatten() {
+            match order {
+                Order::Obey(directive) => node.obey(vec![directive]),
+                Order::Purge => purge(&node).await,
+            }
+        }
+        node.runtime().sleep(LOOK).await;
+    }
+}
+
+async fn purge(node: &Node<SimRuntime>) {
+    for group in node.groups() {
+        let raft = group.replica().raft();
+        let applied = raft.metrics().borrow_watched().last_applied;
+        if let (Some(applied), Ok(())) = (applied, node.checkpoint().await) {
+            // A replica that is stopping needs no shorter log.
+            let _ = raft.trigger().snapshot().await;
+            node.runtime().sleep(Duration::from_millis(20)).await;
+            let _ = raft.trigger().purge_log(applied.index()).await;
+        }
+    }
+}
+
 fn client_config() -> ClientConfig {
     ClientConfig {
         volume: "default".into(),
@@ -215,7 +273,7 @@ async fn until_work(runtime: &SimRuntime, shared: &Shared) {
 async fn mount_inside(node: Node<SimRuntime>, shared: Shared, plan: Arc<Plan>) {
     let runtime = node.runtime().clone();
     until_work(&runtime, &shared).await;
-    if shared.is_in(Phase::End) {
+    if !shared.is_in(Phase::Work) {
         return;
     }
     if let Ok((client, root)) = client::open(node, client_config()).await {
@@ -231,9 +289,19 @@ async fn work(
     (client, root): (ClientHandle, Ino),
 ) {
     let mut random = ChaCha8Rng::seed_from_u64(runtime.random());
-    let user = User::new(runtime, client, seat, &shared.notes);
+    let user = User::new(runtime.clone(), client.clone(), seat, &shared.notes);
     *shared.mounted.lock() += 1;
-    user.work(root, plan.size_max, &mut random).await;
+    if plan.bulk {
+        let aside = user.aside(root).await;
+        runtime.spawn(
+            shared
+                .promises
+                .clone()
+                .make(runtime.clone(), client, seat, aside),
+        );
+    }
+    let workload = Workload::new(root, plan.size_max).of(plan.calls);
+    user.work(workload, &mut random).await;
 }
 
 /// `polyfs mount`, tried until it works; at the end it reads everything back instead.
@@ -249,13 +317,27 @@ pub(super) async fn mount(runtime: SimRuntime, shared: Shared, plan: Arc<Plan>, 
     let opened = client::open_through(access.clone(), client_config()).await;
     let (client, root) = opened.expect("the volume is there from the founding on");
     let seat = Seat(u32::try_from(number).expect("few"));
-    if !shared.is_in(Phase::End) {
+    if shared.is_in(Phase::Work) {
         return work(runtime, shared, plan, seat, (client, root)).await;
     }
-    let user = User::new(runtime.clone(), client, seat, &shared.notes);
+    let user = User::new(runtime.clone(), client.clone(), seat, &shared.notes);
+    if number > 0 {
+        return std::future::pending().await;
+    }
     user.read_back(root).await;
-    let findings = audit(&runtime, access).await;
+    let aside = user.aside(root).await;
+    let unread = shared.promises.read_back(&client, aside).await.err();
+    let mut findings = audit(&runtime, access).await;
+    findings.extend(unread.map(|error| format!("a synced file can't be read: {error}")));
     *shared.end.lock() = Some((root, findings));
+    while !shared.is_in(Phase::Full) {
+        runtime.sleep(LOOK).await;
+    }
+    match deletes::check(&runtime, &client, aside).await {
+        Ok(()) => shared.seen.mark("deleted when full"),
+        Err(wrong) => shared.laws.break_one(wrong),
+    }
+    *shared.phase.lock() = Phase::End;
     std::future::pending::<()>().await;
 }
 

@@ -2,7 +2,9 @@
 
 use std::ops::Range;
 
-use polyfs_sim_tests::cluster::{self, Marks, Run};
+use polyfs_model::failure::said;
+use polyfs_model::marks::Marks;
+use polyfs_sim_tests::cluster::{self, MARKS, Run};
 
 use crate::support;
 
@@ -11,7 +13,7 @@ const DEFAULT: Range<u64> = 1..41;
 /// The seeds are shared by so many tests, which run side by side.
 const PARTS: u64 = 4;
 
-/// What each part of the default seeds must have met: a seed in two does. The rest is printed.
+/// What each part of the default seeds must have met: a seed in two does. The rest is for `cargo xtask sim` to miss.
 const REQUIRED: [&str; 3] = [
     "founding or joining waits",
     "several faults at a time",
@@ -22,7 +24,7 @@ const REQUIRED: [&str; 3] = [
 fn all_marked(marks: &Marks) {
     let missing: Vec<_> = REQUIRED
         .iter()
-        .filter(|mark| !marks.contains_key(**mark))
+        .filter(|mark| marks.times(mark) == 0)
         .collect();
     assert!(missing.is_empty(), "never happened: {missing:?}");
 }
@@ -37,7 +39,7 @@ fn tell(seed: u64, run: &Run) {
         run.history.events().len(),
         run.failures.len(),
         of_lost.count(),
-        run.faults.len() / 2,
+        run.struck.len(),
         run.starts,
         run.formed,
         run.served,
@@ -46,33 +48,37 @@ fn tell(seed: u64, run: &Run) {
     );
 }
 
+fn judge(seed: u64, marks: &mut Marks) -> Result<(), String> {
+    let run = std::panic::catch_unwind(|| cluster::run(seed, false));
+    let run = run.map_err(|panic| said(panic.as_ref()))?;
+    tell(seed, &run);
+    marks.add(&run.marks);
+    for failure in &run.failures {
+        println!("  {failure:?}");
+    }
+    print!("{}", run.story);
+    run.judge()
+}
+
 fn part(part: u64) {
     support::show_log();
-    let (mut failed, mut marks) = (Vec::new(), Marks::new());
+    let (mut failed, mut marks) = (Vec::new(), Marks::of(MARKS));
     for seed in support::wanted(DEFAULT).filter(|seed| seed % PARTS == part) {
         if failed.len() >= support::failures_max() {
             break;
         }
-        let Ok(run) = std::panic::catch_unwind(|| cluster::run(seed, false)) else {
-            println!("seed {seed} failed: a panic");
-            failed.push(seed);
+        let Err(wrong) = judge(seed, &mut marks) else {
             continue;
         };
-        tell(seed, &run);
-        println!("  marks {:?}", run.marks);
-        for (mark, times) in &run.marks {
-            *marks.entry(mark).or_default() += times;
+        if let Some(file) = std::env::var_os("POLYFS_EXPLAIN") {
+            let left = cluster::explain(seed, file.as_ref());
+            println!("{}", left.expect("the picture can be written"));
         }
-        for failure in &run.failures {
-            println!("  {failure:?}");
-        }
-        if let Err(wrong) = run.judge() {
-            println!(
-                "seed {seed} failed: {:#?}\n{wrong}",
-                (&run.plan, &run.faults)
-            );
-            failed.push(seed);
-        }
+        println!("seed {seed} failed: {wrong}");
+        failed.push(seed);
+    }
+    if marks != Marks::of(MARKS) {
+        println!("{marks}");
     }
     assert!(failed.is_empty(), "seeds {failed:?} failed");
     if support::wanted(DEFAULT) == DEFAULT {

@@ -22,7 +22,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     (
         "polyfs-sim-tests",
-        &["runtime-sim", "node", "store", "model", "core"],
+        &["runtime-sim", "node", "store", "model", "core", "timeline"],
     ),
     ("polyfs-processes", &[]),
     ("polyfs-timeline", &[]),

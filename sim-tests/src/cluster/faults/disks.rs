@@ -1,12 +1,15 @@
 //! Disks that stand still, fail or are full.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use polyfs_runtime_sim::{Fails, Survivors};
 
 use super::Course;
 use crate::cluster::atlas::keep_majorities;
+use crate::cluster::programs;
 
 /// So long after a node has noticed that its disk stands still (something waits for a sync for 1 s) it leads no group with
 /// other voters: they begin an election 1.6 s later at most, and hear each other. Votes may be split, hardly three times.
@@ -52,21 +55,61 @@ impl Course {
     }
 
     /// Its node says so and ends (P10). Its machine is restarted, as the next start would ask for: the cache says what the
-    /// disk does not hold.
-    pub(super) async fn fail_sync(&self, number: usize) {
+    /// disk does not hold. Returns whether there was a sync to fail.
+    pub(super) async fn fail_sync(&self, number: usize) -> bool {
         let machine = &self.machines.nodes[number];
         self.shared.failing.lock().insert(number);
         machine.disk().fail_syncs(Fails::Next(1));
-        let patience = self.world.now() + Duration::from_secs(10);
-        while machine.is_running() && self.world.now() < patience {
-            self.world.sleep(Duration::from_millis(10)).await;
-        }
+        let has_ended = self.soon(10, || !machine.is_running()).await;
         machine.crash();
         machine.disk().fail_syncs(Fails::Never);
         self.shared.nodes.lock().remove(&number);
         self.shared.failing.lock().remove(&number);
         self.a_while(1, 3_000).await;
         machine.restart();
+        has_ended
+    }
+
+    /// As when all disks are one array. No healthy majority is left, and nothing may be given up (P10).
+    pub(super) async fn fail_all_syncs(&self) {
+        let failed = join_all((0..self.plan.nodes).map(|number| self.fail_sync(number))).await;
+        if failed.len() >= 3 && !failed.contains(&false) {
+            self.shared.seen.mark("sync failed on all nodes at once");
+        }
+        // It takes every vote now: the next fault waits for these elections.
+        self.a_while(5_000, 6_000).await;
+    }
+
+    /// Copy and original have both been started since, in either order: the second is told to begin anew (P1).
+    pub(super) async fn copy(&self, number: usize) {
+        let original = &self.machines.nodes[number];
+        let name = format!("copy{}", self.world.now().as_millis());
+        let copy = self.world.machine(&name);
+        copy.disk()
+            .insert(&original.disk().moment().cut(Survivors::Everything));
+        let is_first = self.below(2) == 0;
+        if !is_first {
+            self.kill(number, 500).await;
+            self.a_while(4_000, 6_000).await;
+        }
+        // Whoever hears the copy may take the original for a breaker of promises.
+        self.shared.rotten.lock().insert(number);
+        let plan = Arc::clone(&self.plan);
+        copy.start(move |runtime| programs::copy(runtime, Arc::clone(&plan), name.clone(), number));
+        if is_first {
+            self.disturb(original);
+            self.a_while(4_000, 6_000).await;
+            self.kill(number, 500).await;
+        }
+        let is_one = || !(copy.is_running() && original.is_running());
+        match self.soon(REFUSED_AFTER.as_secs(), is_one).await {
+            true => self.shared.seen.mark("copy of a data directory refused"),
+            false => self
+                .shared
+                .laws
+                .break_one(format!("a node and its copy both go on: node {number}")),
+        }
+        copy.crash();
     }
 
     /// Others have room: nobody is told that there is none.
@@ -82,15 +125,18 @@ impl Course {
     pub(super) async fn rot(&self, number: usize) {
         let machine = &self.machines.nodes[number];
         self.shared.rotten.lock().insert(number);
-        let drawn = self.below(2 * KINDS.len());
+        let drawn = self.below(2 * KINDS.len() + 1);
         let kind = KINDS[drawn % KINDS.len()];
         if drawn < KINDS.len() {
             for _ in 0..1 + self.below(3) {
                 let place = machine.disk().rot_somewhere(kind);
                 self.note(format!("{place:?} of node {number} has rotted"));
             }
-        } else {
+        } else if drawn < 2 * KINDS.len() {
             self.lead_astray(number, kind).await;
+        } else {
+            self.note(format!("a read of node {number} will fail"));
+            machine.disk().fail_reads(Fails::Next(1));
         }
         self.a_while(1, 5_000).await;
         // Some of it is only read by a start.
@@ -101,6 +147,7 @@ impl Course {
             machine.restart();
         }
         self.a_while(1, 5_000).await;
+        machine.disk().fail_reads(Fails::Never);
     }
 
     /// Something is not where it was written to, but over something else.

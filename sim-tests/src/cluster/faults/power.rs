@@ -128,7 +128,7 @@ impl Course {
                 .power_fails_in_sync_of(LOG);
         }
         let cuts = dark.iter().map(|number| async {
-            self.a_while(1, 100).await;
+            self.a_while(1, 800).await;
             self.power_off(*number);
         });
         join_all(cuts).await;

@@ -93,10 +93,11 @@ impl Course {
             delay: Duration::from_millis(1)..Duration::from_millis(most),
             slow_per_million: 20_000,
             breaks_per_million: 1_000,
+            damage_per_million: 500,
             ..LinkSettings::default()
         });
         self.a_while(2_000, LONGEST_ALONE).await;
-        self.world.network().set_all(LinkSettings::default());
+        self.world.network().set_all(self.plan.ways());
     }
 
     /// Too quick to be taken for dead, too slow to be of much use.
@@ -117,7 +118,7 @@ impl Course {
             node.disk().set_delay(lane, late.clone());
         }
         self.a_while(2_000, 15_000).await;
-        self.world.network().set_all(LinkSettings::default());
+        self.world.network().set_all(self.plan.ways());
         slow_down(&self.world, node);
     }
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{Course, atlas};
+use crate::cluster::{Course, atlas};
 use crate::workload::Seat;
 
 /// After the last fault among those that are well every call is answered within this.
@@ -23,7 +23,12 @@ const LOOK: Duration = Duration::from_millis(50);
 
 impl Course {
     /// Returns the longest that a mount then waits for an answer.
-    pub(super) async fn recover(&self) -> Duration {
+    pub(in crate::cluster) async fn recover(&self) -> Duration {
+        // Suspects that start anew would wait a minute for a voter that is just being replaced (P10).
+        self.until("suspect replicas are replaced", |course| {
+            atlas::suspects(&course.shared) < 2
+        })
+        .await;
         self.world.sleep(UP).await;
         let rest = self.draw_rest();
         for number in &rest {
@@ -112,7 +117,7 @@ impl Course {
         let inside = self.plan.mount_inside;
         let inside = inside.filter(|number| !rest.contains(number));
         outside
-            .chain(inside.map(|_| super::programs::INSIDE))
+            .chain(inside.map(|_| crate::cluster::programs::INSIDE))
             .collect()
     }
 }

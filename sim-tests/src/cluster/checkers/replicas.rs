@@ -8,14 +8,14 @@ use polyfs_core::ids::GroupId;
 use polyfs_node::node::Node;
 use polyfs_runtime_sim::{SimRuntime, World};
 
-use super::Shared;
+use crate::cluster::Shared;
 
 /// How often, and how long, replicas are waited for.
 const LOOK: Duration = Duration::from_millis(100);
 const LOOKS: u32 = 600;
 
 /// What differs between replicas that have applied the same.
-pub(super) async fn replicas(world: &World, shared: &Shared) -> Vec<String> {
+pub(in crate::cluster) async fn differences(world: &World, shared: &Shared) -> Vec<String> {
     let mut differences = Vec::new();
     for group in shared.groups() {
         for look in 0..LOOKS {

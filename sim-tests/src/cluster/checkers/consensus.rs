@@ -1,10 +1,11 @@
 //! Laws of the consensus that hold at every moment, whatever mounts see: a term has one leader, in one life of its
-//! process (P2), and no replica forgets a vote, votes twice in a term, or votes right after its process has started (P1, P2).
+//! process (P2), all apply one log, and no replica forgets a vote, votes twice in a term, or votes right after its process has started (P1, P2).
 //!
 //! Owns what was promised, beside the simulation, and what was broken.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
@@ -16,13 +17,16 @@ use polyfs_node::node::Node;
 use polyfs_node::raft::replica::Replica;
 use polyfs_node::raft::types::Vote;
 use polyfs_node::raft::witness::Granted;
-use polyfs_runtime_sim::SimRuntime;
+use polyfs_runtime_sim::{SimRuntime, true_time};
 
 use crate::marks::Seen;
 
 /// What was promised and broken. Clones are the same.
 #[derive(Clone, Default)]
-pub(super) struct Laws(Arc<Mutex<Known>>);
+pub(in crate::cluster) struct Laws(Arc<Mutex<Known>>);
+
+/// From when to when a node was seen to lead a group in a term.
+pub(in crate::cluster) type Terms = BTreeMap<(usize, GroupId, u64), (Duration, Duration)>;
 
 /// One start of a node's program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +46,11 @@ struct Known {
     told: BTreeMap<u64, u64>,
     /// The node on which a vote was granted last.
     voter: Option<usize>,
-    broken: BTreeSet<String>,
+    terms: Terms,
+    /// The term of entries that some replica has applied, by index.
+    applied: BTreeMap<(GroupId, u64), u64>,
+    /// What was broken, and when first.
+    broken: BTreeMap<String, Duration>,
 }
 
 /// A vote that was granted, in which life of the node and as the how manieth.
@@ -54,23 +62,27 @@ struct Promised {
 }
 
 impl Laws {
-    /// What was broken, in words.
-    pub(super) fn broken(&self) -> Vec<String> {
-        self.0.lock().broken.iter().cloned().collect()
+    /// What was broken, in words, and when.
+    pub(in crate::cluster) fn broken(&self) -> BTreeMap<String, Duration> {
+        self.0.lock().broken.clone()
+    }
+
+    pub(in crate::cluster) fn terms(&self) -> Terms {
+        self.0.lock().terms.clone()
     }
 
     /// The node that has granted a vote since this was asked last.
-    pub(super) fn take_voter(&self) -> Option<usize> {
+    pub(in crate::cluster) fn take_voter(&self) -> Option<usize> {
         self.0.lock().voter.take()
     }
 
-    pub(super) fn break_one(&self, what: String) {
-        self.0.lock().broken.insert(what);
+    pub(in crate::cluster) fn break_one(&self, what: String) {
+        self.0.lock().break_one(what);
     }
 
     /// A node has come up: its replicas remember what they promised, and from now on its votes are watched. It was
     /// `started` at that time or before. Nobody expects it to remember anything if its disk has lost it. Returns what looks at its leaders.
-    pub(super) fn came_up(
+    pub(in crate::cluster) fn came_up(
         &self,
         number: usize,
         node: &Node<SimRuntime>,
@@ -106,6 +118,10 @@ impl Laws {
 }
 
 impl Known {
+    fn break_one(&mut self, what: String) {
+        self.broken.entry(what).or_insert_with(true_time);
+    }
+
     fn remembers(&mut self, number: usize, replica: &Replica<SimRuntime>) {
         let Some(promised) = self.votes.get(&(replica.group(), replica.id())) else {
             return;
@@ -114,7 +130,7 @@ impl Known {
         let promised = promised.vote;
         if kept.leader_id.term < promised.leader_id.term {
             let (group, id) = (replica.group(), replica.id());
-            self.broken.insert(format!(
+            self.break_one(format!(
                 "replica {id} of {group} on node {number} granted {promised} and knows only of {kept} after a start"
             ));
         }
@@ -131,7 +147,7 @@ impl Known {
             ..
         } = granted;
         if early {
-            self.broken.insert(format!(
+            self.break_one(format!(
                 "replica {replica} of {group} granted {vote} right after the start of node {number}"
             ));
         }
@@ -153,7 +169,7 @@ impl Known {
             || (new.term == old.term && new.voted_for != old.voted_for)
         {
             let before = before.vote;
-            self.broken.insert(format!(
+            self.break_one(format!(
                 "replica {replica} of {group} on node {number} granted {before}, then {vote}"
             ));
         } else if new.term >= old.term {
@@ -161,9 +177,29 @@ impl Known {
         }
     }
 
+    /// State Machine Safety (Ongaro and Ousterhout 2014, figure 3): all apply one log, along which terms never fall.
+    fn look_at_applied(&mut self, replica: &Replica<SimRuntime>) {
+        let Some(last) = replica.raft().metrics().borrow_watched().last_applied else {
+            return;
+        };
+        let (group, index, term) = (replica.group(), last.index(), last.leader_id.term);
+        let before = self.applied.range((group, 0)..=(group, index)).next_back();
+        let after = self
+            .applied
+            .range((group, index)..=(group, u64::MAX))
+            .next();
+        if before.is_some_and(|(_, of)| *of > term) || after.is_some_and(|(_, of)| *of < term) {
+            self.break_one(format!(
+                "replicas apply different logs: {last} of {group}, beside {before:?} and {after:?}"
+            ));
+        }
+        self.applied.entry((group, index)).or_insert(term);
+    }
+
     fn look_at_leaders(&mut self, life: Life, node: &Node<SimRuntime>, seen: &Seen) {
         for group in node.groups() {
             let replica = group.replica();
+            self.look_at_applied(replica);
             let (leads, term, grows) = {
                 let metrics = replica.raft().metrics();
                 let metrics = metrics.borrow_watched();
@@ -177,6 +213,11 @@ impl Known {
             if !leads {
                 continue;
             }
+            let now = true_time();
+            self.terms
+                .entry((life.node, replica.group(), term))
+                .or_insert((now, now))
+                .1 = now;
             let mut terms = self
                 .leaders
                 .range((replica.group(), 0)..=(replica.group(), u64::MAX));
@@ -190,7 +231,7 @@ impl Known {
             let before = *self.leaders.entry((replica.group(), term)).or_insert(life);
             if before != life {
                 let group = replica.group();
-                self.broken.insert(format!(
+                self.break_one(format!(
                     "term {term} of {group} is led by {before:?} and {life:?}"
                 ));
             }

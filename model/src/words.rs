@@ -5,13 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use polyfs_core::attr::{Attr, FileKind, Name};
 use polyfs_core::place::Ino;
 use polyfs_core::vfs::{Call, LockKind, Outcome, RenameMode, Reply};
-use polyfs_model::history::Event;
+
+use crate::history::Event;
 
 /// What inodes are called: by the name under which somebody first met them.
-pub(super) struct Names(BTreeMap<Ino, String>);
+pub struct Names(BTreeMap<Ino, String>);
 
 impl Names {
-    pub(super) fn of(root: Ino, events: &[Event]) -> Self {
+    /// Those of a history.
+    #[must_use]
+    pub fn of(root: Ino, events: &[Event]) -> Self {
         let mut names = BTreeMap::from([(root, String::new())]);
         let mut taken = BTreeSet::new();
         for event in events {
@@ -50,7 +53,8 @@ impl Names {
     }
 
     /// The same text with inodes called by their names.
-    pub(super) fn put_into(&self, text: &str) -> String {
+    #[must_use]
+    pub fn put_into(&self, text: &str) -> String {
         let mut said = text.to_owned();
         for ino in self.0.keys().rev() {
             let number = format!("{ino:?}");
@@ -70,7 +74,9 @@ impl Names {
         said
     }
 
-    pub(super) fn call(&self, call: &Call) -> String {
+    /// A call in a few words.
+    #[must_use]
+    pub fn call(&self, call: &Call) -> String {
         let name = |ino: &Ino| self.get(*ino);
         match call {
             Call::Lookup { dir, name } => format!("lookup {}", self.path(*dir, name)),
@@ -157,7 +163,9 @@ impl Names {
         }
     }
 
-    pub(super) fn outcome(&self, outcome: Option<&Outcome>) -> String {
+    /// How it ended, if anybody knows.
+    #[must_use]
+    pub fn outcome(&self, outcome: Option<&Outcome>) -> String {
         let Some(outcome) = outcome else {
             return "nobody knows".into();
         };

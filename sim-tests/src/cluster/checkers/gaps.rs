@@ -1,0 +1,59 @@
+//! Whatever happens to one node of a cluster that is otherwise well, no call takes more than 3 s.
+//!
+//! Owns which faults count as that. A mount that goes with its node is a second fault: its leases have to run out (P8).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use polyfs_core::limits::{LEASE_TERM, SESSION_TERM};
+
+use crate::cluster::faults::Scope;
+use crate::cluster::{Course, Fault, atlas};
+
+const GAP_MAX: Duration = Duration::from_secs(3);
+/// The bound is for a local network: a call may need dozens of round trips.
+const LATENCY_MAX: Duration = Duration::from_millis(5);
+
+impl Fault {
+    /// A one-way cut is judged in real clusters only: TCP stops sending when nothing is acknowledged. The simulated network
+    /// goes on, and so a leader that hears nobody keeps its followers until their connections break.
+    pub(in crate::cluster) fn is_of_one_machine(self) -> bool {
+        matches!(self.scope(), Scope::Node | Scope::Groups | Scope::Waypoint)
+            && !matches!(self, Self::PairCut | Self::OneWay)
+    }
+}
+
+impl Course {
+    /// Whether a fault that begins now, with none beside it, is bound so.
+    pub(in crate::cluster) fn is_of_one_node(&self, fault: Fault, node: usize) -> bool {
+        let is_of_one =
+            |fault: Fault, node| fault.is_of_one_machine() && self.plan.mount_inside != Some(node);
+        let has_left_nothing = self.shared.story.faults().iter().all(|earlier| {
+            let is_long_over = |to| to + SESSION_TERM + LEASE_TERM < self.world.now();
+            is_of_one(earlier.fault, earlier.node) || earlier.to.is_some_and(is_long_over)
+        });
+        is_of_one(fault, node)
+            && has_left_nothing
+            && self.plan.latency <= LATENCY_MAX
+            && atlas::keep_majorities(&BTreeSet::from([node]), &self.shared)
+    }
+
+    /// Judges the calls that were made from then until now.
+    pub(in crate::cluster) async fn judge_gap(&self, from: Duration) {
+        let during = from..self.world.now();
+        self.world.sleep(GAP_MAX).await;
+        let calls = self.shared.notes.times().into_values();
+        let calls = calls.filter(|(made, _)| during.contains(made));
+        let took = calls.map(|(made, answered)| answered.unwrap_or(self.world.now()) - made);
+        let gap = took.max().unwrap_or_default();
+        self.note(format!("the longest call took {gap:.2?}"));
+        self.shared
+            .seen
+            .mark("gap under the fault of one node judged");
+        if gap > GAP_MAX {
+            self.shared.laws.break_one(format!(
+                "the fault of one node kept a call waiting: {gap:.2?}, after {from:.3?}"
+            ));
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! What must hold in a run of a cluster: one file for each property.
+//!
+//! Owns the order in which they are asked at the end. Some watch while the run goes on, or need a phase of their own, and
+//! leave findings. The order of calls and the errors in the log are judged as on the other floors, the tree and the chunks
+//! by `polyfs fsck`.
+
+pub(super) mod consensus;
+pub(super) mod deletes;
+pub(super) mod durability;
+mod failures;
+mod gaps;
+mod liveness;
+mod one_cluster;
+pub(super) mod orphans;
+pub(super) mod replicas;
+
+use super::Run;
+use crate::verdict;
+
+impl Run {
+    /// Whether all is as it must be; what is not, in words.
+    ///
+    /// # Errors
+    /// What is wrong.
+    pub fn judge(&self) -> Result<(), String> {
+        one_cluster::check(self)?;
+        if !self.findings.is_empty() {
+            return Err(self.findings.join("\n"));
+        }
+        failures::check(self)?;
+        verdict::judge(&self.history, self.root)?;
+        self.alarms.judge(&self.expected_alarms())
+    }
+
+    fn expected_alarms(&self) -> Vec<&'static str> {
+        let alarms = self.struck.iter().flat_map(|fault| fault.alarms());
+        let mut expected: Vec<_> = alarms.copied().collect();
+        if self.plan.nodes < 3 || self.plan.fills || !self.disturbed.is_empty() {
+            expected.push("writes could not be saved");
+        }
+        expected
+    }
+}

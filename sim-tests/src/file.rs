@@ -1,0 +1,124 @@
+//! An open file of a mount, for calls that no history tells of: whoever makes them judges them.
+
+use polyfs_core::attr::{FileKind, NewInode};
+use polyfs_core::error::FsError;
+use polyfs_core::place::Ino;
+use polyfs_core::vfs::{Call, Handle, OpenFlags, Reply};
+use polyfs_node::client::ClientHandle;
+
+use crate::workload::ask;
+
+/// See the module.
+pub(crate) struct File<'a> {
+    client: &'a ClientHandle,
+    ino: Ino,
+    handle: Handle,
+}
+
+/// An inode of root's.
+pub(crate) fn new(kind: FileKind) -> NewInode {
+    NewInode {
+        kind,
+        mode: 0o755,
+        uid: 0,
+        gid: 0,
+        rdev: 0,
+        target: Vec::new().into(),
+    }
+}
+
+impl<'a> File<'a> {
+    /// Opens it, and makes it if it is not there.
+    pub(crate) async fn open(
+        client: &'a ClientHandle,
+        dir: Ino,
+        name: &str,
+    ) -> Result<Self, FsError> {
+        let (name, new, flags) = (name.into(), new(FileKind::Regular), OpenFlags::READ_WRITE);
+        match ask(
+            client,
+            Call::Create {
+                dir,
+                name,
+                new,
+                flags,
+            },
+        )
+        .await?
+        {
+            Reply::Created(attr, handle) => Ok(Self {
+                client,
+                ino: attr.ino,
+                handle,
+            }),
+            other => panic!("a create is answered with {other:?}"),
+        }
+    }
+
+    /// pwrite(2), then fsync(2).
+    pub(crate) async fn save(&self, offset: usize, data: Vec<u8>) -> Result<(), FsError> {
+        let Self {
+            client,
+            ino,
+            handle,
+        } = *self;
+        let (offset, data) = (Some(offset as u64), data.into());
+        ask(
+            client,
+            Call::Write {
+                ino,
+                handle,
+                offset,
+                data,
+                mapped: false,
+            },
+        )
+        .await?;
+        let (handle, data_only) = (Some(handle), false);
+        ask(
+            client,
+            Call::Sync {
+                ino,
+                handle,
+                data_only,
+            },
+        )
+        .await
+        .map(drop)
+    }
+
+    /// All of it.
+    pub(crate) async fn content(&self) -> Result<Vec<u8>, FsError> {
+        let Self {
+            client,
+            ino,
+            handle,
+        } = *self;
+        let mut content = Vec::new();
+        loop {
+            let (offset, size) = (content.len() as u64, 1 << 20);
+            match ask(
+                client,
+                Call::Read {
+                    ino,
+                    handle,
+                    offset,
+                    size,
+                },
+            )
+            .await?
+            {
+                Reply::Data(bytes) if bytes.is_empty() => return Ok(content),
+                Reply::Data(bytes) => content.extend_from_slice(&bytes),
+                other => panic!("a read is answered with {other:?}"),
+            }
+        }
+    }
+
+    pub(crate) async fn close(self) -> Result<(), FsError> {
+        let (ino, handle, owner) = (self.ino, self.handle, None);
+        ask(self.client, Call::Release { ino, handle, owner })
+            .await
+            .map(drop)
+    }
+}
