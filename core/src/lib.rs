@@ -9,7 +9,7 @@
 #![warn(clippy::wildcard_enum_match_arm)]
 
 extern crate alloc;
-#[cfg(test)]
+#[cfg(any(test, planted = "any"))]
 extern crate std;
 
 pub mod attr;
@@ -24,6 +24,7 @@ pub mod limits;
 pub mod locks;
 pub mod master;
 pub mod place;
+pub mod planted;
 pub mod region;
 pub mod request;
 pub mod time;

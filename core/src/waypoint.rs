@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{BootNumber, ClusterId, NodeId, StoreId};
 use crate::limits::{CLAIM_LIFE, WAYPOINT_FORGET, WAYPOINT_WARM_UP};
+use crate::planted;
 use crate::time::{Instant, Now};
 
 /// Members remembered of all clusters together; the longest unheard gives way.
@@ -448,7 +449,7 @@ impl Waypoint {
 
     /// P3 (3): a claim becomes a registration only while that very claim stands.
     fn found(&mut self, now: Instant, claim: &Claim, member: Member) -> Answer {
-        if !cfg!(planted = "founding_claim_unchecked") {
+        if !planted!("founding_claim_unchecked") {
             if let Err(refusal) = self.check_claim(now, claim) {
                 return Answer::ClaimRefused(refusal);
             }

@@ -23,6 +23,7 @@ use openraft_rt::{AsyncRuntime, Instant as _, Select3};
 use parking_lot::Mutex;
 use polyfs_core::ids::{GroupId, NodeId, Renewal, ReplicaId, SessionId};
 use polyfs_core::master::controller::CATCH_UP_ENTRIES;
+use polyfs_core::planted;
 use polyfs_core::region::kv::{KvError, KvRead};
 use polyfs_core::region::leader::port::{Asker, Input, Output, Token};
 use polyfs_core::request::{
@@ -504,7 +505,7 @@ impl<R: Runtime> Driver<R> {
             false => {
                 let there = self.links.node_of(group, *voter);
                 let told = there.is_some_and(|node| full.contains(&node));
-                heard(*voter) == Some(true) && !told || cfg!(planted = "full_voter_ignored")
+                heard(*voter) == Some(true) && !told || planted!("full_voter_ignored")
             }
         };
         let voters = self.replica.state().voters().into_iter();

@@ -13,6 +13,7 @@ use openraft_rt::AsyncRuntime;
 use parking_lot::Mutex;
 use polyfs_core::ids::{ClusterId, GroupId, NodeId, ReplicaId};
 use polyfs_core::limits::{GREETING_BYTES_MAX, GREETINGS_MAX, REQUEST_DEADLINE};
+use polyfs_core::planted;
 use polyfs_core::time::Instant;
 
 use crate::conn::{Conn, Incoming, Peer};
@@ -393,7 +394,7 @@ impl<R: Runtime> Links<R> {
         let copy = peer
             .identity
             .is_some_and(|known| known.store != identity.store || known.boot.0 > identity.boot.0);
-        if copy && !cfg!(planted = "copies_welcome") {
+        if copy && !planted!("copies_welcome") {
             return Err(HelloRefusal::Copy(self.me().node));
         }
         peer.identity = Some(identity);

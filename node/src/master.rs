@@ -17,6 +17,7 @@ use polyfs_core::ids::{GroupId, Renewal, SessionId};
 use polyfs_core::master::entry::{Entry, Reply as Applied};
 use polyfs_core::master::sessions::{Input, Output, Sessions};
 use polyfs_core::master::state::MasterState;
+use polyfs_core::planted;
 use polyfs_core::time::{Instant, Now};
 
 use crate::controller::Steering;
@@ -264,7 +265,7 @@ impl<R: Runtime> Master<R> {
             return None;
         }
         // Who hears nobody holds that against nobody. It is as if it had been away.
-        if !replica.hears_majority() && !cfg!(planted = "cut_off_master_judges") {
+        if !replica.hears_majority() && !planted!("cut_off_master_judges") {
             return None;
         }
         let now = self.node.runtime().now();

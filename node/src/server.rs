@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use polyfs_core::client::port::{Joiner, MasterRequest};
+use polyfs_core::planted;
 
 use crate::conn::{Conn, Incoming, Peer};
 use crate::node::Node;
@@ -46,7 +47,7 @@ impl<R: Runtime> Server<R> {
         }
         let replica = self.node.replica(ends.group);
         let is_meant =
-            |replica: &Replica<R>| replica.id() == ends.to || cfg!(planted = "any_replica_answers");
+            |replica: &Replica<R>| replica.id() == ends.to || planted!("any_replica_answers");
         replica.filter(is_meant).ok_or_else(|| {
             tracing::debug!(?ends, "a frame for a replica that is not here is refused");
             Refused::NoReplica

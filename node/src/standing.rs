@@ -10,6 +10,7 @@ use futures::channel::oneshot;
 use openraft_rt::watch::WatchReceiver;
 use polyfs_core::client::port::{Joiner, MasterReply, MasterRequest};
 use polyfs_core::ids::GroupId;
+use polyfs_core::planted;
 
 use crate::identity;
 use crate::join::{JoinError, LOOK_EVERY};
@@ -85,6 +86,6 @@ impl<R: Runtime> Node<R> {
         };
         let read = rules_alone.then(|| replica.state().read(machines::master_state));
         let is_of_before = matches!(read, Some(Ok(state)) if state.header.last_node < highest);
-        is_of_before && !cfg!(planted = "old_self_reigns")
+        is_of_before && !planted!("old_self_reigns")
     }
 }

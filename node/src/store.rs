@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use polyfs_core::ids::{GroupId, Lineage, StoreId};
+use polyfs_core::planted;
 use polyfs_core::time::Instant;
 use polyfs_store::disk::{Dir, DiskError};
 use polyfs_store::extents::Pin;
@@ -222,7 +223,7 @@ impl<R: Runtime> Store<R> {
 
 /// Whether the log may have lost its tail, now or shortly before an earlier end. Notes which groups lost records before it.
 fn is_torn(dir: &impl Dir, report: &Recovered, found: &mut Found) -> Result<bool, StoreOpenError> {
-    let before = !cfg!(planted = "torn_tail_forgotten") && retired::is_torn(dir)?;
+    let before = !planted!("torn_tail_forgotten") && retired::is_torn(dir)?;
     let Verdict::Corrupt { sequence, affected } = &report.verdict else {
         return Ok(before || report.verdict == Verdict::TornTail);
     };

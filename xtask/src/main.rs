@@ -18,6 +18,7 @@ mod jepsen;
 mod nightly;
 mod planted;
 mod sim;
+mod test_binaries;
 mod tidy;
 mod verify;
 mod workspace;
@@ -51,7 +52,7 @@ enum Task {
     /// Run seeds of a simulation, each range in processes of its own
     Sim(sim::Arguments),
     /// Run what takes too long for CI: more seeds, longer sequences, fuzzing, every workload under every fault; takes hours
-    Nightly,
+    Nightly(nightly::Arguments),
     /// Build with a rule broken on purpose and see that its finder notices
     Planted(planted::Arguments),
     /// Let libFuzzer look for bytes and calls under which something does not hold
@@ -72,7 +73,7 @@ fn main() -> ExitCode {
         Task::Ci => ci::run(),
         Task::Accept(arguments) => accept::run(&arguments),
         Task::Sim(arguments) => sim::run(&arguments),
-        Task::Nightly => nightly::run(),
+        Task::Nightly(arguments) => nightly::run(&arguments),
         Task::Planted(arguments) => planted::run(&arguments),
         Task::Fuzz(arguments) => fuzz::run(&arguments),
         Task::Bench(arguments) => bench::run(&arguments),

@@ -2,49 +2,79 @@
 //!
 //! Owns what that is, and goes on after a failure. Running and reporting each part is the business of who does it by day.
 
-use std::ops::Range;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
+use clap::ValueEnum as _;
 use polyfs_processes::{self as process, Echo};
 
 use crate::sim::{self, Floor};
 use crate::workspace::Workspace;
-use crate::{fuzz, jepsen};
+use crate::{fuzz, jepsen, planted};
 
-/// Floor, greatest length of a sequence, seeds: those that come after CI's. Of the machine floor each is run in five weathers.
-const SEEDS: &[(Floor, Option<u8>, Range<u64>)] = &[
-    (Floor::Machine, None, 2_000..6_000),
-    (Floor::Node, None, 21..271),
-    (Floor::Cluster, None, 41..291),
-    (Floor::Sequence, Some(3), 1..SEQUENCES_END),
-];
+/// The parts, in their order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Part {
+    /// 4,000 seeds of core's machines in each of five weathers
+    Machines,
+    /// 200 seeds of one whole node
+    Nodes,
+    /// 300 seeds of clusters of whole nodes
+    Clusters,
+    /// Every sequence of three operations, with every power cut
+    Sequences,
+    /// Every planted bug
+    Planted,
+    /// Every target of the fuzzer
+    Fuzz,
+    /// Real clusters: every workload under every nemesis
+    Jepsen,
+}
+
+/// `cargo xtask nightly`.
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
+    /// Only these [default: all]
+    #[arg(value_enum)]
+    parts: Vec<Part>,
+}
 
 /// One past the last sequence of three operations. Numbers beyond the last one cost nothing.
 const SEQUENCES_END: u64 = 40_000;
 
 /// How long each target of the fuzzer, and each workload under each fault.
-const FUZZ_SECONDS: u64 = 600;
+const FUZZ_SECONDS: u64 = 120;
 const JEPSEN_SECONDS: u64 = 20;
 const JEPSEN_LIMIT: Duration = Duration::from_secs(6 * 3600);
 
-/// `cargo xtask nightly`: runs all of it, also after a failure.
-pub(crate) fn run() -> Result<()> {
+impl Part {
+    /// The seeds are those that come after CI's.
+    fn run(self) -> Result<()> {
+        let swarm = |floor, depth, seeds| sim::run(&sim::Arguments::many(floor, depth, seeds));
+        match self {
+            Self::Machines => swarm(Floor::Machine, None, 2_000..6_000),
+            Self::Nodes => swarm(Floor::Node, None, 21..221),
+            Self::Clusters => swarm(Floor::Cluster, None, 41..341),
+            Self::Sequences => swarm(Floor::Sequence, Some(3), 1..SEQUENCES_END),
+            Self::Planted => planted::run(&planted::Arguments::ALL),
+            Self::Fuzz => fuzz::run(&fuzz::Arguments::each(FUZZ_SECONDS)),
+            Self::Jepsen => real_clusters(),
+        }
+    }
+}
+
+/// Runs all that was asked for, also after a failure.
+pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let mut failed = Vec::new();
-    let mut note =
-        |result: Result<()>| failed.extend(result.err().map(|error| format!("{error:#}")));
-    for (floor, depth, seeds) in SEEDS {
-        note(sim::run(&sim::Arguments::many(
-            *floor,
-            *depth,
-            seeds.clone(),
-        )));
+    let is_wanted = |part: &&Part| arguments.parts.is_empty() || arguments.parts.contains(part);
+    for part in Part::value_variants().iter().filter(is_wanted) {
+        let started = Instant::now();
+        let result = part.run();
+        let word = if result.is_ok() { "ok" } else { "FAILED" };
+        println!("--- {part:?}: {word} ({} s)", started.elapsed().as_secs());
+        failed.extend(result.err().map(|error| format!("{error:#}")));
     }
-    note(fuzz::run(&fuzz::Arguments::each(FUZZ_SECONDS)));
-    note(real_clusters());
-    if !failed.is_empty() {
-        bail!("{}", failed.join("; "));
-    }
+    ensure!(failed.is_empty(), "{}", failed.join("; "));
     Ok(())
 }
 

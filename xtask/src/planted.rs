@@ -12,7 +12,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 
+use self::build::Broken;
 use self::hunt::{Found, Hunt};
+use crate::test_binaries::LIB;
 use crate::workspace::Workspace;
 
 const FILE: &str = "xtask/planted.toml";
@@ -39,6 +41,17 @@ pub(crate) struct Arguments {
     write: bool,
 }
 
+impl Arguments {
+    /// Each bug once.
+    pub(crate) const ALL: Self = Self {
+        name: None,
+        list: false,
+        explain: None,
+        ranges: 1,
+        write: false,
+    };
+}
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Table {
@@ -50,13 +63,13 @@ struct Table {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Planted {
-    /// As in `cfg!(planted = "NAME")`.
+    /// As in `planted!("NAME")`.
     name: String,
     /// The rule it breaks.
     rule: String,
     /// The package whose test finds it.
     package: String,
-    /// The package's test binary, or `lib`; all of them when it is not said.
+    /// The package's test binary; its library's when it is not said.
     target: Option<String>,
     /// Which tests of the package: a filter as `cargo test` takes it.
     test: String,
@@ -69,6 +82,12 @@ struct Planted {
     env: BTreeMap<String, String>,
     /// It must be found within this, the build not counted.
     budget_seconds: u64,
+}
+
+impl Planted {
+    fn target(&self) -> &str {
+        self.target.as_deref().unwrap_or(LIB)
+    }
 }
 
 /// What is told of a bug that was found.
@@ -99,8 +118,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         }
         return Ok(());
     }
+    let broken = Broken::build(&workspace, &chosen)?;
+    let hunt = |planted| Hunt {
+        workspace: &workspace,
+        planted,
+        broken: &broken,
+    };
     if let Some(picture) = &arguments.explain {
-        return draw(&workspace, &chosen, picture);
+        return draw(chosen.iter().copied().map(hunt), picture);
     }
     println!(
         "{:<30} {:<9} {:<14} {:>7}  rule",
@@ -108,7 +133,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     );
     let (mut rows, mut missed) = (Vec::new(), Vec::new());
     for planted in &chosen {
-        match look_for(&workspace, planted, arguments.ranges) {
+        match look_for(&hunt(planted), arguments.ranges) {
             Ok(row) => {
                 println!("{}", row.line());
                 rows.push(row);
@@ -130,13 +155,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     Ok(())
 }
 
-fn draw(workspace: &Workspace, chosen: &[&Planted], picture: &Path) -> Result<()> {
-    let mut drawn = chosen.iter();
-    let planted = drawn.find(|planted| {
+fn draw<'a>(mut hunts: impl Iterator<Item = Hunt<'a>>, picture: &Path) -> Result<()> {
+    let hunt = hunts.find(|Hunt { planted, .. }| {
         planted.package == "polyfs-model" || planted.test.starts_with("clusters::")
     });
-    let planted = planted.context("only seeds of machines and of clusters are drawn")?;
-    let found = Hunt::begin(workspace, planted)?.draw(&std::path::absolute(picture)?)?;
+    let hunt = hunt.context("only seeds of machines and of clusters are drawn")?;
+    let (planted, found) = (hunt.planted, hunt.draw(&std::path::absolute(picture)?)?);
     let median = None;
     let row = Row {
         planted,
@@ -148,9 +172,8 @@ fn draw(workspace: &Workspace, chosen: &[&Planted], picture: &Path) -> Result<()
 }
 
 /// It must be found in the first range; the others tell how much luck that took.
-fn look_for<'a>(workspace: &Workspace, planted: &'a Planted, ranges: u64) -> Result<Row<'a>> {
-    let hunt = Hunt::begin(workspace, planted)?;
-    let found = hunt.find_after(0)?;
+fn look_for<'a>(hunt: &Hunt<'a>, ranges: u64) -> Result<Row<'a>> {
+    let (planted, found) = (hunt.planted, hunt.find_after(0)?);
     let mut tried = Vec::new();
     if let Some((_, first)) = found.seed {
         tried.push(first);
@@ -216,9 +239,39 @@ fn page(rows: &[Row<'_>], ranges: u64, commit: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
     use std::time::Duration;
 
     use super::*;
+
+    /// A switch without a row is never looked for.
+    #[test]
+    fn the_table_has_the_bugs_of_the_sources() {
+        let workspace = Workspace::load().unwrap();
+        let table = std::fs::read_to_string(workspace.root.join(FILE)).unwrap();
+        let table: Table = toml::from_str(&table).unwrap();
+        let rows: BTreeSet<&str> = table
+            .planted
+            .iter()
+            .map(|planted| planted.name.as_str())
+            .collect();
+        let found = workspace
+            .git(&[
+                "grep",
+                "-ho",
+                "planted!(\"[a-z_0-9]*\")",
+                "core",
+                "store",
+                "node",
+            ])
+            .unwrap();
+        let switches = found
+            .lines()
+            .filter_map(|line| line.split('"').nth(1))
+            .collect();
+        let odd: Vec<_> = rows.symmetric_difference(&switches).collect();
+        assert!(odd.is_empty(), "{odd:?}");
+    }
 
     #[test]
     fn a_bug_that_is_rarely_found_says_so() {

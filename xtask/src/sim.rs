@@ -13,9 +13,9 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use serde_json::Value;
 
 use self::coverage::Coverage;
+use crate::test_binaries::TestBinaries;
 use crate::workspace::Workspace;
 use polyfs_processes::{self as process, Echo, Finished};
 
@@ -174,7 +174,6 @@ fn tests_of(floor: Floor, weather: Option<Weather>) -> Vec<String> {
 
 /// The integration test of a floor's package that runs seeds.
 const TEST_BINARY: &str = "sim";
-const BUILD_LIMIT: Duration = Duration::from_secs(30 * 60);
 /// For one process, whatever it runs.
 const RANGE_LIMIT: Duration = Duration::from_secs(30 * 60);
 
@@ -410,27 +409,14 @@ impl Finder {
 /// Builds the floor's test binary; where it is.
 fn build(workspace: &Workspace, floor: Floor, release: bool) -> Result<PathBuf> {
     let package = floor.package();
-    let folder = workspace
-        .package(package)
-        .with_context(|| format!("there is no {package}"))?
-        .folder();
-    let source = folder.join(format!("tests/{TEST_BINARY}.rs"));
     // As `verify` builds it, or all of it would be built once more; but a release of the product has no debug lines to hear.
     let which: &[&str] = if release {
         &["--release", "--package", package]
     } else {
         &["--workspace"]
     };
-    let mut command = workspace.cargo(&[&["test", "--no-run"], which].concat());
-    command.args(["--test", TEST_BINARY, "--message-format", "json"]);
-    let text = process::check("the build", &mut command, BUILD_LIMIT)?;
-    let messages = text
-        .lines()
-        .filter_map(|line| serde_json::from_str::<Value>(line).ok());
-    messages
-        .filter(|message| message["target"]["src_path"].as_str() == source.to_str())
-        .find_map(|message| message["executable"].as_str().map(PathBuf::from))
-        .context("cargo did not say where the test binary is")
+    let mut cargo = workspace.cargo(&[&["test"], which].concat());
+    TestBinaries::build(&mut cargo, &[TEST_BINARY])?.find(workspace, package, TEST_BINARY)
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ use crate::error::FsError;
 use crate::limits::LOCK_CALLS_ASKED;
 use crate::locks::{HeldLock, Locks};
 use crate::place::Ino;
+use crate::planted;
 use crate::request::{Answer, MetaOp, MetaReply};
 use crate::vfs::{LockOwner, Outcome};
 
@@ -104,7 +105,7 @@ impl Delegations {
     /// Where a call goes; `good` when the session can't have been ended by now.
     pub(super) fn way(&mut self, ino: Ino, good: bool) -> Way<'_> {
         match self.files.get_mut(&ino).map(|file| &mut file.stage) {
-            Some(Stage::Here { locks, .. }) if good || cfg!(planted = "locks_outlive_session") => {
+            Some(Stage::Here { locks, .. }) if good || planted!("locks_outlive_session") => {
                 Way::Here(locks)
             }
             Some(Stage::Returning { .. }) => Way::Waits,

@@ -11,6 +11,7 @@ use super::port::{CallId, Output};
 use crate::error::FsError;
 use crate::locks::Locks;
 use crate::place::Ino;
+use crate::planted;
 use crate::vfs::{LockOwner, Outcome};
 
 /// What an owner was told of its locks on a file.
@@ -40,7 +41,7 @@ impl Client {
     pub(super) fn doubts_locks(&self) -> bool {
         !self.session.is_good(self.now.mono)
             && self.locks.values().any(Told::has_some)
-            && !cfg!(planted = "doubtful_locks_relied_on")
+            && !planted!("doubtful_locks_relied_on")
     }
 
     pub(super) fn has_lost_locks(&self, ino: Ino, owner: LockOwner) -> bool {
@@ -75,7 +76,7 @@ impl Client {
     /// The session is over, and others may have its locks by now. Of a file on which there was one, all who had it open are
     /// shut out: whose the lock was says nothing of who relied on it.
     pub(super) fn lose_locks(&mut self) {
-        if cfg!(planted = "lost_locks_untold") {
+        if planted!("lost_locks_untold") {
             return;
         }
         let held = self.locks.iter().filter(|(_, told)| told.has_some());

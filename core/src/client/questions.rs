@@ -20,6 +20,7 @@ use crate::error::FsError;
 use crate::ids::{Epoch, GroupId, NodeId};
 use crate::limits::{CALL_DEADLINE, CLIENT_RETRY, REQUEST_DEADLINE};
 use crate::place::{Ino, Place, Places};
+use crate::planted;
 use crate::request::{
     self, Answer, DataOp, DataQuery, Header, MetaOp, MetaQuery, Refusal, Request, RequestBody,
     SlotUse, Space,
@@ -307,7 +308,7 @@ impl Client {
         // A data operation has a slot too: a late copy of one must not undo what was written after it.
         let slotted = match body {
             RequestBody::MetaOp(_) => true,
-            RequestBody::DataOp(_) => !cfg!(planted = "data_op_without_slot"),
+            RequestBody::DataOp(_) => !planted!("data_op_without_slot"),
             RequestBody::MetaQuery(_)
             | RequestBody::DataQuery(_)
             | RequestBody::LeaseDone(_)
@@ -487,7 +488,7 @@ impl Client {
 
     /// What happens to a slotted operation before its repetition: nothing (P6).
     fn repeat(&mut self, id: QuestionId) {
-        if cfg!(planted = "slot_reused_early")
+        if planted!("slot_reused_early")
             && let Some(question) = self.questions.open.get_mut(&id)
             && let Some(slot) = question.slot
         {
@@ -649,7 +650,7 @@ impl Client {
     /// The session is over: operations in its slots have unknown outcomes that can't be learnt any more. All else is asked
     /// anew under the next session. What is still said to this one, a lease or once more its end, says nothing to that.
     pub(super) fn leave_session(&mut self) {
-        if !cfg!(planted = "old_session_answered") {
+        if !planted!("old_session_answered") {
             self.questions.flights.clear();
         }
         let asked = self.questions.open.iter();
@@ -749,7 +750,7 @@ impl Client {
             }
             route
         });
-        if !over && !aside.is_empty() && !cfg!(planted = "given_up_change_forgotten") {
+        if !over && !aside.is_empty() && !planted!("given_up_change_forgotten") {
             self.views.forget_all(last);
         }
         self.views.changed(aside, last);

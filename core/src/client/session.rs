@@ -12,6 +12,7 @@ use super::timers::Wake;
 use crate::ids::{Renewal, SessionId};
 use crate::limits::{CLOCK_DRIFT_PPM, REQUEST_DEADLINE, SESSION_RENEWAL, SESSION_TERM};
 use crate::place::Ino;
+use crate::planted;
 use crate::time::Instant;
 
 /// How soon the master is asked again when it was silent.
@@ -84,8 +85,8 @@ impl Session {
     }
 
     /// Whether a program must not be told that it may go before what it wrote is saved: there may be no room for it.
-    pub(super) const fn is_low_on_space(&self) -> bool {
-        self.low_on_space && !cfg!(planted = "full_cluster_untold")
+    pub(super) fn is_low_on_space(&self) -> bool {
+        self.low_on_space && !planted!("full_cluster_untold")
     }
 
     /// The master has confirmed the session in an answer to a question sent then.
@@ -182,7 +183,7 @@ impl Client {
 
     /// Who only holds leases asks no region anything, and yet must find the next leader of each in time (P8).
     fn map_is_at(&mut self, version: u64) {
-        if self.session.map_version < version && !cfg!(planted = "old_map_kept") {
+        if self.session.map_version < version && !planted!("old_map_kept") {
             self.session.map_version = version;
             self.want_map();
         }
@@ -309,9 +310,7 @@ impl Client {
         self.session.good_until = Instant(0);
         // What is still said of this one is not meant for the next.
         let asked = &mut self.session.asked;
-        asked.retain(|_, (matter, _)| {
-            *matter != Matter::Renew || cfg!(planted = "old_session_answered")
-        });
+        asked.retain(|_, (matter, _)| *matter != Matter::Renew || planted!("old_session_answered"));
         let waiting = self.lose_delegations();
         self.leave_session();
         self.lose_locks();

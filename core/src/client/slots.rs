@@ -6,6 +6,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 
 use crate::ids::GroupId;
 use crate::limits::SLOTS_PER_SESSION;
+use crate::planted;
 use crate::request::SlotUse;
 
 /// Slots that operations of one region have at most: one that is dead keeps them for as long as a call may take (P11).
@@ -48,7 +49,7 @@ impl Slots {
     ) -> Result<SlotUse, Full> {
         if let Some(group) = group.filter(|_| !gives_back) {
             let share = self.used.values().filter(|of| **of == group).count();
-            if share >= SHARE && !cfg!(planted = "slots_for_one_region") {
+            if share >= SHARE && !planted!("slots_for_one_region") {
                 return Err(Full::Share(group));
             }
         }

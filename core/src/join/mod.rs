@@ -29,6 +29,7 @@ pub use self::port::{Config, Input, JoinAnswer, Output, Record, Waiting};
 use crate::ids::{BootNumber, StoreId};
 use crate::ids::{ClusterId, NodeId};
 use crate::limits::{FOUNDING_ROUNDS, REQUEST_DEADLINE, WAYPOINT_PING};
+use crate::planted;
 use crate::time::{Instant, Now};
 use crate::waypoint::{Answer, Claim, Member, Refusal, Reply, Request, WaypointId};
 
@@ -492,7 +493,7 @@ impl Join {
                 | Answer::TooLarge => Some(Waiting::Unreachable(name())),
             }
         });
-        let missing = missing.filter(|_| !cfg!(planted = "founding_without_all_waypoints"));
+        let missing = missing.filter(|_| !planted!("founding_without_all_waypoints"));
         let missing = missing.and_then(|w| self.config.waypoints.get(w).cloned());
         if let Some(waiting) = obstacle.or_else(|| missing.map(Waiting::Unreachable)) {
             self.none_rounds = 0;

@@ -22,6 +22,7 @@ use super::entry::{Entry, Role};
 use super::state::MasterState;
 use crate::ids::{GroupId, NodeId, ReplicaId};
 use crate::limits::DEAD_AFTER;
+use crate::planted;
 use crate::time::{Instant, Now};
 
 /// A node heard within this is alive: it may get replicas and votes.
@@ -82,8 +83,8 @@ impl LeaderReport {
         self.voters() == *from && to.iter().all(is_fit)
     }
 
-    const fn is_near(&self, matched: u64) -> bool {
-        matched + CATCH_UP_ENTRIES >= self.last_log || cfg!(planted = "learner_promoted_behind")
+    fn is_near(&self, matched: u64) -> bool {
+        matched + CATCH_UP_ENTRIES >= self.last_log || planted!("learner_promoted_behind")
     }
 }
 
@@ -291,7 +292,7 @@ impl Controller {
     fn is_lost(&self, now: Instant, group: GroupId, replica: ReplicaId) -> bool {
         let since = self.ailing.get(&(group, replica));
         since.is_some_and(|(_, since)| now.since(*since) >= LOST_AFTER)
-            && !cfg!(planted = "lost_replica_kept")
+            && !planted!("lost_replica_kept")
     }
 
     /// The next thing to do. What was not fetched before the next look is decided anew.

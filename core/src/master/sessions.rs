@@ -12,6 +12,7 @@ use core::time::Duration;
 
 use crate::ids::{Renewal, SessionId};
 use crate::limits::{CLOCK_DRIFT_PPM, SESSION_TERM};
+use crate::planted;
 use crate::time::{Instant, Now};
 
 /// What happens to the lives of sessions.
@@ -138,7 +139,7 @@ impl Sessions {
 
     fn renew(&mut self, now: Instant, session: SessionId, token: u64) {
         let Some(known) = self.lives.get_mut(&session).filter(|known| {
-            (!known.ending && known.until > now) || cfg!(planted = "session_revived_while_ending")
+            (!known.ending && known.until > now) || planted!("session_revived_while_ending")
         }) else {
             // Once its end may be in the log nothing revives it: somebody may have taken over already.
             return self.outputs.push_back(Output::Over { token });

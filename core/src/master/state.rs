@@ -18,6 +18,7 @@ use crate::ids::{
 };
 use crate::limits::FIRST_REGIONS_PER_KIND;
 use crate::place::{Ino, PLACES, Places};
+use crate::planted;
 use crate::request::Space;
 
 /// The longest name, address, zone or setting, in bytes.
@@ -378,7 +379,7 @@ impl MasterState {
         };
         let is_copy =
             new.boot < node.boot || (new.boot == node.boot && new.process != node.process);
-        if is_copy && !cfg!(planted = "boot_number_unchecked") {
+        if is_copy && !planted!("boot_number_unchecked") {
             return Reply::ComeBackEmpty;
         }
         let id = *id;
@@ -427,7 +428,7 @@ impl MasterState {
             return Reply::NotFound;
         };
         let is_last = group.replicas.len() == 1;
-        let is_late = group.version != decided_on && !cfg!(planted = "unplaced_together");
+        let is_late = group.version != decided_on && !planted!("unplaced_together");
         if is_last || is_late || group.replicas.remove(&replica).is_none() {
             return Reply::NotFound;
         }

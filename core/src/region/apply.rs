@@ -18,6 +18,7 @@ use crate::error::FsError;
 use crate::ids::SessionId;
 use crate::locks::Delegation;
 use crate::place::{Ino, Place, Places};
+use crate::planted;
 use crate::request::{Answer, DataOp, MetaOp, MetaReply, Refusal, Space};
 use crate::txn::TxnReply;
 
@@ -112,7 +113,7 @@ fn once(
 
 /// Whether the entry was accepted under claims that no longer hold.
 fn not_for_here(descriptor: &Descriptor, command: &Command) -> Option<Refusal> {
-    if command.epoch != descriptor.epoch && !cfg!(planted = "epoch_unchecked_at_apply") {
+    if command.epoch != descriptor.epoch && !planted!("epoch_unchecked_at_apply") {
         let (epoch, places) = (descriptor.epoch, descriptor.places);
         return Some(Refusal::Epoch { epoch, places });
     }
@@ -224,7 +225,7 @@ fn operation(
                 let Some(ino) = inode::next_number(state, Place::new(*bucket, 0))? else {
                     return Ok(Applied::Answer(Answer::Meta(Err(FsError::NoSpace))));
                 };
-                if !cfg!(planted = "number_given_twice") {
+                if !planted!("number_given_twice") {
                     inode::claim_number(state, ino)?;
                 }
                 numbers.push(ino);
@@ -357,7 +358,7 @@ fn names(state: &mut dyn Kv, here: Here, op: &MetaOp, unseen: &[Ino]) -> Result<
                 return Ok(Applied::Distributed(steps));
             }
             let seen = touch::seen(&steps, unseen);
-            if !seen.is_empty() && !cfg!(planted = "view_unchecked_at_apply") {
+            if !seen.is_empty() && !planted!("view_unchecked_at_apply") {
                 return Ok(Applied::Seen(seen));
             }
             (steps, reply)

@@ -18,6 +18,7 @@ use crate::error::FsError;
 use crate::ids::Fence;
 use crate::limits::{CHUNK_BYTES, FILE_BYTES_MAX, INLINE_BYTES_MAX};
 use crate::place::Ino;
+use crate::planted;
 use crate::request::{Answer, ContentOp, MetaReply, Refusal, Run};
 use crate::time::Timestamp;
 
@@ -38,10 +39,10 @@ pub(super) fn change(
     if inode.kind != FileKind::Regular {
         return Ok(Answer::Meta(Err(FsError::Invalid)));
     }
-    if fence < inode.fence && !cfg!(planted = "fence_unchecked") {
+    if fence < inode.fence && !planted!("fence_unchecked") {
         return Ok(Answer::Refused(Refusal::Fenced));
     }
-    if grows(&inode, change) && inode.cut.is_some() && !cfg!(planted = "cut_forgotten") {
+    if grows(&inode, change) && inode.cut.is_some() && !planted!("cut_forgotten") {
         // What lies beyond the cut would come back as content: the holder carries the cut out first.
         return Ok(Answer::Refused(Refusal::NoLease));
     }

@@ -14,6 +14,7 @@ use crate::error::FsError;
 use crate::ids::Fence;
 use crate::limits::{EXTENT_PAYLOAD_BYTES_MIN, SESSION_RENEWAL, SESSION_TERM};
 use crate::place::Places;
+use crate::planted;
 use crate::request::{Answer, ChunkName, DataOp, DataReply, Refusal};
 use crate::time::Timestamp;
 
@@ -132,7 +133,7 @@ fn under_fence(
     }
     let before = chunk(state, name)?;
     let seen = before.map_or(Fence(0), |chunk| chunk.fence);
-    if fence < seen && !cfg!(planted = "chunk_fence_unchecked") {
+    if fence < seen && !planted!("chunk_fence_unchecked") {
         return Ok(Answer::Refused(Refusal::Fenced));
     }
     let after = Chunk {

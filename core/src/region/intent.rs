@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead, Pair};
 use crate::place::{Ino, NameHash, Places, Salt};
+use crate::planted;
 use crate::request::{MetaOp, MetaReply};
 use crate::time::Timestamp;
 use crate::txn::{Step, TxnId};
@@ -285,7 +286,7 @@ pub(super) fn blocks_step(
             };
             found.extend(all.into_iter().filter(|held| !counting(held)));
         }
-        Step::RenameLock { .. } if cfg!(planted = "rename_lock_shared") => {}
+        Step::RenameLock { .. } if planted!("rename_lock_shared") => {}
         Step::RenameLock { .. } => {
             let anybody = TxnId::nobody();
             found.extend(exactly(state, &guarded(step, places, &anybody))?);

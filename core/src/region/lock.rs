@@ -21,6 +21,7 @@ use crate::ids::SessionId;
 use crate::limits::{LOCKS_CONTENDED, LOCKS_DELEGATED_MAX};
 use crate::locks::{Delegation, HeldLock, Locks};
 use crate::place::Ino;
+use crate::planted;
 use crate::request::{Answer, MetaReply};
 use crate::time::Timestamp;
 use crate::vfs::{LockOwner, LockRange};
@@ -111,7 +112,7 @@ impl Record {
 
     fn may_delegate(&self, session: SessionId, now: Timestamp) -> bool {
         let alone = self.held.iter().all(|held| held.owner.0 == session)
-            || cfg!(planted = "delegated_beside_a_lock");
+            || planted!("delegated_beside_a_lock");
         let contended = self.contended.is_some_and(|until| now < until);
         alone && !contended && self.held.len() <= LOCKS_DELEGATED_MAX
     }
@@ -165,7 +166,7 @@ impl Record {
                 owner: (to.session, held.owner),
                 range: held.range,
             };
-            let kept = !cfg!(planted = "returned_locks_forgotten");
+            let kept = !planted!("returned_locks_forgotten");
             let held: Vec<HeldLock<Owner>> = locks.iter().filter(|_| kept).map(own).collect();
             self.held = held.into();
         }

@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 use crate::client::port::RegionLine;
 use crate::ids::{GroupId, NodeId};
 use crate::place::{PLACES, Place};
+use crate::planted;
 use crate::request::Space;
 
 /// What a client or node knows of the regions.
@@ -67,7 +68,7 @@ impl RegionMap {
             let known = &self.lines[key];
             known.epoch > line.epoch || (known.epoch == line.epoch && known.group != line.group)
         };
-        let is_old = rivals.iter().any(is_newer) && !cfg!(planted = "map_epoch_unchecked");
+        let is_old = rivals.iter().any(is_newer) && !planted!("map_epoch_unchecked");
         let is_known = rivals.iter().any(|key| self.lines[key] == line);
         if is_old || is_known {
             return false;

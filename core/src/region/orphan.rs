@@ -10,6 +10,7 @@ use super::kv::{Kv, KvError, KvRead};
 use super::{garbage, lock, runs, session, xattr};
 use crate::ids::SessionId;
 use crate::place::Ino;
+use crate::planted;
 
 /// Keeps an inode without names for the sessions that are alive; frees it when there are none.
 pub(super) fn if_unnamed(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
@@ -53,7 +54,7 @@ pub(super) fn is_lost_to(
 /// A session is over: it holds nothing open.
 pub(super) fn strike_everywhere(state: &mut dyn Kv, session: SessionId) -> Result<(), KvError> {
     for (ino, sessions) in list(state, usize::MAX)? {
-        if sessions.contains(&session) && !cfg!(planted = "dead_keep_orphans") {
+        if sessions.contains(&session) && !planted!("dead_keep_orphans") {
             strike(state, ino, session)?;
         }
     }
@@ -95,7 +96,7 @@ pub fn list_after(
 /// Nobody names it, nobody holds it open: everything of it goes, its chunks' names become garbage.
 fn free(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
     let freed = runs::rewrite(state, ino, 0, u64::MAX, |_| None)?;
-    if !cfg!(planted = "freed_chunks_forgotten") {
+    if !planted!("freed_chunks_forgotten") {
         garbage::add(state, ino, &freed)?;
     }
     xattr::drop_all(state, ino)?;

@@ -14,6 +14,7 @@ use crate::attr::{Attr, FileKind, MODE_SGID, Name, NewInode};
 use crate::error::FsError;
 use crate::limits::{NAME_BYTES_MAX, SYMLINK_BYTES_MAX};
 use crate::place::{Ino, Places, Salt};
+use crate::planted;
 use crate::request::{MetaOp, MetaReply, Seen};
 use crate::time::Timestamp;
 use crate::txn::Step;
@@ -439,7 +440,7 @@ impl Rename<'_> {
 
     /// Whether a directory would become its own ancestor, as far as ancestors are to be seen here.
     fn below_itself(&self, state: &dyn KvRead, places: Places) -> Result<Below, KvError> {
-        if !self.crosses() || cfg!(planted = "moved_below_itself") {
+        if !self.crosses() || planted!("moved_below_itself") {
             return Ok(Below::No);
         }
         let mut verdict = Below::No;

@@ -14,6 +14,7 @@ use crate::ids::{Fence, SessionId};
 use crate::limits::{FRAME_HEADER_BYTES_MAX, NAME_BYTES_MAX};
 use crate::locks::Delegation;
 use crate::place::{Ino, Places};
+use crate::planted;
 use crate::request::{
     ChunkName, ChunkState, DataQuery, DataReply, Grant, LeaseKind, LeaseSerial, MetaQuery,
     MetaReply, Refusal, Seen,
@@ -404,7 +405,7 @@ fn read(
     if fence < seen {
         return Ok(DataFound::Refused(Refusal::Fenced));
     }
-    if fence > seen && !cfg!(planted = "read_raises_no_fence") {
+    if fence > seen && !planted!("read_raises_no_fence") {
         return Ok(DataFound::RaiseFence {
             chunk: *name,
             fence,

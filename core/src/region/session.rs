@@ -12,6 +12,7 @@ use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
 use super::{fences, lock, orphan};
 use crate::ids::SessionId;
+use crate::planted;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Life {
@@ -100,7 +101,7 @@ fn id_in(key: &[u8]) -> Result<SessionId, KvError> {
 /// A session is over: its locks, slots and opens go, its earlier proposals are refused from here on. What an `unheard` one
 /// did under its leases is not known, and leaders to come will not even know of it: the state remembers that.
 pub(super) fn end(state: &mut dyn Kv, session: SessionId, unheard: bool) -> Result<(), KvError> {
-    if unheard && !is_over(state, session)? && !cfg!(planted = "unheard_end_forgotten") {
+    if unheard && !is_over(state, session)? && !planted!("unheard_end_forgotten") {
         fences::doubt_all(state)?;
     }
     note_over(state, session)?;

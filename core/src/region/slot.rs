@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::key;
 use super::kv::{Kv, KvError, KvRead};
 use crate::ids::SessionId;
+use crate::planted;
 use crate::request::{Answer, Refusal, SlotUse};
 use crate::txn::TxnId;
 
@@ -27,7 +28,7 @@ pub(super) fn earlier(
     };
     let record: Option<Record> = super::read(state, "slot", &key::slot(session, slot))?;
     Ok(match record {
-        Some(record) if record.sequence == sequence && !cfg!(planted = "slot_repeat") => {
+        Some(record) if record.sequence == sequence && !planted!("slot_repeat") => {
             Some(record.answer)
         }
         Some(record) if record.sequence > sequence => Some(Answer::Refused(Refusal::OldSequence)),
@@ -48,14 +49,11 @@ pub(super) fn remember(
         return Ok(());
     };
     let is_final = match answer {
-        Answer::Refused(Refusal::Fenced | Refusal::NoLease) => {
-            !cfg!(planted = "lost_lease_forgotten")
-        }
+        Answer::Refused(Refusal::Fenced | Refusal::NoLease) => !planted!("lost_lease_forgotten"),
         Answer::Refused(refusal) => *refusal == Refusal::Changed,
         Answer::Meta(_) | Answer::Data(_) | Answer::Txn(_) | Answer::Viewed(..) => true,
     };
-    if !is_final || (cfg!(planted = "failure_forgotten") && !matches!(answer, Answer::Meta(Ok(_))))
-    {
+    if !is_final || (planted!("failure_forgotten") && !matches!(answer, Answer::Meta(Ok(_)))) {
         return Ok(());
     }
     super::write(

@@ -14,6 +14,7 @@ use super::slot;
 use super::step::{self, Against, Here};
 use super::touch;
 use crate::place::{Ino, Places};
+use crate::planted;
 use crate::request::{Answer, MetaOp, MetaReply, Refusal};
 use crate::time::Timestamp;
 use crate::txn::{Decision, Step, TxnId, TxnRecord, TxnReply};
@@ -131,7 +132,7 @@ pub(super) fn take_part(
     txn: &TxnId,
     steps: &[Step],
 ) -> Result<TxnReply, KvError> {
-    if slot::is_past(state, txn)? && !cfg!(planted = "late_prepare_counts") {
+    if slot::is_past(state, txn)? && !planted!("late_prepare_counts") {
         return Ok(TxnReply::Finished);
     }
     let own = |step: &&Step| places.overlap(step.places()).is_some();
@@ -176,7 +177,7 @@ pub(super) fn decide(
         return Ok(Applied::Txn(TxnReply::Decided(earlier)));
     }
     // P8: whoever took over what the session had locked must not see it changed by it any more.
-    if session::is_over(state, txn.session)? && !cfg!(planted = "dead_session_commits") {
+    if session::is_over(state, txn.session)? && !planted!("dead_session_commits") {
         abort(state, places, txn)?;
         return Ok(Applied::Txn(TxnReply::Decided(Decision::Abort)));
     }
@@ -187,7 +188,7 @@ pub(super) fn decide(
             set_times(&mut record.reply, here.time);
             let reply = record.reply.clone();
             record.decision = Some(Decision::Commit(here.time));
-            if cfg!(planted = "decision_forgotten") {
+            if planted!("decision_forgotten") {
                 state.delete(&key::txn(txn))?;
             } else {
                 super::write(state, &key::txn(txn), &record)?;

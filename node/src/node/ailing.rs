@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use openraft_rt::watch::WatchReceiver;
 use polyfs_core::ids::{GroupId, ReplicaId};
+use polyfs_core::planted;
 use polyfs_store::disk::DiskError;
 
 use super::{Node, NodeError};
@@ -42,7 +43,7 @@ impl<R: Runtime> Node<R> {
     }
 
     pub(super) fn is_retired(&self, group: GroupId, id: ReplicaId) -> bool {
-        self.inner.retired.lock().contains_key(&(group, id)) && !cfg!(planted = "retired_speaks")
+        self.inner.retired.lock().contains_key(&(group, id)) && !planted!("retired_speaks")
     }
 
     /// Whether a sync failed under a replica: it serves, and is to be replaced.
@@ -86,7 +87,7 @@ impl<R: Runtime> Node<R> {
     async fn in_force(&self, group: GroupId, record: &ReplicaRecord) -> Vec<Membership> {
         let log = GroupLog::new(self.inner.ground.log.clone(), group);
         match log.in_force(&record.membership).await {
-            Ok(memberships) if !cfg!(planted = "old_state_says_who_votes") => memberships,
+            Ok(memberships) if !planted!("old_state_says_who_votes") => memberships,
             Ok(_) => vec![record.membership.membership().clone()],
             Err(error) => {
                 tracing::warn!(%group, %error, "the log does not say who votes: the state is believed");
@@ -108,7 +109,7 @@ impl<R: Runtime> Node<R> {
         let (Some(what), Some(record)) = (damage, state.record(group)?) else {
             return Err(error.into());
         };
-        if cfg!(planted = "damaged_replica_prevents_start") {
+        if planted!("damaged_replica_prevents_start") {
             return Err(error.into());
         }
         self.retire_unopened(group, &record, &what).await?;
@@ -141,7 +142,7 @@ impl<R: Runtime> Node<R> {
         let (group, replica) = (opened.group(), opened.id());
         let mut suspect = self.inner.suspect.lock();
         if let Some(why) = &found.poisoned
-            && !cfg!(planted = "poison_forgotten")
+            && !planted!("poison_forgotten")
         {
             tracing::warn!(%group, %replica, why, "a sync failed before this start: this replica was verified, and serves until it is replaced");
             suspect.insert((group, replica), why.clone());
@@ -246,7 +247,7 @@ impl<R: Runtime> Node<R> {
             return;
         }
         // Where somebody else leads it is not alone, whatever is left of its log says.
-        let takes_itself_for_alone = cfg!(planted = "broken_takes_itself_for_alone");
+        let takes_itself_for_alone = planted!("broken_takes_itself_for_alone");
         if told_of.is_none() || takes_itself_for_alone {
             let applied = replica.state().record().membership.membership().clone();
             let metrics = replica.raft().metrics();
@@ -263,7 +264,7 @@ impl<R: Runtime> Node<R> {
         }
         // Silent first: the mark may take long on such a disk.
         replica.fall_silent();
-        if cfg!(planted = "ailing_leaves_early") {
+        if planted!("ailing_leaves_early") {
             self.inner.groups.lock().remove(&group);
         }
         ailing.stop();

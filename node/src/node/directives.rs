@@ -11,6 +11,7 @@ use openraft_rt::watch::WatchReceiver;
 use polyfs_core::codec;
 use polyfs_core::ids::{GroupId, Lineage, NodeId, ReplicaId};
 use polyfs_core::master::controller::Directive;
+use polyfs_core::planted;
 use polyfs_store::state::StoreError;
 use serde::{Deserialize, Serialize};
 
@@ -128,7 +129,7 @@ impl<R: Runtime> Node<R> {
     async fn create_blank(&self, group: GroupId, replica: ReplicaId) -> Result<(), NodeError> {
         let gone = self.gone()?.replicas.get(&group).copied();
         let is_gone = gone.is_some_and(|gone| replica <= gone);
-        if is_gone && !cfg!(planted = "destroyed_replica_created_again") {
+        if is_gone && !planted!("destroyed_replica_created_again") {
             return Ok(());
         }
         self.give_way(group, replica).await?;
@@ -170,7 +171,7 @@ impl<R: Runtime> Node<R> {
             let metrics = leader.raft().metrics();
             metrics.borrow_watched().purged.is_some()
         };
-        if is_purged() || cfg!(planted = "blank_replica_fed_by_log") {
+        if is_purged() || planted!("blank_replica_fed_by_log") {
             return Ok(true);
         }
         self.checkpoint().await?;

@@ -10,6 +10,7 @@ use openraft_rt::Instant as _;
 use openraft_rt::watch::WatchReceiver;
 use polyfs_core::ids::GroupId;
 use polyfs_core::limits::FOLLOWER_KEEPS_LOG;
+use polyfs_core::planted;
 use polyfs_core::time::Instant;
 use polyfs_store::wal::Pressure;
 
@@ -112,7 +113,7 @@ impl<R: Runtime> Node<R> {
             self.drop_lost_logs().await;
         }
         // Before the disk is full: by then writers would be told so.
-        let can_keep = kept < self.room().free && !cfg!(planted = "follower_purges_at_once");
+        let can_keep = kept < self.room().free && !planted!("follower_purges_at_once");
         let (now, mut reached) = (self.runtime().now().mono, BTreeMap::new());
         // A segment that is made costs the disk as much as one that is written, and every start reads it.
         let in_the_way = self.inner.ground.log.in_the_way();

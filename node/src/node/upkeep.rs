@@ -9,6 +9,7 @@ use std::time::Duration;
 use openraft_rt::AsyncRuntime as _;
 use polyfs_core::ids::{GroupId, ReplicaId};
 use polyfs_core::limits::RAFT_HEARTBEAT;
+use polyfs_core::planted;
 
 use super::{Node, shorten};
 use crate::health::NodeEnd;
@@ -69,7 +70,7 @@ impl<R: Runtime> Node<R> {
             let replica = group.replica();
             let who = (replica.group(), replica.id());
             let well = !failed && !self.inner.ground.log.stands_still(who.0);
-            let beat = well || cfg!(planted = "heartbeats_without_disk");
+            let beat = well || planted!("heartbeats_without_disk");
             let changed = if beat {
                 silent.remove(&who)
             } else {

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use futures::channel::oneshot;
 use parking_lot::Mutex;
 use polyfs_core::ids::ReplicaId;
+use polyfs_core::planted;
 
 use super::log::GroupLog;
 use super::network::Network;
@@ -92,7 +93,7 @@ impl<R: Runtime> Network<R> {
         self.ballot.note(round, self.ends.to);
         // A leader that hands over has made sure that this one has all that it has itself.
         let stands_in_doubt = self.hold.is_on() && !ask.transfer;
-        if !(in_doubt || stands_in_doubt) || cfg!(planted = "doubtful_majority_elects") {
+        if !(in_doubt || stands_in_doubt) || planted!("doubtful_majority_elects") {
             return true;
         }
         let log = GroupLog::new(self.log.clone(), self.ends.group);

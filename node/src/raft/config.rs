@@ -7,15 +7,12 @@ use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
 use polyfs_core::limits;
+use polyfs_core::planted;
 
 /// So many entries are written under one acknowledgement: with all the log has in it, payloads of just under
 /// [`EXTENT_PAYLOAD_BYTES_MIN`](limits::EXTENT_PAYLOAD_BYTES_MIN) each. The log makes room only for what is committed, and an
 /// append that is longer than the log would never be.
-const APPEND_ENTRIES_MAX: u64 = if cfg!(planted = "appends_of_any_length") {
-    4096
-} else {
-    16
-};
+const APPEND_ENTRIES_MAX: u64 = 16;
 
 fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).expect("the spans of limits are small")
@@ -27,6 +24,11 @@ fn millis(span: Duration) -> u64 {
 /// When a setting that P2 demands is not as it demands.
 #[must_use]
 pub fn config() -> Arc<Config> {
+    let append_entries_max = if planted!("appends_of_any_length") {
+        4096
+    } else {
+        APPEND_ENTRIES_MAX
+    };
     let config = Config {
         cluster_name: "polyfs".into(),
         heartbeat_interval: millis(limits::RAFT_HEARTBEAT),
@@ -34,7 +36,7 @@ pub fn config() -> Arc<Config> {
         // timeout drawn between the two: an election begins between 1.5 and 2 minima of ours, at most our maximum.
         election_timeout_min: millis(limits::RAFT_ELECTION_MIN) / 2,
         election_timeout_max: millis(limits::RAFT_ELECTION_MIN),
-        enable_leader_restore: Some(cfg!(planted = "leader_restored")),
+        enable_leader_restore: Some(planted!("leader_restored")),
         enable_pre_vote: Some(true),
         // Snapshots are views of the state, not built ahead; what may be purged the node decides after a checkpoint.
         snapshot_policy: SnapshotPolicy::Never,
@@ -42,8 +44,8 @@ pub fn config() -> Arc<Config> {
         // A snapshot is bounded by its own progress, not by a clock.
         install_snapshot_timeout: millis(Duration::from_secs(3600)),
         max_payload_entries: 256,
-        api_batch_capacity: APPEND_ENTRIES_MAX,
-        max_append_entries: Some(APPEND_ENTRIES_MAX),
+        api_batch_capacity: append_entries_max,
+        max_append_entries: Some(append_entries_max),
         ..Config::default()
     };
     let config = config
@@ -56,7 +58,7 @@ pub fn config() -> Arc<Config> {
 /// P2: what the protocol rests on.
 fn assert_protocol(config: &Config) {
     assert!(
-        config.enable_leader_restore == Some(false) || cfg!(planted = "leader_restored"),
+        config.enable_leader_restore == Some(false) || planted!("leader_restored"),
         "a restarted leader must not serve from state that lost unflushed applies (P2)"
     );
     assert!(

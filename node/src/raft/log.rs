@@ -12,6 +12,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use polyfs_core::codec;
 use polyfs_core::ids::GroupId;
+use polyfs_core::planted;
 use polyfs_store::disk::DiskError;
 use polyfs_store::extent_ref::ExtentRef;
 use polyfs_store::state::StoreError;
@@ -373,7 +374,7 @@ impl<R: Runtime> RaftLogStorage<TypeConfig<R>> for GroupLog<R> {
             group: self.group,
             bytes,
         };
-        if cfg!(planted = "vote_unsynced") {
+        if planted!("vote_unsynced") {
             return self.shared.push(record).map_err(io::Error::other);
         }
         // openraft takes a durable vote for the end of every append before it.

@@ -30,6 +30,7 @@ use openraft_rt::{AsyncRuntime, Instant as _, Select2};
 use parking_lot::{Mutex, MutexGuard};
 use polyfs_core::ids::GroupId;
 use polyfs_core::limits::{EXTENT_PAYLOAD_BYTES_MIN, STALLED_DISK};
+use polyfs_core::planted;
 use polyfs_core::time::Instant;
 use polyfs_store::extent_ref::ExtentRef;
 use polyfs_store::extents::{DataFiles, Pin};
@@ -459,7 +460,7 @@ impl<R: Runtime> Books<R> {
     }
 
     fn is_full(&self) -> bool {
-        self.index.pressure() == Pressure::Full && !cfg!(planted = "full_log_ends_replica")
+        self.index.pressure() == Pressure::Full && !planted!("full_log_ends_replica")
     }
 
     /// Puts appends whose payloads are synced into the index, as far as there is room; true when all are there.

@@ -26,6 +26,7 @@ use openraft_rt::{AsyncRuntime, BoxFuture, BoxStream};
 use parking_lot::Mutex;
 use polyfs_core::codec::DecodeError;
 use polyfs_core::ids::{GroupId, ReplicaId};
+use polyfs_core::planted;
 
 pub use self::backlog::Backlogs;
 use self::pipe::Pipe;
@@ -143,7 +144,7 @@ const DISK_STANDS_STILL: &str = "this node's disk stands still: it is to lose it
 /// P2: whatever a leader says renews its followers' leases, an append as much as a heartbeat, and its group commits
 /// without its disk. So one whose disk keeps its group from going on falls silent altogether.
 fn falls_silent<R: Runtime>(log: &SharedLog<R>, group: GroupId) -> bool {
-    log.stands_still(group) && !cfg!(planted = "heartbeats_without_disk")
+    log.stands_still(group) && !planted!("heartbeats_without_disk")
 }
 
 pub(super) fn unreachable_because<R: Runtime>(why: &str) -> Unreachable<Config<R>> {
@@ -259,7 +260,7 @@ impl<R: Runtime> Network<R> {
 /// before it asks again, for that one to be elected. It need not: its pre-votes disturb nobody, and the longer log may be that
 /// of the leader that has just failed.
 fn longest_told(voter: Option<LogId>, candidate: Option<LogId>) -> Option<LogId> {
-    if cfg!(planted = "longer_log_awaited") {
+    if planted!("longer_log_awaited") {
         return voter;
     }
     voter.min(candidate)
@@ -430,7 +431,7 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
         request: TransferLeaderRequest<Config<R>>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Config<R>>, RPCError<Config<R>>> {
-        if !cfg!(planted = "heir_kept_waiting") {
+        if !planted!("heir_kept_waiting") {
             self.followers.lock().handed_over = Some(*request.from_leader());
         }
         let body = RaftCall::Transfer {

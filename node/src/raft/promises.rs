@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 
 use polyfs_core::ids::ReplicaId;
+use polyfs_core::planted;
 
 use super::types::{LogId, Vote};
 
@@ -38,7 +39,7 @@ impl Acknowledged {
 /// that it had: nothing of one leadership's own log is ever overwritten by it.
 pub(super) fn breaks_promise(missing: LogId, acknowledged: Option<LogId>) -> bool {
     acknowledged.is_some_and(|acknowledged| missing <= acknowledged)
-        && !cfg!(planted = "lost_promise_kept_quiet")
+        && !planted!("lost_promise_kept_quiet")
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use polyfs_core::ids::{GroupId, ReplicaId};
 use polyfs_core::limits::RAFT_ELECTION_MAX;
+use polyfs_core::planted;
 use polyfs_core::time::Instant;
 use thiserror::Error;
 
@@ -174,7 +175,7 @@ impl<R: Runtime> Replica<R> {
         });
         let alone = voters.await.is_ok_and(|voters| voters == [id.0]);
         let now = ground.runtime.now().mono;
-        let guarded = !(newborn || alone || cfg!(planted = "votes_after_restart"));
+        let guarded = !(newborn || alone || planted!("votes_after_restart"));
         let no_votes_before = if guarded {
             // What the process before has promised runs out while the store is read.
             ground.started + RAFT_ELECTION_MAX
@@ -287,7 +288,7 @@ impl<R: Runtime> Replica<R> {
             return Reply::Refused(Refused::Stopping);
         }
         let asked = self.witness.told();
-        let in_doubt = self.hold.is_on() && !cfg!(planted = "torn_replica_votes");
+        let in_doubt = self.hold.is_on() && !planted!("torn_replica_votes");
         let answered = match call {
             RaftCall::Vote(ask) | RaftCall::PreVote(ask)
                 if self.runtime.now().mono < self.no_votes_before && !ask.transfer =>
@@ -367,7 +368,7 @@ impl<R: Runtime> Replica<R> {
     /// how far openraft takes the log to be written.
     async fn commit_if_logged(&self, vote: Vote, last: Option<LogId>) -> Result<(), Refused> {
         let logged = self.raft.metrics().borrow_watched().last_log_index;
-        if logged > last.map(|id| id.index()) && !cfg!(planted = "snapshot_behind_log_installed") {
+        if logged > last.map(|id| id.index()) && !planted!("snapshot_behind_log_installed") {
             let commit = AppendEntriesRequest {
                 vote,
                 prev_log_id: last,

@@ -17,6 +17,7 @@ use openraft::raft::SnapshotResponse;
 use polyfs_core::codec::DecodeError;
 use polyfs_core::ids::{GroupId, Lineage};
 use polyfs_core::limits::{CHUNK_BYTES, FRAME_HEADER_BYTES_MAX, PAGE_BYTES};
+use polyfs_core::planted;
 use polyfs_store::disk::Dir;
 use polyfs_store::state::{LineageState, RegionKv, StateView, StoreError};
 
@@ -221,7 +222,7 @@ fn fit(pairs: &mut Vec<(Vec<u8>, Vec<u8>)>) {
     let mut bytes = 0;
     let mut fits = |(key, value): &(Vec<u8>, Vec<u8>)| {
         bytes += key.len() + value.len();
-        bytes <= PAIR_BYTES_MAX || cfg!(planted = "snapshot_piece_too_big")
+        bytes <= PAIR_BYTES_MAX || planted!("snapshot_piece_too_big")
     };
     let count = pairs.iter().take_while(|pair| fits(pair)).count();
     pairs.truncate(count.max(1));
@@ -286,7 +287,7 @@ impl Cursor {
                 bytes += len;
             }
             // Written, and all zeros: without a word of it there the reading of a hole would be a loss of data.
-            if chunks.len() == before && !cfg!(planted = "empty_chunks_not_sent") {
+            if chunks.len() == before && !planted!("empty_chunks_not_sent") {
                 chunks.push((key.into(), 0, 0));
                 bytes += PAGE_BYTES;
             }
@@ -412,7 +413,7 @@ impl<R: Runtime> Stage<R> {
     pub(super) async fn end(&self, meta: SnapshotMeta, pieces: u64) -> Option<SnapshotOf<R>> {
         let mut staging = self.staging.lock().await;
         let staged = staging.take_if(|staging| {
-            let whole = staging.pieces == pieces || cfg!(planted = "part_of_a_snapshot_installed");
+            let whole = staging.pieces == pieces || planted!("part_of_a_snapshot_installed");
             staging.last == meta.last_log_id && whole
         })?;
         Some(SnapshotOf::<R> {

@@ -21,6 +21,7 @@ use openraft::{OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 use polyfs_core::codec;
 use polyfs_core::ids::{GroupId, Lineage, ReplicaId};
+use polyfs_core::planted;
 use polyfs_core::region::kv::{Kv, KvError, KvRead};
 use polyfs_core::request::Leadership;
 use polyfs_core::time::Now;
@@ -273,7 +274,7 @@ impl<R: Runtime> SharedState<R> {
         let was_full = self.reserve_only();
         if level == SpaceLevel::Reserve {
             // At once: a checkpoint may be under way, and what is ordered meanwhile must find room in the reserve.
-            let full = !cfg!(planted = "reserve_ignored");
+            let full = !planted!("reserve_ignored");
             self.inner.reserve_only.store(full, Ordering::Release);
             let db = self.inner.db.clone();
             let filled = self.inner.runtime.blocking(Lane::Checkpoint, move || {
@@ -282,8 +283,8 @@ impl<R: Runtime> SharedState<R> {
             });
             level = filled.await?;
         }
-        let full = (level == SpaceLevel::Reserve || self.room().free == 0)
-            && !cfg!(planted = "reserve_ignored");
+        let full =
+            (level == SpaceLevel::Reserve || self.room().free == 0) && !planted!("reserve_ignored");
         self.inner.reserve_only.store(full, Ordering::Release);
         if was_full != full {
             tracing::warn!(
@@ -579,7 +580,7 @@ impl<R: Runtime> GroupState<R> {
 
     /// Whether it was not opened for want of room on the disk.
     pub(super) fn lacks_room(&self) -> bool {
-        self.lacks_room.load(Ordering::Acquire) && !cfg!(planted = "full_disk_prevents_start")
+        self.lacks_room.load(Ordering::Acquire) && !planted!("full_disk_prevents_start")
     }
 
     /// The replica was opened.

@@ -4,6 +4,7 @@
 //! wait almost equally long, and nodes look at the clock in steps: two whose steps happen to coincide would often collide.
 //! This is courtesy, nothing rests on it: a promise binds nobody, as ever (Raft dissertation, 9.6).
 
+use polyfs_core::planted;
 use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, Instant as _};
@@ -34,6 +35,6 @@ impl<R: Runtime> Turn<R> {
     /// Whether another one is campaigning with this one's promise.
     pub(super) fn is_anothers(&self) -> bool {
         let given = *self.0.lock();
-        given.is_some_and(|given| given.elapsed() < TURN) && !cfg!(planted = "turns_ignored")
+        given.is_some_and(|given| given.elapsed() < TURN) && !planted!("turns_ignored")
     }
 }

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::fresh::FreshBlocks;
 use super::run::{BlockRun, RunSet};
+use polyfs_core::planted;
 
 /// So few blocks, taken one after another, are laid side by side: what a checkpoint writes of them is one write then.
 const SMALL: u32 = 16;
@@ -294,7 +295,7 @@ impl Allocator {
     }
 
     fn pinned_parts(&self, run: BlockRun) -> Vec<BlockRun> {
-        if cfg!(planted = "space_reused_under_record") {
+        if planted!("space_reused_under_record") {
             return Vec::new();
         }
         let before = self
@@ -348,10 +349,10 @@ impl Allocator {
 
     /// Rule 3.
     fn release(&mut self) {
-        let readers = !cfg!(planted = "space_reused_under_reader");
+        let readers = !planted!("space_reused_under_reader");
         let oldest_reader = self.readers.keys().next().filter(|_| readers);
         let oldest_reader = oldest_reader.copied().unwrap_or(u64::MAX);
-        let durable = if cfg!(planted = "space_reused_before_checkpoint") {
+        let durable = if planted!("space_reused_before_checkpoint") {
             u64::MAX
         } else {
             self.durable_epoch
@@ -428,7 +429,7 @@ impl Allocator {
             return;
         }
         let already_free = self.free.common(run);
-        let planted = cfg!(planted = "space_reused_under_record");
+        let planted = planted!("space_reused_under_record");
         assert!(planted || already_free.is_empty(), "{run:?}: a pin holds");
         for part in already_free {
             self.free.remove(part);

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock};
 
 use bytes::Bytes;
 use polyfs_core::limits::PAGE_BYTES;
+use polyfs_core::planted;
 
 use super::allocator::{Allocator, Changes};
 use super::checksum::Crc;
@@ -349,7 +350,7 @@ impl<D: Dir> DataFiles<D> {
     /// Any failure poisons the store.
     pub fn sync(&self) -> Result<ExtentsSynced, StoreError> {
         let through = self.sequence.load(Ordering::Acquire);
-        if !cfg!(planted = "extent_after_record") {
+        if !planted!("extent_after_record") {
             self.sync_files()?;
         }
         Ok(ExtentsSynced { through })

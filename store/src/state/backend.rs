@@ -17,6 +17,7 @@ use super::error::StoreError;
 use super::reserve::{Reserve, Share};
 use crate::disk::{Dir, Disk, DiskError};
 use crate::extents::DataFiles;
+use polyfs_core::planted;
 
 pub(super) struct Backend<D: Dir> {
     disk: D::Disk,
@@ -70,7 +71,7 @@ impl<D: Dir> StorageBackend for Backend<D> {
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         self.disk.read_at(offset, out).map_err(host)?;
-        if cfg!(planted = "database_blocks_believed") || self.sums.lock().hold(offset, out) {
+        if planted!("database_blocks_believed") || self.sums.lock().hold(offset, out) {
             return Ok(());
         }
         // It may have been written between the two. Nobody begins to while this is locked.
@@ -104,10 +105,8 @@ impl<D: Dir> StorageBackend for Backend<D> {
 
     fn sync_data(&self) -> io::Result<()> {
         self.writable()?;
-        let hooked = !cfg!(any(
-            planted = "data_unsynced_at_checkpoint",
-            planted = "redb_durable_behind_our_back"
-        ));
+        let skips = planted!("data_unsynced_at_checkpoint");
+        let hooked = !skips && !planted!("redb_durable_behind_our_back");
         if hooked {
             self.data.sync_files().map_err(io::Error::other)?;
         }

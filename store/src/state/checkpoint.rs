@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use polyfs_core::ids::GroupId;
+use polyfs_core::planted;
 use redb::{Durability, ReadableTable, WriteTransaction};
 
 use super::caught::Held;
@@ -96,7 +97,7 @@ impl<D: Dir> CheckpointPlan<D> {
         self.inner.poison.check()?;
         for (&group, &GroupRecord { applied, .. }) in &self.groups {
             let synced = log_synced(group);
-            if synced < applied && !cfg!(planted = "checkpoint_ahead_of_log") {
+            if synced < applied && !planted!("checkpoint_ahead_of_log") {
                 return Err(StoreError::CheckpointAheadOfLog {
                     group,
                     applied,
@@ -105,7 +106,7 @@ impl<D: Dir> CheckpointPlan<D> {
             }
         }
         self.inner.data.write_fresh()?;
-        if !cfg!(planted = "data_unsynced_at_checkpoint") {
+        if !planted!("data_unsynced_at_checkpoint") {
             self.inner.data.sync_files()?;
         }
         let base = self.inner.write_frozen()?;

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use polyfs_core::ids::Lineage;
+use polyfs_core::planted;
 use redb::{Database, Durability, ReadableTable};
 
 use super::backend::Backend;
@@ -97,11 +98,11 @@ pub(super) struct Inner<D: Dir> {
 
 impl<D: Dir> Drop for Inner<D> {
     fn drop(&mut self) {
-        if cfg!(planted = "redb_durable_behind_our_back") {
+        if planted!("redb_durable_behind_our_back") {
             self.spill();
         }
         // Rule 5: the database is dropped after this, and must not write anything out then.
-        if !cfg!(planted = "redb_durable_behind_our_back") {
+        if !planted!("redb_durable_behind_our_back") {
             self.sealed.store(true, Ordering::Release);
         }
     }

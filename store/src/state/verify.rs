@@ -10,6 +10,7 @@ use std::ops::Bound;
 use std::sync::Mutex;
 
 use polyfs_core::ids::Lineage;
+use polyfs_core::planted;
 use redb::StorageBackend;
 
 use super::block_sums::BlockSums;
@@ -223,7 +224,7 @@ pub fn cache_is_true<D: Dir>(dir: &D, name: &str) -> Result<bool, DiskError> {
 /// What the disk can't read is as good as damaged, and as little the others' concern.
 fn unreadable(lineage: Lineage, error: StoreError) -> StoreError {
     match error {
-        StoreError::Disk(DiskError::Failed(why)) if !cfg!(planted = "unreadable_ends_node") => {
+        StoreError::Disk(DiskError::Failed(why)) if !planted!("unreadable_ends_node") => {
             let what = format!("a page that can't be read: {why}");
             StoreError::Corrupt { lineage, what }
         }

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use polyfs_core::ids::GroupId;
+use polyfs_core::planted;
 
 use super::Ticket;
 use super::group::{GroupLog, Release};
@@ -77,8 +78,7 @@ impl LogIndex {
     /// it has enough. Those that hold least are carried instead: a member that is away needs no snapshot of them then.
     #[must_use]
     pub fn in_the_way(&self) -> BTreeMap<GroupId, u64> {
-        if self.layout.reusable > self.config.segments_spare || cfg!(planted = "log_grows_unneeded")
-        {
+        if self.layout.reusable > self.config.segments_spare || planted!("log_grows_unneeded") {
             return BTreeMap::new();
         }
         let (mut holders, mut carried) = (self.holders(), 0);

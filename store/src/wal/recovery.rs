@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use polyfs_core::ids::GroupId;
+use polyfs_core::planted;
 
 use super::batch::BATCH_HEADER_BYTES;
 use super::error::{LogError, Poison};
@@ -277,7 +278,7 @@ impl Replay {
             let affected = Affected::Groups(std::mem::take(&mut self.damaged));
             return Verdict::Corrupt { sequence, affected };
         }
-        if self.is_torn(scan) && !cfg!(planted = "torn_tail_taken_for_clean") {
+        if self.is_torn(scan) && !planted!("torn_tail_taken_for_clean") {
             Verdict::TornTail
         } else {
             Verdict::Clean

@@ -14,6 +14,7 @@ use super::error::LogError;
 use super::record::{u16_at, u32_at, u64_at};
 use crate::aligned::{AlignedBuffer, BLOCK_BYTES};
 use crate::disk::{Dir, Disk, DiskError, OpenMode};
+use polyfs_core::planted;
 
 const MAGIC: [u8; 8] = *b"PolyFSws";
 const PREFIX: &str = "log-";
@@ -328,7 +329,7 @@ fn read<K: Disk>(disk: &K, start: u64, room: &mut [u8]) -> Result<(), DiskError>
     let Err(error) = disk.read_at(start, room) else {
         return Ok(());
     };
-    if !matches!(error, DiskError::Failed(_)) || cfg!(planted = "unreadable_log_block_ends_node") {
+    if !matches!(error, DiskError::Failed(_)) || planted!("unreadable_log_block_ends_node") {
         return Err(error);
     }
     let mut failed = Vec::new();

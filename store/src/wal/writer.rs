@@ -17,6 +17,7 @@ use super::record;
 use super::segment::{self, FIRST_BATCH, Files, Position, SegmentId, Shape};
 use crate::aligned::{AlignedBuffer, BLOCK_BYTES};
 use crate::disk::{Dir, Disk, DiskError};
+use polyfs_core::planted;
 
 /// One stay of a segment in the log.
 #[derive(Clone, Copy, Debug)]
@@ -79,7 +80,7 @@ impl<D: Dir> LogWriter<D> {
     pub fn write(&mut self, batch: &Batch) -> Result<Written, LogError> {
         self.poison.check()?;
         let spans = self.encode_body(batch);
-        if cfg!(planted = "segment_reused_early") {
+        if planted!("segment_reused_early") {
             let dead = self.take_dead(&batch.live);
             dead.into_iter().for_each(|id| self.free.push_front(id));
         }
@@ -152,7 +153,7 @@ impl<D: Dir> LogWriter<D> {
             boot: self.boot,
             sequence,
             // One batch in flight: every earlier one was synced before this one is written.
-            mark: if cfg!(planted = "mark_ahead_of_sync") {
+            mark: if planted!("mark_ahead_of_sync") {
                 sequence
             } else {
                 sequence - 1
@@ -174,7 +175,7 @@ impl<D: Dir> LogWriter<D> {
             .files
             .disk(self.in_use.back().expect("room was found").segment);
         let bytes = self.buffer.as_slice();
-        if cfg!(planted = "ack_before_sync") {
+        if planted!("ack_before_sync") {
             disk.write_at(self.tail.offset, bytes)
         } else {
             disk.write_synced(self.tail.offset, bytes)

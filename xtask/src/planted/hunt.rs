@@ -11,11 +11,10 @@ use anyhow::{Context as _, Result, bail, ensure};
 use polyfs_processes::{self as process, Finished};
 
 use super::Planted;
-use super::build::{Broken, Speed};
+use super::build::Broken;
 use crate::sim::parse_range;
 use crate::workspace::Workspace;
 
-const BUILD_LIMIT: Duration = Duration::from_secs(30 * 60);
 /// Making a seed small takes thousands of runs.
 const EXPLAIN_LIMIT: Duration = Duration::from_secs(30 * 60);
 
@@ -26,59 +25,30 @@ pub(super) struct Found {
     pub(super) seed: Option<(u64, u64)>,
 }
 
-/// A build with the bug in it.
+/// A bug, and the build that has it.
 pub(super) struct Hunt<'a> {
-    workspace: &'a Workspace,
-    planted: &'a Planted,
-    broken: Broken,
+    pub(super) workspace: &'a Workspace,
+    pub(super) planted: &'a Planted,
+    pub(super) broken: &'a Broken,
 }
 
-impl<'a> Hunt<'a> {
-    /// Builds. What does not compile finds nothing.
-    pub(super) fn begin(workspace: &'a Workspace, planted: &'a Planted) -> Result<Self> {
-        let hunt = Self {
-            workspace,
-            planted,
-            broken: Broken::plant(workspace, &planted.name)?,
-        };
-        let built = process::check("the build", &mut hunt.cargo(&["--no-run"]), BUILD_LIMIT);
-        built.inspect_err(|_| hunt.broken.forget_partial())?;
-        Ok(hunt)
-    }
-
-    fn cargo(&self, extra: &[&str]) -> Command {
-        let planted = self.planted;
-        let target: Vec<&str> = match planted.target.as_deref() {
-            None => Vec::new(),
-            Some("lib") => vec!["--lib"],
-            Some(name) => vec!["--test", name],
-        };
-        let task = ["test", "--locked", "--package", &planted.package];
-        let mut command = self.workspace.cargo(&task);
-        command.args(&target).args(extra).envs(&planted.env);
-        // Seeds by the hundred are worth a slower build.
-        let speed = match planted.seeds {
-            Some(_) => Speed::OfRunning,
-            None => Speed::OfBuilding,
-        };
-        self.broken.dress(&mut command, speed);
-        command
-    }
-
+impl Hunt<'_> {
     /// Runs the finder on as many seeds as the table gives it, so many of these ranges later.
     pub(super) fn find_after(&self, ranges: u64) -> Result<Found> {
         let seeds = self.seeds()?.map(|seeds| {
             let shift = (seeds.end - seeds.start) * ranges;
             seeds.start + shift..seeds.end + shift
         });
-        let mut finder = self.cargo(&["--no-fail-fast", "--", "--nocapture", &self.planted.test]);
+        let mut finder = self.broken.finder(self.workspace, self.planted)?;
+        // The four parts of the seeds go on side by side, however few cores there are: the first to fail is a low one.
+        finder.arg("--test-threads=4");
         let budget = Duration::from_secs(self.planted.budget_seconds);
         self.run(&mut finder, budget, seeds, |_| ())
     }
 
     /// The same, and has the first seed that fails made small and drawn.
     pub(super) fn draw(&self, picture: &Path) -> Result<Found> {
-        let mut finder = self.cargo(&["--no-fail-fast", "--", "--nocapture", &self.planted.test]);
+        let mut finder = self.broken.finder(self.workspace, self.planted)?;
         // One after the other: there is one picture.
         finder
             .arg("--test-threads=1")
@@ -167,7 +137,8 @@ fn tests_run(text: &str) -> u32 {
 /// The lowest seed of which one of the tests says that it failed: `seed N failed: why`.
 fn first_seed(text: &str) -> Option<u64> {
     let seed = |line: &str| {
-        let (seed, _) = line.strip_prefix("seed ")?.split_once(" failed: ")?;
+        let (seed, _) = line.split_once(" failed: ")?;
+        let (_, seed) = seed.rsplit_once("seed ")?;
         seed.parse::<u64>().ok()
     };
     text.lines().filter_map(seed).min()

@@ -16,6 +16,7 @@ use crate::attr::{Attr, SetAttr};
 use crate::ids::{GroupId, NodeId};
 use crate::limits::{CHUNK_BYTES, TIMES_BEHIND, TIMES_BEHIND_UNSEEN, WRITE_BACK_AGE};
 use crate::place::Ino;
+use crate::planted;
 use crate::request::{ChunkName, Claim, Hold, LeaseKind, LeaseSerial, MetaOp, RecallKind};
 use crate::time::{Instant, Timestamp};
 use crate::vfs::{AllocateMode, Handle, LockOwner, OpenFlags, Reply, SeekWhat};
@@ -324,7 +325,7 @@ impl FileState {
     /// The least lease under which the kernel may have pages of the file. While it is open for writing here the kernel may
     /// change any of them, by a mapping, without telling: then it is the exclusive one.
     pub(super) fn least(&self) -> LeaseKind {
-        if self.writers > 0 && !cfg!(planted = "mapped_under_shared_lease") {
+        if self.writers > 0 && !planted!("mapped_under_shared_lease") {
             LeaseKind::Exclusive
         } else {
             LeaseKind::Shared
@@ -345,7 +346,7 @@ impl FileState {
     pub(super) fn allows(&self, kind: LeaseKind, now: Instant) -> bool {
         !self.lease.mapping
             && self.lease.held.is_some_and(|held| {
-                held.kind >= kind && (cfg!(planted = "expired_lease_used") || now < held.until)
+                held.kind >= kind && (planted!("expired_lease_used") || now < held.until)
             })
     }
 
@@ -402,7 +403,7 @@ impl FileState {
         let regains = alone && self.pages.mapped && !self.lease.failed;
         if self.serves_kernel(now) {
             RecallStage::Invalidating
-        } else if regains && !cfg!(planted = "mapped_given_up") {
+        } else if regains && !planted!("mapped_given_up") {
             RecallStage::Regaining
         } else {
             RecallStage::Draining

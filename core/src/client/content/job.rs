@@ -20,6 +20,7 @@ use crate::error::FsError;
 use crate::ids::Fence;
 use crate::limits::{CHUNK_BYTES, INLINE_BYTES_MAX};
 use crate::place::Ino;
+use crate::planted;
 use crate::request::{
     Answer, ChunkName, ContentOp, DataOp, MetaOp, MetaReply, Refusal, RequestBody, Run,
 };
@@ -117,7 +118,7 @@ impl Content {
     fn forget_set_time(&mut self) {
         if let Some(attr) = &mut self.attr
             && attr.mtime > attr.ctime
-            && !cfg!(planted = "set_time_outlives_change")
+            && !planted!("set_time_outlives_change")
         {
             attr.mtime = attr.ctime;
             self.mtime = self.mtime.min(attr.ctime);
@@ -191,7 +192,7 @@ impl Client {
         let file = self.file(ino);
         assert!(file.job.is_none(), "a file has one job at a time");
         // What it writes may reach a successor of whoever has answered so far.
-        if !cfg!(planted = "led_over_writes") {
+        if !planted!("led_over_writes") {
             file.content.led.clear();
         }
         file.job = Some(Job {
@@ -380,7 +381,7 @@ impl Client {
         let Some(held) = held else {
             return;
         };
-        if self.file(ino).is_dirty() && !cfg!(planted = "later_bytes_fenced") {
+        if self.file(ino).is_dirty() && !planted!("later_bytes_fenced") {
             // What was written since is saved first, under the same lease: behind a fence it would be lost too.
             let until = self.now.mono;
             self.file(ino).lease.held = Some(Held { until, ..held });
@@ -393,7 +394,7 @@ impl Client {
     /// must not appear when the file grows.
     fn abandon_failed(&mut self, ino: Ino) {
         let file = self.file(ino);
-        if file.lease.failed && !file.is_dirty() && !cfg!(planted = "failed_lease_kept") {
+        if file.lease.failed && !file.is_dirty() && !planted!("failed_lease_kept") {
             self.release_lease(ino);
         }
     }

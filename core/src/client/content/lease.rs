@@ -16,6 +16,7 @@ use crate::error::FsError;
 use crate::ids::NodeId;
 use crate::limits::{CALL_DEADLINE, CLOCK_DRIFT_PPM, LEASE_TERM};
 use crate::place::Ino;
+use crate::planted;
 use crate::request::{
     Answer, Claim, Grant, LeaseDone, LeaseKind, LeaseSerial, MetaQuery, MetaReply, Recall,
     RecallKind, RequestBody,
@@ -141,7 +142,7 @@ impl Client {
         // A fence was raised for somebody who has seen the file without what was written here.
         let fence = file.content.attr.as_ref().map(|attr| attr.fence);
         let changed = grant.content != file.content.number || fence != Some(grant.attr.fence);
-        if file.is_dirty() && changed && !cfg!(planted = "change_unchecked") {
+        if file.is_dirty() && changed && !planted!("change_unchecked") {
             self.lose_dirty(ino, FsError::Io);
         }
         if fence != Some(grant.attr.fence) {
@@ -153,7 +154,7 @@ impl Client {
                 true => self.pages_outdated(ino),
                 false => self.pages_overtaken(ino),
             }
-            if !cfg!(planted = "half_done_again") {
+            if !planted!("half_done_again") {
                 self.give_up_half_done(ino);
             }
         }
@@ -531,7 +532,7 @@ impl Client {
             RecallKind::Share | RecallKind::Release => {
                 file.back.want_all();
                 let drained = !file.is_dirty() && file.job.is_none();
-                let planted = cfg!(planted = "lease_returned_undrained");
+                let planted = planted!("lease_returned_undrained");
                 let reading = recall.want == RecallKind::Release && file.reads > 0;
                 if (!drained || reading) && !planted {
                     return;

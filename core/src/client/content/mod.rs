@@ -22,6 +22,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use super::port::CallId;
 use crate::error::FsError;
 use crate::place::Ino;
+use crate::planted;
 use crate::time::Instant;
 use crate::vfs::{Handle, OpenFlags};
 
@@ -109,7 +110,7 @@ impl Files {
                 }
             }
         }
-        if self.untold.len() < UNTOLD_MAX && !cfg!(planted = "later_openers_not_told") {
+        if self.untold.len() < UNTOLD_MAX && !planted!("later_openers_not_told") {
             self.untold.entry(ino).or_insert(error);
         }
     }

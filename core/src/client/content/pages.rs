@@ -20,6 +20,7 @@ use crate::client::timers::Wake;
 use crate::error::FsError;
 use crate::limits::PAGE_BYTES;
 use crate::place::Ino;
+use crate::planted;
 use crate::request::{LeaseKind, MetaQuery, RecallKind};
 use crate::time::{Instant, Now};
 use crate::vfs::{Handle, Reply};
@@ -72,7 +73,7 @@ impl Client {
             .filter(|opened| !opened.directory)
             .and_then(|opened| self.files.by_ino.get(&opened.ino));
         file.is_some_and(|file| {
-            let proven = file.pages.proven || cfg!(planted = "pages_kept_unproven");
+            let proven = file.pages.proven || planted!("pages_kept_unproven");
             proven && file.shows(now.mono)
         })
     }
@@ -114,7 +115,7 @@ impl Client {
     /// Somebody else changed the content, and the kernel had not dropped its pages before.
     pub(super) fn pages_overtaken(&mut self, ino: Ino) {
         let pages = &mut self.file(ino).pages;
-        pages.overtaken |= core::mem::take(&mut pages.mapped) && !cfg!(planted = "overtaken_saved");
+        pages.overtaken |= core::mem::take(&mut pages.mapped) && !planted!("overtaken_saved");
         self.pages_outdated(ino);
     }
 

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::file::{Content, FileState};
 use super::map::chunks_of;
 use crate::limits::{CHUNK_BYTES, EXTENT_PAYLOAD_BYTES_MIN, INLINE_BYTES_MAX};
+use crate::planted;
 use crate::request::ContentOp;
 use crate::vfs::AllocateMode;
 
@@ -108,7 +109,7 @@ fn carry_out_cut(content: &Content, plan: &mut Plan) {
     let Some(cut) = content.cut else {
         return;
     };
-    if cfg!(planted = "cut_forgotten") {
+    if planted!("cut_forgotten") {
         return;
     }
     if let Some((from, to)) = content.cut_range()
@@ -264,7 +265,7 @@ pub(super) fn write_back(file: &FileState) -> Plan {
         return plan;
     }
     let commit = Step::Content(commit);
-    if cfg!(planted = "commit_before_data") {
+    if planted!("commit_before_data") {
         plan.extend([commit, Step::Data(pieces)]);
     } else {
         plan.extend([Step::Data(pieces), commit]);

@@ -15,6 +15,7 @@ use crate::client::timers::Wake;
 use crate::error::FsError;
 use crate::limits::{CALL_DEADLINE, FILE_BYTES_MAX};
 use crate::place::Ino;
+use crate::planted;
 use crate::request::{LeaseKind, LeaseSerial, MetaOp, RecallKind};
 use crate::time::Instant;
 use crate::vfs::{Handle, Reply};
@@ -360,7 +361,7 @@ impl Client {
         if !recalled && !file.allows(LeaseKind::Exclusive, now) {
             return true;
         }
-        file.back.after_reads = file.reads > 0 && !cfg!(planted = "write_back_under_reads");
+        file.back.after_reads = file.reads > 0 && !planted!("write_back_under_reads");
         if file.back.after_reads {
             return false;
         }
@@ -400,7 +401,7 @@ impl Client {
         file.back.want(target, data_only);
         if let Some((id, by)) = waiter {
             file.back.habit.synced(data_only);
-            if file.back.committed >= target || cfg!(planted = "fsync_not_awaited") {
+            if file.back.committed >= target || planted!("fsync_not_awaited") {
                 self.reply(id, Ok(reply));
             } else {
                 file.back.syncs.push(SyncWaiter {

@@ -10,6 +10,7 @@ use crate::attr::{FileKind, Name};
 use crate::error::FsError;
 use crate::limits::CALL_DEADLINE;
 use crate::place::{Ino, Salt};
+use crate::planted;
 use crate::request::{LeaseKind, MetaOp, MetaQuery, MetaReply, RequestBody, Seen};
 use crate::time::Instant;
 use crate::vfs::Reply;
@@ -68,7 +69,7 @@ impl Single {
 
     /// Not before what others have written by now is committed: that would undo it.
     pub(in super::super) fn after_writes_of_others(self, ino: Ino) -> Self {
-        let settles = (!cfg!(planted = "attributes_set_before_writes")).then_some(ino);
+        let settles = (!planted!("attributes_set_before_writes")).then_some(ino);
         Self { settles, ..self }
     }
 

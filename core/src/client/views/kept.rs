@@ -13,6 +13,7 @@ use crate::attr::{Attr, FileKind};
 use crate::client::Client;
 use crate::limits::{ATTR_KEPT, KEPT_MAX};
 use crate::place::Ino;
+use crate::planted;
 use crate::time::{Instant, Now};
 
 /// The kernel counts from when it comes to an answer, not from when that was given: so much later at most.
@@ -40,7 +41,7 @@ impl Kept {
     }
 
     pub(super) fn drop(&mut self, ino: Ino) {
-        if self.told.remove(&ino).is_some() && !cfg!(planted = "kept_not_dropped") {
+        if self.told.remove(&ino).is_some() && !planted!("kept_not_dropped") {
             self.outdated.push(ino);
         }
     }

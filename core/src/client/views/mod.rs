@@ -33,6 +33,7 @@ use crate::attr::{Attr, Name};
 use crate::ids::{Epoch, GroupId};
 use crate::limits::{CLOCK_DRIFT_PPM, VIEW_LIFE, VIEWS_MAX};
 use crate::place::Ino;
+use crate::planted;
 use crate::request::{self, Leadership, LeaseSerial, Seen};
 use crate::time::Instant;
 
@@ -115,8 +116,8 @@ impl Standing {
     }
 
     /// What ran out is gone for good: it may have changed, and a later confirmation says nothing of that.
-    const fn lapse(&mut self, now: Instant) {
-        if now.0 >= self.until.0 && !cfg!(planted = "lapsed_view_revived") {
+    fn lapse(&mut self, now: Instant) {
+        if now.0 >= self.until.0 && !planted!("lapsed_view_revived") {
             self.age += 1;
         }
     }
@@ -171,7 +172,7 @@ impl Views {
             self.kept.drop_all();
             let standing = self.standing(by);
             let age = standing.age + 1;
-            if cfg!(planted = "view_kept_by_assertion") {
+            if planted!("view_kept_by_assertion") {
                 (standing.term, standing.floor) = (by.term, 0);
             } else {
                 *standing = Standing::new(by.term, age);
@@ -257,7 +258,7 @@ impl Views {
             }
         };
         let late = after.is_some_and(|after| message <= after);
-        !self.aside.contains_key(what) && (!late || cfg!(planted = "late_answer_learnt"))
+        !self.aside.contains_key(what) && (!late || planted!("late_answer_learnt"))
     }
 
     /// A leader recalls the view of an inode; false when it leads no more.
@@ -273,7 +274,7 @@ impl Views {
             return false;
         }
         standing.floor = standing.floor.max(serial.number);
-        if !cfg!(planted = "whole_kept_at_recall") {
+        if !planted!("whole_kept_at_recall") {
             self.whole.remove(&ino);
         }
         // A recall may come again, and late: what a forgotten item kept from being learnt is not learnt now either.

@@ -8,6 +8,7 @@ use crate::ids::{GroupId, NodeId, ReplicaId};
 use crate::limits::{MRG_REPLICAS_GOAL, REGION_REPLICAS_GOAL};
 use crate::master::entry::{Entry, Role};
 use crate::master::state::Group;
+use crate::planted;
 
 /// How many voters a group should have: the largest odd number of at most `goal` and of usable nodes (P2).
 pub(super) fn seats(group: GroupId, usable: usize) -> usize {
@@ -17,7 +18,7 @@ pub(super) fn seats(group: GroupId, usable: usize) -> usize {
         REGION_REPLICAS_GOAL
     };
     let most = goal.min(usable).max(1);
-    if cfg!(planted = "voters_even") {
+    if planted!("voters_even") {
         most
     } else {
         most - (most + 1) % 2
@@ -230,7 +231,7 @@ impl<'a> View<'a> {
                     .node_of(id, member.replica)
                     .is_some_and(|node| self.alive(node))
         });
-        sound.count() * 2 > voters.len() || cfg!(planted = "suspect_goes_when_needed")
+        sound.count() * 2 > voters.len() || planted!("suspect_goes_when_needed")
     }
 
     /// The suspect replica of a group on a node.
@@ -328,7 +329,7 @@ impl<'a> View<'a> {
         leader: &LeaderReport,
         voters: BTreeSet<ReplicaId>,
     ) {
-        if !cfg!(planted = "voters_even") {
+        if !planted!("voters_even") {
             assert!(voters.len() % 2 == 1, "the number of voters is odd");
         }
         if !voters.contains(&leader_id)

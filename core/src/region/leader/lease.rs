@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 
 use crate::ids::SessionId;
 use crate::place::Ino;
+use crate::planted;
 use crate::request::{LeaseKind, LeaseSerial, RecallKind};
 use crate::time::Instant;
 
@@ -239,7 +240,7 @@ impl LeaseTable {
                 kind,
                 ticket,
             });
-        } else if !cfg!(planted = "lost_recall_not_repeated") {
+        } else if !planted!("lost_recall_not_repeated") {
             file.recall_anew();
         }
         (self.recall_for_first(ino), again)
@@ -276,7 +277,7 @@ impl LeaseTable {
                 let serial = self.last_serial.next();
                 file.hold(first.session, first.kind, serial);
                 if let Some(held) = file.holders.get_mut(&first.session) {
-                    held.told = cfg!(planted = "recalled_before_granted");
+                    held.told = planted!("recalled_before_granted");
                 }
                 let term = self.terms.entry(first.session).or_insert(until);
                 *term = (*term).max(until);

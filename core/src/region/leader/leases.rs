@@ -16,6 +16,7 @@ use super::{Job, Leader};
 use crate::ids::{Fence, SessionId};
 use crate::limits::{LEASE_RENEWAL, LEASE_TERM, RAFT_HEARTBEAT};
 use crate::place::Ino;
+use crate::planted;
 use crate::region::command::{Applied, CommandBody};
 use crate::region::inode;
 use crate::region::kv::{KvError, KvRead};
@@ -79,7 +80,7 @@ impl Leases {
         admitted: BTreeSet<SessionId>,
         sure_from: Fence,
     ) -> Self {
-        let skipped = cfg!(planted = "reassertion_skipped");
+        let skipped = planted!("reassertion_skipped");
         let before = if skipped {
             BTreeSet::new()
         } else {
@@ -569,7 +570,7 @@ pub(super) fn was_refused(applied: &Applied) -> bool {
         applied,
         Applied::Answer(Answer::Refused(Refusal::Epoch { .. }))
     );
-    refused && !cfg!(planted = "refused_takeover_counts")
+    refused && !planted!("refused_takeover_counts")
 }
 
 /// What the query's session holds of what it asks for, by the grant of an earlier leader.

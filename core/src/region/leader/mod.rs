@@ -35,6 +35,7 @@ use bytes::Bytes;
 
 use crate::ids::{GroupId, Renewal, SessionId};
 use crate::place::Places;
+use crate::planted;
 use crate::region::command::{Applied, Command, CommandBody, Descriptor};
 use crate::region::fences;
 use crate::region::key::{self, Kind};
@@ -259,7 +260,7 @@ impl Leader {
             self.refuse(asker, Refusal::NoRegion);
             return Ok(());
         }
-        if header.epoch != current && !cfg!(planted = "epoch_unchecked") {
+        if header.epoch != current && !planted!("epoch_unchecked") {
             let places = self.descriptor.places;
             self.refuse(
                 asker,
@@ -320,7 +321,7 @@ impl Leader {
         let used = self.leases.awaits(session)
             || self.leases.has_left(session)
             || self.views.is_used_by(session, now.mono);
-        if used && !cfg!(planted = "end_before_lease_is_over") {
+        if used && !planted!("end_before_lease_is_over") {
             self.leases_of_ended(now, session);
         } else {
             self.end_session(now, session);
@@ -331,7 +332,7 @@ impl Leader {
     /// its last read index was confirmed; under the asker's lease nobody has changed that since.
     fn is(&self, led: Leadership) -> bool {
         let Config { group, term, .. } = self.config;
-        led == Leadership { group, term } || cfg!(planted = "led_by_anyone")
+        led == Leadership { group, term } || planted!("led_by_anyone")
     }
 
     fn heard(&mut self, session: SessionId, renewal: Renewal) {
@@ -340,7 +341,7 @@ impl Leader {
             return;
         }
         // Which one came before the first that is heard nobody here knows: what is older may be much older.
-        let oldest = if cfg!(planted = "old_renewals_welcome") {
+        let oldest = if planted!("old_renewals_welcome") {
             Renewal::default()
         } else {
             renewal

@@ -10,6 +10,7 @@ use super::port::{Asker, Output, Token};
 use super::{Job, Leader, queries};
 use crate::ids::SessionId;
 use crate::place::Ino;
+use crate::planted;
 use crate::region::command::{Applied, CommandBody};
 use crate::region::kv::{KvError, KvRead};
 use crate::region::slot;
@@ -109,7 +110,7 @@ impl Leader {
         } else if self.leases.awaits(session) {
             // It may hold one that this leader will hear of.
             self.refuse(asker, Refusal::Busy);
-        } else if confirmed || cfg!(planted = "no_lease_unconfirmed") {
+        } else if confirmed || planted!("no_lease_unconfirmed") {
             // Its client gets the lease again and goes on: a late copy must not undo what it does then.
             let body = CommandBody::Unleased { ino };
             let refused = Operation { body, ..operation };
@@ -382,7 +383,7 @@ impl Leader {
         asked: Token,
     ) -> Result<(), KvError> {
         let waiters = self.blocked.entry(txn).or_default();
-        let until = if cfg!(planted = "old_outcome_believed") {
+        let until = if planted!("old_outcome_believed") {
             waiters.len()
         } else {
             waiters.partition_point(|waiter| *waiter < asked)

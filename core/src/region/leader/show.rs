@@ -14,6 +14,7 @@ use crate::error::FsError;
 use crate::ids::SessionId;
 use crate::limits::LEASE_TERM;
 use crate::place::{Ino, NameHash, Salt};
+use crate::planted;
 use crate::region::kv::{KvError, KvRead};
 use crate::region::query::{self, Miss};
 use crate::request::{Answer, Header, MetaOp, MetaQuery, MetaReply, NameView, Seen, Views};
@@ -167,7 +168,7 @@ impl Leader {
     fn is_steady(&self, attr: &Attr, session: SessionId) -> bool {
         let ino = attr.ino;
         attr.kind != FileKind::Regular
-            || cfg!(planted = "view_beside_exclusive")
+            || planted!("view_beside_exclusive")
             || !(self.leases.inherited(session)
                 || self.leases.unsettled(ino, session)
                 || self.leases.table.written_elsewhere(ino, session))

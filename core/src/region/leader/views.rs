@@ -18,6 +18,7 @@ use super::port::Token;
 use crate::ids::SessionId;
 use crate::limits::{VIEW_LIFE, VIEWS_PER_SESSION};
 use crate::place::Ino;
+use crate::planted;
 use crate::request::{Aside, LeaseSerial};
 use crate::time::Instant;
 
@@ -115,7 +116,7 @@ impl ViewTable {
             .is_some_and(|bars| !bars.values().all(own));
         let granted = self.granted.get(&to.session).copied().unwrap_or_default();
         to.aside.generation > 0
-            && (!barred || cfg!(planted = "view_granted_while_barred"))
+            && (!barred || planted!("view_granted_while_barred"))
             && !self.recalls.contains_key(&(ino, to.session))
             && granted < VIEWS_PER_SESSION
     }
@@ -167,7 +168,7 @@ impl ViewTable {
         spared: impl Fn(SessionId, u64) -> bool,
     ) -> (BTreeSet<Held>, Vec<(Held, LeaseSerial)>) {
         let (mut waits, mut out) = (BTreeSet::new(), Vec::new());
-        if cfg!(planted = "view_not_recalled") {
+        if planted!("view_not_recalled") {
             return (waits, out);
         }
         for (session, generation) in self.holders(ino) {
@@ -258,7 +259,7 @@ impl ViewTable {
                     .any(|holder| *holder != session && !self.is_over(*holder, now))
             })
         };
-        (other(&self.young) || other(&self.old)) && !cfg!(planted = "view_beside_exclusive")
+        (other(&self.young) || other(&self.old)) && !planted!("view_beside_exclusive")
     }
 
     /// Recalls the views of everybody else: somebody is to get the exclusive content lease.
@@ -286,7 +287,7 @@ impl ViewTable {
     /// A session has forgotten all that it was granted up to this generation; which recalls that answers. What it was granted
     /// since it keeps: this may come late.
     pub(super) fn forgot_all(&mut self, session: SessionId, generation: u64) -> Vec<Held> {
-        let upto = match cfg!(planted = "later_views_forgotten") {
+        let upto = match planted!("later_views_forgotten") {
             true => u64::MAX,
             false => generation,
         };

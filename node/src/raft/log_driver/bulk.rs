@@ -7,6 +7,7 @@ use std::collections::{BTreeSet, VecDeque};
 use bytes::Bytes;
 use polyfs_core::ids::GroupId;
 use polyfs_core::limits::EXTENT_PAYLOAD_BYTES_MIN;
+use polyfs_core::planted;
 use polyfs_store::disk::DiskError;
 use polyfs_store::extents::DataFiles;
 use polyfs_store::state::StoreError;
@@ -28,7 +29,7 @@ impl<R: Runtime> SharedLog<R> {
         let told = {
             let mut books = self.books();
             let staged = books.staged_entries.contains_key(&group);
-            if !staged || books.no_room || cfg!(planted = "vote_overtakes_append") {
+            if !staged || books.no_room || planted!("vote_overtakes_append") {
                 return Ok(());
             }
             books.barrier()?
@@ -66,7 +67,7 @@ pub(super) fn write_extents<R: Runtime, D: polyfs_store::disk::Dir>(
             extent.transpose()
         });
         match extents.collect::<Result<Vec<_>, _>>() {
-            Err(StoreError::Disk(DiskError::Full)) if !cfg!(planted = "full_disk_ends_node") => {
+            Err(StoreError::Disk(DiskError::Full)) if !planted!("full_disk_ends_node") => {
                 waiting.insert(append.group);
                 written.push(None);
             }
@@ -107,7 +108,7 @@ impl<R: Runtime> Books<R> {
             let stage = |index| Some(here?.get(&index)?.stage);
             for entry in &mut append.entries {
                 let wanted = stage(entry.index) == Some(entry.stage);
-                if !wanted && !cfg!(planted = "unwanted_payload_waits") {
+                if !wanted && !planted!("unwanted_payload_waits") {
                     entry.payload = Bytes::new();
                 }
             }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use polyfs_core::planted;
 use polyfs_store::wal::{Found, NewSegment, Pressure};
 
 use super::{DISK_FULL_PAUSE, Inner};
@@ -20,7 +21,7 @@ impl<R: Runtime> Inner<R> {
     /// written anew.
     pub(super) async fn carry_forward(self: &Arc<Self>) {
         let pauses = self.runtime.now().mono < self.books.lock().carry_from;
-        if pauses || cfg!(planted = "nothing_carried_forward") {
+        if pauses || planted!("nothing_carried_forward") {
             return;
         }
         let Some(mut plan) = self.books.lock().index.plan_carry() else {
@@ -65,7 +66,7 @@ impl<R: Runtime> Inner<R> {
         if let Some(segment) = wanted {
             self.growing.store(true, Ordering::Release);
             let growing = Arc::clone(self).grow(segment);
-            if cfg!(planted = "batches_wait_for_segment") {
+            if planted!("batches_wait_for_segment") {
                 growing.await;
             } else {
                 self.runtime.spawn(growing);

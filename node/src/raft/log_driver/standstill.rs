@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use polyfs_core::ids::GroupId;
+use polyfs_core::planted;
 use polyfs_core::time::Instant;
 
 use super::{Books, STALLED_DISK, SharedLog};
@@ -26,7 +27,7 @@ impl<R: Runtime> SharedLog<R> {
         let books = self.books();
         let waiting = books.waiting_groups(now);
         // A log that fills up meanwhile is emptied by nobody: then no group goes on.
-        let all = || books.is_full() || cfg!(planted = "full_disk_stops_every_group");
+        let all = || books.is_full() || planted!("full_disk_stops_every_group");
         books.stalled(now) || waiting.contains(&group) || (!waiting.is_empty() && all())
     }
 

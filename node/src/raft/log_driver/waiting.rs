@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 
 use futures::channel::oneshot;
 use polyfs_core::ids::GroupId;
+use polyfs_core::planted;
 use polyfs_store::wal::{LogError, Standing};
 
 use super::{Books, FULL_PAUSE, SharedLog, Waiter};
@@ -116,7 +117,7 @@ impl<R: Runtime> SharedLog<R> {
         let entries = self.books().index.group(group).and_then(|log| log.entries);
         // Of two entries of one term the earlier is in every log that has the later (Raft's log matching property).
         match entries.filter(|entries| entries.last_term == term) {
-            Some(entries) if !cfg!(planted = "applying_blocks_purge") => {
+            Some(entries) if !planted!("applying_blocks_purge") => {
                 committed.min(Some(log_id(term, entries.last)))
             }
             _ => committed,

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use polyfs_core::limits::{BACKLOG_BYTES_MAX, BACKLOG_WAIT_MAX, CHUNK_BYTES, RAFT_HEARTBEAT};
+use polyfs_core::planted;
 use polyfs_core::time::Instant;
 
 use crate::full::FullNodes;
@@ -119,7 +120,7 @@ impl Backlog {
         let patience = PATIENCE_PER_CHUNK.mul_f64(chunks).min(RAFT_HEARTBEAT);
         let is_due = self.appends.iter().any(|(came, append)| {
             let is_open = append.end().is_some_and(|end| end.index() > committed);
-            let is_awaited = is_open && !cfg!(planted = "backlog_waits_though_needed");
+            let is_awaited = is_open && !planted!("backlog_waits_though_needed");
             now.since(*came) >= if is_awaited { patience } else { wait }
         });
         self.waits &=

@@ -15,6 +15,7 @@ use openraft::errors::RPCError;
 use openraft_rt::{AsyncRuntime, Instant as _, Select3};
 use parking_lot::Mutex;
 use polyfs_core::limits::{EXTENT_PAYLOAD_BYTES_MIN, RAFT_ELECTION_MIN, REQUEST_DEADLINE};
+use polyfs_core::planted;
 
 use super::backlog::{Append, Backlog};
 use super::{
@@ -132,7 +133,7 @@ impl<I: PartialOrd> Asks<I> {
     fn answered(&mut self, matching: Option<LogId>, sent: I) -> bool {
         let mut since = false;
         while let Some((_, made)) = self.0.pop_front_if(|(end, _)| *end <= matching) {
-            since |= made > sent && !cfg!(planted = "late_answers_count");
+            since |= made > sent && !planted!("late_answers_count");
         }
         since
     }

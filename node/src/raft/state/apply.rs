@@ -10,6 +10,7 @@ use std::time::Duration;
 use openraft::storage::EntryResponder;
 use openraft::{EntryPayload, RaftLogReader as _};
 use polyfs_core::limits::EXTENT_PAYLOAD_BYTES_MIN;
+use polyfs_core::planted;
 use polyfs_store::disk::DiskError;
 use polyfs_store::state::StoreError;
 
@@ -84,7 +85,7 @@ impl<R: Runtime> GroupState<R> {
             return Ok(());
         };
         let lacks = command.extent.is_none() && command.payload.len() >= EXTENT_PAYLOAD_BYTES_MIN;
-        if lacks && !cfg!(planted = "payload_written_twice") {
+        if lacks && !planted!("payload_written_twice") {
             let index = entry.log_id.index();
             let mut log = GroupLog::new(self.log.clone(), self.group);
             let stored = log.try_get_log_entries(index..=index).await?.pop();
@@ -149,7 +150,7 @@ impl<R: Runtime> GroupState<R> {
         record: &mut ReplicaRecord,
     ) -> Result<Vec<GroupApplied>, ApplyError> {
         let failed = |error| match error {
-            StoreError::Disk(DiskError::Full) if !cfg!(planted = "full_disk_ends_replica") => {
+            StoreError::Disk(DiskError::Full) if !planted!("full_disk_ends_replica") => {
                 ApplyError::NoRoom(error)
             }
             error => ApplyError::Failed(self.failed(error)),
