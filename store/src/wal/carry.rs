@@ -54,9 +54,11 @@ impl LogIndex {
         }
     }
 
-    /// With this many segments left or fewer it is time to make room: a quarter of a small log, 3 of 16.
+    /// With this many segments left or fewer it is time to make room: a quarter of a small log, 3 of 16. With one left it is
+    /// full, so no later than that.
     fn high(&self) -> usize {
-        ((self.segments() + self.growable()) / 4).min(3)
+        let least = usize::from(!planted!("full_log_carries_nothing"));
+        ((self.segments() + self.growable()) / 4).clamp(least, 3)
     }
 
     /// The disk has no room for another segment: what there is must do, until [`Self::grow_on`].

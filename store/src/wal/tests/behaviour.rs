@@ -320,3 +320,19 @@ fn busy_groups_are_in_the_way_of_a_log_that_would_grow_and_quiet_ones_are_not() 
     assert_eq!(rig.log.index.holders().len(), 2);
     assert_eq!(rig.log.index.in_the_way(), [(GroupId(1), index - 1)].into());
 }
+
+/// Seed 100 of clusters: a vote held the oldest of three segments, and the log stayed full until the disk had room for a fourth.
+#[test]
+fn a_log_that_cannot_grow_carries_what_keeps_it_full() {
+    let mut rig = Rig::new(LogConfig {
+        segments_max: 3,
+        ..small()
+    });
+    rig.push(vote(1, "of long ago")).unwrap();
+    for index in 1..50 {
+        rig.push(entry(1, index, 1, in_log(1_000, 7)))
+            .expect("all else was purged");
+        rig.push(purge(1, index)).unwrap();
+        rig.settle().unwrap();
+    }
+}
