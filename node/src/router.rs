@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::channel::oneshot;
-use openraft_rt::{AsyncRuntime as _, Select2};
+use futures::future::select_all;
+use openraft_rt::AsyncRuntime as _;
 use parking_lot::Mutex;
 use polyfs_core::client::port::{MasterReply, MasterRequest, RegionLine};
 use polyfs_core::ids::{NodeId, Renewal, SessionId};
@@ -120,6 +121,7 @@ impl<R: Runtime> Router<R> {
                 })) => {
                     self.note_leader(&line, node);
                 }
+                Ok(Answer::Refused(Refusal::Busy)) => self.node.runtime().sleep(PAUSE).await,
                 Ok(Answer::Refused(_)) | Err(_) => {
                     // Meanwhile: the master may be gone with that leader.
                     let router = self.clone();
@@ -136,33 +138,34 @@ impl<R: Runtime> Router<R> {
 
     /// The answer of who was the leader, or of its successor if that comes first. Whatever is asked here may be asked twice.
     async fn put_to_leader(&self, last: NodeId, line: &RegionLine, body: &RequestBody) -> Answer {
-        let of_last = async {
+        let ask = |node: NodeId| async move {
+            if node != last {
+                self.node.runtime().sleep(PAUSE).await;
+            }
             loop {
-                match self.put(last, line, body.clone()).await {
-                    Some(Answer::Refused(Refusal::NotLeader { leader: None })) | None => {
+                match self.put(node, line, body.clone()).await {
+                    Some(answer @ Answer::Refused(Refusal::NotLeader { leader: Some(_) }))
+                        if node == last =>
+                    {
+                        return answer;
+                    }
+                    Some(Answer::Refused(
+                        Refusal::NotLeader { .. } | Refusal::NoRegion | Refusal::Unavailable(_),
+                    ))
+                    | None => {
                         self.node.runtime().sleep(PAUSE).await;
                     }
-                    Some(answer) => return answer,
-                }
-            }
-        };
-        let of_successor = async {
-            loop {
-                self.node.runtime().sleep(PAUSE).await;
-                for other in &line.replicas {
-                    if other.node != last
-                        && let Some(answer) = self.put(other.node, line, body.clone()).await
-                        && !matches!(answer, Answer::Refused(_))
-                    {
-                        self.note_leader(line, other.node);
+                    Some(answer) => {
+                        self.note_leader(line, node);
                         return answer;
                     }
                 }
             }
         };
-        match R::Async::select2(of_last, of_successor).await {
-            Select2::First(answer) | Select2::Second(answer) => answer,
-        }
+        let others = line.replicas.iter().map(|held| held.node);
+        let nodes: Vec<NodeId> = others.filter(|node| *node != last).chain([last]).collect();
+        let asked: Vec<_> = nodes.into_iter().map(|node| Box::pin(ask(node))).collect();
+        select_all(asked).await.0
     }
 
     /// One request to a node; `None` when there is no way to it.

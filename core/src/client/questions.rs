@@ -565,7 +565,7 @@ impl Client {
             return self.refused(id, message, flight, refusal, latest);
         }
         let route = flight.route(message, payload);
-        self.regions.mend_leader(flight.group, Some(flight.node));
+        self.regions.served_by(flight.group, flight.node);
         if wants_lease(&self.questions.open[&id].body) {
             self.leased_from(flight.group, flight.node, flight.sent);
         }

@@ -17,10 +17,12 @@ use super::rng::Rng;
 pub(super) struct RegionMap {
     lines: BTreeMap<GroupId, RegionLine>,
     index: BTreeMap<(Space, u32), GroupId>,
+    /// Who has answered as a leader since the last map came.
+    served: BTreeMap<GroupId, NodeId>,
 }
 
 impl RegionMap {
-    /// Takes what the master says; a line mended since to a later epoch stays, as does a leader heard from replicas.
+    /// Takes what the master says; a line mended since to a later epoch stays, as does a leader that has just served.
     pub(super) fn replace(&mut self, lines: Vec<RegionLine>) {
         let mut fresh = BTreeMap::new();
         for mut line in lines {
@@ -29,13 +31,14 @@ impl RegionMap {
                     line.epoch = old.epoch;
                     line.places = old.places;
                 }
-                // The master hears of an election later than those who ask the replicas.
-                let holds = |node: &NodeId| line.replicas.iter().any(|held| held.node == *node);
-                line.leader = old.leader.filter(holds).or(line.leader).or(old.leader);
+                // The master hears of an election later than those whom the winner has served.
+                let proven = self.served.get(&line.group).copied();
+                line.leader = proven.or(line.leader).or(old.leader);
             }
             fresh.insert(line.group, line);
         }
         self.lines = fresh;
+        self.served.clear();
         self.reindex();
     }
 
@@ -72,14 +75,24 @@ impl RegionMap {
 
     /// A replica said who leads.
     pub(super) fn mend_leader(&mut self, group: GroupId, leader: Option<NodeId>) {
+        self.served.remove(&group);
         if let Some(line) = self.lines.get_mut(&group) {
             line.leader = leader;
+        }
+    }
+
+    /// A node has answered as a region's leader.
+    pub(super) fn served_by(&mut self, group: GroupId, node: NodeId) {
+        if let Some(line) = self.lines.get_mut(&group) {
+            line.leader = Some(node);
+            self.served.insert(group, node);
         }
     }
 
     /// A node fell silent and has lost a leadership. It has probably lost all: the next replica says so sooner than its
     /// silence would, region by region.
     pub(super) fn pass_over(&mut self, node: NodeId) {
+        self.served.retain(|_, by| *by != node);
         for line in self
             .lines
             .values_mut()
@@ -142,5 +155,32 @@ impl RegionMap {
                 Bucket(buckets.start + offset)
             })
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec;
+
+    use super::*;
+
+    #[test]
+    fn who_has_served_outlasts_one_word_of_the_master_and_no_more() {
+        let (group, space) = (GroupId(1), Space::Meta);
+        let line = RegionLine {
+            group,
+            space,
+            places: Places::ALL,
+            epoch: Epoch(1),
+            replicas: Vec::new(),
+            leader: Some(NodeId(1)),
+        };
+        let mut map = RegionMap::default();
+        map.replace(vec![line.clone()]);
+        map.served_by(group, NodeId(2));
+        for leader in [2, 1] {
+            map.replace(vec![line.clone()]);
+            assert_eq!(map.lines[&group].leader, Some(NodeId(leader)));
+        }
     }
 }

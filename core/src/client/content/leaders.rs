@@ -112,7 +112,7 @@ impl Client {
             if let Some(gone) = before.filter(|led| led.in_doubt && led.node != node) {
                 self.regions.pass_over(gone.node);
             }
-            self.regions.mend_leader(by.group, Some(node));
+            self.regions.served_by(by.group, node);
             self.hurry(by.group, node);
         }
         is_new
