@@ -29,8 +29,10 @@ pub(crate) fn make(disk: &Path) -> Result<()> {
 
 /// Takes all the room that is left.
 pub(crate) fn fill(disk: &Path) -> Result<()> {
-    let script = r#"fallocate -l "$(df --output=avail -B1 "$1" | tail -1)" "$1/filler" || dd if=/dev/zero of="$1/filler" bs=1M || true"#;
-    bash("filling a disk", script, &[disk])
+    // Both fail, and keep what they got.
+    let script =
+        format!(r#"fallocate -l {SIZE} "$1/filler" || cat /dev/zero >>"$1/filler" || true"#);
+    bash("filling a disk", &script, &[disk])
 }
 
 /// Gives it back.

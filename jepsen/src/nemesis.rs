@@ -117,7 +117,12 @@ pub(crate) const TABLE: &[Nemesis] = &[
             machines.shuffle(random);
             let (one, other) = machines.split_at(machines.len() / 2);
             cluster.network.part(one, other)?;
-            parted(format!("{} cut off from the other nodes", names(one)))
+            let what = format!("{} cut off from the other nodes", names(one));
+            if one.len() == 1 {
+                harm(what, |_| Ok(()))
+            } else {
+                parted(what)
+            }
         },
     ),
     nemesis(

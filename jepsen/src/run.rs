@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
+use nix::sched::{CloneFlags, unshare};
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
@@ -105,7 +106,11 @@ fn begin(setup: &Setup, seats: &[Arc<Seat>]) -> Vec<JoinHandle<()>> {
         let (seat, workload) = (Arc::clone(&seats[number % seats.len()]), setup.workload);
         let mut random = ChaCha8Rng::seed_from_u64(setup.seed);
         random.set_stream(number as u64 + 1);
-        std::thread::spawn(move || seat.work(number, workload, &mut random))
+        std::thread::spawn(move || {
+            // Else each program that a nemesis starts would inherit this client's files, and wait for the cluster to close them.
+            unshare(CloneFlags::CLONE_FILES).expect("a thread may have descriptors of its own");
+            seat.work(number, workload, &mut random);
+        })
     };
     (0..setup.clients).map(client).collect()
 }
@@ -134,8 +139,14 @@ fn suffer(setup: &Setup, cluster: &mut Cluster, log: &Log, random: &mut ChaCha8R
         } else {
             Reach::Node
         };
-        log.fault(what, harm.reach.max(least), from);
+        let (reach, repaired) = (harm.reach.max(least), Instant::now());
+        log.fault(what, reach, from);
         cluster.ready()?;
+        if reach > Reach::Node {
+            // Else the next fault would excuse a cluster that has not got over this one.
+            let calm = verdict::gaps::bound(Reach::Majority) - CALM.0;
+            std::thread::sleep(calm.saturating_sub(repaired.elapsed()));
+        }
     }
 }
 

@@ -20,6 +20,7 @@ use polyfs_core::master::controller::{
 };
 use polyfs_core::master::entry::Role;
 use polyfs_core::master::status::Vitals;
+use polyfs_core::planted;
 use polyfs_core::time::Instant;
 use serde::{Deserialize, Serialize};
 
@@ -186,7 +187,8 @@ impl<R: Runtime> Node<R> {
         let leader = replica.raft().metrics().borrow_watched().current_leader?;
         if leader == replica.id().0 {
             // After a start the vote still names it.
-            return replica.raft().is_leader().then(|| self.identity().node);
+            let leads = replica.raft().is_leader() || planted!("copy_asks_itself");
+            return leads.then(|| self.identity().node);
         }
         self.links().node_of(group, ReplicaId(leader))
     }

@@ -174,6 +174,7 @@ fn draw<'a>(mut hunts: impl Iterator<Item = Hunt<'a>>, picture: &Path) -> Result
 /// It must be found in the first range; the others tell how much luck that took.
 fn look_for<'a>(hunt: &Hunt<'a>, ranges: u64) -> Result<Row<'a>> {
     let (planted, found) = (hunt.planted, hunt.find_after(0)?);
+    hunt.control(&found)?;
     let mut tried = Vec::new();
     if let Some((_, first)) = found.seed {
         tried.push(first);

@@ -133,11 +133,12 @@ impl Floor {
         }
     }
 
-    /// So many seeds meet every coverage mark.
-    fn seeds_for_all_marks(self) -> u64 {
+    /// Whether it has coverage marks, and so many seeds should meet all of them.
+    fn meets_all_marks(self, seeds: u64) -> bool {
         match self {
-            Self::Machine => 4_000,
-            Self::Node | Self::Cluster | Self::Sequence => 300,
+            Self::Machine => seeds >= 4_000,
+            Self::Cluster => seeds >= 300,
+            Self::Node | Self::Sequence => false,
         }
     }
 
@@ -252,7 +253,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     if !failed.is_empty() {
         bail!("failing seeds: {failed:?}");
     }
-    if arguments.weather.is_none() && count >= floor.seeds_for_all_marks() {
+    if arguments.weather.is_none() && floor.meets_all_marks(count) {
         coverage.judge()?;
     }
     Ok(())

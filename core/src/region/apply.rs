@@ -225,9 +225,7 @@ fn operation(
                 let Some(ino) = inode::next_number(state, Place::new(*bucket, 0))? else {
                     return Ok(Applied::Answer(Answer::Meta(Err(FsError::NoSpace))));
                 };
-                if !planted!("number_given_twice") {
-                    inode::claim_number(state, ino)?;
-                }
+                inode::claim_number(state, ino)?;
                 numbers.push(ino);
             }
             done(MetaReply::Reserved(numbers))

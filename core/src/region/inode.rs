@@ -13,6 +13,7 @@ use crate::attr::{self, Attr, FileKind, NewInode};
 use crate::ids::{Fence, VolumeId};
 use crate::limits::CHUNK_BYTES;
 use crate::place::{Bucket, Ino, Place, Places, Salt};
+use crate::planted;
 use crate::time::Timestamp;
 
 /// A stored inode.
@@ -209,6 +210,9 @@ pub(super) fn next_number(state: &dyn KvRead, place: Place) -> Result<Option<Ino
 
 /// Numbers up to that of `ino` are taken in its bucket.
 pub(super) fn claim_number(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
+    if planted!("number_given_twice") {
+        return Ok(());
+    }
     let number = u32::try_from(ino.0 & 0xffff_ffff).expect("masked to 32 bits");
     let next = number.checked_add(1);
     let next =

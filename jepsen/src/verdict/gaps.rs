@@ -11,7 +11,7 @@ use polyfs_core::limits::{LEASE_TERM, SESSION_TERM};
 use crate::log::{Fault, Noted, Reach};
 
 /// The longest gap that a fault of this reach may cause.
-fn bound(reach: Reach) -> Duration {
+pub(crate) fn bound(reach: Reach) -> Duration {
     match reach {
         Reach::Node => Duration::from_secs(3),
         Reach::Majority => Duration::from_secs(5),
@@ -32,17 +32,20 @@ pub(crate) struct Gap {
 
 impl Gap {
     /// A greater fault answers for a wait that it met before that was too long, or that began while the cluster got over it.
-    fn of(during: Range<u64>, faults: &[Fault]) -> Self {
+    /// None counts as reaching further than `most`.
+    fn of(during: Range<u64>, faults: &[Fault], most: Reach) -> Self {
         let at = Duration::from_nanos;
         let (mut since, mut cause) = (at(during.start), Reach::Node);
         for fault in faults.iter().filter(|fault| fault.reach != Reach::Node) {
             let due = since + bound(cause);
+            let reach = fault.reach.min(most);
             let meets = fault.from < during.end && at(fault.from) < due;
-            if meets && at(fault.to) + bound(fault.reach) > due {
-                (since, cause) = (at(fault.to), fault.reach);
+            let is_needed = during.start < fault.to || at(during.end) > due;
+            if meets && is_needed && at(fault.to) + bound(reach) > due {
+                (since, cause) = (at(fault.to), reach);
             }
         }
-        let counted = at(during.end).saturating_sub(since.max(at(during.start)));
+        let counted = at(during.end).saturating_sub(since);
         Self {
             during,
             cause,
@@ -63,8 +66,7 @@ impl Gap {
 
 /// The longest gap of each cause.
 pub(crate) fn longest(noted: &Noted) -> Vec<Gap> {
-    let gaps = waits(noted).into_iter();
-    let mut gaps: Vec<Gap> = gaps.map(|wait| Gap::of(wait, &noted.faults)).collect();
+    let mut gaps = all(noted);
     gaps.sort_by_key(|gap| (gap.cause, std::cmp::Reverse(gap.counted)));
     gaps.dedup_by_key(|gap| gap.cause);
     gaps
@@ -82,7 +84,7 @@ pub(crate) fn too_long(noted: &Noted, slack: u32) -> Vec<String> {
     longest(noted).into_iter().filter_map(tell).collect()
 }
 
-fn waits(noted: &Noted) -> Vec<Range<u64>> {
+fn all(noted: &Noted) -> Vec<Gap> {
     let Noted { timings, work, .. } = noted;
     let good = timings.iter().filter(|timing| timing.errno.is_none());
     let promised = noted.promises.iter().map(|(at, _)| *at);
@@ -95,7 +97,11 @@ fn waits(noted: &Noted) -> Vec<Range<u64>> {
         .filter(|timing| work.contains(&timing.invoked));
     let calls = calls.filter_map(|timing| Some(timing.invoked..timing.returned?));
     let between = successes.windows(2).map(|pair| pair[0]..pair[1]);
-    calls.chain(between).collect()
+    // No call here waits for a lock, so none waits for the session of a dead mount.
+    let calls = calls.map(|call| Gap::of(call, &noted.faults, Reach::Majority));
+    calls
+        .chain(between.map(|wait| Gap::of(wait, &noted.faults, Reach::Mount)))
+        .collect()
 }
 
 #[cfg(test)]
@@ -141,6 +147,8 @@ mod tests {
         let lost = [(Reach::Majority, 10, 18)];
         assert!(holds(9..23, &lost));
         assert!(!holds(9..24, &lost));
+        assert!(holds(19..23, &lost) && !holds(19..24, &lost));
+        assert!(!holds(10..24, &[(Reach::Mount, 10, 18)]));
         assert!(!holds(6..18, &lost), "too long before it was lost");
         assert!(!holds(21..25, &lost), "long after it was back");
     }

@@ -241,10 +241,23 @@ struct Course {
 /// # Panics
 /// When a machine's program does, or nothing moves any more; the seed is printed then.
 #[must_use]
-#[expect(clippy::print_stderr, reason = "beside the panic's own words")]
 pub fn run(seed: u64, keep_text: bool) -> Run {
+    run_and_tell(seed, None, keep_text)
+}
+
+/// Runs a seed under a plan that was made by hand: a scenario stays what it is when the odds change.
+///
+/// # Panics
+/// As [`run`].
+#[must_use]
+pub fn scenario(seed: u64, plan: Plan) -> Run {
+    run_and_tell(seed, Some(plan), false)
+}
+
+#[expect(clippy::print_stderr, reason = "beside the panic's own words")]
+fn run_and_tell(seed: u64, plan: Option<Plan>, keep_text: bool) -> Run {
     let witnesses = Witnesses::default();
-    let run = || run_as(seed, None, keep_text, witnesses.clone());
+    let run = || run_as(seed, plan, keep_text, witnesses.clone());
     std::panic::catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
         eprint!("{}", witnesses.story);
         std::panic::resume_unwind(panic)

@@ -55,6 +55,31 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// Three nodes, a mount, and one fault, which hits a leader.
+    #[must_use]
+    pub fn of(fault: Fault) -> Self {
+        Self {
+            nodes: 3,
+            waypoints: 1,
+            zones: 0,
+            by_address: true,
+            mount_inside: None,
+            mounts_outside: 1,
+            grows_at_work: false,
+            expects_all: false,
+            starts_apart: 1,
+            latency: Duration::from_millis(2),
+            calls: Mix::Even,
+            bulk: false,
+            fills: false,
+            work: Duration::ZERO,
+            size_max: 3_000,
+            rounds: 1,
+            singly: true,
+            mix: vec![fault],
+        }
+    }
+
     pub(super) fn draw(world: &World) -> Self {
         let below = |bound: u64| usize::try_from(world.random() % bound).expect("few");
         let nodes = [3, 3, 3, 3, 3, 3, 3, 3, 5, 5, 5, 1, 2, 4, 7, 9][below(16)];

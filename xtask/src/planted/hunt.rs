@@ -46,7 +46,30 @@ impl Hunt<'_> {
         self.run(&mut finder, budget, seeds, |_| ())
     }
 
-    /// The same, and has the first seed that fails made small and drawn.
+    /// What has failed must hold without the bug: else it has found something else.
+    pub(super) fn control(&self, found: &Found) -> Result<()> {
+        let mut finder = self.broken.finder(self.workspace, self.planted)?;
+        finder.env_remove("POLYFS_PLANTED");
+        finder.envs(
+            found
+                .seed
+                .map(|(seed, _)| ("POLYFS_SEEDS", format!("{seed}..{}", seed + 1))),
+        );
+        let budget = Duration::from_secs(self.planted.budget_seconds);
+        let finished = process::run(&mut finder, budget, process::Echo::Hide)?;
+        // A test may well complain that one seed alone exercises too little.
+        let seed_holds = found.seed.is_some()
+            && finished.status.is_some()
+            && first_seed(&finished.text).is_none();
+        ensure!(
+            finished.success() || seed_holds,
+            "its finder fails without the bug too:\n{}",
+            finished.tail()
+        );
+        Ok(())
+    }
+
+    /// Runs the finder, and has the first seed that fails made small and drawn.
     pub(super) fn draw(&self, picture: &Path) -> Result<Found> {
         let mut finder = self.broken.finder(self.workspace, self.planted)?;
         // One after the other: there is one picture.

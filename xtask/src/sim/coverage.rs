@@ -27,6 +27,7 @@ impl Coverage {
 
     /// Fails if one stayed at zero.
     pub(super) fn judge(&self) -> Result<()> {
+        ensure!(!self.0.is_empty(), "no seed has told of its marks");
         let unmet = self.0.iter().filter(|(_, times)| **times == 0);
         let unmet: Vec<_> = unmet.map(|(what, _)| what).collect();
         ensure!(unmet.is_empty(), "never happened: {unmet:?}");

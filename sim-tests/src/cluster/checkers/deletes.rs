@@ -19,7 +19,7 @@ pub(in crate::cluster) const RESERVE_BYTES: u64 = 16 << 20;
 const FILE_BYTES: usize = 512 << 10;
 /// Far more than fit.
 const FILES_MAX: usize = 400;
-/// Space is back within so many seconds.
+/// Most of the space is back within so many seconds.
 const SECONDS: usize = 60;
 
 /// Fills the disks, and empties them.
@@ -40,13 +40,19 @@ pub(in crate::cluster) async fn check(
         let removed = ask(client, Call::Unlink { dir, name }).await;
         removed.map_err(|error| format!("a delete on full disks failed: {error}"))?;
     }
+    let mut again = 0;
     for _ in 0..SECONDS {
-        if fits(client, dir, 0).await? {
+        while again < files && fits(client, dir, again).await? {
+            again += 1;
+        }
+        if again > files / 2 {
             return Ok(());
         }
         runtime.sleep(Duration::from_secs(1)).await;
     }
-    Err(format!("deletes made no room: {files} files are gone"))
+    Err(format!(
+        "deletes made no room: {files} files are gone, {again} fit again"
+    ))
 }
 
 fn name(number: usize) -> String {

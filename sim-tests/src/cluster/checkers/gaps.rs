@@ -11,6 +11,8 @@ use crate::cluster::faults::Scope;
 use crate::cluster::{Course, Fault, atlas};
 
 const GAP_MAX: Duration = Duration::from_secs(3);
+/// Every mount makes a call within this, however short a fault was.
+const AFTER: Duration = Duration::from_millis(500);
 /// The bound is for a local network: a call may need dozens of round trips.
 const LATENCY_MAX: Duration = Duration::from_millis(5);
 
@@ -38,14 +40,17 @@ impl Course {
             && atlas::keep_majorities(&BTreeSet::from([node]), &self.shared)
     }
 
-    /// Judges the calls that were made from then until now.
+    /// Judges the calls that were under way from then until now.
     pub(in crate::cluster) async fn judge_gap(&self, from: Duration) {
-        let during = from..self.world.now();
-        self.world.sleep(GAP_MAX).await;
+        let during = from.saturating_sub(GAP_MAX)..self.world.now() + AFTER;
+        self.world.sleep(GAP_MAX + AFTER).await;
         let calls = self.shared.notes.times().into_values();
-        let calls = calls.filter(|(made, _)| during.contains(made));
-        let took = calls.map(|(made, answered)| answered.unwrap_or(self.world.now()) - made);
-        let gap = took.max().unwrap_or_default();
+        let calls = calls.filter(|(made, answered)| {
+            during.contains(made) && answered.is_none_or(|at| at > from)
+        });
+        let took =
+            calls.map(|(made, answered)| answered.unwrap_or(self.world.now()) - made.max(from));
+        let gap = took.max().unwrap_or(Duration::MAX);
         self.note(format!("the longest call took {gap:.2?}"));
         self.shared
             .seen

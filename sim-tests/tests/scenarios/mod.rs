@@ -1,0 +1,48 @@
+//! What seeds of clusters have found, or meet too seldom, each as a small plan of its own.
+
+use std::ops::Range;
+
+use polyfs_sim_tests::cluster::{self, Fault, Plan};
+
+use crate::support;
+
+/// Each seed holds, and has come to what it is about.
+fn holds(plan: &Plan, seeds: Range<u64>, mark: &str) {
+    support::show_log();
+    for seed in support::wanted(seeds) {
+        let run = cluster::scenario(seed, plan.clone());
+        if let Err(wrong) = run.judge() {
+            panic!("{}seed {seed} failed: {wrong}", run.story);
+        }
+        assert!(run.marks.times(mark) > 0, "never happened: {mark}");
+    }
+}
+
+/// Seeds 26 and 64: the one that started second took itself for the master, asked nobody else, and went on.
+#[test]
+fn of_the_master_and_its_copy_one_ends() {
+    holds(
+        &Plan::of(Fault::Copied),
+        0..4,
+        "copy of a data directory refused",
+    );
+}
+
+#[test]
+fn full_disks_are_emptied() {
+    let plan = Plan {
+        fills: true,
+        bulk: true,
+        ..Plan::of(Fault::Full)
+    };
+    holds(&plan, 0..1, "deleted when full");
+}
+
+#[test]
+fn calls_go_on_soon_when_the_leaders_disk_stands_still() {
+    let plan = Plan {
+        rounds: 3,
+        ..Plan::of(Fault::Stall)
+    };
+    holds(&plan, 0..1, "gap under the fault of one node judged");
+}
