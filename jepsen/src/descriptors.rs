@@ -43,7 +43,7 @@ fn error(error: &std::io::Error) -> Errno {
 
 /// The path that reaches what a descriptor names (proc(5)).
 fn itself(fd: &impl AsFd) -> PathBuf {
-    format!("/proc/self/fd/{}", fd.as_fd().as_raw_fd()).into()
+    format!("/proc/thread-self/fd/{}", fd.as_fd().as_raw_fd()).into()
 }
 
 fn name(name: &Name) -> &Path {

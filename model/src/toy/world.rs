@@ -653,13 +653,15 @@ impl World {
                 self.cut_off.insert(node);
             }
             Fault::Pause => {
-                let mount = self.any_mount();
-                self.pause_mount(mount);
+                if let Some(mount) = self.any_mount() {
+                    self.pause_mount(mount);
+                }
             }
             Fault::PauseRecalled => self.pauses_recalled = true,
             Fault::Die => {
-                let mount = self.any_mount();
-                self.kill_mount(mount);
+                if let Some(mount) = self.any_mount() {
+                    self.kill_mount(mount);
+                }
             }
             Fault::DieSynced => self.dies_synced = true,
             Fault::Crash | Fault::Isolate => {
@@ -676,11 +678,12 @@ impl World {
 }
 
 impl World {
-    fn any_mount(&mut self) -> ClientId {
+    /// A run that was made smaller may have none left.
+    fn any_mount(&mut self) -> Option<ClientId> {
         let dead = &self.dead;
         let live = self.clients.keys().filter(|mount| !dead.contains(mount));
         let live: Vec<ClientId> = live.copied().collect();
-        live[self.random.random_range(0..live.len())]
+        (!live.is_empty()).then(|| live[self.random.random_range(0..live.len())])
     }
 
     fn pause_mount(&mut self, mount: ClientId) {
