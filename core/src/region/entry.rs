@@ -133,25 +133,34 @@ pub(super) fn list(
     let Some(here) = places.overlap(dir.bucket().places()) else {
         return Ok(Vec::new());
     };
+    let first_of = |place: u32| Cookie(u64::from(place & 0xff) << 55);
+    let beyond = |cookie| [&key::entry(dir, cookie)[..], &[0]].concat();
+    let last_of = |place| Cookie(first_of(place).0 | ((1 << 55) - 1));
+    let end = beyond(last_of(here.end - 1));
     let mut found = Vec::new();
-    for cell in here.start..here.end {
+    // Most cells of most directories are empty: those before this place need no scan each.
+    let mut next = here.start;
+    for place in (here.start..here.end).filter(|place| after < last_of(*place)) {
         if found.len() >= limit {
             break;
         }
-        let place = crate::place::Place(cell);
-        let first = Cookie(u64::from(cell & 0xff) << 55);
-        let last = Cookie(first.0 | ((1 << 55) - 1));
-        if last <= after {
+        if place < next {
             continue;
         }
-        debug_assert_eq!(first.place(dir), place, "a cell's cookies live in it");
-        let mut from = key::entry(dir, first.max(after));
-        if after >= first {
-            from.push(0);
+        let to = beyond(last_of(place));
+        let from = match first_of(place) {
+            first if after < first => key::entry(dir, first),
+            _ => beyond(after),
+        };
+        let pairs = state.scan(&from, &to, limit - found.len())?;
+        if pairs.is_empty() && to < end {
+            let Some((cookie, _)) = decode(state.scan(&to, &end, 1)?)?.pop() else {
+                break;
+            };
+            // It may be of another directory of this bucket.
+            next = cookie.place(dir).0;
         }
-        let mut to = key::entry(dir, last);
-        to.push(0);
-        found.extend(decode(state.scan(&from, &to, limit - found.len())?)?);
+        found.extend(decode(pairs)?);
     }
     Ok(found)
 }
