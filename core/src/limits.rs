@@ -10,6 +10,8 @@ pub const RAFT_HEARTBEAT: Duration = Duration::from_millis(200);
 pub const RAFT_ELECTION_MIN: Duration = Duration::from_millis(800);
 /// See [`RAFT_ELECTION_MIN`].
 pub const RAFT_ELECTION_MAX: Duration = Duration::from_millis(1600);
+/// A follower's answer confirms its leader for what that one was asked up to so long after it had sent the request.
+pub const ANSWER_REACH: Duration = Duration::from_millis(200);
 /// Members register at each waypoint, and the master pings it, this often.
 pub const WAYPOINT_PING: Duration = Duration::from_millis(500);
 /// A waypoint that just started answers `JustStarted` for this long.
@@ -30,6 +32,8 @@ pub const CALL_DEADLINE: Duration = Duration::from_secs(30);
 pub const LEASE_TERM: Duration = Duration::from_secs(2);
 /// Leases are renewed this often, in one frame per mount and node.
 pub const LEASE_RENEWAL: Duration = Duration::from_millis(500);
+/// A new leader gives mounts so long at least to re-assert their leases, though these may have run out sooner.
+pub const ASSERTION_GRACE: Duration = Duration::from_secs(1);
 /// A view (what a mount was shown of a name or an inode) is used for at most so long, however often its term is renewed:
 /// the leader forgets whom it has shown what.
 pub const VIEW_LIFE: Duration = Duration::from_secs(60);
@@ -129,6 +133,10 @@ pub const RESERVE_BYTES_MIN: u64 = 256 << 20;
 pub const RESERVE_BYTES_MAX: u64 = 1 << 30;
 
 const _: () = {
+    assert!(
+        ANSWER_REACH.as_millis() * 2 <= RAFT_ELECTION_MIN.as_millis(),
+        "a follower stands by its leader for as long as its answer reaches"
+    );
     assert!(
         BACKLOG_WAIT_MAX.as_millis() + RAFT_ELECTION_MAX.as_millis()
             < FOLLOWER_KEEPS_LOG.as_millis(),

@@ -78,6 +78,7 @@ impl Region {
         let config = Config {
             group,
             term: 1,
+            vacancy: core::time::Duration::ZERO,
             requests_max: 1000,
         };
         let leader = Leader::new(config, 7, at(0), &state).expect("memory does not fail");

@@ -36,8 +36,28 @@ pub(crate) enum Reach {
     Node,
     /// Several nodes: a majority may be lost, or the leaders of two regions parted.
     Majority,
-    /// A mount: what it had locked is free when its session has run out (P8).
+    /// A mount, and one node at most: what it had locked is free when its session has run out (P8).
     Mount,
+    /// Both of these.
+    MajorityAndMount,
+}
+
+impl Reach {
+    /// For whoever waits for no lock.
+    pub(crate) fn without_mount(self) -> Self {
+        match self {
+            Self::Node | Self::Mount => Self::Node,
+            Self::Majority | Self::MajorityAndMount => Self::Majority,
+        }
+    }
+
+    /// Where it takes a majority too.
+    pub(crate) fn with_majority(self) -> Self {
+        match self {
+            Self::Node | Self::Majority => Self::Majority,
+            Self::Mount | Self::MajorityAndMount => Self::MajorityAndMount,
+        }
+    }
 }
 
 /// Something that was done to the cluster, and for how long.

@@ -34,7 +34,7 @@ impl Harm {
     fn and(self, other: Self) -> Self {
         Self {
             what: format!("{}; {}", self.what, other.what),
-            reach: Reach::Majority.max(self.reach).max(other.reach),
+            reach: self.reach.max(other.reach).with_majority(),
             undo: Box::new(|cluster| (self.undo)(cluster).and_then(|()| (other.undo)(cluster))),
         }
     }
@@ -240,10 +240,24 @@ pub(crate) const TABLE: &[Nemesis] = &[
         },
     ),
     nemesis(
+        "machine",
+        "a node and a mount killed together, as when their machine fails",
+        |cluster, random| {
+            let node = one_of(&["kill"], cluster, random)?;
+            let both = node.and(one_of(&["clients"], cluster, random)?);
+            Ok(both.reaching(Reach::Mount))
+        },
+    ),
+    nemesis(
         "mixed",
         "any of these but `wipe`, one after the other",
         |cluster, random| {
-            let all = [OF_NODES, OF_WAYS, OF_OTHERS, &["restart-all", "full"]];
+            let all = [
+                OF_NODES,
+                OF_WAYS,
+                OF_OTHERS,
+                &["restart-all", "full", "machine"],
+            ];
             one_of(&all.concat(), cluster, random)
         },
     ),

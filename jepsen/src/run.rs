@@ -134,12 +134,12 @@ fn suffer(setup: &Setup, cluster: &mut Cluster, log: &Log, random: &mut ChaCha8R
         let what = harm.what.clone();
         (harm.undo)(cluster).with_context(|| format!("after {what}"))?;
         // Of one node or two, one is the majority.
-        let least = if setup.nodes < 3 {
-            Reach::Majority
+        let reach = if setup.nodes < 3 {
+            harm.reach.with_majority()
         } else {
-            Reach::Node
+            harm.reach
         };
-        let (reach, repaired) = (harm.reach.max(least), Instant::now());
+        let repaired = Instant::now();
         log.fault(what, reach, from);
         cluster.ready()?;
         if reach > Reach::Node {

@@ -364,10 +364,11 @@ impl<R: Runtime> Driver<R> {
             let (now, seed) = (self.runtime.now(), self.runtime.random());
             let group = self.replica.group();
             let leadership = Leadership { group, term };
+            let vacancy = self.replica.vacancy_before(term, now.mono);
             let made = self
                 .replica
                 .state()
-                .read(|state| self.machine.lead(leadership, seed, now, state));
+                .read(|state| self.machine.lead(leadership, vacancy, seed, now, state));
             match made {
                 Ok(leading) => {
                     self.leadership += 1;

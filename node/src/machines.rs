@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use polyfs_core::codec;
 use polyfs_core::ids::GroupId;
@@ -49,6 +50,7 @@ impl Machine for Region {
     fn lead(
         &self,
         leadership: Leadership,
+        vacancy: Duration,
         seed: u64,
         now: Now,
         state: &dyn KvRead,
@@ -56,6 +58,7 @@ impl Machine for Region {
         let config = Config {
             group: leadership.group,
             term: leadership.term,
+            vacancy,
             requests_max: REQUESTS_MAX,
         };
         Ok(Some(Box::new(Leader::new(config, seed, now, state)?)))

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use polyfs_core::client::port::{MasterReply, MasterRequest};
 use polyfs_core::codec::{self, DecodeError};
@@ -23,7 +25,7 @@ use crate::raft::types::{LogId, SnapshotMeta, Vote};
 use crate::runtime::Frame;
 
 /// The version of this format. Another one is refused at the first frame.
-pub const WIRE_VERSION: u16 = 9;
+pub const WIRE_VERSION: u16 = 10;
 
 /// The header of a frame.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -303,6 +305,21 @@ pub enum RaftCall {
     },
 }
 
+impl RaftCall {
+    /// The leadership that an answer to this confirms.
+    pub(crate) fn confirms(&self) -> Option<Vote> {
+        match self {
+            Self::Append(head) => Some(head.vote),
+            Self::SnapshotEnd { from_leader, .. } => Some(*from_leader),
+            Self::Vote(_)
+            | Self::PreVote(_)
+            | Self::Transfer { .. }
+            | Self::SnapshotBegin { .. }
+            | Self::SnapshotPiece(_) => None,
+        }
+    }
+}
+
 /// A candidate's question.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VoteAsk {
@@ -369,6 +386,8 @@ pub enum RaftReply {
         last: Option<LogId>,
         /// The voter may have lost what it acknowledged: its vote counts only together with everybody's (P10).
         in_doubt: bool,
+        /// For so long the voter has had nothing to do with any leader (P8).
+        silence: Duration,
     },
     /// Of a heartbeat.
     Append(Result<Option<LogId>, AppendStop>),

@@ -47,6 +47,8 @@ struct Noted {
     answered: BTreeMap<Seat, usize>,
     /// Mounts whose sessions have ended, and the calls that were under way then.
     forgotten: BTreeMap<ClientId, BTreeSet<usize>>,
+    /// Those of them that may not have heard of it yet.
+    unaware: BTreeMap<Seat, ClientId>,
     failures: Vec<Failure>,
     times: Times,
 }
@@ -154,7 +156,13 @@ impl Notes {
             let client = *client;
             let forgotten = noted.forgotten.entry(client).or_default();
             forgotten.extend(calls.unwrap_or_default());
+            noted.unaware.insert(seat, client);
         }
+    }
+
+    /// By now it has heard of that: later calls are made under its next session.
+    pub fn is_back(&self, seat: Seat) {
+        self.0.lock().unaware.remove(&seat);
     }
 
     /// Whether an outcome says no more than that a mount has lost its session: the last name of a file that it had open was
@@ -180,6 +188,9 @@ impl Notes {
         let mut noted = self.0.lock();
         noted.under_way.entry(seat).or_default().insert(event);
         noted.times.insert(event, (true_time(), None));
+        if let Some(client) = noted.unaware.get(&seat).copied() {
+            noted.forgotten.entry(client).or_default().insert(event);
+        }
     }
 
     fn has_answer(&self, seat: Seat, event: usize) {

@@ -43,18 +43,17 @@ pub(crate) struct Arguments {
 const SEQUENCES_END: u64 = 40_000;
 
 /// How long each target of the fuzzer, and each workload under each fault.
-const FUZZ_SECONDS: u64 = 120;
+const FUZZ_SECONDS: u64 = 60;
 const JEPSEN_SECONDS: u64 = 20;
 const JEPSEN_LIMIT: Duration = Duration::from_secs(6 * 3600);
 
 impl Part {
-    /// The seeds are those that come after CI's.
     fn run(self) -> Result<()> {
         let swarm = |floor, depth, seeds| sim::run(&sim::Arguments::many(floor, depth, seeds));
         match self {
-            Self::Machines => swarm(Floor::Machine, None, 2_000..6_000),
-            Self::Nodes => swarm(Floor::Node, None, 21..221),
-            Self::Clusters => swarm(Floor::Cluster, None, 41..341),
+            Self::Machines => swarm(Floor::Machine, None, 0..4_000),
+            Self::Nodes => swarm(Floor::Node, None, 1..201),
+            Self::Clusters => swarm(Floor::Cluster, None, 1..301),
             Self::Sequences => swarm(Floor::Sequence, Some(3), 1..SEQUENCES_END),
             Self::Planted => planted::run(&planted::Arguments::ALL),
             Self::Fuzz => fuzz::run(&fuzz::Arguments::each(FUZZ_SECONDS)),

@@ -384,6 +384,15 @@ impl Finder {
         let mut command = process::command(&self.binary);
         command.args(tests_of(self.floor, self.weather));
         command.args(["--nocapture", "--test-threads", "1"]);
+        // Simulated machines come and go: glibc would give their memory back to the kernel each time.
+        command.envs(
+            [
+                "MALLOC_TOP_PAD_",
+                "MALLOC_TRIM_THRESHOLD_",
+                "MALLOC_MMAP_THRESHOLD_",
+            ]
+            .map(|name| (name, "33554432")),
+        );
         let depth = self.depth.map(|depth| depth.to_string());
         command.envs(depth.map(|depth| ("POLYFS_DEPTH", depth)));
         if seeds.end - seeds.start == 1 {

@@ -456,6 +456,7 @@ mod tests {
         let config = Config {
             group: GroupId(1),
             term: 1,
+            vacancy: core::time::Duration::ZERO,
             requests_max: 9,
         };
         let now = Now::default();

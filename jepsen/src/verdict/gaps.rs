@@ -15,7 +15,7 @@ pub(crate) fn bound(reach: Reach) -> Duration {
     match reach {
         Reach::Node => Duration::from_secs(3),
         Reach::Majority => Duration::from_secs(5),
-        Reach::Mount => SESSION_TERM + LEASE_TERM,
+        Reach::Mount | Reach::MajorityAndMount => SESSION_TERM + LEASE_TERM,
     }
 }
 
@@ -32,13 +32,16 @@ pub(crate) struct Gap {
 
 impl Gap {
     /// A greater fault answers for a wait that it met before that was too long, or that began while the cluster got over it.
-    /// None counts as reaching further than `most`.
-    fn of(during: Range<u64>, faults: &[Fault], most: Reach) -> Self {
+    /// `felt` says how far each reaches for the one who waits.
+    fn of(during: Range<u64>, faults: &[Fault], felt: fn(Reach) -> Reach) -> Self {
         let at = Duration::from_nanos;
         let (mut since, mut cause) = (at(during.start), Reach::Node);
-        for fault in faults.iter().filter(|fault| fault.reach != Reach::Node) {
+        for fault in faults
+            .iter()
+            .filter(|fault| felt(fault.reach) != Reach::Node)
+        {
             let due = since + bound(cause);
-            let reach = fault.reach.min(most);
+            let reach = felt(fault.reach);
             let meets = fault.from < during.end && at(fault.from) < due;
             let is_needed = during.start < fault.to || at(during.end) > due;
             if meets && is_needed && at(fault.to) + bound(reach) > due {
@@ -58,7 +61,7 @@ impl Gap {
         let what = match self.cause {
             Reach::Node => "gap",
             Reach::Majority => "gap after a repair",
-            Reach::Mount => "gap after a mount came back",
+            Reach::Mount | Reach::MajorityAndMount => "gap after a mount came back",
         };
         format!("{what} {:.2} s", self.counted.as_secs_f64())
     }
@@ -98,9 +101,9 @@ fn all(noted: &Noted) -> Vec<Gap> {
     let calls = calls.filter_map(|timing| Some(timing.invoked..timing.returned?));
     let between = successes.windows(2).map(|pair| pair[0]..pair[1]);
     // No call here waits for a lock, so none waits for the session of a dead mount.
-    let calls = calls.map(|call| Gap::of(call, &noted.faults, Reach::Majority));
+    let calls = calls.map(|call| Gap::of(call, &noted.faults, Reach::without_mount));
     calls
-        .chain(between.map(|wait| Gap::of(wait, &noted.faults, Reach::Mount)))
+        .chain(between.map(|wait| Gap::of(wait, &noted.faults, |reach| reach.min(Reach::Mount))))
         .collect()
 }
 
@@ -148,7 +151,8 @@ mod tests {
         assert!(holds(9..23, &lost));
         assert!(!holds(9..24, &lost));
         assert!(holds(19..23, &lost) && !holds(19..24, &lost));
-        assert!(!holds(10..24, &[(Reach::Mount, 10, 18)]));
+        assert!(!holds(10..14, &[(Reach::Mount, 10, 18)]));
+        assert!(!holds(10..24, &[(Reach::MajorityAndMount, 10, 18)]));
         assert!(!holds(6..18, &lost), "too long before it was lost");
         assert!(!holds(21..25, &lost), "long after it was back");
     }

@@ -12,6 +12,7 @@ use polyfs_core::region::leader::Leader;
 use polyfs_core::region::leader::port::Token;
 use polyfs_core::region::mem::MemKv;
 use polyfs_core::request::{Answer, Refusal};
+use polyfs_core::time::Instant;
 
 use super::marks::Reader;
 
@@ -61,6 +62,8 @@ pub(super) struct Replica {
 pub(super) struct Group {
     pub(super) term: Term,
     pub(super) leader: Option<NodeId>,
+    /// When a majority has last answered a leader.
+    pub(super) confirmed: Instant,
     log: Vec<Entry>,
     pub(super) reader: Reader,
     pub(super) replicas: BTreeMap<NodeId, Replica>,
@@ -130,6 +133,7 @@ impl Group {
         Self {
             term: 0,
             leader: None,
+            confirmed: Instant::default(),
             log: Vec::new(),
             reader: Reader::default(),
             replicas: nodes.map(replica).collect(),

@@ -339,6 +339,7 @@ impl World {
                 .expect("a known group")
                 .propose(term, token, proposal);
         if committed {
+            self.confirm(group);
             let nodes: Vec<NodeId> = self.groups[&group].replicas.keys().copied().collect();
             for node in nodes {
                 let delay = self.delay();
@@ -359,10 +360,20 @@ impl World {
         }
         if confirmed {
             replica.reads.push((committed, token));
+            self.confirm(group);
             self.serve_reads(group, node);
         } else {
             self.give(group, node, Input::ReadFailed { token });
         }
+    }
+
+    /// A majority has answered the leader.
+    fn confirm(&mut self, group: GroupId) {
+        let now = self.now().mono;
+        self.groups
+            .get_mut(&group)
+            .expect("a known group")
+            .confirmed = now;
     }
 
     fn serve_reads(&mut self, group: GroupId, node: NodeId) {
@@ -415,6 +426,7 @@ impl World {
 
     fn begin_leading(&mut self, group: GroupId, node: NodeId) {
         let (now, seed) = (self.now(), self.random.next_u64());
+        let vacancy = now.mono.since(self.groups[&group].confirmed);
         let replica = self.groups.get_mut(&group).expect("a known group");
         let replica = replica.replicas.get_mut(&node).expect("a known replica");
         if replica.leads_from.is_none_or(|from| replica.applied < from) {
@@ -424,6 +436,7 @@ impl World {
         let config = Config {
             group,
             term: replica.term,
+            vacancy,
             requests_max: 1000,
         };
         let leader = Leader::new(config, seed, now, &replica.state);

@@ -23,4 +23,5 @@ pub mod snapshot;
 pub mod state;
 mod turn;
 pub mod types;
+mod vacancy;
 pub mod witness;

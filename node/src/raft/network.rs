@@ -39,6 +39,7 @@ use super::snapshot::{Snapshot, SnapshotOf};
 use super::state::GroupState;
 use super::turn::Turn;
 use super::types::{Entry, LogId, TypeConfig, Vote, join_entry, log_id, split_entry};
+use super::vacancy::Vacancy;
 use crate::conn::{Appended, Conn};
 use crate::links::Links;
 use crate::runtime::Runtime;
@@ -63,31 +64,34 @@ pub struct Networks<R: Runtime> {
     ballot: Arc<Ballot>,
     hold: Arc<Hold>,
     turn: Arc<Turn<R>>,
+    vacancy: Arc<Vacancy>,
 }
 
 impl<R: Runtime> Networks<R> {
     /// For the replica `me` of `group`, which stands on `ground` and whose state is `state`. `hold` says whether it is held
-    /// back, `turn` whether it is to leave campaigns to another.
+    /// back, `turn` whether it is to leave campaigns to another; `vacancy` is told of votes and of what it says as a leader.
     #[must_use]
     pub(super) fn new(
         ground: &Ground<R>,
-        state: GroupState<R>,
+        state: &GroupState<R>,
         group: GroupId,
         me: ReplicaId,
-        hold: Arc<Hold>,
-        turn: Arc<Turn<R>>,
+        hold: &Arc<Hold>,
+        turn: &Arc<Turn<R>>,
+        vacancy: &Arc<Vacancy>,
     ) -> Self {
         Self {
             links: ground.links.clone(),
             log: ground.log.clone(),
             backlogs: ground.backlogs.clone(),
-            state,
+            state: state.clone(),
             group,
             me,
             followers: Arc::default(),
             ballot: Arc::default(),
-            hold,
-            turn,
+            hold: Arc::clone(hold),
+            turn: Arc::clone(turn),
+            vacancy: Arc::clone(vacancy),
         }
     }
 
@@ -106,6 +110,7 @@ impl<R: Runtime> Networks<R> {
             ballot: Arc::clone(&self.ballot),
             hold: Arc::clone(&self.hold),
             turn: Arc::clone(&self.turn),
+            vacancy: Arc::clone(&self.vacancy),
             ends,
             heartbeat,
         }
@@ -134,6 +139,7 @@ pub struct Network<R: Runtime> {
     pub(super) ballot: Arc<Ballot>,
     pub(super) hold: Arc<Hold>,
     turn: Arc<Turn<R>>,
+    vacancy: Arc<Vacancy>,
     pub(super) ends: Ends,
     heartbeat: bool,
 }
@@ -187,6 +193,10 @@ impl<R: Runtime> Network<R> {
         deadline: Duration,
     ) -> Result<RaftReply, String> {
         let conn = self.conn()?;
+        if let Some(vote) = body.confirms() {
+            let now = self.log.runtime().now().mono;
+            self.vacancy.speaks(vote.leader_id.term, now);
+        }
         let asked = conn.call(
             Call::Raft {
                 ends: self.ends,
@@ -238,7 +248,12 @@ impl<R: Runtime> Network<R> {
                 granted,
                 last,
                 in_doubt,
+                silence,
             }) => {
+                if binds && (granted || vote == ask.vote) {
+                    let now = self.log.runtime().now().mono;
+                    self.vacancy.granted(ask.vote.leader_id.term, silence, now);
+                }
                 if granted && !self.counts(&ask, binds, in_doubt).await {
                     return Err(unreachable_rpc(
                         "the vote does not count without all others",

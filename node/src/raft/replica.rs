@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -33,6 +34,7 @@ use super::snapshot::Stage;
 use super::state::{GroupState, Machine, ReplicaRecord, SharedState};
 use super::turn::Turn;
 use super::types::{LogId, SnapshotMeta, TypeConfig, Vote};
+use super::vacancy::Vacancy;
 use super::witness::{Granted, Witness};
 use crate::conn::Conn;
 use crate::links::Links;
@@ -92,6 +94,7 @@ pub struct Replica<R: Runtime> {
     no_votes_before: Instant,
     hold: Arc<Hold>,
     turn: Arc<Turn<R>>,
+    vacancy: Arc<Vacancy>,
     /// It has lost what it acknowledged, or is damaged: it says nothing any more (P1).
     broken: Arc<AtomicBool>,
     alone: bool,
@@ -110,6 +113,7 @@ impl<R: Runtime> Clone for Replica<R> {
             no_votes_before: self.no_votes_before,
             hold: Arc::clone(&self.hold),
             turn: Arc::clone(&self.turn),
+            vacancy: Arc::clone(&self.vacancy),
             broken: Arc::clone(&self.broken),
             alone: self.alone,
             witness: self.witness.clone(),
@@ -156,11 +160,15 @@ impl<R: Runtime> Replica<R> {
         let log = GroupLog::new(ground.log.clone(), group);
         let hold = Arc::new(Hold::default());
         let turn = Arc::new(Turn::default());
-        let mut raft = open_raft(ground, group, id, log.clone(), &state, &hold, &turn).await;
+        let vacancy = Arc::new(Vacancy::new(ground.runtime.now().mono));
+        let open_raft = |log| {
+            let networks = Networks::new(ground, &state, group, id, &hold, &turn, &vacancy);
+            Raft::new(id.0, config(), networks, log, state.clone())
+        };
+        let mut raft = open_raft(log.clone()).await;
         if raft.is_err() && state.lacks_room() {
             // Others may make room, once this node runs; what is committed it hears again from a leader.
-            let log = log.with_committed_unknown();
-            raft = open_raft(ground, group, id, log, &state, &hold, &turn).await;
+            raft = open_raft(log.with_committed_unknown()).await;
         }
         let raft = raft.map_err(|error: Fatal<TypeConfig<R>>| OpenError::Refused {
             group,
@@ -194,6 +202,7 @@ impl<R: Runtime> Replica<R> {
             no_votes_before,
             hold,
             turn,
+            vacancy,
             broken: Arc::default(),
             alone,
             witness: ground.witness.clone(),
@@ -234,6 +243,11 @@ impl<R: Runtime> Replica<R> {
         let alone = voters.all(|voter| voter == self.id().0);
         let answered = metrics.last_quorum_acked;
         alone || answered.is_some_and(|at| at.into_inner().elapsed() < RAFT_ELECTION_MAX)
+    }
+
+    /// For so long at least no leader has been confirmed before this one, which leads in `term`.
+    pub(crate) fn vacancy_before(&self, term: u64, now: Instant) -> Duration {
+        self.vacancy.before(term, now)
     }
 
     /// Its applied state.
@@ -287,6 +301,9 @@ impl<R: Runtime> Replica<R> {
         if self.is_broken() {
             return Reply::Refused(Refused::Stopping);
         }
+        if call.confirms().is_some() {
+            self.vacancy.heard(self.runtime.now().mono);
+        }
         let asked = self.witness.told();
         let in_doubt = self.hold.is_on() && !planted!("torn_replica_votes");
         let answered = match call {
@@ -307,7 +324,7 @@ impl<R: Runtime> Replica<R> {
                             asked,
                         });
                     }
-                    Ok(vote_reply(response, in_doubt))
+                    Ok(self.vote_reply(response, in_doubt))
                 },
             ),
             RaftCall::PreVote(ask) => self.raft.pre_vote(vote_request(&ask)).await.map_or_else(
@@ -316,7 +333,7 @@ impl<R: Runtime> Replica<R> {
                     if response.vote_granted {
                         self.turn.give();
                     }
-                    Ok(vote_reply(response, in_doubt))
+                    Ok(self.vote_reply(response, in_doubt))
                 },
             ),
             RaftCall::Append(head) => {
@@ -357,6 +374,16 @@ impl<R: Runtime> Replica<R> {
             return Reply::Refused(Refused::Stopping);
         }
         answered.map_or_else(Reply::Refused, Reply::Raft)
+    }
+
+    fn vote_reply(&self, response: VoteResponse<TypeConfig<R>>, in_doubt: bool) -> RaftReply {
+        RaftReply::Vote {
+            vote: response.vote,
+            granted: response.vote_granted,
+            last: response.last_log_id,
+            in_doubt,
+            silence: self.vacancy.silence(self.runtime.now().mono),
+        }
     }
 
     /// What came of a snapshot so far goes: the replica is given up.
@@ -449,11 +476,12 @@ impl<R: Runtime> Replica<R> {
     #[must_use]
     pub fn open_stream(&self, conn: Arc<Conn>, stream: u64) -> AppendSender<R> {
         let (sender, requests) = mpsc::unbounded();
-        let hold = Arc::clone(&self.hold);
+        let (hold, vacancy) = (Arc::clone(&self.hold), Arc::clone(&self.vacancy));
         let promised = Arc::new(Mutex::new(None));
         let told = Arc::clone(&promised);
         let (log, group) = (self.state.log.clone(), self.group);
         let requests = requests.map(move |(mut request, acknowledged): Append<R>| {
+            vacancy.heard(log.runtime().now().mono);
             hold.leader_says(request.vote.leader_id.term, request.leader_commit);
             request.leader_commit = log.to_apply(group, request.leader_commit);
             let mut promised = told.lock();
@@ -506,26 +534,6 @@ impl<R: Runtime> Replica<R> {
     }
 }
 
-async fn open_raft<R: Runtime>(
-    ground: &Ground<R>,
-    group: GroupId,
-    id: ReplicaId,
-    log: GroupLog<R>,
-    state: &GroupState<R>,
-    hold: &Arc<Hold>,
-    turn: &Arc<Turn<R>>,
-) -> Result<Raft<R>, Fatal<TypeConfig<R>>> {
-    let networks = Networks::new(
-        ground,
-        state.clone(),
-        group,
-        id,
-        Arc::clone(hold),
-        Arc::clone(turn),
-    );
-    Raft::new(id.0, config(), networks, log, state.clone()).await
-}
-
 /// P1: what is acknowledged is durable.
 async fn may_acknowledge<R: Runtime>(state: &GroupState<R>, matching: Option<LogId>) -> bool {
     match matching {
@@ -538,15 +546,6 @@ fn vote_request<R: Runtime>(ask: &VoteAsk) -> VoteRequest<TypeConfig<R>> {
     let mut request = VoteRequest::new(ask.vote, ask.last);
     request.leadership_transfer = ask.transfer;
     request
-}
-
-fn vote_reply<R: Runtime>(response: VoteResponse<TypeConfig<R>>, in_doubt: bool) -> RaftReply {
-    RaftReply::Vote {
-        vote: response.vote,
-        granted: response.vote_granted,
-        last: response.last_log_id,
-        in_doubt,
-    }
 }
 
 fn transfer_refusal<R: Runtime>(error: TransferLeaderError<TypeConfig<R>>) -> TransferRefusal {

@@ -78,6 +78,9 @@ pub(super) fn pin<R: Runtime>(
 
 /// How often a broken transfer is taken up again.
 const RETRY: Duration = Duration::from_millis(200);
+/// One that was taken up so often at the same piece is given up, and openraft begins with a newer view. A view keeps all space
+/// that is freed after it: a receiver whose disk is full would fill the sender's too.
+const TRIES_IN_VAIN_MAX: u32 = 10;
 /// One piece is answered within this, or asked about again.
 const PIECE_DEADLINE: Duration = Duration::from_secs(5);
 /// Pairs in one piece at most ...
@@ -115,6 +118,7 @@ async fn carry<R: Runtime>(
     lineage: Lineage,
     health: &Health,
 ) -> Result<Vote, String> {
+    let (mut reached, mut in_vain) = (0, 0);
     loop {
         let begin = RaftCall::SnapshotBegin {
             from_leader: vote,
@@ -123,6 +127,11 @@ async fn carry<R: Runtime>(
         let RaftReply::SnapshotAt(there) = network.ask(begin, vec![], PIECE_DEADLINE).await? else {
             return Err("the answer belongs to another question".into());
         };
+        in_vain = if there > reached { 0 } else { in_vain + 1 };
+        reached = reached.max(there);
+        if in_vain > TRIES_IN_VAIN_MAX && !planted!("snapshot_pinned_for_ever") {
+            return Err("the snapshot does not get on".into());
+        }
         match send_pieces(network, vote, meta, view, lineage, there).await {
             Ok(vote) => return Ok(vote),
             Err(Broken::Way(why)) => {

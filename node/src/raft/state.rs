@@ -71,18 +71,19 @@ pub trait Machine: Send + Sync + 'static {
     /// Only when the store fails: the replica stops then. What an entry may not do is an answer, not an error.
     fn apply(&self, kv: &mut dyn Kv, command: &GroupCommand) -> Result<GroupApplied, KvError>;
 
-    /// What this group's leader does besides; `None` when nothing.
+    /// What this group's leader does besides, after nobody has led for `vacancy`; `None` when nothing.
     ///
     /// # Errors
     /// When the state can't be read.
     fn lead(
         &self,
         leadership: Leadership,
+        vacancy: Duration,
         seed: u64,
         now: Now,
         state: &dyn KvRead,
     ) -> Result<Option<Box<dyn Leading>>, KvError> {
-        let _ = (leadership, seed, now, state);
+        let _ = (leadership, vacancy, seed, now, state);
         Ok(None)
     }
 }

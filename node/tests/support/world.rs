@@ -66,6 +66,7 @@ impl Machine for Puts {
     fn lead(
         &self,
         _: Leadership,
+        _: Duration,
         _: u64,
         _: Now,
         _: &dyn KvRead,

@@ -94,7 +94,7 @@ impl Pages {
         Self::walk(offset, bytes.len(), |number, inside, outside| {
             let page = self.pages.entry(number).or_default();
             let bytes = &bytes[outside];
-            if page.is_none() && bytes.iter().all(|byte| *byte == 0) {
+            if page.is_none() && [0; PAGE].starts_with(bytes) {
                 return;
             }
             let page = page.get_or_insert_with(|| Arc::new([0; PAGE]));

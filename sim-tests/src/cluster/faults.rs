@@ -11,7 +11,8 @@ mod ways;
 
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
+use polyfs_core::limits::{SESSION_RENEWAL, SESSION_TERM};
 use polyfs_runtime_sim::Machine;
 
 use super::atlas::Atlas;
@@ -226,6 +227,23 @@ impl Course {
             .extend(mount.or(inside.map(|_| programs::INSIDE)));
     }
 
+    /// Its session may end from a term after its last renewal on, and it hears of that with the first one that gets through.
+    async fn lose_mount(&self) {
+        let mount = self.below(self.machines.mounts.len());
+        let seat = Seat(u32::try_from(mount).expect("few"));
+        let forgotten = async {
+            self.world.sleep(SESSION_TERM - SESSION_RENEWAL).await;
+            self.shared.notes.forget(seat);
+        };
+        join(
+            self.isolate(&self.machines.mounts[mount], 11_000..25_000),
+            forgotten,
+        )
+        .await;
+        self.world.sleep(SESSION_RENEWAL).await;
+        self.shared.notes.is_back(seat);
+    }
+
     /// The longest fault of a node.
     fn longest(&self, number: usize) -> u64 {
         if self.plan.nodes < 3 || self.plan.mount_inside == Some(number) {
@@ -318,13 +336,7 @@ impl Course {
                 self.a_while(1, 5_000).await;
                 mount.restart();
             }
-            Fault::MountLost => {
-                let mount = self.below(self.machines.mounts.len());
-                let machine = &self.machines.mounts[mount];
-                self.isolate(machine, 11_000..25_000).await;
-                let seat = Seat(u32::try_from(mount).expect("few"));
-                self.shared.notes.forget(seat);
-            }
+            Fault::MountLost => self.lose_mount().await,
             Fault::Stall => self.stall(number).await,
             Fault::SyncFails => drop(self.fail_sync(number).await),
             Fault::Full => self.fill(number).await,

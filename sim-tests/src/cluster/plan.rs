@@ -120,7 +120,6 @@ impl Plan {
         Self {
             singly: true,
             rounds: 6,
-            mount_inside: None,
             latency: Duration::from_millis(2),
             mix: FAULTS
                 .into_iter()

@@ -337,5 +337,11 @@ pub(super) fn bytes(step: usize, offset: u64, len: usize) -> Vec<u8> {
         let place = u8::try_from(at / 512 % 50).expect("below 50");
         1 + place + 50 * u8::try_from(step % 5).expect("below 5")
     };
-    (offset..).map(of_place).take(len).collect()
+    let mut bytes = Vec::with_capacity(len);
+    while bytes.len() < len {
+        let at = offset + bytes.len() as u64;
+        let alike = usize::try_from(512 - at % 512).expect("at most 512");
+        bytes.resize(len.min(bytes.len() + alike), of_place(at));
+    }
+    bytes
 }

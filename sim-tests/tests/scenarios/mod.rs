@@ -38,6 +38,19 @@ fn full_disks_are_emptied() {
     holds(&plan, 0..1, "deleted when full");
 }
 
+/// Seed 87: a node with replicas of two regions was full before the others. Their snapshots for it never ended, and kept all that
+/// was deleted.
+#[test]
+fn a_snapshot_for_a_full_disk_keeps_no_space() {
+    let plan = Plan {
+        nodes: 7,
+        fills: true,
+        bulk: true,
+        ..Plan::of(Fault::Waypoint)
+    };
+    holds(&plan, 0..1, "deleted when full");
+}
+
 #[test]
 fn calls_go_on_soon_when_the_leaders_disk_stands_still() {
     let plan = Plan {
@@ -45,4 +58,16 @@ fn calls_go_on_soon_when_the_leaders_disk_stands_still() {
         ..Plan::of(Fault::Stall)
     };
     holds(&plan, 0..1, "gap under the fault of one node judged");
+}
+
+/// The next leader waited a whole lease term for that mount, after its election.
+#[test]
+fn calls_go_on_soon_when_a_leader_dies_with_its_mount() {
+    for node in 0..3 {
+        let plan = Plan {
+            mount_inside: Some(node),
+            ..Plan::of(Fault::LeaderCrash)
+        };
+        holds(&plan, 0..1, "gap under the fault of one node judged");
+    }
 }

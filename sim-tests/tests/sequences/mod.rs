@@ -7,6 +7,7 @@ use crate::support;
 
 /// The sequences are shared by so many tests, which run side by side.
 const PARTS: u64 = 8;
+const ALL: std::ops::Range<u64> = 1..u64::MAX;
 
 fn depth() -> usize {
     let asked = std::env::var("POLYFS_DEPTH").ok();
@@ -15,9 +16,14 @@ fn depth() -> usize {
 
 fn part(part: u64) {
     support::show_log();
+    let wanted = support::wanted(ALL);
+    // Who asks for some has shared them out already, and to list all costs more than to try a few.
+    let parts = if wanted == ALL { PARTS } else { 1 };
+    if part >= parts {
+        return;
+    }
     let mut sequences = Sequences::new(depth());
-    let wanted = support::wanted(1..u64::MAX);
-    let own = sequences.part(part, PARTS).into_iter();
+    let own = sequences.part(part, parts).into_iter();
     let own: Vec<u64> = own.filter(|number| wanted.contains(number)).collect();
     let (mut failed, mut all) = (Vec::new(), Effort::default());
     for number in &own {

@@ -34,6 +34,8 @@ pub(super) struct Pages {
     proven: bool,
     /// Invalidations under way.
     dropping: u32,
+    /// One of them that the kernel has yet to be told of.
+    put_off: Option<PutOff>,
     /// Reads were answered meanwhile: what they brought in may be there still.
     refilled: bool,
     /// So often was that for one recall.
@@ -50,6 +52,19 @@ pub(super) struct Pages {
     /// ignore it.
     told_stale: Option<Instant>,
 }
+
+/// An invalidation takes a page the moment that its read is answered, often before the program has copied it. That reads again, and
+/// again. But a lease is kept until the operation that asked for it is done (P8): so the invalidation comes a little later.
+#[derive(Clone, Copy, Debug)]
+struct PutOff {
+    since: Instant,
+    until: Instant,
+}
+
+/// An invalidation waits so long at most for a read,
+const READ_AWAITED: Duration = Duration::from_millis(400);
+/// and then as long again as it has, up to this, for the program.
+const COPY_AWAITED: Duration = Duration::from_millis(5);
 
 /// A recall does not wait for ever for a program that reads on and on.
 const REFILLS_MAX: u32 = 3;
@@ -121,10 +136,32 @@ impl Client {
 
     /// Makes the kernel drop its pages.
     pub(super) fn drop_pages(&mut self, ino: Ino) {
+        let since = self.now.mono;
+        let file = self.file(ino);
+        if file.pages.put_off.is_none() {
+            // Not every time: who stores through a mapping all the while would never be found without a page.
+            let waits = file.reads > 0
+                && file.pages.refills < REFILLS_MAX
+                && !planted!("pages_taken_from_reader");
+            let until = if waits { since + READ_AWAITED } else { since };
+            file.pages.dropping += 1;
+            file.pages.put_off = Some(PutOff { since, until });
+        }
+        self.invalidate_when_due(ino);
+    }
+
+    /// Tells the kernel what was put off, when it is time.
+    pub(super) fn invalidate_when_due(&mut self, ino: Ino) {
+        let now = self.now.mono;
         let pages = &mut self.file(ino).pages;
-        pages.dropping += 1;
-        pages.refilled = false;
-        self.out.push_back(Output::Invalidate { ino });
+        match pages.put_off {
+            Some(PutOff { until, .. }) if now < until => self.timers.set(until, Wake::File(ino)),
+            Some(_) => {
+                (pages.put_off, pages.refilled) = (None, false);
+                self.out.push_back(Output::Invalidate { ino });
+            }
+            None => {}
+        }
     }
 
     /// The kernel has dropped its pages; true when that was the last time it was told to.
@@ -222,6 +259,13 @@ impl FileState {
         if self.writers > 0 && pages {
             let (first, last) = self.pages.touched.unwrap_or((from, to));
             self.pages.touched = Some((first.min(from), last.max(to)));
+        }
+    }
+
+    /// A read is answered.
+    pub(super) fn pages_read(&mut self, now: Instant) {
+        if let Some(PutOff { since, until }) = &mut self.pages.put_off {
+            *until = (*until).min(now + now.since(*since).min(COPY_AWAITED));
         }
     }
 

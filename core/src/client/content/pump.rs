@@ -61,6 +61,7 @@ impl Client {
         if self.end_overdue(ino) {
             want = self.run_queue(ino);
         }
+        self.invalidate_when_due(ino);
         self.drive_recall(ino);
         let held_up = self.file(ino).back.after_reads;
         if self.start_write_back(ino) {

@@ -249,6 +249,7 @@ impl Client {
         let now = self.now.mono;
         let file = self.file(reading.ino);
         file.reads -= 1;
+        file.pages_read(now);
         let same = file
             .lease
             .held

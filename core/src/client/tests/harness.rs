@@ -40,6 +40,8 @@ pub(super) struct Net {
     pub locks_lost: Vec<(usize, Ino)>,
     /// What a mount's kernel has to save when it is told to drop its pages.
     pub unsaved: Option<(usize, Call)>,
+    /// When any kernel was told to drop its pages.
+    pub invalidations: Vec<Instant>,
     pub now: Instant,
     events: BTreeMap<(Instant, u64), Event>,
     asked: BTreeMap<u64, (usize, MessageId)>,
@@ -62,6 +64,7 @@ impl Net {
             gone: Vec::new(),
             locks_lost: Vec::new(),
             unsaved: None,
+            invalidations: Vec::new(),
             now: Instant(1_000_000_000),
             events: BTreeMap::new(),
             asked: BTreeMap::new(),
@@ -166,6 +169,7 @@ impl Net {
                     }
                 }
                 Output::Invalidate { ino } => {
+                    self.invalidations.push(self.now);
                     if let Some((_, call)) = self.unsaved.take_if(|(of, _)| *of == client) {
                         self.calls += 1;
                         let id = CallId(self.calls);

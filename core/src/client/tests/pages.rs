@@ -6,10 +6,12 @@ use super::content::{BOTH, create, open, read, sync, write};
 use super::harness::Net;
 use super::names::attr;
 use crate::attr::SetAttr;
+use crate::client::port::Input;
 use crate::error::FsError;
+use crate::ids::NodeId;
 use crate::limits::LEASE_TERM;
 use crate::place::Ino;
-use crate::request::LeaseKind;
+use crate::request::{LeaseKind, Recall, RecallKind};
 use crate::vfs::{Call, Handle, OpenFlags, Outcome, Reply, SeekWhat};
 
 fn close(net: &mut Net, client: usize, ino: Ino, handle: Handle) {
@@ -234,4 +236,38 @@ fn a_hole_that_a_writer_has_mapped_is_not_said_to_be_one() {
     let found = net.call(0, seek(SeekWhat::Data));
     assert_eq!(found, Ok(Reply::Offset(8 << 20)));
     assert_eq!(net.call(0, seek(SeekWhat::Hole)), Ok(Reply::Offset(0)));
+}
+
+/// Behind a slow line one read(2) of SQLite took 3 s: its page was taken away dozens of times before it could copy it.
+#[test]
+fn a_recall_leaves_a_reader_the_time_to_copy_its_page() {
+    let mut net = Net::new(1, 20);
+    let (ino, handle) = create(&mut net, 0);
+    write(&mut net, 0, (ino, handle), 0, &[7; 8192]);
+    sync(&mut net, 0, ino);
+    let id = net.start(
+        0,
+        Call::Read {
+            ino,
+            handle,
+            offset: 0,
+            size: 4096,
+        },
+    );
+    let session = net.clients[0].session.live().expect("it is open").id;
+    let recall = Recall {
+        want: RecallKind::Release,
+        ..net.cluster.flush(session, ino, 0)
+    };
+    net.input(
+        0,
+        Input::Recall {
+            node: NodeId(1),
+            recall,
+        },
+    );
+    assert!(net.run_until(LEASE_TERM, |net| net.outcomes.contains_key(&(0, id))));
+    assert_eq!(net.invalidations, []);
+    net.pass(core::time::Duration::from_millis(5));
+    assert_eq!(net.invalidations.len(), 1);
 }

@@ -6,22 +6,36 @@
 //!
 //! ```text
 //!  begins ─▶ waits for `before` ──each asserts──▶ nobody is left: serves at once
-//!                 └────────── a lease term ─────▶ serves; fences first what was nobody's assertion
+//!                 └──── their terms run out ────▶ serves; fences first what was nobody's assertion
 //! ```
 
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use super::Leader;
 use super::leases::{Leases, was_refused};
 use crate::ids::{Fence, SessionId};
-use crate::limits::LEASE_TERM;
+use crate::limits::{ASSERTION_GRACE, LEASE_TERM, RAFT_ELECTION_MAX};
 use crate::place::Ino;
+use crate::planted;
 use crate::region::command::Applied;
 use crate::region::fences;
 use crate::region::inode;
 use crate::region::kv::{KvError, KvRead};
 use crate::request::{Assertion, Hold, Leadership, LeaseSerial, Renewed};
 use crate::time::Now;
+
+/// How long a leader waits for sessions that say nothing. Their terms have been running out while nobody led. After more
+/// than an election or two, mounts that live may have lost touch: they get a whole term to save what they have not written.
+pub(super) fn wait_after(vacancy: Duration) -> Duration {
+    if planted!("grace_is_enough") {
+        return ASSERTION_GRACE;
+    }
+    if vacancy > RAFT_ELECTION_MAX * 2 || planted!("term_counted_from_election") {
+        return LEASE_TERM;
+    }
+    LEASE_TERM.saturating_sub(vacancy).max(ASSERTION_GRACE)
+}
 
 impl Leases {
     /// Whether a session may hold leases that this leader has yet to hear of.
@@ -171,5 +185,18 @@ impl Leader {
             self.run_again(ticket);
         }
         self.go_ahead(now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn vacancy_and_wait_together_are_a_lease_term() {
+        for vacancy in (0..5_000).map(Duration::from_millis) {
+            assert!(vacancy + wait_after(vacancy) >= LEASE_TERM, "{vacancy:?}");
+        }
+        assert_eq!(wait_after(RAFT_ELECTION_MAX), ASSERTION_GRACE);
     }
 }

@@ -77,6 +77,7 @@ impl Leases {
     pub(super) fn new(
         now: Instant,
         term: u64,
+        wait: Duration,
         admitted: BTreeSet<SessionId>,
         sure_from: Fence,
     ) -> Self {
@@ -86,7 +87,7 @@ impl Leases {
         } else {
             admitted.clone()
         };
-        let inherited_until = (!before.is_empty()).then(|| now + LEASE_TERM);
+        let inherited_until = (!before.is_empty()).then(|| now + wait);
         Self {
             table: LeaseTable::new(term),
             before,
@@ -590,7 +591,7 @@ mod tests {
     #[test]
     fn a_takeover_that_failed_is_due_again_later() {
         let (ino, dead) = (Ino::new(Place(5), 1), SessionId(1));
-        let mut leases = Leases::new(Instant(0), 1, BTreeSet::new(), Fence(0));
+        let mut leases = Leases::new(Instant(0), 1, LEASE_TERM, BTreeSet::new(), Fence(0));
         leases.table.alive(dead, Instant(100));
         leases.table.try_take(ino, dead, LeaseKind::Exclusive);
         leases.table.wait(ino, SessionId(2), LeaseKind::Shared, 1);

@@ -32,6 +32,7 @@ mod views;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::time::Duration;
 
 use crate::ids::{GroupId, Renewal, SessionId};
 use crate::place::Places;
@@ -56,6 +57,8 @@ pub struct Config {
     pub group: GroupId,
     /// The term it leads in: higher than that of any leader before it.
     pub term: u64,
+    /// For so long before it began no earlier leader was confirmed by a majority; zero when that is not known.
+    pub vacancy: Duration,
     /// Requests it takes on at a time; more are refused as unavailable.
     pub requests_max: usize,
 }
@@ -144,6 +147,7 @@ impl Leader {
             leases: leases::Leases::new(
                 now.mono,
                 config.term,
+                inherit::wait_after(config.vacancy),
                 read_admitted(state)?,
                 fences::sure_from(state)?,
             ),

@@ -60,6 +60,7 @@ fn lead(state: &MemKv) -> Leader {
     let config = Config {
         group: GroupId(1),
         term: 1,
+        vacancy: Duration::ZERO,
         requests_max: 99,
     };
     Leader::new(config, 1, now(0), state).expect("memory")

@@ -14,7 +14,7 @@ use openraft::OptionalSend;
 use openraft::errors::RPCError;
 use openraft_rt::{AsyncRuntime, Instant as _, Select3};
 use parking_lot::Mutex;
-use polyfs_core::limits::{EXTENT_PAYLOAD_BYTES_MIN, RAFT_ELECTION_MIN, REQUEST_DEADLINE};
+use polyfs_core::limits::{ANSWER_REACH, EXTENT_PAYLOAD_BYTES_MIN, REQUEST_DEADLINE};
 use polyfs_core::planted;
 
 use super::backlog::{Append, Backlog};
@@ -28,6 +28,7 @@ use crate::raft::followers::{Electorate, Followers, PipeId, REST};
 use crate::raft::log_driver::SharedLog;
 use crate::raft::state::GroupState;
 use crate::raft::types::{LogId, Vote, entry_bytes};
+use crate::raft::vacancy::Vacancy;
 use crate::runtime::Runtime;
 use crate::wire::{AppendHead, Ends, Message, Refused};
 
@@ -85,12 +86,6 @@ impl Drop for Line {
     }
 }
 
-/// An answer tells who leads for so long after its request: what a follower stands by its leader, less something for clocks
-/// that drift. openraft
-/// takes an answer for one to everything of the same end, also to what was asked since without entries, and lets reads go
-/// by that: a later answer could be of a follower that has elected somebody else before the read.
-const ANSWER_COUNTS: Duration = RAFT_ELECTION_MIN.saturating_sub(Duration::from_millis(100));
-
 /// Appends under way: requests go out as they come, results come back in the same order.
 pub(super) struct Pipe<R: Runtime, S> {
     line: Line,
@@ -100,6 +95,7 @@ pub(super) struct Pipe<R: Runtime, S> {
     state: GroupState<R>,
     id: PipeId,
     followers: Arc<Mutex<Followers>>,
+    vacancy: Arc<Vacancy>,
     input: Option<S>,
     /// While requests wait for company, unasked for.
     resting: Option<Rest<<R::Async as AsyncRuntime>::Instant>>,
@@ -129,13 +125,21 @@ impl<I: PartialOrd> Asks<I> {
         }
     }
 
-    /// An answer matches this far, to what was sent then: whether it is taken for one to a request that was made since.
-    fn answered(&mut self, matching: Option<LogId>, sent: I) -> bool {
-        let mut since = false;
-        while let Some((_, made)) = self.0.pop_front_if(|(end, _)| *end <= matching) {
-            since |= made > sent && !planted!("late_answers_count");
+    /// An answer matches this far, and confirms the leader up to `reach`: whether openraft may hear it. That takes it for one to
+    /// everything of the same end, also to what was asked since, and lets reads and leases go by that. If it may not, the answer to
+    /// the later request will say as much.
+    fn answered(&mut self, matching: Option<LogId>, reach: I) -> bool {
+        let covered = self
+            .0
+            .iter()
+            .take_while(|(end, _)| *end <= matching)
+            .count();
+        let is_old = self.0.range(..covered).any(|(_, made)| *made > reach);
+        if is_old && !planted!("late_answers_count") {
+            return false;
         }
-        since
+        self.0.drain(..covered);
+        true
     }
 }
 
@@ -170,6 +174,7 @@ where
             state: network.state.clone(),
             id: network.followed(),
             followers: Arc::clone(&network.followers),
+            vacancy: Arc::clone(&network.vacancy),
             input: Some(input),
             resting: None,
             backlog: Backlog::new(network.backlogs.clone()),
@@ -289,16 +294,18 @@ where
         let sent = self.sent.pop_front().ok_or("an answer to nothing")?;
         if result.is_ok() {
             let took = <R::Async as AsyncRuntime>::Instant::now() - sent;
-            let asked_since = self.asks.answered(result.ok().flatten(), sent);
-            if asked_since && took > ANSWER_COUNTS {
-                return Err("an answer came too late to tell who leads");
-            }
             let now = self.log.runtime().now().mono;
             let mut followers = self.followers.lock();
             followers.answered(self.id, now, took);
             if let Ok(Some(matching)) = result {
                 let to = self.line.ends.to;
                 followers.acknowledged.note(to, self.vote, matching);
+            }
+            if !self
+                .asks
+                .answered(result.ok().flatten(), sent + ANSWER_REACH)
+            {
+                return Ok(());
             }
         }
         self.ended = result.is_err();
@@ -406,11 +413,12 @@ where
         {
             self.told = Some((request.leader_commit, now));
         }
+        let mono = self.log.runtime().now().mono;
+        self.vacancy.speaks(self.vote.leader_id.term, mono);
         self.line
             .send(head, payload)
             .map_err(|_| "the connection does not take more")?;
         if let Some(last) = request.entries.last() {
-            let mono = self.log.runtime().now().mono;
             let applied = self.state.applied_index();
             let mut followers = self.followers.lock();
             followers.sent(last.log_id.index(), applied, mono);
@@ -442,15 +450,16 @@ mod tests {
     fn an_answer_is_taken_for_one_to_what_was_asked_since() {
         let end = |index| Some(log_id(1, index));
         let mut asks = Asks(VecDeque::new());
-        assert!(!asks.answered(end(3), 1), "nothing was asked");
+        assert!(asks.answered(end(3), 1), "nothing was asked");
         asks.asked(end(4), 10);
-        assert!(!asks.answered(end(3), 20), "it does not reach so far");
-        assert!(!asks.answered(end(4), 20), "it was sent after that");
+        assert!(asks.answered(end(3), 20), "it does not reach so far");
+        assert!(asks.answered(end(4), 20), "it was sent after that");
         asks.asked(end(5), 30);
         asks.asked(end(5), 40);
         asks.asked(end(6), 50);
-        assert!(asks.answered(end(5), 35), "the second came since");
-        assert!(!asks.answered(end(5), 35), "once");
-        assert!(asks.answered(end(9), 35), "so did the third");
+        assert!(!asks.answered(end(5), 35), "the second came since");
+        assert!(!asks.answered(end(5), 36), "and still waits");
+        assert!(asks.answered(end(5), 40), "its own answer");
+        assert!(!asks.answered(end(9), 35), "so did the third");
     }
 }

@@ -1,6 +1,6 @@
 //! Whatever happens to one node of a cluster that is otherwise well, no call takes more than 3 s.
 //!
-//! Owns which faults count as that. A mount that goes with its node is a second fault: its leases have to run out (P8).
+//! Owns which faults count as that. A mount in that node goes with it: the calls of all others are judged.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,6 +8,7 @@ use std::time::Duration;
 use polyfs_core::limits::{LEASE_TERM, SESSION_TERM};
 
 use crate::cluster::faults::Scope;
+use crate::cluster::programs::INSIDE;
 use crate::cluster::{Course, Fault, atlas};
 
 const GAP_MAX: Duration = Duration::from_secs(3);
@@ -28,13 +29,11 @@ impl Fault {
 impl Course {
     /// Whether a fault that begins now, with none beside it, is bound so.
     pub(in crate::cluster) fn is_of_one_node(&self, fault: Fault, node: usize) -> bool {
-        let is_of_one =
-            |fault: Fault, node| fault.is_of_one_machine() && self.plan.mount_inside != Some(node);
         let has_left_nothing = self.shared.story.faults().iter().all(|earlier| {
             let is_long_over = |to| to + SESSION_TERM + LEASE_TERM < self.world.now();
-            is_of_one(earlier.fault, earlier.node) || earlier.to.is_some_and(is_long_over)
+            earlier.fault.is_of_one_machine() || earlier.to.is_some_and(is_long_over)
         });
-        is_of_one(fault, node)
+        fault.is_of_one_machine()
             && has_left_nothing
             && self.plan.latency <= LATENCY_MAX
             && atlas::keep_majorities(&BTreeSet::from([node]), &self.shared)
@@ -44,8 +43,10 @@ impl Course {
     pub(in crate::cluster) async fn judge_gap(&self, from: Duration) {
         let during = from.saturating_sub(GAP_MAX)..self.world.now() + AFTER;
         self.world.sleep(GAP_MAX + AFTER).await;
-        let calls = self.shared.notes.times().into_values();
-        let calls = calls.filter(|(made, answered)| {
+        let (notes, history) = (&self.shared.notes, self.shared.notes.history());
+        let mut calls = notes.times();
+        calls.retain(|call, _| notes.seat_of(history.events()[*call].client) != INSIDE);
+        let calls = calls.into_values().filter(|(made, answered)| {
             during.contains(made) && answered.is_none_or(|at| at > from)
         });
         let took =

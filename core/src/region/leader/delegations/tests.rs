@@ -74,6 +74,7 @@ fn lead(state: &MemKv, term: u64) -> Leader {
     let config = Config {
         group: GroupId(1),
         term,
+        vacancy: Duration::ZERO,
         requests_max: 99,
     };
     Leader::new(config, 1, Now::default(), state).expect("memory")

@@ -1,0 +1,111 @@
+//! For how long a group was without a leader before this one: so much of the leases of earlier leaders has run out (P8).
+//!
+//! Owns when this replica last had to do with any leader, and what its voters say of that. Whoever confirmed a lease did so with a
+//! majority, and one of that majority has voted for this leader. Only spans travel, never times of day.
+//! (docs/decisions/2026-12-25-leases-run-out-during-elections.md)
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use polyfs_core::limits::ANSWER_REACH;
+use polyfs_core::planted;
+use polyfs_core::time::Instant;
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct Vacancy(Mutex<Known>);
+
+#[derive(Debug)]
+struct Known {
+    /// What was before, this process can't know.
+    opened: Instant,
+    /// When a leader spoke last: to this replica, or this replica as one.
+    contact: Option<Instant>,
+    /// The latest term in which it has spoken as the leader.
+    led: u64,
+    /// Of its latest candidacy: the term, and since when neither it nor any of its voters had to do with a leader.
+    candidacy: Option<(u64, Instant)>,
+}
+
+impl Vacancy {
+    pub(super) fn new(opened: Instant) -> Self {
+        Self(Mutex::new(Known {
+            opened,
+            contact: None,
+            led: 0,
+            candidacy: None,
+        }))
+    }
+
+    /// Something has come from a leader, and consensus has yet to see it.
+    pub(super) fn heard(&self, now: Instant) {
+        let mut known = self.0.lock();
+        known.contact = known.contact.max(Some(now));
+    }
+
+    /// This replica is about to send something as the leader of a term.
+    pub(super) fn speaks(&self, term: u64, now: Instant) {
+        let mut known = self.0.lock();
+        known.contact = known.contact.max(Some(now));
+        known.led = known.led.max(term);
+    }
+
+    /// What it tells a candidate, once its vote is given. Nothing after a start: mounts have yet to find this node again.
+    pub(super) fn silence(&self, now: Instant) -> Duration {
+        now.since(self.0.lock().contact.unwrap_or(now))
+    }
+
+    /// A vote for this replica has come, and consensus has yet to count it. Those after the victory were not needed.
+    pub(super) fn granted(&self, term: u64, silence: Duration, now: Instant) {
+        let mut known = self.0.lock();
+        if term > known.led {
+            let own = known.contact.unwrap_or(known.opened);
+            let since = if planted!("voters_silence_ignored") {
+                own
+            } else {
+                own.max(now - silence)
+            };
+            known.candidacy = known.candidacy.max(Some((term, since)));
+        }
+    }
+
+    /// For so long at least no leader before that of `term` has been confirmed. Zero for one that needed no votes.
+    pub(super) fn before(&self, term: u64, now: Instant) -> Duration {
+        let won = self.0.lock().candidacy.filter(|(of, _)| *of == term);
+        won.map_or(Duration::ZERO, |(_, since)| now.since(since + ANSWER_REACH))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn at(seconds: u32) -> Instant {
+        Instant::default() + SECOND * seconds
+    }
+
+    #[test]
+    fn the_vacancy_begins_with_the_last_contact_of_any_voter() {
+        let vacancy = Vacancy::new(at(0));
+        vacancy.heard(at(2));
+        for (silence, vacant) in [(9, 8), (3, 3), (5, 3)] {
+            vacancy.granted(7, SECOND * silence, at(10));
+            assert_eq!(vacancy.before(7, at(10)), SECOND * vacant - ANSWER_REACH);
+        }
+        vacancy.speaks(7, at(10));
+        vacancy.granted(7, Duration::ZERO, at(11));
+        assert_eq!(vacancy.before(7, at(11)), SECOND * 4 - ANSWER_REACH);
+        assert_eq!(vacancy.before(8, at(20)), Duration::ZERO);
+        assert_eq!(vacancy.silence(at(12)), SECOND * 2, "it has led itself");
+    }
+
+    #[test]
+    fn nothing_is_claimed_of_the_time_before_a_start() {
+        let vacancy = Vacancy::new(at(5));
+        assert_eq!(vacancy.silence(at(7)), Duration::ZERO);
+        vacancy.granted(3, Duration::MAX, at(7));
+        assert_eq!(vacancy.before(3, at(7)), SECOND * 2 - ANSWER_REACH);
+    }
+}
