@@ -116,7 +116,7 @@ impl Client {
     /// A number that no client has drawn before.
     pub(crate) fn unique(&mut self) -> u64 {
         self.drawn += 1;
-        (self.drawn << 16) | (self.number as u64 + 1)
+        (u64::from(self.mount.0) << 48) | (self.drawn << 16) | (self.number as u64 + 1)
     }
 
     /// Makes a call, and notes it; `None` when nobody can tell whether it was carried out.

@@ -7,10 +7,10 @@ use std::fs::File;
 use std::io::{BufRead as _, BufReader, BufWriter, Write as _};
 use std::path::Path;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use polyfs_core::place::Ino;
 use polyfs_core::vfs::{Call, Reply};
-use polyfs_model::history::{Event, History, Kind};
+use polyfs_model::history::{Event, History};
 use serde::{Deserialize, Serialize};
 
 use crate::log::{Noted, Timing};
@@ -53,6 +53,12 @@ pub(crate) fn read(path: &Path) -> Result<(History, Ino)> {
     for (number, line) in BufReader::new(file).lines().enumerate() {
         let line: Line =
             serde_json::from_str(&line?).with_context(|| format!("line {}", number + 1))?;
+        let Event { invoked, ended, .. } = &line.event;
+        ensure!(
+            ended.as_ref().is_none_or(|(at, _)| invoked < at),
+            "line {}: a call ends before it was made",
+            number + 1
+        );
         events.push(line.event);
     }
     let root = events.iter().find_map(|event| match &event.call {
@@ -66,38 +72,29 @@ pub(crate) fn read(path: &Path) -> Result<(History, Ino)> {
 }
 
 /// Two operations for each call: its invocation, and how it ended (`:ok`, `:fail`, or `:info` when nobody knows).
+/// After an `:info` a client goes on as another process, as Jepsen's do.
 fn edn(noted: &Noted) -> String {
     let mut operations = Vec::new();
+    let clients = noted.timings.iter().map(|timing| timing.client + 1);
+    let mut processes: Vec<usize> = (0..clients.max().unwrap_or(0)).collect();
     let events = noted.history.events().iter().zip(&noted.timings);
-    for (event, timing) in
-        events.filter(|(event, _)| matches!(event.kind, Kind::Call | Kind::Named))
-    {
+    for (event, timing) in events.filter(|(_, timing)| timing.invoked > 0) {
         let (f, asked, answered) = told(event);
-        operations.push((
-            event.invoked,
-            timing.client,
-            timing.invoked,
-            "invoke",
-            f,
-            asked,
-        ));
-        let (step, how) = match &event.ended {
-            Some((step, Ok(_))) => (*step, "ok"),
-            Some((step, Err(_))) => (*step, "fail"),
-            None => (u64::MAX, "info"),
+        let process = processes[timing.client];
+        operations.push((timing.invoked, process, "invoke", f, asked));
+        let how = match &event.ended {
+            Some((_, Ok(_))) => "ok",
+            Some((_, Err(_))) => "fail",
+            None => {
+                processes[timing.client] += processes.len();
+                "info"
+            }
         };
-        operations.push((
-            step,
-            timing.client,
-            timing.returned.unwrap_or(u64::MAX >> 1),
-            how,
-            f,
-            answered,
-        ));
+        operations.extend(timing.returned.map(|at| (at, process, how, f, answered)));
     }
-    operations.sort_by_key(|(step, _, time, ..)| (*step, *time));
+    operations.sort_by_key(|(time, ..)| *time);
     let mut text = String::new();
-    for (index, (_, process, time, how, f, value)) in operations.iter().enumerate() {
+    for (index, (time, process, how, f, value)) in operations.iter().enumerate() {
         let _written = writeln!(
             text,
             "{{:index {index} :time {time} :type :{how} :process {process} :f :{f} :value {value}}}"
@@ -106,7 +103,7 @@ fn edn(noted: &Noted) -> String {
     text
 }
 
-/// A number where eight bytes make one, else the bytes' length and checksum-free beginning: other checkers compare values.
+/// A number where eight bytes make one, else hexadecimal text: other checkers compare values.
 fn value(bytes: &[u8]) -> String {
     match <[u8; 8]>::try_from(bytes) {
         Ok(number) => u64::from_le_bytes(number).to_string(),
@@ -210,5 +207,35 @@ pub(crate) fn told(event: &Event) -> (&'static str, String, String) {
         Call::Open { ino, .. } => same("open", ino.0.to_string()),
         Call::Release { ino, .. } => same("close", ino.0.to_string()),
         _ => same("other", "nil".into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use polyfs_model::history::ClientId;
+
+    use super::*;
+
+    #[test]
+    fn after_an_unknown_end_a_client_is_another_process() {
+        let mut noted = Noted::default();
+        for invoked in [1, 3] {
+            noted.history.invoke(ClientId(1), Call::StatFs);
+            noted.timings.push(Timing {
+                invoked,
+                returned: Some(invoked + 1),
+                ..Timing::default()
+            });
+        }
+        let text = edn(&noted);
+        let lines: Vec<&str> = text.lines().collect();
+        assert!(
+            lines[1].contains(":time 2 :type :info :process 0"),
+            "{text}"
+        );
+        assert!(
+            lines[2].contains(":time 3 :type :invoke :process 1"),
+            "{text}"
+        );
     }
 }

@@ -148,11 +148,14 @@ impl Log {
         self.noted.lock().history.lost(mount, ino);
     }
 
-    /// A mount was killed: what it had not saved may be gone, and its locks will be.
+    /// A mount was killed: its locks will be free.
     pub(crate) fn died(&self, mount: ClientId) {
-        let mut noted = self.noted.lock();
-        noted.history.died(mount);
-        noted.history.locks_gone(mount);
+        self.noted.lock().history.locks_gone(mount);
+    }
+
+    /// What a dead mount had not synced may be gone: the content of those files is not judged any more.
+    pub(crate) fn lost_unsynced(&self, mount: ClientId) {
+        self.noted.lock().history.died(mount);
     }
 
     /// Something was done to the cluster from then until now.

@@ -46,7 +46,7 @@ struct Arguments {
 enum Command {
     /// Run workloads under faults; exit code 1 if anything is wrong
     Run(Box<Run>),
-    /// Judge a history that `run` has written
+    /// Look for an order of the calls in a history that `run` has written; no other rule is judged
     Judge {
         /// history.jsonl
         history: PathBuf,

@@ -69,11 +69,12 @@ fn latencies(noted: &Noted) -> Chart {
 }
 
 fn throughput(noted: &Noted) -> Chart {
-    let mut chart = Chart::new("calls per second");
+    let mut chart = Chart::new("calls or transactions per second");
     shade(&mut chart, noted);
     let mut seconds = BTreeMap::new();
     let ended = noted.timings.iter().filter(|timing| timing.errno.is_none());
-    for returned in ended.filter_map(|timing| timing.returned) {
+    let promised = noted.promises.iter().map(|(at, _)| *at);
+    for returned in ended.filter_map(|timing| timing.returned).chain(promised) {
         *seconds.entry(at(returned).as_secs()).or_insert(0_u32) += 1;
     }
     let last = seconds.keys().last().copied().unwrap_or_default();

@@ -93,6 +93,10 @@ impl Seat {
     pub(crate) fn vacate(&self) {
         self.leave.store(true, Ordering::Release);
         if let Some(dead) = self.mounted.write().take() {
+            // With O_DIRECT a write is committed when it returns (P9).
+            if self.cache == Cache::Used {
+                self.log.lost_unsynced(dead);
+            }
             self.log.died(dead);
         }
     }

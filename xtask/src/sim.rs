@@ -59,7 +59,7 @@ fn cores() -> usize {
 }
 
 impl Arguments {
-    /// Many seeds, with the assertions and overflow checks that a release build lacks.
+    /// Many seeds, with the assertions and overflow checks that a release build lacks. Sequences do without: they would take hours.
     pub(crate) fn many(floor: Floor, depth: Option<u8>, seeds: Range<u64>) -> Self {
         Self {
             floor,
@@ -68,7 +68,7 @@ impl Arguments {
             seed: None,
             seeds,
             jobs: cores(),
-            release: false,
+            release: floor == Floor::Sequence,
             fail_fast: false,
             explain: false,
             out: None,

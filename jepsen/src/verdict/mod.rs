@@ -4,6 +4,7 @@
 
 pub(crate) mod alarms;
 pub(crate) mod counter;
+mod excerpt;
 pub(crate) mod gaps;
 pub(crate) mod listing;
 
@@ -86,7 +87,7 @@ fn judge(start: &Tree, part: &History) -> Option<Anomaly> {
             format!("no order of the calls goes beyond {longest} events")
         }
     };
-    let small = smallest::of(start, part);
+    let small = excerpt::of(start, &smallest::of(start, part));
     let stuck = match linearize::check(start, &small) {
         Verdict::Violated { stuck, .. } => stuck
             .into_iter()
