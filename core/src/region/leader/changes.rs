@@ -120,7 +120,7 @@ impl Leader {
 
     pub(super) fn changes_timeout(&self) -> Option<Instant> {
         let inherits = self.changes.0.values().any(|change| change.inherits);
-        let inherited = self.leases.inherited_until.filter(|_| inherits);
+        let inherited = self.leases.inherited_until().filter(|_| inherits);
         [inherited, self.views.timeout()]
             .into_iter()
             .flatten()

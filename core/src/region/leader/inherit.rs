@@ -9,6 +9,7 @@
 //!                 └──── their terms run out ────▶ serves; fences first what was nobody's assertion
 //! ```
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -23,11 +24,11 @@ use crate::region::fences;
 use crate::region::inode;
 use crate::region::kv::{KvError, KvRead};
 use crate::request::{Assertion, Hold, Leadership, LeaseSerial, Renewed};
-use crate::time::Now;
+use crate::time::{Instant, Now};
 
 /// How long a leader waits for sessions that say nothing. Their terms have been running out while nobody led. After more
 /// than an election or two, mounts that live may have lost touch: they get a whole term to save what they have not written.
-pub(super) fn wait_after(vacancy: Duration) -> Duration {
+fn wait_after(vacancy: Duration) -> Duration {
     if planted!("grace_is_enough") {
         return ASSERTION_GRACE;
     }
@@ -37,20 +38,58 @@ pub(super) fn wait_after(vacancy: Duration) -> Duration {
     LEASE_TERM.saturating_sub(vacancy).max(ASSERTION_GRACE)
 }
 
+/// A leader's wait for those who were there before it.
+#[derive(Debug)]
+pub(super) struct Wait {
+    began: Instant,
+    vacancy: Duration,
+    /// Who has been heard of lives, and may have bytes to save: it has a whole term to assert, however slow its way is.
+    heard: BTreeSet<SessionId>,
+}
+
+impl Wait {
+    pub(super) const fn new(began: Instant, vacancy: Duration) -> Self {
+        Self {
+            began,
+            vacancy,
+            heard: BTreeSet::new(),
+        }
+    }
+
+    /// Something of a session has arrived.
+    pub(super) fn hear(&mut self, session: SessionId) {
+        self.heard.insert(session);
+    }
+}
+
 impl Leases {
+    /// When the wait ends, as things stand; none once it has.
+    pub(super) fn inherited_until(&self) -> Option<Instant> {
+        let wait = self.wait.as_ref()?;
+        let all_silent = wait.heard.is_disjoint(&self.before);
+        Some(
+            wait.began
+                + if all_silent {
+                    wait_after(wait.vacancy)
+                } else {
+                    LEASE_TERM
+                },
+        )
+    }
+
     /// Whether a session may hold leases that this leader has yet to hear of.
     pub(super) fn awaits(&self, session: SessionId) -> bool {
-        self.inherited_until.is_some() && self.before.contains(&session)
+        self.wait.is_some() && self.before.contains(&session)
     }
 
     /// Whether anybody may still show what an earlier leader let it see. Whoever asserts has forgotten all of that.
     pub(super) fn views_inherited(&self) -> bool {
-        self.inherited_until.is_some() && !self.before.is_empty()
+        self.wait.is_some() && !self.before.is_empty()
     }
 
     /// Whether somebody other than `session` may still hold a lease that an earlier leader gave.
     pub(super) fn inherited(&self, session: SessionId) -> bool {
-        self.inherited_until.is_some() && self.others_before(session)
+        self.wait.is_some() && self.others_before(session)
     }
 
     fn others_before(&self, session: SessionId) -> bool {
@@ -141,7 +180,7 @@ impl Leader {
     ) -> Result<(), KvError> {
         let in_time = self
             .leases
-            .inherited_until
+            .inherited_until()
             .is_some_and(|until| now.mono < until);
         if !in_time || !self.leases.before.contains(&session) {
             return Ok(());

@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::time::Duration;
 
+use super::inherit::Wait;
 use super::lease::{LeaseTable, RecallOut, Ticket};
 use super::port::{Asker, Output};
 use super::queries::Query;
@@ -41,8 +42,8 @@ pub(super) struct Leases {
     pub(super) admitted: BTreeSet<SessionId>,
     /// Sessions whose admission is proposed, and the queries that wait for it.
     admitting: BTreeMap<SessionId, Vec<Query>>,
-    /// Until then leases given by an earlier leader may still be in use; none from then on.
-    pub(super) inherited_until: Option<Instant>,
+    /// While there is one, leases given by an earlier leader may still be in use.
+    pub(super) wait: Option<Wait>,
     /// Sessions that were there before this leader and have not asserted to it: they may hold leases that it does not
     /// know of.
     pub(super) before: BTreeSet<SessionId>,
@@ -77,7 +78,7 @@ impl Leases {
     pub(super) fn new(
         now: Instant,
         term: u64,
-        wait: Duration,
+        vacancy: Duration,
         admitted: BTreeSet<SessionId>,
         sure_from: Fence,
     ) -> Self {
@@ -87,7 +88,7 @@ impl Leases {
         } else {
             admitted.clone()
         };
-        let inherited_until = (!before.is_empty()).then(|| now + wait);
+        let wait = (!before.is_empty()).then(|| Wait::new(now, vacancy));
         Self {
             table: LeaseTable::new(term),
             before,
@@ -98,7 +99,7 @@ impl Leases {
             term,
             admitted,
             admitting: BTreeMap::new(),
-            inherited_until,
+            wait,
             waiting: BTreeMap::new(),
             inheriting: BTreeSet::new(),
             next_ticket: 0,
@@ -111,7 +112,9 @@ impl Leases {
     }
 
     pub(super) fn timeout(&self) -> Option<Instant> {
-        let inherited = self.inherited_until.filter(|_| !self.inheriting.is_empty());
+        let inherited = self
+            .inherited_until()
+            .filter(|_| !self.inheriting.is_empty());
         let overdue = self.table.next_overdue(&self.taking_over);
         let overdue = overdue.filter(|at| *at <= self.sure_until());
         let again = self.abandoned.difference(&self.taking_over).next();
@@ -494,10 +497,10 @@ impl Leader {
     pub(super) fn take_over_the_dead(&mut self, now: Now) {
         if self
             .leases
-            .inherited_until
+            .inherited_until()
             .is_some_and(|until| until <= now.mono)
         {
-            self.leases.inherited_until = None;
+            self.leases.wait = None;
             self.all_wait_again(now);
         }
         if now.mono < self.leases.takeovers_at {

@@ -147,7 +147,7 @@ impl Leader {
             leases: leases::Leases::new(
                 now.mono,
                 config.term,
-                inherit::wait_after(config.vacancy),
+                config.vacancy,
                 read_admitted(state)?,
                 fences::sure_from(state)?,
             ),
@@ -343,6 +343,9 @@ impl Leader {
         // The cluster itself renews nothing: whoever says so must not shut it out.
         if session == SessionId::CLUSTER {
             return;
+        }
+        if let Some(wait) = &mut self.leases.wait {
+            wait.hear(session);
         }
         // Which one came before the first that is heard nobody here knows: what is older may be much older.
         let oldest = if planted!("old_renewals_welcome") {

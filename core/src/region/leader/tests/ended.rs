@@ -124,3 +124,39 @@ fn a_session_that_was_heard_ends_when_it_is_shut_out_and_leaves_no_doubt() {
         .fence;
     assert_eq!(fence, Fence(1), "nobody was shut out again");
 }
+
+/// P8: the term of a silent mount has run out during the election. One that is heard of may only be slow to assert.
+#[test]
+fn after_an_election_a_silent_holder_is_shut_out_sooner_than_a_slow_one() {
+    for (is_heard, until) in [(false, 1000), (true, 2000)] {
+        let (mut state, file) = with_file();
+        let (holder, other) = (SessionId(5), SessionId(6));
+        let open = |session| open_by(session, file, LeaseKind::Exclusive);
+        let mut first = lead(&state);
+        driven(&mut first, &mut state, 0, open(holder));
+        let config = Config {
+            term: 2,
+            vacancy: Duration::from_millis(1400),
+            ..first.config
+        };
+        let mut next = Leader::new(config, 1, now(0), &state).expect("memory");
+        let mut grants = |at, input| {
+            let wants = driven(&mut next, &mut state, at, input);
+            wants.iter().any(|want| granted_serial(want).is_some())
+        };
+        assert!(!grants(1, open(other)));
+        if is_heard {
+            grants(
+                900,
+                Input::Renew {
+                    asker: Asker(2),
+                    session: holder,
+                    renewal: Renewal(1),
+                    assertion: None,
+                },
+            );
+        }
+        assert!(!grants(until - 1, Input::Tick));
+        assert!(grants(until, Input::Tick));
+    }
+}
