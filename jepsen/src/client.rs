@@ -307,8 +307,10 @@ impl Client {
 
     /// Reads everything below a directory.
     pub(crate) fn read_back(&mut self, dir: Ino) {
-        for entry in self.list(dir) {
-            let name = entry.name;
+        // Not only what is listed: else what has vanished would not be missed.
+        let mut names = self.log.names_given(dir);
+        names.extend(self.list(dir).into_iter().map(|entry| entry.name));
+        for name in names {
             let Some(Ok(Reply::Attr(found))) = self.call(Call::Lookup { dir, name }) else {
                 continue;
             };

@@ -8,9 +8,10 @@ use std::io::{BufRead as _, BufReader, BufWriter, Write as _};
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
+use polyfs_core::limits::{CHUNK_BYTES, FILE_BYTES_MAX};
 use polyfs_core::place::Ino;
 use polyfs_core::vfs::{Call, Reply};
-use polyfs_model::history::{Event, History};
+use polyfs_model::history::{Event, History, Kind};
 use serde::{Deserialize, Serialize};
 
 use crate::log::{Noted, Timing};
@@ -53,10 +54,9 @@ pub(crate) fn read(path: &Path) -> Result<(History, Ino)> {
     for (number, line) in BufReader::new(file).lines().enumerate() {
         let line: Line =
             serde_json::from_str(&line?).with_context(|| format!("line {}", number + 1))?;
-        let Event { invoked, ended, .. } = &line.event;
         ensure!(
-            ended.as_ref().is_none_or(|(at, _)| invoked < at),
-            "line {}: a call ends before it was made",
+            is_possible(&line.event),
+            "line {}: no run makes such a call",
             number + 1
         );
         events.push(line.event);
@@ -69,6 +69,29 @@ pub(crate) fn read(path: &Path) -> Result<(History, Ino)> {
         History::of(events),
         root.context("nothing was done in the root directory")?,
     ))
+}
+
+/// The reference filesystem takes for granted what a kernel would let through.
+fn is_possible(event: &Event) -> bool {
+    let is_in_range = match event.call {
+        Call::Read { offset, size, .. } => {
+            offset <= FILE_BYTES_MAX && u64::from(size) <= CHUNK_BYTES
+        }
+        Call::Write { offset: at, .. } | Call::SetAttr { size: at, .. } => {
+            at <= Some(FILE_BYTES_MAX)
+        }
+        Call::Allocate { offset, len, .. } => offset.max(len) <= FILE_BYTES_MAX,
+        _ => true,
+    };
+    let is_of_its_kind = matches!(
+        (event.kind, &event.call),
+        (Kind::Call | Kind::Named, _) | (Kind::Lost, Call::Sync { .. })
+    );
+    let ends_later = event
+        .ended
+        .as_ref()
+        .is_none_or(|(at, _)| event.invoked < *at);
+    is_in_range && is_of_its_kind && ends_later
 }
 
 /// Two operations for each call: its invocation, and how it ended (`:ok`, `:fail`, or `:info` when nobody knows).

@@ -3,12 +3,14 @@
 //! Owns the order of things: calls are noted under one lock, before they are made and after they have ended, so what the
 //! history calls earlier was earlier. Deliberately judges nothing.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use parking_lot::Mutex;
+use polyfs_core::attr::Name;
 use polyfs_core::place::Ino;
 use polyfs_core::vfs::{Call, Outcome, Reply};
 use polyfs_model::history::{ClientId, History, Kind};
@@ -177,6 +179,25 @@ impl Log {
     /// Something was acknowledged that no call of the history tells.
     pub(crate) fn promise(&self, what: String) {
         self.noted.lock().promises.push((self.now(), what));
+    }
+
+    /// The names that anybody has tried to give in a directory.
+    pub(crate) fn names_given(&self, within: Ino) -> BTreeSet<Name> {
+        let noted = self.noted.lock();
+        let calls = noted.history.events().iter().map(|event| &event.call);
+        let names = calls.filter_map(|call| match call {
+            Call::Create { dir, name, .. } | Call::Make { dir, name, .. } if *dir == within => {
+                Some(name)
+            }
+            Call::Link {
+                to_dir, to_name, ..
+            }
+            | Call::Rename {
+                to_dir, to_name, ..
+            } if *to_dir == within => Some(to_name),
+            _ => None,
+        });
+        names.cloned().collect()
     }
 
     /// All of it, so far.

@@ -77,7 +77,7 @@ struct Run {
     #[arg(long, default_value_t = 10)]
     clients: usize,
     /// For how long
-    #[arg(long, default_value_t = 60)]
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(5..=86_400))]
     seconds: u64,
     /// Clusters at a time, if more than one workload or nemesis is asked for: they slow each other down
     #[arg(long, default_value_t = 1)]
@@ -158,8 +158,8 @@ fn all(arguments: &Run) -> Result<bool> {
         "network namespaces and mounts need root: run it with sudo"
     );
     ensure!(
-        arguments.nodes > 0 && arguments.mounts > 0 && arguments.jobs > 0,
-        "a node, a mount and a job at least"
+        arguments.nodes > 0 && arguments.mounts > 0 && arguments.clients > 0 && arguments.jobs > 0,
+        "a node, a mount, a client and a job at least"
     );
     let pairs = pairs(arguments)?;
     let built = std::env::current_exe()?.with_file_name("../release/polyfs");
@@ -174,7 +174,8 @@ fn all(arguments: &Run) -> Result<bool> {
         return one(arguments, workload, nemesis, binary);
     }
     let names = pairs.iter().map(|(of, under)| (of.name, under.name));
-    let bad = Lanes::new(names, Duration::from_secs(arguments.seconds))?.run(arguments.jobs)?;
+    let bad = Lanes::new(names, Duration::from_secs(arguments.seconds))?
+        .run(arguments.jobs.min(pairs.len()))?;
     println!("{} runs, {} not good", pairs.len(), bad.len());
     for (workload, nemesis) in &bad {
         println!("  {workload} under {nemesis}");
@@ -278,6 +279,7 @@ fn tell(outcome: &Outcome) {
 
 /// Judges a history anew.
 fn judge(path: &Path, workload: &str) -> Result<bool> {
+    ensure!(workload != "all", "a history is of one workload: name it");
     let workload = named("workload", workloads::TABLE, workload, |one: &Workload| {
         one.name
     })?[0];

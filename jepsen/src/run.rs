@@ -178,8 +178,18 @@ fn read_back(setup: &Setup, cluster: &mut Cluster, log: &Log) -> Result<Vec<Stri
 /// Faults end before a call's deadline: they show as a pause, never as an error.
 fn failed_calls(noted: &Noted) -> Vec<String> {
     let failed = noted.history.events().iter().zip(&noted.timings);
-    let failed = failed.filter(|(_, timing)| {
-        timing.errno == Some(nix::libc::EIO) || timing.errno == Some(nix::libc::ENOSPC)
+    let failed = failed.filter(|(event, timing)| {
+        let mut kills = noted
+            .faults
+            .iter()
+            .filter(|fault| fault.reach >= Reach::Mount);
+        let met_kill =
+            kills.any(|kill| timing.invoked < kill.to && timing.returned > Some(kill.from));
+        match timing.errno {
+            Some(nix::libc::EIO | nix::libc::ENOSPC) => true,
+            Some(_) => event.ended.is_none() && !met_kill,
+            None => false,
+        }
     });
     let told = failed.map(|(event, timing)| {
         let at = Duration::from_nanos(timing.invoked);

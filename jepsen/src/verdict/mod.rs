@@ -9,6 +9,8 @@ pub(crate) mod gaps;
 pub(crate) mod listing;
 
 use std::collections::BTreeMap;
+use std::sync::mpsc;
+use std::time::Duration;
 
 use polyfs_core::error::FsError;
 use polyfs_core::place::Ino;
@@ -32,26 +34,16 @@ pub(crate) struct Anomaly {
 
 /// Characters shown of an event: data is long.
 const SHOWN: usize = 300;
+const SHRINK_LIMIT: Duration = Duration::from_secs(30);
 
 /// Looks for an order of all calls that began with an empty volume.
 pub(crate) fn order(history: &History, root: Ino, order: Order) -> Vec<Anomaly> {
-    // A listing is no single moment; its own rule judges it. Where another machine moves or removes a directory, a call in it
-    // may say ESTALE instead of what a local disk says (docs/semantics.md).
-    // Of a rename that fails the kernel may have seen both names at different times: which error it chose says nothing.
-    let judged = history.only(|event| {
-        let is_stale = matches!(event.ended, Some((_, Err(FsError::Stale))));
-        let failed = matches!(event.ended, Some((_, Err(_))));
-        match event.call {
-            Call::ReadDir { .. } => false,
-            Call::Rename { .. } => !failed,
-            _ => !is_stale,
-        }
-    });
+    let judged = history.only(|event| !is_excused(event, order));
     let judged = judged.with_parts_of_unknown_ends();
-    let parts = match order {
-        Order::Whole => vec![judged],
-        Order::ByFile => judged.by_file(),
-    };
+    let parts = (order == Order::ByFile).then(|| judged.by_file());
+    let parts = parts
+        .filter(|parts| !parts.is_empty())
+        .unwrap_or_else(|| vec![judged]);
     let start = Tree::new(root, 0o755, 0, 0);
     parts
         .iter()
@@ -59,35 +51,69 @@ pub(crate) fn order(history: &History, root: Ino, order: Order) -> Vec<Anomaly> 
         .collect()
 }
 
+fn is_excused(event: &Event, order: Order) -> bool {
+    use FsError::{Exists, Invalid, IsDirectory, NotDirectory, NotEmpty, NotFound, Stale};
+    let error = event.ended.as_ref().and_then(|(_, end)| end.as_ref().err());
+    match (&event.call, error) {
+        // A listing is no single moment; its own rule judges it.
+        (Call::ReadDir { .. }, _) => true,
+        // Where another machine moves or removes a directory, a call in it may say so (docs/semantics.md).
+        (_, Some(Stale)) => order == Order::Whole,
+        // The kernel may have seen both names at different times: which of these it chose says nothing.
+        (Call::Rename { .. }, Some(error)) => [
+            NotFound,
+            Exists,
+            NotDirectory,
+            IsDirectory,
+            NotEmpty,
+            Invalid,
+        ]
+        .contains(error),
+        _ => false,
+    }
+}
+
+/// The fewest calls that show what is wrong, if they are found in time: with fewer reads a search can be far longer.
+fn shrunk(start: &Tree, wrong: &History) -> Option<History> {
+    let (start, wrong, (done, small)) = (start.clone(), wrong.clone(), mpsc::channel());
+    std::thread::spawn(move || {
+        done.send(excerpt::of(&start, &smallest::of(&start, &wrong)))
+            .is_ok()
+    });
+    small.recv_timeout(SHRINK_LIMIT).ok()
+}
+
 fn judge(start: &Tree, part: &History) -> Option<Anomaly> {
-    let title = match linearize::check(start, part) {
+    let (title, stuck, small) = match linearize::check(start, part) {
         Verdict::Linearizable => return None,
-        Verdict::TooHard { longest, stuck } => {
-            let events = part.in_order();
-            let title = format!(
-                "the search for an order gave up after {longest} of {} events",
-                events.events().len()
-            );
-            // It may be wrong or merely long: what was open there is all that can be told.
-            let open = stuck
-                .iter()
-                .map(|(at, _)| events.events()[*at].clone())
-                .collect();
-            let expected = stuck
-                .iter()
-                .enumerate()
-                .map(|(number, (_, expected))| (number, short(expected)));
-            return Some(Anomaly {
-                title,
-                events: open,
-                stuck: expected.collect(),
-            });
-        }
-        Verdict::Violated { longest, .. } => {
-            format!("no order of the calls goes beyond {longest} events")
-        }
+        // It may be wrong or merely long.
+        Verdict::TooHard { longest, stuck } => (
+            format!("the search for an order gave up after {longest} events"),
+            stuck,
+            None,
+        ),
+        Verdict::Violated { longest, stuck } => (
+            format!("no order of the calls goes beyond {longest} events"),
+            stuck,
+            shrunk(start, part),
+        ),
     };
-    let small = excerpt::of(start, &smallest::of(start, part));
+    let Some(small) = small else {
+        // What was open there is all that can be told.
+        let all = part.in_order();
+        return Some(Anomaly {
+            title,
+            events: stuck
+                .iter()
+                .map(|(at, _)| all.events()[*at].clone())
+                .collect(),
+            stuck: stuck
+                .iter()
+                .map(|(_, why)| short(why))
+                .enumerate()
+                .collect(),
+        });
+    };
     let stuck = match linearize::check(start, &small) {
         Verdict::Violated { stuck, .. } => stuck
             .into_iter()
@@ -125,4 +151,19 @@ pub(crate) fn line(event: &Event) -> String {
 
 fn short(text: &str) -> String {
     text.chars().take(SHOWN).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use polyfs_model::history::ClientId;
+
+    use super::*;
+
+    #[test]
+    fn where_nothing_is_removed_nothing_is_stale() {
+        let (mut history, ino) = (History::default(), Ino(1));
+        let asked = history.invoke(ClientId(1), Call::GetAttr { ino });
+        history.end(asked, Err(FsError::Stale));
+        assert_eq!(order(&history, ino, Order::ByFile).len(), 1);
+    }
 }
