@@ -328,6 +328,7 @@ impl Swarm {
                 continue;
             }
             if piece.end - piece.start == 1 {
+                println!("{}", why(&finished));
                 self.report(&[piece.start]);
                 continue;
             }
@@ -376,6 +377,13 @@ impl Swarm {
                 .clear();
         }
     }
+}
+
+/// The line in which a test says why its seed failed; else how its output ends.
+fn why(finished: &Finished) -> String {
+    let mut lines = finished.text.lines();
+    let said = lines.find(|line| line.contains("seed ") && line.contains(" failed: "));
+    said.map_or_else(|| finished.tail(), str::to_owned)
 }
 
 impl Finder {
