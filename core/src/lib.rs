@@ -27,6 +27,8 @@ pub mod place;
 pub mod planted;
 pub mod region;
 pub mod request;
+#[cfg(test)]
+mod seeds;
 pub mod time;
 pub mod txn;
 pub mod vfs;

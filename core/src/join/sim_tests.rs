@@ -477,14 +477,6 @@ impl World {
     }
 }
 
-fn seeds() -> Range<u64> {
-    let Ok(asked) = std::env::var("POLYFS_SEEDS") else {
-        return SEEDS;
-    };
-    let (from, to) = asked.split_once("..").expect("POLYFS_SEEDS is a..b");
-    from.parse().expect("a number")..to.parse().expect("a number")
-}
-
 /// `Err` names the law that was broken.
 fn run(seed: u64) -> Result<(), String> {
     let mut world = World::new(seed);
@@ -516,7 +508,7 @@ fn run(seed: u64) -> Result<(), String> {
 
 #[test]
 fn one_cluster_at_most_and_one_in_the_end() {
-    let failed: Vec<u64> = seeds()
+    let failed: Vec<u64> = crate::seeds::wanted(SEEDS)
         .filter(|seed| {
             let run = run(*seed);
             run.inspect_err(|broken| std::eprintln!("seed {seed} failed: {broken}"))

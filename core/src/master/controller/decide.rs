@@ -193,8 +193,7 @@ impl<'a> View<'a> {
         let lost = leader.members.iter().filter(|member| {
             placed(member).is_some_and(|placed| self.alive(placed.node))
                 && self.controller.is_lost(self.now, id, member.replica)
-                && (self.controller.ailment(id, member.replica) != Some(Ailment::Suspect)
-                    || self.can_spare(id, leader, member.replica))
+                && self.is_to_go(id, leader, member.replica)
         });
         // The leader last: whoever takes over from it should be sound.
         let lost = lost.map(|member| member.replica);
@@ -217,6 +216,15 @@ impl<'a> View<'a> {
             replica,
             version,
         }));
+    }
+
+    /// Whether it is replaced if it stays as it is.
+    fn is_to_go(&self, id: GroupId, leader: &LeaderReport, replica: ReplicaId) -> bool {
+        match self.controller.ailment(id, replica) {
+            None => false,
+            Some(Ailment::Missing) => true,
+            Some(Ailment::Suspect) => self.can_spare(id, leader, replica),
+        }
     }
 
     /// P10: whether a healthy majority of the voters is there without this replica: alive, and as far as the leader.
@@ -289,6 +297,13 @@ impl<'a> View<'a> {
             let Some(placed) = group.replicas.get(&member.replica) else {
                 continue;
             };
+            // The word to end it may be on its way already: with it the whole group would end.
+            if seats == 1
+                && self.is_to_go(id, leader, member.replica)
+                && !planted!("only_vote_for_who_goes")
+            {
+                continue;
+            }
             let is_voter = member.role == Role::Voter;
             let is_near = leader.is_near(member.matched);
             let alive = self.alive(placed.node);

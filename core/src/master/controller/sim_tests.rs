@@ -435,7 +435,7 @@ fn run(seed: u64) -> Result<usize, String> {
 #[test]
 fn every_group_grows_and_mends_itself_by_lawful_steps() {
     let (mut failed, mut grew) = (Vec::new(), false);
-    for seed in 0..150 {
+    for seed in crate::seeds::wanted(0..150) {
         match run(seed) {
             Ok(nodes) => grew |= nodes == 7,
             Err(broken) => {
@@ -451,7 +451,7 @@ fn every_group_grows_and_mends_itself_by_lawful_steps() {
 /// P1: what a node has lost and does not report is replaced, and until then counts as no copy.
 #[test]
 fn a_replica_that_its_living_node_has_lost_is_replaced_and_no_copy_meanwhile() {
-    let mut world = three(3);
+    let mut world = calm(3, 3);
     let lost = world.voters(GroupId(1)).pop_last().expect("three voters");
     world.lost.insert(lost);
     world.created.remove(&lost);
@@ -476,15 +476,14 @@ fn join(world: &mut World, node: u64) {
     });
 }
 
-/// A calm cluster of three with all its copies.
-fn three(seed: u64) -> World {
+/// A calm cluster with all its copies.
+fn calm(seed: u64, nodes: u64) -> World {
     let mut world = World::new(seed);
-    join(&mut world, 2);
-    join(&mut world, 3);
+    (2..=nodes).for_each(|node| join(&mut world, node));
     world.step = CALM;
     while world.at_goal().is_err() {
         world.step();
-        assert!(world.step < END, "three nodes, three copies");
+        assert!(world.step < END, "as many copies as nodes");
     }
     world
 }
@@ -493,7 +492,7 @@ fn three(seed: u64) -> World {
 #[test]
 fn suspect_replicas_serve_and_are_replaced_one_by_one() {
     for count in 1..=3_u64 {
-        let mut world = three(10 + count);
+        let mut world = calm(10 + count, 3);
         for node in 1..=count {
             world.poison(NodeId(node));
         }
@@ -526,7 +525,7 @@ fn suspect_replicas_serve_and_are_replaced_one_by_one() {
 /// P10: the old one votes until the new one on another disk is level.
 #[test]
 fn a_suspect_replica_is_replaced_on_another_disk_if_there_is_one() {
-    let mut world = three(30);
+    let mut world = calm(30, 3);
     join(&mut world, 4);
     world.poison(NodeId(1));
     let mut replaced = false;
@@ -553,7 +552,7 @@ fn a_suspect_replica_is_replaced_on_another_disk_if_there_is_one() {
 /// P10: as long as no healthy majority is there without it, a suspect replica is kept.
 #[test]
 fn a_suspect_replica_stays_while_it_is_needed() {
-    let mut world = three(20);
+    let mut world = calm(20, 3);
     world.poison(NodeId(2));
     world.down.insert(NodeId(3), CALM + END);
     let suspects = world.suspect.clone();
@@ -572,10 +571,28 @@ fn a_suspect_replica_stays_while_it_is_needed() {
     assert_eq!(world.at_goal(), Ok(()));
 }
 
+/// Seeds 186 and 604: the voter's node is drained just when the suspect learner is replaced. That one got the only vote, and
+/// was ended for its successor.
+#[test]
+fn a_replica_that_is_being_replaced_never_gets_the_only_vote() {
+    for pause in 0..30 {
+        let mut world = calm(pause, 2);
+        world.poison(NodeId(2));
+        (0..pause).for_each(|_| world.step());
+        world.state.apply(Entry::SetDraining {
+            node: NodeId(1),
+            draining: true,
+        });
+        (0..300).for_each(|_| world.step());
+        assert_eq!(world.broken, None, "drained after {pause} steps");
+        assert_eq!(world.at_goal(), Ok(()), "drained after {pause} steps");
+    }
+}
+
 /// Nobody has been silent for long before a new master: what fills up to replace a dead node's replicas stays all the same.
 #[test]
 fn a_new_master_keeps_what_replaces_a_dead_nodes_replicas() {
-    let mut world = three(40);
+    let mut world = calm(40, 3);
     join(&mut world, 4);
     world.down.insert(NodeId(3), u64::MAX);
     for group in world.groups.values_mut() {
