@@ -44,3 +44,11 @@ pub(crate) fn make_room(disk: &Path) -> Result<()> {
 pub(crate) fn take_away(disk: &Path) {
     let _reported_by_the_removal = bash("taking a disk away", r#"umount "$1""#, &[disk]);
 }
+
+/// Unmounts what a run that was killed has left mounted in its directory.
+pub(crate) fn unmount_below(home: &Path) -> Result<()> {
+    let script = r#"findmnt --list --noheadings --output TARGET | while IFS= read -r point; do
+        if [[ $point == "$1"/* ]]; then umount --lazy "$point"; fi
+    done"#;
+    bash("unmounting", script, &[&home.canonicalize()?])
+}

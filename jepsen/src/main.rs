@@ -229,6 +229,7 @@ fn one(
 fn run_and_judge(setup: &Setup, home: &Path, keep: bool) -> Result<bool> {
     let name = format!("{} under {}", setup.workload.name, setup.nemesis.name);
     if home.exists() {
+        disk::unmount_below(home)?;
         std::fs::remove_dir_all(home)
             .with_context(|| format!("what an earlier run left in {}", home.display()))?;
     }
