@@ -11,6 +11,7 @@ use crate::client::port::{CallId, Output};
 use crate::client::questions::Route;
 use crate::error::FsError;
 use crate::place::Ino;
+use crate::planted;
 use crate::request::{Grant, LeaseKind};
 use crate::time::Instant;
 use crate::vfs::{Handle, LockOwner, OpenFlags, Outcome, Reply};
@@ -349,7 +350,12 @@ impl Client {
     /// The file, if this mount knows of later changes of its content than these attributes show.
     fn changed_here(&self, attr: &Attr) -> Option<&FileState> {
         let file = self.files.by_ino.get(&attr.ino)?;
-        (file.is_dirty() || file.content.number > attr.change).then_some(file)
+        // What was written under a lease that was taken over is in these attributes already, or never will be (P8).
+        let known = file.content.attr.as_ref();
+        let is_fenced = known.is_some_and(|known| known.fence < attr.fence)
+            && !file.allows(LeaseKind::Shared, self.now.mono)
+            && !planted!("fenced_bytes_shown");
+        (file.is_dirty() && !is_fenced || file.content.number > attr.change).then_some(file)
     }
 
     /// How often anything was written here.

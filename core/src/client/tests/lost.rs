@@ -37,6 +37,26 @@ fn a_lost_lease_with_changed_content_is_told_once() {
     assert_eq!(read(&mut net, 0, file, 0, 10).len(), 0);
 }
 
+/// Rough seed 2620: a write-back was carried out and not answered, another mount took the file over and emptied it. The first
+/// went on showing its own size.
+#[test]
+fn who_was_taken_over_shows_the_size_that_others_have_left() {
+    let mut net = Net::new(1, 8);
+    let (ino, handle) = create(&mut net, 0);
+    write(&mut net, 0, (ino, handle), 0, b"mine");
+    net.lose_leases(|cluster| {
+        cluster.change_content(ino);
+        let attr = &mut cluster.inodes.get_mut(&ino).unwrap().attr;
+        attr.fence.0 += 1;
+        attr.change += 2;
+    });
+    let shown = net.call(0, Call::GetAttr { ino });
+    assert!(
+        matches!(&shown, Ok(Reply::Attr(attr)) if attr.size == 0),
+        "{shown:?}"
+    );
+}
+
 /// Calm seed 45: the mount's own chmod raised the inode's change number, and what it had written was given up.
 #[test]
 fn a_lost_lease_with_changed_attributes_loses_nothing() {
