@@ -409,7 +409,7 @@ pub(crate) const fn whole(kind: LockKind) -> LockRange {
 }
 
 /// What stat(2) tells; the rest is the filesystem's own affair.
-fn attr(stat: &FileStat) -> Attr {
+pub(crate) fn attr(stat: &FileStat) -> Attr {
     let kind = match stat.st_mode & libc::S_IFMT {
         libc::S_IFDIR => FileKind::Directory,
         libc::S_IFLNK => FileKind::Symlink,

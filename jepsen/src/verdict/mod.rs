@@ -3,6 +3,7 @@
 //! Owns the choice of checkers; the order of calls is the model's to judge, as in simulation. One file per further rule.
 
 pub(crate) mod alarms;
+mod clamped;
 pub(crate) mod counter;
 mod excerpt;
 pub(crate) mod gaps;
@@ -38,7 +39,9 @@ const SHRINK_LIMIT: Duration = Duration::from_secs(30);
 
 /// Looks for an order of all calls that began with an empty volume.
 pub(crate) fn order(history: &History, root: Ino, order: Order) -> Vec<Anomaly> {
-    let judged = history.only(|event| !is_excused(event, order));
+    let clamped = clamped::stats(history);
+    let judged =
+        history.only(|event| !is_excused(event, order) && !clamped.contains(&event.invoked));
     let judged = judged.with_parts_of_unknown_ends();
     let parts = (order == Order::ByFile).then(|| judged.by_file());
     let parts = parts
