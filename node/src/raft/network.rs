@@ -425,7 +425,7 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
         option: RPCOption,
     ) -> Result<VoteResponse<Config<R>>, RPCError<Config<R>>> {
         if self.turn.is_anothers() {
-            return Err(unreachable_rpc("another one has this one's promise"));
+            return Err(unreachable_rpc("it is another one's turn"));
         }
         self.ask_vote(vote_ask(&request), false, option.hard_ttl())
             .await

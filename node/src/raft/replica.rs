@@ -160,6 +160,12 @@ impl<R: Runtime> Replica<R> {
         let log = GroupLog::new(ground.log.clone(), group);
         let hold = Arc::new(Hold::default());
         let turn = Arc::new(Turn::default());
+        // What the process before has promised runs out while the store is read.
+        let settled = ground.started + RAFT_ELECTION_MAX;
+        if !newborn && !planted!("campaigns_at_start") {
+            // It would be quicker than followers that stand by it yet, and a node that fails at each start would always lead.
+            turn.give_for(settled.since(ground.runtime.now().mono));
+        }
         let vacancy = Arc::new(Vacancy::new(ground.runtime.now().mono));
         let open_raft = |log| {
             let networks = Networks::new(ground, &state, group, id, &hold, &turn, &vacancy);
@@ -184,12 +190,7 @@ impl<R: Runtime> Replica<R> {
         let alone = voters.await.is_ok_and(|voters| voters == [id.0]);
         let now = ground.runtime.now().mono;
         let guarded = !(newborn || alone || planted!("votes_after_restart"));
-        let no_votes_before = if guarded {
-            // What the process before has promised runs out while the store is read.
-            ground.started + RAFT_ELECTION_MAX
-        } else {
-            now
-        };
+        let no_votes_before = if guarded { settled } else { now };
         let runtime = ground.runtime.clone();
         let stage = Arc::new(Stage::new(ground.state.clone(), runtime.clone()));
         Ok(Self {

@@ -1,6 +1,6 @@
 //! Whose turn it is to campaign: two who do at once may both fail, and then nobody leads until another timeout has passed.
 //!
-//! Owns for how long a replica that has promised its vote leaves the campaign to whom it promised it. Followers of one leader
+//! Owns for how long a replica that has promised its vote, or has just started, leaves the campaign to others. Followers of one leader
 //! wait almost equally long, and nodes look at the clock in steps: two whose steps happen to coincide would often collide.
 //! This is courtesy, nothing rests on it: a promise binds nobody, as ever (Raft dissertation, 9.6).
 
@@ -17,7 +17,7 @@ const TURN: Duration = Duration::from_millis(200);
 
 type Moment<R> = <<R as Runtime>::Async as AsyncRuntime>::Instant;
 
-/// When a replica last promised another its vote.
+/// Until when a replica does not campaign.
 pub(super) struct Turn<R: Runtime>(Mutex<Option<Moment<R>>>);
 
 impl<R: Runtime> Default for Turn<R> {
@@ -29,12 +29,18 @@ impl<R: Runtime> Default for Turn<R> {
 impl<R: Runtime> Turn<R> {
     /// The replica promises its vote.
     pub(super) fn give(&self) {
-        *self.0.lock() = Some(Moment::<R>::now());
+        self.give_for(TURN);
     }
 
-    /// Whether another one is campaigning with this one's promise.
+    /// Others go first for so long at least.
+    pub(super) fn give_for(&self, span: Duration) {
+        let mut until = self.0.lock();
+        *until = (*until).max(Some(Moment::<R>::now() + span));
+    }
+
+    /// Whether others go first.
     pub(super) fn is_anothers(&self) -> bool {
-        let given = *self.0.lock();
-        given.is_some_and(|given| given.elapsed() < TURN) && !planted!("turns_ignored")
+        let until = *self.0.lock();
+        until.is_some_and(|until| Moment::<R>::now() < until) && !planted!("turns_ignored")
     }
 }
