@@ -25,7 +25,7 @@ pub(crate) fn scenario(
 }
 
 /// With the whole workspace, as the tests are built: another choice of features would build all of it again.
-fn build(root: &Path, target: &Path) -> Result<PathBuf> {
+pub(crate) fn build(root: &Path, target: &Path) -> Result<PathBuf> {
     let mut build = process::command("cargo");
     build
         .args(["build", "--quiet", "--locked", "--workspace"])

@@ -2,7 +2,7 @@
 //!
 //! Owns which of the crate `jepsen`'s workloads and faults CI runs.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use polyfs_processes as process;
@@ -14,6 +14,8 @@ const PACKAGES: &[&str] = &["fuse3", "iproute2", "sqlite3"];
 /// Of work; a cluster's start, its end and the verdict come on top, and the build when it is the first.
 const SECONDS: u64 = 15;
 const LIMIT: Duration = Duration::from_secs(900);
+/// The checker has 10 s for 10,000 calls, reading them included.
+const JUDGING_A_CALL: Duration = Duration::from_millis(1);
 
 /// Registers while nodes die.
 pub(super) const KILL: Line = Line {
@@ -60,10 +62,22 @@ fn scenario(context: &Context, workload: &str, nemesis: &str) -> Result<Figure> 
         .split(" calls")
         .next()
         .and_then(|text| text.rsplit(' ').next());
-    let calls: usize = calls
+    let calls: u32 = calls
         .context("it says how many calls were judged")?
         .parse()?;
     ensure!(calls > 0, "no call was judged:\n{said}");
-    let more = said.lines().next().unwrap_or_default();
-    Ok(Figure::count(calls, "calls", more))
+    let mut judge = process::command(jepsen::build(place.0, place.1)?);
+    let history = format!("out/{workload}-{nemesis}-1/history.jsonl");
+    judge.args(["judge", "--workload", workload]);
+    judge.arg(context.scratch.join(history));
+    let started = Instant::now();
+    process::check("polyfs-jepsen judge", &mut judge, LIMIT)?;
+    let took = started.elapsed();
+    ensure!(
+        took <= JUDGING_A_CALL * calls,
+        "judging {calls} calls took {took:.1?}"
+    );
+    let first = said.lines().next().unwrap_or_default();
+    let more = format!("{first}; judged in {took:.1?}");
+    Ok(Figure::count(usize::try_from(calls)?, "calls", &more))
 }
