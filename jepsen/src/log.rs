@@ -86,6 +86,8 @@ pub(crate) struct Noted {
     pub(crate) work: Range<u64>,
     /// In order.
     pub(crate) faults: Vec<Fault>,
+    /// Mounts that were killed.
+    pub(crate) dead: BTreeSet<ClientId>,
     /// What was acknowledged outside the history, and when.
     pub(crate) promises: Vec<(u64, String)>,
 }
@@ -152,7 +154,9 @@ impl Log {
 
     /// A mount was killed: its locks will be free.
     pub(crate) fn died(&self, mount: ClientId) {
-        self.noted.lock().history.locks_gone(mount);
+        let mut noted = self.noted.lock();
+        noted.dead.insert(mount);
+        noted.history.locks_gone(mount);
     }
 
     /// What a dead mount had not synced may be gone: the content of those files is not judged any more.

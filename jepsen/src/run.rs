@@ -183,8 +183,8 @@ fn failed_calls(noted: &Noted) -> Vec<String> {
             .faults
             .iter()
             .filter(|fault| fault.reach >= Reach::Mount);
-        let met_kill =
-            kills.any(|kill| timing.invoked < kill.to && timing.returned > Some(kill.from));
+        let met_kill = noted.dead.contains(&event.client)
+            && kills.any(|kill| timing.invoked < kill.to && timing.returned > Some(kill.from));
         match timing.errno {
             Some(nix::libc::EIO | nix::libc::ENOSPC) => true,
             Some(_) => event.ended.is_none() && !met_kill,

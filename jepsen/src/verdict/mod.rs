@@ -60,6 +60,20 @@ fn is_excused(event: &Event, order: Order) -> bool {
     match (&event.call, error) {
         // A listing is no single moment; its own rule judges it.
         (Call::ReadDir { .. }, _) => true,
+        // An open file outlives its names.
+        (
+            Call::Read { .. }
+            | Call::Write { .. }
+            | Call::Allocate { .. }
+            | Call::Seek { .. }
+            | Call::Sync {
+                handle: Some(_), ..
+            }
+            | Call::SetAttr {
+                handle: Some(_), ..
+            },
+            _,
+        ) => false,
         // Where another machine moves or removes a directory, a call in it may say so (docs/semantics.md).
         (_, Some(Stale)) => order == Order::Whole,
         // The kernel may have seen both names at different times: which of these it chose says nothing.
