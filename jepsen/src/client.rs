@@ -132,6 +132,9 @@ impl Client {
         let ended = self.descriptors.carry_out(&call);
         let said = ended.as_ref().err().copied();
         let outcome = self.log.end(event, ended);
+        if let Some(slowest) = self.descriptors.slowest.take() {
+            self.log.slowest(event, &slowest);
+        }
         if let (Some(Errno::EIO | Errno::ENOSPC), Some(ino)) = (said, content_of(&call)) {
             self.log.lost(self.mount, ino);
         }

@@ -6,10 +6,12 @@
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
 use std::io::Write as _;
+use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::{DirEntryExt as _, FileExt as _};
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use bytes::Bytes;
 use nix::errno::Errno;
@@ -33,6 +35,8 @@ pub(crate) struct Descriptors {
     next: u64,
     /// Whole files are locked with flock(2).
     pub(crate) uses_flock: bool,
+    /// Of the system calls of the last listing the slowest.
+    pub(crate) slowest: Option<Range<Instant>>,
 }
 
 type Ended = Result<Reply, Errno>;
@@ -77,6 +81,7 @@ impl Descriptors {
             open: BTreeMap::new(),
             next: first,
             uses_flock: false,
+            slowest: None,
         };
         Ok((descriptors, attr))
     }
@@ -299,7 +304,8 @@ impl Descriptors {
         Ok(Reply::Done)
     }
 
-    fn list(&self, dir: Ino) -> Ended {
+    fn list(&mut self, dir: Ino) -> Ended {
+        let mut moments = vec![Instant::now()];
         let listing = std::fs::read_dir(itself(self.inode(dir)?)).map_err(|cause| error(&cause))?;
         let entry = |entry: std::io::Result<std::fs::DirEntry>| {
             let entry = entry.map_err(|cause| error(&cause))?;
@@ -317,9 +323,13 @@ impl Descriptors {
                 attr: None,
             })
         };
-        Ok(Reply::Entries(
-            listing.map(entry).collect::<Result<_, Errno>>()?,
-        ))
+        moments.push(Instant::now());
+        let listing = listing.inspect(|_| moments.push(Instant::now()));
+        let entries = listing.map(entry).collect::<Result<_, Errno>>()?;
+        moments.push(Instant::now());
+        let waits = moments.windows(2).map(|pair| pair[0]..pair[1]);
+        self.slowest = waits.max_by_key(|wait| wait.end - wait.start);
+        Ok(Reply::Entries(entries))
     }
 
     /// Exclusively: whether a plain O_CREAT has made a file or found one, the kernel does not tell.

@@ -29,6 +29,8 @@ pub(crate) struct Timing {
     pub(crate) returned: Option<u64>,
     /// The error number that it returned, if it did.
     pub(crate) errno: Option<i32>,
+    /// A listing is many system calls: from when to when the slowest of them took.
+    pub(crate) slowest: Option<(u64, u64)>,
 }
 
 /// How far a fault reaches: it says how long clients may have to wait.
@@ -145,6 +147,13 @@ impl Log {
         };
         noted.history.end(event, outcome.clone());
         Some(outcome)
+    }
+
+    /// See [`Timing::slowest`].
+    pub(crate) fn slowest(&self, event: usize, during: &Range<Instant>) {
+        let began = *self.began.get_or_init(Instant::now);
+        let span = (nanos(during.start - began), nanos(during.end - began));
+        self.noted.lock().timings[event].slowest = Some(span);
     }
 
     /// A mount has said that changes of a file may be lost.

@@ -1,6 +1,6 @@
 //! Clients don't wait long: 3 s whatever happens to one node, 5 s from when a greater loss is repaired.
 //!
-//! Owns what a gap is: the time that any one call took, and the time between two successes of whoever. So a region that
+//! Owns what a gap is: the time that any one system call took, and the time between two successes of whoever. So a region that
 //! does not answer is seen, though others do.
 
 use std::ops::Range;
@@ -98,7 +98,11 @@ fn all(noted: &Noted) -> Vec<Gap> {
     let calls = timings
         .iter()
         .filter(|timing| work.contains(&timing.invoked));
-    let calls = calls.filter_map(|timing| Some(timing.invoked..timing.returned?));
+    let calls = calls.filter_map(|timing| {
+        let whole = (timing.invoked, timing.returned?);
+        let (from, to) = timing.slowest.unwrap_or(whole);
+        Some(from..to)
+    });
     let between = successes.windows(2).map(|pair| pair[0]..pair[1]);
     // No call here waits for a lock, so none waits for the session of a dead mount.
     let calls = calls.map(|call| Gap::of(call, &noted.faults, Reach::without_mount));
