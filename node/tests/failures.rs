@@ -123,25 +123,6 @@ fn a_leader_killed_and_restarted_at_once_is_a_short_pause() {
     });
 }
 
-/// Cluster seed 41: it won each election, before the others began theirs, and died with it.
-#[test]
-fn a_node_that_fails_whenever_it_leads_is_a_short_pause() {
-    each(seeds(40..42), async |seed| {
-        let disturb = async |cluster: &mut Cluster| {
-            let end = Instant::now() + Duration::from_secs(6);
-            while Instant::now() < end {
-                let mut groups = cluster.groups().into_iter();
-                if groups.any(|group| cluster.leader(group) == Some(1)) {
-                    cluster.kill(1).await;
-                    cluster.start(1).await;
-                }
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-        };
-        short_pause("failing again and again", seed, disturb).await;
-    });
-}
-
 #[test]
 fn a_stopped_leader_is_a_short_pause() {
     each(seeds(20..23), async |seed| {

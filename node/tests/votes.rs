@@ -17,7 +17,7 @@ use polyfs_store::state::{StateConfig, StateDb};
 use polyfs_store::wal::{self, LogConfig};
 
 use crate::support::world::{GROUP, World};
-use crate::support::{Fabric, Machine as Host, disk, once};
+use crate::support::{Fabric, Machine as Host, disk, each, once};
 
 /// openraft takes a vote that is durable for the end of every append before it, and acknowledges those: one whose payload
 /// is still on its way to an extent comes first.
@@ -86,5 +86,43 @@ fn who_has_promised_its_vote_leaves_the_campaign_to_another() {
         tokio::time::sleep(Duration::from_millis(190)).await;
         campaign().await;
         assert!(term(others[0]) > before, "the other one has had its time");
+    });
+}
+
+/// Cluster seed 199: their questions crossed, each promised the other its vote, and then each voted for itself.
+#[test]
+fn of_two_that_campaign_at_once_one_is_elected() {
+    each(0..8, async |seed| {
+        let mut world = World::new(seed).await;
+        world.put(1, 1, Bytes::new()).await;
+        world.converge().await;
+        let leader = world.leader().expect("it has answered");
+        world.kill(leader).await;
+        tokio::time::sleep(RAFT_ELECTION_MIN + Duration::from_millis(10)).await;
+        for node in world.nodes.values() {
+            let raft = node.replica(GROUP).expect("it runs").raft().clone();
+            raft.trigger().elect(true).await.expect("it runs");
+        }
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        assert!(world.leader().is_some(), "seed {seed}");
+    });
+}
+
+/// Cluster seed 41: a node that failed at each start won each election, before the others began theirs.
+#[test]
+fn who_has_just_started_leaves_the_campaign_to_others() {
+    once(async {
+        let mut world = World::new(9).await;
+        world.put(1, 1, Bytes::new()).await;
+        world.converge().await;
+        let leader = world.leader().expect("it has answered");
+        world.kill(leader).await;
+        world.start(leader).await;
+        // Its lease has ended, and the others don't campaign yet.
+        tokio::time::sleep(RAFT_ELECTION_MIN + Duration::from_millis(10)).await;
+        let replica = world.nodes[&leader].replica(GROUP).expect("it runs");
+        replica.raft().trigger().elect(true).await.expect("it runs");
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        assert_ne!(world.leader(), Some(leader), "it leads again");
     });
 }

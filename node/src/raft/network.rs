@@ -427,8 +427,12 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
         if self.turn.is_anothers() {
             return Err(unreachable_rpc("it is another one's turn"));
         }
-        self.ask_vote(vote_ask(&request), false, option.hard_ttl())
-            .await
+        let answer = self.ask_vote(vote_ask(&request), false, option.hard_ttl());
+        let answer = answer.await?;
+        if answer.vote_granted && self.turn.is_overtaken(self.ends.from) {
+            return Err(unreachable_rpc("another one has asked at the same time"));
+        }
+        Ok(answer)
     }
 
     async fn full_snapshot(

@@ -332,7 +332,7 @@ impl<R: Runtime> Replica<R> {
                 |_| Err(Refused::Stopping),
                 |response| {
                     if response.vote_granted {
-                        self.turn.give();
+                        self.turn.give(ReplicaId(ask.vote.leader_id.voted_for));
                     }
                     Ok(self.vote_reply(response, in_doubt))
                 },

@@ -4,6 +4,7 @@
 //! wait almost equally long, and nodes look at the clock in steps: two whose steps happen to coincide would often collide.
 //! This is courtesy, nothing rests on it: a promise binds nobody, as ever (Raft dissertation, 9.6).
 
+use polyfs_core::ids::ReplicaId;
 use polyfs_core::planted;
 use std::time::Duration;
 
@@ -17,8 +18,14 @@ const TURN: Duration = Duration::from_millis(200);
 
 type Moment<R> = <<R as Runtime>::Async as AsyncRuntime>::Instant;
 
-/// Until when a replica does not campaign.
-pub(super) struct Turn<R: Runtime>(Mutex<Option<Moment<R>>>);
+/// To whom a replica leaves the campaign.
+pub(super) struct Turn<R: Runtime>(Mutex<Option<Given<R>>>);
+
+struct Given<R: Runtime> {
+    until: Moment<R>,
+    /// Anybody, if none.
+    to: Option<ReplicaId>,
+}
 
 impl<R: Runtime> Default for Turn<R> {
     fn default() -> Self {
@@ -28,19 +35,32 @@ impl<R: Runtime> Default for Turn<R> {
 
 impl<R: Runtime> Turn<R> {
     /// The replica promises its vote.
-    pub(super) fn give(&self) {
-        self.give_for(TURN);
+    pub(super) fn give(&self, to: ReplicaId) {
+        self.leave(TURN, Some(to));
     }
 
     /// Others go first for so long at least.
     pub(super) fn give_for(&self, span: Duration) {
-        let mut until = self.0.lock();
-        *until = (*until).max(Some(Moment::<R>::now() + span));
+        self.leave(span, None);
+    }
+
+    fn leave(&self, span: Duration, to: Option<ReplicaId>) {
+        let (mut given, until) = (self.0.lock(), Moment::<R>::now() + span);
+        if given.as_ref().is_none_or(|given| given.until <= until) {
+            *given = Some(Given { until, to });
+        }
     }
 
     /// Whether others go first.
     pub(super) fn is_anothers(&self) -> bool {
-        let until = *self.0.lock();
-        until.is_some_and(|until| Moment::<R>::now() < until) && !planted!("turns_ignored")
+        let given = self.0.lock();
+        let lasts = |given: &Given<R>| Moment::<R>::now() < given.until;
+        given.as_ref().is_some_and(lasts) && !planted!("turns_ignored")
+    }
+
+    /// Whether `me`, who has asked already, gives up: of two whose questions have crossed the higher id goes on.
+    pub(super) fn is_overtaken(&self, me: ReplicaId) -> bool {
+        let to = self.0.lock().as_ref().and_then(|given| given.to);
+        to > Some(me) && self.is_anothers() && !planted!("crossing_campaigns_go_on")
     }
 }

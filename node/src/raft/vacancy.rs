@@ -50,16 +50,18 @@ impl Vacancy {
         known.led = known.led.max(term);
     }
 
-    /// What it tells a candidate, once its vote is given. Nothing after a start: mounts have yet to find this node again.
+    /// What it tells a candidate, once its vote is given.
     pub(super) fn silence(&self, now: Instant) -> Duration {
-        now.since(self.0.lock().contact.unwrap_or(now))
+        let known = self.0.lock();
+        now.since(known.contact.unwrap_or(known.opened))
     }
 
     /// A vote for this replica has come, and consensus has yet to count it. Those after the victory were not needed.
     pub(super) fn granted(&self, term: u64, silence: Duration, now: Instant) {
         let mut known = self.0.lock();
         if term > known.led {
-            let own = known.contact.unwrap_or(known.opened);
+            // It claims nothing after a start: mounts have yet to find this node again.
+            let own = known.contact.unwrap_or(now);
             let since = if planted!("voters_silence_ignored") {
                 own
             } else {
@@ -101,11 +103,12 @@ mod tests {
         assert_eq!(vacancy.silence(at(12)), SECOND * 2, "it has led itself");
     }
 
+    /// Cluster seed 199: the old leader was back in time to vote, told of no silence, and its dead mount was waited for in full.
     #[test]
     fn nothing_is_claimed_of_the_time_before_a_start() {
         let vacancy = Vacancy::new(at(5));
-        assert_eq!(vacancy.silence(at(7)), Duration::ZERO);
+        assert_eq!(vacancy.silence(at(7)), SECOND * 2);
         vacancy.granted(3, Duration::MAX, at(7));
-        assert_eq!(vacancy.before(3, at(7)), SECOND * 2 - ANSWER_REACH);
+        assert_eq!(vacancy.before(3, at(7)), Duration::ZERO);
     }
 }
