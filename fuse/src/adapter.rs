@@ -76,6 +76,7 @@ impl Filesystem for Adapter {
 
     fn forget(&self, _request: &Request, ino: INodeNo, _nlookup: u64) {
         self.known.forgotten(ino);
+        self.files.forgotten(ino);
         self.whereabouts.forgotten(ino);
     }
 

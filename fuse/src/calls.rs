@@ -42,6 +42,8 @@ pub(crate) struct Adapter {
     pub(crate) client: ClientHandle,
     pub(crate) numbers: Numbers,
     pub(crate) known: Arc<Known>,
+    /// What LOOKUP has found, but for directories.
+    pub(crate) files: Arc<Known>,
     pub(crate) listings: Arc<Listings>,
     pub(crate) whereabouts: Arc<Whereabouts>,
     drops: mpsc::Sender<Stale>,
@@ -68,6 +70,7 @@ impl Adapter {
             client,
             numbers,
             known,
+            files: Arc::default(),
             listings: Arc::default(),
             whereabouts: Arc::default(),
             drops,
@@ -77,7 +80,16 @@ impl Adapter {
         }
     }
 
+    /// A file may be replaced between the LOOKUP of a path and what the kernel does with it. ENOENT would tell the program that
+    /// the name was missing; after ESTALE the kernel walks the path again.
     pub(crate) fn call(&self, call: Call, done: impl FnOnce(Outcome) + Send + 'static) {
+        let subject = subject(&call).map(|ino| (self.numbers.number(ino), Arc::clone(&self.files)));
+        let done = move |outcome: Outcome| match (outcome, subject) {
+            (Err(FsError::NotFound), Some((file, files))) if files.contains(file) => {
+                done(Err(FsError::Stale));
+            }
+            (outcome, _) => done(outcome),
+        };
         self.client.call(call, Box::new(done));
     }
 
@@ -174,7 +186,7 @@ impl Adapter {
         self.known.named(dir);
         let (client, known) = (self.client.clone(), Arc::clone(&self.known));
         let (whereabouts, drops) = (Arc::clone(&self.whereabouts), self.drops.clone());
-        let here = name.to_owned();
+        let (files, here) = (Arc::clone(&self.files), name.to_owned());
         let call = Call::Lookup {
             dir: numbers.ino(dir),
             name: name.as_bytes().to_vec(),
@@ -182,6 +194,7 @@ impl Adapter {
         self.call(call, move |outcome| match outcome {
             Ok(Reply::Attr(attr)) => {
                 if attr.kind != FileKind::Directory {
+                    files.named(numbers.number(attr.ino));
                     whereabouts.none_at((dir, here));
                 } else if let Some(old) = whereabouts.found(numbers.number(attr.ino), dir, &here) {
                     // Without the mount's threads the mount is over.
@@ -344,6 +357,21 @@ pub(crate) fn failure(outcome: Outcome) -> Errno {
             tracing::error!(?reply, "a call was answered with what belongs to another");
             Errno::EIO
         }
+    }
+}
+
+/// The inode of a call that a path leads to, if nothing else can be missing for it.
+const fn subject(call: &Call) -> Option<Ino> {
+    match call {
+        Call::GetAttr { ino }
+        | Call::SetAttr { ino, .. }
+        | Call::ReadLink { ino }
+        | Call::Open { ino, .. }
+        | Call::GetXattr { ino, .. }
+        | Call::SetXattr { ino, .. }
+        | Call::ListXattr { ino }
+        | Call::RemoveXattr { ino, .. } => Some(*ino),
+        _ => None,
     }
 }
 

@@ -303,6 +303,21 @@ same(os.stat(b("older")).st_mtime_ns, written.st_mtime_ns, "time there")
 same(os.stat(b("newer")).st_mtime_ns >= written.st_mtime_ns, True, "order of times")
 ok("a file was changed when it was written, not when it was saved")
 
+write(b("current"), b"old")
+found = os.open(a("current"), os.O_PATH)
+write(b("next"), b"new")
+os.rename(b("next"), b("current"))
+said, patience = None, time.monotonic() + 20
+while said is None and time.monotonic() < patience:
+    try:
+        os.fstat(found)
+        time.sleep(0.1)
+    except OSError as error:
+        said = error.errno
+same(said, errno.ESTALE, "a file that was replaced after its name was looked up")
+os.close(found)
+ok("a replaced file is stale, not missing")
+
 os.mkdir(a("going"))
 mine = os.open(a("going"), os.O_RDONLY | os.O_DIRECTORY)
 os.rmdir(b("going"))
