@@ -67,16 +67,15 @@ impl Filesystem for Adapter {
         Ok(())
     }
 
-    fn lookup(&self, _request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+    fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         if too_long(name) {
             return reply.error(Errno::ENAMETOOLONG);
         }
-        self.find(parent, name, reply);
+        self.find(request.pid(), parent, name, reply);
     }
 
     fn forget(&self, _request: &Request, ino: INodeNo, _nlookup: u64) {
         self.known.forgotten(ino);
-        self.files.forgotten(ino);
         self.whereabouts.forgotten(ino);
     }
 
@@ -176,8 +175,8 @@ impl Filesystem for Adapter {
         self.empty(Call::Unlink { dir, name }, reply);
     }
 
-    fn rmdir(&self, _request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.remove_dir((parent, name.to_owned()), reply);
+    fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        self.remove_dir(request.pid(), (parent, name.to_owned()), reply);
     }
 
     fn symlink(
@@ -198,7 +197,7 @@ impl Filesystem for Adapter {
 
     fn rename(
         &self,
-        _request: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         newparent: INodeNo,
@@ -210,7 +209,7 @@ impl Filesystem for Adapter {
             return reply.error(Errno::EINVAL);
         };
         let (from, to) = ((parent, name.to_owned()), (newparent, newname.to_owned()));
-        self.rename(from, to, mode, reply);
+        self.rename(request.pid(), from, to, mode, reply);
     }
 
     fn link(

@@ -42,7 +42,7 @@ pub(crate) struct Adapter {
     pub(crate) client: ClientHandle,
     pub(crate) numbers: Numbers,
     pub(crate) known: Arc<Known>,
-    /// What LOOKUP has found, but for directories.
+    /// What LOOKUP has found, but for directories. FORGET takes nothing away: it may come after a later LOOKUP.
     pub(crate) files: Arc<Known>,
     pub(crate) listings: Arc<Listings>,
     pub(crate) whereabouts: Arc<Whereabouts>,
@@ -120,11 +120,11 @@ impl Adapter {
     /// RMDIR. The kernel gives up the directory that it found at that name before it asked. If another machine has put one in
     /// its place since, it would be that one which is removed, and the first, which lives on elsewhere, in which nothing
     /// could be made any more through this mount. After ESTALE the kernel looks again and repeats the call.
-    pub(crate) fn remove_dir(&self, at: Place, reply: ReplyEmpty) {
+    pub(crate) fn remove_dir(&self, tid: u32, at: Place, reply: ReplyEmpty) {
         let call = Call::RemoveDir {
             dir: self.numbers.ino(at.0),
             name: at.1.as_bytes().to_vec(),
-            victim: self.victim(&at),
+            victim: self.victim(tid, &at),
         };
         let whereabouts = Arc::clone(&self.whereabouts);
         self.call(call, move |outcome| {
@@ -139,13 +139,20 @@ impl Adapter {
     }
 
     /// The directory that the kernel takes to be there.
-    fn victim(&self, at: &Place) -> Option<Ino> {
-        let directory = self.whereabouts.at(at.0, &at.1)?;
+    fn victim(&self, tid: u32, at: &Place) -> Option<Ino> {
+        let directory = self.whereabouts.meant(tid, at)?;
         Some(self.numbers.ino(directory))
     }
 
     /// RENAME2. A directory that is replaced the kernel gives up as in RMDIR.
-    pub(crate) fn rename(&self, from: Place, to: Place, mode: RenameMode, reply: ReplyEmpty) {
+    pub(crate) fn rename(
+        &self,
+        tid: u32,
+        from: Place,
+        to: Place,
+        mode: RenameMode,
+        reply: ReplyEmpty,
+    ) {
         let replaces = mode == RenameMode::Replace;
         let call = Call::Rename {
             dir: self.numbers.ino(from.0),
@@ -153,7 +160,7 @@ impl Adapter {
             to_dir: self.numbers.ino(to.0),
             to_name: to.1.as_bytes().to_vec(),
             mode,
-            victim: self.victim(&to).filter(|_| replaces),
+            victim: self.victim(tid, &to).filter(|_| replaces),
         };
         let whereabouts = Arc::clone(&self.whereabouts);
         self.call(call, move |outcome| match outcome {
@@ -181,7 +188,7 @@ impl Adapter {
 
     /// LOOKUP. The kernel may keep the attributes for a blink: of these and of GETATTR's it sees whether it was told to drop
     /// them while the answer was on its way (`attr_version`); of those that other answers show it does not.
-    pub(crate) fn find(&self, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
+    pub(crate) fn find(&self, tid: u32, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let numbers = self.numbers;
         self.known.named(dir);
         let (client, known) = (self.client.clone(), Arc::clone(&self.known));
@@ -195,10 +202,14 @@ impl Adapter {
             Ok(Reply::Attr(attr)) => {
                 if attr.kind != FileKind::Directory {
                     files.named(numbers.number(attr.ino));
-                    whereabouts.none_at((dir, here));
-                } else if let Some(old) = whereabouts.found(numbers.number(attr.ino), dir, &here) {
-                    // Without the mount's threads the mount is over.
-                    let _ = drops.send(Stale::Name(old));
+                    whereabouts.shown_none(tid, (dir, here));
+                } else {
+                    let directory = numbers.number(attr.ino);
+                    if let Some(old) = whereabouts.found(directory, dir, &here) {
+                        // Without the mount's threads the mount is over.
+                        let _ = drops.send(Stale::Name(old));
+                    }
+                    whereabouts.shown(tid, directory, (dir, here));
                 }
                 // What the kernel may not know yet it could not be told to drop.
                 let keep = if known.contains(numbers.number(attr.ino)) {
@@ -209,7 +220,7 @@ impl Adapter {
                 reply.entry_with_ttls(&keep, &KEEP, &numbers.attr(&attr), Generation(0));
             }
             other => {
-                whereabouts.none_at((dir, here));
+                whereabouts.shown_none(tid, (dir, here));
                 reply.error(failure(other));
             }
         });

@@ -25,6 +25,8 @@ struct Tree {
     places: HashMap<u64, (u64, OsString)>,
     /// The same the other way round.
     directories: HashMap<(u64, OsString), u64>,
+    /// What each thread's last LOOKUP has found, if that was a directory.
+    last: HashMap<u32, (Place, INodeNo)>,
 }
 
 impl Whereabouts {
@@ -56,8 +58,33 @@ impl Whereabouts {
         }
     }
 
+    /// A thread's LOOKUP has found a directory.
+    pub(crate) fn shown(&self, tid: u32, directory: INodeNo, place: Place) {
+        let last = &mut self.0.lock().last;
+        if last.len() >= DIRECTORIES_MAX {
+            last.clear();
+        }
+        last.insert(tid, (place, directory));
+    }
+
+    /// It has found none.
+    pub(crate) fn shown_none(&self, tid: u32, (dir, name): Place) {
+        let mut tree = self.0.lock();
+        tree.last.remove(&tid);
+        tree.clear(&(dir.0, name));
+    }
+
+    /// The directory that a thread's RMDIR or RENAME is about to give up: what it has just looked up, whatever other threads
+    /// have found since, and whatever FORGET came late.
+    pub(crate) fn meant(&self, tid: u32, place: &Place) -> Option<INodeNo> {
+        let last = self.0.lock().last.remove(&tid);
+        let last = last.filter(|(at, _)| at == place);
+        last.map(|(_, directory)| directory)
+            .or_else(|| self.at(place.0, &place.1))
+    }
+
     /// The directory that the kernel takes to be at a name, as far as it was told.
-    pub(crate) fn at(&self, dir: INodeNo, name: &OsStr) -> Option<INodeNo> {
+    fn at(&self, dir: INodeNo, name: &OsStr) -> Option<INodeNo> {
         let tree = self.0.lock();
         let directory = tree.directories.get(&(dir.0, name.to_owned()));
         directory.copied().map(INodeNo)
@@ -103,6 +130,20 @@ mod tests {
 
     fn at(name: &str) -> Place {
         (ROOT, name.into())
+    }
+
+    /// `mix` under `full`: the rename went ahead, and the kernel took the directory that had moved on for the replaced one.
+    #[test]
+    fn a_thread_means_the_directory_that_it_was_shown() {
+        let (tree, directory) = (Whereabouts::default(), INodeNo(5));
+        tree.found(directory, ROOT, "a".as_ref());
+        tree.shown(7, directory, at("a"));
+        tree.forgotten(directory);
+        assert_eq!(tree.meant(8, &at("a")), None);
+        assert_eq!(tree.meant(7, &at("a")), Some(directory));
+        tree.shown(7, directory, at("a"));
+        tree.shown_none(7, at("a"));
+        assert_eq!(tree.meant(7, &at("a")), None);
     }
 
     #[test]
