@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use polyfs_core::limits::{LEASE_TERM, SESSION_TERM};
+use polyfs_core::vfs::Call;
 
 use crate::log::{Fault, Noted, Reach};
 
@@ -95,17 +96,19 @@ fn all(noted: &Noted) -> Vec<Gap> {
     let mut successes: Vec<u64> = successes.filter(|at| work.contains(at)).collect();
     successes.extend([work.start, work.end]);
     successes.sort_unstable();
-    let calls = timings
-        .iter()
-        .filter(|timing| work.contains(&timing.invoked));
-    let calls = calls.filter_map(|timing| {
+    let calls = timings.iter().enumerate();
+    let calls = calls.filter(|(_, timing)| work.contains(&timing.invoked));
+    let calls = calls.filter_map(|(number, timing)| {
         let whole = (timing.invoked, timing.returned?);
         let (from, to) = timing.slowest.unwrap_or(whole);
-        Some(from..to)
+        // No call here waits for a lock. But who holds which is known only to the mount that they are delegated to (P8).
+        let felt = match noted.history.events().get(number).map(|event| &event.call) {
+            Some(Call::SetLock { .. } | Call::TestLock { .. }) => |reach| reach,
+            _ => Reach::without_mount,
+        };
+        Some(Gap::of(from..to, &noted.faults, felt))
     });
     let between = successes.windows(2).map(|pair| pair[0]..pair[1]);
-    // No call here waits for a lock, so none waits for the session of a dead mount.
-    let calls = calls.map(|call| Gap::of(call, &noted.faults, Reach::without_mount));
     calls
         .chain(between.map(|wait| Gap::of(wait, &noted.faults, |reach| reach.min(Reach::Mount))))
         .collect()
