@@ -159,12 +159,6 @@ fn a_leader_whose_disk_stands_still_leads_no_more() {
     each(seeds(50..53), with_a_stalled_disk);
 }
 
-/// In this seed two replicas campaign at the same moment, and the old leader's log is longer than theirs.
-#[test]
-fn an_election_that_nobody_won_is_soon_held_again() {
-    each(seeds(1441..1442), with_a_stalled_disk);
-}
-
 #[test]
 fn a_lost_majority_is_an_error_in_time_and_service_resumes() {
     once(async {

@@ -473,3 +473,15 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_candidate_hears_of_no_longer_log_than_its_own() {
+        let (short, long) = (Some(log_id(1, 5)), Some(log_id(2, 3)));
+        assert_eq!(longest_told(long, short), short);
+        assert_eq!(longest_told(short, long), short);
+    }
+}
