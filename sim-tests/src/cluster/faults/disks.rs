@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use polyfs_core::ids::GroupId;
 use polyfs_runtime_sim::{Fails, Survivors};
 
 use super::Course;
@@ -89,8 +90,13 @@ impl Course {
             .insert(&original.disk().moment().cut(Survivors::Everything));
         let is_first = self.below(2) == 0;
         if !is_first {
+            let was_master = self.shared.leader(GroupId::MASTER) == Some(number);
             self.kill(number, 500).await;
             self.a_while(4_000, 6_000).await;
+            if was_master {
+                // Then whoever the copy asks says that its replica leads.
+                self.hand_back(number).await;
+            }
         }
         // Whoever hears the copy may take the original for a breaker of promises.
         self.shared.rotten.lock().insert(number);

@@ -39,6 +39,25 @@ impl Course {
         }
     }
 
+    /// Makes a node the master again, if it votes.
+    pub(super) async fn hand_back(&self, number: usize) {
+        let group = GroupId::MASTER;
+        let heir = {
+            let nodes = self.shared.nodes.lock();
+            nodes.get(&number).and_then(|node| node.replica(group))
+        };
+        let (Some(heir), Some(master)) = (heir, self.shared.leader(group)) else {
+            return;
+        };
+        let to = heir.id();
+        drop(heir);
+        if master != number {
+            self.order(master, Order::Obey(Directive::TransferLeader { group, to }));
+            self.soon(3, || self.shared.leader(group) == Some(number))
+                .await;
+        }
+    }
+
     fn other_voters(&self, number: usize, group: GroupId) -> Vec<ReplicaId> {
         let leader = self.shared.nodes.lock()[&number].replica(group);
         let leader = leader.expect("it leads");
