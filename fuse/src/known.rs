@@ -2,7 +2,7 @@
 //!
 //! Owns that set, bounded. An answer to LOOKUP names an inode that the kernel may not have yet; until it has, it can't be
 //! told to drop what it was told of it, so it is told nothing to keep. (One that it has evicted counts as known until the
-//! FORGET comes, which it sends before long.)
+//! FORGET comes, which it sends before long.) A second set, of the files that LOOKUP has found, is never told of FORGET.
 
 use std::collections::HashSet;
 use std::sync::Mutex;

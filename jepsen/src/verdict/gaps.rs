@@ -116,6 +116,10 @@ fn all(noted: &Noted) -> Vec<Gap> {
 
 #[cfg(test)]
 mod tests {
+    use polyfs_core::place::Ino;
+    use polyfs_core::vfs::{LockKind, LockOwner, LockRange};
+    use polyfs_model::history::ClientId;
+
     use super::*;
     use crate::log::Timing;
 
@@ -162,6 +166,36 @@ mod tests {
         assert!(!holds(10..24, &[(Reach::MajorityAndMount, 10, 18)]));
         assert!(!holds(6..18, &lost), "too long before it was lost");
         assert!(!holds(21..25, &lost), "long after it was back");
+    }
+
+    #[test]
+    fn a_listing_is_judged_by_its_slowest_system_call() {
+        let mut noted = run(10..20, &[]);
+        noted.timings[0].slowest = Some((11 * SECOND, 14 * SECOND));
+        assert!(too_long(&noted, 1).is_empty());
+        noted.timings[0].slowest = Some((11 * SECOND, 15 * SECOND));
+        assert_eq!(too_long(&noted, 1).len(), 1);
+    }
+
+    #[test]
+    fn a_lock_call_waits_for_a_killed_mount_and_for_nothing_else() {
+        let holds = |reach| {
+            let mut noted = run(10..15, &[(reach, 10, 18)]);
+            let lock = Call::SetLock {
+                ino: Ino(1),
+                owner: LockOwner(1),
+                lock: LockRange {
+                    kind: LockKind::Exclusive,
+                    start: 0,
+                    end: 1,
+                    pid: 0,
+                },
+                wait: false,
+            };
+            noted.history.invoke(ClientId(1), lock);
+            too_long(&noted, 1).is_empty()
+        };
+        assert!(holds(Reach::Mount) && !holds(Reach::Node));
     }
 
     #[test]

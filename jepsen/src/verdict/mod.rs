@@ -8,6 +8,7 @@ pub(crate) mod counter;
 mod excerpt;
 pub(crate) mod gaps;
 pub(crate) mod listing;
+mod nested;
 
 use std::collections::BTreeMap;
 use std::sync::mpsc;
@@ -42,6 +43,8 @@ pub(crate) fn order(history: &History, root: Ino, order: Order) -> Vec<Anomaly> 
     let clamped = clamped::stats(history);
     let judged =
         history.only(|event| !is_excused(event, order) && !clamped.contains(&event.invoked));
+    let loops = nested::loops(history, root);
+    let judged = judged.only(|event| !loops.contains(&event.invoked));
     let judged = judged.with_parts_of_unknown_ends();
     let parts = (order == Order::ByFile).then(|| judged.by_file());
     let parts = parts
@@ -175,6 +178,25 @@ mod tests {
     use polyfs_model::history::ClientId;
 
     use super::*;
+
+    #[test]
+    fn an_open_file_is_never_stale() {
+        let (mut history, ino) = (History::default(), Ino(1));
+        let sync = Call::Sync {
+            ino,
+            handle: Some(polyfs_core::vfs::Handle(1)),
+            data_only: false,
+        };
+        for call in [Call::GetAttr { ino }, sync] {
+            let asked = history.invoke(ClientId(1), call);
+            history.end(asked, Err(FsError::Stale));
+        }
+        let events = history.events().iter();
+        let excused: Vec<_> = events
+            .map(|event| is_excused(event, Order::Whole))
+            .collect();
+        assert_eq!(excused, [true, false]);
+    }
 
     #[test]
     fn where_nothing_is_removed_nothing_is_stale() {

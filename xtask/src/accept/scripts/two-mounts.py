@@ -127,6 +127,22 @@ for turn in range(5):
         os.rmdir(b(name))
 ok("renaming what the other has moved")
 
+os.makedirs(a("outer/inner"))
+inner = os.open(a("outer/inner"), os.O_PATH)
+os.rename(b("outer/inner"), b("inner"))
+os.rename(b("outer"), b("inner/outer"))
+try:
+    os.stat("outer", dir_fd=inner)
+except OSError as error:
+    # The kernel still has `inner` below `outer` (docs/semantics.md).
+    same(error.errno, errno.ELOOP, "a directory in what was below it")
+same(os.listdir(a("inner/outer")), [], "by its whole path")
+os.mkdir("outer/deep", dir_fd=inner)
+os.close(inner)
+for name in ("inner/outer/deep", "inner/outer", "inner"):
+    os.rmdir(b(name))
+ok("directories that the other has nested the other way round")
+
 os.unlink(a("directory/third"))
 raises(FileNotFoundError, lambda: os.stat(b("directory/third")), "an unlinked name")
 same(os.pread(before, 100, 0), b"num\0\0\0", "an unlinked file that is open there")
