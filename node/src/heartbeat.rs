@@ -20,7 +20,6 @@ use polyfs_core::master::controller::{
 };
 use polyfs_core::master::entry::Role;
 use polyfs_core::master::status::Vitals;
-use polyfs_core::planted;
 use polyfs_core::time::Instant;
 use serde::{Deserialize, Serialize};
 
@@ -186,9 +185,8 @@ impl<R: Runtime> Node<R> {
         let replica = self.replica(group)?;
         let leader = replica.raft().metrics().borrow_watched().current_leader?;
         if leader == replica.id().0 {
-            // After a start the vote still names it.
-            let leads = replica.raft().is_leader() || planted!("copy_asks_itself");
-            return leads.then(|| self.identity().node);
+            // The vote still names one that has been stopped, or has left the group.
+            return replica.raft().is_leader().then(|| self.identity().node);
         }
         self.links().node_of(group, ReplicaId(leader))
     }

@@ -140,6 +140,7 @@ impl<R: Runtime> Server<R> {
     /// copy of the same store, which the master has to refuse (P1); and no node dials its own id. So we ask in its place.
     fn goes_by_masters_id(&self, from: &Conn, joiner: &Joiner) -> bool {
         matches!(from.peer(), Peer::Node(peer) if peer.store == joiner.store && self.node.master_node() == Some(peer.node))
+            && !planted!("copy_asks_itself")
     }
 
     /// What only nodes say to each other.

@@ -37,9 +37,9 @@ fn all_run(world: &World) {
 
 #[test]
 fn a_full_log_delays_a_busy_group_and_stops_nobody() {
-    // In 15 a node died whose log said that more was committed than it held. In 1 a follower was to apply more than
+    // In 15 a node died whose log said that more was committed than it held. In 4 a follower was to apply more than
     // its log had room for, and made none meanwhile.
-    each(seeds(1..4).chain([15]), async |seed| {
+    each(seeds(2..5).chain([15]), async |seed| {
         let mut world = World::with_log(seed, small()).await;
         // Six groups that are written once, in what will be the oldest segment, and then hardly ever.
         for quiet in 20..26 {

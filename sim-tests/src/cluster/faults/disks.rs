@@ -94,7 +94,7 @@ impl Course {
             self.kill(number, 500).await;
             self.a_while(4_000, 6_000).await;
             if was_master {
-                // Then whoever the copy asks says that its replica leads.
+                // Then whoever the copy asks says that its own node is the master.
                 self.hand_back(number).await;
             }
         }
