@@ -350,6 +350,11 @@ impl Client {
         self.log.promise(what);
     }
 
+    /// Something outside the history has failed, after so long.
+    pub(crate) fn failure(&self, took: Duration, words: String) {
+        self.log.failure(self.mount, took, words);
+    }
+
     /// All that was noted so far, by all clients.
     pub(crate) fn noted(&self) -> Noted {
         self.log.noted()

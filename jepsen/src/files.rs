@@ -52,8 +52,8 @@ pub(crate) fn read(path: &Path) -> Result<(History, Ino)> {
     let file = File::open(path).with_context(|| path.display().to_string())?;
     let mut events = Vec::new();
     for (number, line) in BufReader::new(file).lines().enumerate() {
-        let line: Line =
-            serde_json::from_str(&line?).with_context(|| format!("line {}", number + 1))?;
+        let place = || format!("{}, line {}", path.display(), number + 1);
+        let line: Line = serde_json::from_str(&line.with_context(place)?).with_context(place)?;
         ensure!(
             is_possible(&line.event),
             "line {}: no run makes such a call",
@@ -61,6 +61,7 @@ pub(crate) fn read(path: &Path) -> Result<(History, Ino)> {
         );
         events.push(line.event);
     }
+    ensure!(!events.is_empty(), "{} has no calls", path.display());
     let root = events.iter().find_map(|event| match &event.call {
         Call::Lookup { dir, .. } | Call::Make { dir, .. } | Call::Create { dir, .. } => Some(*dir),
         _ => None,

@@ -92,6 +92,20 @@ pub(crate) struct Noted {
     pub(crate) dead: BTreeSet<ClientId>,
     /// What was acknowledged outside the history, and when.
     pub(crate) promises: Vec<(u64, String)>,
+    /// What has failed outside the history: on which mount, from when to when, in which words.
+    pub(crate) failures: Vec<(ClientId, Range<u64>, String)>,
+}
+
+impl Noted {
+    /// Whether this mount may have been dead for a part of this time.
+    pub(crate) fn met_kill(&self, mount: ClientId, during: &Range<u64>) -> bool {
+        let mut kills = self
+            .faults
+            .iter()
+            .filter(|fault| fault.reach >= Reach::Mount);
+        self.dead.contains(&mount)
+            && kills.any(|kill| during.start <= kill.to && during.end >= kill.from)
+    }
 }
 
 /// See the module. Clones note into the same log.
@@ -192,6 +206,13 @@ impl Log {
     /// Something was acknowledged that no call of the history tells.
     pub(crate) fn promise(&self, what: String) {
         self.noted.lock().promises.push((self.now(), what));
+    }
+
+    /// Something that no call of the history tells has failed on a mount, after so long.
+    pub(crate) fn failure(&self, mount: ClientId, took: Duration, words: String) {
+        let now = self.now();
+        let during = now.saturating_sub(nanos(took))..now;
+        self.noted.lock().failures.push((mount, during, words));
     }
 
     /// The names that anybody has tried to give in a directory.

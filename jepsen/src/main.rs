@@ -161,6 +161,12 @@ fn all(arguments: &Run) -> Result<bool> {
         arguments.nodes > 0 && arguments.mounts > 0 && arguments.clients > 0 && arguments.jobs > 0,
         "a node, a mount, a client and a job at least"
     );
+    let machines = arguments.nodes.saturating_add(arguments.mounts);
+    ensure!(
+        machines < network::MACHINES_MAX,
+        "{machines} nodes and mounts are too many: {} at most",
+        network::MACHINES_MAX - 1
+    );
     let pairs = pairs(arguments)?;
     let built = std::env::current_exe()?.with_file_name("../release/polyfs");
     let binary = arguments.binary.as_ref().unwrap_or(&built);

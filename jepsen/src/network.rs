@@ -24,7 +24,7 @@ const NOBODY: &str = "02:00:00:00:00:01";
 const PREFIX: &str = "pj";
 const LIMIT: Duration = Duration::from_secs(20);
 /// Machines that a network may have: their addresses end in 1 to this.
-const MACHINES_MAX: usize = 250;
+pub(crate) const MACHINES_MAX: usize = 250;
 
 /// See the module.
 pub(crate) struct Network {

@@ -89,7 +89,7 @@ pub(crate) fn run(setup: &Setup) -> Result<Outcome> {
     findings.extend(read_back(setup, &mut cluster, &log)?);
     findings.extend(cluster.fsck()?.map(|found| format!("fsck says\n{found}")));
     let noted = log.noted();
-    findings.extend(failed_calls(&noted));
+    findings.extend(failed_calls(&noted, setup.clients));
     findings.extend(verdict::gaps::too_long(&noted, setup.slack));
     findings.extend(verdict::alarms::in_logs(&setup.home)?);
     let root = seats[0].client(setup.clients + 1)?.root;
@@ -176,18 +176,15 @@ fn read_back(setup: &Setup, cluster: &mut Cluster, log: &Log) -> Result<Vec<Stri
 }
 
 /// Faults end before a call's deadline: they show as a pause, never as an error.
-fn failed_calls(noted: &Noted) -> Vec<String> {
+fn failed_calls(noted: &Noted, reader: usize) -> Vec<String> {
     let failed = noted.history.events().iter().zip(&noted.timings);
     let failed = failed.filter(|(event, timing)| {
-        let mut kills = noted
-            .faults
-            .iter()
-            .filter(|fault| fault.reach >= Reach::Mount);
-        let met_kill = noted.dead.contains(&event.client)
-            && kills.any(|kill| timing.invoked < kill.to && timing.returned > Some(kill.from));
+        let during = timing.invoked..timing.returned.unwrap_or(0);
         match timing.errno {
             Some(nix::libc::EIO | nix::libc::ENOSPC) => true,
-            Some(_) => event.ended.is_none() && !met_kill,
+            // Nothing moves under the last reader, and its kernel knows nothing old.
+            Some(nix::libc::ESTALE | nix::libc::ELOOP) if timing.client == reader => true,
+            Some(_) => event.ended.is_none() && !noted.met_kill(event.client, &during),
             None => false,
         }
     });
@@ -201,4 +198,38 @@ fn failed_calls(noted: &Noted) -> Vec<String> {
         )
     });
     told.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::errno::Errno;
+    use polyfs_core::place::Ino;
+    use polyfs_core::vfs::Call;
+    use polyfs_model::history::{ClientId, Kind};
+
+    use super::*;
+
+    /// How many findings a call is that client 3 of mount 1 ends so, while a mount is killed.
+    fn findings(errno: Errno, killed: u32, reader: usize) -> usize {
+        let log = Log::new();
+        let from = log.now();
+        let call = log.begin(3, ClientId(1), Kind::Call, Call::GetAttr { ino: Ino(1) });
+        log.died(ClientId(killed));
+        log.end(call, Err(errno));
+        log.fault(String::new(), Reach::Mount, from);
+        failed_calls(&log.noted(), reader).len()
+    }
+
+    #[test]
+    fn only_on_a_killed_mount_an_end_is_unknown() {
+        assert_eq!(findings(Errno::ENOTCONN, 1, 9), 0);
+        assert_eq!(findings(Errno::ENOTCONN, 2, 9), 1);
+        assert_eq!(findings(Errno::EIO, 1, 9), 1);
+    }
+
+    #[test]
+    fn nothing_is_stale_for_the_last_reader() {
+        assert_eq!(findings(Errno::ESTALE, 2, 9), 0);
+        assert_eq!(findings(Errno::ESTALE, 2, 3), 1);
+    }
 }

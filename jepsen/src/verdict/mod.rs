@@ -6,6 +6,7 @@ pub(crate) mod alarms;
 mod clamped;
 pub(crate) mod counter;
 mod excerpt;
+mod excuses;
 pub(crate) mod gaps;
 pub(crate) mod listing;
 mod nested;
@@ -14,9 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use polyfs_core::error::FsError;
 use polyfs_core::place::Ino;
-use polyfs_core::vfs::Call;
 use polyfs_model::history::{Event, History, Kind};
 use polyfs_model::linearize::{self, Verdict, smallest};
 use polyfs_model::reference::Tree;
@@ -40,11 +39,7 @@ const SHRINK_LIMIT: Duration = Duration::from_secs(30);
 
 /// Looks for an order of all calls that began with an empty volume.
 pub(crate) fn order(history: &History, root: Ino, order: Order) -> Vec<Anomaly> {
-    let clamped = clamped::stats(history);
-    let judged =
-        history.only(|event| !is_excused(event, order) && !clamped.contains(&event.invoked));
-    let loops = nested::loops(history, root);
-    let judged = judged.only(|event| !loops.contains(&event.invoked));
+    let judged = excuses::left_to_judge(history, root, order);
     let judged = judged.with_parts_of_unknown_ends();
     let parts = (order == Order::ByFile).then(|| judged.by_file());
     let parts = parts
@@ -55,42 +50,6 @@ pub(crate) fn order(history: &History, root: Ino, order: Order) -> Vec<Anomaly> 
         .iter()
         .filter_map(|part| judge(&start, part))
         .collect()
-}
-
-fn is_excused(event: &Event, order: Order) -> bool {
-    use FsError::{Exists, Invalid, IsDirectory, NotDirectory, NotEmpty, NotFound, Stale};
-    let error = event.ended.as_ref().and_then(|(_, end)| end.as_ref().err());
-    match (&event.call, error) {
-        // A listing is no single moment; its own rule judges it.
-        (Call::ReadDir { .. }, _) => true,
-        // An open file outlives its names.
-        (
-            Call::Read { .. }
-            | Call::Write { .. }
-            | Call::Allocate { .. }
-            | Call::Seek { .. }
-            | Call::Sync {
-                handle: Some(_), ..
-            }
-            | Call::SetAttr {
-                handle: Some(_), ..
-            },
-            _,
-        ) => false,
-        // Where another machine moves or removes a directory, a call in it may say so (docs/semantics.md).
-        (_, Some(Stale)) => order == Order::Whole,
-        // The kernel may have seen both names at different times: which of these it chose says nothing.
-        (Call::Rename { .. }, Some(error)) => [
-            NotFound,
-            Exists,
-            NotDirectory,
-            IsDirectory,
-            NotEmpty,
-            Invalid,
-        ]
-        .contains(error),
-        _ => false,
-    }
 }
 
 /// The fewest calls that show what is wrong, if they are found in time: with fewer reads a search can be far longer.
@@ -175,28 +134,11 @@ fn short(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use polyfs_core::error::FsError;
+    use polyfs_core::vfs::Call;
     use polyfs_model::history::ClientId;
 
     use super::*;
-
-    #[test]
-    fn an_open_file_is_never_stale() {
-        let (mut history, ino) = (History::default(), Ino(1));
-        let sync = Call::Sync {
-            ino,
-            handle: Some(polyfs_core::vfs::Handle(1)),
-            data_only: false,
-        };
-        for call in [Call::GetAttr { ino }, sync] {
-            let asked = history.invoke(ClientId(1), call);
-            history.end(asked, Err(FsError::Stale));
-        }
-        let events = history.events().iter();
-        let excused: Vec<_> = events
-            .map(|event| is_excused(event, Order::Whole))
-            .collect();
-        assert_eq!(excused, [true, false]);
-    }
 
     #[test]
     fn where_nothing_is_removed_nothing_is_stale() {

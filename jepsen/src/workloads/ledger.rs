@@ -1,8 +1,7 @@
 //! A ledger in an SQLite database (rollback journal): money moves between accounts, none is made or lost, and every
 //! transaction that was acknowledged is there at the end.
 
-use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use polyfs_processes::{self as processes, Echo};
 use rand::RngExt as _;
@@ -26,10 +25,7 @@ pub(super) const LEDGER: Workload = Workload {
              INSERT INTO account SELECT i, {MONEY} FROM n;"
             ),
         );
-        assert!(
-            made.is_some(),
-            "sqlite3 makes a database on a whole cluster"
-        );
+        made.expect("sqlite3 makes a database on a whole cluster");
     },
     work: |_| Box::new(Ledger),
     order: Order::Whole,
@@ -39,36 +35,46 @@ pub(super) const LEDGER: Workload = Workload {
 const ACCOUNTS: u32 = 10;
 const MONEY: u32 = 1000;
 const LIMIT: Duration = Duration::from_secs(60);
+/// How SQLITE_BUSY is told.
+const BUSY: &str = "database is locked";
 
 struct Ledger;
 
-/// What the program prints; `None` when it says that it failed.
-fn sqlite(client: &Client, statements: &str) -> Option<String> {
-    let database = client.path.join("ledger.db");
-    run(&database, statements).ok().flatten()
-}
-
-fn run(database: &Path, statements: &str) -> anyhow::Result<Option<String>> {
+/// What the program prints, or why it failed.
+fn sqlite(client: &Client, statements: &str) -> Result<String, String> {
     let mut command = processes::command("sqlite3");
     command
         .args(["-bail", "-cmd", ".timeout 20000"])
-        .arg(database)
+        .arg(client.path.join("ledger.db"))
         .arg(statements);
-    let finished = processes::run(&mut command, LIMIT, Echo::Hide)?;
-    Ok(finished.success().then_some(finished.text))
+    match processes::run(&mut command, LIMIT, Echo::Hide) {
+        Ok(finished) if finished.success() => Ok(finished.text),
+        Ok(finished) => Err(finished.text),
+        Err(error) => Err(format!("{error:#}")),
+    }
+}
+
+/// Nothing fails but on a killed mount. SQLite's waiting for its turn is not fair: one may give up while others go on.
+fn failures(noted: &Noted) -> impl Iterator<Item = String> {
+    let all = noted.failures.iter();
+    all.filter(|(mount, during, words)| !words.contains(BUSY) && !noted.met_kill(*mount, during))
+        .map(|(mount, _, words)| format!("sqlite3 failed on mount {}: {}", mount.0, words.trim()))
 }
 
 fn finish(client: &mut Client, noted: &Noted) -> Vec<String> {
-    let mut wrong = Vec::new();
+    let mut wrong: Vec<String> = failures(noted).collect();
     if noted.promises.is_empty() {
         wrong.push("no transaction was acknowledged".to_owned());
     }
     let mut expect = |question: &str, answer: &str| {
-        let found = sqlite(client, question).unwrap_or_else(|| "nothing: sqlite3 failed".into());
+        let found =
+            sqlite(client, question).unwrap_or_else(|words| format!("that it failed: {words}"));
         if found.trim() != answer {
             wrong.push(format!("{question} says {}, not {answer}", found.trim()));
         }
     };
+    // No lock has outlived its mount.
+    expect("BEGIN EXCLUSIVE; COMMIT;", "");
     expect("PRAGMA integrity_check;", "ok");
     expect(
         "SELECT sum(money) FROM account;",
@@ -89,6 +95,7 @@ impl Work for Ledger {
     fn step(&mut self, client: &mut Client, random: &mut ChaCha8Rng) {
         let mut account = || random.random_range(1..=ACCOUNTS);
         let (from, to, id) = (account(), account(), client.unique());
+        let began = Instant::now();
         let done = sqlite(
             client,
             &format!(
@@ -99,8 +106,9 @@ impl Work for Ledger {
              COMMIT;"
             ),
         );
-        if done.is_some() {
-            client.promise(id.to_string());
+        match done {
+            Ok(_) => client.promise(id.to_string()),
+            Err(words) => client.failure(began.elapsed(), words),
         }
     }
 }

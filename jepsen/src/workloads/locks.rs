@@ -1,12 +1,14 @@
 //! A counter in a file, guarded by locks of a second file: whoever holds the lock is alone with the counter.
 
+use std::time::{Duration, Instant};
+
 use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 
 use super::{Order, Work, Workload};
 use crate::client::{Client, UPDATE};
-use crate::log::Noted;
-use crate::verdict::counter;
+use crate::log::{Noted, Reach};
+use crate::verdict::{counter, gaps};
 
 /// See the module.
 pub(super) const LOCKS: Workload = Workload {
@@ -33,11 +35,30 @@ fn prepare(client: &mut Client) {
     }
 }
 
-/// No two clients raised the counter to the same number.
+/// No two clients raised the counter to the same number, and no lock has outlived its mount.
 fn finish(client: &mut Client, noted: &Noted) -> Vec<String> {
     client.read_back(client.root);
     let counter = client.find(client.root, COUNTER);
-    counter.map_or_else(Vec::new, |ino| counter::raised_twice(noted, ino))
+    let mut wrong = counter.map_or_else(Vec::new, |ino| counter::raised_twice(noted, ino));
+    let most = gaps::bound(Reach::Mount);
+    if !comes_free(client, most) {
+        wrong.push(format!("the lock is still held {most:?} after all is over"));
+    }
+    wrong
+}
+
+fn comes_free(client: &mut Client, within: Duration) -> bool {
+    let began = Instant::now();
+    while began.elapsed() < within {
+        if client
+            .file(LOCK, UPDATE)
+            .is_some_and(|lock| client.lock(lock))
+        {
+            return true;
+        }
+        client.rest(Duration::from_millis(50));
+    }
+    false
 }
 
 impl Work for Locks {

@@ -15,7 +15,7 @@ pub(super) const MIX: Workload = Workload {
     about: "random calls of every kind on a few names",
     prepare: |_| (),
     work: |client| Box::new(Mix(generate::Workload::new(client.root, SIZE_MAX))),
-    order: Order::Whole,
+    order: Order::Shifting,
     finish: read_back,
 };
 

@@ -29,6 +29,8 @@ pub(crate) trait Work: Send {
 pub(crate) enum Order {
     /// There must be one order of all of them.
     Whole,
+    /// The same, while directories are moved and removed: a kernel then refuses some calls by what it knew before.
+    Shifting,
     /// ... of those of each file.
     ByFile,
 }
