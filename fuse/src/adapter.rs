@@ -342,7 +342,7 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         self.known.named(ino);
-        self.lockers.flushed(fh, lock_owner);
+        self.lockers.flushed((ino, fh), lock_owner);
         let ino = self.numbers.ino(ino);
         self.empty(
             Call::Flush {
@@ -364,13 +364,14 @@ impl Filesystem for Adapter {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        let ino = self.numbers.ino(ino);
-        let call = Call::Release {
-            ino,
-            handle: handle(fh),
-            owner: self.lockers.released(fh).or(lock_owner).map(owner),
-        };
-        self.empty(call, reply);
+        self.lockers.released((ino, fh), lock_owner, |freed| {
+            let call = Call::Release {
+                ino: self.numbers.ino(ino),
+                handle: handle(fh),
+                owner: freed.map(owner),
+            };
+            self.empty(call, reply);
+        });
     }
 
     fn fsync(
@@ -603,7 +604,7 @@ impl Filesystem for Adapter {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        self.lockers.locks(fh, lock_owner);
+        self.lockers.locks((ino, fh), lock_owner);
         let (ino, owner) = (self.numbers.ino(ino), owner(lock_owner));
         match convert::lock_range(start, end, typ, pid) {
             None => self.empty(

@@ -9,7 +9,7 @@ import struct
 import sys
 import time
 
-F_OFD_SETLKW = 38
+F_OFD_GETLK, F_OFD_SETLKW = 36, 38
 one, two = sys.argv[1], sys.argv[2]
 
 
@@ -306,6 +306,19 @@ for _ in range(3):
         fcntl.fcntl(descriptor, F_OFD_SETLKW, lock)
         os.close(descriptor)
 ok("locks of open files end with them")
+
+# The kernel gives each the name of the one before, whose RELEASE may be late on a busy machine.
+write(a("reopened"), b"")
+watch = os.open(a("reopened"), os.O_RDWR)
+for _ in range(1000):
+    descriptor = os.open(a("reopened"), os.O_RDWR)
+    fcntl.fcntl(descriptor, F_OFD_SETLKW, lock)
+    time.sleep(0.002)
+    held = struct.unpack("hhqqi", fcntl.fcntl(watch, F_OFD_GETLK, lock))[0]
+    same(held, fcntl.F_WRLCK, "the lock of a file that was opened anew")
+    os.close(descriptor)
+os.close(watch)
+ok("and not with the one before")
 
 with open(a("older"), "wb") as older:
     older.write(b"x" * 10000)
