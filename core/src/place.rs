@@ -39,6 +39,12 @@ impl Place {
     pub const fn bucket(self) -> Bucket {
         Bucket(self.0 >> CELL_BITS)
     }
+
+    /// Whether a region that begins here shares a bucket with the one before it.
+    #[must_use]
+    pub const fn cuts_bucket(self) -> bool {
+        self.0 != self.bucket().places().start
+    }
 }
 
 impl Bucket {

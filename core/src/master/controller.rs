@@ -20,9 +20,12 @@ use serde::{Deserialize, Serialize};
 
 use super::entry::{Entry, Role};
 use super::state::MasterState;
-use crate::ids::{GroupId, NodeId, ReplicaId};
+use crate::ids::{Epoch, GroupId, NodeId, ReplicaId};
 use crate::limits::DEAD_AFTER;
+use crate::place::Places;
 use crate::planted;
+use crate::region::split::{Birth, Split};
+use crate::request::Space;
 use crate::time::{Instant, Now};
 
 /// A node heard within this is alive: it may get replicas and votes.
@@ -57,6 +60,30 @@ pub struct LeaderReport {
     pub joint: bool,
     /// All members, itself too.
     pub members: Vec<MemberReport>,
+    /// Of a region that has been weighed under its present epoch.
+    pub weight: Option<Weight>,
+}
+
+/// How large and how busy a region is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Weight {
+    /// Of which epoch this speaks.
+    pub epoch: Epoch,
+    /// Bytes of its records and chunks, as they were a few seconds ago.
+    pub bytes: u64,
+    /// Whether they are in more than one place.
+    pub is_divisible: bool,
+    /// Requests a second, over the last ten seconds; 0 when they all were for one place, which no split would help.
+    pub load: u32,
+}
+
+/// What a split is to divide evenly.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum Measure {
+    /// Bytes.
+    Size,
+    /// Requests.
+    Load,
 }
 
 impl LeaderReport {
@@ -99,6 +126,10 @@ pub struct ReplicaReport {
     pub suspect: bool,
     /// When it leads.
     pub leader: Option<LeaderReport>,
+    /// The last split that it has applied as the region that was cut.
+    pub split: Option<Split>,
+    /// Bytes that have come of a snapshot on its way to it.
+    pub received_bytes: u64,
 }
 
 /// A node's heartbeat: all its replicas.
@@ -160,6 +191,28 @@ pub enum Directive {
         group: GroupId,
         /// To whom.
         to: ReplicaId,
+    },
+    /// To a leader: cut the region, in as many pieces as there are ids for or fewer. Where, it knows best.
+    Split {
+        /// Which region.
+        group: GroupId,
+        /// The epoch that is to end.
+        epoch: Epoch,
+        /// What the pieces are to have equal shares of.
+        by: Measure,
+        /// The ids of the new regions. Nothing happens unless their seats are exactly the members.
+        births: Vec<Birth>,
+    },
+    /// Create, blank, a member that a split should have given birth to (P5): its node has passed over that entry, by a
+    /// snapshot or by losing the replica that was cut. Nothing happens where a replica may still give birth to it, or where
+    /// it has ever been.
+    CreateUnborn {
+        /// Of which group.
+        group: GroupId,
+        /// Under which id.
+        replica: ReplicaId,
+        /// What the region holds.
+        region: (Space, Places),
     },
 }
 

@@ -2,19 +2,24 @@
 //!
 //! Owns how names are found, inserted and removed, and what a fragment counts.
 
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use super::inode::Inode;
-use super::key;
+use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
 use crate::attr::{FileKind, MODE_SGID, Name};
+use crate::codec;
 use crate::ids::VolumeId;
-use crate::place::{Cookie, Ino, NameHash, Places, Salt};
+use crate::place::{Cookie, Ino, NameHash, Place, Places, Salt};
+use crate::planted;
 use crate::time::Timestamp;
 
 /// Names of one hash: ties have 7 bits.
 const TIES: usize = 128;
+/// Entries that are in memory at a time while they are counted.
+const COUNTED_AT_ONCE: usize = 4096;
 
 /// A stored entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,6 +80,56 @@ pub(super) fn put_fragment(
     super::write(state, &key::fragment(dir, places), fragment)
 }
 
+/// A region that holds `places` is cut at a place: each directory of a bucket that this cuts gets a second fragment, and
+/// each of the two counts its own entries (P4).
+pub(super) fn cut_fragments(state: &mut dyn Kv, places: Places, at: Place) -> Result<(), KvError> {
+    let bucket = places.overlap(at.bucket().places());
+    let Some(bucket) = bucket.filter(|_| at.cuts_bucket()) else {
+        return Ok(());
+    };
+    let right = Places {
+        start: at.0,
+        ..bucket
+    };
+    let counts = count(state, right)?;
+    let (from, to) = key::kind_in(Kind::Fragment, bucket);
+    for (key, value) in state.scan(&from, &to, usize::MAX)? {
+        let dir = Ino(dir_in(&key)?);
+        let mut fragment: Fragment = codec::decode_versioned("fragment", super::VERSION, &value)?;
+        let (all, moved) = (fragment.entries, counts.get(&dir.0).copied().unwrap_or(0));
+        fragment.entries = all.saturating_sub(moved);
+        put_fragment(state, places, dir, &fragment)?;
+        fragment.entries = if planted!("split_miscounts") {
+            0
+        } else {
+            moved
+        };
+        put_fragment(state, right, dir, &fragment)?;
+    }
+    Ok(())
+}
+
+/// How many entries each directory has in these places.
+fn count(state: &dyn KvRead, places: Places) -> Result<BTreeMap<u64, u64>, KvError> {
+    let (mut from, to) = key::kind_in(Kind::Entry, places);
+    let mut counts = BTreeMap::new();
+    loop {
+        let mut pairs = state.scan(&from, &to, COUNTED_AT_ONCE)?;
+        for (key, _) in &pairs {
+            *counts.entry(dir_in(key)?).or_default() += 1;
+        }
+        let Some((last, _)) = pairs.pop() else {
+            return Ok(counts);
+        };
+        from = last;
+        from.push(0);
+    }
+}
+
+fn dir_in(key: &[u8]) -> Result<u64, KvError> {
+    key::number(key, 0).ok_or_else(|| KvError::Corrupt("a key names no directory".into()))
+}
+
 /// Finds a name.
 pub(super) fn find(
     state: &dyn KvRead,
@@ -101,7 +156,7 @@ pub(super) fn decode(pairs: Vec<super::kv::Pair>) -> Result<Vec<(Cookie, Entry)>
             .ok_or_else(|| KvError::Corrupt("an entry has no cookie".into()))?;
         entries.push((
             cookie,
-            crate::codec::decode_versioned("entry", super::VERSION, &value)?,
+            codec::decode_versioned("entry", super::VERSION, &value)?,
         ));
     }
     Ok(entries)

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead, Pair};
-use crate::place::{Ino, NameHash, Places, Salt};
+use crate::attr::FileKind;
+use crate::place::{Bucket, Ino, NameHash, Places, Salt};
 use crate::planted;
 use crate::request::{MetaOp, MetaReply};
 use crate::time::Timestamp;
@@ -301,6 +302,26 @@ fn making(state: &dyn KvRead, dir: Ino) -> Result<Option<Intent>, KvError> {
     Ok(all
         .into_iter()
         .find(|held| matches!(held.step, Step::Create { .. })))
+}
+
+/// Whether an intent here concerns a directory in all cells of its bucket that the region holds: a cut through the bucket
+/// would leave it on one side.
+pub(super) fn spans_bucket(
+    state: &dyn KvRead,
+    places: Places,
+    bucket: Bucket,
+) -> Result<bool, KvError> {
+    let Some(here) = places.overlap(bucket.places()) else {
+        return Ok(false);
+    };
+    let (from, to) = key::kind_in(Kind::Intent, here);
+    let spans = |(key, intent): &(Vec<u8>, Intent)| match &intent.step {
+        Step::Create { new, .. } => new.kind == FileKind::Directory,
+        _ => key.last() == Some(&(Kind::Fragment as u8)),
+    };
+    Ok(decode(state.scan(&from, &to, usize::MAX)?)?
+        .iter()
+        .any(spans))
 }
 
 /// Leaves an intent.

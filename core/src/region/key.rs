@@ -12,6 +12,7 @@
 //! | 0x06 | last time stamped | - | meta |
 //! | 0x07 | last transaction carried out as a participant | session, slot | meta |
 //! | 0x08 | fences drawn and doubted | - | meta |
+//! | 0x09 | last split | - | every region |
 //! | 0x10 | inode | place, ino | meta |
 //! | 0x11 | entry | place of the name, directory, cookie | meta |
 //! | 0x12 | fragment | first place of the bucket in this region, directory | meta |
@@ -48,6 +49,7 @@ pub enum Kind {
     Clock = 0x06,
     CarriedOut = 0x07,
     Fences = 0x08,
+    LastSplit = 0x09,
     Inode = 0x10,
     Entry = 0x11,
     Fragment = 0x12,
@@ -139,6 +141,20 @@ pub fn clock() -> Vec<u8> {
 #[must_use]
 pub fn fences() -> Vec<u8> {
     Key::of(Kind::Fences).0
+}
+
+/// The split that gave the region its epoch.
+#[must_use]
+pub fn last_split() -> Vec<u8> {
+    Key::of(Kind::LastSplit).0
+}
+
+/// The place that a key belongs to; `None` when it belongs to its region as a whole.
+#[must_use]
+pub fn place_of(key: &[u8]) -> Option<Place> {
+    let (kind, rest) = key.split_first()?;
+    let place = rest.first_chunk().filter(|_| *kind >= Kind::Inode as u8)?;
+    Some(Place(u32::from_be_bytes(*place)))
 }
 
 /// A record that an inode has one of: inode, inline content, locks, orphan.

@@ -36,6 +36,7 @@ mod records;
 mod runs;
 pub mod session;
 mod slot;
+pub mod split;
 mod step;
 mod touch;
 pub mod txn;

@@ -221,6 +221,15 @@ impl Leader {
         }
     }
 
+    /// Whether the region has been split since this leader began. Its driver asks before every input, and then drops it
+    /// for a new one: all pieces begin as after an election, and what this one has proposed is refused (P5).
+    ///
+    /// # Errors
+    /// When the state can't be read.
+    pub fn is_outlived(&self, state: &dyn KvRead) -> Result<bool, KvError> {
+        Ok(read_descriptor(state)?.epoch != self.descriptor.epoch)
+    }
+
     /// The next thing to do, until none is left.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
