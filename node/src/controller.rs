@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyfs_core::ids::{GroupId, NodeId, SessionId};
+use polyfs_core::ids::{Epoch, GroupId, NodeId, SessionId};
 use polyfs_core::limits::REGION_REPLICAS_GOAL;
 use polyfs_core::master::controller::{Controller, Directive, Input, Liveness, Output};
 use polyfs_core::master::entry::Entry;
@@ -205,13 +205,15 @@ impl<R: Runtime> Master<R> {
             .groups
             .iter()
             .filter(|(_, group)| group.region.is_some());
-        let regions: Vec<GroupId> = regions.map(|(id, _)| *id).collect();
-        let told = regions.iter().map(|group| self.tell_region(*group, &ended));
+        let regions: Vec<_> = regions.map(|(id, group)| (*id, group.epoch)).collect();
+        let told = regions
+            .iter()
+            .map(|region| self.tell_region(*region, &ended));
         futures::future::join_all(told).await;
         let done = self.steering(|steering, _| {
             let everywhere = |session: &&SessionId| {
                 let over_at = steering.over_at.get(session);
-                over_at.is_some_and(|at| regions.iter().all(|group| at.contains(group)))
+                over_at.is_some_and(|at| regions.iter().all(|(group, _)| at.contains(group)))
             };
             let done: Vec<SessionId> = ended.iter().filter(everywhere).copied().collect();
             for session in &done {
@@ -224,7 +226,7 @@ impl<R: Runtime> Master<R> {
         }
     }
 
-    async fn tell_region(&self, group: GroupId, ended: &[SessionId]) {
+    async fn tell_region(&self, (group, epoch): (GroupId, Epoch), ended: &[SessionId]) {
         let told_already = |steering: &mut Steering, _| {
             let is_over = |session: &&SessionId| {
                 let at = steering.over_at.get(session);
@@ -244,9 +246,13 @@ impl<R: Runtime> Master<R> {
             return;
         };
         let over = if node == self.node.identity().node {
-            self.node.end_sessions(group, &sessions)
+            self.node.end_sessions(group, epoch, &sessions)
         } else {
-            let call = Call::EndSessions { group, sessions };
+            let call = Call::EndSessions {
+                group,
+                epoch,
+                sessions,
+            };
             match self.node.ask_node(node, call).await {
                 Some(Reply::SessionsOver(over)) => over,
                 _ => return,

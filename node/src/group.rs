@@ -10,6 +10,8 @@
 //!                          └─Answer─▶ whoever asked
 //! ```
 
+mod load;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,7 +22,7 @@ use futures::channel::mpsc;
 use openraft::{ReadPolicy, ServerState};
 use openraft_rt::watch::WatchReceiver;
 use openraft_rt::{AsyncRuntime, Instant as _, Select3};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use polyfs_core::ids::{GroupId, NodeId, Renewal, ReplicaId, SessionId};
 use polyfs_core::master::controller::CATCH_UP_ENTRIES;
 use polyfs_core::planted;
@@ -31,6 +33,7 @@ use polyfs_core::request::{
 };
 use polyfs_core::time::{Instant, Now};
 
+use self::load::Load;
 use crate::full::{self, FullNodes};
 use crate::links::Links;
 use crate::raft::replica::Replica;
@@ -59,6 +62,14 @@ pub trait Leading: Send {
     /// # Errors
     /// When the state can't be read: the replica stops.
     fn handle_input(&mut self, now: Now, state: &dyn KvRead, input: Input) -> Result<(), KvError>;
+    /// Whether the group's state is no longer one that it may be given: another takes its place then.
+    ///
+    /// # Errors
+    /// When the state can't be read.
+    fn is_outlived(&self, state: &dyn KvRead) -> Result<bool, KvError> {
+        let _ = state;
+        Ok(false)
+    }
     /// The next thing to do, until none is left.
     fn poll_output(&mut self) -> Option<Output>;
     /// When to tick, and why.
@@ -99,6 +110,8 @@ enum Event {
         tokens: Vec<Token>,
         good: bool,
     },
+    /// The state has changed by something that the leader did not propose.
+    Look,
     Stop,
 }
 
@@ -109,6 +122,7 @@ pub struct Group<R: Runtime> {
     inbox: mpsc::UnboundedSender<Event>,
     /// Requests that wait for the disk to read what they are about.
     fetching: Arc<AtomicUsize>,
+    load: Arc<Mutex<Load>>,
 }
 
 impl<R: Runtime> Clone for Group<R> {
@@ -118,6 +132,7 @@ impl<R: Runtime> Clone for Group<R> {
             replica: self.replica.clone(),
             inbox: self.inbox.clone(),
             fetching: Arc::clone(&self.fetching),
+            load: Arc::clone(&self.load),
         }
     }
 }
@@ -160,6 +175,7 @@ impl<R: Runtime> Group<R> {
             replica,
             inbox,
             fetching: Arc::default(),
+            load: Arc::default(),
         }
     }
 
@@ -171,6 +187,7 @@ impl<R: Runtime> Group<R> {
 
     /// Puts a request to the group; `answer` is called once.
     pub fn request(&self, request: Request, payload: Bytes, answer: Answerer) {
+        self.load().note(&request.body);
         let part = part_read(&request).filter(|part| self.replica.state().read_waits(part));
         let asked = Asked {
             request,
@@ -222,6 +239,17 @@ impl<R: Runtime> Group<R> {
         self.send(Event::SessionOver { session });
     }
 
+    /// How busy it is, and where.
+    pub(crate) fn load(&self) -> MutexGuard<'_, Load> {
+        self.load.lock()
+    }
+
+    /// Its region has been cut: its leader begins anew.
+    pub(crate) fn was_split(&self) {
+        *self.load() = Load::default();
+        self.send(Event::Look);
+    }
+
     /// Ends the task; whoever waits is refused.
     pub fn stop(&self) {
         self.send(Event::Stop);
@@ -250,8 +278,11 @@ fn refuse(event: Event, why: Refused) {
         Event::Request(Asked { answer, .. }) | Event::Renew { answer, .. } => {
             answer(Reply::Refused(why), Bytes::new());
         }
-        Event::SessionOver { .. } | Event::Input { .. } | Event::ReadRound { .. } | Event::Stop => {
-        }
+        Event::SessionOver { .. }
+        | Event::Input { .. }
+        | Event::ReadRound { .. }
+        | Event::Look
+        | Event::Stop => {}
     }
 }
 
@@ -364,7 +395,11 @@ impl<R: Runtime> Driver<R> {
             let (now, seed) = (self.runtime.now(), self.runtime.random());
             let group = self.replica.group();
             let leadership = Leadership { group, term };
-            let vacancy = self.replica.vacancy_before(term, now.mono);
+            // After a split it follows itself.
+            let vacancy = match term == self.term {
+                true => core::time::Duration::ZERO,
+                false => self.replica.vacancy_before(term, now.mono),
+            };
             let made = self
                 .replica
                 .state()
@@ -383,12 +418,15 @@ impl<R: Runtime> Driver<R> {
     }
 
     fn lose_leadership(&mut self) {
+        self.end_leadership(&self.not_leader());
+    }
+
+    fn end_leadership(&mut self, refusal: &Refusal) {
         self.leading = None;
         self.leadership += 1;
         self.proposals.clear();
         self.reads.clear();
         self.reading = false;
-        let refusal = self.not_leader();
         for (_, answer) in std::mem::take(&mut self.askers) {
             // What was proposed may still happen: the client asks again under the same slot and sequence (P6).
             answer(
@@ -450,7 +488,7 @@ impl<R: Runtime> Driver<R> {
                         false => Input::ReadFailed { token },
                     }));
                 }
-                Event::Input { .. } | Event::ReadRound { .. } => {}
+                Event::Input { .. } | Event::ReadRound { .. } | Event::Look => {}
                 Event::Stop => goes_on = false,
             }
         }
@@ -555,13 +593,22 @@ impl<R: Runtime> Driver<R> {
         };
         let now = self.runtime.now();
         let mut outputs = Vec::new();
-        self.replica.state().read(|state| {
+        let goes_on = self.replica.state().read(|state| {
+            if leading.is_outlived(state)? {
+                return Ok(false);
+            }
             for input in inputs {
                 leading.handle_input(now, state, input)?;
                 outputs.extend(std::iter::from_fn(|| leading.poll_output()));
             }
-            Ok(())
+            Ok(true)
         })?;
+        if !goes_on {
+            // Who asks again hears of the split, from the next leader of this very term.
+            self.end_leadership(&Refusal::Busy);
+            self.follow_leadership();
+            return Ok(());
+        }
         self.leading = Some(leading);
         for output in outputs {
             self.carry_out(output);

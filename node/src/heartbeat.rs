@@ -16,15 +16,17 @@ use polyfs_core::client::port::{MasterReply, MasterRequest};
 use polyfs_core::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_core::limits::REQUEST_DEADLINE;
 use polyfs_core::master::controller::{
-    Directive, LeaderReport, MemberReport, NodeReport, ReplicaReport,
+    Directive, LeaderReport, MemberReport, NodeReport, ReplicaReport, Weight,
 };
 use polyfs_core::master::entry::Role;
 use polyfs_core::master::status::Vitals;
+use polyfs_core::region::split;
 use polyfs_core::time::Instant;
 use serde::{Deserialize, Serialize};
 
 use crate::group::Group;
 use crate::node::{Node, Peers};
+use crate::notify::Bell;
 use crate::raft::replica::Replica;
 use crate::runtime::Runtime;
 use crate::wire::{Call, Reply};
@@ -62,7 +64,7 @@ const IN_TOUCH: Duration = Duration::from_secs(2);
 
 /// What a node knows of the master and from it.
 #[derive(Default)]
-pub(crate) struct Known(Mutex<Facts>);
+pub(crate) struct Known(Mutex<Facts>, Bell);
 
 #[derive(Default)]
 struct Facts {
@@ -73,6 +75,11 @@ struct Facts {
 }
 
 impl Known {
+    /// There is news for the master: the next heartbeat does not wait.
+    pub(crate) fn hurry(&self) {
+        self.1.ring();
+    }
+
     fn master(&self) -> Option<NodeId> {
         self.0.lock().master
     }
@@ -133,6 +140,7 @@ pub(crate) fn leader_report<R: Runtime>(replica: &Replica<R>) -> Option<LeaderRe
         last_log,
         joint: configs.len() > 1,
         members: members.collect(),
+        weight: None,
     })
 }
 
@@ -141,12 +149,7 @@ impl<R: Runtime> Node<R> {
     #[must_use]
     pub fn heartbeat(&self) -> Heartbeat {
         let groups = self.groups();
-        let replicas = groups.iter().map(|group| ReplicaReport {
-            group: group.replica().group(),
-            replica: group.replica().id(),
-            suspect: self.is_suspect(group.replica().group(), group.replica().id()),
-            leader: leader_report(group.replica()),
-        });
+        let replicas = groups.iter().map(|group| self.report_of(group));
         let led = groups.iter().map(Group::replica);
         let led = led.filter(|replica| replica.raft().is_leader());
         let inodes = led.filter_map(|replica| replica.state().inodes()).sum();
@@ -165,6 +168,33 @@ impl<R: Runtime> Node<R> {
                 inodes,
             },
             knows: self.known().version(),
+        }
+    }
+
+    fn report_of(&self, group: &Group<R>) -> ReplicaReport {
+        let (replica, state) = (group.replica(), group.replica().state());
+        let region = state.descriptor();
+        let load = group.load().rate(self.runtime().now().mono);
+        let weight = || {
+            let (epoch, weighed) = (region.as_ref()?.epoch, state.weighed()?);
+            Some(Weight {
+                epoch,
+                bytes: weighed.bytes,
+                is_divisible: weighed.is_divisible,
+                load,
+            })
+        };
+        let leader = leader_report(replica).map(|report| LeaderReport {
+            weight: weight(),
+            ..report
+        });
+        ReplicaReport {
+            group: replica.group(),
+            replica: replica.id(),
+            suspect: self.is_suspect(replica.group(), replica.id()),
+            leader,
+            split: region.and_then(|_| state.read(split::last).ok()?),
+            received_bytes: replica.received_bytes(),
         }
     }
 
@@ -251,7 +281,8 @@ impl<R: Runtime> Node<R> {
     pub(crate) async fn beat(self) {
         while !self.is_stopped() {
             self.beat_once().await;
-            self.runtime().rest(HEARTBEAT_EVERY).await;
+            let rest = self.runtime().rest(HEARTBEAT_EVERY);
+            R::Async::select2(rest, self.known().1.rung()).await;
         }
     }
 

@@ -15,6 +15,7 @@ use polyfs_core::region::command::Command;
 use polyfs_core::region::kv::{Kv, KvError, KvRead};
 use polyfs_core::region::leader::port::{Input, Output};
 use polyfs_core::region::leader::{Config, Leader};
+use polyfs_core::region::split::{self, Pieces, Split};
 use polyfs_core::request::Leadership;
 use polyfs_core::time::{Instant, Now};
 
@@ -47,6 +48,10 @@ impl Machine for Region {
         Ok(GroupApplied::Region(applied))
     }
 
+    fn split(&self, kv: &mut dyn Kv, split: &Split) -> Result<Option<Pieces>, KvError> {
+        split::apply(kv, split)
+    }
+
     fn lead(
         &self,
         leadership: Leadership,
@@ -68,6 +73,10 @@ impl Machine for Region {
 impl Leading for Leader {
     fn handle_input(&mut self, now: Now, state: &dyn KvRead, input: Input) -> Result<(), KvError> {
         Self::handle_input(self, now, state, input)
+    }
+
+    fn is_outlived(&self, state: &dyn KvRead) -> Result<bool, KvError> {
+        Self::is_outlived(self, state)
     }
 
     fn poll_output(&mut self) -> Option<Output> {

@@ -6,6 +6,7 @@
 mod ailing;
 mod directives;
 mod shorten;
+mod splits;
 mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +19,7 @@ use openraft_rt::watch::WatchReceiver;
 use parking_lot::Mutex;
 use polyfs_core::client::port::MasterRequest;
 use polyfs_core::codec;
-use polyfs_core::ids::{GroupId, Lineage, NodeId, Renewal, ReplicaId, SessionId, StoreId};
+use polyfs_core::ids::{Epoch, GroupId, Lineage, NodeId, Renewal, ReplicaId, SessionId, StoreId};
 use polyfs_core::region::kv::{Kv, KvError};
 use polyfs_core::request::{Answer, Assertion, Refusal, Request};
 use polyfs_store::disk::DiskError;
@@ -34,6 +35,7 @@ use crate::links::Links;
 use crate::master::Master;
 use crate::raft::log_driver::SharedLog;
 use crate::raft::network::Backlogs;
+use crate::raft::pace::Pace;
 use crate::raft::replica::{Ground, OpenError, Replica};
 use crate::raft::state::{CheckpointError, CreateError, Machine, ReplicaRecord, SharedState};
 use crate::raft::witness::Witness;
@@ -241,6 +243,7 @@ impl<R: Runtime> Node<R> {
             state,
             links,
             witness: Witness::default(),
+            pace: Pace::default(),
             started: store.taken,
         };
         let inner = Inner {
@@ -282,6 +285,7 @@ impl<R: Runtime> Node<R> {
         runtime.spawn(node.clone().watch_the_disk());
         runtime.spawn(node.clone().say_when_full());
         runtime.spawn(node.clone().watch_health());
+        runtime.spawn(node.clone().attend_births());
         Ok(node)
     }
 
@@ -396,6 +400,10 @@ impl<R: Runtime> Node<R> {
         self.inner.master.get().cloned()
     }
 
+    pub(crate) fn pace(&self) -> &Pace {
+        &self.inner.ground.pace
+    }
+
     pub(crate) fn known(&self) -> &Known {
         &self.inner.known
     }
@@ -406,8 +414,14 @@ impl<R: Runtime> Node<R> {
         self.inner.peers.lock().clone()
     }
 
-    /// Sessions are over: a region led here hears it. Those that it holds to be over by now.
-    pub fn end_sessions(&self, group: GroupId, sessions: &[SessionId]) -> Vec<SessionId> {
+    /// Sessions are over: a region led here hears it. Those that it holds to be over by now, and so every region that is
+    /// cut off it after `epoch`.
+    pub fn end_sessions(
+        &self,
+        group: GroupId,
+        epoch: Epoch,
+        sessions: &[SessionId],
+    ) -> Vec<SessionId> {
         let Some(group) = self.group(group) else {
             return Vec::new();
         };
@@ -415,6 +429,9 @@ impl<R: Runtime> Node<R> {
         let over = group.replica().state().read(|state| {
             let is_over = |session: &&SessionId| polyfs_core::region::is_over(state, **session);
             let mut over = Vec::new();
+            if polyfs_core::region::descriptor(state)?.epoch > epoch {
+                return Ok(over);
+            }
             for session in sessions {
                 if is_over(&session)? {
                     over.push(*session);

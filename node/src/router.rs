@@ -3,15 +3,16 @@
 //! Owns the node's copy of the region map, read from the master's group, and the retries. What is asked, and what
 //! follows from an answer or from none, is the asking leader's business.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::channel::oneshot;
-use futures::future::select_all;
+use futures::future::{join_all, select_all};
 use openraft_rt::AsyncRuntime as _;
 use parking_lot::Mutex;
 use polyfs_core::client::port::{MasterReply, MasterRequest, RegionLine};
-use polyfs_core::ids::{NodeId, Renewal, SessionId};
+use polyfs_core::ids::{GroupId, NodeId, Renewal, SessionId};
 use polyfs_core::limits::REQUEST_DEADLINE;
 use polyfs_core::place::{Place, Places};
 use polyfs_core::request::{
@@ -58,11 +59,14 @@ impl<R: Runtime> Router<R> {
     /// of them can't be had.
     pub async fn txn(&self, places: Places, request: TxnRequest) -> Option<TxnReply> {
         let mut worst: Option<TxnReply> = None;
-        for part in self.parts(Space::Meta, places).await? {
-            let body = RequestBody::Txn(request.clone());
-            let Answer::Txn(reply) = self.ask(Space::Meta, part, body).await? else {
+        let mut at = places.start;
+        while at < places.end {
+            let body = |_| RequestBody::Txn(request.clone());
+            let (Answer::Txn(reply), held) = self.ask(Space::Meta, Place(at), body).await? else {
                 return None;
             };
+            // By the epoch that has answered: the region may have been cut since it was looked up.
+            at = held.end;
             if worst
                 .as_ref()
                 .is_none_or(|worst| badness(&reply) > badness(worst))
@@ -75,45 +79,61 @@ impl<R: Runtime> Router<R> {
 
     /// Puts a query to the meta region that holds a place.
     pub async fn query(&self, place: Place, query: MetaQuery) -> Option<Answer> {
-        self.ask(Space::Meta, place, RequestBody::MetaQuery(query))
-            .await
+        let body = |_| RequestBody::MetaQuery(query.clone());
+        Some(self.ask(Space::Meta, place, body).await?.0)
     }
 
     /// Deletes chunks in the data regions that hold them.
     pub async fn delete(&self, chunks: Vec<ChunkName>) -> Option<TxnReply> {
-        let mut left = chunks;
+        let mut by_region: BTreeMap<GroupId, Vec<ChunkName>> = BTreeMap::new();
+        for chunk in chunks {
+            let line = self.line(Space::Data, chunk.place()).await?;
+            by_region.entry(line.group).or_default().push(chunk);
+        }
+        let deleted = join_all(
+            by_region
+                .into_values()
+                .map(|chunks| self.delete_together(chunks)),
+        );
+        deleted
+            .await
+            .iter()
+            .all(Option::is_some)
+            .then_some(TxnReply::Finished)
+    }
+
+    /// ... which were one region's when they were looked up.
+    async fn delete_together(&self, mut left: Vec<ChunkName>) -> Option<()> {
         while let Some(first) = left.first() {
-            let line = self.line(Space::Data, first.place()).await?;
-            let here = |chunk: &ChunkName| line.places.contains(chunk.place());
-            let (of_region, rest) = left.iter().copied().partition(here);
-            let place = first.place();
-            let body = RequestBody::DataOp(DataOp::Delete { chunks: of_region });
-            let Answer::Data(Ok(_)) = self.ask(Space::Data, place, body).await? else {
+            let body = |held: Places| {
+                let here = left.iter().filter(|chunk| held.contains(chunk.place()));
+                RequestBody::DataOp(DataOp::Delete {
+                    chunks: here.copied().collect(),
+                })
+            };
+            let (Answer::Data(Ok(_)), held) = self.ask(Space::Data, first.place(), body).await?
+            else {
                 return None;
             };
-            left = rest;
+            left.retain(|chunk| !held.contains(chunk.place()));
         }
-        Some(TxnReply::Finished)
+        Some(())
     }
 
-    /// The first place of each region's part of `places`.
-    async fn parts(&self, space: Space, places: Places) -> Option<Vec<Place>> {
-        let mut parts = Vec::new();
-        let mut at = places.start;
-        while at < places.end {
-            parts.push(Place(at));
-            at = self.line(space, Place(at)).await?.places.end;
-        }
-        Some(parts)
-    }
-
-    /// Asks the leader of a region until it answers with more than a refusal.
-    async fn ask(&self, space: Space, place: Place, body: RequestBody) -> Option<Answer> {
+    /// Asks the leader of a region until it answers with more than a refusal; with what it held then, on which what
+    /// it is asked may depend.
+    async fn ask(
+        &self,
+        space: Space,
+        place: Place,
+        body: impl Fn(Places) -> RequestBody,
+    ) -> Option<(Answer, Places)> {
         for _ in 0..TRIES {
             let line = self.line(space, place).await?;
             let target = line
                 .leader
                 .or_else(|| line.replicas.first().map(|held| held.node))?;
+            let body = body(line.places);
             let asked = self.put_to_leader(target, &line, &body);
             match R::Async::timeout(REQUEST_DEADLINE, asked).await {
                 Ok(Answer::Refused(Refusal::NotLeader {
@@ -130,7 +150,7 @@ impl<R: Runtime> Router<R> {
                         .spawn(async move { router.fetch().await });
                     self.node.runtime().sleep(PAUSE).await;
                 }
-                Ok(answer) => return Some(answer),
+                Ok(answer) => return Some((answer, line.places)),
             }
         }
         None

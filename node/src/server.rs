@@ -156,9 +156,11 @@ impl<R: Runtime> Server<R> {
                 self.node.told_by_master(directives);
                 Reply::Directed
             }
-            Call::EndSessions { group, sessions } => {
-                Reply::SessionsOver(self.node.end_sessions(group, &sessions))
-            }
+            Call::EndSessions {
+                group,
+                epoch,
+                sessions,
+            } => Reply::SessionsOver(self.node.end_sessions(group, epoch, &sessions)),
             _ => Reply::Refused(Refused::NotYours),
         };
         from.reply(id, reply, Bytes::new());

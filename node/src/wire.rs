@@ -11,7 +11,7 @@ use bytes::Bytes;
 use polyfs_core::client::port::{MasterReply, MasterRequest};
 use polyfs_core::codec::{self, DecodeError};
 use polyfs_core::ids::{
-    BootNumber, ClusterId, GroupId, NodeId, Renewal, ReplicaId, SessionId, StoreId,
+    BootNumber, ClusterId, Epoch, GroupId, NodeId, Renewal, ReplicaId, SessionId, StoreId,
 };
 use polyfs_core::master::controller::Directive;
 use polyfs_core::place::Ino;
@@ -25,7 +25,7 @@ use crate::raft::types::{LogId, SnapshotMeta, Vote};
 use crate::runtime::Frame;
 
 /// The version of this format. Another one is refused at the first frame.
-pub const WIRE_VERSION: u16 = 10;
+pub const WIRE_VERSION: u16 = 11;
 
 /// The header of a frame.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -203,6 +203,8 @@ pub enum Call {
     EndSessions {
         /// Which region.
         group: GroupId,
+        /// The epoch that the master knows: what a later one holds says nothing of the regions that were cut off.
+        epoch: Epoch,
         /// Which sessions.
         sessions: Vec<SessionId>,
     },
@@ -371,6 +373,22 @@ pub struct SnapshotPiece {
     pub pairs: Vec<(Bytes, Bytes)>,
     /// Chunks: key, offset, and how many of the frame's payload bytes belong there.
     pub chunks: Vec<(Bytes, u64, u32)>,
+}
+
+impl SnapshotPiece {
+    /// What it carries, its payload included.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let pairs = self
+            .pairs
+            .iter()
+            .map(|(key, value)| key.len() + value.len());
+        let chunks = self
+            .chunks
+            .iter()
+            .map(|(key, _, bytes)| key.len() + *bytes as usize);
+        pairs.chain(chunks).sum()
+    }
 }
 
 /// What replicas answer each other.

@@ -16,6 +16,7 @@ pub mod audit;
 mod clock;
 pub mod command;
 mod content;
+pub mod cuts;
 mod data;
 mod entry;
 mod fences;

@@ -59,7 +59,9 @@ impl<R: Runtime> Node<R> {
                 continue;
             }
             let what = found.logs.get(&group);
-            let Some(what) = what.or_else(|| found.lineages.get(&record.lineage)) else {
+            let mut lineages = record.holding().lineages();
+            let Some(what) = what.or_else(|| lineages.find_map(|of| found.lineages.get(&of)))
+            else {
                 continue;
             };
             self.retire_unopened(group, &record, what).await?;
@@ -175,6 +177,23 @@ impl<R: Runtime> Node<R> {
             retired::clear_poison(&*self.inner.dir)?;
         }
         Ok(())
+    }
+
+    /// What a split gives birth to stands on the same bytes as its parent.
+    pub(super) async fn inherit_suspicion(
+        &self,
+        parent: &Replica<R>,
+        born: (GroupId, ReplicaId),
+    ) -> Result<(), NodeError> {
+        let all = {
+            let mut suspect = self.inner.suspect.lock();
+            let Some(why) = suspect.get(&(parent.group(), parent.id())).cloned() else {
+                return Ok(());
+            };
+            suspect.insert(born, why);
+            suspect.clone()
+        };
+        self.write_suspects(all).await
     }
 
     async fn write_suspects(&self, suspect: Marked) -> Result<(), NodeError> {

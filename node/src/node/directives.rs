@@ -8,53 +8,21 @@ use std::time::Duration;
 
 use openraft::ChangeMembers;
 use openraft_rt::watch::WatchReceiver;
-use polyfs_core::codec;
+
 use polyfs_core::ids::{GroupId, Lineage, NodeId, ReplicaId};
 use polyfs_core::master::controller::Directive;
 use polyfs_core::planted;
-use polyfs_store::state::StoreError;
-use serde::{Deserialize, Serialize};
 
 use super::{Node, NodeError, Peers};
 use crate::heartbeat::leader_report;
 use crate::raft::replica::Replica;
+use crate::raft::state::Gone;
 use crate::runtime::Runtime;
 use crate::store::Found;
 
-/// The name of the record that keeps what is gone.
-const GONE: &str = "gone";
 /// How often it is looked whether a log has been shortened, and how long at most.
 const SHORTEN_LOOK: Duration = Duration::from_millis(20);
 const SHORTEN_LOOKS: u32 = 100;
-
-/// Which replicas were destroyed here: none of them comes back (P1).
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Gone {
-    /// The highest destroyed replica of each group; ids rise.
-    replicas: BTreeMap<GroupId, ReplicaId>,
-    /// Lineages whose keys are being deleted.
-    lineages: BTreeSet<Lineage>,
-}
-
-impl Gone {
-    fn decode(bytes: Option<Vec<u8>>) -> Result<Self, StoreError> {
-        let Some(bytes) = bytes else {
-            return Ok(Self::default());
-        };
-        Ok(codec::decode_versioned("gone", 1, &bytes)?)
-    }
-}
-
-/// A change of the record.
-fn changed(
-    change: impl FnOnce(&mut Gone),
-) -> impl FnOnce(Option<Vec<u8>>) -> Result<Vec<u8>, StoreError> {
-    |bytes| {
-        let mut gone = Gone::decode(bytes)?;
-        change(&mut gone);
-        Ok(codec::encode_versioned(1, &gone))
-    }
-}
 
 /// The group a directive is about.
 const fn group_of(directive: &Directive) -> GroupId {
@@ -64,7 +32,9 @@ const fn group_of(directive: &Directive) -> GroupId {
         | Directive::AddLearner { group, .. }
         | Directive::ChangeVoters { group, .. }
         | Directive::RemoveLearner { group, .. }
-        | Directive::TransferLeader { group, .. } => *group,
+        | Directive::TransferLeader { group, .. }
+        | Directive::Split { group, .. }
+        | Directive::CreateUnborn { group, .. } => *group,
     }
 }
 
@@ -116,6 +86,20 @@ impl<R: Runtime> Node<R> {
                 }
                 Ok(())
             }
+            Directive::Split {
+                group,
+                epoch,
+                by,
+                births,
+            } => {
+                self.split(group, epoch, by, births).await;
+                Ok(())
+            }
+            Directive::CreateUnborn {
+                group,
+                replica,
+                region,
+            } => self.create_unborn(group, replica, region).await,
             Directive::TransferLeader { group, to } => {
                 if let Some(leader) = self.replica(group) {
                     let _ = leader.raft().trigger().transfer_leader(to.0).await;
@@ -126,14 +110,16 @@ impl<R: Runtime> Node<R> {
     }
 
     /// A replica that waits for its leader, unless it was destroyed here before (P1): the directive may be late.
-    async fn create_blank(&self, group: GroupId, replica: ReplicaId) -> Result<(), NodeError> {
-        let gone = self.gone()?.replicas.get(&group).copied();
-        let is_gone = gone.is_some_and(|gone| replica <= gone);
-        if is_gone && !planted!("destroyed_replica_created_again") {
+    pub(super) async fn create_blank(
+        &self,
+        group: GroupId,
+        replica: ReplicaId,
+    ) -> Result<(), NodeError> {
+        if self.was_destroyed(group, replica)? && !planted!("destroyed_replica_created_again") {
             return Ok(());
         }
         self.give_way(group, replica).await?;
-        if self.replica(group).is_some() {
+        if self.replica(group).is_some() || self.inner.ground.state.nursery().has(group) {
             return Ok(());
         }
         self.create_replica(group, replica, |_| Ok(())).await?;
@@ -238,34 +224,51 @@ impl<R: Runtime> Node<R> {
         held.replica().close().await;
         held.replica().drop_staged().await;
         let ground = &self.inner.ground;
-        let lineage = held.replica().state().record().lineage;
+        let holding = held.replica().state().record().holding();
         let note = |gone: &mut Gone| {
             gone.replicas.insert(group, replica);
-            gone.lineages.insert(lineage);
+            gone.lineages.extend(holding.lineages());
         };
-        ground.state.remove(group, GONE, changed(note)).await?;
+        ground
+            .state
+            .remove(group, Gone::NAME, Gone::changed(note))
+            .await?;
         // The state first: a state without its log would have forgotten its vote.
         // Nobody takes up again what was given up here.
         let wanted = || !self.is_stopped();
         ground.state.checkpoint_in_time(&ground.log, wanted).await?;
         ground.log.forget_group_durably(group).await?;
-        self.runtime().spawn(self.clone().delete_lineage(lineage));
+        for lineage in holding.lineages() {
+            self.runtime().spawn(self.clone().delete_lineage(lineage));
+        }
         Ok(())
     }
 
+    /// Whether a replica, or a later one of its group, was destroyed here.
+    ///
+    /// # Errors
+    /// When the state can't be read.
+    pub fn was_destroyed(&self, group: GroupId, replica: ReplicaId) -> Result<bool, NodeError> {
+        Ok(self.gone()?.has(group, replica))
+    }
+
     fn gone(&self) -> Result<Gone, NodeError> {
-        Ok(Gone::decode(self.inner.ground.state.get_node(GONE)?)?)
+        Ok(Gone::decode(self.inner.ground.state.get_node(Gone::NAME)?)?)
     }
 
     async fn delete_lineage(self, lineage: Lineage) {
         let ground = &self.inner.ground;
-        if !ground.state.delete_lineage(self.runtime(), lineage).await {
+        if !ground.state.sweep(lineage).await {
             return;
         }
         let forget = |gone: &mut Gone| {
             gone.lineages.remove(&lineage);
         };
-        if let Err(error) = ground.state.update_node(GONE, changed(forget)).await {
+        if let Err(error) = ground
+            .state
+            .update_node(Gone::NAME, Gone::changed(forget))
+            .await
+        {
             tracing::warn!(%error, "a deleted lineage is still noted");
         }
     }
@@ -286,8 +289,12 @@ impl<R: Runtime> Node<R> {
             // Of a damaged one it can't be told what it refers to: its bytes are kept.
             if !gone.lineages.contains(&lineage) && !found.lineages.contains_key(&lineage) {
                 tracing::info!(%lineage, "what a crash left behind is cleared away");
-                state.forget_lineage(self.runtime(), lineage);
+                state.sweep_later(lineage);
             }
+        }
+        let shared = state.shared_lineages()?.into_iter();
+        for lineage in shared.filter(|lineage| !found.lineages.contains_key(lineage)) {
+            state.sweep_later(lineage);
         }
         let lost = self.lost();
         for group in gone.replicas.keys() {

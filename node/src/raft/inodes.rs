@@ -6,11 +6,12 @@
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use parking_lot::Mutex;
-use polyfs_core::ids::Lineage;
+
 use polyfs_core::region::key::{self, Kind};
 use polyfs_store::disk::Dir;
 use polyfs_store::state::{StateView, StoreError};
 
+use super::holding::Holding;
 use super::state::GroupState;
 use crate::runtime::{Lane, Runtime};
 
@@ -78,31 +79,31 @@ impl<R: Runtime> GroupState<R> {
     }
 
     async fn count_inodes(&self) -> Result<(), StoreError> {
-        let (view, lineage) = {
+        let (view, holding) = {
             let _turn = self.shared.turn().await;
             let view = self.shared.db().view()?;
             self.inodes.view_taken();
-            (view, self.record().lineage)
+            (view, self.holding())
         };
         let counted = self
             .log
             .runtime()
-            .blocking(Lane::Read, move || count(&view, lineage));
+            .blocking(Lane::Read, move || count(&view, holding));
         let counted = counted.await?;
         // Another state came meanwhile: that one is counted when it is asked for.
-        if self.record().lineage == lineage {
+        if self.holding() == holding {
             self.inodes.set(counted);
         }
         Ok(())
     }
 }
 
-/// Counts the inodes of a lineage.
-fn count<D: Dir>(view: &StateView<D>, lineage: Lineage) -> Result<i64, StoreError> {
+/// Counts the inodes of a replica.
+fn count<D: Dir>(view: &StateView<D>, holding: Holding) -> Result<i64, StoreError> {
     let (mut from, to) = key::all_of(Kind::Inode);
     let mut all = 0;
     loop {
-        let rows = view.scan(lineage, &from, Some(&to), AT_ONCE)?;
+        let rows = holding.scan(view, (&from, Some(&to)), AT_ONCE)?;
         let Some((last, _)) = rows.last() else {
             return Ok(all);
         };

@@ -1,12 +1,12 @@
 //! Region state as core sees it, over the store.
 //!
-//! Owns the two adapters: a batch that an entry is applied in, and a view that queries are answered from. Both add a
-//! replica's lineage to every key. Deliberately knows no record.
+//! Owns the two adapters: a batch that an entry is applied in, and a view that queries are answered from. Both show a
+//! replica what it holds, and nothing else. Deliberately knows no record.
 
-use std::cell::RefCell;
+use std::cell::{RefCell, RefMut};
 
 use bytes::Bytes;
-use polyfs_core::ids::Lineage;
+use polyfs_core::place::Places;
 use polyfs_core::region::key::{self, Kind};
 use polyfs_core::region::kv::{Kv, KvError, KvRead, Pair};
 use polyfs_core::request::ChunkName;
@@ -14,6 +14,7 @@ use polyfs_store::disk::Dir;
 use polyfs_store::extent_ref::ExtentRef;
 use polyfs_store::state::{LineageState, RegionKv, StateView, StoreError};
 
+use super::holding::Holding;
 use super::state::{Part, Waiting};
 
 pub(super) fn failed(error: StoreError) -> KvError {
@@ -57,6 +58,7 @@ impl Told {
 pub(super) struct BatchKv<'b, D: Dir> {
     told: Told,
     state: RefCell<LineageState<'b, D>>,
+    holding: Holding,
     /// Where the log keeps the payload of the entry being applied, if in an extent.
     extent: Option<ExtentRef>,
     /// Inodes made less inodes deleted.
@@ -64,13 +66,37 @@ pub(super) struct BatchKv<'b, D: Dir> {
 }
 
 impl<'b, D: Dir> BatchKv<'b, D> {
-    pub(super) fn new(state: LineageState<'b, D>) -> Self {
+    pub(super) fn new(state: LineageState<'b, D>, holding: Holding) -> Self {
         Self {
+            holding,
             told: Told::default(),
             state: RefCell::new(state),
             extent: None,
             inodes: 0,
         }
+    }
+
+    /// Its region is cut down to these places; what it holds then.
+    pub(super) fn cut_to(&mut self, places: Places) -> Holding {
+        self.holding = self.holding.cut_to(places);
+        self.holding
+    }
+
+    /// Where a key is kept; `None` when it is another region's.
+    fn at(&self, key: &[u8]) -> Option<RefMut<'_, LineageState<'b, D>>> {
+        let mut state = self.state.borrow_mut();
+        state.turn_to(self.holding.lineage_of(key)?);
+        Some(state)
+    }
+
+    /// Changes a key, or its chunk. Another region's would be changed on some of its replicas only.
+    fn change<T>(
+        &self,
+        key: &[u8],
+        change: impl FnOnce(&mut LineageState<'b, D>) -> Result<T, StoreError>,
+    ) -> Result<T, KvError> {
+        let mut state = self.at(key).expect("a region changes its own keys only");
+        change(&mut state).map_err(|error| self.told.note(error))
     }
 
     /// How many inodes more there are after it, or fewer.
@@ -91,17 +117,19 @@ impl<'b, D: Dir> BatchKv<'b, D> {
 
 impl<D: Dir> KvRead for BatchKv<'_, D> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
-        self.state
-            .borrow()
-            .get(key)
-            .map_err(|error| self.told.note(error))
+        let found = self.at(key).map_or(Ok(None), |state| state.get(key));
+        found.map_err(|error| self.told.note(error))
     }
 
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Pair>, KvError> {
-        self.state
-            .borrow()
-            .scan(from, to, limit)
-            .map_err(|error| self.told.note(error))
+        let mut state = self.state.borrow_mut();
+        let found = self
+            .holding
+            .gather((from, Some(to)), limit, |lineage, from, end, limit| {
+                state.turn_to(lineage);
+                state.scan(from, end.unwrap_or(to), limit)
+            });
+        found.map_err(|error| self.told.note(error))
     }
 
     fn read_chunk(
@@ -114,40 +142,33 @@ impl<D: Dir> KvRead for BatchKv<'_, D> {
         if self.get(&key)?.is_none() {
             return Ok(None);
         }
-        let read = self
-            .state
-            .borrow_mut()
-            .read_chunk(&key, u64::from(offset), length(len));
-        read.map(Some).map_err(|error| self.told.note(error))
+        let read = self.change(&key, |state| {
+            state.read_chunk(&key, u64::from(offset), length(len))
+        });
+        read.map(Some)
     }
 }
 
 impl<D: Dir> Kv for BatchKv<'_, D> {
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), KvError> {
-        let state = self.state.get_mut();
-        let made = if is_inode(key) {
-            let there = state.has(key).map_err(|error| self.told.note(error))?;
-            i64::from(!there)
-        } else {
-            0
-        };
-        let put = state.put(key, value);
-        put.map_err(|error| self.told.note(error))?;
-        self.inodes += made;
+        let is_made = self.change(key, |state| {
+            let is_made = is_inode(key) && !state.has(key)?;
+            state.put(key, value).map(|()| is_made)
+        })?;
+        self.inodes += i64::from(is_made);
         Ok(())
     }
 
     fn delete(&mut self, key: &[u8]) -> Result<(), KvError> {
-        let state = self.state.get_mut();
-        let gone = if is_inode(key) {
-            let there = state.has(key).map_err(|error| self.told.note(error))?;
-            i64::from(there)
-        } else {
-            0
-        };
-        let deleted = state.delete(key);
-        deleted.map_err(|error| self.told.note(error))?;
-        self.inodes -= gone;
+        // Another region's is absent here.
+        if self.holding.lineage_of(key).is_none() {
+            return Ok(());
+        }
+        let is_gone = self.change(key, |state| {
+            let is_gone = is_inode(key) && state.has(key)?;
+            state.delete(key).map(|()| is_gone)
+        })?;
+        self.inodes -= i64::from(is_gone);
         Ok(())
     }
 
@@ -158,44 +179,40 @@ impl<D: Dir> Kv for BatchKv<'_, D> {
         payload: &Bytes,
     ) -> Result<(), KvError> {
         let (key, offset) = (chunk_key(chunk), u64::from(offset));
-        let state = self.state.get_mut();
-        let written = match self.extent {
+        self.change(&key, |state| match self.extent {
             Some(extent) => {
                 state.write_extent(&key, offset, extent, 0..extent.bytes, Some(payload))
             }
             None => state.write_small(&key, offset, payload),
-        };
-        written.map_err(|error| self.told.note(error))
+        })
     }
 
     fn zero_chunk(&mut self, chunk: &ChunkName, offset: u32, len: u32) -> Result<(), KvError> {
-        let state = self.state.get_mut();
-        state
-            .zero(&chunk_key(chunk), u64::from(offset), length(len))
-            .map_err(|error| self.told.note(error))
+        let key = chunk_key(chunk);
+        self.change(&key, |state| {
+            state.zero(&key, u64::from(offset), length(len))
+        })
     }
 
     fn delete_chunk(&mut self, chunk: &ChunkName) -> Result<(), KvError> {
-        self.state
-            .get_mut()
-            .delete_chunk(&chunk_key(chunk))
-            .map_err(|error| self.told.note(error))
+        let key = chunk_key(chunk);
+        self.change(&key, |state| state.delete_chunk(&key))
     }
 }
 
 /// The applied state of one replica, held still.
 pub(crate) struct ViewKv<'v, D: Dir> {
     view: &'v StateView<D>,
-    lineage: Lineage,
+    holding: Holding,
     waiting: &'v Waiting,
     told: Told,
 }
 
 impl<'v, D: Dir> ViewKv<'v, D> {
-    pub(crate) fn new(view: &'v StateView<D>, lineage: Lineage, waiting: &'v Waiting) -> Self {
+    pub(crate) fn new(view: &'v StateView<D>, holding: Holding, waiting: &'v Waiting) -> Self {
         Self {
             view,
-            lineage,
+            holding,
             waiting,
             told: Told::default(),
         }
@@ -209,14 +226,15 @@ impl<'v, D: Dir> ViewKv<'v, D> {
 
 impl<D: Dir> KvRead for ViewKv<'_, D> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
-        self.view
-            .get(self.lineage, key)
+        let lineage = self.holding.lineage_of(key);
+        lineage
+            .map_or(Ok(None), |lineage| self.view.get(lineage, key))
             .map_err(|error| self.told.note(error))
     }
 
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Pair>, KvError> {
-        self.view
-            .scan(self.lineage, from, Some(to), limit)
+        self.holding
+            .scan(self.view, (from, Some(to)), limit)
             .map_err(|error| self.told.note(error))
     }
 
@@ -226,9 +244,13 @@ impl<D: Dir> KvRead for ViewKv<'_, D> {
         offset: u32,
         len: u32,
     ) -> Result<Option<Bytes>, KvError> {
+        let key = chunk_key(chunk);
+        let Some(lineage) = self.holding.lineage_of(&key) else {
+            return Ok(None);
+        };
         let part = Part {
-            lineage: self.lineage,
-            key: chunk_key(chunk),
+            lineage,
+            key,
             offset: u64::from(offset),
             len: length(len),
         };
@@ -246,7 +268,9 @@ impl<D: Dir> KvRead for ViewKv<'_, D> {
     }
 
     fn verify_chunk(&self, chunk: &ChunkName) -> Result<bool, KvError> {
-        let there = self.view.verify_chunk(self.lineage, &chunk_key(chunk));
+        let key = chunk_key(chunk);
+        let lineage = self.holding.lineage_of(&key);
+        let there = lineage.map_or(Ok(false), |lineage| self.view.verify_chunk(lineage, &key));
         there.map_err(|error| self.told.note(error))
     }
 }

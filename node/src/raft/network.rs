@@ -34,6 +34,7 @@ use super::ballot::Ballot;
 use super::followers::{Followers, PipeId};
 use super::hold::Hold;
 use super::log_driver::SharedLog;
+use super::pace::Pace;
 use super::replica::Ground;
 use super::snapshot::{Snapshot, SnapshotOf};
 use super::state::GroupState;
@@ -61,6 +62,7 @@ pub struct Networks<R: Runtime> {
     me: ReplicaId,
     followers: Arc<Mutex<Followers>>,
     backlogs: Backlogs,
+    pace: Pace,
     ballot: Arc<Ballot>,
     hold: Arc<Hold>,
     turn: Arc<Turn<R>>,
@@ -84,6 +86,7 @@ impl<R: Runtime> Networks<R> {
             links: ground.links.clone(),
             log: ground.log.clone(),
             backlogs: ground.backlogs.clone(),
+            pace: ground.pace.clone(),
             state: state.clone(),
             group,
             me,
@@ -107,6 +110,7 @@ impl<R: Runtime> Networks<R> {
             state: self.state.clone(),
             followers: Arc::clone(&self.followers),
             backlogs: self.backlogs.clone(),
+            pace: self.pace.clone(),
             ballot: Arc::clone(&self.ballot),
             hold: Arc::clone(&self.hold),
             turn: Arc::clone(&self.turn),
@@ -136,6 +140,7 @@ pub struct Network<R: Runtime> {
     pub(super) state: GroupState<R>,
     followers: Arc<Mutex<Followers>>,
     backlogs: Backlogs,
+    pub(super) pace: Pace,
     pub(super) ballot: Arc<Ballot>,
     pub(super) hold: Arc<Hold>,
     turn: Arc<Turn<R>>,

@@ -29,6 +29,7 @@ use super::hold::Hold;
 use super::log::GroupLog;
 use super::log_driver::SharedLog;
 use super::network::{Backlogs, Networks, append_request};
+use super::pace::Pace;
 use super::promises::breaks_promise;
 use super::snapshot::Stage;
 use super::state::{GroupState, Machine, ReplicaRecord, SharedState};
@@ -62,6 +63,8 @@ pub struct Ground<R: Runtime> {
     pub links: Links<R>,
     /// What its leaders have not sent them yet.
     pub backlogs: Backlogs,
+    /// How fast they send snapshots.
+    pub pace: Pace,
     /// Who is told of votes.
     pub witness: Witness,
     /// By then the process before this one had ended.
@@ -76,6 +79,7 @@ impl<R: Runtime> Clone for Ground<R> {
             state: self.state.clone(),
             links: self.links.clone(),
             backlogs: self.backlogs.clone(),
+            pace: self.pace.clone(),
             started: self.started,
             witness: self.witness.clone(),
         }
@@ -385,6 +389,11 @@ impl<R: Runtime> Replica<R> {
             in_doubt,
             silence: self.vacancy.silence(self.runtime.now().mono),
         }
+    }
+
+    /// Bytes that have come of a snapshot on its way here.
+    pub(crate) fn received_bytes(&self) -> u64 {
+        self.stage.received()
     }
 
     /// What came of a snapshot so far goes: the replica is given up.

@@ -5,7 +5,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use polyfs_core::planted;
 use polyfs_store::disk::Dir;
 use polyfs_store::state::{LineageState, RegionKv, StateView, StoreError};
 
+use super::holding::Holding;
 use super::network::{Network, unreachable_because};
 use super::state::{ReplicaRecord, SharedState};
 use super::types::{LeaderTerm, LogId, SnapshotMeta, TypeConfig, Vote};
@@ -36,7 +37,7 @@ pub enum Snapshot<R: Runtime> {
     /// Nowhere: only its metadata counts.
     Known,
     /// In a view of this node's state; damage to it is reported there.
-    Pinned(Arc<StateView<R::Dir>>, Lineage, Health),
+    Pinned(Arc<StateView<R::Dir>>, Holding, Health),
     /// Received, under a lineage of its own, not yet current (P5).
     Staged(Lineage),
 }
@@ -69,7 +70,7 @@ pub(super) fn pin<R: Runtime>(
     if record.applied.is_none() {
         return Ok(None);
     }
-    let snapshot = Snapshot::Pinned(Arc::new(view), record.lineage, health.clone());
+    let snapshot = Snapshot::Pinned(Arc::new(view), record.holding(), health.clone());
     Ok(Some(SnapshotOf::<R> {
         meta: record.meta(),
         snapshot,
@@ -99,10 +100,10 @@ pub(super) async fn send<R: Runtime>(
     cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
 ) -> Result<SnapshotResponse<TypeConfig<R>>, StreamingError<TypeConfig<R>>> {
     let unreachable = |why: &str| StreamingError::Unreachable(unreachable_because::<R>(why));
-    let Snapshot::Pinned(view, lineage, health) = &snapshot.snapshot else {
+    let Snapshot::Pinned(view, holding, health) = &snapshot.snapshot else {
         return Err(unreachable("there is nothing to send"));
     };
-    let carried = carry(network, vote, &snapshot.meta, view, *lineage, health);
+    let carried = carry(network, vote, &snapshot.meta, view, *holding, health);
     match R::Async::select2(cancel, carried).await {
         Select2::First(closed) => Err(StreamingError::Closed(closed)),
         Select2::Second(Ok(vote)) => Ok(SnapshotResponse::new(vote)),
@@ -115,7 +116,7 @@ async fn carry<R: Runtime>(
     vote: Vote,
     meta: &SnapshotMeta,
     view: &Arc<StateView<R::Dir>>,
-    lineage: Lineage,
+    holding: Holding,
     health: &Health,
 ) -> Result<Vote, String> {
     let (mut reached, mut in_vain) = (0, 0);
@@ -132,7 +133,7 @@ async fn carry<R: Runtime>(
         if in_vain > TRIES_IN_VAIN_MAX && !planted!("snapshot_pinned_for_ever") {
             return Err("the snapshot does not get on".into());
         }
-        match send_pieces(network, vote, meta, view, lineage, there).await {
+        match send_pieces(network, vote, meta, view, holding, there).await {
             Ok(vote) => return Ok(vote),
             Err(Broken::Way(why)) => {
                 tracing::info!(why, "a snapshot's way broke; it goes on where it was");
@@ -166,7 +167,7 @@ async fn send_pieces<R: Runtime>(
     vote: Vote,
     meta: &SnapshotMeta,
     view: &Arc<StateView<R::Dir>>,
-    lineage: Lineage,
+    holding: Holding,
     there: u64,
 ) -> Result<Vote, Broken> {
     let mut cursor = Cursor {
@@ -176,7 +177,7 @@ async fn send_pieces<R: Runtime>(
     let pieces = loop {
         // Beside the executor, which has heartbeats to send: a piece is a megabyte, and there may be many to pass over.
         let view = Arc::clone(view);
-        let read = move || cursor.read(&view, lineage);
+        let read = move || cursor.read(&view, holding);
         let read = network.log.runtime().blocking(Lane::Read, read).await;
         let (read_to, next) = read.map_err(Broken::Source)?;
         cursor = read_to;
@@ -189,6 +190,11 @@ async fn send_pieces<R: Runtime>(
             pairs,
             chunks,
         };
+        let runtime = network.log.runtime();
+        let wait = network.pace.wait_for(piece.bytes(), runtime.now().mono);
+        if !wait.is_zero() {
+            runtime.sleep(wait).await;
+        }
         match network
             .ask(RaftCall::SnapshotPiece(piece), payload, PIECE_DEADLINE)
             .await?
@@ -242,10 +248,10 @@ impl Cursor {
     fn read<D: Dir>(
         mut self,
         view: &StateView<D>,
-        lineage: Lineage,
+        holding: Holding,
     ) -> Result<(Self, Option<Piece>), StoreError> {
         loop {
-            let next = self.next(view, lineage)?;
+            let next = self.next(view, holding)?;
             self.pieces += u64::from(next.is_some());
             if next.is_none() || self.pieces > self.skip {
                 return Ok((self, next));
@@ -256,10 +262,10 @@ impl Cursor {
     fn next<D: Dir>(
         &mut self,
         view: &StateView<D>,
-        lineage: Lineage,
+        holding: Holding,
     ) -> Result<Option<Piece>, StoreError> {
         if !self.in_chunks {
-            let mut pairs = view.scan(lineage, &self.from, None, PAIRS_MAX)?;
+            let mut pairs = holding.scan(view, (&self.from, None), PAIRS_MAX)?;
             fit(&mut pairs);
             if let Some((last, _)) = pairs.last() {
                 self.from = after(last);
@@ -276,13 +282,13 @@ impl Cursor {
         }
         let (mut chunks, mut payload, mut bytes) = (vec![], vec![], 0);
         while bytes < PIECE_BYTES_MAX {
-            let keys = view.chunk_keys(lineage, &self.from, None, 1)?;
+            let keys = holding.chunk_keys(view, &self.from, 1)?;
             let Some(key) = keys.into_iter().next() else {
                 self.done = true;
                 break;
             };
             self.from = after(&key);
-            let map = view.chunk_map(lineage, &key)?;
+            let map = view.chunk_map(holding.lineage, &key)?;
             let before = chunks.len();
             for piece in map.iter().flat_map(|map| map.pieces()) {
                 let pages = piece.pages();
@@ -291,7 +297,7 @@ impl Cursor {
                 let own = u32::try_from(len).expect("a chunk is 1 MiB");
                 chunks.push((Bytes::copy_from_slice(&key), offset, own));
                 if self.pieces >= self.skip {
-                    payload.push(view.read_chunk(lineage, &key, offset, len)?);
+                    payload.push(view.read_chunk(holding.lineage, &key, offset, len)?);
                 }
                 bytes += len;
             }
@@ -345,6 +351,8 @@ pub(super) struct Stage<R: Runtime> {
     staging: futures::lock::Mutex<Option<Staging>>,
     /// The replica is given up. Changes while the staging is locked.
     closed: AtomicBool,
+    /// Bytes that have come of what is being staged.
+    received: AtomicU64,
 }
 
 impl<R: Runtime> Stage<R> {
@@ -354,7 +362,13 @@ impl<R: Runtime> Stage<R> {
             runtime,
             staging: futures::lock::Mutex::new(None),
             closed: AtomicBool::new(false),
+            received: AtomicU64::new(0),
         }
+    }
+
+    /// Bytes that have come of a snapshot that is not complete.
+    pub(super) fn received(&self) -> u64 {
+        self.received.load(Ordering::Relaxed)
     }
 
     /// What came goes, and nothing more is taken.
@@ -376,7 +390,8 @@ impl<R: Runtime> Stage<R> {
             tracing::info!("the leader changed while a snapshot was on its way here");
         }
         if let Some(old) = staging.take_if(|staging| staging.last != meta.last_log_id) {
-            self.state.forget_lineage(&self.runtime, old.lineage);
+            self.received.store(0, Ordering::Relaxed);
+            self.forget(old.lineage);
         }
         let last = meta.last_log_id;
         let fresh = || Staging {
@@ -410,12 +425,14 @@ impl<R: Runtime> Stage<R> {
         batch.commit()?;
         self.state.mark_changed();
         staging.pieces += 1;
+        self.received
+            .fetch_add(piece.bytes() as u64, Ordering::Relaxed);
         Ok(staging.pieces)
     }
 
     /// What was handed over, and is not wanted, goes.
     pub(super) fn forget(&self, lineage: Lineage) {
-        self.state.forget_lineage(&self.runtime, lineage);
+        self.state.sweep_later(lineage);
     }
 
     /// Hands the snapshot over, if it is complete.
@@ -425,6 +442,7 @@ impl<R: Runtime> Stage<R> {
             let whole = staging.pieces == pieces || planted!("part_of_a_snapshot_installed");
             staging.last == meta.last_log_id && whole
         })?;
+        self.received.store(0, Ordering::Relaxed);
         Some(SnapshotOf::<R> {
             meta,
             snapshot: Snapshot::Staged(staged.lineage),

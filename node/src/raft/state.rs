@@ -5,11 +5,15 @@
 //! command: a [`Machine`] does.
 
 mod apply;
+mod birth;
 mod checkpoint;
 mod fetched;
+mod gone;
 mod reads;
+mod record;
+mod sweep;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -19,20 +23,23 @@ use futures::{FutureExt, Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
-use polyfs_core::codec;
-use polyfs_core::ids::{GroupId, Lineage, ReplicaId};
+
+use polyfs_core::ids::{GroupId, ReplicaId};
 use polyfs_core::planted;
 use polyfs_core::region::kv::{Kv, KvError, KvRead};
+use polyfs_core::region::split::{Pieces, Split};
 use polyfs_core::request::Leadership;
 use polyfs_core::time::Now;
-use polyfs_store::state::{GroupRecord, Reserve, SpaceLevel, StateDb, StoreError};
+use polyfs_store::state::{Reserve, SpaceLevel, StateDb, StoreError};
 use polyfs_store::wal::{LogError, Pressure};
-use serde::{Deserialize, Serialize};
+
 use thiserror::Error;
 
+use super::holding::Holding;
 use super::inodes::Inodes;
 use super::kv::BatchKv;
 use super::log_driver::SharedLog;
+use super::scale::Scale;
 use super::snapshot::Snapshot;
 use super::types::{
     GroupApplied, GroupCommand, LogId, SnapshotMeta, StoredMembership, TypeConfig, entry_bytes,
@@ -42,17 +49,17 @@ use crate::node::Room;
 use crate::notify::Bell;
 use crate::runtime::{Lane, Runtime};
 
+pub(crate) use birth::Born;
 pub use checkpoint::CheckpointError;
 pub(crate) use fetched::{Fetched, Part, Waiting};
+pub(crate) use gone::Gone;
 pub(crate) use reads::ChunkPart;
+pub use record::ReplicaRecord;
 
 /// Entries applied in one commit at most ...
 const BATCH_ENTRIES_MAX: usize = 256;
 /// ... and their bytes.
 const BATCH_BYTES_MAX: usize = 8 << 20;
-/// Keys of an old lineage deleted in one commit, and the pause between two.
-const FORGET_AT_ONCE: usize = 512;
-const FORGET_PAUSE: Duration = Duration::from_millis(20);
 /// With so many bytes of state in memory alone a checkpoint is made at once ...
 const PENDING_BYTES_ASK: usize = 32 << 20;
 /// ... and with so many commits wait for it, by such pauses ...
@@ -60,8 +67,6 @@ const PENDING_BYTES_MAX: usize = 4 * PENDING_BYTES_ASK;
 const PENDING_PAUSE: Duration = Duration::from_millis(10);
 /// ... but no more than so many: whatever keeps the checkpoint may be waiting for a commit.
 const PENDING_PAUSES: u32 = 100;
-/// The version of [`ReplicaRecord`]'s encoding.
-const RECORD_VERSION: u8 = 1;
 
 /// What a group's entries do: a pure function of state and entry.
 pub trait Machine: Send + Sync + 'static {
@@ -70,6 +75,15 @@ pub trait Machine: Send + Sync + 'static {
     /// # Errors
     /// Only when the store fails: the replica stops then. What an entry may not do is an answer, not an error.
     fn apply(&self, kv: &mut dyn Kv, command: &GroupCommand) -> Result<GroupApplied, KvError>;
+
+    /// Applies a split whose members are the group's; `None` when it changes nothing.
+    ///
+    /// # Errors
+    /// As [`Self::apply`].
+    fn split(&self, kv: &mut dyn Kv, split: &Split) -> Result<Option<Pieces>, KvError> {
+        let _ = (kv, split);
+        Ok(None)
+    }
 
     /// What this group's leader does besides, after nobody has led for `vacancy`; `None` when nothing.
     ///
@@ -85,52 +99,6 @@ pub trait Machine: Send + Sync + 'static {
     ) -> Result<Option<Box<dyn Leading>>, KvError> {
         let _ = (leadership, vacancy, seed, now, state);
         Ok(None)
-    }
-}
-
-/// What is kept of a replica beside its state.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReplicaRecord {
-    /// Who it is in its group (P1).
-    pub replica: ReplicaId,
-    /// What its keys begin with (P5).
-    pub lineage: Lineage,
-    /// The last entry its state contains.
-    pub applied: Option<LogId>,
-    /// The last membership among those.
-    pub membership: StoredMembership,
-}
-
-impl ReplicaRecord {
-    /// A replica that has nothing yet.
-    #[must_use]
-    pub fn blank(replica: ReplicaId, lineage: Lineage) -> Self {
-        Self {
-            replica,
-            lineage,
-            applied: None,
-            membership: StoredMembership::default(),
-        }
-    }
-
-    pub(super) fn decode(record: &GroupRecord) -> Result<Self, StoreError> {
-        let decoded = codec::decode_versioned("replica record", RECORD_VERSION, &record.bytes);
-        Ok(decoded?)
-    }
-
-    pub(super) fn encode(&self) -> Vec<u8> {
-        codec::encode_versioned(RECORD_VERSION, self)
-    }
-
-    pub(super) fn applied_index(&self) -> u64 {
-        self.applied.map_or(0, |id| id.index())
-    }
-
-    pub(super) fn meta(&self) -> SnapshotMeta {
-        SnapshotMeta {
-            last_log_id: self.applied,
-            last_membership: self.membership.clone(),
-        }
     }
 }
 
@@ -159,10 +127,11 @@ struct Inner<R: Runtime> {
     capacity: AtomicU64,
     /// What the last checkpoint made durable of each replica: nothing else may be reported to openraft as snapshot.
     durable: Mutex<BTreeMap<GroupId, ReplicaRecord>>,
-    /// Applied indexes that came by snapshot: no log led there.
+    /// Applied indexes that came by snapshot or by birth: no log led there.
     by_snapshot: Mutex<BTreeMap<GroupId, u64>>,
     /// How many files of the log are noted: fewer at a start are a loss.
     log_segments: AtomicUsize,
+    nursery: birth::Nursery,
 }
 
 impl<R: Runtime> Clone for SharedState<R> {
@@ -196,6 +165,7 @@ impl<R: Runtime> SharedState<R> {
             durable: Mutex::new(durable),
             by_snapshot: Mutex::default(),
             log_segments: AtomicUsize::new(0),
+            nursery: birth::Nursery::default(),
         };
         Ok(Self {
             inner: Arc::new(inner),
@@ -390,51 +360,6 @@ impl<R: Runtime> SharedState<R> {
         Ok(())
     }
 
-    /// Deletes what is left of a lineage that nobody uses any more, beside everything else (P5).
-    pub(crate) fn forget_lineage(&self, runtime: &R, lineage: Lineage) {
-        let (state, pause) = (self.clone(), runtime.clone());
-        runtime.spawn(async move {
-            state.delete_lineage(&pause, lineage).await;
-        });
-    }
-
-    /// Lineages that no replica stands on: what a crash left of a snapshot on its way in, of one that was replaced, or of
-    /// a replica that another came for. Only before anything is received.
-    ///
-    /// # Errors
-    /// When the state can't be read.
-    pub fn unused_lineages(&self) -> Result<BTreeSet<Lineage>, StoreError> {
-        let mut unused = self.inner.db.view()?.lineages()?;
-        for (_, record) in self.records()? {
-            unused.remove(&record.lineage);
-        }
-        Ok(unused)
-    }
-
-    /// Deletes what is left of a lineage that nobody uses any more, a little at a time (P5); false when that failed.
-    pub async fn delete_lineage(&self, runtime: &R, lineage: Lineage) -> bool {
-        loop {
-            {
-                let _turn = self.turn().await;
-                let deleted = self.inner.db.begin().and_then(|mut batch| {
-                    let done = batch.delete_lineage(lineage, FORGET_AT_ONCE)?;
-                    batch.commit()?;
-                    Ok(done)
-                });
-                self.mark_changed();
-                match deleted {
-                    Ok(false) => {}
-                    Ok(true) => return true,
-                    Err(error) => {
-                        tracing::warn!(%error, "a lineage is not deleted");
-                        return false;
-                    }
-                }
-            }
-            runtime.sleep(FORGET_PAUSE).await;
-        }
-    }
-
     /// What the last checkpoint made durable of a replica.
     pub(super) fn durable(&self, group: GroupId) -> Option<ReplicaRecord> {
         self.inner.durable.lock().get(&group).cloned()
@@ -463,8 +388,14 @@ impl<R: Runtime> SharedState<R> {
         fill: impl FnOnce(&mut dyn Kv) -> Result<(), KvError> + Send,
     ) -> Result<(), CreateError> {
         let _turn = self.turn().await;
+        if self.nursery().has(group) {
+            return Err(CreateError::BeingBorn(group));
+        }
         let mut batch = self.inner.db.begin()?;
-        fill(&mut BatchKv::new(batch.lineage(record.lineage)?))?;
+        fill(&mut BatchKv::new(
+            batch.lineage(record.lineage)?,
+            record.holding(),
+        ))?;
         batch.set_group(group, record.applied_index(), &record.encode())?;
         batch.commit()?;
         self.mark_changed();
@@ -481,6 +412,9 @@ pub enum CreateError {
     /// The state.
     #[error(transparent)]
     State(#[from] KvError),
+    /// A split has just made one.
+    #[error("a split has given birth to a replica of {0} here")]
+    BeingBorn(GroupId),
 }
 
 /// One group's state machine, as openraft wants it.
@@ -491,6 +425,7 @@ pub struct GroupState<R: Runtime> {
     machine: Arc<dyn Machine>,
     record: Arc<Mutex<ReplicaRecord>>,
     pub(super) inodes: Arc<Inodes>,
+    pub(super) scale: Arc<Scale>,
     waiting: Arc<Waiting>,
     in_use: Arc<AtomicBool>,
     lacks_room: Arc<AtomicBool>,
@@ -506,6 +441,7 @@ impl<R: Runtime> Clone for GroupState<R> {
             machine: Arc::clone(&self.machine),
             record: Arc::clone(&self.record),
             inodes: Arc::clone(&self.inodes),
+            scale: Arc::clone(&self.scale),
             waiting: Arc::clone(&self.waiting),
             in_use: Arc::clone(&self.in_use),
             lacks_room: Arc::clone(&self.lacks_room),
@@ -531,6 +467,7 @@ impl<R: Runtime> GroupState<R> {
             machine,
             record: Arc::new(Mutex::new(record)),
             inodes: Arc::default(),
+            scale: Arc::default(),
             waiting: Arc::default(),
             in_use: Arc::default(),
             lacks_room: Arc::default(),
@@ -547,6 +484,11 @@ impl<R: Runtime> GroupState<R> {
     /// The last entry that was applied here; 0 before the first.
     pub(super) fn applied_index(&self) -> u64 {
         self.record.lock().applied_index()
+    }
+
+    /// Where its keys are.
+    pub(super) fn holding(&self) -> Holding {
+        self.record.lock().holding()
     }
 
     /// What is kept of the replica, as applied.
@@ -657,8 +599,8 @@ impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for GroupState<R> {
             let _turn = self.shared.turn().await;
             self.not_ended()?;
             let mut record = self.record();
-            old = record.lineage;
-            record.lineage = lineage;
+            old = record.holding();
+            (record.lineage, record.share) = (lineage, None);
             record.applied = meta.last_log_id;
             record.membership = meta.last_membership.clone();
             let failed = |error| self.failed(error);
@@ -670,6 +612,7 @@ impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for GroupState<R> {
             by_snapshot.insert(self.group, record.applied_index());
             *self.record.lock() = record;
             self.inodes.forget();
+            self.scale.forget();
             self.shared.mark_changed();
         }
         // openraft purges the log once this returns: what it replaces must be durable.
@@ -678,7 +621,7 @@ impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for GroupState<R> {
             .checkpoint_in_time(&self.log, wanted)
             .await
             .map_err(io::Error::other)?;
-        self.shared.forget_lineage(self.log.runtime(), old);
+        old.lineages().for_each(|old| self.shared.sweep_later(old));
         Ok(())
     }
 

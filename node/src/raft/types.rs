@@ -14,6 +14,7 @@ use openraft::impls::{BoxedErrorSource, InlineBatch, ProgressResponder};
 use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
 use polyfs_core::codec::{self, DecodeError};
 use polyfs_core::region::command::Applied;
+use polyfs_core::region::split::Split;
 use polyfs_store::extent_ref::ExtentRef;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -57,6 +58,8 @@ pub struct GroupCommand {
 /// Heads beginning with this or more are consensus' own entries.
 const HEAD_BLANK: u8 = 0x80;
 const HEAD_MEMBERSHIP: u8 = 0x81;
+/// A head beginning with this is a region's split, which changes what a replica holds and not only what is in it.
+const HEAD_SPLIT: u8 = 0x40;
 /// The version of the encoding of commands.
 const COMMAND_VERSION: u8 = 1;
 const MEMBERSHIP_VERSION: u8 = 1;
@@ -82,6 +85,30 @@ impl GroupCommand {
         what: &'static str,
     ) -> Result<T, DecodeError> {
         codec::decode_versioned(what, COMMAND_VERSION, &self.head)
+    }
+
+    /// The entry that splits a region.
+    #[must_use]
+    pub fn of_split(split: &Split) -> Self {
+        let head = [
+            vec![HEAD_SPLIT],
+            codec::encode_versioned(COMMAND_VERSION, split),
+        ];
+        Self {
+            head: head.concat().into(),
+            payload: Bytes::new(),
+            extent: None,
+        }
+    }
+
+    /// The split that it is, if it is one.
+    ///
+    /// # Errors
+    /// When it says so and is none, or a newer one.
+    pub fn split(&self) -> Result<Option<Split>, DecodeError> {
+        let bytes = self.head.strip_prefix(&[HEAD_SPLIT]);
+        let decode = |bytes| codec::decode_versioned("split", COMMAND_VERSION, bytes);
+        bytes.map(decode).transpose()
     }
 
     /// Its size in bytes.

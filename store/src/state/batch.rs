@@ -248,6 +248,11 @@ impl<D: Dir> LineageState<'_, D> {
         }
     }
 
+    /// Goes on in another lineage.
+    pub const fn turn_to(&mut self, lineage: Lineage) {
+        self.lineage = lineage;
+    }
+
     /// Whether a key is there.
     ///
     /// # Errors

@@ -81,6 +81,20 @@ impl<D: Dir> StateView<D> {
         self.layers().scan((lineage, from, to), limit)
     }
 
+    /// Up to `limit` keys from `from` on and below `to` (None: the lineage's end); their values are not looked at.
+    ///
+    /// # Errors
+    /// Failures of the disk.
+    pub fn keys(
+        &self,
+        lineage: Lineage,
+        from: &[u8],
+        to: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<Vec<u8>>, StoreError> {
+        self.layers().keys::<State>((lineage, from, to), limit)
+    }
+
     /// The lineages that have keys or chunks here.
     ///
     /// # Errors

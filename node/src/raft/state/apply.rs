@@ -11,13 +11,15 @@ use openraft::storage::EntryResponder;
 use openraft::{EntryPayload, RaftLogReader as _};
 use polyfs_core::limits::EXTENT_PAYLOAD_BYTES_MIN;
 use polyfs_core::planted;
+use polyfs_core::region::split::Split;
 use polyfs_store::disk::DiskError;
 use polyfs_store::state::StoreError;
 
+use super::birth::{self, Due};
 use super::{GroupState, ReplicaRecord};
 use crate::raft::kv::BatchKv;
 use crate::raft::log::GroupLog;
-use crate::raft::types::{Entry, GroupApplied, StoredMembership, TypeConfig};
+use crate::raft::types::{Entry, GroupApplied, StoredMembership, TypeConfig, entry_bytes};
 use crate::runtime::Runtime;
 
 /// Why entries were not applied; nothing of them was.
@@ -157,10 +159,11 @@ impl<R: Runtime> GroupState<R> {
         };
         let mut batch = self.shared.db().begin().map_err(failed)?;
         let state = batch.lineage(record.lineage).map_err(failed)?;
-        let mut kv = BatchKv::new(state);
+        let mut kv = BatchKv::new(state, record.holding());
+        let mut due = Vec::new();
         let mut answers = Vec::with_capacity(entries.len());
         for entry in entries {
-            let applied = self.apply_one(&mut kv, entry, record);
+            let applied = self.apply_one(&mut kv, entry, record, &mut due);
             if let Some(failure) = kv.failure() {
                 // Damage that a machine overlooked must not become an answer.
                 return Err(failed(failure));
@@ -169,12 +172,42 @@ impl<R: Runtime> GroupState<R> {
         }
         let inodes = kv.inodes();
         drop(kv);
+        let born = due
+            .iter()
+            .map(|due| self.give_birth(&mut batch, record, due));
+        let born = born.collect::<Result<Vec<_>, _>>().map_err(failed)?;
         let bytes = record.encode();
         let set = batch.set_group(self.group, record.applied_index(), &bytes);
         set.map_err(failed)?;
         batch.commit().map_err(failed)?;
         self.inodes.changed(inodes);
+        self.scale.note(entries.iter().map(entry_bytes).sum());
+        for (due, is_born) in due.into_iter().zip(born) {
+            self.announce_birth(record, due, is_born);
+        }
         Ok(answers)
+    }
+
+    /// From here on the replica holds less; which regions hold the rest.
+    fn split(
+        &self,
+        kv: &mut BatchKv<'_, R::Dir>,
+        split: &Split,
+        record: &mut ReplicaRecord,
+    ) -> io::Result<Vec<Due>> {
+        let members = record.membership.membership();
+        if !birth::fits(split, members) {
+            return Ok(Vec::new());
+        }
+        let Some(pieces) = self.machine.split(kv, split).map_err(io::Error::other)? else {
+            return Ok(Vec::new());
+        };
+        record.share = kv.cut_to(pieces.kept).share;
+        let due = |newborn| Due {
+            newborn,
+            members: members.clone(),
+        };
+        Ok(pieces.born.into_iter().map(due).collect())
     }
 
     fn apply_one(
@@ -182,6 +215,7 @@ impl<R: Runtime> GroupState<R> {
         kv: &mut BatchKv<'_, R::Dir>,
         entry: &Entry,
         record: &mut ReplicaRecord,
+        due: &mut Vec<Due>,
     ) -> io::Result<GroupApplied> {
         assert!(
             record
@@ -193,6 +227,10 @@ impl<R: Runtime> GroupState<R> {
         match &entry.payload {
             EntryPayload::Blank => Ok(GroupApplied::Nothing),
             EntryPayload::Normal(command) => {
+                if let Some(split) = command.split().map_err(io::Error::other)? {
+                    due.extend(self.split(kv, &split, record)?);
+                    return Ok(GroupApplied::Nothing);
+                }
                 kv.next_entry(command.extent);
                 self.machine.apply(kv, command).map_err(io::Error::other)
             }

@@ -3,6 +3,9 @@
 //! Owns what a failed read makes of the replica, and the question whether a read would wait for the disk: whoever serves
 //! others meanwhile has it fetched first. Deliberately knows nothing of who asks.
 
+use polyfs_core::ids::GroupId;
+use polyfs_core::region;
+use polyfs_core::region::command::Descriptor;
 use polyfs_core::region::kv::{KvError, KvRead};
 use polyfs_core::request::ChunkName;
 
@@ -39,16 +42,23 @@ impl<R: Runtime> GroupState<R> {
         &self,
         read: impl FnOnce(&dyn KvRead) -> Result<T, KvError>,
     ) -> Result<T, KvError> {
-        let lineage = self.record.lock().lineage;
+        let holding = self.holding();
         let view = self.shared.db().view();
         let view = view.map_err(|error| KvError::Failed(error.to_string()))?;
-        let kv = ViewKv::new(&view, lineage, &self.waiting);
+        let kv = ViewKv::new(&view, holding, &self.waiting);
         let read = read(&kv);
         if let Some(failure) = kv.failure() {
             self.log.health().store_failed(self.group, &failure);
             return Err(failed(failure));
         }
         read
+    }
+
+    /// What its region is; `None` of the master's group, and of a replica that has nothing yet.
+    #[must_use]
+    pub fn descriptor(&self) -> Option<Descriptor> {
+        let is_region = self.group != GroupId::MASTER;
+        is_region.then(|| self.read(region::descriptor).ok())?
     }
 
     /// Whether reading a part of a chunk would wait for the disk, as far as one can say.

@@ -1,0 +1,153 @@
+//! What a split leaves on this node: the records of new replicas, in the commit that applies it (P5).
+//!
+//! Owns their first state, and the list of those that wait to be opened. Until a checkpoint has them nothing else knows of
+//! them: after a crash the split is applied again. Deliberately opens none: the node does.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use parking_lot::Mutex;
+use polyfs_core::ids::{GroupId, Lineage, ReplicaId};
+use polyfs_core::planted;
+use polyfs_core::region::split::{Birth, Newborn, Split};
+use polyfs_store::state::{RegionKv as _, StateBatch, StoreError};
+
+use super::{Gone, GroupState, ReplicaRecord, SharedState};
+use crate::notify::Bell;
+use crate::raft::holding::Share;
+use crate::raft::types::{Membership, StoredMembership, log_id};
+use crate::runtime::Runtime;
+
+/// A new group's log begins behind this entry of term 0, which stands for all that it inherits: whoever lacks it gets a
+/// snapshot.
+const INHERITED: u64 = 1;
+
+/// A replica that has its state, and is not open yet.
+#[derive(Clone, Debug)]
+pub(crate) struct Born {
+    /// The group that was cut.
+    pub(crate) parent: GroupId,
+    /// Its own group, and where the others of it are.
+    pub(crate) birth: Birth,
+}
+
+/// All of them.
+#[derive(Debug, Default)]
+pub(crate) struct Nursery {
+    waiting: Mutex<BTreeMap<GroupId, Born>>,
+    bell: Bell,
+}
+
+impl Nursery {
+    /// Waits until there may be more; for one task.
+    pub(crate) async fn news(&self) {
+        self.bell.rung().await;
+    }
+
+    pub(crate) fn waiting(&self) -> Vec<Born> {
+        self.waiting.lock().values().cloned().collect()
+    }
+
+    pub(crate) fn has(&self, group: GroupId) -> bool {
+        self.waiting.lock().contains_key(&group)
+    }
+
+    /// It is open, or never will be.
+    pub(crate) fn dismiss(&self, group: GroupId) {
+        self.waiting.lock().remove(&group);
+    }
+}
+
+/// Whether a split names exactly the members, which are not being changed.
+pub(super) fn fits(split: &Split, membership: &Membership) -> bool {
+    let members: BTreeSet<u64> = membership.nodes().map(|(id, ())| *id).collect();
+    let seats_all = |birth: &Birth| {
+        let old: BTreeSet<u64> = birth.seats.iter().map(|seat| seat.old.0).collect();
+        let new: BTreeSet<u64> = birth.seats.iter().map(|seat| seat.new.0).collect();
+        old == members && new.len() == members.len() && birth.seats.len() == members.len()
+    };
+    membership.get_joint_config().len() == 1 && split.cuts.iter().all(|(_, birth)| seats_all(birth))
+}
+
+/// A new region, and the members of its parent at the split.
+pub(super) struct Due {
+    pub(super) newborn: Newborn,
+    pub(super) members: Membership,
+}
+
+impl Due {
+    fn seat_of(&self, old: u64) -> Option<ReplicaId> {
+        let mut seats = self.newborn.birth.seats.iter();
+        seats.find(|seat| seat.old.0 == old).map(|seat| seat.new)
+    }
+
+    /// Those who voted in the parent vote here.
+    fn membership(&self) -> StoredMembership {
+        let new = |old| self.seat_of(old).map(|id| id.0);
+        let voters = self.members.voter_ids().filter_map(new).collect();
+        let all = self.members.nodes().filter_map(|(old, ())| new(*old));
+        let members = Membership::new_with_defaults(vec![voters], all);
+        StoredMembership::new(Some(log_id(0, INHERITED)), members)
+    }
+}
+
+impl<R: Runtime> GroupState<R> {
+    /// Writes the first state of a new replica; false when its group has, or had, another one here: that one came by a
+    /// snapshot while `parent` lagged, and is ahead.
+    pub(super) fn give_birth(
+        &self,
+        batch: &mut StateBatch<'_, R::Dir>,
+        parent: &ReplicaRecord,
+        due: &Due,
+    ) -> Result<bool, StoreError> {
+        let (group, places) = (due.newborn.birth.group, due.newborn.places);
+        let Some(replica) = due.seat_of(parent.replica.0) else {
+            return Ok(false);
+        };
+        let is_late = batch.get_group(group)?.is_some()
+            || Gone::decode(batch.get_node(Gone::NAME)?)?.has(group, replica);
+        if is_late && !planted!("late_birth_overwrites") {
+            return Ok(false);
+        }
+        let own = Lineage(self.log.runtime().random());
+        let mut state = batch.lineage(own)?;
+        for (key, value) in &due.newborn.records {
+            state.put(key, value)?;
+        }
+        let record = ReplicaRecord {
+            replica,
+            lineage: parent.lineage,
+            applied: Some(log_id(0, INHERITED)),
+            membership: due.membership(),
+            share: Some(Share { places, own }),
+        };
+        batch.set_group(group, INHERITED, &record.encode())?;
+        Ok(true)
+    }
+
+    /// The commit of a split is made, by who has the turn: with a new replica, or without.
+    pub(super) fn announce_birth(&self, parent: &ReplicaRecord, due: Due, is_born: bool) {
+        let (shared, birth) = (&self.shared, due.newborn.birth);
+        self.inodes.forget();
+        self.scale.forget();
+        if is_born {
+            shared
+                .inner
+                .by_snapshot
+                .lock()
+                .insert(birth.group, INHERITED);
+            let (group, parent) = (birth.group, self.group);
+            let mut waiting = shared.nursery().waiting.lock();
+            waiting.insert(group, Born { parent, birth });
+        } else {
+            shared.sweep_later(parent.lineage);
+        }
+        shared.nursery().bell.ring();
+    }
+}
+
+impl<R: Runtime> SharedState<R> {
+    /// Replicas that splits have given birth to, and that are not open yet.
+    pub(crate) fn nursery(&self) -> &Nursery {
+        &self.inner.nursery
+    }
+}

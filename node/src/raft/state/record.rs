@@ -1,0 +1,83 @@
+//! What a node keeps of each replica beside its state.
+//!
+//! Owns that record and its versions.
+
+use polyfs_core::codec;
+use polyfs_core::ids::{Lineage, ReplicaId};
+use polyfs_store::state::{GroupRecord, StoreError};
+use serde::{Deserialize, Serialize};
+
+use crate::raft::holding::{Holding, Share};
+use crate::raft::types::{LogId, SnapshotMeta, StoredMembership};
+
+/// The version of the encoding; 1 knew no splits.
+const RECORD_VERSION: u8 = 2;
+
+/// What is kept of a replica beside its state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaRecord {
+    /// Who it is in its group (P1).
+    pub replica: ReplicaId,
+    /// What its keys begin with (P5).
+    pub lineage: Lineage,
+    /// The last entry its state contains.
+    pub applied: Option<LogId>,
+    /// The last membership among those.
+    pub membership: StoredMembership,
+    /// Its part of the lineage, once that is shared with other pieces of a split.
+    pub share: Option<Share>,
+}
+
+impl ReplicaRecord {
+    /// A replica that has nothing yet.
+    #[must_use]
+    pub fn blank(replica: ReplicaId, lineage: Lineage) -> Self {
+        Self {
+            replica,
+            lineage,
+            applied: None,
+            membership: StoredMembership::default(),
+            share: None,
+        }
+    }
+
+    /// Where its keys are.
+    #[must_use]
+    pub const fn holding(&self) -> Holding {
+        Holding {
+            lineage: self.lineage,
+            share: self.share,
+        }
+    }
+
+    pub(in crate::raft) fn decode(record: &GroupRecord) -> Result<Self, StoreError> {
+        if record.bytes.first() == Some(&1) {
+            let (replica, lineage, applied, membership) =
+                codec::decode_versioned("replica record", 1, &record.bytes)?;
+            return Ok(Self {
+                replica,
+                lineage,
+                applied,
+                membership,
+                share: None,
+            });
+        }
+        let decoded = codec::decode_versioned("replica record", RECORD_VERSION, &record.bytes);
+        Ok(decoded?)
+    }
+
+    pub(in crate::raft) fn encode(&self) -> Vec<u8> {
+        codec::encode_versioned(RECORD_VERSION, self)
+    }
+
+    pub(in crate::raft) fn applied_index(&self) -> u64 {
+        self.applied.map_or(0, |id| id.index())
+    }
+
+    pub(in crate::raft) fn meta(&self) -> SnapshotMeta {
+        SnapshotMeta {
+            last_log_id: self.applied,
+            last_membership: self.membership.clone(),
+        }
+    }
+}
