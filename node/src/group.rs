@@ -11,6 +11,7 @@
 //! ```
 
 mod load;
+mod room;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,11 +22,9 @@ use futures::StreamExt;
 use futures::channel::mpsc;
 use openraft::{ReadPolicy, ServerState};
 use openraft_rt::watch::WatchReceiver;
-use openraft_rt::{AsyncRuntime, Instant as _, Select3};
+use openraft_rt::{AsyncRuntime, Select3};
 use parking_lot::{Mutex, MutexGuard};
 use polyfs_core::ids::{GroupId, NodeId, Renewal, ReplicaId, SessionId};
-use polyfs_core::master::controller::CATCH_UP_ENTRIES;
-use polyfs_core::planted;
 use polyfs_core::region::kv::{KvError, KvRead};
 use polyfs_core::region::leader::port::{Asker, Input, Output, Token};
 use polyfs_core::request::{
@@ -34,7 +33,7 @@ use polyfs_core::request::{
 use polyfs_core::time::{Instant, Now};
 
 use self::load::Load;
-use crate::full::{self, FullNodes};
+use crate::full::FullNodes;
 use crate::links::Links;
 use crate::raft::replica::Replica;
 use crate::raft::state::{ChunkPart, Fetched, Machine};
@@ -52,8 +51,9 @@ const FETCHING_MAX: usize = 1024;
 const TURN_INPUTS_MAX: usize = 64;
 /// A machine that wants nothing is asked again after this.
 const IDLE: core::time::Duration = core::time::Duration::from_secs(1);
-/// A voter that its leader has not heard of for longer counts as gone when disks are full.
-const HEARD: core::time::Duration = core::time::Duration::from_secs(2);
+/// A leader that was asked nothing and wanted nothing for so long goes quiet: longer than any pause of its machine in what
+/// it has begun.
+const QUIET_AFTER: core::time::Duration = core::time::Duration::from_secs(5);
 
 /// What a leader does besides ordering entries, as [`polyfs_core::region::leader`] defines it.
 pub trait Leading: Send {
@@ -162,6 +162,7 @@ impl<R: Runtime> Group<R> {
             leading: None,
             term: 0,
             led_since: Instant::default(),
+            active_at: Instant::default(),
             leadership: 0,
             askers: BTreeMap::new(),
             next_asker: 0,
@@ -296,9 +297,11 @@ struct Driver<R: Runtime> {
     router: Router<R>,
     inbox: mpsc::UnboundedSender<Event>,
     leading: Option<Box<dyn Leading>>,
-    /// Of which term `leading` is, and since when.
+    /// Of which term `leading` is, and since when it is awake.
     term: u64,
     led_since: Instant,
+    /// When it was asked anything, or wanted anything, last.
+    active_at: Instant,
     /// Which leadership of this process `leading` is; results of earlier ones are dropped.
     leadership: u64,
     askers: BTreeMap<Asker, Answerer>,
@@ -318,6 +321,7 @@ impl<R: Runtime> Driver<R> {
         let mut looks = true;
         loop {
             let now = self.runtime.now().mono;
+            self.lull_if_idle(now);
             let wants = self
                 .leading
                 .as_ref()
@@ -331,7 +335,23 @@ impl<R: Runtime> Driver<R> {
                     false => roles.changed().await,
                 }
             };
-            let came = R::Async::select3(events.next(), changed, self.runtime.sleep(pause)).await;
+            let was_quiet = self.replica.is_quiet();
+            let (replica, runtime) = (&self.replica, &self.runtime);
+            let due = async move {
+                match was_quiet {
+                    true => replica.woken().await,
+                    false => runtime.sleep(pause).await,
+                }
+            };
+            let came = R::Async::select3(events.next(), changed, due).await;
+            if matches!(came, Select3::First(_)) && self.leading.is_some() {
+                self.replica.rouse().await;
+                self.active_at = self.runtime.now().mono;
+            }
+            if was_quiet && !self.replica.is_quiet() {
+                self.led_since = self.runtime.now().mono;
+                self.active_at = self.led_since;
+            }
             let began = self.follow_leadership();
             looks = match came {
                 Select3::Second(_) if looks => !began,
@@ -356,6 +376,16 @@ impl<R: Runtime> Driver<R> {
             }
         }
         self.lose_leadership();
+    }
+
+    fn lull_if_idle(&self, now: Instant) {
+        let is_idle =
+            self.askers.is_empty() && now.since(self.active_at.max(self.led_since)) >= QUIET_AFTER;
+        if is_idle && self.leading.is_some() {
+            let group = self.replica.group();
+            self.replica
+                .lull_leader(|member| self.links.node_of(group, ReplicaId(member)));
+        }
     }
 
     /// Who leads, as far as this replica knows.
@@ -498,78 +528,6 @@ impl<R: Runtime> Driver<R> {
         fed.map(|()| goes_on)
     }
 
-    /// P10: what a leader does not take whose disk or log is full, or the disks of too many voters.
-    fn no_room_for(&self, request: &Request) -> Option<Refusal> {
-        if self.leading.is_none() || full::is_taken(&request.body) {
-            return None;
-        }
-        let (state, now) = (self.replica.state(), self.runtime.now().mono);
-        let full = state.reserve_only();
-        if full || !self.full_nodes.all(now).is_empty() {
-            let with_room = self.voters_with_room();
-            if 2 * with_room.len() <= state.voters().len() {
-                return Some(match now.since(self.led_since) < HEARD {
-                    // Not everybody has been heard by this leader yet.
-                    true => Refusal::Busy,
-                    false => Refusal::ReserveOnly,
-                });
-            }
-            if full {
-                return Some(self.hand_over(&with_room));
-            }
-        }
-        // New work would only wait in memory: whoever asks waits instead, and asks again.
-        state.log_is_full().then_some(Refusal::Busy)
-    }
-
-    /// Who can take payloads: voters that are heard and whose disks have room, each with how much of the log it has.
-    ///
-    /// Without a majority of them payloads would wait for room on the voters' disks, and behind them, in the same log, whatever
-    /// frees space: nobody could ever make room. One full disk of three stops nothing: the others are the majority.
-    fn voters_with_room(&self) -> BTreeMap<ReplicaId, u64> {
-        let full = self.full_nodes.all(self.runtime.now().mono);
-        let (group, own) = (self.replica.group(), self.replica.id());
-        let metrics = self.replica.raft().metrics();
-        let metrics = metrics.borrow_watched();
-        let heard = |voter: ReplicaId| {
-            let acked = metrics.heartbeat.as_ref()?.get(&voter.0)?.as_ref()?;
-            Some(acked.elapsed() < HEARD)
-        };
-        let matched = |voter: ReplicaId| {
-            let matched = metrics.replication.as_ref()?.get(&voter.0)?.as_ref()?;
-            Some(matched.index())
-        };
-        let has_room = |voter: &ReplicaId| match *voter == own {
-            true => !self.replica.state().reserve_only(),
-            false => {
-                let there = self.links.node_of(group, *voter);
-                let told = there.is_some_and(|node| full.contains(&node));
-                heard(*voter) == Some(true) && !told || planted!("full_voter_ignored")
-            }
-        };
-        let voters = self.replica.state().voters().into_iter();
-        let with_room = voters.filter(has_room);
-        with_room
-            .map(|voter| (voter, matched(voter).unwrap_or_default()))
-            .collect()
-    }
-
-    /// Somebody whose disk has room is to lead, if anybody has all of the log but for its last entries: until the next
-    /// leadership begins this one answers nothing. Whoever asks waits meanwhile.
-    fn hand_over(&self, to: &BTreeMap<ReplicaId, u64>) -> Refusal {
-        let raft = self.replica.raft().clone();
-        let last = raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
-        let heir = to.iter().max_by_key(|(_, matched)| **matched);
-        let heir = heir.filter(|(_, matched)| **matched + CATCH_UP_ENTRIES >= last);
-        let Some(heir) = heir.map(|(heir, _)| heir.0) else {
-            return Refusal::ReserveOnly;
-        };
-        self.runtime.spawn(async move {
-            drop(raft.trigger().transfer_leader(heir).await);
-        });
-        Refusal::Busy
-    }
-
     /// Gives whoever asks a name, or refuses.
     fn admit(&mut self, answer: Answerer) -> Option<Asker> {
         let refusal = if self.leading.is_none() {
@@ -611,6 +569,7 @@ impl<R: Runtime> Driver<R> {
         }
         self.leading = Some(leading);
         for output in outputs {
+            self.active_at = now.mono;
             self.carry_out(output);
         }
         self.propose();

@@ -20,7 +20,7 @@ use polyfs_core::master::controller::{
 };
 use polyfs_core::master::entry::Role;
 use polyfs_core::master::status::Vitals;
-use polyfs_core::region::split;
+
 use polyfs_core::time::Instant;
 use serde::{Deserialize, Serialize};
 
@@ -193,7 +193,7 @@ impl<R: Runtime> Node<R> {
             replica: replica.id(),
             suspect: self.is_suspect(replica.group(), replica.id()),
             leader,
-            split: region.and_then(|_| state.read(split::last).ok()?),
+            split: state.last_split(),
             received_bytes: replica.received_bytes(),
         }
     }

@@ -5,6 +5,9 @@
 
 mod ailing;
 mod directives;
+mod opening;
+mod pulse;
+mod scrub;
 mod shorten;
 mod splits;
 mod upkeep;
@@ -12,7 +15,6 @@ mod upkeep;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::watch::WatchReceiver;
@@ -21,12 +23,13 @@ use polyfs_core::client::port::MasterRequest;
 use polyfs_core::codec;
 use polyfs_core::ids::{Epoch, GroupId, Lineage, NodeId, Renewal, ReplicaId, SessionId, StoreId};
 use polyfs_core::region::kv::{Kv, KvError};
-use polyfs_core::request::{Answer, Assertion, Refusal, Request};
+use polyfs_core::request::{Answer, Assertion, Refusal, Request, Space};
 use polyfs_store::disk::DiskError;
 use polyfs_store::state::StoreError;
 use polyfs_store::wal::{LogError, Pressure, Record};
 use thiserror::Error;
 
+pub use self::scrub::ScrubStatus;
 use crate::full::FullNodes;
 use crate::group::{AllOf, Answerer, Group};
 use crate::health::{Health, NodeEnd};
@@ -36,21 +39,18 @@ use crate::master::Master;
 use crate::raft::log_driver::SharedLog;
 use crate::raft::network::Backlogs;
 use crate::raft::pace::Pace;
+use crate::raft::quiet::Lull;
 use crate::raft::replica::{Ground, OpenError, Replica};
 use crate::raft::state::{CheckpointError, CreateError, Machine, ReplicaRecord, SharedState};
 use crate::raft::witness::Witness;
-use crate::retired::{self, Marked};
+use crate::retired::Marked;
 use crate::router::Router;
-use crate::runtime::{Lane, Net, NetError, Runtime};
+use crate::runtime::{Net, NetError, Runtime};
 use crate::server::Server;
 use crate::sessions::Sessions;
-use crate::store::{Found, Store};
+use crate::store::Store;
 use crate::wire::{Members, NodeIdentity, Reply};
 
-/// After a torn tail nothing is promised for this long, unless a leader brings the replica level first (P10).
-const TORN_SILENCE: Duration = Duration::from_secs(5);
-/// P10: so long a suspect one leaves the votes to healthy ones, if no leader has brought it level before.
-const SUSPECT_SILENCE: Duration = Duration::from_secs(60);
 /// The name of the record that keeps what is known of the others.
 const PEERS: &str = "peers";
 
@@ -95,6 +95,7 @@ struct Inner<R: Runtime> {
     retired: Mutex<Marked>,
     /// Replicas under which a sync failed: they serve until they are replaced (P10).
     suspect: Mutex<Marked>,
+    scrub: scrub::Scrub,
     dir: Arc<R::Dir>,
     stopped: AtomicBool,
 }
@@ -244,6 +245,7 @@ impl<R: Runtime> Node<R> {
             links,
             witness: Witness::default(),
             pace: Pace::default(),
+            lull: Lull::default(),
             started: store.taken,
         };
         let inner = Inner {
@@ -260,6 +262,7 @@ impl<R: Runtime> Node<R> {
             address: Mutex::default(),
             retired: Mutex::new(store.found.retired.clone()),
             suspect: Mutex::new(store.found.suspect.clone()),
+            scrub: scrub::Scrub::default(),
             dir: Arc::clone(&store.dir),
             stopped: AtomicBool::new(false),
         };
@@ -286,6 +289,7 @@ impl<R: Runtime> Node<R> {
         runtime.spawn(node.clone().say_when_full());
         runtime.spawn(node.clone().watch_health());
         runtime.spawn(node.clone().attend_births());
+        runtime.spawn(node.clone().scrub_often());
         Ok(node)
     }
 
@@ -385,7 +389,9 @@ impl<R: Runtime> Node<R> {
         // A dead leader is named until there is another.
         let is_led = |group: &Group<R>| match leader(group) {
             None => false,
-            Some(node) if node == self.identity().node => group.replica().hears_majority(),
+            Some(node) if node == self.identity().node => {
+                group.replica().is_quiet() || group.replica().hears_majority()
+            }
             Some(node) => self.links().reaches(node),
         };
         let unled = groups.iter().filter(|group| !is_led(group));
@@ -471,8 +477,19 @@ impl<R: Runtime> Node<R> {
         assertions: Vec<Assertion>,
         answer: Answerer,
     ) {
-        let leads = |group: &Group<R>| group.replica().raft().is_leader();
-        let groups: Vec<_> = self.groups().into_iter().filter(leads).collect();
+        // Data regions give no leases: they may stay quiet.
+        let gives_leases = |group: &&Group<R>| {
+            let (replica, region) = (group.replica(), group.replica().state().descriptor());
+            region.is_none_or(|region| region.space == Space::Meta) && replica.raft().is_leader()
+        };
+        let groups: Vec<_> = self
+            .inner
+            .groups
+            .lock()
+            .values()
+            .filter(gives_leases)
+            .cloned()
+            .collect();
         let confirmed = Arc::new(Mutex::new(Vec::new()));
         let heard = Arc::clone(&confirmed);
         let done = move |_| {
@@ -552,28 +569,6 @@ impl<R: Runtime> Node<R> {
         Ok(())
     }
 
-    async fn open_store(&self, torn: bool, found: &Found) -> Result<(), NodeError> {
-        self.open_replicas(torn, found).await?;
-        if torn {
-            self.runtime().spawn(self.clone().forget_torn_tail());
-        }
-        self.clear_away(found)
-    }
-
-    /// No replica is held back for it any more: nor need the next start's be.
-    async fn forget_torn_tail(self) {
-        self.runtime().sleep(TORN_SILENCE).await;
-        if self.inner.stopped.load(Ordering::Acquire) {
-            return;
-        }
-        let dir = self.dir();
-        let clear = move || retired::clear_torn(&*dir);
-        if let Err(error) = self.runtime().blocking(Lane::Checkpoint, clear).await {
-            let why = format!("the data directory: {error}");
-            self.health().end(NodeEnd::Poisoned(why));
-        }
-    }
-
     /// The data directory.
     pub(crate) fn dir(&self) -> Arc<R::Dir> {
         Arc::clone(&self.inner.dir)
@@ -596,50 +591,6 @@ impl<R: Runtime> Node<R> {
         for ((group, replica), node) in &peers.replicas {
             self.links().set_replica(*group, *replica, *node);
         }
-    }
-
-    async fn open_replicas(&self, torn: bool, found: &Found) -> Result<(), NodeError> {
-        self.retire_found(found).await?;
-        for (group, record) in self.inner.ground.state.records()? {
-            if self.is_retired(group, record.replica) {
-                self.inner.ground.state.keep_as_is(group, &record);
-                continue;
-            }
-            let machine = (self.inner.machines)(group);
-            let opened = Replica::open(
-                &self.inner.ground,
-                group,
-                record,
-                Arc::clone(&machine),
-                false,
-            )
-            .await;
-            let opened = match opened {
-                Ok(opened) => opened,
-                Err(error) => {
-                    self.does_not_open(group, error).await?;
-                    continue;
-                }
-            };
-            let suspect = self.suspects(&opened, found).then_some(SUSPECT_SILENCE);
-            let silence = suspect.or(torn.then_some(TORN_SILENCE));
-            // Nobody else has what its group's only voter has.
-            if let Some(silence) = silence.filter(|_| !opened.was_alone()) {
-                self.hold_back(&opened, silence);
-            }
-            self.take_in(opened, machine);
-        }
-        self.note_suspects(found).await
-    }
-
-    /// P10: a replica that may have lost what it acknowledged grants no vote and starts no election for a while.
-    fn hold_back(&self, replica: &Replica<R>, silence: Duration) {
-        replica.hold_back();
-        let (replica, runtime) = (replica.clone(), self.runtime().clone());
-        self.runtime().spawn(async move {
-            runtime.sleep(silence).await;
-            replica.let_go();
-        });
     }
 
     /// Makes a replica here (P1: a founding, a split or the master's directive; never a Raft message). `fill` sets its

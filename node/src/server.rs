@@ -127,6 +127,9 @@ impl<R: Runtime> Server<R> {
                 let answer = move |reply, payload| from.reply(id, reply, payload);
                 self.node.master(request, Box::new(answer));
             }
+            Call::Scrub { begin } => {
+                from.reply(id, Reply::Scrub(self.node.scrub(begin)), Bytes::new())
+            }
             Call::Members => from.reply(id, Reply::Members(self.node.members()), Bytes::new()),
             Call::Heartbeat(_) | Call::Direct(_) | Call::EndSessions { .. } => {
                 self.cluster_call(from, id, body);
@@ -189,6 +192,11 @@ impl<R: Runtime> Incoming for Server<R> {
             Message::Recall { session, .. } | Message::AskOpen { session, .. } => {
                 if let Peer::Node(peer) = from.peer() {
                     self.node.sessions().deliver(session, peer.node, message);
+                }
+            }
+            Message::Pulse(pulse) => {
+                if let Peer::Node(peer) = from.peer() {
+                    self.node.hear_pulse(peer.node, pulse);
                 }
             }
             Message::Full => {

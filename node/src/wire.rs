@@ -21,6 +21,8 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::heartbeat::{Heard, Heartbeat};
+use crate::node::ScrubStatus;
+use crate::raft::quiet::Pulse;
 use crate::raft::types::{LogId, SnapshotMeta, Vote};
 use crate::runtime::Frame;
 
@@ -94,6 +96,8 @@ pub enum Message {
     Told(Result<waypoint::Reply, HelloRefusal>),
     /// A node's disk is full but for the reserve: it says so to the others again and again while it is.
     Full,
+    /// The quiet groups that the sender leads and the receiver follows; said as often as heartbeats would be.
+    Pulse(Pulse),
 }
 
 /// Who dials, and whom they think they dial.
@@ -208,6 +212,11 @@ pub enum Call {
         /// Which sessions.
         sessions: Vec<SessionId>,
     },
+    /// To any node: how far its scrub is.
+    Scrub {
+        /// A pass is to begin now.
+        begin: bool,
+    },
 }
 
 /// What a node knows of its cluster without asking anybody.
@@ -247,6 +256,8 @@ pub enum Reply {
     SessionsOver(Vec<SessionId>),
     /// Nobody here can answer that.
     Refused(Refused),
+    /// How far a scrub is.
+    Scrub(ScrubStatus),
 }
 
 /// Why nobody here can answer.
@@ -267,6 +278,9 @@ pub enum Refused {
     /// Too much waits already.
     #[error("overloaded")]
     Overloaded,
+    /// The group is quiet, and its leader lives.
+    #[error("the group has a leader")]
+    Led,
 }
 
 /// What replicas ask each other.

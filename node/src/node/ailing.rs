@@ -185,12 +185,23 @@ impl<R: Runtime> Node<R> {
         parent: &Replica<R>,
         born: (GroupId, ReplicaId),
     ) -> Result<(), NodeError> {
+        let of_parent = (parent.group(), parent.id());
+        let why = self.inner.suspect.lock().get(&of_parent).cloned();
+        match why {
+            Some(why) => self.suspect(born, why).await,
+            None => Ok(()),
+        }
+    }
+
+    /// A replica serves on, and is to be replaced.
+    pub(super) async fn suspect(
+        &self,
+        who: (GroupId, ReplicaId),
+        why: String,
+    ) -> Result<(), NodeError> {
         let all = {
             let mut suspect = self.inner.suspect.lock();
-            let Some(why) = suspect.get(&(parent.group(), parent.id())).cloned() else {
-                return Ok(());
-            };
-            suspect.insert(born, why);
+            suspect.insert(who, why);
             suspect.clone()
         };
         self.write_suspects(all).await

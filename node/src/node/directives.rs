@@ -58,6 +58,9 @@ impl<R: Runtime> Node<R> {
     }
 
     async fn carry_out(&self, directive: Directive) -> Result<(), NodeError> {
+        if let Some(replica) = self.replica(group_of(&directive)) {
+            replica.rouse().await;
+        }
         match directive {
             Directive::CreateReplica { group, replica } => self.create_blank(group, replica).await,
             Directive::DestroyReplica { group, replica } => {

@@ -50,6 +50,7 @@ impl<R: Runtime> Node<R> {
                 self.health().end(NodeEnd::Poisoned(why));
             }
             self.heartbeats_follow(&mut silent);
+            self.pulse();
         }
     }
 
@@ -66,6 +67,9 @@ impl<R: Runtime> Node<R> {
     /// Heartbeats of groups that the disk keeps from going on stop, and begin again afterwards.
     fn heartbeats_follow(&self, silent: &mut BTreeSet<(GroupId, ReplicaId)>) {
         let failed = self.failure().is_some();
+        if silent.is_empty() && !failed && !self.inner.ground.log.anything_stands_still() {
+            return;
+        }
         for group in self.groups() {
             let replica = group.replica();
             let who = (replica.group(), replica.id());

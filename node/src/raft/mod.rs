@@ -20,6 +20,7 @@ pub mod log_driver;
 pub mod network;
 pub mod pace;
 mod promises;
+pub mod quiet;
 pub mod replica;
 mod scale;
 pub mod snapshot;

@@ -19,7 +19,7 @@ use openraft_rt::Instant as _;
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use polyfs_core::ids::{GroupId, ReplicaId};
-use polyfs_core::limits::RAFT_ELECTION_MAX;
+use polyfs_core::limits::{RAFT_ELECTION_MAX, RAFT_ELECTION_MIN};
 use polyfs_core::planted;
 use polyfs_core::time::Instant;
 use thiserror::Error;
@@ -31,6 +31,7 @@ use super::log_driver::SharedLog;
 use super::network::{Backlogs, Networks, append_request};
 use super::pace::Pace;
 use super::promises::breaks_promise;
+use super::quiet::{Lull, Quiet};
 use super::snapshot::Stage;
 use super::state::{GroupState, Machine, ReplicaRecord, SharedState};
 use super::turn::Turn;
@@ -65,6 +66,8 @@ pub struct Ground<R: Runtime> {
     pub backlogs: Backlogs,
     /// How fast they send snapshots.
     pub pace: Pace,
+    /// Which of its groups are quiet.
+    pub lull: Lull,
     /// Who is told of votes.
     pub witness: Witness,
     /// By then the process before this one had ended.
@@ -80,6 +83,7 @@ impl<R: Runtime> Clone for Ground<R> {
             links: self.links.clone(),
             backlogs: self.backlogs.clone(),
             pace: self.pace.clone(),
+            lull: self.lull.clone(),
             started: self.started,
             witness: self.witness.clone(),
         }
@@ -97,7 +101,8 @@ pub struct Replica<R: Runtime> {
     /// Before this no vote is granted (P2).
     no_votes_before: Instant,
     hold: Arc<Hold>,
-    turn: Arc<Turn<R>>,
+    pub(super) turn: Arc<Turn<R>>,
+    pub(super) quiet: Arc<Quiet>,
     vacancy: Arc<Vacancy>,
     /// It has lost what it acknowledged, or is damaged: it says nothing any more (P1).
     broken: Arc<AtomicBool>,
@@ -117,6 +122,7 @@ impl<R: Runtime> Clone for Replica<R> {
             no_votes_before: self.no_votes_before,
             hold: Arc::clone(&self.hold),
             turn: Arc::clone(&self.turn),
+            quiet: Arc::clone(&self.quiet),
             vacancy: Arc::clone(&self.vacancy),
             broken: Arc::clone(&self.broken),
             alone: self.alone,
@@ -208,6 +214,7 @@ impl<R: Runtime> Replica<R> {
             hold,
             turn,
             vacancy,
+            quiet: Arc::new(Quiet::new(ground.lull.clone())),
             broken: Arc::default(),
             alone,
             witness: ground.witness.clone(),
@@ -242,12 +249,16 @@ impl<R: Runtime> Replica<R> {
     /// cut off: others have begun to elect. Consensus does not end its leadership for that.
     #[must_use]
     pub fn hears_majority(&self) -> bool {
+        self.was_answered_within(RAFT_ELECTION_MAX)
+    }
+
+    pub(super) fn was_answered_within(&self, span: Duration) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let mut voters = metrics.membership_config.voter_ids();
         let alone = voters.all(|voter| voter == self.id().0);
         let answered = metrics.last_quorum_acked;
-        alone || answered.is_some_and(|at| at.into_inner().elapsed() < RAFT_ELECTION_MAX)
+        alone || answered.is_some_and(|at| at.into_inner().elapsed() < span)
     }
 
     /// For so long at least no leader has been confirmed before this one, which leads in `term`.
@@ -305,6 +316,11 @@ impl<R: Runtime> Replica<R> {
     pub async fn answer(&self, call: RaftCall, payload: Bytes) -> Reply {
         if self.is_broken() {
             return Reply::Refused(Refused::Stopping);
+        }
+        if !matches!(call, RaftCall::PreVote(_)) {
+            self.wake(RAFT_ELECTION_MIN);
+        } else if self.stands_by_leader(self.runtime.now().mono) {
+            return Reply::Refused(Refused::Led);
         }
         if call.confirms().is_some() {
             self.vacancy.heard(self.runtime.now().mono);
@@ -489,8 +505,9 @@ impl<R: Runtime> Replica<R> {
         let (hold, vacancy) = (Arc::clone(&self.hold), Arc::clone(&self.vacancy));
         let promised = Arc::new(Mutex::new(None));
         let told = Arc::clone(&promised);
-        let (log, group) = (self.state.log.clone(), self.group);
+        let (log, group, follower) = (self.state.log.clone(), self.group, self.clone());
         let requests = requests.map(move |(mut request, acknowledged): Append<R>| {
+            follower.wake(RAFT_ELECTION_MIN);
             vacancy.heard(log.runtime().now().mono);
             hold.leader_says(request.vote.leader_id.term, request.leader_commit);
             request.leader_commit = log.to_apply(group, request.leader_commit);
@@ -538,6 +555,8 @@ impl<R: Runtime> Replica<R> {
 
     /// Ends it. Its log and state stay.
     pub async fn close(&self) {
+        // No pulse speaks for it any more.
+        self.wake(Duration::ZERO);
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(group = %self.group, %error, "a replica ended with a panic");
         }

@@ -6,6 +6,7 @@
 
 mod apply;
 mod birth;
+mod check;
 mod checkpoint;
 mod fetched;
 mod gone;
@@ -50,6 +51,7 @@ use crate::notify::Bell;
 use crate::runtime::{Lane, Runtime};
 
 pub(crate) use birth::Born;
+pub(crate) use check::Checked;
 pub use checkpoint::CheckpointError;
 pub(crate) use fetched::{Fetched, Part, Waiting};
 pub(crate) use gone::Gone;
@@ -426,6 +428,7 @@ pub struct GroupState<R: Runtime> {
     record: Arc<Mutex<ReplicaRecord>>,
     pub(super) inodes: Arc<Inodes>,
     pub(super) scale: Arc<Scale>,
+    shape: Arc<reads::KnownShape>,
     waiting: Arc<Waiting>,
     in_use: Arc<AtomicBool>,
     lacks_room: Arc<AtomicBool>,
@@ -442,6 +445,7 @@ impl<R: Runtime> Clone for GroupState<R> {
             record: Arc::clone(&self.record),
             inodes: Arc::clone(&self.inodes),
             scale: Arc::clone(&self.scale),
+            shape: Arc::clone(&self.shape),
             waiting: Arc::clone(&self.waiting),
             in_use: Arc::clone(&self.in_use),
             lacks_room: Arc::clone(&self.lacks_room),
@@ -468,6 +472,7 @@ impl<R: Runtime> GroupState<R> {
             record: Arc::new(Mutex::new(record)),
             inodes: Arc::default(),
             scale: Arc::default(),
+            shape: Arc::default(),
             waiting: Arc::default(),
             in_use: Arc::default(),
             lacks_room: Arc::default(),

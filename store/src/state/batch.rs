@@ -132,11 +132,13 @@ impl<'a, D: Dir> StateBatch<'a, D> {
         Ok(())
     }
 
-    /// Deletes up to `limit` keys and page maps of a lineage; true when nothing is left of it (P5: at leisure).
-    ///
-    /// # Errors
-    /// Failures of the disk.
-    pub fn delete_lineage(&mut self, lineage: Lineage, limit: usize) -> Result<bool, StoreError> {
+    /// Deletes up to `limit` keys and page maps of a lineage; true when nothing is left of it.
+    #[cfg(test)]
+    pub(super) fn delete_lineage(
+        &mut self,
+        lineage: Lineage,
+        limit: usize,
+    ) -> Result<bool, StoreError> {
         let mut state = self.lineage(lineage)?;
         let left = limit - state.delete_range(&[], None, limit)?;
         let deleted = state.delete_chunks(&[], None, left)?;

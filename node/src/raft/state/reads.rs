@@ -3,16 +3,24 @@
 //! Owns what a failed read makes of the replica, and the question whether a read would wait for the disk: whoever serves
 //! others meanwhile has it fetched first. Deliberately knows nothing of who asks.
 
+use parking_lot::Mutex;
 use polyfs_core::ids::GroupId;
 use polyfs_core::region;
 use polyfs_core::region::command::Descriptor;
 use polyfs_core::region::kv::{KvError, KvRead};
+use polyfs_core::region::split::{self, Split};
 use polyfs_core::request::ChunkName;
 
 use super::GroupState;
 use super::fetched::{Fetched, Part};
+use crate::raft::holding::Holding;
 use crate::raft::kv::{ViewKv, chunk_key, failed};
 use crate::runtime::Runtime;
+
+/// What a region is, and how it came to be that.
+type Shape = (Descriptor, Option<Split>);
+/// That changes only together with what a replica holds, and is asked for with every heartbeat.
+pub(super) type KnownShape = Mutex<Option<(Holding, Shape)>>;
 
 /// A part of a chunk.
 #[derive(Clone, Copy, Debug)]
@@ -57,8 +65,21 @@ impl<R: Runtime> GroupState<R> {
     /// What its region is; `None` of the master's group, and of a replica that has nothing yet.
     #[must_use]
     pub fn descriptor(&self) -> Option<Descriptor> {
-        let is_region = self.group != GroupId::MASTER;
-        is_region.then(|| self.read(region::descriptor).ok())?
+        self.shape(|(descriptor, _)| descriptor.clone())
+    }
+
+    /// The split that gave its region its epoch, if it is the one that was cut.
+    pub(crate) fn last_split(&self) -> Option<Split> {
+        self.shape(|(_, split)| split.clone())?
+    }
+
+    fn shape<T>(&self, take: impl FnOnce(&Shape) -> T) -> Option<T> {
+        let (holding, mut known) = (self.holding(), self.shape.lock());
+        if self.group != GroupId::MASTER && known.as_ref().is_none_or(|(of, _)| *of != holding) {
+            let read = self.read(|state| Ok((region::descriptor(state)?, split::last(state)?)));
+            *known = read.ok().map(|shape| (holding, shape));
+        }
+        known.as_ref().map(|(_, shape)| take(shape))
     }
 
     /// Whether reading a part of a chunk would wait for the disk, as far as one can say.

@@ -1,0 +1,93 @@
+//! What a leader takes on when disks are full (P10).
+//!
+//! Owns the count of voters with room, and the handing over to one of them. Which requests need room is [`crate::full`]'s.
+
+use std::collections::BTreeMap;
+
+use openraft_rt::Instant as _;
+use openraft_rt::watch::WatchReceiver as _;
+use polyfs_core::ids::ReplicaId;
+use polyfs_core::master::controller::CATCH_UP_ENTRIES;
+use polyfs_core::planted;
+use polyfs_core::request::{Refusal, Request};
+
+use super::Driver;
+use crate::full;
+use crate::runtime::Runtime;
+
+/// A voter that its leader has not heard of for longer counts as gone when disks are full.
+const HEARD: core::time::Duration = core::time::Duration::from_secs(2);
+
+impl<R: Runtime> Driver<R> {
+    /// P10: what a leader does not take whose disk or log is full, or the disks of too many voters.
+    pub(super) fn no_room_for(&self, request: &Request) -> Option<Refusal> {
+        if self.leading.is_none() || full::is_taken(&request.body) {
+            return None;
+        }
+        let (state, now) = (self.replica.state(), self.runtime.now().mono);
+        let full = state.reserve_only();
+        if full || !self.full_nodes.all(now).is_empty() {
+            let with_room = self.voters_with_room();
+            if 2 * with_room.len() <= state.voters().len() {
+                return Some(match now.since(self.led_since) < HEARD {
+                    // Not everybody has been heard by this leader yet.
+                    true => Refusal::Busy,
+                    false => Refusal::ReserveOnly,
+                });
+            }
+            if full {
+                return Some(self.hand_over(&with_room));
+            }
+        }
+        // New work would only wait in memory: whoever asks waits instead, and asks again.
+        state.log_is_full().then_some(Refusal::Busy)
+    }
+
+    /// Who can take payloads: voters that are heard and whose disks have room, each with how much of the log it has.
+    ///
+    /// Without a majority of them payloads would wait for room on the voters' disks, and behind them, in the same log, whatever
+    /// frees space: nobody could ever make room. One full disk of three stops nothing: the others are the majority.
+    fn voters_with_room(&self) -> BTreeMap<ReplicaId, u64> {
+        let full = self.full_nodes.all(self.runtime.now().mono);
+        let (group, own) = (self.replica.group(), self.replica.id());
+        let metrics = self.replica.raft().metrics();
+        let metrics = metrics.borrow_watched();
+        let heard = |voter: ReplicaId| {
+            let acked = metrics.heartbeat.as_ref()?.get(&voter.0)?.as_ref()?;
+            Some(acked.elapsed() < HEARD)
+        };
+        let matched = |voter: ReplicaId| {
+            let matched = metrics.replication.as_ref()?.get(&voter.0)?.as_ref()?;
+            Some(matched.index())
+        };
+        let has_room = |voter: &ReplicaId| match *voter == own {
+            true => !self.replica.state().reserve_only(),
+            false => {
+                let there = self.links.node_of(group, *voter);
+                let told = there.is_some_and(|node| full.contains(&node));
+                heard(*voter) == Some(true) && !told || planted!("full_voter_ignored")
+            }
+        };
+        let voters = self.replica.state().voters().into_iter();
+        let with_room = voters.filter(has_room);
+        with_room
+            .map(|voter| (voter, matched(voter).unwrap_or_default()))
+            .collect()
+    }
+
+    /// Somebody whose disk has room is to lead, if anybody has all of the log but for its last entries: until the next
+    /// leadership begins this one answers nothing. Whoever asks waits meanwhile.
+    fn hand_over(&self, to: &BTreeMap<ReplicaId, u64>) -> Refusal {
+        let raft = self.replica.raft().clone();
+        let last = raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
+        let heir = to.iter().max_by_key(|(_, matched)| **matched);
+        let heir = heir.filter(|(_, matched)| **matched + CATCH_UP_ENTRIES >= last);
+        let Some(heir) = heir.map(|(heir, _)| heir.0) else {
+            return Refusal::ReserveOnly;
+        };
+        self.runtime.spawn(async move {
+            drop(raft.trigger().transfer_leader(heir).await);
+        });
+        Refusal::Busy
+    }
+}

@@ -1,0 +1,54 @@
+//! One frame for all quiet groups of a pair of nodes, in the place of their heartbeats.
+//!
+//! Owns its sending, and what follows when it comes or stays away. Who is quiet is [`crate::raft::quiet`]'s to say.
+
+use std::time::Duration;
+
+use polyfs_core::ids::{GroupId, NodeId};
+use polyfs_core::limits::RAFT_ELECTION_MIN;
+use polyfs_core::planted;
+
+use super::Node;
+use crate::raft::quiet::Pulse;
+use crate::runtime::Runtime;
+use crate::wire::Message;
+
+impl<R: Runtime> Node<R> {
+    /// To be called at each heartbeat's time.
+    pub(super) fn pulse(&self) {
+        let (ground, now) = (&self.inner.ground, self.runtime().now().mono);
+        ground.lull.count_replicas(self.inner.groups.lock().len());
+        // P2: a node whose disk stands still is to lose its leaders.
+        if !ground.log.anything_stands_still() {
+            for (node, pulse) in ground.lull.pulses() {
+                if let Some(conn) = self.links().to(node) {
+                    // Who does not hear it now hears the next, or wakes.
+                    let _ = conn.send(&Message::Pulse(pulse), vec![]);
+                }
+            }
+        }
+        let forsaken = ground.lull.forsaken(now);
+        if !forsaken.is_empty() && !planted!("quiet_group_never_wakes") {
+            tracing::debug!("quiet groups wake: their leaders' node is silent");
+            self.wake(forsaken, Duration::ZERO);
+        }
+    }
+
+    /// A node says which quiet groups it leads.
+    pub(crate) fn hear_pulse(&self, from: NodeId, pulse: Pulse) {
+        let (lull, now) = (&self.inner.ground.lull, self.runtime().now().mono);
+        // Their leaders are awake, and will be heard; or they are gone.
+        self.wake(lull.hear(from, &pulse, now), RAFT_ELECTION_MIN);
+        for (group, last) in lull.awake(from, pulse) {
+            if let Some(replica) = self.replica(group) {
+                replica.lull_follower(from, last);
+            }
+        }
+    }
+
+    fn wake(&self, groups: Vec<GroupId>, patience: Duration) {
+        for replica in groups.into_iter().filter_map(|group| self.replica(group)) {
+            replica.wake(patience);
+        }
+    }
+}

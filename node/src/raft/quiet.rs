@@ -1,0 +1,250 @@
+//! Groups that have nothing to do stop their clocks: no ticks, no heartbeats, no elections (FACTS.md, quiescence).
+//!
+//! Owns who is quiet on this node, and whom each relies on. A leader's node says in one frame for all of them, a *pulse*,
+//! that it still leads; when that stays away its followers wake and elect. Nothing but speed rests on it: a quiet leader
+//! answers nothing before a majority has heard it again.
+//!
+//! ```text
+//!  leader:    awake ──idle, all have its log──▶ quiet ──a request, a directive, any word of a peer──▶ awake
+//!  follower:  awake ──a pulse names its log───▶ quiet ──pulses stop, or name it no more; an append──▶ awake
+//! ```
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use openraft::ServerState;
+use openraft_rt::watch::WatchReceiver as _;
+use openraft_rt::{AsyncRuntime as _, Instant as _};
+use parking_lot::Mutex;
+use polyfs_core::ids::{GroupId, NodeId};
+use polyfs_core::limits::{RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
+use polyfs_core::time::Instant;
+
+use super::replica::Replica;
+use super::types::LogId;
+use crate::notify::Bell;
+use crate::runtime::Runtime;
+
+/// So few groups cost a node little, and answer their first request a round trip sooner when they stay awake.
+const FEW: usize = 8;
+
+/// The last entry of each quiet group, which its leader has made.
+pub type Pulse = BTreeMap<GroupId, LogId>;
+
+/// All that are quiet on a node. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct Lull(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    /// How many replicas the node has.
+    replicas: AtomicUsize,
+    /// What is led here, by the nodes of the followers.
+    led: Mutex<BTreeMap<NodeId, Pulse>>,
+    /// What is followed here, by the node of the leader, and when that was heard last.
+    followed: Mutex<BTreeMap<NodeId, (Instant, Pulse)>>,
+}
+
+impl Lull {
+    pub(crate) fn count_replicas(&self, replicas: usize) {
+        self.0.replicas.store(replicas, Ordering::Relaxed);
+    }
+
+    /// What to tell each node.
+    pub(crate) fn pulses(&self) -> BTreeMap<NodeId, Pulse> {
+        let mut led = self.0.led.lock();
+        led.retain(|_, pulse| !pulse.is_empty());
+        led.clone()
+    }
+
+    /// A pulse has come: the groups that are quiet here by that node's word and that it names no more.
+    pub(crate) fn hear(&self, from: NodeId, pulse: &Pulse, now: Instant) -> Vec<GroupId> {
+        let mut followed = self.0.followed.lock();
+        let (heard, quiet) = followed.entry(from).or_default();
+        *heard = now;
+        let is_over = |(group, last): &(&GroupId, &LogId)| pulse.get(group) != Some(last);
+        quiet.iter().filter(is_over).map(|(id, _)| *id).collect()
+    }
+
+    /// Those of a pulse that are not quiet here.
+    pub(crate) fn awake(&self, from: NodeId, mut pulse: Pulse) -> Pulse {
+        if let Some((_, quiet)) = self.0.followed.lock().get(&from) {
+            pulse.retain(|group, _| !quiet.contains_key(group));
+        }
+        pulse
+    }
+
+    /// The groups whose leaders' nodes have been silent for as long as a follower stands by its leader.
+    pub(crate) fn forsaken(&self, now: Instant) -> Vec<GroupId> {
+        let followed = self.0.followed.lock();
+        let silent = followed
+            .values()
+            .filter(|(heard, _)| !is_fresh(*heard, now));
+        silent
+            .flat_map(|(_, quiet)| quiet.keys().copied())
+            .collect()
+    }
+
+    fn forget(&self, group: GroupId) {
+        for pulse in self.0.led.lock().values_mut() {
+            pulse.remove(&group);
+        }
+        for (_, quiet) in self.0.followed.lock().values_mut() {
+            quiet.remove(&group);
+        }
+    }
+
+    fn is_forsaken(&self, group: GroupId, now: Instant) -> bool {
+        let followed = self.0.followed.lock();
+        let mut all = followed.values();
+        all.any(|(heard, quiet)| quiet.contains_key(&group) && !is_fresh(*heard, now))
+    }
+}
+
+fn is_fresh(heard: Instant, now: Instant) -> bool {
+    now.since(heard) < RAFT_ELECTION_MIN
+}
+
+/// Whether one replica is quiet.
+#[derive(Debug)]
+pub(super) struct Quiet {
+    lull: Lull,
+    is_on: AtomicBool,
+    woken: Bell,
+}
+
+impl Quiet {
+    pub(super) fn new(lull: Lull) -> Self {
+        Self {
+            lull,
+            is_on: AtomicBool::new(false),
+            woken: Bell::default(),
+        }
+    }
+}
+
+impl<R: Runtime> Replica<R> {
+    /// Whether its clock is stopped.
+    #[must_use]
+    pub fn is_quiet(&self) -> bool {
+        self.quiet.is_on.load(Ordering::Acquire)
+    }
+
+    /// Waits until it was woken; for one task.
+    pub(crate) async fn woken(&self) {
+        self.quiet.woken.rung().await;
+    }
+
+    /// A leader goes quiet, if every member has all of its log and has answered of late. `node_of` says where one is.
+    pub(crate) fn lull_leader(&self, node_of: impl Fn(u64) -> Option<NodeId>) {
+        let lull = &self.quiet.lull.0;
+        if self.is_quiet() || lull.replicas.load(Ordering::Relaxed) <= FEW {
+            return;
+        }
+        let Some((last, others)) = self.all_level() else {
+            return;
+        };
+        let Some(nodes) = others.into_iter().map(node_of).collect::<Option<Vec<_>>>() else {
+            return;
+        };
+        for node in nodes {
+            lull.led
+                .lock()
+                .entry(node)
+                .or_default()
+                .insert(self.group(), last);
+        }
+        tracing::debug!(group = %self.group(), "a group goes quiet");
+        self.stop_clock();
+    }
+
+    /// The last entry and the other members, if this one leads and nothing is left to tell them.
+    fn all_level(&self) -> Option<(LogId, Vec<u64>)> {
+        let metrics = self.raft().metrics();
+        let metrics = metrics.borrow_watched();
+        let members = metrics.membership_config.membership();
+        let last = metrics.last_applied?;
+        let is_level = |id: &u64| {
+            let matched = metrics.replication.as_ref().and_then(|all| *all.get(id)?);
+            let acked = metrics.heartbeat.as_ref().and_then(|all| *all.get(id)?);
+            matched == Some(last) && acked.is_some_and(|at| at.elapsed() < 2 * RAFT_HEARTBEAT)
+        };
+        let others = members.nodes().map(|(id, ())| *id);
+        let others: Vec<u64> = others.filter(|id| *id != self.id().0).collect();
+        let is_done = metrics.state == ServerState::Leader
+            && metrics.last_log_index == Some(last.index())
+            && members.get_joint_config().len() == 1
+            && others.iter().all(is_level);
+        is_done.then_some((last, others))
+    }
+
+    /// A follower goes quiet on its leader's word, if it has applied exactly that. One that may have lost entries stays
+    /// awake: it campaigns, and so wakes its leader.
+    pub(crate) fn lull_follower(&self, leader: NodeId, last: LogId) {
+        let is_level = {
+            let metrics = self.raft().metrics();
+            let metrics = metrics.borrow_watched();
+            metrics.state != ServerState::Leader
+                && metrics.current_term == last.committed_leader_id().term
+                && metrics.last_applied == Some(last)
+                && metrics.last_log_index == Some(last.index())
+        };
+        if is_level && !self.is_quiet() && !self.is_held_back() {
+            let mut followed = self.quiet.lull.0.followed.lock();
+            followed
+                .entry(leader)
+                .or_default()
+                .1
+                .insert(self.group(), last);
+            self.stop_clock();
+        }
+    }
+
+    fn stop_clock(&self) {
+        self.quiet.is_on.store(true, Ordering::Release);
+        self.raft().runtime_config().tick(false);
+    }
+
+    /// Its clock goes on; whether it was quiet. A follower's time-out is long over: it campaigns after `patience`.
+    pub(crate) fn wake(&self, patience: Duration) -> bool {
+        if !self.is_quiet() || !self.quiet.is_on.swap(false, Ordering::AcqRel) {
+            return false;
+        }
+        self.quiet.lull.forget(self.group());
+        self.turn.give_for(patience);
+        self.raft().runtime_config().tick(true);
+        self.quiet.woken.ring();
+        true
+    }
+
+    /// Whether it is quiet under a leader that it has no reason to doubt, or as that leader, who wakes then: consensus would
+    /// take the long silence for one, and promise its vote to anybody.
+    pub(super) fn stands_by_leader(&self, now: Instant) -> bool {
+        if !self.is_quiet() {
+            return false;
+        }
+        if self.raft().is_leader() {
+            return self.wake(RAFT_ELECTION_MIN);
+        }
+        !(self.quiet.lull.is_forsaken(self.group(), now) && self.wake(Duration::ZERO))
+    }
+
+    /// Wakes it for work. A leader is heard by a majority again when this returns, unless that takes long: before that
+    /// consensus refuses what it proposes.
+    pub(crate) async fn rouse(&self) {
+        if !self.wake(RAFT_ELECTION_MIN) || !self.raft().is_leader() {
+            return;
+        }
+        let mut metrics = self.raft().metrics();
+        let heard = async {
+            self.raft().trigger().heartbeat().await.ok()?;
+            while !self.was_answered_within(RAFT_HEARTBEAT) {
+                metrics.changed().await.ok()?;
+            }
+            Some(())
+        };
+        let _ = R::Async::timeout(RAFT_HEARTBEAT, heard).await;
+    }
+}
