@@ -27,6 +27,7 @@ pub mod raft;
 pub mod retired;
 pub mod router;
 pub mod runtime;
+pub mod scrub;
 mod sealed_file;
 pub mod server;
 pub mod sessions;

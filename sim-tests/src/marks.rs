@@ -23,6 +23,8 @@ pub const MARKS: &Table = &[
             "copy of a data directory refused",
             "damaged replica retired",
             "data directory of before refused",
+            "dead node came back",
+            "lost node replaced",
             "frame for an absent replica refused",
             "replica replaced",
         ],
@@ -31,6 +33,11 @@ pub const MARKS: &Table = &[
         "P2",
         &[
             "gap under the fault of one node judged",
+            "drain refused",
+            "group gone quiet",
+            "node drained",
+            "number of copies changed",
+            "quiet group forsaken",
             "heartbeats without disk",
             "leader changed while a replica was made",
             "leadership handed over",
@@ -48,6 +55,9 @@ pub const MARKS: &Table = &[
         &[
             "leader changed during a snapshot",
             "power cut during a snapshot",
+            "power cut during a split",
+            "replica born of a split",
+            "split passed over",
             "snapshot interrupted and gone on with",
             "unborn replica refused",
         ],
@@ -71,6 +81,10 @@ pub const MARKS: &Table = &[
 
 /// How a line of the log begins, and what it shows to have happened.
 const SAID: &[(&str, &str)] = &[
+    ("a group goes quiet", "group gone quiet"),
+    ("a split has given birth", "replica born of a split"),
+    ("a split was passed over", "split passed over"),
+    ("quiet groups wake", "quiet group forsaken"),
     (
         "the leader changed while a snapshot",
         "leader changed during a snapshot",

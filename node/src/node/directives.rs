@@ -198,6 +198,10 @@ impl<R: Runtime> Node<R> {
             return;
         }
         let goal: BTreeSet<u64> = voters.iter().map(|replica| replica.0).collect();
+        // The master's news are seconds old, and a change that can't be finished stops the group.
+        if 2 * goal.intersection(&leader.answering()).count() <= goal.len() {
+            return;
+        }
         let changed = leader.raft().change_membership(goal, false).await;
         if let Err(error) = changed {
             tracing::info!(%group, %error, "the voters are not changed yet");

@@ -35,6 +35,8 @@ const NOTE: &str = "scrub";
 pub struct ScrubStatus {
     /// A pass is under way, or was asked for.
     pub is_running: bool,
+    /// The latest pass has come to its end.
+    pub is_complete: bool,
     /// Replicas that the latest pass has to read.
     pub replicas: u64,
     /// Those that it has read.
@@ -88,9 +90,6 @@ impl<R: Runtime> Node<R> {
             let _ = R::Async::timeout(LOOK, self.inner.scrub.bell.rung()).await;
             if let Err(error) = self.scrub_if_due().await {
                 tracing::warn!(%error, "the scrub is broken off");
-                let what = format!("not everything was read: {error}");
-                let mut status = self.inner.scrub.status.lock();
-                status.damaged.entry(GroupId::MASTER).or_insert(what);
             }
             self.inner.scrub.status.lock().is_running = false;
         }
@@ -130,6 +129,7 @@ impl<R: Runtime> Node<R> {
             }
             scrub.status.lock().replicas_done += 1;
         }
+        scrub.status.lock().is_complete = true;
         self.bookmark(fresh(self.runtime().now().wall)).await
     }
 

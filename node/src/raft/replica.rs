@@ -3,6 +3,7 @@
 //! Owns the opening of a replica and what other replicas ask of it. Deliberately knows neither clients nor leaders'
 //! duties: those are [`crate::group`]'s.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -259,6 +260,15 @@ impl<R: Runtime> Replica<R> {
         let alone = voters.all(|voter| voter == self.id().0);
         let answered = metrics.last_quorum_acked;
         alone || answered.is_some_and(|at| at.into_inner().elapsed() < span)
+    }
+
+    /// This leader, and the members that have answered it of late.
+    pub(crate) fn answering(&self) -> BTreeSet<u64> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let all = metrics.heartbeat.iter().flatten();
+        let fresh = all.filter(|(_, at)| at.is_some_and(|at| at.elapsed() < RAFT_ELECTION_MIN));
+        fresh.map(|(id, _)| *id).chain([self.id.0]).collect()
     }
 
     /// For so long at least no leader has been confirmed before this one, which leads in `term`.

@@ -88,6 +88,7 @@ const LESS: &[fn(&mut Plan)] = &[
     |plan| plan.rounds /= 2,
     |plan| plan.rounds = plan.rounds.saturating_sub(1),
     |plan| plan.bulk = false,
+    |plan| plan.elastic = plan.elastic.map(|groups| groups.min(6)),
     |plan| plan.mount_inside = None,
     |plan| plan.mounts_outside = 1,
     |plan| plan.waypoints = 1,

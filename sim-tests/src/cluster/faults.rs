@@ -2,10 +2,11 @@
 //!
 //! Owns the kinds of faults and the drawing of a round. How each is carried out, its end included, is below: [`power`] for
 //! what restarts machines, [`ways`] for what slows or parts them, [`disks`] for what disks do, [`groups`] for what
-//! happens to leaders, logs and members.
+//! happens to leaders and logs, [`members`] for nodes that leave and regions that split.
 
 mod disks;
 mod groups;
+mod members;
 mod power;
 mod ways;
 
@@ -89,7 +90,23 @@ pub enum Fault {
     SnapshotCut,
     /// A leader feeds a replica that nobody has made.
     Unborn,
+    /// A node is drained; then it is undrained, or removed and replaced by an empty one.
+    Drain,
+    /// A node is gone until it counts as dead; then it comes back, or is replaced by an empty one.
+    Loss,
+    /// The power of most nodes fails right after a split.
+    BirthCut,
+    /// A node is away while a region splits, and until the logs are purged.
+    SplitMissed,
 }
+
+/// What goes wrong beside these where the master splits and moves.
+pub(super) const ELASTIC: [Fault; 4] = [
+    Fault::Drain,
+    Fault::Loss,
+    Fault::BirthCut,
+    Fault::SplitMissed,
+];
 
 pub(super) const FAULTS: [Fault; 36] = [
     Fault::NodeCrash,
@@ -143,6 +160,8 @@ pub(super) enum Scope {
     Ways,
     /// Who leads, and who learns.
     Groups,
+    /// Which nodes there are.
+    Members,
     /// All clocks.
     Clocks,
     /// More than may be at fault beside anything else.
@@ -168,6 +187,7 @@ impl Fault {
             Self::MountCrash | Self::MountPause | Self::MountLost => Scope::Mount,
             Self::Waypoint => Scope::Waypoint,
             Self::Weather | Self::Slow => Scope::Ways,
+            Self::Drain | Self::Loss => Scope::Members,
             Self::Clocks => Scope::Clocks,
             Self::Handover | Self::Unborn => Scope::Groups,
             Self::VoterCrash
@@ -177,7 +197,9 @@ impl Fault {
             | Self::SetBack
             | Self::Copied
             | Self::AllSyncsFail
-            | Self::SnapshotCut => Scope::Everything,
+            | Self::SnapshotCut
+            | Self::BirthCut
+            | Self::SplitMissed => Scope::Everything,
         }
     }
 
@@ -199,13 +221,20 @@ impl Fault {
     pub(super) fn needs_others(self) -> bool {
         matches!(
             self,
-            Self::Full | Self::Rot | Self::SetBack | Self::Copied | Self::SnapshotCut
+            Self::Full
+                | Self::Rot
+                | Self::SetBack
+                | Self::Copied
+                | Self::SnapshotCut
+                | Self::Drain
+                | Self::Loss
+                | Self::SplitMissed
         )
     }
 }
 
 impl Course {
-    fn below(&self, bound: usize) -> usize {
+    pub(super) fn below(&self, bound: usize) -> usize {
         let bound = u64::try_from(bound).expect("few");
         usize::try_from(self.world.random() % bound).expect("few")
     }
@@ -347,6 +376,10 @@ impl Course {
             Fault::Handover => self.hand_over(number).await,
             Fault::SnapshotCut => self.cut_snapshot(number).await,
             Fault::Unborn => self.feed_unborn(number).await,
+            Fault::Drain => self.drain(number).await,
+            Fault::Loss => self.lose(number).await,
+            Fault::BirthCut => self.cut_birth().await,
+            Fault::SplitMissed => self.miss_split(number).await,
         }
     }
 

@@ -13,6 +13,7 @@ mod atlas;
 mod checkers;
 mod explain;
 mod faults;
+mod operator;
 mod plan;
 mod programs;
 mod story;
@@ -23,6 +24,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::select;
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use polyfs_core::ids::{ClusterId, GroupId};
@@ -134,6 +136,10 @@ struct Shared {
     rotten: Arc<Mutex<BTreeSet<usize>>>,
     /// How many did.
     renewed: Arc<Mutex<usize>>,
+    /// How many nodes the operator has removed.
+    removed: Arc<Mutex<usize>>,
+    /// A fault waits for a split.
+    splits_wanted: Arc<Mutex<bool>>,
     /// What each node is to do next.
     orders: Arc<Mutex<BTreeMap<usize, Vec<programs::Order>>>>,
     clusters: Arc<Mutex<BTreeSet<ClusterId>>>,
@@ -280,10 +286,15 @@ fn run_as(seed: u64, other: Option<Plan>, keep_text: bool, witnesses: Witnesses)
         }
         // Drawn in any case: what follows is the same until the plans differ.
         let drawn = Plan::draw(&world);
+        let drawn = match other.is_none() && Plan::is_elastic(seed) {
+            true => drawn.made_elastic(&world),
+            false => drawn,
+        };
         let course = Course::begin(world, other.unwrap_or(drawn), witnesses);
         let _listening = course.shared.seen.listen();
         let formed = course.form().await;
-        course.work().await;
+        select(Box::pin(course.work()), Box::pin(course.operate())).await;
+        course.come_to_rest().await;
         let served = course.recover().await;
         course.end(formed, served).await
     })
@@ -461,10 +472,11 @@ impl Course {
                 // One node or two hold fewer copies than there should be; and who began anew is missed under the old id.
                 let renewed = *course.shared.renewed.lock();
                 let is_small = course.plan.nodes < REGION_REPLICAS_GOAL;
-                let may_lack = is_small || renewed > 0;
+                let may_lack = is_small || renewed > *course.shared.removed.lock();
                 let is_good =
                     status.health == Health::Ok || may_lack && status.health == Health::Degraded;
-                status.nodes.len() == course.plan.nodes + renewed && is_good
+                let removed = *course.shared.removed.lock();
+                status.nodes.len() + removed == course.plan.nodes + renewed && is_good
             })
         })
         .await;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use polyfs_model::generate::Mix;
 use polyfs_runtime_sim::{LinkSettings, World};
 
-use super::faults::{FAULTS, Fault};
+use super::faults::{ELASTIC, FAULTS, Fault};
 
 /// Faults that a mix has at least.
 const MIX_MIN: usize = 3;
@@ -52,6 +52,8 @@ pub struct Plan {
     pub singly: bool,
     /// What may; the likelier ones more than once.
     pub mix: Vec<Fault>,
+    /// Regions are split until there are about so many groups, and moved; nodes count as dead soon.
+    pub elastic: Option<usize>,
 }
 
 impl Plan {
@@ -77,6 +79,7 @@ impl Plan {
             rounds: 1,
             singly: true,
             mix: vec![fault],
+            elastic: None,
         }
     }
 
@@ -107,11 +110,36 @@ impl Plan {
             rounds: 3 + below(4),
             singly: false,
             mix: draw_mix(world),
+            elastic: None,
         };
         if nodes >= 3 && below(5) == 0 {
             plan.for_gaps()
         } else {
             plan
+        }
+    }
+
+    /// Whether the world of a seed is elastic: that of 200 in each 500, from 300 on.
+    #[must_use]
+    pub const fn is_elastic(seed: u64) -> bool {
+        seed % 500 >= 300
+    }
+
+    /// The same world, and it splits, moves, loses nodes and gets new ones.
+    pub(super) fn made_elastic(mut self, world: &World) -> Self {
+        let below = |bound: u64| usize::try_from(world.random() % bound).expect("few");
+        self.nodes = [3, 4, 4, 4, 5, 5, 6, 7][below(8)];
+        self.mount_inside = self.mount_inside.map(|number| number % self.nodes);
+        // Without a node to spare the votes of every group would end up on one disk (P2).
+        let fits = |fault: &Fault| {
+            (self.nodes > 3 || *fault != Fault::Loss) && (!self.singly || fault.is_of_one_machine())
+        };
+        let more: Vec<Fault> = ELASTIC.into_iter().filter(fits).collect();
+        self.mix.extend(more.repeat(self.mix.len().div_ceil(8)));
+        Self {
+            elastic: Some(8 + below(10)),
+            rounds: self.rounds.min(4),
+            ..self
         }
     }
 

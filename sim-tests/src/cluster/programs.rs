@@ -8,12 +8,14 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::channel::oneshot;
 use openraft_rt::watch::WatchReceiver as _;
 use polyfs_core::client::ClientConfig;
 use polyfs_core::client::port::{MasterReply, MasterRequest};
 use polyfs_core::ids::{GroupId, NodeId};
 use polyfs_core::limits::WRITE_BACK_BYTES_MAX;
 use polyfs_core::master::controller::Directive;
+use polyfs_core::master::operator;
 use polyfs_core::place::Ino;
 use polyfs_core::time::Instant;
 use polyfs_model::generate::Workload;
@@ -51,6 +53,8 @@ pub(super) enum Order {
     Obey(Directive),
     /// As if its log were full.
     Purge,
+    /// As if an operator had asked it.
+    Tell(operator::Order, oneshot::Sender<operator::Answer>),
 }
 
 fn waypoints(plan: &Plan) -> Vec<String> {
@@ -236,9 +240,26 @@ async fn take_orders(node: Node<SimRuntime>, shared: Shared, number: usize) {
             match order {
                 Order::Obey(directive) => node.obey(vec![directive]),
                 Order::Purge => purge(&node).await,
+                Order::Tell(order, answer) => {
+                    node.runtime().spawn(tell(node.clone(), order, answer))
+                }
             }
         }
         node.runtime().sleep(LOOK).await;
+    }
+}
+
+async fn tell(
+    node: Node<SimRuntime>,
+    order: operator::Order,
+    to: oneshot::Sender<operator::Answer>,
+) {
+    let request = MasterRequest::Operator(operator::Request::Order(order));
+    // One that has waited for a node that stood still was given through another by now.
+    if !to.is_canceled()
+        && let Some(MasterReply::Operator(answer)) = node.ask_master(request).await
+    {
+        let _ = to.send(answer);
     }
 }
 

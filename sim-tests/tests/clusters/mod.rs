@@ -10,11 +10,14 @@ use crate::support;
 
 /// Seeds that run when none are asked for.
 const DEFAULT: Range<u64> = 1..41;
+/// ... and those of elastic worlds.
+const ELASTIC: Range<u64> = 300..308;
 /// The seeds are shared by so many tests, which run side by side.
 const PARTS: u64 = 4;
 
 /// What each part of the default seeds must have met: a seed in two does. The rest is for `cargo xtask sim` to miss.
-const REQUIRED: [&str; 3] = [
+const REQUIRED: [&str; 4] = [
+    "replica born of a split",
     "founding or joining waits",
     "several faults at a time",
     "went on without some nodes",
@@ -63,7 +66,11 @@ fn judge(seed: u64, marks: &mut Marks) -> Result<(), String> {
 fn part(part: u64) {
     support::show_log();
     let (mut failed, mut marks) = (Vec::new(), Marks::of(MARKS));
-    for seed in support::wanted(DEFAULT).filter(|seed| seed % PARTS == part) {
+    let more = ELASTIC.filter(|_| support::wanted(DEFAULT) == DEFAULT);
+    for seed in support::wanted(DEFAULT)
+        .chain(more)
+        .filter(|seed| seed % PARTS == part)
+    {
         if failed.len() >= support::failures_max() {
             break;
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
-use polyfs_core::ids::{GroupId, ReplicaId};
+use polyfs_core::ids::{GroupId, ReplicaId, StoreId};
 use polyfs_core::limits::RAFT_ELECTION_MAX;
 use polyfs_core::time::Instant;
 use polyfs_node::Runtime as _;
@@ -32,6 +32,7 @@ pub(in crate::cluster) type Terms = BTreeMap<(usize, GroupId, u64), (Duration, D
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Life {
     node: usize,
+    store: StoreId,
     number: u64,
 }
 
@@ -57,6 +58,7 @@ struct Known {
 #[derive(Clone, Copy)]
 struct Promised {
     vote: Vote,
+    store: StoreId,
     life: u64,
     told: u64,
 }
@@ -97,9 +99,13 @@ impl Laws {
         for replica in replicas.iter().filter(|_| remembers) {
             known.remembers(number, replica);
         }
+        if remembers {
+            known.keeps_voters(number, node);
+        }
         known.lives += 1;
         let life = Life {
             node: number,
+            store: node.store_id(),
             number: known.lives,
         };
         drop(known);
@@ -136,6 +142,25 @@ impl Known {
         }
     }
 
+    /// P5: a replica is durable before its first vote. So it is there after a start, unless it was ended.
+    fn keeps_voters(&mut self, number: usize, node: &Node<SimRuntime>) {
+        let lost = node.lost();
+        let is_missing = |(group, id): &(GroupId, ReplicaId)| {
+            node.replica(*group).is_none_or(|held| held.id() < *id)
+                && !lost.contains_key(&(*group, *id))
+                && node.was_destroyed(*group, *id).is_ok_and(|was| !was)
+        };
+        let own = self
+            .votes
+            .iter()
+            .filter(|(_, promised)| promised.store == node.store_id());
+        if let Some((group, id)) = own.map(|(who, _)| *who).find(is_missing) {
+            self.break_one(format!(
+                "replica {id} of {group} has voted, and is not there after a start of node {number}"
+            ));
+        }
+    }
+
     fn granted(&mut self, life: Life, granted: &Granted, early: bool) {
         let number = life.node;
         self.voter = Some(number);
@@ -155,6 +180,7 @@ impl Known {
         *told += 1;
         let promise = Promised {
             vote: *vote,
+            store: life.store,
             life: life.number,
             told: *told,
         };

@@ -21,8 +21,10 @@ impl Fault {
     /// A one-way cut is judged in real clusters only: TCP stops sending when nothing is acknowledged. The simulated network
     /// goes on, and so a leader that hears nobody keeps its followers until their connections break.
     pub(in crate::cluster) fn is_of_one_machine(self) -> bool {
-        matches!(self.scope(), Scope::Node | Scope::Groups | Scope::Waypoint)
-            && !matches!(self, Self::PairCut | Self::OneWay)
+        matches!(
+            self.scope(),
+            Scope::Node | Scope::Groups | Scope::Members | Scope::Waypoint
+        ) && !matches!(self, Self::PairCut | Self::OneWay)
     }
 }
 

@@ -14,7 +14,7 @@ const UNBORN: ReplicaId = ReplicaId(1 << 40);
 const BYTES_PER_SECOND: u64 = 2 << 20;
 
 impl Course {
-    fn order(&self, number: usize, order: Order) {
+    pub(in crate::cluster) fn order(&self, number: usize, order: Order) {
         self.shared
             .orders
             .lock()
