@@ -19,7 +19,7 @@ enum Part {
     Machines,
     /// 200 seeds of one whole node
     Nodes,
-    /// 300 seeds of clusters of whole nodes
+    /// 500 seeds of clusters of whole nodes, 200 of them elastic
     Clusters,
     /// Every sequence of three operations, with every power cut
     Sequences,
@@ -53,7 +53,7 @@ impl Part {
         match self {
             Self::Machines => swarm(Floor::Machine, None, 0..4_000),
             Self::Nodes => swarm(Floor::Node, None, 1..201),
-            Self::Clusters => swarm(Floor::Cluster, None, 1..301),
+            Self::Clusters => swarm(Floor::Cluster, None, 0..500),
             Self::Sequences => swarm(Floor::Sequence, Some(3), 1..SEQUENCES_END),
             Self::Planted => planted::run(&planted::Arguments::ALL),
             Self::Fuzz => fuzz::run(&fuzz::Arguments::each(FUZZ_SECONDS)),

@@ -137,7 +137,7 @@ impl Floor {
     fn meets_all_marks(self, seeds: u64) -> bool {
         match self {
             Self::Machine => seeds >= 4_000,
-            Self::Cluster => seeds >= 300,
+            Self::Cluster => seeds >= 500,
             Self::Node | Self::Sequence => false,
         }
     }

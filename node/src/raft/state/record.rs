@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::raft::holding::{Holding, Share};
 use crate::raft::types::{LogId, SnapshotMeta, StoredMembership};
 
-/// The version of the encoding; 1 knew no splits.
+/// The version of the encoding. 1 has no share, and is still written where there is none: until a region splits an older
+/// polyfs reads it.
 const RECORD_VERSION: u8 = 2;
 
 /// What is kept of a replica beside its state.
@@ -67,6 +68,12 @@ impl ReplicaRecord {
     }
 
     pub(in crate::raft) fn encode(&self) -> Vec<u8> {
+        if self.share.is_none() {
+            return codec::encode_versioned(
+                1,
+                &(self.replica, self.lineage, self.applied, &self.membership),
+            );
+        }
         codec::encode_versioned(RECORD_VERSION, self)
     }
 
