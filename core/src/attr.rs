@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Fence, VolumeId};
-use crate::place::{Ino, Salt};
+use crate::place::{Ino, Places, Salt};
 use crate::time::Timestamp;
 
 /// The name of a directory entry or an extended attribute: any bytes but '/' and zero.
@@ -101,6 +101,42 @@ pub struct Attr {
     pub salt: Salt,
     /// Of a directory: the directory it is in (a volume's root is its own).
     pub parent: Ino,
+}
+
+/// What one region keeps of a directory whose bucket is cut (P4).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DirPart {
+    /// The directory.
+    pub dir: Ino,
+    /// The cells of its bucket that the region holds.
+    pub places: Places,
+    /// Its names there.
+    pub entries: u64,
+    /// When they changed last, or what was set since.
+    pub mtime: Timestamp,
+    /// When either happened.
+    pub ctime: Timestamp,
+}
+
+impl Attr {
+    /// The attributes of a directory over all its parts.
+    #[must_use]
+    pub fn over(mut self, parts: &[DirPart]) -> Self {
+        // A time that was set ahead ends with the next change of a name, in whichever part.
+        let latest = parts
+            .iter()
+            .max_by_key(|part| (part.mtime <= part.ctime, part.mtime));
+        self.mtime = latest.map_or(self.mtime, |part| part.mtime);
+        self.ctime = parts
+            .iter()
+            .map(|part| part.ctime)
+            .fold(self.ctime, Ord::max);
+        self.size = parts
+            .iter()
+            .map(|part| part.entries)
+            .fold(0, u64::saturating_add);
+        self
+    }
 }
 
 /// What a new inode starts with.

@@ -10,12 +10,13 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::attr::{Attr, FileKind, Name, NewInode, SetAttr};
+use crate::attr::{Attr, DirPart, FileKind, Name, NewInode, SetAttr};
 use crate::error::FsError;
 use crate::ids::{Epoch, Fence, GroupId, NodeId, Renewal, ReplicaId, SessionId};
 use crate::limits::CHUNK_BYTES;
 use crate::locks::HeldLock;
 use crate::place::{Bucket, Cookie, Ino, Place, Places, Salt};
+use crate::region::split::Split;
 use crate::time::Timestamp;
 use crate::vfs::{DirEntry, LockOwner, LockRange, RenameMode, XattrMode};
 
@@ -140,8 +141,16 @@ pub struct Claim {
 pub struct Leadership {
     /// The region.
     pub group: GroupId,
-    /// The leader's term.
+    /// The leader's term, counted from [`Leadership::before`] its epoch: at each place terms rise, across splits too.
     pub term: u64,
+}
+
+impl Leadership {
+    /// A term after all of earlier epochs and before all of this one.
+    #[must_use]
+    pub const fn before(epoch: Epoch) -> u64 {
+        epoch.0.saturating_sub(1).saturating_mul(1 << 40)
+    }
 }
 
 /// What a mount has of one file by the grant of an earlier leader of its region.
@@ -176,6 +185,8 @@ pub struct Renewed {
     pub taken: Vec<Ino>,
     /// The region's epoch: views of an earlier one may concern places that are another region's by now.
     pub epoch: Epoch,
+    /// What the region holds under that epoch: it confirms the leases of these places, and of no others.
+    pub places: Places,
     /// Views that were recalled and are not forgotten yet, as far as is known: a recall that was lost is repeated before
     /// what it is about can live on.
     pub recalled: Vec<(Ino, LeaseSerial)>,
@@ -192,6 +203,8 @@ pub struct Views {
     pub names: Vec<NameView>,
     /// Attributes.
     pub attrs: Vec<Attr>,
+    /// The region's parts of directories that are cut.
+    pub parts: Vec<DirPart>,
 }
 
 /// What a directory holds under a name.
@@ -259,6 +272,8 @@ pub enum MetaQuery {
         limit: u32,
         keys_only: bool,
     },
+    /// What the region keeps of a directory that is cut inside its bucket (P4).
+    Part { dir: Ino },
 }
 
 /// What a client saw under a name, so that a coordinator in another region need not look.
@@ -276,7 +291,7 @@ pub struct Seen {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the fields are the calls' own arguments")]
 pub enum MetaOp {
-    /// Takes fresh inode numbers in a bucket, for directories to be made there.
+    /// Takes fresh inode numbers in a bucket, for directories to be made there; none in those that are not whole here.
     Reserve { buckets: Vec<Bucket> },
     /// Makes an inode and its entry. `home` is a reserved number and a fresh salt, for a directory; every other kind
     /// lives at its entry's place under a number drawn when applied. An existing regular file is opened instead when
@@ -617,7 +632,7 @@ pub enum MetaReply {
         existed: bool,
         grant: Option<Grant>,
     },
-    /// Fresh inode numbers, one per bucket asked.
+    /// Fresh inode numbers, one per bucket asked that lies whole in the region.
     Reserved(Vec<Ino>),
     /// The content lease.
     Granted(Grant),
@@ -645,6 +660,8 @@ pub enum MetaReply {
     },
     /// Nothing was done, nor looked at: the inode's locks are the asker's to give, who does it itself.
     LocksAreYours { grant: u64 },
+    /// The region's part of a directory.
+    Part(DirPart),
 }
 
 /// What a data region answers.
@@ -709,6 +726,8 @@ pub enum Refusal {
     ReserveOnly,
     /// The replica can't answer for the moment (starting, stopping, too many requests): try again after a pause.
     Unavailable(String),
+    /// [`Self::Epoch`], to a mount that is just this split behind: it tells where the other places went.
+    Split(Box<Split>),
 }
 
 impl RequestBody {

@@ -8,7 +8,7 @@
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-use crate::attr::{FileKind, Name, NewInode};
+use crate::attr::{FileKind, Name, NewInode, SetAttr, SetTime};
 use crate::error::FsError;
 use crate::ids::{SessionId, VolumeId};
 use crate::place::{Ino, NameHash, Place, Places, Salt};
@@ -79,10 +79,18 @@ pub enum Step {
     DropDir { dir: Ino },
     /// The volume's rename lock: nobody else changes a directory's parent meanwhile.
     RenameLock { volume: VolumeId },
+    /// The attributes of a directory that is cut change.
+    SetAttr { dir: Ino, set: SetAttr },
+    /// Its fragments take over the group that new entries inherit, and an mtime that is set. Covers all places of its bucket.
+    Inherit {
+        dir: Ino,
+        gid: Option<u32>,
+        mtime: Option<SetTime>,
+    },
 }
 
 impl Step {
-    /// The places whose regions take part in the step: one place, but for [`Step::Kill`] a whole bucket.
+    /// The places whose regions take part in the step: one place, but for [`Step::Kill`] and [`Step::Inherit`] a whole bucket.
     #[must_use]
     pub fn places(&self) -> Places {
         let place = match self {
@@ -99,9 +107,11 @@ impl Step {
             | Self::AddLink { ino }
             | Self::DropLink { ino }
             | Self::Moved { ino, .. } => ino.place(),
-            Self::Subdirs { dir, .. } | Self::DropDir { dir } => dir.place(),
+            Self::Subdirs { dir, .. } | Self::DropDir { dir } | Self::SetAttr { dir, .. } => {
+                dir.place()
+            }
             Self::RenameLock { volume } => rename_lock_place(*volume),
-            Self::Kill { dir } => return dir.bucket().places(),
+            Self::Kill { dir } | Self::Inherit { dir, .. } => return dir.bucket().places(),
         };
         Places {
             start: place.0,

@@ -33,7 +33,7 @@ fn config(shape: u8) -> Config {
         delay_max: Duration::from_millis(1),
         delegate_locks_from: 1,
         fault_every: None,
-        epoch_every: None,
+        split_every: None,
         stormy: false,
         tell: Tell::Nothing,
     }

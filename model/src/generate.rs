@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use rand::{Rng, RngExt as _};
 
-use polyfs_core::attr::{FileKind, NewInode, SetAttr};
+use polyfs_core::attr::{FileKind, MODE_SGID, NewInode, SetAttr, SetTime};
 use polyfs_core::place::{Cookie, Ino};
 use polyfs_core::vfs::{
     AllocateMode, Call, Handle, LockKind, LockOwner, LockRange, OpenFlags, Outcome, RenameMode,
@@ -58,6 +58,7 @@ pub struct Workload {
     /// How large files get, in bytes: small ones stay inline, larger ones have chunks.
     size_max: u64,
     mix: Mix,
+    sets_directories: bool,
 }
 
 impl Workload {
@@ -70,6 +71,7 @@ impl Workload {
             open: Vec::new(),
             size_max,
             mix: Mix::Even,
+            sets_directories: false,
         }
     }
 
@@ -77,6 +79,15 @@ impl Workload {
     #[must_use]
     pub fn of(self, mix: Mix) -> Self {
         Self { mix, ..self }
+    }
+
+    /// The same, which changes attributes of directories too if it `sets`, and lists them more often.
+    #[must_use]
+    pub fn setting_directories(self, sets: bool) -> Self {
+        Self {
+            sets_directories: sets,
+            ..self
+        }
     }
 
     /// Learns from how a call ended.
@@ -129,6 +140,9 @@ impl Workload {
                 owner: None,
             };
         }
+        if self.sets_directories && random.random_ratio(1, 12) {
+            return self.on_directory(random);
+        }
         match self.mix {
             Mix::Directories => return self.on_directories(random),
             Mix::Names if random.random_ratio(2, 3) => return self.on_names(random),
@@ -162,6 +176,38 @@ impl Workload {
             _ => Call::GetAttr {
                 ino: pick(&self.files, random),
             },
+        }
+    }
+
+    /// What concerns all parts of a directory that is cut.
+    fn on_directory(&self, random: &mut impl Rng) -> Call {
+        let (ino, mut set) = (self.dir(random), SetAttr::default());
+        match random.random_range(0..6) {
+            0 => {
+                set.mode = Some(if random.random() {
+                    0o755 | MODE_SGID
+                } else {
+                    0o755
+                })
+            }
+            1 => set.gid = Some(random.random_range(20..23)),
+            2 => set.mtime = Some(SetTime::Now),
+            _ => {
+                let (handle, cookie) = (Handle(0), Cookie::START);
+                return Call::ReadDir {
+                    ino,
+                    handle,
+                    cookie,
+                    limit: 1000,
+                    plus: false,
+                };
+            }
+        }
+        Call::SetAttr {
+            ino,
+            set,
+            size: None,
+            handle: None,
         }
     }
 

@@ -2,12 +2,13 @@
 //!
 //! Owns the record that checkers judge. Deliberately judges nothing.
 
+mod cuts;
 mod parts;
 mod steps;
 
 use std::collections::BTreeSet;
 
-use polyfs_core::place::Ino;
+use polyfs_core::place::{Ino, Place, Salt};
 use polyfs_core::vfs::{AllocateMode, Call, LockOwner, Outcome, Reply};
 use serde::{Deserialize, Serialize};
 
@@ -54,6 +55,7 @@ pub struct Event {
 pub struct History {
     events: Vec<Event>,
     steps: u64,
+    cuts: cuts::Cuts,
 }
 
 impl History {
@@ -92,6 +94,20 @@ impl History {
     /// A call of whose end nobody is told is known to have changed nothing: it has no place in any order.
     pub fn changed_nothing(&mut self, event: usize) {
         self.events[event].call = Call::StatFs;
+    }
+
+    /// From now on the names of a directory before this place and from it on are in different regions (P4).
+    pub fn cut(&mut self, dir: Ino, salt: Salt, at: Place) {
+        self.cuts.add(dir, salt, at, self.steps);
+    }
+
+    /// Other events, of the same directories.
+    fn with(&self, events: Vec<Event>) -> Self {
+        Self {
+            events,
+            steps: self.steps,
+            cuts: self.cuts.clone(),
+        }
     }
 
     /// A mount has lost uncommitted changes of an inode; who has it open will hear EIO.
@@ -234,7 +250,7 @@ impl History {
                 });
             }
         }
-        Self { events, ..*self }
+        self.with(events)
     }
 
     /// What is to be judged: the same in the order in which things began. Calls that a local filesystem carries out in
@@ -250,7 +266,7 @@ impl History {
                         ended: Some((*at, step.outcome)),
                         ..event.clone()
                     };
-                    steps::of(&event.call, outcome)
+                    steps::of(&event.call, outcome, &self.cuts.at(*at, &self.events))
                         .into_iter()
                         .map(step)
                         .collect()
@@ -265,7 +281,7 @@ impl History {
         };
         let mut events: Vec<Event> = self.events.iter().flat_map(cut).collect();
         events.sort_by_key(|event| event.invoked);
-        Self { events, ..*self }
+        self.with(events)
     }
 
     /// Calls that were written down elsewhere, as [`Self::events`] told them.
@@ -273,17 +289,18 @@ impl History {
     pub fn of(events: Vec<Event>) -> Self {
         let last = |event: &Event| event.ended.as_ref().map_or(event.invoked, |(at, _)| *at);
         let steps = events.iter().map(last).max().unwrap_or_default();
-        Self { events, steps }
+        Self {
+            events,
+            steps,
+            ..Self::default()
+        }
     }
 
     /// The same without the calls that something else judges.
     #[must_use]
     pub fn only(&self, mut judged: impl FnMut(&Event) -> bool) -> Self {
         let events = self.events.iter().filter(|event| judged(event));
-        Self {
-            events: events.cloned().collect(),
-            ..*self
-        }
+        self.with(events.cloned().collect())
     }
 
     /// The last step of the history.
@@ -301,8 +318,8 @@ impl History {
             ..event.clone()
         };
         Self {
-            events: begun.map(known).collect(),
             steps: step,
+            ..self.with(begun.map(known).collect())
         }
     }
 

@@ -23,8 +23,8 @@ use rand_chacha::ChaCha8Rng;
 const SEEDS: Range<u64> = 0..2000;
 /// The same, of rough weather.
 const ROUGH_SEEDS: Range<u64> = 300..1500;
-/// The same, where regions get new epochs.
-const REGROWN_SEEDS: Range<u64> = 300..400;
+/// The same, where regions are split.
+const REGROWN_SEEDS: Range<u64> = 300..700;
 /// Tests that share the seeds.
 const PARTS: u64 = 4;
 /// Files are open for so few calls here that the first lock call wishes for all.
@@ -47,7 +47,7 @@ fn seeds(weather: Weather) -> Range<u64> {
     let Ok(range) = std::env::var("POLYFS_SEEDS") else {
         return match weather {
             Weather::Rough | Weather::Stormy => ROUGH_SEEDS,
-            Weather::Regrown => REGROWN_SEEDS,
+            Weather::Regrown | Weather::Growing => REGROWN_SEEDS,
             Weather::Calm | Weather::Crowded => SEEDS,
         };
     };
@@ -66,8 +66,10 @@ enum Weather {
     Rough,
     /// Rough, with more late requests, and mounts that stand still when a lease is recalled from them.
     Stormy,
-    /// Rough, and regions get new epochs all the time.
+    /// Rough, and regions are split all the time.
     Regrown,
+    /// Crowded, and regions are split all the time: that hurts nobody.
+    Growing,
 }
 
 impl Weather {
@@ -78,6 +80,7 @@ impl Weather {
             Self::Rough => "rough",
             Self::Stormy => "stormy",
             Self::Regrown => "regrown",
+            Self::Growing => "growing",
         }
     }
 
@@ -92,11 +95,11 @@ fn config(seed: u64, weather: Weather) -> Config {
     let mut random = ChaCha8Rng::seed_from_u64(seed ^ 0x5eed);
     let (mounts, threads) = match weather {
         Weather::Calm => (1..=1, 1..=1),
-        Weather::Crowded => (2..=3, 1..=3),
+        Weather::Crowded | Weather::Growing => (2..=3, 1..=3),
         Weather::Rough | Weather::Stormy | Weather::Regrown => (1..=3, 1..=2),
     };
     let rough = weather.is_rough();
-    let regrown = weather == Weather::Regrown;
+    let splits = matches!(weather, Weather::Regrown | Weather::Growing);
     let stormy = weather == Weather::Stormy;
     let late_max = if stormy { 20 } else { 6 };
     Config {
@@ -115,7 +118,9 @@ fn config(seed: u64, weather: Weather) -> Config {
         delegate_locks_from: DELEGATE_LOCKS_FROM,
         delay_max: Duration::from_millis(random.random_range(1..20)),
         fault_every: rough.then(|| Duration::from_millis(random.random_range(500..5000))),
-        epoch_every: regrown.then(|| Duration::from_millis(random.random_range(300..2000))),
+        split_every: splits.then(|| {
+            Duration::from_millis(random.random_range(50..if rough { 2000 } else { 500 }))
+        }),
         mix: Mix::draw(random.random()),
         stormy,
         tell: match std::env::var("POLYFS_TELL") {
@@ -152,6 +157,11 @@ fn nothing_hurt(world: &World) -> Result<(), Failure> {
     if let Some(event) = events.iter().find(|event| event.ended.is_none()) {
         let why = "EIO where nothing went wrong".to_owned();
         return Err(Failure::call(why, event));
+    }
+    if world.marks().times("change waited for a term") > 0 {
+        return Err(Failure::of(
+            "a leader waited in vain for a mount that lives".into(),
+        ));
     }
     let (took, event) = world.slowest();
     let most = match world.mix() {
@@ -274,8 +284,22 @@ const ROUGH_MARKS: [&str; 13] = [
 /// What late requests bring about. In rough weather it happens in one seed of seventy or so: a part may have none.
 const STORMY_MARKS: [&str; 1] = ["refused: fenced"];
 
-/// The same, where regions get new epochs.
-const REGROWN_MARKS: [&str; 3] = ["new epoch", "request of another epoch", "refused: epoch"];
+/// The same, where regions are split.
+const REGROWN_MARKS: [&str; 13] = [
+    "meta region split",
+    "data region split",
+    "several cuts at once",
+    "directory cut",
+    "born late",
+    "split amid a transaction",
+    "entry outlived by a split",
+    "request of another epoch",
+    "refused: epoch",
+    "map mended by a reply",
+    "lease taken up after a split",
+    "part of a directory shown",
+    "set in all fragments",
+];
 
 /// A range that exercises nothing of a rule says nothing about it.
 fn all_marked(marks: &Marks, weather: Weather) {
@@ -294,7 +318,7 @@ fn all_marked(marks: &Marks, weather: Weather) {
                 required.extend(STORMY_MARKS);
             }
         }
-        Weather::Regrown => required.extend(REGROWN_MARKS),
+        Weather::Regrown | Weather::Growing => required.extend(REGROWN_MARKS),
     }
     required.retain(|mark| marks.times(mark) == 0);
     assert!(
@@ -323,7 +347,7 @@ fn judge(world: &mut World, weather: Weather) -> Result<(), Failure> {
     }
     match weather {
         Weather::Rough | Weather::Stormy | Weather::Regrown => nothing_hangs(world)?,
-        Weather::Calm | Weather::Crowded => nothing_hurt(world)?,
+        Weather::Calm | Weather::Crowded | Weather::Growing => nothing_hurt(world)?,
     }
     let history = world.history().in_order();
     match linearize::check(&world.start(), &history) {
@@ -494,4 +518,24 @@ fn seeds_in_regrown_regions_2() {
 #[test]
 fn seeds_in_regrown_regions_3() {
     part_passes(3, Weather::Regrown);
+}
+
+#[test]
+fn seeds_in_growing_regions_0() {
+    part_passes(0, Weather::Growing);
+}
+
+#[test]
+fn seeds_in_growing_regions_1() {
+    part_passes(1, Weather::Growing);
+}
+
+#[test]
+fn seeds_in_growing_regions_2() {
+    part_passes(2, Weather::Growing);
+}
+
+#[test]
+fn seeds_in_growing_regions_3() {
+    part_passes(3, Weather::Growing);
 }

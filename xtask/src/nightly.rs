@@ -15,7 +15,7 @@ use crate::{fuzz, jepsen, planted};
 /// The parts, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Part {
-    /// 4,000 seeds of core's machines in each of five weathers
+    /// 4,000 seeds of core's machines in each of six weathers
     Machines,
     /// 200 seeds of one whole node
     Nodes,

@@ -100,8 +100,10 @@ enum Weather {
     Rough,
     /// Rough, with more late requests and mounts that stand still
     Stormy,
-    /// Rough, and regions get new epochs all the time
+    /// Rough, and regions are split all the time
     Regrown,
+    /// Crowded, and regions are split all the time
+    Growing,
 }
 
 impl Weather {
@@ -112,6 +114,7 @@ impl Weather {
             Self::Rough => "rough",
             Self::Stormy => "stormy",
             Self::Regrown => "regrown",
+            Self::Growing => "growing",
         }
     }
 }

@@ -53,6 +53,7 @@ impl Caches {
             | MetaReply::Made { attr, .. }
             | MetaReply::Content { attr, .. } => self.learn(attr),
             MetaReply::Granted(grant) => self.learn(&grant.attr),
+            MetaReply::Part(part) => self.seen = self.seen.max(part.ctime),
             MetaReply::Elsewhere { seen } => {
                 bound(&mut self.kinds);
                 self.kinds.insert(seen.ino, seen.kind);

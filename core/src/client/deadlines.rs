@@ -45,7 +45,7 @@ impl Client {
     /// Until when a question must be answered because a call needs it.
     pub(super) fn call_ends(&self, owner: Owner) -> Option<Instant> {
         let call = match owner {
-            Owner::Task(id) => self.tasks.call(id),
+            Owner::Task(id) | Owner::Part(id, _) => self.tasks.call(id),
             Owner::Job(ino) => self.files.call_of_job(ino),
             Owner::Read(id, _) => self.files.call_of_read(id),
             // For all who wait for it, and for what was written.

@@ -189,6 +189,7 @@ impl Client {
     fn deliver(&mut self, owner: Owner, answer: Answer, route: Option<Route>) {
         match owner {
             Owner::Task(id) => self.task_answer(id, answer, route),
+            Owner::Part(id, cells) => self.part_answer(id, cells, &answer, route.as_ref()),
             Owner::Acquire(ino) => self.acquired(ino, answer, route),
             Owner::Map(ino) => self.mapped(ino, answer),
             Owner::Job(ino) => self.job_answer(ino, answer),

@@ -3,6 +3,7 @@
 //! Owns each question from when it is asked until it is answered or given up, however many messages that takes. Knows
 //! nothing of what is asked. An operation whose outcome is unknown is repeated only under its slot and sequence (P6).
 
+mod redirect;
 mod turns;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -45,6 +46,8 @@ pub(super) struct QuestionId(u64);
 pub(super) enum Owner {
     /// A call's machine.
     Task(TaskId),
+    /// A call that shows a directory which is cut: its part in these cells.
+    Part(TaskId, Places),
     /// The lease of a file.
     Acquire(Ino),
     /// The rest of a file's chunk map.
@@ -212,6 +215,7 @@ fn meta_query_place(query: &MetaQuery) -> Place {
         | MetaQuery::GetXattr { ino, .. }
         | MetaQuery::ListXattr { ino }
         | MetaQuery::TestLock { ino, .. } => ino.place(),
+        MetaQuery::Part { dir } => dir.place(),
         MetaQuery::ReadDir { dir, cookie, .. } => cookie.place(*dir),
         MetaQuery::Named { chunks } => chunks.first().map_or(Place(0), |name| name.ino.place()),
         MetaQuery::Audit { .. } => Place(0),
@@ -245,6 +249,7 @@ const fn wants_lease(body: &RequestBody) -> bool {
                 | MetaQuery::Lookup { .. }
                 | MetaQuery::GetAttr { .. }
                 | MetaQuery::ReadDir { .. }
+                | MetaQuery::Part { .. }
         ) | RequestBody::MetaOp(
             MetaOp::Content { .. }
                 | MetaOp::SetLock {
@@ -496,37 +501,6 @@ impl Client {
         }
     }
 
-    /// A region is led by `node` now: what pauses or waits for another node's answer goes there.
-    pub(super) fn hurry(&mut self, group: GroupId, node: NodeId) {
-        let mut hurried = Vec::new();
-        for (id, question) in &mut self.questions.open {
-            let line = self.regions.find(question.space, question.place);
-            let last = question.tries.messages.last();
-            let flight = last.and_then(|message| self.questions.flights.get(message));
-            let elsewhere = flight.is_none_or(|flight| flight.node != node);
-            if line.is_some_and(|line| line.group == group)
-                && (question.tries.attempt > 0 || question.tries.counted.is_some())
-                && elsewhere
-            {
-                question.tries.failed = None;
-                hurried.push(*id);
-            }
-        }
-        for id in hurried {
-            let waits = self.questions.parked.contains(&id)
-                || self.questions.ready.contains(&id)
-                || self
-                    .questions
-                    .crowded
-                    .values()
-                    .any(|crowd| crowd.contains(&id));
-            if !waits {
-                self.repeat(id);
-                self.questions.ready.push_back(id);
-            }
-        }
-    }
-
     pub(super) fn undelivered(&mut self, message: MessageId) {
         if self.frame_undelivered(message) {
             return;
@@ -567,7 +541,7 @@ impl Client {
         let route = flight.route(message, payload);
         self.regions.served_by(flight.group, flight.node);
         if wants_lease(&self.questions.open[&id].body) {
-            self.leased_from(flight.group, flight.node, flight.sent);
+            self.leased_from(&route);
         }
         self.finish(id, answer, Some((route, views)));
     }
@@ -611,12 +585,12 @@ impl Client {
             }
             Refusal::Epoch { epoch, places } => {
                 self.regions.mend_epoch(flight.group, epoch, places);
-                if latest && question.tries.attempt < 8 {
-                    question.tries.attempt += 1;
-                    self.questions.ready.push_back(id);
-                    return;
-                }
-                self.want_map();
+                return self.redirected(id, latest);
+            }
+            Refusal::Split(split) => {
+                self.regions.mend_split(flight.group, flight.node, &split);
+                self.follow_splits();
+                return self.redirected(id, latest);
             }
             Refusal::NoRegion => {
                 question.tries.failed = Some(flight.node);

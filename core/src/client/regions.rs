@@ -5,9 +5,10 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::port::RegionLine;
+use super::port::{RegionLine, ReplicaPlace};
 use crate::ids::{Epoch, GroupId, NodeId};
 use crate::place::{Bucket, Ino, Place, Places};
+use crate::region::split::{Seat, Split};
 use crate::request::Space;
 
 use super::rng::Rng;
@@ -22,7 +23,8 @@ pub(super) struct RegionMap {
 }
 
 impl RegionMap {
-    /// Takes what the master says; a line mended since to a later epoch stays, as does a leader that has just served.
+    /// Takes what the master says; a line mended since to a later epoch stays, as does a leader that has just served, and a
+    /// new region of which the master has not heard.
     pub(super) fn replace(&mut self, lines: Vec<RegionLine>) {
         let mut fresh = BTreeMap::new();
         for mut line in lines {
@@ -37,7 +39,15 @@ impl RegionMap {
             }
             fresh.insert(line.group, line);
         }
-        self.lines = fresh;
+        let succeeds = |line: &RegionLine, old: &RegionLine| {
+            line.space == old.space
+                && line.epoch >= old.epoch
+                && line.places.overlap(old.places).is_some()
+        };
+        self.lines.retain(|group, old| {
+            !fresh.contains_key(group) && !fresh.values().any(|line| succeeds(line, old))
+        });
+        self.lines.append(&mut fresh);
         self.served.clear();
         self.reindex();
     }
@@ -71,6 +81,72 @@ impl RegionMap {
             line.places = places;
             self.reindex();
         }
+    }
+
+    /// The leader at `node` said how its region was split: the new regions are led there too, at first.
+    pub(super) fn mend_split(&mut self, group: GroupId, node: NodeId, split: &Split) {
+        let line = self.lines.get_mut(&group);
+        let Some(line) = line.filter(|line| line.epoch == split.epoch) else {
+            return;
+        };
+        let Some((kept, born)) = split.pieces(line.places) else {
+            return;
+        };
+        let (space, epoch) = (line.space, split.next_epoch());
+        (line.epoch, line.places) = (epoch, kept);
+        let seated = |seat: &Seat| ReplicaPlace {
+            replica: seat.new,
+            node: seat.node,
+        };
+        for (places, birth) in born {
+            self.lines.entry(birth.group).or_insert_with(|| RegionLine {
+                group: birth.group,
+                space,
+                places,
+                epoch,
+                replicas: birth.seats.iter().map(seated).collect(),
+                leader: Some(node),
+            });
+        }
+        self.reindex();
+    }
+
+    /// All meta regions.
+    pub(super) fn meta_lines(&self) -> impl Iterator<Item = &RegionLine> {
+        self.lines.values().filter(|line| line.space == Space::Meta)
+    }
+
+    /// Whether a region is known, at this epoch or a later one.
+    pub(super) fn knows(&self, group: GroupId, epoch: Epoch) -> bool {
+        self.lines
+            .get(&group)
+            .is_some_and(|line| line.epoch >= epoch)
+    }
+
+    /// The cells of a place's bucket that share its region; regions only shrink, so in truth they may be fewer, never more.
+    pub(super) fn part_at(&self, place: Place) -> Places {
+        let bucket = place.bucket().places();
+        let line = self.find(Space::Meta, place);
+        line.and_then(|line| line.places.overlap(bucket))
+            .unwrap_or(bucket)
+    }
+
+    /// These cells of a bucket, region by region.
+    pub(super) fn parts(&self, mut cells: Places) -> Vec<Places> {
+        let mut parts = Vec::new();
+        while cells.start < cells.end {
+            let end = self.part_at(Place(cells.start)).end.min(cells.end);
+            parts.push(Places { end, ..cells });
+            cells.start = end;
+        }
+        parts
+    }
+
+    /// Whether a directory may have names in several regions. Of one whose attributes came from a region that does not hold
+    /// all of its bucket it is known.
+    pub(super) fn is_cut(&self, dir: Ino) -> bool {
+        let home = self.find(Space::Meta, dir.place());
+        !home.is_some_and(|home| home.places.covers(dir.bucket().places()))
     }
 
     /// A replica said who leads.

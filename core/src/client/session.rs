@@ -266,6 +266,7 @@ impl Client {
                 self.session.map_wanted = version < self.session.map_version;
                 self.session.map_version = self.session.map_version.max(version);
                 self.regions.replace(lines);
+                self.follow_splits();
                 self.questions.unpark();
                 self.drive_session();
             }

@@ -138,14 +138,11 @@ fn is_here(places: Places, body: &CommandBody) -> bool {
     match body {
         CommandBody::Meta(op) => match op {
             MetaOp::AdmitSession { .. } | MetaOp::EndSession { .. } => true,
-            MetaOp::Reserve { buckets } => {
-                buckets.iter().all(|bucket| places.covers(bucket.places()))
-            }
-            MetaOp::NotOpen { inos } => inos.iter().all(|ino| places.contains(ino.place())),
-            MetaOp::Reclaimed { chunks } => chunks
-                .iter()
-                .all(|chunk| places.contains(chunk.ino.place())),
-            MetaOp::Make { .. }
+            // Of those that name several keys, what a split has taken away is left out: it is asked for anew.
+            MetaOp::Reserve { .. }
+            | MetaOp::NotOpen { .. }
+            | MetaOp::Reclaimed { .. }
+            | MetaOp::Make { .. }
             | MetaOp::Unlink { .. }
             | MetaOp::RemoveDir { .. }
             | MetaOp::Rename { .. }
@@ -221,7 +218,10 @@ fn operation(
         | MetaOp::Link { .. } => names(state, here, op, &command.unseen),
         MetaOp::Reserve { buckets } => {
             let mut numbers = Vec::with_capacity(buckets.len());
-            for bucket in buckets {
+            for bucket in buckets
+                .iter()
+                .filter(|bucket| places.covers(bucket.places()))
+            {
                 let Some(ino) = inode::next_number(state, Place::new(*bucket, 0))? else {
                     return Ok(Applied::Answer(Answer::Meta(Err(FsError::NoSpace))));
                 };
@@ -231,6 +231,10 @@ fn operation(
             done(MetaReply::Reserved(numbers))
         }
         MetaOp::SetAttr { ino, set } => {
+            let steps = attributes::steps(state, places, *ino, set)?;
+            if !steps.is_empty() {
+                return Ok(Applied::Distributed(steps));
+            }
             on_inode(state, *ino, |state| attributes::set(state, here, *ino, set))
         }
         MetaOp::SetXattr {

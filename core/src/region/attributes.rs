@@ -1,15 +1,19 @@
 //! chmod, chown, utimens (P9).
 
-use super::entry;
+use alloc::vec::Vec;
+
+use super::entry::{self, Fragment};
 use super::inode::{self, Inode};
-use super::kv::{Kv, KvError};
+use super::kv::{Kv, KvError, KvRead};
 use super::step::Here;
 use super::xattr;
 use crate::attr::{FileKind, MODE_ALL, MODE_SGID, SetAttr, SetTime};
 use crate::error::FsError;
-use crate::place::Ino;
+use crate::place::{Ino, Places};
+use crate::planted;
 use crate::request::{Answer, MetaReply};
 use crate::time::Timestamp;
+use crate::txn::Step;
 
 /// Changes attributes.
 pub(super) fn set(
@@ -39,6 +43,51 @@ pub(super) fn set(
     }
     let attr = inode::attr(state, here.places, ino, &inode)?;
     Ok(Answer::Meta(Ok(MetaReply::Inode { attr, grant: None })))
+}
+
+/// The steps of a change that concerns fragments in other regions; none when all of it is done here.
+pub(super) fn steps(
+    state: &dyn KvRead,
+    places: Places,
+    dir: Ino,
+    set: &SetAttr,
+) -> Result<Vec<Step>, KvError> {
+    if places.covers(dir.bucket().places()) || planted!("set_in_one_fragment") {
+        return Ok(Vec::new());
+    }
+    let lives = |inode: &Inode| inode.kind == FileKind::Directory && inode.nlink > 0;
+    let Some(mut inode) = inode::get(state, dir)?.filter(lives) else {
+        return Ok(Vec::new());
+    };
+    let before = Fragment::of(&inode).gid;
+    change(&mut inode, Timestamp::default(), set);
+    let (gid, mtime) = (Fragment::of(&inode).gid, set.mtime);
+    if gid == before && mtime.is_none() {
+        return Ok(Vec::new());
+    }
+    let set = set.clone();
+    Ok(alloc::vec![
+        Step::SetAttr { dir, set },
+        Step::Inherit { dir, gid, mtime }
+    ])
+}
+
+/// Carries [`Step::Inherit`] out.
+pub(super) fn inherit(
+    state: &mut dyn Kv,
+    here: Here,
+    dir: Ino,
+    gid: Option<u32>,
+    mtime: Option<SetTime>,
+) -> Result<(), KvError> {
+    let Some(mut fragment) = entry::fragment(state, here.places, dir)? else {
+        return Ok(());
+    };
+    fragment.gid = gid;
+    if let Some(mtime) = mtime {
+        (fragment.mtime, fragment.ctime) = (at(mtime, here.time), here.time);
+    }
+    entry::put_fragment(state, here.places, dir, &fragment)
 }
 
 fn change(inode: &mut Inode, time: Timestamp, set: &SetAttr) {

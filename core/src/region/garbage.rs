@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
 use crate::place::Ino;
+use crate::planted;
 use crate::request::{ChunkName, Run};
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -18,10 +19,24 @@ pub(super) struct Record {
 /// The names in these runs are freed.
 pub(super) fn add(state: &mut dyn Kv, ino: Ino, runs: &[Run]) -> Result<(), KvError> {
     for run in runs {
-        let key = key::garbage(ino, run.version, run.first);
-        super::write(state, &key, &Record { count: run.count })?;
+        let more = u64::from(planted!("live_chunk_reclaimed")).min(run.first);
+        let (first, count) = (run.first - more, run.count + more);
+        put(
+            state,
+            ino,
+            &Run {
+                first,
+                count,
+                ..*run
+            },
+        )?;
     }
     Ok(())
+}
+
+fn put(state: &mut dyn Kv, ino: Ino, run: &Run) -> Result<(), KvError> {
+    let key = key::garbage(ino, run.version, run.first);
+    super::write(state, &key, &Record { count: run.count })
 }
 
 pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<(Ino, Run), KvError> {
@@ -89,11 +104,9 @@ pub(super) fn strike(state: &mut dyn Kv, chunks: &[ChunkName]) -> Result<(), KvE
                     count: end - first,
                     ..run
                 };
-                let rest: Vec<Run> = [low, high]
-                    .into_iter()
-                    .filter(|run| run.count > 0)
-                    .collect();
-                add(state, ino, &rest)?;
+                for rest in [low, high].iter().filter(|run| run.count > 0) {
+                    put(state, ino, rest)?;
+                }
             }
         }
     }

@@ -38,8 +38,8 @@ fn guarded(step: &Step, places: Places, txn: &TxnId) -> Vec<u8> {
         | Step::AddLink { ino }
         | Step::DropLink { ino }
         | Step::Moved { ino, .. } => key::of_inode(Kind::Inode, *ino),
-        Step::DropDir { dir } => key::of_inode(Kind::Inode, *dir),
-        Step::Kill { dir } => key::fragment(*dir, places),
+        Step::DropDir { dir } | Step::SetAttr { dir, .. } => key::of_inode(Kind::Inode, *dir),
+        Step::Kill { dir } | Step::Inherit { dir, .. } => key::fragment(*dir, places),
         Step::RenameLock { volume } => {
             let place = crate::txn::rename_lock_place(*volume);
             key::of_inode(Kind::Locks, Ino::new(place, 0))
@@ -158,6 +158,18 @@ pub(super) fn blocks_listing(
     Ok(first_but(&on_names(state, places, dir)?, past))
 }
 
+/// Whose intent is in the way of reading a directory's fragment here.
+pub(super) fn blocks_fragment(
+    state: &dyn KvRead,
+    places: Places,
+    dir: Ino,
+    past: &[TxnId],
+) -> Result<Option<TxnId>, KvError> {
+    let mut intents = on_names(state, places, dir)?;
+    intents.extend(exactly(state, &key::fragment(dir, places))?);
+    Ok(first_but(&intents, past))
+}
+
 /// Whose intent is in the way of answering an operation on names that changes nothing, because of what its names say:
 /// they may be committed to say something else already (P7).
 #[expect(
@@ -256,11 +268,11 @@ pub(super) fn blocks_step(
             dir, salt, name, ..
         } => {
             found.extend(exactly(state, &name_key(*dir, *salt, name))?);
-            // A directory that is about to die takes no part in anything new.
+            // A directory that is about to die, or to pass another group on, takes no part in anything new.
             found.extend(exactly(state, &key::fragment(*dir, places))?);
             found.extend(making(state, *dir)?);
         }
-        Step::Kill { dir } => {
+        Step::Kill { dir } | Step::Inherit { dir, .. } => {
             found.extend(exactly(state, &key::fragment(*dir, places))?);
             found.extend(making(state, *dir)?);
             found.extend(on_names(state, places, *dir)?);
@@ -280,6 +292,7 @@ pub(super) fn blocks_step(
         | Step::AddLink { ino }
         | Step::DropLink { ino }
         | Step::Moved { ino, .. }
+        | Step::SetAttr { dir: ino, .. }
         | Step::DropDir { dir: ino } => {
             let all = on_inode(state, *ino)?;
             let counting = |held: &Intent| {
@@ -315,9 +328,9 @@ pub(super) fn spans_bucket(
         return Ok(false);
     };
     let (from, to) = key::kind_in(Kind::Intent, here);
-    let spans = |(key, intent): &(Vec<u8>, Intent)| match &intent.step {
-        Step::Create { new, .. } => new.kind == FileKind::Directory,
-        _ => key.last() == Some(&(Kind::Fragment as u8)),
+    let spans = |(key, intent): &(Vec<u8>, Intent)| {
+        matches!(&intent.step, Step::Create { new, .. } if new.kind == FileKind::Directory)
+            || key.last() == Some(&(Kind::Fragment as u8))
     };
     Ok(decode(state.scan(&from, &to, usize::MAX)?)?
         .iter()

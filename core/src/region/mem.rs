@@ -7,7 +7,9 @@ use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
+use super::key;
 use super::kv::{Kv, KvError, KvRead, Pair};
+use super::split::Newborn;
 use crate::limits::CHUNK_BYTES;
 use crate::request::ChunkName;
 
@@ -31,6 +33,21 @@ impl MemKv {
             bytes.resize(end, 0);
         }
         &mut bytes[start..end]
+    }
+
+    /// The state of a new region after a split: what was its own is here no more.
+    #[must_use]
+    pub fn give_birth(&mut self, newborn: &Newborn) -> Self {
+        let places = newborn.places;
+        let goes = |key: &[u8]| key::place_of(key).is_some_and(|place| places.contains(place));
+        let pairs = self.pairs.extract_if(.., |key, _| goes(key));
+        let chunks = self
+            .chunks
+            .extract_if(.., |name, _| places.contains(name.place()));
+        Self {
+            pairs: pairs.chain(newborn.records.iter().cloned()).collect(),
+            chunks: chunks.collect(),
+        }
     }
 
     /// The chunks that have bytes here.

@@ -9,8 +9,8 @@ use alloc::vec::Vec;
 use super::entry::{self, Entry};
 use super::kv::{KvError, KvRead};
 use super::step::Against;
-use super::{inode, intent};
-use crate::attr::{Attr, FileKind, MODE_SGID, Name, NewInode};
+use super::{attributes, inode, intent};
+use crate::attr::{Attr, FileKind, MODE_SGID, Name, NewInode, SetAttr};
 use crate::error::FsError;
 use crate::limits::{NAME_BYTES_MAX, SYMLINK_BYTES_MAX};
 use crate::place::{Ino, Places, Salt};
@@ -141,8 +141,8 @@ pub(super) fn plan(
             };
             rename.plan(state, places)
         }
+        MetaOp::SetAttr { ino, set } => set_attr(state, places, *ino, set),
         MetaOp::Reserve { .. }
-        | MetaOp::SetAttr { .. }
         | MetaOp::SetXattr { .. }
         | MetaOp::RemoveXattr { .. }
         | MetaOp::SetLock { .. }
@@ -153,8 +153,23 @@ pub(super) fn plan(
         | MetaOp::Reclaimed { .. }
         | MetaOp::Takeover { .. }
         | MetaOp::AdmitSession { .. }
-        | MetaOp::EndSession { .. } => panic!("only operations on names are planned"),
+        | MetaOp::EndSession { .. } => panic!("only what may span regions is planned"),
     }
+}
+
+/// A change of a cut directory's attributes. Its answer is read anew with the decision.
+fn set_attr(state: &dyn KvRead, places: Places, dir: Ino, set: &SetAttr) -> Result<Plan, KvError> {
+    let Some(inode) = inode::get(state, dir)? else {
+        return fail(FsError::NotFound);
+    };
+    let mut planned = attributes::steps(state, places, dir, set)?;
+    if planned.is_empty() {
+        // Somebody else has done the fragments' part since this was found to need them.
+        let set = set.clone();
+        planned.push(Step::SetAttr { dir, set });
+    }
+    let attr = inode.attr(dir, None);
+    steps(planned, MetaReply::Inode { attr, grant: None })
 }
 
 /// A name in a directory.

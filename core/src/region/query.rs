@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::kv::{KvError, KvRead};
 use super::{content, data, entry, inode, intent, lock, orphan, runs, xattr};
-use crate::attr::{Attr, FileKind};
+use crate::attr::{Attr, DirPart, FileKind};
 use crate::error::FsError;
 use crate::ids::{Fence, SessionId};
 use crate::limits::{FRAME_HEADER_BYTES_MAX, NAME_BYTES_MAX};
@@ -130,6 +130,7 @@ impl Reader<'_> {
                     lock::Outcome::Elsewhere(by) => Err(Miss::Delegated(*ino, by)),
                 })
             }
+            MetaQuery::Part { dir } => self.part(*dir),
             MetaQuery::Named { chunks } => self.named(chunks),
             MetaQuery::Audit {
                 from,
@@ -212,6 +213,25 @@ impl Reader<'_> {
             .map(|attr| MetaReply::Inode { attr, grant: None }))
     }
 
+    fn part(&self, dir: Ino) -> Replied<MetaReply> {
+        let Some(places) = self.places.overlap(dir.bucket().places()) else {
+            return Ok(Err(Miss::Refused(Refusal::NoRegion)));
+        };
+        if let Some(txn) = intent::blocks_fragment(self.state, places, dir, self.past)? {
+            return Ok(Err(Miss::Blocked(txn)));
+        }
+        let Some(fragment) = entry::fragment(self.state, places, dir)? else {
+            return Ok(Err(FsError::NotFound.into()));
+        };
+        Ok(Ok(MetaReply::Part(DirPart {
+            dir,
+            places,
+            entries: fragment.entries,
+            mtime: fragment.mtime,
+            ctime: fragment.ctime,
+        })))
+    }
+
     fn read_link(&self, ino: Ino) -> Replied<MetaReply> {
         self.on_inode(ino, |state| {
             let inode = inode::expect(state, ino)?;
@@ -268,6 +288,10 @@ impl Reader<'_> {
     fn named(&self, chunks: &[ChunkName]) -> Replied<MetaReply> {
         let mut named = Vec::with_capacity(chunks.len());
         for chunk in chunks {
+            // Another region's map may name it: "no" would make it garbage.
+            if !self.places.contains(chunk.ino.place()) {
+                return Ok(Err(Miss::Refused(Refusal::NoRegion)));
+            }
             let runs = runs::list(self.state, chunk.ino, chunk.number, chunk.number + 1, 1)?;
             named.push(
                 runs.iter()

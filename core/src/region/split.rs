@@ -130,6 +130,12 @@ pub fn apply(state: &mut dyn Kv, split: &Split) -> Result<Option<Pieces>, KvErro
     for (places, birth) in cut_off.into_iter().rev() {
         let (start, end) = (before.places.start, places.end);
         entry::cut_fragments(state, Places { start, end }, Place(places.start))?;
+        if planted!("split_loses_key") {
+            let (from, to) = key::kind_in(Kind::Entry, places);
+            for (key, _) in state.scan(&from, &to, 1)? {
+                state.delete(&key)?;
+            }
+        }
         let mut records = alloc::vec![(key::descriptor(), describe(places))];
         records.extend(inherited(state, places)?);
         born.push(Newborn {

@@ -3,12 +3,12 @@
 //! Owns the precondition and the effect of each [`Step`], one function each. The order of checks against other
 //! transactions and the intents belong to `intent` and `txn`.
 
-use super::clock;
 use super::entry::{self, Entry, Fragment};
 use super::inode::{self, Inode};
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
 use super::orphan;
+use super::{attributes, clock};
 use crate::attr::FileKind;
 use crate::error::FsError;
 use crate::limits::LINKS_MAX;
@@ -65,6 +65,12 @@ pub(super) fn check(
             old,
             ..
         } => names(state, *dir, *salt, name, *old)?,
+        // Its first fragment would be its only one (P4): the client draws another home.
+        Step::Create { ino, new, .. }
+            if new.kind == FileKind::Directory && !places.covers(ino.bucket().places()) =>
+        {
+            Some(Against::Changed)
+        }
         Step::Create { ino, .. } => {
             let taken = inode::get(state, *ino)?.is_some();
             taken.then_some(Against::Error(FsError::Stale))
@@ -90,7 +96,7 @@ pub(super) fn check(
             Some(fragment) if fragment.entries > 0 => Some(Against::Error(FsError::NotEmpty)),
             Some(_) => None,
         },
-        Step::RenameLock { .. } => None,
+        Step::RenameLock { .. } | Step::SetAttr { .. } | Step::Inherit { .. } => None,
     })
 }
 
@@ -190,6 +196,8 @@ pub(super) fn effect(state: &mut dyn Kv, here: Here, step: &Step) -> Result<(), 
             orphan::if_unnamed(state, *dir)
         }
         Step::RenameLock { .. } => Ok(()),
+        Step::SetAttr { dir, set } => attributes::set(state, here, *dir, set).map(drop),
+        Step::Inherit { dir, gid, mtime } => attributes::inherit(state, here, *dir, *gid, *mtime),
     }
 }
 

@@ -70,7 +70,11 @@ pub(super) fn by_steps(steps: &[Step]) -> Vec<Ino> {
         }
         Step::Create { .. } | Step::RenameLock { .. } => None,
         Step::AddLink { ino } | Step::DropLink { ino } | Step::Moved { ino, .. } => Some(*ino),
-        Step::Subdirs { dir, .. } | Step::Kill { dir } | Step::DropDir { dir } => Some(*dir),
+        Step::Subdirs { dir, .. }
+        | Step::Kill { dir }
+        | Step::DropDir { dir }
+        | Step::SetAttr { dir, .. }
+        | Step::Inherit { dir, .. } => Some(*dir),
     };
     let mut inos: Vec<Ino> = steps.iter().filter_map(of).collect();
     inos.sort_unstable();

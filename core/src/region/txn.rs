@@ -5,7 +5,6 @@
 use alloc::vec::Vec;
 
 use super::command::{Applied, Command, TxnFailure};
-use super::intent;
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
 use super::plan::{Plan, plan};
@@ -13,6 +12,7 @@ use super::session;
 use super::slot;
 use super::step::{self, Against, Here};
 use super::touch;
+use super::{inode, intent};
 use crate::place::{Ino, Places};
 use crate::planted;
 use crate::request::{Answer, MetaOp, MetaReply, Refusal};
@@ -186,6 +186,11 @@ pub(super) fn decide(
             let here = Here::at(state, places, time)?;
             carry_out(state, here, txn)?;
             set_times(&mut record.reply, here.time);
+            if let MetaReply::Inode { attr, .. } = &mut record.reply
+                && let Some(inode) = inode::get(state, attr.ino)?
+            {
+                *attr = inode::attr(state, places, attr.ino, &inode)?;
+            }
             let reply = record.reply.clone();
             record.decision = Some(Decision::Commit(here.time));
             if planted!("decision_forgotten") {
@@ -225,6 +230,8 @@ fn carry_out(state: &mut dyn Kv, here: Here, txn: &TxnId) -> Result<(), KvError>
         | Step::DropLink { .. }
         | Step::Subdirs { .. }
         | Step::Moved { .. }
+        | Step::SetAttr { .. }
+        | Step::Inherit { .. }
         | Step::RenameLock { .. } => 3,
         Step::Kill { .. } => 4,
         Step::DropDir { .. } => 5,
@@ -287,7 +294,6 @@ mod tests {
     use crate::place::{Bucket, Place, Salt};
     use crate::region::Descriptor;
     use crate::region::command::CommandBody;
-    use crate::region::inode;
     use crate::region::mem::MemKv;
     use crate::request::{SlotUse, Space};
 

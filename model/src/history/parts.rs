@@ -21,10 +21,7 @@ impl History {
                 let other = |ino: &Ino| *ino != file && files.contains(ino);
                 !inode_of(event).is_some_and(|ino| other(&ino))
             };
-            Self {
-                events: self.events.iter().filter(concerns).cloned().collect(),
-                steps: self.steps,
-            }
+            self.with(self.events.iter().filter(concerns).cloned().collect())
         };
         files.iter().copied().map(part).collect()
     }

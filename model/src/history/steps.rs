@@ -2,13 +2,17 @@
 //!
 //! Owns which these are. `open` with `O_TRUNC` opens, then truncates. Finding a name is one thing, looking at the inode it
 //! names another: `stat` of a name that is being unlinked may show no links. What a region decides in one entry or query
-//! stays whole: a name and an inode that share a bucket share a region.
+//! stays whole: a name and an inode that share a bucket share a region, unless it was cut between them. A listing of a
+//! directory that is cut is not one moment's: it shows what was there at some time, and all that was there all the time.
 
-use polyfs_core::attr::{Attr, Name, SetAttr};
+use polyfs_core::attr::{Attr, FileKind, Name, SetAttr};
+use polyfs_core::error::FsError;
+use polyfs_core::limits::NAME_BYTES_MAX;
 use polyfs_core::place::{Cookie, Ino};
 use polyfs_core::vfs::{Call, DirEntry, Handle, OpenFlags, Outcome, Reply};
 
 use super::Kind;
+use super::cuts::Layout;
 
 /// One step of a call.
 pub(super) struct Step {
@@ -28,23 +32,28 @@ impl Step {
 }
 
 /// The steps of a call that ended so; none when it is one step.
-pub(super) fn of(call: &Call, outcome: &Outcome) -> Vec<Step> {
+pub(super) fn of(call: &Call, outcome: &Outcome, layout: &Layout<'_>) -> Vec<Step> {
     match (call, outcome) {
         (Call::Open { ino, flags }, Ok(Reply::Opened(handle))) if flags.truncate => {
             vec![open(*ino, *flags, *handle), cut(*ino, *handle)]
         }
-        (Call::Lookup { dir, name }, Ok(Reply::Attr(attr))) if is_elsewhere(*dir, attr) => {
+        (Call::Lookup { dir, name }, Ok(Reply::Attr(attr)))
+            if layout.is_elsewhere(*dir, name, attr.ino) =>
+        {
             let look = Call::GetAttr { ino: attr.ino };
-            vec![named(*dir, name, attr), Step::of(look, outcome.clone())]
+            vec![
+                named(*dir, name, attr.ino, attr.kind),
+                Step::of(look, outcome.clone()),
+            ]
         }
         (
             Call::Link {
                 ino,
                 to_dir,
-                to_name: _,
+                to_name,
             },
             Ok(Reply::Attr(attr)),
-        ) if is_elsewhere(*to_dir, attr) => {
+        ) if layout.is_elsewhere(*to_dir, to_name, attr.ino) => {
             // As its size is beside the point of a link, so it is here.
             let look = set_attr(*ino, None, Handle(0));
             vec![
@@ -57,7 +66,16 @@ pub(super) fn of(call: &Call, outcome: &Outcome) -> Vec<Step> {
                 dir, name, flags, ..
             },
             Ok(Reply::Created(attr, handle)),
-        ) => create(call, (*dir, name), *flags, (attr, *handle)),
+        ) => create(call, (*dir, name), *flags, (attr, *handle), layout),
+        (
+            Call::ReadDir {
+                ino, cookie, limit, ..
+            },
+            Ok(Reply::Entries(entries)),
+        ) if *limit > 1 && layout.is_cut(*ino) => {
+            let is_all = *cookie == Cookie::START && entries.len() < *limit as usize;
+            listing(*ino, entries, is_all, layout)
+        }
         _ => Vec::new(),
     }
 }
@@ -67,11 +85,12 @@ fn create(
     (dir, name): (Ino, &Name),
     flags: OpenFlags,
     (attr, handle): (&Attr, Handle),
+    layout: &Layout<'_>,
 ) -> Vec<Step> {
     let mut steps = Vec::new();
-    if is_elsewhere(dir, attr) {
+    if layout.is_elsewhere(dir, name, attr.ino) {
         // It was there: what is made has its place beside its name.
-        steps.push(named(dir, name, attr));
+        steps.push(named(dir, name, attr.ino, attr.kind));
         steps.push(open(attr.ino, flags, handle));
         let look = set_attr(attr.ino, None, handle);
         steps.push(Step::of(look, Ok(Reply::Attr(attr.clone()))));
@@ -95,13 +114,21 @@ fn create(
     steps
 }
 
-/// Whether a name's inode may live in another region than the name.
-fn is_elsewhere(dir: Ino, attr: &Attr) -> bool {
-    dir.bucket() != attr.ino.bucket()
+/// Each name that is shown was there; if that `is_all`, each other one was not.
+fn listing(dir: Ino, entries: &[DirEntry], is_all: bool, layout: &Layout<'_>) -> Vec<Step> {
+    let there = |entry: &DirEntry| named(dir, &entry.name, entry.ino, entry.kind);
+    let mut steps: Vec<Step> = entries.iter().map(there).collect();
+    for name in layout.names(dir).into_iter().filter(|_| is_all) {
+        if name.len() <= NAME_BYTES_MAX && entries.iter().all(|entry| entry.name != *name) {
+            let name = name.clone();
+            steps.push(Step::of(Call::Lookup { dir, name }, Err(FsError::NotFound)));
+        }
+    }
+    steps
 }
 
 /// The name was there: as a listing shows it.
-fn named(dir: Ino, name: &Name, attr: &Attr) -> Step {
+fn named(dir: Ino, name: &Name, ino: Ino, kind: FileKind) -> Step {
     let call = Call::ReadDir {
         ino: dir,
         handle: Handle(0),
@@ -112,8 +139,8 @@ fn named(dir: Ino, name: &Name, attr: &Attr) -> Step {
     let entry = DirEntry {
         cookie: Cookie::START,
         name: name.clone(),
-        ino: attr.ino,
-        kind: attr.kind,
+        ino,
+        kind,
         attr: None,
     };
     Step::of(call, Ok(Reply::Entries(vec![entry])))

@@ -386,6 +386,7 @@ impl World {
 
     fn mounted(&mut self, client: ClientId, root: Ino, delay: Duration) {
         let workload = Workload::new(root, self.config.file_bytes_max).of(self.config.mix);
+        let workload = workload.setting_directories(self.config.split_every.is_some());
         if let Some(again) = self.course.again() {
             again.mounted(client, root);
         }

@@ -7,17 +7,24 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use polyfs_core::ids::{Epoch, GroupId, NodeId, ReplicaId};
-use polyfs_core::region::command::{Applied, Command};
+use polyfs_core::region::command::{Applied, Command, Descriptor};
 use polyfs_core::region::leader::Leader;
 use polyfs_core::region::leader::port::Token;
 use polyfs_core::region::mem::MemKv;
-use polyfs_core::request::{Answer, Refusal};
+use polyfs_core::region::split::{self, Newborn, Split};
 use polyfs_core::time::Instant;
 
 use super::marks::Reader;
 
 /// A term; 0 is before the first election.
 pub(super) type Term = u64;
+
+/// One leader machine of a group: a split ends it, though the term goes on. Its tokens mean nothing to another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Reign {
+    pub(super) term: Term,
+    epoch: Epoch,
+}
 
 /// What is proposed.
 #[derive(Clone, Debug)]
@@ -26,21 +33,19 @@ pub(super) struct Proposal {
     pub(super) payload: Bytes,
 }
 
-struct Entry {
-    term: Term,
-    token: Token,
-    change: Change,
+enum Entry {
+    Command(Reign, Token, Proposal),
+    Split(Split),
 }
 
-/// What an entry does.
-enum Change {
-    Command(Proposal),
-    /// The region has this epoch from here on, as a split gives it one.
-    Epoch(Epoch),
+/// What a replica has done with a split.
+pub(super) struct Cut {
+    pub(super) split: Split,
+    /// The new regions, each with the state of its replica on that node; none when it was refused.
+    pub(super) born: Vec<(Newborn, MemKv)>,
+    /// No other replica has applied it before.
+    pub(super) is_first: bool,
 }
-
-/// No leader's proposal.
-const NOBODYS: Token = Token(0);
 
 /// One replica of a group.
 pub(super) struct Replica {
@@ -50,6 +55,8 @@ pub(super) struct Replica {
     pub(super) applied: usize,
     /// The newest term heard of.
     pub(super) term: Term,
+    /// The epoch under which its latest leader began.
+    pub(super) led_under: Epoch,
     /// There while this replica believes that it leads.
     pub(super) leader: Option<Leader>,
     /// Read indexes to be confirmed once so many entries are applied.
@@ -65,7 +72,10 @@ pub(super) struct Group {
     /// When a majority has last answered a leader.
     pub(super) confirmed: Instant,
     log: Vec<Entry>,
+    /// Splits that were applied, until the world has seen to them.
+    pub(super) cuts: Vec<Cut>,
     pub(super) reader: Reader,
+    /// Those that are born.
     pub(super) replicas: BTreeMap<NodeId, Replica>,
 }
 
@@ -75,27 +85,43 @@ pub(super) struct Yielded {
     pub(super) applied: Applied,
 }
 
+/// The replica of a group on a node.
+pub(super) const fn replica_id(group: GroupId, node: NodeId) -> ReplicaId {
+    ReplicaId(group.0 * 100 + node.0)
+}
+
 impl Replica {
-    /// The region's epoch, as far as applied here.
-    pub(super) fn epoch(&self) -> Epoch {
-        let descriptor = polyfs_core::region::descriptor(&self.state);
-        descriptor.expect("memory does not fail").epoch
+    /// What the region is, as far as applied here.
+    pub(super) fn descriptor(&self) -> Descriptor {
+        polyfs_core::region::descriptor(&self.state).expect("memory does not fail")
     }
 
-    fn apply(&mut self, change: &Change) -> Applied {
-        match change {
-            Change::Command(proposal) => self.carry_out(proposal),
-            Change::Epoch(epoch) => {
-                let descriptor = polyfs_core::region::descriptor(&self.state);
-                let mut descriptor = descriptor.expect("memory does not fail");
-                descriptor.epoch = *epoch;
-                polyfs_core::region::found(&mut self.state, &descriptor, None)
-                    .expect("memory does not fail");
-                let places = descriptor.places;
-                let epoch = *epoch;
-                Applied::Answer(Answer::Refused(Refusal::Epoch { epoch, places }))
-            }
+    pub(super) fn epoch(&self) -> Epoch {
+        self.descriptor().epoch
+    }
+
+    pub(super) const fn reign(&self) -> Reign {
+        Reign {
+            term: self.term,
+            epoch: self.led_under,
         }
+    }
+
+    fn split(&mut self, split: &Split) -> Vec<(Newborn, MemKv)> {
+        let before = self.epoch();
+        let pieces = split::apply(&mut self.state, split).expect("memory does not fail");
+        let born = pieces.into_iter().flat_map(|pieces| pieces.born);
+        let born: Vec<_> = born
+            .map(|newborn| {
+                let state = self.state.give_birth(&newborn);
+                (newborn, state)
+            })
+            .collect();
+        assert!(
+            born.is_empty() || self.epoch() > before,
+            "a split has left the epoch as it was (P5)"
+        );
+        born
     }
 
     fn carry_out(&mut self, proposal: &Proposal) -> Applied {
@@ -117,27 +143,34 @@ impl Replica {
 
 impl Group {
     pub(super) fn new(id: GroupId, nodes: impl Iterator<Item = (NodeId, MemKv)>) -> Self {
-        let replica = |(node, state): (NodeId, MemKv)| {
-            let id = ReplicaId(id.0 * 100 + node.0);
-            let replica = Replica {
-                id,
-                state,
-                applied: 0,
-                term: 0,
-                leader: None,
-                reads: Vec::new(),
-                leads_from: None,
-            };
-            (node, replica)
-        };
-        Self {
+        let mut group = Self {
             term: 0,
             leader: None,
             confirmed: Instant::default(),
             log: Vec::new(),
+            cuts: Vec::new(),
             reader: Reader::default(),
-            replicas: nodes.map(replica).collect(),
+            replicas: BTreeMap::new(),
+        };
+        for (node, state) in nodes {
+            group.add(id, node, state);
         }
+        group
+    }
+
+    /// A replica of this group, which has that id, is born.
+    pub(super) fn add(&mut self, id: GroupId, node: NodeId, state: MemKv) {
+        let replica = Replica {
+            id: replica_id(id, node),
+            state,
+            applied: 0,
+            term: 0,
+            led_under: Epoch(1),
+            leader: None,
+            reads: Vec::new(),
+            leads_from: None,
+        };
+        self.replicas.insert(node, replica);
     }
 
     pub(super) fn committed(&self) -> usize {
@@ -160,25 +193,17 @@ impl Group {
     }
 
     /// Commits a proposal; false when its term is over.
-    pub(super) fn propose(&mut self, term: Term, token: Token, proposal: Proposal) -> bool {
-        if term != self.term {
+    pub(super) fn propose(&mut self, reign: Reign, token: Token, proposal: Proposal) -> bool {
+        if reign.term != self.term {
             return false;
         }
-        self.log.push(Entry {
-            term,
-            token,
-            change: Change::Command(proposal),
-        });
+        self.log.push(Entry::Command(reign, token, proposal));
         true
     }
 
-    /// Gives the region its next epoch.
-    pub(super) fn raise_epoch(&mut self, epoch: Epoch) {
-        self.log.push(Entry {
-            term: self.term,
-            token: NOBODYS,
-            change: Change::Epoch(epoch),
-        });
+    /// Commits a split.
+    pub(super) fn split(&mut self, split: Split) {
+        self.log.push(Entry::Split(split));
     }
 
     /// Applies up to `entries` entries at a replica; yields those that its present leadership proposed.
@@ -189,24 +214,27 @@ impl Group {
         let replica = self.replicas.get_mut(&node).expect("only replicas apply");
         let mut yielded = Vec::new();
         for entry in self.log.iter().skip(replica.applied).take(entries) {
-            let Entry {
-                term,
-                token,
-                change,
-            } = entry;
-            let applied = replica.apply(change);
             replica.applied += 1;
-            if let Change::Command(proposal) = change
-                && replica.applied > self.reader.read
-            {
-                self.reader.read = replica.applied;
-                self.reader.take(&proposal.command, &applied);
-            }
-            if *term == replica.term && replica.leader.is_some() {
-                yielded.push(Yielded {
-                    token: *token,
-                    applied,
-                });
+            let is_first = replica.applied > self.reader.read;
+            self.reader.read = self.reader.read.max(replica.applied);
+            match entry {
+                Entry::Split(split) => {
+                    let (born, split) = (replica.split(split), split.clone());
+                    self.cuts.push(Cut {
+                        split,
+                        born,
+                        is_first,
+                    });
+                }
+                Entry::Command(reign, token, proposal) => {
+                    let (token, applied) = (*token, replica.carry_out(proposal));
+                    if is_first {
+                        self.reader.take(&proposal.command, &applied);
+                    }
+                    if *reign == replica.reign() && replica.leader.is_some() {
+                        yielded.push(Yielded { token, applied });
+                    }
+                }
             }
         }
         yielded

@@ -38,8 +38,8 @@ pub(super) enum What {
     Call(Box<Made>),
     /// Something goes wrong; what, is drawn again.
     Fault,
-    /// A region gets its next epoch.
-    Epoch,
+    /// A region is split.
+    Split,
     /// A message is lost.
     Loss(Box<Sent>),
     /// A request comes late.
@@ -102,7 +102,7 @@ pub(super) struct Again {
     /// Of each thread of a mount.
     calls: BTreeMap<(ClientId, u32), VecDeque<Step>>,
     faults: VecDeque<Step>,
-    epochs: VecDeque<Step>,
+    splits: VecDeque<Step>,
     /// Messages that are lost or late.
     messages: Vec<Step>,
     match_by: MatchBy,
@@ -167,7 +167,7 @@ impl Course {
         }
     }
 
-    /// A fault or a new epoch comes now: its name, if it needs one.
+    /// A fault or a split comes now: its name, if it needs one.
     pub(super) fn comes(&mut self, what: What, at: u64) -> Option<Name> {
         match self {
             Self::Free => None,
@@ -178,7 +178,7 @@ impl Course {
             }
             Self::Again(again) => {
                 let steps = match what {
-                    What::Epoch => &mut again.epochs,
+                    What::Split => &mut again.splits,
                     _ => &mut again.faults,
                 };
                 steps.pop_front().map(|step| step.name)
@@ -192,8 +192,8 @@ impl Course {
             return None;
         };
         let faults = again.faults.iter().map(|step| (step.at, Event::Fault));
-        let epochs = again.epochs.iter().map(|step| (step.at, Event::NextEpoch));
-        Some(faults.chain(epochs).collect())
+        let splits = again.splits.iter().map(|step| (step.at, Event::NextSplit));
+        Some(faults.chain(splits).collect())
     }
 
     pub(super) const fn is_again(&self) -> bool {
@@ -305,7 +305,7 @@ impl World {
         self.course.goes_wrong(drawn, what, name, now)
     }
 
-    /// A fault or a new epoch comes now, by a name of its own.
+    /// A fault or a split comes now, by a name of its own.
     pub(super) fn step(&mut self, what: What) {
         let now = self.schedule.now();
         if let Some(name) = self.course.comes(what, now) {
@@ -330,7 +330,7 @@ impl Again {
             draws,
             calls: BTreeMap::new(),
             faults: VecDeque::new(),
-            epochs: VecDeque::new(),
+            splits: VecDeque::new(),
             messages: Vec::new(),
             match_by,
             ends: 0,
@@ -344,7 +344,7 @@ impl Again {
                     thread.or_default().push_back(step.clone());
                 }
                 What::Fault => again.faults.push_back(step.clone()),
-                What::Epoch => again.epochs.push_back(step.clone()),
+                What::Split => again.splits.push_back(step.clone()),
                 What::Loss(_) | What::Late(_) => {
                     again.messages.push(step.clone());
                     continue;

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use polyfs_core::client::port::{CallId, MasterReply, MasterRequest, MessageId};
-use polyfs_core::ids::{Epoch, GroupId, NodeId, Renewal, SessionId};
+use polyfs_core::ids::{GroupId, NodeId, Renewal, SessionId};
 use polyfs_core::place::Ino;
 use polyfs_core::region::leader::port::{Asker, Token};
 use polyfs_core::request::{Answer, Assertion, Recall, Renewed, Request};
 use polyfs_core::txn::TxnReply;
 use polyfs_core::vfs::Outcome;
 
-use super::consensus::{Proposal, Term};
+use super::consensus::{Proposal, Reign};
 use crate::history::ClientId;
 
 /// Who waits for the answer to a request at a node.
@@ -93,7 +93,7 @@ pub(super) enum Event {
     Proposed {
         group: GroupId,
         node: NodeId,
-        term: Term,
+        reign: Reign,
         token: Token,
         proposal: Proposal,
     },
@@ -101,7 +101,7 @@ pub(super) enum Event {
     ReadIndex {
         group: GroupId,
         node: NodeId,
-        term: Term,
+        reign: Reign,
         token: Token,
     },
     /// A replica applies what is committed.
@@ -112,7 +112,7 @@ pub(super) enum Event {
     TxnAnswer {
         group: GroupId,
         node: NodeId,
-        term: Term,
+        reign: Reign,
         token: Token,
         answer: Option<TxnReply>,
     },
@@ -120,7 +120,7 @@ pub(super) enum Event {
     QueryAnswer {
         group: GroupId,
         node: NodeId,
-        term: Term,
+        reign: Reign,
         token: Token,
         answer: Option<Answer>,
     },
@@ -142,10 +142,10 @@ pub(super) enum Event {
     MasterTick,
     /// The next fault.
     Fault,
-    /// Some region gets its next epoch.
-    NextEpoch,
-    /// The master, and who routes by its map, hears of a region's epoch.
-    LearnEpoch { group: GroupId, epoch: Epoch },
+    /// Some region is split.
+    NextSplit,
+    /// The master, and who routes by its map, has heard of so many splits.
+    LearnSplits { count: usize },
 }
 
 impl Event {
@@ -178,8 +178,8 @@ impl Event {
             | Self::RouterRetry { .. }
             | Self::Master { .. }
             | Self::MasterTick
-            | Self::NextEpoch
-            | Self::LearnEpoch { .. }
+            | Self::NextSplit
+            | Self::LearnSplits { .. }
             | Self::Fault => None,
         }
     }
@@ -368,5 +368,9 @@ impl Askers {
 
     pub(super) fn take(&mut self, asker: Asker) -> Option<Origin> {
         self.waiting.remove(&asker)
+    }
+
+    pub(super) fn take_all(&mut self) -> Vec<Origin> {
+        std::mem::take(&mut self.waiting).into_values().collect()
     }
 }

@@ -21,9 +21,9 @@ use polyfs_core::txn::TxnReply;
 use rand::{Rng as _, RngExt as _};
 
 use super::account::Party;
-use super::consensus::{Proposal, Term};
+use super::consensus::{Proposal, Reign};
 use super::events::{Event, Origin, Timer};
-use super::router::{From, TRIES, Wants};
+use super::router::{From, REDIRECT_PAUSE, REDIRECTS, TRIES, Wants};
 use super::world::World;
 use crate::history::ClientId;
 
@@ -42,6 +42,14 @@ impl World {
             self.asked.push((request.clone(), payload.clone()));
         }
         let group = request.header.group;
+        if !self.groups[&group].replicas.contains_key(&node) {
+            return self.send_answer(
+                node,
+                origin,
+                Answer::Refused(Refusal::NoRegion),
+                Bytes::new(),
+            );
+        }
         if !self.leads(group, node) {
             let leader = self.groups.get(&group).and_then(|group| group.leader);
             let leader = leader
@@ -154,7 +162,7 @@ impl World {
         loop {
             let replica = self.groups.get_mut(&group).expect("a known group");
             let replica = replica.replicas.get_mut(&node).expect("a known replica");
-            let term = replica.term;
+            let reign = replica.reign();
             let Some(leader) = &mut replica.leader else {
                 return;
             };
@@ -173,7 +181,7 @@ impl World {
                 From {
                     group,
                     node,
-                    term,
+                    reign,
                     token: Token(0),
                 },
                 output,
@@ -183,7 +191,7 @@ impl World {
 
     fn carry_out(&mut self, from: From, output: Output) {
         let From {
-            group, node, term, ..
+            group, node, reign, ..
         } = from;
         match output {
             Output::Propose {
@@ -198,7 +206,7 @@ impl World {
                     Event::Proposed {
                         group,
                         node,
-                        term,
+                        reign,
                         token,
                         proposal,
                     },
@@ -211,7 +219,7 @@ impl World {
                     Event::ReadIndex {
                         group,
                         node,
-                        term,
+                        reign,
                         token,
                     },
                 );
@@ -326,10 +334,11 @@ impl World {
         &mut self,
         group: GroupId,
         node: NodeId,
-        term: Term,
+        reign: Reign,
         token: Token,
         proposal: Proposal,
     ) {
+        self.splits.note_salt(&proposal.command.body);
         let here = Party::Node(node);
         let lost = !self.reachable(node) || self.is_lost(here, Some(here), &proposal.command.body);
         let committed = !lost
@@ -337,7 +346,7 @@ impl World {
                 .groups
                 .get_mut(&group)
                 .expect("a known group")
-                .propose(term, token, proposal);
+                .propose(reign, token, proposal);
         if committed {
             self.confirm(group);
             let nodes: Vec<NodeId> = self.groups[&group].replicas.keys().copied().collect();
@@ -345,17 +354,17 @@ impl World {
                 let delay = self.delay();
                 self.schedule.after(delay, Event::Apply { group, node });
             }
-        } else if self.groups[&group].replicas[&node].term == term {
+        } else if self.groups[&group].replicas[&node].reign() == reign {
             self.give(group, node, Input::Unknown { token });
         }
     }
 
-    pub(super) fn read_index(&mut self, group: GroupId, node: NodeId, term: Term, token: Token) {
-        let confirmed = self.reachable(node) && self.groups[&group].term == term;
+    pub(super) fn read_index(&mut self, group: GroupId, node: NodeId, reign: Reign, token: Token) {
+        let confirmed = self.reachable(node) && self.groups[&group].term == reign.term;
         let committed = self.groups[&group].committed();
         let replica = self.groups.get_mut(&group).expect("a known group");
         let replica = replica.replicas.get_mut(&node).expect("a known replica");
-        if replica.term != term {
+        if replica.reign() != reign {
             return;
         }
         if confirmed {
@@ -408,6 +417,8 @@ impl World {
         for mark in std::mem::take(&mut applying.reader.found) {
             self.mark(mark);
         }
+        self.give_births(group, node);
+        let outlived = self.drop_outlived(group, node);
         for entry in yielded {
             let input = Input::Applied {
                 token: entry.token,
@@ -415,7 +426,7 @@ impl World {
             };
             self.give(group, node, input);
         }
-        self.begin_leading(group, node);
+        self.begin_leading(group, node, outlived);
         self.serve_reads(group, node);
         let behind = self.groups[&group].replicas[&node].applied < self.groups[&group].committed();
         if behind {
@@ -424,15 +435,43 @@ impl World {
         }
     }
 
-    fn begin_leading(&mut self, group: GroupId, node: NodeId) {
+    /// A leader whose region was split makes way for a new one in the same term, and who waited for it is refused; true then.
+    fn drop_outlived(&mut self, group: GroupId, node: NodeId) -> bool {
+        let replica = self.groups.get_mut(&group).expect("a known group");
+        let replica = replica.replicas.get_mut(&node).expect("a known replica");
+        let state = &replica.state;
+        let is_outlived =
+            |leader: &mut Leader| leader.is_outlived(state).expect("memory does not fail");
+        if replica.leader.take_if(is_outlived).is_none() {
+            return false;
+        }
+        replica.reads.clear();
+        replica.leads_from = Some(0);
+        let leader = Some((node, replica.id));
+        for origin in self.askers.entry((group, node)).or_default().take_all() {
+            if let Origin::Lease(client, message) = origin {
+                self.lease_part(client, message, node, None);
+            } else {
+                let refusal = Answer::Refused(Refusal::NotLeader { leader });
+                self.send_answer(node, origin, refusal, Bytes::new());
+            }
+        }
+        true
+    }
+
+    fn begin_leading(&mut self, group: GroupId, node: NodeId, after_split: bool) {
         let (now, seed) = (self.now(), self.random.next_u64());
-        let vacancy = now.mono.since(self.groups[&group].confirmed);
+        let vacancy = match after_split {
+            true => Duration::ZERO,
+            false => now.mono.since(self.groups[&group].confirmed),
+        };
         let replica = self.groups.get_mut(&group).expect("a known group");
         let replica = replica.replicas.get_mut(&node).expect("a known replica");
         if replica.leads_from.is_none_or(|from| replica.applied < from) {
             return;
         }
         replica.leads_from = None;
+        replica.led_under = replica.epoch();
         let config = Config {
             group,
             term: replica.term,
@@ -469,12 +508,12 @@ impl World {
     pub(super) fn end_sessions(&mut self) {
         for session in self.master.ending.clone() {
             let mut open = false;
-            for line in self.lines.clone() {
-                let group = &self.groups[&line.group];
+            for id in self.groups.keys().copied().collect::<Vec<_>>() {
+                let group = &self.groups[&id];
                 let knows = |replica: &super::consensus::Replica| {
                     region::session::is_over(&replica.state, session).expect("memory does not fail")
                 };
-                if line.space == Space::Data || group.replicas.values().any(knows) {
+                if self.space(id) == Space::Data || group.replicas.values().any(knows) {
                     continue;
                 }
                 open = true;
@@ -487,7 +526,7 @@ impl World {
                     if delegated {
                         self.mark("session ended with locks delegated");
                     }
-                    self.give(line.group, node, Input::SessionOver { session });
+                    self.give(id, node, Input::SessionOver { session });
                 }
             }
             if !open {
@@ -498,27 +537,8 @@ impl World {
     }
 
     fn ask(&mut self, from: From, wants: Wants, space: Space, open: Vec<(Places, RequestBody)>) {
-        let cut = self.cut(space, open);
-        let question = self.router.ask(from, wants, space, cut);
+        let question = self.router.ask(from, wants, space, open);
         self.router_send(question);
-    }
-
-    /// Cuts the parts of a question along the regions that hold their places.
-    fn cut(&self, space: Space, open: Vec<(Places, RequestBody)>) -> Vec<(Places, RequestBody)> {
-        let regions: Vec<Places> = self
-            .lines
-            .iter()
-            .filter(|line| line.space == space)
-            .map(|line| line.places)
-            .collect();
-        let parts = |(places, body): (Places, RequestBody)| {
-            let here = regions
-                .iter()
-                .filter_map(move |region| region.overlap(places));
-            here.map(move |part| (part, body.clone()))
-                .collect::<Vec<_>>()
-        };
-        open.into_iter().flat_map(parts).collect()
     }
 
     fn router_send(&mut self, id: u64) {
@@ -539,6 +559,14 @@ impl World {
             .find(|line| line.space == space && line.places.contains(Place(places.start)));
         let line = line.expect("regions tile the space");
         let (group, epoch) = (line.group, line.epoch);
+        // An answer under that epoch covers that much: the rest is asked next.
+        if line.places.end < places.end {
+            let start = line.places.end;
+            question.open[0].0.end = start;
+            question
+                .open
+                .insert(1, (Places { start, ..places }, body.clone()));
+        }
         let leader = self.groups[&group].leader;
         let reachable = self.reachable(asker);
         let header = Header {
@@ -588,7 +616,13 @@ impl World {
             return;
         };
         if matches!(answer, Answer::Refused(_)) {
-            // Asked again by the retry that is planned.
+            // Else it is asked again by the retry that is planned.
+            if self.config.split_every.is_some() && question.redirects < REDIRECTS {
+                question.redirects += 1;
+                let question = self.router.go_on(id);
+                self.schedule
+                    .after(REDIRECT_PAUSE, Event::RouterRetry { question });
+            }
             return;
         }
         question.answers.push(answer);
@@ -611,7 +645,7 @@ impl World {
         let From {
             group,
             node,
-            term,
+            reign,
             token,
         } = question.from;
         let delay = Duration::from_micros(1);
@@ -621,7 +655,7 @@ impl World {
                 Event::QueryAnswer {
                     group,
                     node,
-                    term,
+                    reign,
                     token,
                     answer,
                 }
@@ -631,7 +665,7 @@ impl World {
                 Event::TxnAnswer {
                     group,
                     node,
-                    term,
+                    reign,
                     token,
                     answer,
                 }
@@ -644,11 +678,11 @@ impl World {
         &mut self,
         group: GroupId,
         node: NodeId,
-        term: Term,
+        reign: Reign,
         token: Token,
         answer: Option<TxnReply>,
     ) {
-        if self.groups[&group].replicas[&node].term == term {
+        if self.groups[&group].replicas[&node].reign() == reign {
             self.give(group, node, Input::TxnAnswer { token, answer });
         }
     }
@@ -657,11 +691,11 @@ impl World {
         &mut self,
         group: GroupId,
         node: NodeId,
-        term: Term,
+        reign: Reign,
         token: Token,
         answer: Option<Answer>,
     ) {
-        if self.groups[&group].replicas[&node].term == term {
+        if self.groups[&group].replicas[&node].reign() == reign {
             self.give(group, node, Input::QueryAnswer { token, answer });
         }
     }

@@ -9,7 +9,7 @@ use polyfs_core::region::command::{Applied, Command, CommandBody};
 use polyfs_core::region::leader::port::Input;
 use polyfs_core::request::{
     Answer, ContentOp, DataOp, DataQuery, LeaseDone, LeaseKind, MetaOp, MetaQuery, MetaReply,
-    RecallKind, Refusal, RequestBody, SlotUse,
+    RecallKind, Refusal, Renewed, RequestBody, SlotUse,
 };
 use polyfs_core::txn::{Decision, Step, TxnId};
 use polyfs_core::vfs::RenameMode;
@@ -19,14 +19,29 @@ use crate::marks::Table;
 
 /// All marks of the machine floor.
 pub const MARKS: &Table = &[
-    ("P4", &["name found, inode elsewhere"]),
+    (
+        "P4",
+        &[
+            "directory cut",
+            "name found, inode elsewhere",
+            "part of a directory shown",
+            "set in all fragments",
+        ],
+    ),
     (
         "P5",
         &[
-            "new epoch",
+            "born late",
+            "data region split",
+            "entry outlived by a split",
+            "map mended by a reply",
+            "meta region split",
             "redirected",
             "refused: epoch",
             "request of another epoch",
+            "several cuts at once",
+            "split amid a transaction",
+            "split put off by an intent",
         ],
     ),
     (
@@ -65,6 +80,7 @@ pub const MARKS: &Table = &[
             "lease recalled",
             "lease recalled to be shared",
             "lease shared",
+            "lease taken up after a split",
             "lock call left to the mount",
             "lock in the way",
             "locked without asking",
@@ -132,6 +148,12 @@ pub(super) fn of(event: &Event) -> Option<&'static str> {
             RecallKind::Locks => "locks recalled",
         }),
         Event::AskOpen { .. } => Some("orphan asked after"),
+        Event::LeasesRenewed { by, .. } => {
+            let takes_up = |renewed: &Renewed| renewed.epoch.0 > 1 && !renewed.taken.is_empty();
+            by.iter()
+                .any(takes_up)
+                .then_some("lease taken up after a split")
+        }
         Event::Request { request, .. } => of_request(&request.body),
         Event::Proposed { proposal, .. } => of_command(&proposal.command.body),
         Event::Answer { answer, .. } => of_answer(answer),
@@ -186,7 +208,9 @@ fn of_command(body: &CommandBody) -> Option<&'static str> {
         CommandBody::Meta(MetaOp::Takeover { .. }) => Some("takeover"),
         CommandBody::Prepare { steps, .. } => {
             let is_lock = |step: &Step| matches!(step, Step::RenameLock { .. });
-            steps.iter().any(is_lock).then_some("rename lock asked for")
+            let inherits = |step: &Step| matches!(step, Step::Inherit { .. });
+            let set = steps.iter().any(inherits).then_some("set in all fragments");
+            set.or(steps.iter().any(is_lock).then_some("rename lock asked for"))
         }
         CommandBody::Decide { decision, .. } => Some(match decision {
             Decision::Commit(_) => "transaction committed",
@@ -228,6 +252,8 @@ fn of_answer(answer: &Answer) -> Option<&'static str> {
         Answer::Meta(Ok(MetaReply::Elsewhere { .. })) => Some("name found, inode elsewhere"),
         Answer::Meta(Err(polyfs_core::error::FsError::WouldBlock)) => Some("lock in the way"),
         Answer::Refused(Refusal::Epoch { .. }) => Some("refused: epoch"),
+        Answer::Refused(Refusal::Split(_)) => Some("map mended by a reply"),
+        Answer::Meta(Ok(MetaReply::Part(_))) => Some("part of a directory shown"),
         Answer::Refused(Refusal::Busy) => Some("refused: busy"),
         Answer::Refused(Refusal::Changed) => Some("refused: changed"),
         Answer::Refused(Refusal::NotLeader { .. }) => Some("redirected"),
@@ -292,6 +318,7 @@ fn of_refusal(body: &CommandBody, applied: &Applied) -> Option<&'static str> {
         return matches!(applied, Applied::Blocked(_)).then_some("entry met an intent");
     };
     Some(match (refusal, body) {
+        (Refusal::Epoch { .. }, _) => "entry outlived by a split",
         (Refusal::OldSequence, _) => "copy from the past refused",
         (Refusal::SessionEnded, _) => "entry of an ended session refused",
         (Refusal::Fenced, CommandBody::Data(DataOp::Write { .. } | DataOp::Scatter { .. })) => {

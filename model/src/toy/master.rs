@@ -22,6 +22,8 @@ struct Session {
 pub(super) struct Master {
     root: Ino,
     next: u64,
+    /// The version of the map.
+    pub(super) map: u64,
     sessions: BTreeMap<SessionId, Session>,
     by_nonce: BTreeMap<u64, SessionId>,
     /// Sessions that are over, until every meta region has the entry that says so.
@@ -33,6 +35,7 @@ impl Master {
         Self {
             root,
             next: 0,
+            map: 1,
             sessions: BTreeMap::new(),
             by_nonce: BTreeMap::new(),
             ending: BTreeSet::new(),
@@ -72,7 +75,7 @@ impl Master {
                     session.good_until = now + term();
                     MasterReply::Renewed {
                         renewal: session.renewal,
-                        map: 1,
+                        map: self.map,
                         low_on_space: session.renewal.0.is_multiple_of(4),
                     }
                 }
@@ -84,7 +87,7 @@ impl Master {
                 MasterReply::Closed
             }
             MasterRequest::Map => MasterReply::Map {
-                version: 1,
+                version: self.map,
                 lines: map(),
             },
             MasterRequest::Stats | MasterRequest::Status | MasterRequest::Join(_) => {

@@ -16,6 +16,7 @@ mod marks;
 mod master;
 mod router;
 mod smaller;
+mod splits;
 mod world;
 
 pub use account::{Account, Lasting, Message, Moment, Party, State, Tell, Timed};

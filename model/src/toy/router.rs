@@ -3,6 +3,7 @@
 //! Owns the questions under way; what a node's internal router does in production.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use polyfs_core::ids::{GroupId, NodeId};
 use polyfs_core::place::Places;
@@ -10,17 +11,21 @@ use polyfs_core::region::leader::port::Token;
 use polyfs_core::request::{Answer, RequestBody, Space};
 use polyfs_core::txn::{Decision, TxnReply};
 
-use super::consensus::Term;
+use super::consensus::Reign;
 
 /// How often a question is asked before it is given up.
 pub(super) const TRIES: u32 = 4;
+
+/// How often, and how soon, one is asked again whose region has been split: the master is about to hear of that.
+pub(super) const REDIRECTS: u32 = 20;
+pub(super) const REDIRECT_PAUSE: Duration = Duration::from_millis(30);
 
 /// Who asked.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct From {
     pub(super) group: GroupId,
     pub(super) node: NodeId,
-    pub(super) term: Term,
+    pub(super) reign: Reign,
     pub(super) token: Token,
 }
 
@@ -43,6 +48,8 @@ pub(super) struct Question {
     pub(super) open: Vec<(Places, RequestBody)>,
     pub(super) answers: Vec<Answer>,
     pub(super) tries: u32,
+    /// How often it was asked again at once, because its region had been split.
+    pub(super) redirects: u32,
 }
 
 /// All questions.
@@ -69,6 +76,7 @@ impl Router {
             open,
             answers: Vec::new(),
             tries: 0,
+            redirects: 0,
         };
         self.questions.insert(self.next, question);
         self.next

@@ -32,7 +32,7 @@ pub struct Parts {
     pub mounts: usize,
     /// Calls.
     pub calls: usize,
-    /// Faults of machines, and new epochs.
+    /// Faults of machines, and splits.
     pub faults: usize,
     /// Messages that are lost or late.
     pub messages: usize,
@@ -257,7 +257,7 @@ const fn is_call(step: &Step) -> bool {
 }
 
 const fn is_fault(step: &Step) -> bool {
-    matches!(step.what, What::Fault | What::Epoch)
+    matches!(step.what, What::Fault | What::Split)
 }
 
 const fn is_message(step: &Step) -> bool {
@@ -285,7 +285,7 @@ mod tests {
             delay_max: Duration::from_millis(10),
             delegate_locks_from: 1,
             fault_every: Some(Duration::from_millis(700)),
-            epoch_every: Some(Duration::from_millis(900)),
+            split_every: Some(Duration::from_millis(900)),
             stormy: true,
             tell: Tell::Nothing,
         }

@@ -27,6 +27,7 @@ use super::course::{Course, What};
 use super::events::{Askers, Event, Name, Own, Schedule};
 use super::master::Master;
 use super::router::Router;
+use super::splits::Splits;
 use crate::generate::Mix;
 use crate::history::{ClientId, History};
 use crate::marks::Marks;
@@ -60,8 +61,8 @@ pub struct Config {
     pub delegate_locks_from: u32,
     /// How often something goes wrong; `None` for never.
     pub fault_every: Option<Duration>,
-    /// How often some region gets another epoch; `None` for never.
-    pub epoch_every: Option<Duration>,
+    /// How often some region is split; `None` for never.
+    pub split_every: Option<Duration>,
     /// Mounts stand still more often, also right when a lease is recalled from them.
     pub stormy: bool,
     /// What is said of what happens.
@@ -77,7 +78,7 @@ pub enum Fault {
     Crash,
     /// A node can't be reached for a while.
     Isolate,
-    /// A mount's machine stands still for longer than a lease term, and goes on.
+    /// A mount's machine stands still for longer than a lease reign, and goes on.
     Pause,
     /// The same, at the moment in which a lease is recalled from some mount: others change what it may have cached.
     PauseRecalled,
@@ -99,8 +100,7 @@ pub struct World {
     pub(super) groups: BTreeMap<GroupId, Group>,
     /// The master's map.
     pub(super) lines: Vec<RegionLine>,
-    /// Of regions that got another than the first.
-    epochs: BTreeMap<GroupId, Epoch>,
+    pub(super) splits: Splits,
     pub(super) askers: BTreeMap<(GroupId, NodeId), Askers>,
     pub(super) router: Router,
     pub(super) master: Master,
@@ -131,18 +131,17 @@ pub struct World {
 
 /// Mounts of one seed that may die.
 const DEATHS: u32 = 2;
-/// A mount stands still for at least and at most so many milliseconds: longer than a lease term, not a session's life.
+/// A mount stands still for at least and at most so many milliseconds: longer than a lease reign, not a session's life.
 const PAUSE_MILLIS: core::ops::Range<u64> = 2100..6000;
 
 /// A late request arrives after so many milliseconds: after its repetition, or after its session's end.
 const LATE_MILLIS: core::ops::Range<u64> = 300..16_000;
-/// The master hears of a region's epoch within so many milliseconds.
-const EPOCH_HEARD_MILLIS: u64 = 1000;
 /// What a mount that stood still finds waiting reaches it within so many microseconds, in any order.
 const WAKE_MICROS: u64 = 1000;
 
 /// The root's attributes, in the regions and in the reference.
 const ROOT_MODE: u16 = 0o755;
+const ROOT_SALT: Salt = Salt(7);
 
 impl World {
     /// A new cluster.
@@ -188,7 +187,7 @@ impl World {
             schedule: Schedule::default(),
             groups,
             lines,
-            epochs: BTreeMap::new(),
+            splits: Splits::new(root, ROOT_SALT),
             askers: BTreeMap::new(),
             router: Router::default(),
             master: Master::new(root),
@@ -245,8 +244,8 @@ impl World {
         if let Some(every) = self.config.fault_every {
             self.schedule.after(every, Event::Fault);
         }
-        if let Some(every) = self.config.epoch_every {
-            self.schedule.after(every, Event::NextEpoch);
+        if let Some(every) = self.config.split_every {
+            self.schedule.after(every, Event::NextSplit);
         }
     }
 
@@ -282,12 +281,22 @@ impl World {
             let event = self.next_event();
             self.happen(event);
         }
-        for group in self.groups.values_mut() {
-            let nodes: Vec<NodeId> = group.replicas.keys().copied().collect();
-            for node in nodes {
-                group.apply(node, usize::MAX);
-            }
+        while let Some((group, node)) = self.lagging().first().copied() {
+            let applying = self.groups.get_mut(&group).expect("a known group");
+            applying.apply(node, usize::MAX);
+            self.give_births(group, node);
         }
+    }
+
+    /// Replicas that have not applied all that is committed.
+    fn lagging(&self) -> Vec<(GroupId, NodeId)> {
+        let mut lagging = Vec::new();
+        for (id, group) in &self.groups {
+            let replicas = group.replicas.iter();
+            let behind = replicas.filter(|(_, replica)| replica.applied < group.committed());
+            lagging.extend(behind.map(|(node, _)| (*id, *node)));
+        }
+        lagging
     }
 
     /// Ends all faults.
@@ -349,9 +358,8 @@ impl World {
     /// When there is no such region.
     #[must_use]
     pub fn space(&self, group: GroupId) -> Space {
-        let mut lines = self.lines.iter();
-        let line = lines.find(|line| line.group == group);
-        line.expect("a known group").space
+        let replica = self.groups[&group].replicas.values().next();
+        replica.expect("a group has a replica").descriptor().space
     }
 
     /// What its calls are mostly about.
@@ -452,10 +460,13 @@ impl World {
             .copied()
             .filter(|node| self.reachable(*node))
             .collect();
-        if able.len() * 2 <= self.groups[&id].replicas.len() {
-            return;
+        if able.len() as u64 * 2 > self.config.nodes {
+            let node = able[self.random.random_range(0..able.len())];
+            self.make_leader(id, node);
         }
-        let node = able[self.random.random_range(0..able.len())];
+    }
+
+    pub(super) fn make_leader(&mut self, id: GroupId, node: NodeId) {
         let group = self.groups.get_mut(&id).expect("a known group");
         group.elect(node);
         let others: Vec<NodeId> = group.replicas.keys().copied().collect();
@@ -512,19 +523,19 @@ impl World {
             Event::Proposed {
                 group,
                 node,
-                term,
+                reign,
                 token,
                 proposal,
             } => {
-                self.proposed(group, node, term, token, proposal);
+                self.proposed(group, node, reign, token, proposal);
             }
             Event::ReadIndex {
                 group,
                 node,
-                term,
+                reign,
                 token,
             } => {
-                self.read_index(group, node, term, token);
+                self.read_index(group, node, reign, token);
             }
             Event::Apply { group, node } => self.apply(group, node),
             Event::LearnTerm { group, node } => self.learn_term(group, node),
@@ -532,20 +543,20 @@ impl World {
             Event::TxnAnswer {
                 group,
                 node,
-                term,
+                reign,
                 token,
                 answer,
             } => {
-                self.txn_answered(group, node, term, token, answer);
+                self.txn_answered(group, node, reign, token, answer);
             }
             Event::QueryAnswer {
                 group,
                 node,
-                term,
+                reign,
                 token,
                 answer,
             } => {
-                self.query_answered(group, node, term, token, answer);
+                self.query_answered(group, node, reign, token, answer);
             }
             Event::RouterRetry { question } => self.router_retry(question),
             Event::Answer {
@@ -556,12 +567,8 @@ impl World {
             } => self.answered(origin, answer, payload),
             Event::MasterTick => self.master_tick(),
             Event::Fault => self.fault(),
-            Event::NextEpoch => self.next_epoch(),
-            Event::LearnEpoch { group, epoch } => {
-                let line = self.lines.iter_mut().find(|line| line.group == group);
-                let line = line.expect("a known group");
-                line.epoch = line.epoch.max(epoch);
-            }
+            Event::NextSplit => self.next_split(),
+            Event::LearnSplits { count } => self.learn_splits(count),
             event => self.happen_to_client(event),
         }
     }
@@ -577,37 +584,13 @@ impl World {
         for group in self.leaderless() {
             self.elect(group);
         }
-    }
-
-    /// A region that has a leader gets its next epoch, as a split would give it one; it keeps its places. What was accepted
-    /// or sent under the one before is still on its way, and the master hears of it late.
-    fn next_epoch(&mut self) {
-        let Some(every) = self.config.epoch_every.filter(|_| self.faults_left) else {
-            return;
-        };
-        if !self.course.is_again() {
-            self.schedule.after(every, Event::NextEpoch);
+        // Who was down has births to give, though nothing more may be proposed to its region.
+        if self.config.split_every.is_some() {
+            for (group, node) in self.lagging() {
+                let delay = self.delay();
+                self.schedule.after(delay, Event::Apply { group, node });
+            }
         }
-        self.step(What::Epoch);
-        let led = |(_, group): &(&GroupId, &Group)| group.leader.is_some();
-        let led: Vec<GroupId> = self.groups.iter().filter(led).map(|(id, _)| *id).collect();
-        if led.is_empty() {
-            return;
-        }
-        let id = led[self.random.random_range(0..led.len())];
-        let epoch = self.epochs.entry(id).or_insert(Epoch(1));
-        epoch.0 += 1;
-        let epoch = *epoch;
-        let group = self.groups.get_mut(&id).expect("a known group");
-        group.raise_epoch(epoch);
-        for node in group.replicas.keys().copied().collect::<Vec<_>>() {
-            let delay = self.delay();
-            self.schedule.after(delay, Event::Apply { group: id, node });
-        }
-        let delay = Duration::from_millis(self.random.random_range(0..EPOCH_HEARD_MILLIS));
-        self.schedule
-            .after(delay, Event::LearnEpoch { group: id, epoch });
-        self.mark("new epoch");
     }
 
     fn draw_fault(&mut self) -> Fault {
@@ -747,7 +730,7 @@ fn found(space: Space, places: Places, root: Ino) -> MemKv {
     };
     let root = polyfs_core::region::Root {
         ino: root,
-        salt: Salt(7),
+        salt: ROOT_SALT,
         mode: ROOT_MODE,
         uid: 0,
         gid: 0,

@@ -105,6 +105,7 @@ fn a_run_that_holds_holds_with_less_in_it() {
         (301, Weather::Rough),
         (302, Weather::Stormy),
         (303, Weather::Regrown),
+        (304, Weather::Growing),
     ] {
         let run = |world: &mut World| failure_of(world, weather).map(|failure| failure.text);
         let config = Config {

@@ -159,6 +159,7 @@ impl Leading for Clerk {
                             waits: false,
                             taken: vec![],
                             epoch: Epoch(1),
+                            places: polyfs_core::place::Places::ALL,
                             recalled: vec![],
                         });
                         Output::Renewed { asker, renewed }

@@ -105,7 +105,6 @@ pub(super) struct Held {
     pub(super) serial: LeaseSerial,
     /// Whose lease frame renews it, while it leads that region in the term of the grant.
     pub(super) node: NodeId,
-    pub(super) group: GroupId,
     /// It is this mount's since then: only frames sent later renew it.
     pub(super) since: Instant,
     /// It may be used until then.

@@ -4,11 +4,13 @@
 //! (a broken connection, silence, an answer that does not confirm) until some leadership answers: its replicas are all
 //! asked meanwhile. A region once leased from is kept in touch with as long as the session lives: its leaders wait for it.
 //!
+//! A split is a change of leader for all pieces (P5). Leases belong to places, not to groups: whoever holds a place under the
+//! latest epoch is told of them and confirms them.
+//!
 //! ```text
 //!  confirmed ──sign──▶ in doubt: frames to all replicas ──T waits──▶ asserts all to T ──taken──▶ confirmed by T
 //! ```
 
-use alloc::collections::btree_map::Entry;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -17,10 +19,12 @@ use super::lease::term_end;
 use crate::client::Client;
 use crate::client::port::{MessageId, Output};
 use crate::client::questions::Route;
+use crate::client::regions::RegionMap;
 use crate::client::timers::Wake;
-use crate::ids::{GroupId, NodeId};
+use crate::ids::{Epoch, GroupId, NodeId};
 use crate::limits::{LEASE_RENEWAL, LEASE_TERM};
-use crate::place::Ino;
+use crate::place::{Ino, Place, Places};
+use crate::planted;
 use crate::request::{Assertion, Leadership, LeaseSerial, RecallKind, Renewed};
 use crate::time::Instant;
 
@@ -40,6 +44,34 @@ struct Led {
     /// It led when asked then.
     heard: Instant,
     in_doubt: bool,
+    /// The epoch of that term, ...
+    epoch: Epoch,
+    /// ... and places that the region holds under it.
+    places: Places,
+    /// What it held when this mount first had to do with it: all regions that come of it wait for this mount too.
+    reach: Places,
+}
+
+impl Led {
+    /// A region of which no leadership has been heard yet.
+    const fn new(node: NodeId, heard: Instant, epoch: Epoch, places: Places) -> Self {
+        Self {
+            term: Leadership::before(epoch),
+            node,
+            heard,
+            in_doubt: false,
+            epoch,
+            places,
+            reach: places,
+        }
+    }
+
+    /// It has been split: all that is sure is that it keeps its first place.
+    const fn outlive(&mut self) {
+        self.epoch = Epoch(self.epoch.0.saturating_add(1));
+        self.term = Leadership::before(self.epoch);
+        self.places.end = self.places.start + 1;
+    }
 }
 
 /// A frame under way.
@@ -60,9 +92,19 @@ pub(super) struct Leaders {
 }
 
 impl Leaders {
-    /// Whether a later leadership is known.
-    pub(super) fn is_deposed(&self, group: GroupId, term: u64) -> bool {
-        self.led.get(&group).is_some_and(|led| term < led.term)
+    /// Whether a later leadership of a place is known.
+    pub(super) fn is_deposed_at(&self, place: Place, term: u64) -> bool {
+        let mut leds = self.led.values();
+        leds.any(|led| term < led.term && led.places.contains(place))
+    }
+
+    /// Whether a leadership of these places under this epoch is known to be over.
+    fn is_over(&self, by: Leadership, epoch: Epoch, places: Places) -> bool {
+        let succeeds = |led: &Led| epoch < led.epoch && led.places.overlap(places).is_some();
+        match self.led.get(&by.group) {
+            Some(led) => by.term < led.term,
+            None => self.led.values().any(succeeds),
+        }
     }
 }
 
@@ -74,48 +116,100 @@ impl Client {
             group: route.group,
             term,
         };
-        if self.files.leaders.is_deposed(by.group, by.term) {
+        if self.files.leaders.is_over(by, route.epoch, route.places) {
             return false;
         }
-        if self.leads(by, route.node, route.sent) {
+        if self.leads(
+            by,
+            Led::new(route.node, route.sent, route.epoch, route.places),
+        ) {
             self.send_frames_soon();
         }
         true
     }
 
     /// A region was asked for a lease at a node that leads it: its leaders may wait for this mount from now on.
-    pub(in super::super) fn leased_from(&mut self, group: GroupId, node: NodeId, asked: Instant) {
-        if let Entry::Vacant(unknown) = self.files.leaders.led.entry(group) {
-            unknown.insert(Led {
-                term: 0,
-                node,
-                heard: asked,
-                in_doubt: false,
-            });
+    pub(in super::super) fn leased_from(&mut self, route: &Route) {
+        if !self.files.leaders.led.contains_key(&route.group) {
+            let led = Led::new(route.node, route.sent, route.epoch, route.places);
+            self.files.leaders.led.insert(route.group, led);
+            self.send_frames_soon();
+            if self
+                .regions
+                .knows(route.group, Epoch(route.epoch.0.saturating_add(1)))
+            {
+                self.follow_splits();
+            }
+        }
+    }
+
+    /// The map has changed: new regions that came of one that this mount is in touch with wait for it, and are asked at once.
+    pub(in super::super) fn follow_splits(&mut self) {
+        let leds = &self.files.leaders.led;
+        let mut born = Vec::new();
+        for line in self
+            .regions
+            .meta_lines()
+            .filter(|line| !leds.contains_key(&line.group))
+        {
+            let descends = leds.values().any(|led| led.reach.covers(line.places));
+            if let Some(node) = RegionMap::node_for(line, None).filter(|_| descends) {
+                let led = Led::new(node, self.now.mono, line.epoch, line.places);
+                born.push((
+                    line.group,
+                    Led {
+                        in_doubt: true,
+                        ..led
+                    },
+                ));
+            }
+        }
+        if !born.is_empty() {
+            self.files.leaders.led.extend(born);
             self.send_frames_soon();
         }
     }
 
     /// A leadership was heard of that is not over, as far as known; true when it is a new one.
-    fn leads(&mut self, by: Leadership, node: NodeId, asked: Instant) -> bool {
+    fn leads(&mut self, by: Leadership, heard: Led) -> bool {
         let before = self.files.leaders.led.get(&by.group).copied();
         let is_new = before.is_none_or(|led| led.term < by.term);
         let led = Led {
             term: by.term,
-            node,
-            heard: before.map_or(asked, |led| led.heard.max(asked)),
-            in_doubt: false,
+            heard: before.map_or(heard.heard, |led| led.heard.max(heard.heard)),
+            reach: before.map_or(heard.reach, |led| led.reach),
+            ..heard
         };
         self.files.leaders.led.insert(by.group, led);
         if is_new {
             self.views.led(by);
-            if let Some(gone) = before.filter(|led| led.in_doubt && led.node != node) {
+            self.outlive(led.epoch, led.places);
+            if let Some(gone) = before.filter(|gone| gone.in_doubt && gone.node != led.node) {
                 self.regions.pass_over(gone.node);
             }
-            self.regions.served_by(by.group, node);
-            self.hurry(by.group, node);
+            self.regions.served_by(by.group, led.node);
+            self.hurry(by.group, led.node);
         }
         is_new
+    }
+
+    /// These places have this epoch: whoever led any of them under an earlier one is deposed, whatever its group. What it has
+    /// shown is forgotten, and what it has granted counts only as far as it has come by now.
+    fn outlive(&mut self, epoch: Epoch, places: Places) {
+        let mut split = Vec::new();
+        for (group, led) in &mut self.files.leaders.led {
+            if led.epoch < epoch && led.places.overlap(places).is_some() {
+                led.outlive();
+                split.push((*group, *led));
+            }
+        }
+        for (group, Led { term, node, .. }) in split {
+            if !planted!("view_outlives_split") {
+                self.views.led(Leadership { group, term });
+            }
+            self.doubt(group, node);
+        }
+        self.outlive_flights(epoch, places);
     }
 
     /// The leader that `node` was is perhaps gone.
@@ -249,13 +343,19 @@ impl Client {
         let mut assertions = Vec::new();
         for renewed in by {
             let by = renewed.by;
-            let led = self.files.leaders.led.get(&by.group);
-            if led.is_none_or(|led| by.term < led.term) {
+            let (epoch, places) = (renewed.epoch, renewed.places);
+            let leaders = &self.files.leaders;
+            // One that waits for this mount came of a region that it had to do with.
+            let concerns = renewed.waits || leaders.led.contains_key(&by.group);
+            if !concerns || leaders.is_over(by, epoch, places) {
                 continue;
             }
-            self.leads(by, node, frame.sent);
+            let is_new = self.leads(by, Led::new(node, frame.sent, epoch, places));
+            if is_new && !self.regions.knows(by.group, epoch) {
+                self.want_map();
+            }
             if renewed.waits {
-                assertions.extend(self.assertion(by));
+                assertions.extend(self.assertion(by, places));
             }
             self.confirmed(&frame, renewed);
             for (ino, serial) in &renewed.recalled {
@@ -280,16 +380,13 @@ impl Client {
         }
     }
 
-    /// Everything this mount has by the grants of earlier leaders of a region.
-    fn assertion(&mut self, to: Leadership) -> Option<Assertion> {
+    /// Everything this mount has by the grants of earlier leaders of these places.
+    fn assertion(&mut self, to: Leadership, places: Places) -> Option<Assertion> {
         let now = self.now.mono;
         let mut holds = Vec::new();
         for (ino, file) in &self.files.by_ino {
-            let held = file.lease.held.or(file.lease.lapsed);
-            let here = held.is_some_and(|held| held.group == to.group)
-                || self.regions.meta_group(*ino) == Some(to.group);
             if let Some(hold) = file.hold(*ino, now)
-                && here
+                && places.contains(ino.place())
                 && hold.claim.serial.term < to.term
             {
                 holds.push(hold);
@@ -306,12 +403,20 @@ impl Client {
         let taken: BTreeSet<Ino> = renewed.taken.iter().copied().collect();
         let asserted = frame.asserted.get(&by);
         let mut deposed = Vec::new();
+        let reach = self.files.leaders.led.get(&by.group).map(|led| led.reach);
+        let reach = reach.filter(|_| planted!("parent_confirms_right_half"));
         for (ino, file) in &mut self.files.by_ino {
             // One that has run out may be somebody else's by now: a late confirmation doesn't bring it back.
             let Some(held) = file.lease.held.as_mut() else {
                 continue;
             };
-            if held.group != by.group || held.until <= now || held.since > frame.sent {
+            if !renewed.places.contains(ino.place()) {
+                if reach.is_some_and(|reach| reach.contains(ino.place())) && now < held.until {
+                    (held.serial, held.until) = (LeaseSerial::taken_up(by.term), until);
+                }
+                continue;
+            }
+            if held.until <= now || held.since > frame.sent {
                 continue;
             }
             let same = asserted.and_then(|asserted| asserted.get(ino)) == Some(&held.serial);

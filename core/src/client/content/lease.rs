@@ -163,7 +163,6 @@ impl Client {
             kind: grant.kind,
             serial: grant.serial,
             node: route.node,
-            group: route.group,
             since: now,
             until: term_end(route.sent),
         });
@@ -205,7 +204,6 @@ impl Client {
                 kind: held.kind.max(grant.kind),
                 serial: grant.serial,
                 node: route.node,
-                group: route.group,
                 since: now,
                 until: held.until.max(term_end(route.sent)),
             };
@@ -248,7 +246,6 @@ impl Client {
             kind: grant.kind,
             serial: grant.serial,
             node: route.node,
-            group: route.group,
             since: now,
             until: now,
         });
@@ -334,7 +331,7 @@ impl Client {
             return self.locks_recalled(ino, recall.round);
         }
         // Its successor knows, or will know, what is held here, and recalls it anew.
-        if self.files.leaders.is_deposed(recall.group, serial.term) {
+        if self.files.leaders.is_deposed_at(ino.place(), serial.term) {
             return;
         }
         let file = self.files.by_ino.get(&ino);
@@ -350,7 +347,6 @@ impl Client {
             kind: LeaseKind::Exclusive,
             serial,
             node,
-            group: recall.group,
             since: now,
             until: now,
         }));

@@ -3,6 +3,7 @@
 //! Owns what the machines and their runner say to each other. A machine knows no region, node, message or time.
 
 mod directory;
+mod gather;
 mod locks;
 mod rename;
 mod run;

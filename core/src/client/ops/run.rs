@@ -7,6 +7,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
+use super::gather::Gathering;
 use super::{Got, Next, Op, TaskId, View, WakeAt, got_of};
 use crate::attr::FileKind;
 use crate::client::Client;
@@ -62,6 +63,8 @@ const LOOKS_MAX: u32 = 8;
 #[derive(Debug, Default)]
 pub(in super::super) struct Tasks {
     running: BTreeMap<TaskId, Task>,
+    /// Those that are done but for the parts of the directory that they show.
+    pub(super) gathering: BTreeMap<TaskId, Gathering>,
     last: u64,
 }
 
@@ -240,6 +243,7 @@ impl Client {
                 self.refuse_locks(ino, grant);
             }
             Next::Stats => self.ask_stats(id),
+            Next::Done(Ok(Reply::Attr(attr))) if self.is_partial(&attr) => self.gather(id, attr),
             Next::Done(outcome) => self.task_done(id, outcome),
             Next::Opened {
                 attr,
@@ -349,7 +353,7 @@ impl Client {
         None
     }
 
-    fn task_done(&mut self, id: TaskId, outcome: Outcome) {
+    pub(super) fn task_done(&mut self, id: TaskId, outcome: Outcome) {
         let Some(task) = self.tasks.running.remove(&id) else {
             return;
         };
@@ -387,7 +391,9 @@ impl Client {
             Reply::Created(attr, handle) => Reply::Created(self.told(attr), handle),
             Reply::Entries(mut entries) => {
                 for entry in &mut entries {
-                    entry.attr = entry.attr.take().map(|attr| self.told(attr));
+                    // Who wants to know more of a directory that is cut asks for it.
+                    let whole = entry.attr.take().filter(|attr| !self.is_partial(attr));
+                    entry.attr = whole.map(|attr| self.told(attr));
                 }
                 Reply::Entries(entries)
             }

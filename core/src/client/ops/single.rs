@@ -138,6 +138,7 @@ impl Single {
             | MetaReply::Map { .. }
             | MetaReply::Entries { .. }
             | MetaReply::Named(_)
+            | MetaReply::Part(_)
             | MetaReply::LocksGiven { .. }
             | MetaReply::LocksAreYours { .. }
             | MetaReply::Records(_) => return Next::fail(FsError::Io),

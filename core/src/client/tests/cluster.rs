@@ -150,7 +150,7 @@ impl Cluster {
                 group: GroupId(group),
                 space,
                 places: Places { start, end },
-                epoch: Epoch(5),
+                epoch: Epoch(1),
                 replicas: (1..=3)
                     .map(|node| ReplicaPlace {
                         replica: ReplicaId(group * 10 + node),

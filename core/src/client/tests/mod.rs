@@ -8,6 +8,7 @@
 
 mod cluster;
 mod content;
+mod cut;
 mod deadlines;
 mod foresight;
 mod handles;
@@ -17,4 +18,5 @@ mod locks;
 mod lost;
 mod names;
 mod pages;
+mod real;
 mod times;

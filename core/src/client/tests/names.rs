@@ -127,7 +127,7 @@ fn refusals_mend_the_map() {
     net.call(0, Call::GetAttr { ino: ROOT }).unwrap();
     for line in &mut net.cluster.lines {
         line.leader = line.leader.map(|node| NodeId(1 + node.0 % 3));
-        line.epoch = Epoch(6);
+        line.epoch = Epoch(2);
     }
     let before = net.now;
     net.call(0, make(ROOT, b"d", FileKind::Directory)).unwrap();

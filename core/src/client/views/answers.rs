@@ -2,8 +2,10 @@
 //!
 //! Owns which questions need not be asked. Deliberately tells nobody that an answer is this mount's own.
 
+use bytes::Bytes;
+
 use crate::client::Client;
-use crate::client::questions::Route;
+use crate::client::questions::{Owner, Route};
 use crate::error::FsError;
 use crate::ids::GroupId;
 use crate::place::{Ino, NameHash};
@@ -63,6 +65,7 @@ impl Client {
             | MetaQuery::ListXattr { .. }
             | MetaQuery::TestLock { .. }
             | MetaQuery::Named { .. }
+            | MetaQuery::Part { .. }
             | MetaQuery::Audit { .. } => None,
         }
     }
@@ -83,9 +86,13 @@ impl Client {
         serial: LeaseSerial,
     ) {
         if self.views.recall(group, ino, serial) {
-            self.lease_done(LeaseDone::Forgot(ino, serial));
+            // A directory that is cut has views in regions that do not hold its inode.
+            let place = self.regions.first_place(group).unwrap_or(ino.place());
+            let done = RequestBody::LeaseDone(LeaseDone::Forgot(ino, serial));
+            self.ask_at(Owner::Nobody, place, done, Bytes::new());
         }
     }
+
     /// The mount ends: nobody need wait until it can show nothing more.
     pub(in super::super) fn forget_views(&mut self) {
         let (used, generation) = self.views.in_use(self.now.mono);

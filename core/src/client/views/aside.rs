@@ -6,10 +6,10 @@
 use alloc::vec::Vec;
 
 use super::{Item, Views, What};
-use crate::attr::Name;
+use crate::attr::{FileKind, Name};
 use crate::client::Client;
 use crate::client::port::MessageId;
-use crate::place::Ino;
+use crate::place::{Ino, NameHash, Salt};
 use crate::request::{Aside, MetaOp};
 
 impl Views {
@@ -24,6 +24,7 @@ impl Views {
                         item.value = None;
                     }
                 }
+                What::Part(dir, cells) => self.set_parts_aside(*dir, *cells),
                 What::Name(dir, name) => {
                     if let Some(item) = self.names.get_mut(&(*dir, name.clone())) {
                         item.value = None;
@@ -55,6 +56,11 @@ impl Views {
                     item.after = item.after.max(last);
                     is_new
                 }
+                What::Part(dir, cells) => {
+                    let item = self.part_item(*dir, *cells);
+                    item.after = item.after.max(last);
+                    false
+                }
                 What::Name(dir, name) => {
                     let key = (*dir, name.clone());
                     let is_new = !self.names.contains_key(&key);
@@ -73,12 +79,15 @@ impl Views {
     /// What a request says of this mount's views; `whats` is what its own change concerns.
     pub(in super::super) fn aside(&self, whats: &[What]) -> Aside {
         let inos = whats.iter().filter_map(|what| match what {
-            What::Attr(ino) => Some(*ino),
+            What::Attr(ino) | What::Part(ino, _) => Some(*ino),
             What::Name(..) => None,
         });
+        let mut inos: Vec<Ino> = inos.collect();
+        inos.sort_unstable();
+        inos.dedup();
         Aside {
             generation: self.generation,
-            inos: inos.collect(),
+            inos,
         }
     }
 }
@@ -86,44 +95,63 @@ impl Views {
 impl Client {
     /// What an operation concerns, as far as this mount can tell.
     pub(in super::super) fn concerns(&self, op: &MetaOp) -> Vec<What> {
-        let name = |dir: &Ino, name: &Name| What::Name(*dir, name.clone());
         let mut whats = match op {
-            MetaOp::Make { dir, name: at, .. } => {
-                alloc::vec![name(dir, at), What::Attr(*dir)]
-            }
-            MetaOp::Unlink { dir, name: at, .. } | MetaOp::RemoveDir { dir, name: at, .. } => {
-                let now = self.now.mono;
-                let seen = self.views.name(*dir, at, now);
-                let seen = seen.or_else(|| self.caches.name(*dir, at)).flatten();
-                let child = seen.map(|seen| What::Attr(seen.ino));
-                let own = [name(dir, at), What::Attr(*dir)];
-                own.into_iter().chain(child).collect()
+            MetaOp::Make {
+                dir,
+                salt,
+                name,
+                new,
+                ..
+            } => self.of_name((*dir, *salt, name), new.kind == FileKind::Directory),
+            MetaOp::Unlink { dir, salt, name }
+            | MetaOp::RemoveDir {
+                dir, salt, name, ..
+            } => {
+                let seen = self.views.name(*dir, name, self.now.mono);
+                let seen = seen.or_else(|| self.caches.name(*dir, name)).flatten();
+                let counts = matches!(op, MetaOp::RemoveDir { .. });
+                let mut whats = self.of_name((*dir, *salt, name), counts);
+                whats.extend(seen.map(|seen| What::Attr(seen.ino)));
+                whats
             }
             MetaOp::Rename {
                 dir,
-                name: from,
+                salt,
+                name,
                 source,
                 to_dir,
+                to_salt,
                 to_name,
                 target,
                 ..
             } => {
-                let own = [
-                    name(dir, from),
-                    name(to_dir, to_name),
-                    What::Attr(*dir),
-                    What::Attr(*to_dir),
-                    What::Attr(source.ino),
-                ];
-                let target = target.map(|seen| What::Attr(seen.ino));
-                own.into_iter().chain(target).collect()
+                let moved = target.iter().chain([source]);
+                let counts = moved.clone().any(|seen| seen.kind == FileKind::Directory);
+                let mut whats = self.of_name((*dir, *salt, name), counts);
+                whats.extend(self.of_name((*to_dir, *to_salt, to_name), counts));
+                whats.extend(moved.map(|seen| What::Attr(seen.ino)));
+                whats
             }
             MetaOp::Link {
                 dir,
-                name: at,
+                salt,
+                name,
                 target,
-                ..
-            } => alloc::vec![name(dir, at), What::Attr(*dir), What::Attr(target.ino)],
+            } => {
+                let mut whats = self.of_name((*dir, *salt, name), false);
+                whats.push(What::Attr(target.ino));
+                whats
+            }
+            // Of a directory the fragment beside its inode changes with it.
+            MetaOp::SetAttr { ino, .. }
+                if self
+                    .caches
+                    .kind(*ino)
+                    .is_none_or(|kind| kind == FileKind::Directory) =>
+            {
+                let cells = self.regions.part_at(ino.place());
+                alloc::vec![What::Attr(*ino), What::Part(*ino, cells)]
+            }
             MetaOp::SetAttr { ino, .. }
             | MetaOp::SetXattr { ino, .. }
             | MetaOp::RemoveXattr { ino, .. }
@@ -140,6 +168,17 @@ impl Client {
         };
         whats.sort_unstable();
         whats.dedup();
+        whats
+    }
+
+    /// What the change of a name concerns of its directory. The attributes that the inode's region shows stay as they are when
+    /// the name is in another, unless the change `counts` subdirectories.
+    fn of_name(&self, (dir, salt, name): (Ino, Salt, &Name), counts: bool) -> Vec<What> {
+        let cells = self.regions.part_at(NameHash::of(salt, name).place(dir));
+        let mut whats = alloc::vec![What::Name(dir, name.clone()), What::Part(dir, cells)];
+        if counts || cells.contains(dir.place()) {
+            whats.push(What::Attr(dir));
+        }
         whats
     }
 }

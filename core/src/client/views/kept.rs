@@ -12,7 +12,7 @@ use super::Views;
 use crate::attr::{Attr, FileKind};
 use crate::client::Client;
 use crate::limits::{ATTR_KEPT, KEPT_MAX};
-use crate::place::Ino;
+use crate::place::{Ino, Places};
 use crate::planted;
 use crate::time::{Instant, Now};
 
@@ -57,9 +57,10 @@ impl Kept {
 }
 
 impl Views {
-    pub(super) fn keep(&mut self, attr: &Attr, now: Instant) -> Duration {
+    /// `cut` are the cells of each part, if these are the attributes of a directory that is cut.
+    pub(super) fn keep(&mut self, attr: &Attr, cut: &[Places], now: Instant) -> Duration {
         // Views end early enough for whatever the kernel does late.
-        let shown = self.attr(attr.ino, now + LATE) == Some(attr);
+        let shown = self.over_parts(attr.ino, cut, now + LATE).as_ref() == Some(attr);
         if shown && self.kept.tell(attr.ino, now) {
             ATTR_KEPT
         } else {
@@ -82,7 +83,11 @@ impl Client {
             || self.shows_still(attr.ino, until);
         // Nobody recalls anything from a session that is over.
         if shows && self.session.is_good(until) {
-            self.views.keep(attr, now.mono)
+            let cut = match self.is_partial(attr) {
+                true => self.regions.parts(attr.ino.bucket().places()),
+                false => Vec::new(),
+            };
+            self.views.keep(attr, &cut, now.mono)
         } else {
             Duration::ZERO
         }

@@ -18,6 +18,7 @@
 mod answers;
 mod aside;
 mod kept;
+mod parts;
 #[cfg(test)]
 mod tests;
 mod whole;
@@ -29,10 +30,10 @@ use core::time::Duration;
 use super::content::term_end;
 use super::port::MessageId;
 use super::questions::Route;
-use crate::attr::{Attr, Name};
+use crate::attr::{Attr, DirPart, Name};
 use crate::ids::{Epoch, GroupId};
 use crate::limits::{CLOCK_DRIFT_PPM, VIEW_LIFE, VIEWS_MAX};
-use crate::place::Ino;
+use crate::place::{Ino, Places};
 use crate::planted;
 use crate::request::{self, Leadership, LeaseSerial, Seen};
 use crate::time::Instant;
@@ -44,6 +45,8 @@ pub(super) enum What {
     Attr(Ino),
     /// What is under a name.
     Name(Ino, Name),
+    /// How many names a directory has in any of these cells, and when they changed.
+    Part(Ino, Places),
 }
 
 /// What is known of it.
@@ -81,6 +84,7 @@ pub(super) struct Views {
     groups: BTreeMap<GroupId, Standing>,
     attrs: BTreeMap<Ino, Item<Attr>>,
     names: BTreeMap<(Ino, Name), Item<Option<Seen>>>,
+    parts: BTreeMap<(Ino, Places), Item<DirPart>>,
     /// In the order in which they came.
     order: VecDeque<What>,
     /// What changes of this mount concern that are under way, and of how many.
@@ -137,6 +141,7 @@ impl Default for Views {
             groups: BTreeMap::new(),
             attrs: BTreeMap::new(),
             names: BTreeMap::new(),
+            parts: BTreeMap::new(),
             order: VecDeque::new(),
             aside: BTreeMap::new(),
             not_before: MessageId(0),
@@ -245,6 +250,9 @@ impl Views {
                 item.learn(attr, route, age);
             }
         }
+        for part in views.parts {
+            self.learn_part(part, route, age);
+        }
         self.bound();
     }
 
@@ -256,6 +264,7 @@ impl Views {
                 let item = self.names.get(&(*dir, name.clone()));
                 item.map(|item| item.after)
             }
+            What::Part(dir, cells) => self.part_changed(*dir, *cells),
         };
         let late = after.is_some_and(|after| message <= after);
         !self.aside.contains_key(what) && (!late || planted!("late_answer_learnt"))
@@ -279,6 +288,7 @@ impl Views {
         }
         // A recall may come again, and late: what a forgotten item kept from being learnt is not learnt now either.
         let mut after = self.attrs.remove(&ino).map(|item| item.after);
+        after = after.max(self.forget_parts(ino));
         let of_dir: Vec<Name> = self
             .names
             .range((ino, Name::new())..)
@@ -300,6 +310,7 @@ impl Views {
         self.whole.clear();
         self.attrs.clear();
         self.names.clear();
+        self.parts.clear();
         self.order.clear();
         self.not_before = last;
         self.generation += 1;
@@ -345,6 +356,9 @@ impl Views {
                         self.whole.remove(&dir);
                     }
                     gone.map(|item| item.after)
+                }
+                Some(What::Part(dir, cells)) => {
+                    self.parts.remove(&(dir, cells)).map(|item| item.after)
                 }
                 None => None,
             };

@@ -76,6 +76,7 @@ fn grant(term: u64, number: u64, mode: u16) -> request::Views {
         seen: None,
     };
     request::Views {
+        parts: Vec::new(),
         serial: LeaseSerial { term, number },
         names: vec![name],
         attrs: vec![attr(mode)],
@@ -284,13 +285,13 @@ fn whatever_ends_a_view_makes_the_kernel_drop_what_it_keeps() {
     for end in ends {
         let mut views = Views::default();
         views.granted(&route(1, at(0)), grant(4, 1, 7), at(1));
-        assert_eq!(views.keep(&attr(8), at(1)), Duration::ZERO, "no view");
-        assert_eq!(views.keep(&attr(7), at(1)), ATTR_KEPT);
+        assert_eq!(views.keep(&attr(8), &[], at(1)), Duration::ZERO, "no view");
+        assert_eq!(views.keep(&attr(7), &[], at(1)), ATTR_KEPT);
         assert_eq!(views.outdated(), None);
         end(&mut views);
         assert_eq!(views.outdated(), Some(dir()));
         assert_eq!(views.outdated(), None, "once");
-        assert_eq!(views.keep(&attr(7), at(2)), Duration::ZERO);
+        assert_eq!(views.keep(&attr(7), &[], at(2)), Duration::ZERO);
     }
 }
 
@@ -300,7 +301,7 @@ fn a_view_that_ends_soon_is_not_kept() {
     let mut views = Views::default();
     views.granted(&route(1, at(0)), grant(4, 1, 7), at(1));
     assert_eq!(mode(&views, at(1900)), Some(7));
-    assert_eq!(views.keep(&attr(7), at(1900)), Duration::ZERO);
+    assert_eq!(views.keep(&attr(7), &[], at(1900)), Duration::ZERO);
 }
 
 /// What a mount sends, with the master's and the regions' part played by hand.
@@ -497,6 +498,7 @@ fn attributes_outlast_an_open_under_a_lease() {
             Answer::Meta(Ok(MetaReply::Inode { attr, grant }))
         };
         let views = request::Views {
+            parts: Vec::new(),
             names: vec![],
             attrs: vec![file.clone()],
             ..grant(4, 1, 7)

@@ -35,6 +35,7 @@ impl Group {
         };
         let members = self.members.iter().map(member).collect();
         LeaderReport {
+            weight: Default::default(),
             term: self.term,
             last_log: self.last_log,
             joint: false,
@@ -250,6 +251,8 @@ impl World {
                     let known = &self.groups[group];
                     let leader = (known.leader == Some(*replica)).then(|| known.report());
                     ReplicaReport {
+                        received_bytes: 0,
+                        split: None,
                         group: *group,
                         replica: *replica,
                         suspect: self.suspect.contains(replica),
@@ -279,6 +282,9 @@ impl World {
             leader.is_some_and(|leader| world.created.get(&leader) == Some(&(group, node)))
         };
         match directive {
+            Directive::Split { .. } | Directive::CreateUnborn { .. } => {
+                panic!("nothing grows here")
+            }
             Directive::CreateReplica { group, replica } => {
                 let placed = self.state.groups[&group].replicas.contains_key(&replica);
                 // A node refuses what the master no longer has placed: it asks when it starts the replica.

@@ -95,7 +95,33 @@ pub fn meta(regions: &[&dyn KvRead]) -> Result<Vec<String>, KvError> {
         .collect();
     let left = census.unfinished.iter();
     words.extend(left.map(|key| format!("a transaction left {key:?} behind")));
+    if regions.len() > 1 {
+        for state in regions {
+            words.extend(fragments(*state, &census)?);
+        }
+    }
     Ok(words)
+}
+
+/// A region keeps a fragment of each living directory of whose bucket it holds cells, and of no other; each counts the
+/// entries that are there (P4).
+fn fragments(state: &dyn KvRead, all: &Census) -> Result<Vec<String>, KvError> {
+    let places = super::descriptor(state)?.places;
+    let here = Census::at_rest(&[state])?;
+    let lives = |dir: &Ino| {
+        let inode = all.inodes.get(dir);
+        inode.is_some_and(|inode| inode.kind == FileKind::Directory && inode.nlink > 0)
+            && places.overlap(dir.bucket().places()).is_some()
+    };
+    let dirs: BTreeSet<&Ino> = all.inodes.keys().chain(here.counted.keys()).collect();
+    let wrong = dirs.into_iter().filter_map(|dir| {
+        let entries = lives(dir).then(|| here.entries.get(dir).copied().unwrap_or(0));
+        let counted = here.counted.get(dir).copied();
+        (counted != entries).then(|| {
+            format!("the fragment of {dir:?} in {places:?} counts {counted:?}, not {entries:?}")
+        })
+    });
+    Ok(wrong.collect())
 }
 
 impl Census {
@@ -206,6 +232,7 @@ impl Census {
             | Kind::Clock
             | Kind::CarriedOut
             | Kind::Fences
+            | Kind::LastSplit
             | Kind::Chunk
             | Kind::Tombstone => {}
         }
@@ -427,7 +454,11 @@ fn concerned(step: &Step) -> Vec<Ino> {
         Step::AddLink { ino } | Step::DropLink { ino } | Step::Moved { ino, .. } => {
             alloc::vec![*ino]
         }
-        Step::Subdirs { dir, .. } | Step::Kill { dir } | Step::DropDir { dir } => {
+        Step::Subdirs { dir, .. }
+        | Step::Kill { dir }
+        | Step::DropDir { dir }
+        | Step::SetAttr { dir, .. }
+        | Step::Inherit { dir, .. } => {
             alloc::vec![*dir]
         }
         Step::RenameLock { .. } => Vec::new(),

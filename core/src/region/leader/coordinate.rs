@@ -310,7 +310,7 @@ impl Leader {
         };
         running.decision = Some(decision);
         let header = running.header.clone();
-        let mut command = self.command(
+        let command = self.command(
             now,
             &header,
             CommandBody::Decide {
@@ -319,8 +319,6 @@ impl Leader {
                 failure,
             },
         );
-        // The decision is the coordinator's own: no split in between may undo it.
-        command.epoch = self.descriptor.epoch;
         self.propose(
             Job::Coordinate {
                 txn,
@@ -343,13 +341,6 @@ impl Leader {
             return Ok(());
         };
         let answer = match applied {
-            // Nothing was decided: the region has another epoch by now. The record is taken up anew, or is elsewhere.
-            Applied::Answer(
-                answer @ Answer::Refused(Refusal::Epoch { .. } | Refusal::NoRegion),
-            ) => {
-                self.end(txn, answer);
-                return Ok(());
-            }
             Applied::Answer(answer) => answer,
             Applied::Txn(TxnReply::Decided(earlier)) => {
                 running.decision = Some(earlier);

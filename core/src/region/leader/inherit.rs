@@ -14,12 +14,11 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::Leader;
-use super::leases::{Leases, was_refused};
+use super::leases::Leases;
 use crate::ids::{Fence, SessionId};
 use crate::limits::{ASSERTION_GRACE, LEASE_TERM, RAFT_ELECTION_MAX};
 use crate::place::Ino;
 use crate::planted;
-use crate::region::command::Applied;
 use crate::region::fences;
 use crate::region::inode;
 use crate::region::kv::{KvError, KvRead};
@@ -165,6 +164,7 @@ impl Leader {
             waits,
             taken,
             epoch: self.descriptor.epoch,
+            places: self.descriptor.places,
             recalled: self.views.recalled_from(session),
         }))
     }
@@ -185,7 +185,11 @@ impl Leader {
         if !in_time || !self.leases.before.contains(&session) {
             return Ok(());
         }
-        for hold in holds {
+        let places = self.descriptor.places;
+        for hold in holds
+            .iter()
+            .filter(|hold| places.contains(hold.ino.place()))
+        {
             let fence = inode::get(state, hold.ino)?.map(|inode| inode.fence);
             // Who never gave it back and finds the same fence is the last holder: nobody else was let in since.
             let last = hold.claim.lasts || fence == Some(hold.claim.fence);
@@ -205,16 +209,9 @@ impl Leader {
 
     /// The end of a session is written down. If it was not heard by this leader, the state says from here on what is in doubt
     /// for it.
-    pub(super) fn ended(
-        &mut self,
-        state: &dyn KvRead,
-        session: SessionId,
-        applied: &Applied,
-    ) -> Result<(), KvError> {
-        if !was_refused(applied) {
-            self.leases.before.remove(&session);
-            self.leases.sure_from = fences::sure_from(state)?;
-        }
+    pub(super) fn ended(&mut self, state: &dyn KvRead, session: SessionId) -> Result<(), KvError> {
+        self.leases.before.remove(&session);
+        self.leases.sure_from = fences::sure_from(state)?;
         Ok(())
     }
 

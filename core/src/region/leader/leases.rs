@@ -332,11 +332,9 @@ impl Leader {
         self.propose_change(now, job, change, alloc::vec![ino], &Aside::default());
     }
 
-    /// Those who waited look again: if the region got another epoch first, nobody was shut out yet.
-    pub(super) fn settled(&mut self, ino: Ino, applied: &Applied) {
-        if !was_refused(applied) {
-            self.leases.all_known(ino);
-        }
+    /// Those who waited look again.
+    pub(super) fn settled(&mut self, ino: Ino) {
+        self.leases.all_known(ino);
         for query in self.leases.settling.remove(&ino).unwrap_or_default() {
             self.read_index(Job::Query(query));
         }
@@ -531,15 +529,7 @@ impl Leader {
         }
     }
 
-    pub(super) fn taken_over(
-        &mut self,
-        now: Now,
-        (ino, dead): (Ino, SessionId),
-        applied: &Applied,
-    ) {
-        if was_refused(applied) {
-            return self.leases.takeover_failed(now.mono, ino, dead);
-        }
+    pub(super) fn taken_over(&mut self, now: Now, ino: Ino, dead: SessionId) {
         self.leases.taking_over.remove(&(ino, dead));
         self.leases.abandoned.remove(&(ino, dead));
         self.gave_back(now, ino, dead, None);
@@ -566,15 +556,6 @@ impl Leader {
         self.expire_views(now);
         self.take_over_the_dead(now);
     }
-}
-
-/// Whether an entry came to nothing, because the region got another epoch before it (P5).
-pub(super) fn was_refused(applied: &Applied) -> bool {
-    let refused = matches!(
-        applied,
-        Applied::Answer(Answer::Refused(Refusal::Epoch { .. }))
-    );
-    refused && !planted!("refused_takeover_counts")
 }
 
 /// What the query's session holds of what it asks for, by the grant of an earlier leader.

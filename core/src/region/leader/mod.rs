@@ -41,6 +41,7 @@ use crate::region::command::{Applied, Command, CommandBody, Descriptor};
 use crate::region::fences;
 use crate::region::key::{self, Kind};
 use crate::region::kv::{KvError, KvRead};
+use crate::region::split::{self, Split};
 use crate::request::{
     Answer, Assertion, DataQuery, Leadership, Refusal, Request, RequestBody, SlotUse,
 };
@@ -55,7 +56,7 @@ use transaction::{Stage, Txn};
 pub struct Config {
     /// Its region.
     pub group: GroupId,
-    /// The term it leads in: higher than that of any leader before it.
+    /// The term it leads in: higher than that of any leader of its group and epoch before it.
     pub term: u64,
     /// For so long before it began no earlier leader was confirmed by a majority; zero when that is not known.
     pub vacancy: Duration,
@@ -107,7 +108,7 @@ enum Job {
 #[derive(Debug)]
 pub struct Leader {
     config: Config,
-    /// What the region holds and under which epoch, as far as applied here.
+    /// What the region holds and under which epoch: a leader does not outlive that.
     descriptor: Descriptor,
     random: u64,
     next_token: u64,
@@ -135,6 +136,8 @@ impl Leader {
     /// When the state can't be read.
     pub fn new(config: Config, seed: u64, now: Now, state: &dyn KvRead) -> Result<Self, KvError> {
         let descriptor = read_descriptor(state)?;
+        let term = Leadership::before(descriptor.epoch).saturating_add(config.term);
+        let config = Config { term, ..config };
         let mut leader = Self {
             config,
             descriptor,
@@ -274,14 +277,8 @@ impl Leader {
             return Ok(());
         }
         if header.epoch != current && !planted!("epoch_unchecked") {
-            let places = self.descriptor.places;
-            self.refuse(
-                asker,
-                Refusal::Epoch {
-                    epoch: current,
-                    places,
-                },
-            );
+            let refusal = self.other_epoch(state, header)?;
+            self.refuse(asker, refusal);
             return Ok(());
         }
         if self.ending.contains(&header.session) {
@@ -324,6 +321,21 @@ impl Leader {
             }
         }
         Ok(())
+    }
+
+    /// What is said to who names another epoch. A mount that is one split behind needs no master to mend its map.
+    fn other_epoch(
+        &self,
+        state: &dyn KvRead,
+        header: &crate::request::Header,
+    ) -> Result<Refusal, KvError> {
+        let Descriptor { epoch, places, .. } = self.descriptor;
+        let mends =
+            |split: &Split| split.epoch == header.epoch && header.session != SessionId::CLUSTER;
+        Ok(match split::last(state)?.filter(mends) {
+            Some(split) => Refusal::Split(split.into()),
+            None => Refusal::Epoch { epoch, places },
+        })
     }
 
     /// The master says that a session is over. Its mount may not have heard, and uses what it has here until its term is
@@ -378,7 +390,6 @@ impl Leader {
         token: Token,
         applied: Applied,
     ) -> Result<(), KvError> {
-        self.descriptor = read_descriptor(state)?;
         self.views.applied(token);
         self.job_applied(now, state, token, applied)?;
         self.locks_may_be_back(now, state)
@@ -404,14 +415,14 @@ impl Leader {
                 Ok(())
             }
             Some(Job::Takeover { ino, dead }) => {
-                self.taken_over(now, (ino, dead), &applied);
+                self.taken_over(now, ino, dead);
                 Ok(())
             }
             Some(Job::Settle { ino }) => {
-                self.settled(ino, &applied);
+                self.settled(ino);
                 Ok(())
             }
-            Some(Job::End { session }) => self.ended(state, session, &applied),
+            Some(Job::End { session }) => self.ended(state, session),
             Some(Job::Unawaited) | None => Ok(()),
             Some(
                 job @ (Job::Query(_)

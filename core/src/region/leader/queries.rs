@@ -71,11 +71,6 @@ impl Leader {
             self.refuse(query.asker, Refusal::SessionEnded);
             return Ok(());
         }
-        if query.request.header.epoch != self.descriptor.epoch {
-            let (epoch, places) = (self.descriptor.epoch, self.descriptor.places);
-            self.refuse(query.asker, Refusal::Epoch { epoch, places });
-            return Ok(());
-        }
         match query.request.body.clone() {
             RequestBody::MetaQuery(asked) => self.run_meta(now, state, query, &asked),
             RequestBody::DataQuery(asked) => self.run_data(now, state, query, &asked),
@@ -283,6 +278,7 @@ fn wanted_lease(asked: &MetaQuery, reply: &MetaReply) -> Option<(Ino, LeaseKind,
         | MetaQuery::ListXattr { .. }
         | MetaQuery::TestLock { .. }
         | MetaQuery::Named { .. }
+        | MetaQuery::Part { .. }
         | MetaQuery::Audit { .. } => None,
     }
 }
@@ -305,6 +301,7 @@ fn shown(reply: &MetaReply) -> impl Iterator<Item = &Attr> + '_ {
         | MetaReply::LocksGiven { .. }
         | MetaReply::LocksAreYours { .. }
         | MetaReply::Named(_)
+        | MetaReply::Part(_)
         | MetaReply::Records(_) => (None, &[]),
     };
     one.into_iter()

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use super::Leader;
 use super::port::Asker;
 use super::views::Party;
-use crate::attr::{Attr, FileKind, Name};
+use crate::attr::{Attr, DirPart, FileKind, Name};
 use crate::error::FsError;
 use crate::ids::SessionId;
 use crate::limits::LEASE_TERM;
@@ -21,6 +21,14 @@ use crate::request::{Answer, Header, MetaOp, MetaQuery, MetaReply, NameView, See
 use crate::time::Now;
 use crate::vfs::DirEntry;
 
+/// What may become views.
+#[derive(Default)]
+struct Found {
+    names: Vec<NameView>,
+    attrs: Vec<Attr>,
+    parts: Vec<DirPart>,
+}
+
 impl Leader {
     /// The views that a query's reply gives.
     pub(super) fn views_of(
@@ -30,7 +38,12 @@ impl Leader {
         asked: &MetaQuery,
         reply: &MetaReply,
     ) -> Option<Views> {
-        let (mut names, mut attrs) = (Vec::new(), Vec::new());
+        let mut found = Found::default();
+        let Found {
+            names,
+            attrs,
+            parts,
+        } = &mut found;
         if let MetaQuery::Lookup { dir, name, .. } = asked {
             let (dir, name, seen) = (*dir, name.clone(), seen_in(reply));
             names.push(NameView { dir, name, seen });
@@ -41,9 +54,10 @@ impl Leader {
                 names.extend(entries.iter().map(|entry| listed(*dir, entry)));
                 attrs.extend(entries.iter().filter_map(|entry| entry.attr.clone()));
             }
+            (_, MetaReply::Part(part)) => parts.push(*part),
             (_, _) => {}
         }
-        self.grant_views(now, header, names, attrs)
+        self.grant_views(now, header, found)
     }
 
     /// The view that there is no such name.
@@ -60,9 +74,9 @@ impl Leader {
         else {
             return Ok(None);
         };
-        let mut found = (Vec::new(), Vec::new());
+        let mut found = Found::default();
         self.look(state, header.session, (*dir, *salt, name), &mut found)?;
-        Ok(self.grant_views(now, header, found.0, found.1))
+        Ok(self.grant_views(now, header, found))
     }
 
     /// The views of what an operation has changed, as it is now: its maker used none of them meanwhile.
@@ -76,21 +90,28 @@ impl Leader {
         if header.aside.generation == 0 {
             return Ok(None);
         }
-        let mut found = (Vec::new(), Vec::new());
+        let mut found = Found::default();
         for name in names_of(op) {
             self.look(state, header.session, name, &mut found)?;
+            let dir = name.0;
+            if !self.descriptor.places.covers(dir.bucket().places())
+                && let Ok(MetaReply::Part(part)) =
+                    query::meta(state, &MetaQuery::Part { dir }, &[], header.session)?
+            {
+                found.parts.push(part);
+            }
         }
         for ino in inos_of(op) {
-            let known = found.1.iter().any(|attr: &Attr| attr.ino == ino);
+            let known = found.attrs.iter().any(|attr: &Attr| attr.ino == ino);
             let query = MetaQuery::GetAttr { ino };
             if !known
                 && let Ok(MetaReply::Inode { attr, .. }) =
                     query::meta(state, &query, &[], header.session)?
             {
-                found.1.push(attr);
+                found.attrs.push(attr);
             }
         }
-        Ok(self.grant_views(now, header, found.0, found.1))
+        Ok(self.grant_views(now, header, found))
     }
 
     /// Looks at a name that is kept here: adds what is there, if no intent is in the way.
@@ -99,7 +120,7 @@ impl Leader {
         state: &dyn KvRead,
         session: SessionId,
         (dir, salt, name): (Ino, Salt, &Name),
-        found: &mut (Vec<NameView>, Vec<Attr>),
+        found: &mut Found,
     ) -> Result<(), KvError> {
         let place = NameHash::of(salt, name).place(dir);
         if !self.descriptor.places.contains(place) || !query::is_directory_here(state, dir)? {
@@ -114,7 +135,7 @@ impl Leader {
         let seen = match query::meta(state, &query, &[], session)? {
             Ok(reply) => {
                 if let MetaReply::Inode { attr, .. } = &reply {
-                    found.1.push(attr.clone());
+                    found.attrs.push(attr.clone());
                 }
                 seen_in(&reply)
             }
@@ -122,18 +143,17 @@ impl Leader {
             Err(_) => return Ok(()),
         };
         let name = name.clone();
-        found.0.push(NameView { dir, name, seen });
+        found.names.push(NameView { dir, name, seen });
         Ok(())
     }
 
     /// Grants what may be granted. Only who is among those that the next leader waits for gets views.
-    fn grant_views(
-        &mut self,
-        now: Now,
-        header: &Header,
-        mut names: Vec<NameView>,
-        mut attrs: Vec<Attr>,
-    ) -> Option<Views> {
+    fn grant_views(&mut self, now: Now, header: &Header, found: Found) -> Option<Views> {
+        let Found {
+            mut names,
+            mut attrs,
+            mut parts,
+        } = found;
         let (session, aside) = (header.session, &header.aside);
         if session == SessionId::CLUSTER || aside.generation == 0 {
             return None;
@@ -147,10 +167,12 @@ impl Leader {
         attrs.retain(|attr| {
             attr.nlink > 0 && self.views.may_show(attr.ino, to) && self.is_steady(attr, session)
         });
-        if names.is_empty() && attrs.is_empty() {
+        parts.retain(|part| self.views.may_show(part.dir, to));
+        if names.is_empty() && attrs.is_empty() && parts.is_empty() {
             return None;
         }
         let dirs = names.iter().map(|name| name.dir);
+        let dirs = dirs.chain(parts.iter().map(|part| part.dir));
         for ino in dirs.chain(attrs.iter().map(|attr| attr.ino)) {
             self.views.show(ino, to);
         }
@@ -161,6 +183,7 @@ impl Leader {
             serial,
             names,
             attrs,
+            parts,
         })
     }
 
@@ -203,6 +226,7 @@ fn seen_in(reply: &MetaReply) -> Option<Seen> {
         | MetaReply::LocksGiven { .. }
         | MetaReply::LocksAreYours { .. }
         | MetaReply::Named(_)
+        | MetaReply::Part(_)
         | MetaReply::Records(_) => None,
     }
 }

@@ -596,67 +596,6 @@ fn only_the_leadership_that_has_answered_reads_without_a_round() {
     }
 }
 
-/// What a leader orders after this input, applied when the region has this epoch, and the file's fence then.
-fn ordered_in(
-    epoch: Epoch,
-    (leader, state): (&mut Leader, &mut MemKv),
-    (at, input): (u64, Input),
-    file: Ino,
-) -> Option<Fence> {
-    let mut take = |state: &MemKv, input| {
-        leader.handle_input(now(at), state, input).expect("memory");
-        core::iter::from_fn(|| leader.poll_output()).collect::<Vec<_>>()
-    };
-    let wants = take(state, input);
-    let ordered = wants.into_iter().find_map(|want| {
-        if let Output::Propose { token, command, .. } = want {
-            Some((token, command))
-        } else {
-            None
-        }
-    });
-    let (token, command) = ordered?;
-    let mut descriptor = crate::region::descriptor(state).expect("founded");
-    descriptor.epoch = epoch;
-    crate::region::found(state, &descriptor, None).expect("memory");
-    let applied = crate::region::apply(state, &command, &Bytes::new()).expect("memory");
-    take(state, Input::Applied { token, applied });
-    let inode = inode::get(state, file).expect("memory");
-    inode.map(|inode| inode.fence)
-}
-
-/// P5, P8: a region that got another epoch refuses what was ordered before, takeovers too: then the holder has not been shut
-/// out, and what it wrote may still come. Regrown seed 3260.
-#[test]
-fn a_takeover_that_another_epoch_refused_is_none() {
-    for abandoned in [false, true] {
-        let (mut state, file) = with_file();
-        let mut leader = lead(&state);
-        let open = |session| open_by(SessionId(session), file, LeaseKind::Exclusive);
-        let wants = driven(&mut leader, &mut state, 0, open(5));
-        let (at, input) = if abandoned {
-            let serial = wants
-                .iter()
-                .find_map(granted_serial)
-                .expect("nobody has it");
-            let done = LeaseDone::Abandoned(file, serial);
-            (1, by(SessionId(5), RequestBody::LeaseDone(done)))
-        } else {
-            driven(&mut leader, &mut state, 1, open(6));
-            for at in [500, 1000, 1500, 1990] {
-                driven(&mut leader, &mut state, at, open(7));
-            }
-            (2000, Input::Tick)
-        };
-        let mut fence =
-            |epoch, at, input| ordered_in(epoch, (&mut leader, &mut state), (at, input), file);
-        assert_eq!(fence(Epoch(2), at, input), Some(Fence(0)), "it was refused");
-        assert_eq!(fence(Epoch(2), at + 100, Input::Tick), None, "not at once");
-        let again = fence(Epoch(2), at + 200, Input::Tick);
-        assert_eq!(again, Some(Fence(1)), "abandoned: {abandoned}");
-    }
-}
-
 /// P8: who has not asserted to this leader is let in again like anybody, and then the leader knows all there is to know of
 /// what it holds: nobody who looks at the file has it shut out.
 #[test]

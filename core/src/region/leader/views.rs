@@ -115,10 +115,16 @@ impl ViewTable {
             .get(&ino)
             .is_some_and(|bars| !bars.values().all(own));
         let granted = self.granted.get(&to.session).copied().unwrap_or_default();
+        // One that it has already takes no more room: who fills a directory goes on seeing it.
+        let has = || {
+            self.young
+                .get(&ino)
+                .is_some_and(|holders| holders.contains_key(&to.session))
+        };
         to.aside.generation > 0
             && (!barred || planted!("view_granted_while_barred"))
             && !self.recalls.contains_key(&(ino, to.session))
-            && granted < VIEWS_PER_SESSION
+            && (granted < VIEWS_PER_SESSION || has())
     }
 
     /// A new grant's serial.

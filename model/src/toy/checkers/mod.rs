@@ -5,6 +5,7 @@
 mod chunks;
 mod orphans;
 mod replicas;
+mod sizes;
 mod tree;
 
 use polyfs_core::region::kv::KvRead;
@@ -22,7 +23,7 @@ impl World {
     pub fn audit(&self) -> Vec<String> {
         let found = [tree::check, chunks::check, orphans::check]
             .map(|check| check(self).expect("memory does not fail"));
-        [replicas::check(self), found.concat()].concat()
+        [replicas::check(self), sizes::check(self), found.concat()].concat()
     }
 
     /// One replica of each region.

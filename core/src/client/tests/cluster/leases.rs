@@ -19,11 +19,12 @@ impl Cluster {
         let leads = |line: &RegionLine| Renewed {
             by: Leadership {
                 group: line.group,
-                term: 1,
+                term: Leadership::before(line.epoch) + 1,
             },
             waits: false,
             taken: Vec::new(),
             epoch: line.epoch,
+            places: line.places,
             recalled: Vec::new(),
         };
         self.lines.iter().map(leads).collect()

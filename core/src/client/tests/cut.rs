@@ -1,0 +1,186 @@
+//! Splits, and a directory that they cut, as a mount meets them.
+
+use alloc::format;
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+use super::real::{ROOT, Real};
+use crate::attr::{Attr, FileKind, MODE_SGID, NewInode, SetAttr, SetTime};
+use crate::limits::{ATTR_KEPT, LEASE_RENEWAL};
+use crate::place::Cookie;
+use crate::request::{MetaOp, MetaQuery, RequestBody};
+use crate::time::Timestamp;
+use crate::vfs::{Call, Handle, OpenFlags, Reply};
+
+fn creating(number: u32) -> Call {
+    let new = NewInode {
+        kind: FileKind::Regular,
+        mode: 0o644,
+        uid: 0,
+        gid: 0,
+        rdev: 0,
+        target: Bytes::new(),
+    };
+    let flags = OpenFlags {
+        write: true,
+        exclusive: true,
+        ..OpenFlags::default()
+    };
+    Call::Create {
+        dir: ROOT,
+        name: format!("f{number}").into_bytes(),
+        new,
+        flags,
+    }
+}
+
+fn create(real: &mut Real, number: u32) -> Attr {
+    attr(real, creating(number))
+}
+
+fn attr(real: &mut Real, call: Call) -> Attr {
+    match real.call(call) {
+        Ok(Reply::Attr(attr) | Reply::Created(attr, _)) => attr,
+        other => panic!("no attributes: {other:?}"),
+    }
+}
+
+fn stat(real: &mut Real) -> Attr {
+    attr(real, Call::GetAttr { ino: ROOT })
+}
+
+fn set(real: &mut Real, set: SetAttr) -> Attr {
+    attr(
+        real,
+        Call::SetAttr {
+            ino: ROOT,
+            set,
+            size: None,
+            handle: None,
+        },
+    )
+}
+
+/// The root has 20 files, and is cut in three.
+fn cut() -> Real {
+    let mut real = Real::new();
+    for number in 0..20 {
+        create(&mut real, number);
+    }
+    real.split(1, &[80, 160]);
+    create(&mut real, 20);
+    real
+}
+
+#[test]
+fn a_directory_is_shown_over_all_its_parts_though_the_master_knows_of_none() {
+    let mut real = cut();
+    for number in 21..40 {
+        if number == 30 {
+            // Of that split the mount learns while it gathers.
+            real.split(3, &[200]);
+            real.pass(LEASE_RENEWAL);
+            assert_eq!(stat(&mut real).size, 30);
+        }
+        let made = create(&mut real, number);
+        let dir = stat(&mut real);
+        assert_eq!(
+            (dir.size, dir.mtime, dir.ctime),
+            (u64::from(number) + 1, made.btime, made.btime)
+        );
+    }
+    let list = Call::ReadDir {
+        ino: ROOT,
+        handle: Handle(0),
+        cookie: Cookie::DOT_DOT,
+        limit: 99,
+        plus: true,
+    };
+    let Ok(Reply::Entries(entries)) = real.call(list) else {
+        panic!("it can be listed");
+    };
+    assert_eq!(entries.len(), 40);
+    assert!(entries.is_sorted_by_key(|entry| entry.cookie));
+}
+
+/// The kernel asks for a directory's attributes after each create.
+#[test]
+fn a_create_and_a_stat_of_its_directory_are_one_round_trip() {
+    let mut real = cut();
+    stat(&mut real);
+    for number in 21..60 {
+        real.asked.clear();
+        create(&mut real, number);
+        let dir = stat(&mut real);
+        assert!(
+            matches!(real.asked[..], [RequestBody::MetaOp(MetaOp::Make { .. })]),
+            "{:?}",
+            real.asked
+        );
+        assert_eq!(dir.size, u64::from(number) + 1);
+        assert_eq!(real.client.keep_attr(real.now, &dir), ATTR_KEPT);
+    }
+}
+
+#[test]
+fn what_is_set_holds_in_every_part() {
+    let mut real = cut();
+    let (mode, gid) = (Some(0o755 | MODE_SGID), Some(9));
+    let dir = set(
+        &mut real,
+        SetAttr {
+            mode,
+            gid,
+            ..SetAttr::default()
+        },
+    );
+    assert_eq!((dir.gid, dir.size), (9, 21));
+    for (number, seconds) in (21..41).zip([5, 5000].into_iter().cycle()) {
+        let time = Timestamp { seconds, nanos: 0 };
+        let mtime = Some(SetTime::To(time));
+        assert_eq!(
+            set(
+                &mut real,
+                SetAttr {
+                    mtime,
+                    ..SetAttr::default()
+                }
+            )
+            .mtime,
+            time
+        );
+        assert_eq!(stat(&mut real).mtime, time);
+        let made = create(&mut real, number);
+        assert_eq!((made.gid, stat(&mut real).mtime), (9, made.btime));
+    }
+}
+
+/// P8: the new leaders are told all that this mount holds: what comes later would be held behind their backs.
+#[test]
+fn a_lease_lives_through_a_split_and_a_grant_on_its_way_is_asked_for_anew() {
+    let mut real = Real::new();
+    let ino = create(&mut real, 0).ino;
+    let flags = OpenFlags {
+        read: true,
+        ..OpenFlags::default()
+    };
+    real.held_back = Some(Vec::new());
+    let late = real.start(creating(1));
+    let answers = real.held_back.take().unwrap();
+    real.split(1, &[1]);
+    real.pass(LEASE_RENEWAL);
+    let Some(Ok(Reply::Created(..))) = real.outcome(late) else {
+        panic!("it is asked anew at once, and answered from its slot");
+    };
+    for answer in answers {
+        real.input(answer);
+    }
+    // What had come before is the new region's to confirm.
+    real.asked.clear();
+    for _ in 0..8 {
+        real.pass(LEASE_RENEWAL);
+    }
+    real.call(Call::Open { ino, flags }).unwrap();
+    let opens = |body: &RequestBody| matches!(body, RequestBody::MetaQuery(MetaQuery::Open { ino: it, .. }) if *it == ino);
+    assert!(!real.asked.iter().any(opens), "{:?}", real.asked);
+}

@@ -1,0 +1,357 @@
+//! One mount and the real leaders of meta regions on one node. Messages take no time, and no time passes unless it is said;
+//! the master never hears of a split.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use core::time::Duration;
+
+use crate::client::port::{
+    self, CallId, MasterReply, MasterRequest, MessageId, RegionLine, ReplicaPlace,
+};
+use crate::client::{Client, ClientConfig};
+use crate::ids::{Epoch, GroupId, NodeId, Renewal, ReplicaId, SessionId, VolumeId};
+use crate::place::{Bucket, Ino, Place, Places, Salt};
+use crate::region::command::Descriptor;
+use crate::region::leader::port::{Asker, Input, Output, Token};
+use crate::region::leader::{Config, Leader};
+use crate::region::mem::MemKv;
+use crate::region::split::{self, Birth, Seat, Split};
+use crate::region::{self, Root};
+use crate::request::{Answer, Aside, Header, Renewed, Request, RequestBody, Space};
+use crate::time::{Instant, Now, Timestamp};
+use crate::txn::TxnRequest;
+use crate::vfs::{Call, Outcome};
+
+pub(super) const ROOT: Ino = Ino::new(Place::new(Bucket(1), 0), 1);
+const NODE: NodeId = NodeId(1);
+/// Another region; the mount's questions go by their messages' numbers.
+const PEER: Asker = Asker(u64::MAX);
+
+pub(super) struct Real {
+    pub client: Client,
+    pub now: Now,
+    /// What the mount has asked of regions.
+    pub asked: Vec<RequestBody>,
+    /// While there is one, answers wait here.
+    pub held_back: Option<Vec<port::Input>>,
+    regions: BTreeMap<GroupId, (MemKv, Leader)>,
+    inbox: VecDeque<port::Input>,
+    outcomes: BTreeMap<CallId, Outcome>,
+    calls: u64,
+    /// What leaders have said to a frame, and to each other.
+    renewed: Vec<Renewed>,
+    replies: Vec<Answer>,
+    /// Who waits for how many of those.
+    asking: Option<((GroupId, Token), usize)>,
+}
+
+fn lead(group: GroupId, now: Now, state: MemKv) -> (MemKv, Leader) {
+    let config = Config {
+        group,
+        term: 1,
+        vacancy: Duration::ZERO,
+        requests_max: 99,
+    };
+    let leader = Leader::new(config, 1, now, &state).unwrap();
+    (state, leader)
+}
+
+fn master(request: &MasterRequest) -> MasterReply {
+    let (session, renewal) = (SessionId(1), Renewal(1));
+    let line = RegionLine {
+        group: GroupId(1),
+        space: Space::Meta,
+        places: Places::ALL,
+        epoch: Epoch(1),
+        replicas: vec![ReplicaPlace {
+            replica: ReplicaId(1),
+            node: NODE,
+        }],
+        leader: Some(NODE),
+    };
+    match request {
+        MasterRequest::OpenSession { .. } => MasterReply::Opened {
+            session,
+            renewal,
+            root: ROOT,
+        },
+        MasterRequest::Map => MasterReply::Map {
+            version: 1,
+            lines: vec![line],
+        },
+        _ => MasterReply::Renewed {
+            renewal,
+            map: 1,
+            low_on_space: false,
+        },
+    }
+}
+
+impl Real {
+    pub(super) fn new() -> Self {
+        let now = Now {
+            mono: Instant(1),
+            wall: Timestamp {
+                seconds: 1000,
+                nanos: 0,
+            },
+        };
+        let descriptor = Descriptor {
+            space: Space::Meta,
+            places: Places::ALL,
+            epoch: Epoch(1),
+        };
+        let root = Root {
+            ino: ROOT,
+            salt: Salt(7),
+            mode: 0o755,
+            uid: 0,
+            gid: 0,
+            volume: VolumeId(1),
+            time: now.wall,
+        };
+        let mut state = MemKv::default();
+        region::found(&mut state, &descriptor, Some(&root)).unwrap();
+        let config = ClientConfig {
+            volume: "v".into(),
+            read_only: false,
+            write_back_bytes_max: 1 << 20,
+        };
+        let mut real = Self {
+            client: Client::new(config, 1, now),
+            now,
+            asked: Vec::new(),
+            held_back: None,
+            regions: BTreeMap::from([(GroupId(1), lead(GroupId(1), now, state))]),
+            inbox: VecDeque::new(),
+            outcomes: BTreeMap::new(),
+            calls: 0,
+            renewed: Vec::new(),
+            replies: Vec::new(),
+            asking: None,
+        };
+        real.input(port::Input::Tick);
+        real
+    }
+
+    /// Splits a region at these cells of the root's bucket; the new ones get the next numbers.
+    pub(super) fn split(&mut self, group: u64, cells: &[u8]) {
+        let numbers = self.regions.len() as u64 + 1..;
+        let (mut state, leader) = self.regions.remove(&GroupId(group)).unwrap();
+        let cut = |(cell, number): (&u8, u64)| {
+            let seats = vec![Seat {
+                old: ReplicaId(group),
+                new: ReplicaId(number),
+                node: NODE,
+            }];
+            (
+                Place::new(ROOT.bucket(), *cell),
+                Birth {
+                    group: GroupId(number),
+                    seats,
+                },
+            )
+        };
+        let split = Split {
+            epoch: region::descriptor(&state).unwrap().epoch,
+            cuts: cells.iter().zip(numbers).map(cut).collect(),
+        };
+        for born in split::apply(&mut state, &split).unwrap().unwrap().born {
+            let group = born.birth.group;
+            self.regions
+                .insert(group, lead(group, self.now, state.give_birth(&born)));
+        }
+        assert!(leader.is_outlived(&state).unwrap());
+        self.regions
+            .insert(GroupId(group), lead(GroupId(group), self.now, state));
+    }
+
+    /// Makes a call, and all that follows at once.
+    pub(super) fn start(&mut self, call: Call) -> CallId {
+        self.calls += 1;
+        let id = CallId(self.calls);
+        self.input(port::Input::Call { id, call });
+        id
+    }
+
+    pub(super) fn outcome(&mut self, id: CallId) -> Option<Outcome> {
+        self.outcomes.remove(&id)
+    }
+
+    /// A call that waits for no timer.
+    pub(super) fn call(&mut self, call: Call) -> Outcome {
+        self.now.wall = self.now.wall + Duration::from_millis(1);
+        let id = self.start(call);
+        self.outcome(id).expect("it waits for nothing")
+    }
+
+    pub(super) fn pass(&mut self, span: Duration) {
+        self.now.mono = self.now.mono + span;
+        self.input(port::Input::Tick);
+    }
+
+    pub(super) fn input(&mut self, input: port::Input) {
+        self.inbox.push_back(input);
+        while let Some(input) = self.inbox.pop_front() {
+            self.client.handle_input(self.now, input);
+            while let Some(output) = self.client.poll_output() {
+                self.carry(output);
+            }
+        }
+    }
+
+    fn carry(&mut self, output: port::Output) {
+        match output {
+            port::Output::Reply { id, outcome } => drop(self.outcomes.insert(id, outcome)),
+            port::Output::SendMaster { message, request } => {
+                let reply = master(&request);
+                self.inbox
+                    .push_back(port::Input::MasterAnswer { message, reply });
+            }
+            port::Output::Send {
+                message,
+                request,
+                payload,
+                ..
+            } => {
+                self.asked.push(request.body.clone());
+                let (group, asker) = (request.header.group, Asker(message.0));
+                self.give(
+                    group,
+                    Input::Request {
+                        asker,
+                        request,
+                        payload,
+                    },
+                );
+            }
+            port::Output::RenewLeases {
+                message,
+                node,
+                session,
+                renewal,
+                assertions,
+            } => {
+                for group in self.regions.keys().copied().collect::<Vec<_>>() {
+                    let assertion = assertions.iter().find(|it| it.to.group == group).cloned();
+                    self.give(
+                        group,
+                        Input::Renew {
+                            asker: PEER,
+                            session,
+                            renewal,
+                            assertion,
+                        },
+                    );
+                }
+                let by = core::mem::take(&mut self.renewed);
+                self.inbox
+                    .push_back(port::Input::LeasesRenewed { message, node, by });
+            }
+            _ => {}
+        }
+    }
+
+    fn give(&mut self, group: GroupId, input: Input) {
+        let (state, leader) = self.regions.get_mut(&group).unwrap();
+        leader.handle_input(self.now, state, input).unwrap();
+        while let Some(output) = self.regions.get_mut(&group).unwrap().1.poll_output() {
+            match output {
+                Output::Propose {
+                    token,
+                    command,
+                    payload,
+                } => {
+                    let (state, _) = self.regions.get_mut(&group).unwrap();
+                    let applied = region::apply(state, &command, &payload).unwrap();
+                    self.give(group, Input::Applied { token, applied });
+                }
+                Output::ReadIndex { token } => self.give(group, Input::ReadReady { token }),
+                Output::Answer {
+                    asker: PEER,
+                    answer,
+                    ..
+                } => self.replies.push(answer),
+                Output::Answer {
+                    asker,
+                    answer,
+                    payload,
+                } => {
+                    let message = MessageId(asker.0);
+                    let input = port::Input::Answer {
+                        message,
+                        answer,
+                        payload,
+                    };
+                    match &mut self.held_back {
+                        Some(held_back) => held_back.push(input),
+                        None => self.inbox.push_back(input),
+                    }
+                }
+                Output::Renewed { renewed, .. } => self.renewed.extend(renewed),
+                Output::Recall { recall, .. } => self
+                    .inbox
+                    .push_back(port::Input::Recall { node: NODE, recall }),
+                Output::AskTxn {
+                    token,
+                    places,
+                    request,
+                } => self.ask_txn((group, token), places, &request),
+                other => panic!("nothing here needs {other:?}"),
+            }
+            self.answer_txn();
+        }
+    }
+
+    fn ask_txn(&mut self, by: (GroupId, Token), places: Places, request: &TxnRequest) {
+        let described = |(group, (state, _)): (&GroupId, &(MemKv, Leader))| {
+            (*group, region::descriptor(state).unwrap())
+        };
+        let mut asked: Vec<_> = self.regions.iter().map(described).collect();
+        asked.retain(|(_, region)| region.places.overlap(places).is_some());
+        assert!(
+            self.asking.replace((by, asked.len())).is_none(),
+            "one at a time"
+        );
+        for (group, Descriptor { epoch, .. }) in asked {
+            let header = Header {
+                group,
+                epoch,
+                session: SessionId::CLUSTER,
+                renewal: Renewal(0),
+                slot: None,
+                seen: Timestamp::default(),
+                aside: Aside::default(),
+            };
+            let request = Request {
+                header,
+                body: RequestBody::Txn(request.clone()),
+            };
+            self.give(
+                group,
+                Input::Request {
+                    asker: PEER,
+                    request,
+                    payload: Bytes::new(),
+                },
+            );
+        }
+    }
+
+    /// Tells a coordinator what its participants say, once all have.
+    fn answer_txn(&mut self) {
+        let count = self.replies.len();
+        let Some(((group, token), _)) = self.asking.take_if(|(_, asked)| *asked == count) else {
+            return;
+        };
+        let mut replies = core::mem::take(&mut self.replies);
+        replies.dedup();
+        let [Answer::Txn(reply)] = &replies[..] else {
+            panic!("participants differ: {replies:?}");
+        };
+        let answer = Some(reply.clone());
+        self.give(group, Input::TxnAnswer { token, answer });
+    }
+}
