@@ -243,8 +243,7 @@ impl World {
                 places,
                 request,
             } => {
-                let open = vec![(places, RequestBody::Txn(request))];
-                self.ask(From { token, ..from }, Wants::Txn, Space::Meta, open);
+                self.ask_all(From { token, ..from }, places, &RequestBody::Txn(request));
             }
             Output::AskQuery {
                 token,
@@ -541,6 +540,21 @@ impl World {
         self.router_send(question);
     }
 
+    /// Asks all meta regions that hold some of these places, side by side.
+    fn ask_all(&mut self, from: From, places: Places, body: &RequestBody) {
+        let meta = self.lines.iter().filter(|line| line.space == Space::Meta);
+        let shares = meta.filter_map(|line| line.places.overlap(places));
+        let ask = |share| {
+            self.router
+                .ask(from, Wants::Txn, Space::Meta, vec![(share, body.clone())])
+        };
+        let shares: Vec<u64> = shares.map(ask).collect();
+        self.router.join(&shares);
+        for share in shares {
+            self.router_send(share);
+        }
+    }
+
     fn router_send(&mut self, id: u64) {
         let Some(question) = self.router.questions.get_mut(&id) else {
             return;
@@ -639,7 +653,7 @@ impl World {
     }
 
     fn router_done(&mut self, id: u64) {
-        let Some(question) = self.router.questions.remove(&id) else {
+        let Some(question) = self.router.end(id) else {
             return;
         };
         let From {

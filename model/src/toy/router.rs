@@ -50,6 +50,8 @@ pub(super) struct Question {
     pub(super) tries: u32,
     /// How often it was asked again at once, because its region had been split.
     pub(super) redirects: u32,
+    /// Of which it is one region's share, if several are asked side by side.
+    pub(super) fan: Option<u64>,
 }
 
 /// All questions.
@@ -57,6 +59,8 @@ pub(super) struct Question {
 pub(super) struct Router {
     next: u64,
     pub(super) questions: BTreeMap<u64, Question>,
+    /// Of questions to several regions at once: how many shares are open, and the answers so far; none after one has failed.
+    fans: BTreeMap<u64, (usize, Option<Vec<Answer>>)>,
 }
 
 impl Router {
@@ -77,9 +81,41 @@ impl Router {
             answers: Vec::new(),
             tries: 0,
             redirects: 0,
+            fan: None,
         };
         self.questions.insert(self.next, question);
         self.next
+    }
+
+    /// These questions are shares of one.
+    pub(super) fn join(&mut self, shares: &[u64]) {
+        for share in shares {
+            self.questions
+                .get_mut(share)
+                .expect("it was just asked")
+                .fan = Some(shares[0]);
+        }
+        self.fans
+            .insert(shares[0], (shares.len(), Some(Vec::new())));
+    }
+
+    /// A question has ended: it, with all answers, unless other shares of it are still open.
+    pub(super) fn end(&mut self, id: u64) -> Option<Question> {
+        let mut question = self.questions.remove(&id)?;
+        let Some(fan) = question.fan else {
+            return Some(question);
+        };
+        let (open, mut answers) = self.fans.remove(&fan).expect("a share is open");
+        answers.take_if(|_| question.answers.is_empty());
+        if let Some(answers) = &mut answers {
+            answers.append(&mut question.answers);
+        }
+        if open > 1 {
+            self.fans.insert(fan, (open - 1, answers));
+            return None;
+        }
+        question.answers = answers.unwrap_or_default();
+        Some(question)
     }
 
     /// The next part is asked under another number: a second answer to the last one is none to it.

@@ -154,8 +154,8 @@ impl Case {
                 self.leave_out(kind, fails);
             }
             self.take_fewer(fails);
-            self.pull_together(fails);
-            if self.parts() == before && !self.match_by_kind(fails) {
+            // Last of all: between steps that are close together, any other may come to be needed for the time it takes.
+            if self.parts() == before && !self.pull_together(fails) && !self.match_by_kind(fails) {
                 return;
             }
         }
@@ -235,8 +235,8 @@ impl Case {
         }
     }
 
-    /// Shortens the waits between steps.
-    fn pull_together(&mut self, fails: &mut impl FnMut(&Self) -> bool) {
+    /// Shortens the waits between steps; false when it can't.
+    fn pull_together(&mut self, fails: &mut impl FnMut(&Self) -> bool) -> bool {
         for gap in GAPS {
             let mut shorter = self.clone();
             let (mut before, mut now) = (0, 0);
@@ -246,9 +246,10 @@ impl Case {
             }
             if now < before && fails(&shorter) {
                 *self = shorter;
-                break;
+                return true;
             }
         }
+        false
     }
 }
 

@@ -184,3 +184,13 @@ fn a_lease_lives_through_a_split_and_a_grant_on_its_way_is_asked_for_anew() {
     let opens = |body: &RequestBody| matches!(body, RequestBody::MetaQuery(MetaQuery::Open { ino: it, .. }) if *it == ino);
     assert!(!real.asked.iter().any(opens), "{:?}", real.asked);
 }
+
+/// Growing seed 382: changes stood still for a term after a split, for a mount that had only reserved numbers there.
+#[test]
+fn no_leader_waits_for_who_was_shown_nothing() {
+    let mut real = Real::new();
+    real.call(Call::ListXattr { ino: ROOT }).unwrap();
+    assert!(!real.is_admitted());
+    stat(&mut real);
+    assert!(real.is_admitted());
+}

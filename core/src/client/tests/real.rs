@@ -168,6 +168,14 @@ impl Real {
             .insert(GroupId(group), lead(GroupId(group), self.now, state));
     }
 
+    /// Whether the next leader of some region would wait for the mount.
+    pub(super) fn is_admitted(&self) -> bool {
+        let key = region::key::admitted(SessionId(1));
+        self.regions
+            .values()
+            .any(|(state, _)| state.pairs().contains_key(&key))
+    }
+
     /// Makes a call, and all that follows at once.
     pub(super) fn start(&mut self, call: Call) -> CallId {
         self.calls += 1;

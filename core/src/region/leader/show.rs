@@ -155,7 +155,9 @@ impl Leader {
             mut parts,
         } = found;
         let (session, aside) = (header.session, &header.aside);
-        if session == SessionId::CLUSTER || aside.generation == 0 {
+        // Who is shown nothing does not keep in touch with this region: the next leader would wait for it in vain.
+        let is_nothing = names.is_empty() && attrs.is_empty() && parts.is_empty();
+        if session == SessionId::CLUSTER || aside.generation == 0 || is_nothing {
             return None;
         }
         if !self.leases.admitted.contains(&session) {
