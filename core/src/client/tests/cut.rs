@@ -4,15 +4,17 @@ use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-use super::real::{ROOT, Real};
+use super::real::{ROOT, Real, SALT};
 use crate::attr::{Attr, FileKind, MODE_SGID, NewInode, SetAttr, SetTime};
+use crate::error::FsError;
+use crate::ids::GroupId;
 use crate::limits::{ATTR_KEPT, LEASE_RENEWAL};
-use crate::place::Cookie;
+use crate::place::{Cookie, NameHash, Place};
 use crate::request::{MetaOp, MetaQuery, RequestBody};
 use crate::time::Timestamp;
 use crate::vfs::{Call, Handle, OpenFlags, Reply};
 
-fn creating(number: u32) -> Call {
+fn create(real: &mut Real, number: u32) -> Attr {
     let new = NewInode {
         kind: FileKind::Regular,
         mode: 0o644,
@@ -26,16 +28,16 @@ fn creating(number: u32) -> Call {
         exclusive: true,
         ..OpenFlags::default()
     };
-    Call::Create {
-        dir: ROOT,
-        name: format!("f{number}").into_bytes(),
-        new,
-        flags,
-    }
-}
-
-fn create(real: &mut Real, number: u32) -> Attr {
-    attr(real, creating(number))
+    let name = format!("f{number}").into_bytes();
+    attr(
+        real,
+        Call::Create {
+            dir: ROOT,
+            name,
+            new,
+            flags,
+        },
+    )
 }
 
 fn attr(real: &mut Real, call: Call) -> Attr {
@@ -155,34 +157,76 @@ fn what_is_set_holds_in_every_part() {
     }
 }
 
-/// P8: the new leaders are told all that this mount holds: what comes later would be held behind their backs.
 #[test]
-fn a_lease_lives_through_a_split_and_a_grant_on_its_way_is_asked_for_anew() {
+fn a_lease_lives_through_a_split() {
     let mut real = Real::new();
-    let ino = create(&mut real, 0).ino;
-    let flags = OpenFlags {
-        read: true,
-        ..OpenFlags::default()
-    };
-    real.held_back = Some(Vec::new());
-    let late = real.start(creating(1));
-    let answers = real.held_back.take().unwrap();
+    // The first create admits the session.
+    create(&mut real, 0);
+    let ino = create(&mut real, 1).ino;
+    assert!(ino.place() > ROOT.place(), "it is cut off");
     real.split(1, &[1]);
-    real.pass(LEASE_RENEWAL);
-    let Some(Ok(Reply::Created(..))) = real.outcome(late) else {
-        panic!("it is asked anew at once, and answered from its slot");
-    };
-    for answer in answers {
-        real.input(answer);
-    }
-    // What had come before is the new region's to confirm.
     real.asked.clear();
     for _ in 0..8 {
         real.pass(LEASE_RENEWAL);
     }
+    let flags = OpenFlags {
+        read: true,
+        ..OpenFlags::default()
+    };
     real.call(Call::Open { ino, flags }).unwrap();
     let opens = |body: &RequestBody| matches!(body, RequestBody::MetaQuery(MetaQuery::Open { ino: it, .. }) if *it == ino);
     assert!(!real.asked.iter().any(opens), "{:?}", real.asked);
+}
+
+/// Looks for a name that is not there, in this cell of the root's bucket.
+fn looking(cell: u8) -> Call {
+    let mut names = (0_u32..).map(|number| format!("n{number}").into_bytes());
+    let place = Place::new(ROOT.bucket(), cell);
+    let name = names.find(|name| NameHash::of(SALT, name).place(ROOT) == place);
+    Call::Lookup {
+        dir: ROOT,
+        name: name.unwrap(),
+    }
+}
+
+/// Whether a region is asked for such a name.
+fn asks_for(real: &mut Real, cell: u8) -> bool {
+    real.asked.clear();
+    assert_eq!(real.call(looking(cell)), Err(FsError::NotFound));
+    !real.asked.is_empty()
+}
+
+/// P8: who asserts to the new region has forgotten what its parent showed, though it has not heard of the parent since.
+#[test]
+fn no_view_of_the_parent_outlives_an_assertion_to_its_child() {
+    let mut real = Real::new();
+    assert!(asks_for(&mut real, 200));
+    assert!(!asks_for(&mut real, 200));
+    real.split(1, &[192]);
+    real.mute = Some(GroupId(1));
+    real.pass(LEASE_RENEWAL);
+    assert!(asks_for(&mut real, 200));
+}
+
+/// P8: the new region has been told all that this mount holds; of its parent the mount had never had anything.
+#[test]
+fn a_first_grant_that_a_split_has_overtaken_is_not_used() {
+    let mut real = Real::new();
+    real.split(1, &[128]);
+    assert!(asks_for(&mut real, 5));
+    real.held_back = Some(Vec::new());
+    // The first question admits the session, the second is granted a view.
+    real.start(looking(200));
+    real.start(looking(200));
+    let late = real.held_back.replace(Vec::new()).unwrap();
+    real.split(2, &[192]);
+    real.mute = Some(GroupId(2));
+    real.pass(LEASE_RENEWAL);
+    real.held_back = None;
+    for answer in late {
+        real.input(answer);
+    }
+    assert!(asks_for(&mut real, 200));
 }
 
 /// Growing seed 382: changes stood still for a term after a split, for a mount that had only reserved numbers there.

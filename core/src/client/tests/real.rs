@@ -25,6 +25,7 @@ use crate::txn::TxnRequest;
 use crate::vfs::{Call, Outcome};
 
 pub(super) const ROOT: Ino = Ino::new(Place::new(Bucket(1), 0), 1);
+pub(super) const SALT: Salt = Salt(7);
 const NODE: NodeId = NodeId(1);
 /// Another region; the mount's questions go by their messages' numbers.
 const PEER: Asker = Asker(u64::MAX);
@@ -36,6 +37,8 @@ pub(super) struct Real {
     pub asked: Vec<RequestBody>,
     /// While there is one, answers wait here.
     pub held_back: Option<Vec<port::Input>>,
+    /// No lease frame reaches this region.
+    pub mute: Option<GroupId>,
     regions: BTreeMap<GroupId, (MemKv, Leader)>,
     inbox: VecDeque<port::Input>,
     outcomes: BTreeMap<CallId, Outcome>,
@@ -105,7 +108,7 @@ impl Real {
         };
         let root = Root {
             ino: ROOT,
-            salt: Salt(7),
+            salt: SALT,
             mode: 0o755,
             uid: 0,
             gid: 0,
@@ -124,6 +127,7 @@ impl Real {
             now,
             asked: Vec::new(),
             held_back: None,
+            mute: None,
             regions: BTreeMap::from([(GroupId(1), lead(GroupId(1), now, state))]),
             inbox: VecDeque::new(),
             outcomes: BTreeMap::new(),
@@ -184,15 +188,11 @@ impl Real {
         id
     }
 
-    pub(super) fn outcome(&mut self, id: CallId) -> Option<Outcome> {
-        self.outcomes.remove(&id)
-    }
-
     /// A call that waits for no timer.
     pub(super) fn call(&mut self, call: Call) -> Outcome {
         self.now.wall = self.now.wall + Duration::from_millis(1);
         let id = self.start(call);
-        self.outcome(id).expect("it waits for nothing")
+        self.outcomes.remove(&id).expect("it waits for nothing")
     }
 
     pub(super) fn pass(&mut self, span: Duration) {
@@ -242,7 +242,12 @@ impl Real {
                 renewal,
                 assertions,
             } => {
-                for group in self.regions.keys().copied().collect::<Vec<_>>() {
+                let groups = self
+                    .regions
+                    .keys()
+                    .copied()
+                    .filter(|group| Some(*group) != self.mute);
+                for group in groups.collect::<Vec<_>>() {
                     let assertion = assertions.iter().find(|it| it.to.group == group).cloned();
                     self.give(
                         group,
