@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Args, CommandFactory as _, Parser, Subcommand};
 use clap_complete::Shell;
+use polyfs_core::ids::NodeId;
 
 use super::{configuration, values};
 
@@ -36,8 +37,8 @@ pub(crate) struct Invocation {
 pub(crate) enum Command {
     /// Start a filesystem of its own in this process and mount it: nothing else is needed.
     Up(Up),
-    /// Run this machine's part of a cluster.
-    Node(NodeOptions),
+    /// Run this machine's part of a cluster; or drain, undrain or remove a node.
+    Node(Node),
     /// Run the discovery service by which nodes and mounts find a cluster.
     Waypoint(WaypointOptions),
     /// Mount a cluster's filesystem on this machine.
@@ -45,7 +46,12 @@ pub(crate) enum Command {
     /// Unmount a filesystem. If `polyfs up` mounted it, that ends too, with its node and its waypoint.
     Umount(Umount),
     /// Say how a cluster is doing, and why.
-    Status(Ask),
+    Status(Status),
+    /// Say what the master has done lately, and why.
+    Events(Ask),
+    /// Show or change what holds for a whole cluster.
+    #[command(subcommand)]
+    Settings(SettingsCommand),
     /// Read everything a cluster holds and check it.
     Fsck(Ask),
     /// Print a script that completes commands and flags in your shell.
@@ -75,7 +81,67 @@ pub(crate) struct Up {
     pub(crate) listen: Option<SocketAddr>,
 }
 
-/// `polyfs node`.
+/// `polyfs node`: one of the two.
+#[derive(Args, Debug)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub(crate) struct Node {
+    #[command(flatten)]
+    pub(crate) options: Option<NodeOptions>,
+    #[command(subcommand)]
+    pub(crate) command: Option<NodeCommand>,
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum NodeCommand {
+    /// Move everything off a node, while all is served; `polyfs status` shows how far that is.
+    Drain(Forcible),
+    /// Let a drained node hold replicas again.
+    Undrain(OfNode),
+    /// Forget a node for good: one that is drained, or gone. Its data directory can never join again.
+    Remove(Forcible),
+}
+
+/// An order about a node.
+#[derive(Args, Debug)]
+pub(crate) struct OfNode {
+    /// The node, as `polyfs status` names it: n3, or 3.
+    #[arg(value_parser = values::node)]
+    pub(crate) id: NodeId,
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+}
+
+/// An order about a node that may be refused.
+#[derive(Args, Debug)]
+pub(crate) struct Forcible {
+    #[command(flatten)]
+    pub(crate) of: OfNode,
+    /// Do it even if copies or data are lost by it, and say what is.
+    #[arg(long)]
+    pub(crate) force: bool,
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum SettingsCommand {
+    /// Show all settings and what they do, or the value of one.
+    Get {
+        /// Which.
+        name: Option<String>,
+        #[command(flatten)]
+        ask: Ask,
+    },
+    /// Change a setting; the cluster follows it while it runs.
+    Set {
+        /// Which; `polyfs settings get` lists them.
+        name: String,
+        /// Such as 5, 20s, 256MiB or 50MB/s.
+        value: String,
+        #[command(flatten)]
+        ask: Ask,
+    },
+}
+
+/// `polyfs node`, to run one.
 #[derive(Args, Debug)]
 pub(crate) struct NodeOptions {
     /// Where to keep data: a directory on a local disk.
@@ -187,7 +253,17 @@ pub(crate) struct Mount {
     pub(crate) log_file: Option<PathBuf>,
 }
 
-/// `polyfs status` and `polyfs fsck`.
+/// `polyfs status`.
+#[derive(Args, Debug)]
+pub(crate) struct Status {
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+    /// Say it again every second, until interrupted; with --json one line each time.
+    #[arg(long)]
+    pub(crate) watch: bool,
+}
+
+/// Whom a command asks, and how it answers.
 #[derive(Args, Debug)]
 pub(crate) struct Ask {
     #[command(flatten)]
@@ -250,9 +326,8 @@ pub(crate) fn parse(typed: Vec<OsString>) -> Result<Invocation, clap::Error> {
 fn file_of(typed: &[OsString]) -> Option<PathBuf> {
     let lenient = Invocation::command().ignore_errors(true);
     let matches = lenient.try_get_matches_from(typed).ok()?;
-    let below = matches.subcommand().map(|(_, matches)| matches);
-    let named = |matches: &ArgMatches| matches.get_one::<PathBuf>("config").cloned();
-    named(&matches).or_else(|| below.and_then(named))
+    let mut levels = std::iter::successors(Some(&matches), |at| Some(at.subcommand()?.1));
+    levels.find_map(|at: &ArgMatches| at.get_one::<PathBuf>("config").cloned())
 }
 
 /// The script for a shell.
@@ -316,6 +391,39 @@ mod tests {
     }
 
     #[test]
+    fn an_order_about_a_node_needs_none_of_the_flags_that_run_one() {
+        for id in ["n3", "3"] {
+            let words = [
+                "polyfs",
+                "node",
+                "drain",
+                id,
+                "--force",
+                "--waypoint",
+                "w:1",
+            ];
+            let Command::Node(node) = parse_words(&words).expect("well formed").command else {
+                panic!("node was asked for")
+            };
+            let Some(NodeCommand::Drain(drain)) = node.command else {
+                panic!("drain was asked for")
+            };
+            assert!(drain.force && drain.of.id == NodeId(3));
+            assert_eq!(drain.of.ask.cluster.waypoint, ["w:1"]);
+        }
+        for (wrong, named) in [
+            (&["polyfs", "node"][..], "--data"),
+            (&["polyfs", "node", "remove"], "<ID>"),
+            (&["polyfs", "node", "remove", "third"], "n3"),
+            (&["polyfs", "node", "--data", "/d", "drain", "3"], "drain"),
+        ] {
+            let error = parse_words(wrong).expect_err(named);
+            assert_eq!(error.exit_code(), 2);
+            assert!(error.to_string().contains(named), "{error}");
+        }
+    }
+
+    #[test]
     fn what_is_typed_wins_over_the_file() {
         let dir = std::env::temp_dir().join(format!("polyfs-args-{}", std::process::id()));
         std::fs::create_dir_all(&dir).expect("a directory for the test");
@@ -349,8 +457,13 @@ mod tests {
             let Command::Node(node) = parse_words(&typed).expect("well formed").command else {
                 panic!("node was asked for")
             };
-            assert_eq!(node.listen, "10.0.0.1:7791");
+            assert_eq!(node.options.expect("to run one").listen, "10.0.0.1:7791");
         }
+        // The file of a node serves an order about one, too.
+        let order = parse_words(&["polyfs", "node", "undrain", "n1", "--config", name]);
+        assert!(
+            matches!(order.expect("well formed").command, Command::Node(node) if node.command.is_some())
+        );
         std::fs::write(&file, "data = \"/d\"\n").expect("a file");
         let error = parse_words(&["polyfs", "node", "--config", name]).expect_err("no address");
         assert_eq!(error.exit_code(), 2);

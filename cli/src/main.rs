@@ -14,6 +14,7 @@ mod logging;
 mod mount;
 mod node;
 mod open_files;
+mod operator;
 mod output;
 mod serving;
 mod signals;
@@ -60,7 +61,13 @@ fn abort_on_panic() {
 fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
     match invocation.command {
         Command::Up(options) => up::run(&options)?,
-        Command::Node(options) => node::run(&options)?,
+        Command::Node(node) => match (node.command, node.options) {
+            (Some(command), _) => operator::node(&command)?,
+            (None, Some(options)) => node::run(&options)?,
+            (None, None) => return Err(output::usage("give --data and --listen")),
+        },
+        Command::Settings(command) => operator::settings(&command)?,
+        Command::Events(options) => operator::events(&options)?,
         Command::Waypoint(options) => waypoint::run(&options)?,
         Command::Mount(options) => mount::run(&options)?,
         Command::Umount(options) => farewell::unmount(&options.mountpoint, options.lazy)?,

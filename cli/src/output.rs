@@ -30,11 +30,16 @@ pub(crate) fn usage(text: impl Into<String>) -> anyhow::Error {
 
 /// Prints a line to stdout.
 pub(crate) fn print(text: &str) -> anyhow::Result<()> {
+    print_to_reader(text).map(drop)
+}
+
+/// Prints a line to stdout; whether anybody reads it.
+pub(crate) fn print_to_reader(text: &str) -> anyhow::Result<bool> {
     let mut out = std::io::stdout();
     let printed = writeln!(out, "{text}").and_then(|()| out.flush());
     match printed {
-        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
-        other => Ok(other?),
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(false),
+        other => Ok(other.map(|()| true)?),
     }
 }
 

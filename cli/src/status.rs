@@ -2,21 +2,55 @@
 //!
 //! Owns both presentations and the exit code: 0 when it is served, 1 when it is not. The verdict is the master's.
 
+use std::io::IsTerminal as _;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use comfy_table::{Cell, CellAlignment, Table, presets};
 use polyfs_core::ids::NodeId;
 use polyfs_core::master::controller::health::Verdict;
-use polyfs_core::master::status::{ClusterStatus, NodeLine, NodeState};
+use polyfs_core::master::entry::Why;
+use polyfs_core::master::status::{ClusterStatus, MoveLine, NodeLine, NodeState};
 use polyfs_node::find::FindError;
 use polyfs_node::status::{Headless, Known, look};
 use serde_json::{Value, json};
 
-use crate::arguments::Ask;
+use crate::arguments::{Ask, Status};
 use crate::{cluster, output};
 
-/// Asks and prints.
-pub(crate) fn run(options: &Ask) -> anyhow::Result<ExitCode> {
+/// Between two looks of `--watch`.
+const WATCH_EVERY: Duration = Duration::from_secs(1);
+/// Clears a terminal.
+const CLEAR: &str = "\x1b[H\x1b[2J";
+/// Moves that people are shown one by one.
+const MOVES_LISTED_MAX: usize = 12;
+
+/// Asks and prints, once or again and again.
+pub(crate) fn run(options: &Status) -> anyhow::Result<ExitCode> {
+    match options.watch {
+        true => cluster::block_on(watch(&options.ask)).map(|()| ExitCode::SUCCESS),
+        false => once(&options.ask),
+    }
+}
+
+/// Ends when nobody reads it any more.
+async fn watch(options: &Ask) -> anyhow::Result<()> {
+    let access = cluster::reach(&options.cluster).await?;
+    loop {
+        let known = look(&access).await;
+        let text = match (options.json, std::io::stdout().is_terminal()) {
+            (true, _) => to_json(&known).to_string(),
+            (false, true) => format!("{CLEAR}{}", for_people(&known)),
+            (false, false) => format!("{}\n", for_people(&known)),
+        };
+        if !output::print_to_reader(&text)? {
+            return Ok(());
+        }
+        tokio::time::sleep(WATCH_EVERY).await;
+    }
+}
+
+fn once(options: &Ask) -> anyhow::Result<ExitCode> {
     let known = cluster::block_on(async {
         match cluster::reach(&options.cluster).await {
             Ok(access) => Ok(look(&access).await),
@@ -61,6 +95,28 @@ const fn state(state: NodeState) -> &'static str {
     }
 }
 
+const fn reason(why: Why) -> &'static str {
+    match why {
+        Why::Growth => "growth",
+        Why::Repair => "repair",
+        Why::Drain => "drain",
+        Why::Zone => "zone",
+        Why::Full => "full",
+        Why::Balance => "balance",
+    }
+}
+
+fn move_json(line: &MoveLine) -> Value {
+    json!({
+        "group": line.group.0,
+        "from": line.from.map(|node| node.0),
+        "to": line.to.0,
+        "why": reason(line.why),
+        "bytes_left": line.bytes_left,
+        "seconds_left": line.seconds_left,
+    })
+}
+
 fn to_json(known: &Known) -> Value {
     match known {
         Known::Cluster(status) => cluster_json(status),
@@ -79,6 +135,8 @@ fn cluster_json(status: &ClusterStatus) -> Value {
             "version": line.version,
             "used_bytes": line.used_bytes,
             "capacity_bytes": line.capacity_bytes,
+            "replicas": line.replicas,
+            "leaders": line.leaders,
         })
     };
     json!({
@@ -88,6 +146,7 @@ fn cluster_json(status: &ClusterStatus) -> Value {
         "master": status.master.0,
         "mrg": { "members": members, "leader": status.mrg.leader.0 },
         "nodes": status.nodes.iter().map(node).collect::<Vec<_>>(),
+        "moves": status.moves.iter().map(move_json).collect::<Vec<_>>(),
         "regions": {
             "meta": status.regions.meta,
             "data": status.regions.data,
@@ -107,6 +166,8 @@ fn headless_json(left: &Headless) -> Value {
             "version": "",
             "used_bytes": 0,
             "capacity_bytes": 0,
+            "replicas": 0,
+            "leaders": 0,
         })
     };
     let nodes: Vec<Value> = lines(left).map(node).collect();
@@ -117,6 +178,7 @@ fn headless_json(left: &Headless) -> Value {
         "master": null,
         "mrg": { "members": [], "leader": null },
         "nodes": nodes,
+        "moves": [],
         "regions": {
             "meta": 0,
             "data": 0,
@@ -156,7 +218,7 @@ fn for_people(known: &Known) -> String {
 
 fn cluster_text(status: &ClusterStatus) -> String {
     let mut table = table(&[
-        "node", "state", "address", "zone", "version", "used", "capacity",
+        "node", "state", "address", "zone", "version", "used", "capacity", "replicas", "leaders",
     ]);
     for line in &status.nodes {
         let id = if line.id == status.master {
@@ -173,12 +235,14 @@ fn cluster_text(status: &ClusterStatus) -> String {
             Cell::new(&line.version),
             right(bytes(line.used_bytes)),
             right(bytes(line.capacity_bytes)),
+            right(line.replicas.to_string()),
+            right(line.leaders.to_string()),
         ]);
     }
     let members: Vec<String> = status.mrg.members.iter().map(ToString::to_string).collect();
     let regions = &status.regions;
     format!(
-        "cluster {}: {}\n{}\n{table}\n\nmaster group: {}\nregions: {} of names, {} of content; {} groups short of copies, {} not served",
+        "cluster {}: {}\n{}\n{table}\n\nmaster group: {}\nregions: {} of names, {} of content; {} groups short of copies, {} not served{}",
         status.cluster_id,
         word(status.health),
         reasons(&status.why),
@@ -187,14 +251,37 @@ fn cluster_text(status: &ClusterStatus) -> String {
         regions.data,
         regions.under_replicated,
         regions.unavailable,
+        moves_text(&status.moves),
     )
+}
+
+/// Nothing when nothing moves.
+fn moves_text(moves: &[MoveLine]) -> String {
+    let Some(longest) = moves.iter().map(|line| line.seconds_left).max() else {
+        return String::new();
+    };
+    let mut table = table(&["group", "from", "to", "why", "left", "time"]);
+    for line in moves.iter().take(MOVES_LISTED_MAX) {
+        table.add_row([
+            line.group.to_string(),
+            line.from.map_or("-".to_owned(), |node| node.to_string()),
+            line.to.to_string(),
+            reason(line.why).to_owned(),
+            bytes(line.bytes_left),
+            format!("{} s", line.seconds_left),
+        ]);
+    }
+    let left = bytes(moves.iter().map(|line| line.bytes_left).sum());
+    let count = moves.len();
+    format!("\nmoves: {count} under way, {left} and about {longest} s left\n\n{table}")
 }
 
 fn reasons(why: &[String]) -> String {
     why.iter().map(|reason| format!("  {reason}\n")).collect()
 }
 
-fn table(header: &[&str]) -> Table {
+/// A table without lines.
+pub(crate) fn table(header: &[&str]) -> Table {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING).set_header(header);
     table
@@ -222,6 +309,25 @@ mod tests {
         assert_eq!(bytes(0), "0 B");
         assert_eq!(bytes(10 << 30), "10 GiB");
         assert_eq!(bytes(9000), "9000 B");
+    }
+
+    #[test]
+    fn moves_are_summed_up_and_only_the_first_are_listed() {
+        assert_eq!(moves_text(&[]), "");
+        let line = |number| MoveLine {
+            group: GroupId(number),
+            from: Some(NodeId(1)),
+            to: NodeId(4),
+            why: Why::Drain,
+            bytes_left: 1 << 20,
+            seconds_left: number,
+        };
+        let text = moves_text(&(1..=20).map(line).collect::<Vec<_>>());
+        assert!(
+            text.contains("20 under way, 20 MiB and about 20 s left"),
+            "{text}"
+        );
+        assert_eq!(text.matches("drain").count(), MOVES_LISTED_MAX, "{text}");
     }
 
     #[test]

@@ -5,6 +5,7 @@
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
+use polyfs_core::ids::NodeId;
 use tracing::level_filters::{LevelFilter, STATIC_MAX_LEVEL};
 use tracing_subscriber::EnvFilter;
 
@@ -114,6 +115,14 @@ fn at_most(most: LevelFilter, filter: &str) -> String {
         }
     });
     lowered.collect::<Vec<_>>().join(",")
+}
+
+/// A node of a cluster, with or without its letter.
+pub(crate) fn node(text: &str) -> Result<NodeId, String> {
+    let number = text.strip_prefix('n').unwrap_or(text).parse();
+    number
+        .map(NodeId)
+        .map_err(|_| "write a node as polyfs status names it, such as n3".to_owned())
 }
 
 /// A failure domain.

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyfs_core::ids::{GroupId, NodeId, SessionId};
-use polyfs_core::limits::REGION_REPLICAS_GOAL;
 use polyfs_core::master::controller::{Controller, Directive, Input, Liveness, Output};
-use polyfs_core::master::entry::Entry;
+use polyfs_core::master::entry::{Entry, Reply as Applied};
+use polyfs_core::master::operator::{Answer, Order};
 use polyfs_core::master::state::MasterState;
 use polyfs_core::master::status::{ClusterStatus, Vitals, is_low_on_space};
 use polyfs_core::time::Now;
@@ -31,7 +31,6 @@ const ENDS_AT_ONCE: usize = 256;
 /// What one leadership knows of the nodes.
 pub(crate) struct Steering {
     controller: Controller,
-    vitals: BTreeMap<NodeId, Vitals>,
     /// Which regions hold an ended session to be over.
     over_at: BTreeMap<SessionId, BTreeSet<GroupId>>,
 }
@@ -40,7 +39,6 @@ impl Steering {
     pub(crate) fn new(now: Now) -> Self {
         Self {
             controller: Controller::new(now),
-            vitals: BTreeMap::new(),
             over_at: BTreeMap::new(),
         }
     }
@@ -49,7 +47,11 @@ impl Steering {
     fn heard(&self, now: Now) -> impl Iterator<Item = &Vitals> {
         let alive =
             move |node: &NodeId| self.controller.liveness(now.mono, *node) == Liveness::Alive;
-        let heard = self.vitals.iter().filter(move |(node, _)| alive(node));
+        let heard = self
+            .controller
+            .vitals()
+            .iter()
+            .filter(move |(node, _)| alive(node));
         heard.map(|(_, vitals)| vitals)
     }
 
@@ -61,7 +63,7 @@ impl Steering {
             total += vitals.capacity_bytes;
             used += vitals.used_bytes.min(vitals.capacity_bytes);
         }
-        let copies = u64::try_from(REGION_REPLICAS_GOAL.min(state.nodes.len())).ok()?;
+        let copies = u64::try_from(state.chosen().replicas.min(state.nodes.len())).ok()?;
         (total > 0).then(|| FsStats {
             bytes_total: total / copies.max(1),
             bytes_free: (total - used) / copies.max(1),
@@ -91,7 +93,8 @@ impl<R: Runtime> Master<R> {
         let me = self.node.identity().node;
         let node = heartbeat.report.node;
         self.steering(|steering, now| {
-            steering.vitals.insert(node, heartbeat.vitals);
+            let vitals = Input::Vitals(node, heartbeat.vitals);
+            steering.controller.handle_input(now, &state, vitals);
             let input = Input::Report(heartbeat.report);
             steering.controller.handle_input(now, &state, input);
         })?;
@@ -100,6 +103,8 @@ impl<R: Runtime> Master<R> {
             master: Some(me),
             version,
             peers: (version != heartbeat.knows).then(|| peers_of(&state)),
+            move_rate: Some(state.chosen().move_rate),
+            is_removed: state.removed.contains_key(&node),
         })
     }
 
@@ -118,18 +123,43 @@ impl<R: Runtime> Master<R> {
 
     /// Whether what mounts have not saved yet may find no room.
     pub(crate) fn is_low_on_space(&self) -> Option<bool> {
-        self.steering(|steering, now| is_low_on_space(steering.heard(now)))
+        let replicas = self.state()?.chosen().replicas;
+        self.steering(|steering, now| is_low_on_space(steering.heard(now), replicas))
     }
 
     pub(crate) fn cluster_status(&self, commits: bool) -> Option<ClusterStatus> {
         let state = self.state()?;
         let me = self.node.identity().node;
         self.steering(|steering, now| {
-            let Steering {
-                controller, vitals, ..
-            } = steering;
-            ClusterStatus::new(me, &state, controller, vitals, commits, now.mono)
+            ClusterStatus::new(me, &state, &steering.controller, commits, now.mono)
         })
+    }
+
+    /// Carries out an operator's order, or says why not. `None` also while this master is too new to judge it.
+    pub(crate) async fn order(&self, order: &Order) -> Option<Answer> {
+        let state = self.state()?;
+        let judged = self.steering(|Steering { controller, .. }, now| {
+            let can_judge = controller.can_judge(now.mono, &state);
+            can_judge.then(|| controller.judge(now.mono, &state, order))
+        })??;
+        let (entry, losses) = match judged {
+            Ok(allowed) => allowed,
+            Err(why) => return Some(Answer::Refused(why)),
+        };
+        tracing::info!(?order, ?losses, "an operator's order");
+        Some(match self.propose_dated(&[entry]).await? {
+            Applied::Done => Answer::Done { losses },
+            _ => Answer::Refused("the cluster has changed meanwhile: look at it again".into()),
+        })
+    }
+
+    /// Proposes entries together, with the time that their events get; the answer is that of the last.
+    pub(crate) async fn propose_dated(&self, entries: &[Entry]) -> Option<Applied> {
+        let mut applied = None;
+        for all in Entry::pack(self.node.runtime().now().wall, entries) {
+            applied = Some(self.propose(all).await?);
+        }
+        applied
     }
 
     /// Does what the controller wants, for as long as the node runs.
@@ -178,17 +208,15 @@ impl<R: Runtime> Master<R> {
         });
     }
 
-    /// One after the other, and no more before these are through: without a majority they wait for one.
+    /// As one entry, and no more before these are through: without a majority they wait for one.
     fn propose_all(self: &Arc<Self>, entries: Vec<Entry>) {
         if !self.begin_proposing() {
             return;
         }
         let master = Arc::clone(self);
         self.node.runtime().spawn(async move {
-            for entry in entries {
-                tracing::info!(?entry, "proposing");
-                master.propose(entry).await;
-            }
+            tracing::info!(?entries, "proposing");
+            master.propose_dated(&entries).await;
             master.end_proposing();
         });
     }

@@ -19,6 +19,7 @@ use polyfs_core::master::controller::{
     Directive, LeaderReport, MemberReport, NodeReport, ReplicaReport,
 };
 use polyfs_core::master::entry::Role;
+use polyfs_core::master::settings::MOVE_RATE_DEFAULT;
 use polyfs_core::master::status::Vitals;
 use polyfs_core::time::Instant;
 use serde::{Deserialize, Serialize};
@@ -55,6 +56,10 @@ pub struct Heard {
     pub version: u64,
     /// Who is where, when the asker knows another version.
     pub peers: Option<Peers>,
+    /// Bytes a second that a node may send as snapshots; only the master says.
+    pub move_rate: Option<u64>,
+    /// An operator has removed the asker; only the master says.
+    pub is_removed: bool,
 }
 
 /// A node whose heartbeats were not taken in for this long takes what comes from the master for old news.
@@ -70,6 +75,8 @@ struct Facts {
     version: u64,
     /// When the last heartbeat went out that the master took in.
     taken: Option<Instant>,
+    move_rate: Option<u64>,
+    is_removed: bool,
 }
 
 impl Known {
@@ -88,6 +95,22 @@ impl Known {
     fn raise_version(&self, version: u64) {
         let mut known = self.0.lock();
         known.version = known.version.max(version);
+    }
+
+    /// Bytes a second that this node may send as snapshots.
+    pub(crate) fn move_rate(&self) -> u64 {
+        self.0.lock().move_rate.unwrap_or(MOVE_RATE_DEFAULT)
+    }
+
+    /// Whether the master has said that this node is none any more.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.0.lock().is_removed
+    }
+
+    fn note_orders(&self, heard: &Heard) {
+        let mut known = self.0.lock();
+        known.move_rate = heard.move_rate.or(known.move_rate);
+        known.is_removed |= heard.is_removed;
     }
 
     fn note_taken(&self, now: Instant) {
@@ -133,6 +156,7 @@ pub(crate) fn leader_report<R: Runtime>(replica: &Replica<R>) -> Option<LeaderRe
         last_log,
         joint: configs.len() > 1,
         members: members.collect(),
+        weight: None,
     })
 }
 
@@ -146,6 +170,8 @@ impl<R: Runtime> Node<R> {
             replica: group.replica().id(),
             suspect: self.is_suspect(group.replica().group(), group.replica().id()),
             leader: leader_report(group.replica()),
+            split: None,
+            received_bytes: 0,
         });
         let led = groups.iter().map(Group::replica);
         let led = led.filter(|replica| replica.raft().is_leader());
@@ -244,6 +270,8 @@ impl<R: Runtime> Node<R> {
                 .filter(|node| *node != self.identity().node),
             version,
             peers: (version > knows).then(|| self.peers()),
+            move_rate: None,
+            is_removed: false,
         }
     }
 
@@ -294,6 +322,7 @@ impl<R: Runtime> Node<R> {
     }
 
     async fn take_note(&self, heard: &Heard) {
+        self.known().note_orders(heard);
         if heard.master.is_some() {
             self.known().set_master(heard.master);
         }

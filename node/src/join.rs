@@ -79,6 +79,11 @@ pub enum JoinError {
         "this data directory is a copy, or older than what the cluster has seen of it: move it away and start with an empty one"
     )]
     ComeBackEmpty,
+    /// An operator has removed the node.
+    #[error(
+        "this node was removed from its cluster: to let the machine join again, start it with an empty data directory"
+    )]
+    Removed,
 }
 
 impl From<DecodeError> for JoinError {
@@ -387,6 +392,7 @@ async fn join_at<R: Runtime>(
     }
     match access.ask_master(MasterRequest::Join(joiner)).await {
         Some(MasterReply::Joined(node)) => JoinAnswer::Accepted { cluster, node },
+        Some(MasterReply::Removed) => JoinAnswer::Refused(JoinError::Removed.to_string()),
         Some(MasterReply::ComeBackEmpty) => {
             JoinAnswer::Refused(JoinError::ComeBackEmpty.to_string())
         }

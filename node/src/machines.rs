@@ -87,7 +87,10 @@ impl Machine for Master {
         let entry: Entry = command.decode("master entry")?;
         let mut state = master_state(kv)?;
         let before = stored(&state);
-        let reply: Reply = state.apply(entry);
+        let reply: Reply = match entry {
+            Entry::All { at, entries } => state.apply_all(at, Entry::unpack(&entries)?),
+            entry => state.apply(entry),
+        };
         let after = stored(&state);
         for key in before.keys().filter(|key| !after.contains_key(*key)) {
             kv.delete(key)?;
@@ -141,6 +144,10 @@ fn key(piece: &Piece) -> Vec<u8> {
         Piece::Volume(name, _) => (0x04, name.as_bytes().to_vec()),
         Piece::Session(id, _) => (0x05, id.0.to_be_bytes().to_vec()),
         Piece::Setting(name, _) => (0x06, name.as_bytes().to_vec()),
+        Piece::Move(id, _) => (0x07, id.0.to_be_bytes().to_vec()),
+        Piece::Dead(id) => (0x08, id.0.to_be_bytes().to_vec()),
+        Piece::Removed(id, _) => (0x09, id.0.to_be_bytes().to_vec()),
+        Piece::Event(number, _) => (0x0a, number.to_be_bytes().to_vec()),
     };
     [vec![kind], id].concat()
 }

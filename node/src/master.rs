@@ -15,7 +15,9 @@ use polyfs_core::client::port::{Joiner, MasterReply, MasterRequest, RegionLine};
 use polyfs_core::codec;
 use polyfs_core::ids::{GroupId, Renewal, SessionId};
 use polyfs_core::master::entry::{Entry, Reply as Applied};
+use polyfs_core::master::operator::{Answer, Request};
 use polyfs_core::master::sessions::{Input, Output, Sessions};
+use polyfs_core::master::settings;
 use polyfs_core::master::state::MasterState;
 use polyfs_core::planted;
 use polyfs_core::time::{Instant, Now};
@@ -148,6 +150,19 @@ impl<R: Runtime> Master<R> {
                 Some(MasterReply::Status(self.cluster_status(commits)?))
             }
             MasterRequest::Join(joiner) => self.join(joiner).await,
+            MasterRequest::Operator(request) => {
+                self.operate(request).await.map(MasterReply::Operator)
+            }
+        }
+    }
+
+    async fn operate(&self, request: Request) -> Option<Answer> {
+        self.read_index().await?;
+        let state = self.state()?;
+        match request {
+            Request::Settings => Some(Answer::Settings(settings::lines(&state.settings))),
+            Request::Events => Some(Answer::Events(state.events.values().cloned().collect())),
+            Request::Order(order) => self.order(&order).await,
         }
     }
 
@@ -169,7 +184,8 @@ impl<R: Runtime> Master<R> {
             zone,
             capacity,
         };
-        match self.propose(entry).await? {
+        match self.propose_dated(&[entry]).await? {
+            Applied::Removed => Some(MasterReply::Removed),
             Applied::Joined(node) => Some(MasterReply::Joined(node)),
             Applied::ComeBackEmpty => Some(MasterReply::ComeBackEmpty),
             other => {

@@ -29,27 +29,39 @@ impl<R: Runtime> Standing<R> {
     pub(crate) async fn watch(self, tell: oneshot::Sender<JoinError>) {
         let mut announced = false;
         while !self.node.is_stopped() {
-            let refused = !announced && self.announce(&mut announced).await;
-            if refused || self.node.is_of_before() {
-                self.node.disown().await;
+            let refusal = match announced {
+                true => None,
+                false => self.announce(&mut announced).await,
+            };
+            let refusal = refusal
+                .or_else(|| self.node.known().is_removed().then_some(JoinError::Removed))
+                .or_else(|| self.node.is_of_before().then_some(JoinError::ComeBackEmpty));
+            if let Some(refusal) = refusal {
+                // A removed store needs no mark: the master refuses each of its starts.
+                if matches!(refusal, JoinError::ComeBackEmpty) {
+                    self.node.disown().await;
+                }
                 // Whoever started this node may have gone.
-                let _ = tell.send(JoinError::ComeBackEmpty);
+                let _ = tell.send(refusal);
                 return;
             }
             self.node.runtime().rest(LOOK_EVERY).await;
         }
     }
 
-    /// The master hears of this start of the store; whether it refuses it.
-    async fn announce(&self, announced: &mut bool) -> bool {
+    /// The master hears of this start of the store; why it refuses it, if it does.
+    async fn announce(&self, announced: &mut bool) -> Option<JoinError> {
         let request = MasterRequest::Join(self.joiner.clone());
         match self.node.ask_master(request).await {
             Some(MasterReply::Joined(node)) if node == self.node.identity().node => {
                 *announced = true;
-                false
+                None
             }
-            Some(MasterReply::ComeBackEmpty | MasterReply::Joined(_)) => true,
-            _ => false,
+            Some(MasterReply::ComeBackEmpty | MasterReply::Joined(_)) => {
+                Some(JoinError::ComeBackEmpty)
+            }
+            Some(MasterReply::Removed) => Some(JoinError::Removed),
+            _ => None,
         }
     }
 }

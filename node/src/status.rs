@@ -1,4 +1,4 @@
-//! How a cluster is doing, asked from outside: of its master, or of whoever is left.
+//! How a cluster is doing, asked from outside: of its master, or of whoever is left; and an operator's requests.
 //!
 //! Owns what is said when no master answers. Deliberately judges nothing that the master can judge.
 
@@ -8,6 +8,7 @@ use std::time::Duration;
 use polyfs_core::client::port::{MasterReply, MasterRequest};
 use polyfs_core::ids::{ClusterId, GroupId, NodeId};
 use polyfs_core::master::controller::health::Verdict;
+use polyfs_core::master::operator::{Answer, Request};
 use polyfs_core::master::status::ClusterStatus;
 
 use crate::access::Access;
@@ -15,6 +16,9 @@ use crate::runtime::Runtime;
 
 /// A cluster that elects a master is given this long.
 const PATIENCE: Duration = Duration::from_secs(4);
+
+/// An operator waits for an election, and for the new master to hear all nodes.
+const OPERATOR_PATIENCE: Duration = Duration::from_secs(12);
 
 /// A new master hears of all that lives within this: before that it may take what lives for gone.
 const UNHEARD: Duration = Duration::from_millis(1500);
@@ -70,6 +74,19 @@ impl Headless {
         }
         why
     }
+}
+
+/// Puts an operator's request to the master. `None` when none answers: an order may have been carried out all the same.
+pub async fn operate<R: Runtime>(access: &Access<R>, request: &Request) -> Option<Answer> {
+    let now = || access.runtime().now().mono;
+    let give_up = now() + OPERATOR_PATIENCE;
+    while now() < give_up {
+        let asked = access.ask_master(MasterRequest::Operator(request.clone()));
+        if let Some(MasterReply::Operator(answer)) = asked.await {
+            return Some(answer);
+        }
+    }
+    None
 }
 
 /// Asks how the cluster is doing.

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::attr::Name;
 use crate::ids::{BootNumber, Epoch, GroupId, NodeId, Renewal, ReplicaId, SessionId, StoreId};
+use crate::master::operator;
 use crate::master::status::ClusterStatus;
 use crate::place::{Ino, Places};
 use crate::request::{Answer, Assertion, Recall, Renewed, Request, Space};
@@ -82,6 +83,8 @@ pub enum MasterRequest {
     Status,
     /// A store wants to be a node, or is one and has started again (P1).
     Join(Joiner),
+    /// What an operator asks.
+    Operator(operator::Request),
 }
 
 /// A store that comes to a cluster.
@@ -143,6 +146,10 @@ pub enum MasterReply {
     Joined(NodeId),
     /// The store's data is a copy or a rollback: it must come back with an empty data directory (P1).
     ComeBackEmpty,
+    /// The store was a node, and an operator has removed that.
+    Removed,
+    /// What an operator is answered.
+    Operator(operator::Answer),
 }
 
 /// What happens to a client.

@@ -275,7 +275,11 @@ impl Client {
                 }
             }
             // A mount does not ask how the cluster is.
-            MasterReply::Status(_) | MasterReply::Joined(_) | MasterReply::ComeBackEmpty => {}
+            MasterReply::Status(_)
+            | MasterReply::Joined(_)
+            | MasterReply::ComeBackEmpty
+            | MasterReply::Removed
+            | MasterReply::Operator(_) => {}
         }
     }
 

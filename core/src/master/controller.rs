@@ -6,12 +6,21 @@
 //!
 //! One primitive grows, shrinks and repairs: place a replica (proposal), create it and add it as a learner
 //! (directives), and when it has caught up change the voters to the wanted set in one joint change (directive); what is
-//! no member any more is unplaced (proposal) and destroyed (directive).
+//! no member any more is unplaced (proposal) and destroyed (directive). A move is the same, with a replica marked as
+//! leaving.
+//!
+//! A look is one [`survey`] of everything, about linear in the number of replicas, and then what [`decide`] makes of it.
 
 mod decide;
 pub mod health;
+mod leaders;
+mod members;
+mod moves;
+mod orders;
 #[cfg(test)]
 mod sim_tests;
+mod splits;
+mod survey;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -20,6 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use super::entry::{Entry, Role};
 use super::state::MasterState;
+use super::status::Vitals;
 use crate::ids::{Epoch, GroupId, NodeId, ReplicaId};
 use crate::limits::DEAD_AFTER;
 use crate::place::Places;
@@ -221,6 +231,8 @@ pub enum Directive {
 pub enum Input {
     /// Time passed, or the state changed.
     Tick,
+    /// What a node says of itself; before its report.
+    Vitals(NodeId, Vitals),
     /// A node's heartbeat.
     Report(NodeReport),
 }
@@ -238,9 +250,28 @@ pub enum Output {
 pub struct Controller {
     since: Instant,
     next_look: Instant,
-    heard: BTreeMap<NodeId, (Instant, NodeReport)>,
+    looks: usize,
+    /// When each node reported last, and what, sorted by groups.
+    heard: BTreeMap<NodeId, (Instant, Vec<ReplicaReport>)>,
+    /// The nodes that have not reported yet, and since when they are known to this master.
+    unheard: BTreeMap<NodeId, Instant>,
+    vitals: BTreeMap<NodeId, Vitals>,
+    /// Who said in its last report that it leads what.
+    claims: BTreeSet<(GroupId, NodeId)>,
+    /// The last that was heard of each region's size: a new leader takes a while to weigh it.
+    weights: BTreeMap<GroupId, Weight>,
+    /// Reported since the last look, and not in the state.
+    splits: BTreeMap<GroupId, Split>,
     /// Placed replicas that their nodes do not report, or report as suspect, and since when.
-    ailing: BTreeMap<(GroupId, ReplicaId), (Ailment, Instant)>,
+    ailing: BTreeMap<ReplicaId, (Ailment, Instant)>,
+    /// Replicas that are being filled: since when that is known, and how many bytes they had then.
+    filling: BTreeMap<ReplicaId, (Instant, u64)>,
+    /// Leaders that were told lately to hand over: when, and to which node.
+    handed: BTreeMap<GroupId, (Instant, NodeId)>,
+    /// The setting, as of the last look.
+    dead_after: Duration,
+    /// The nodes that the state has as dead or removed, as of the last look.
+    given_up: BTreeSet<NodeId>,
     outputs: VecDeque<Output>,
 }
 
@@ -260,7 +291,7 @@ pub enum Liveness {
     Alive,
     /// Not heard lately, or not since this master leads.
     Silent,
-    /// Unheard for 30 minutes: its replicas are placed elsewhere.
+    /// Unheard for `dead_after`, or removed: its replicas are placed elsewhere.
     Dead,
 }
 
@@ -271,7 +302,17 @@ impl Controller {
         Self {
             since: now.mono,
             next_look: now.mono,
+            looks: 0,
             heard: BTreeMap::new(),
+            unheard: BTreeMap::new(),
+            vitals: BTreeMap::new(),
+            claims: BTreeSet::new(),
+            weights: BTreeMap::new(),
+            splits: BTreeMap::new(),
+            filling: BTreeMap::new(),
+            handed: BTreeMap::new(),
+            dead_after: DEAD_AFTER,
+            given_up: BTreeSet::new(),
             ailing: BTreeMap::new(),
             outputs: VecDeque::new(),
         }
@@ -281,71 +322,69 @@ impl Controller {
     pub fn handle_input(&mut self, now: Now, state: &MasterState, input: Input) {
         match input {
             Input::Tick => {}
+            Input::Vitals(node, vitals) => drop(self.vitals.insert(node, vitals)),
             Input::Report(report) => {
                 if state.nodes.contains_key(&report.node) {
-                    self.note_ailing(now.mono, state, &report);
-                    self.heard.insert(report.node, (now.mono, report));
+                    self.hear(now.mono, state, report);
                 }
             }
         }
-        if now.mono < self.next_look {
-            return;
+        if now.mono >= self.next_look {
+            self.next_look = now.mono + LOOK_EVERY;
+            self.look(now.mono, state);
         }
-        self.next_look = now.mono + LOOK_EVERY;
-        let view = decide::View::new(self, now.mono, state);
-        self.outputs = view.decide().into();
     }
 
-    fn note_ailing(&mut self, now: Instant, state: &MasterState, report: &NodeReport) {
-        let here: BTreeMap<ReplicaId, bool> = report
-            .replicas
-            .iter()
-            .map(|held| (held.replica, held.suspect))
-            .collect();
-        let suspect: BTreeSet<GroupId> = report
-            .replicas
-            .iter()
-            .filter(|held| held.suspect)
-            .map(|held| held.group)
-            .collect();
-        for (id, group) in &state.groups {
-            for (replica, _) in group.replicas.iter().filter(|(_, r)| r.node == report.node) {
-                let ailment = match here.get(replica) {
-                    // It comes when the suspect one before it can be spared.
-                    None if suspect.contains(id) => None,
-                    None => Some(Ailment::Missing),
-                    Some(true) => Some(Ailment::Suspect),
-                    Some(false) => None,
-                };
-                self.note_ailment(now, (*id, *replica), ailment);
+    fn hear(&mut self, now: Instant, state: &MasterState, report: NodeReport) {
+        let NodeReport { node, mut replicas } = report;
+        replicas.sort_by_key(|held| held.group);
+        let before = self.heard.remove(&node).map(|(_, before)| before);
+        let before = before.unwrap_or_default();
+        if !led(&before).eq(led(&replicas)) {
+            for group in led(&before) {
+                self.claims.remove(&(group, node));
+            }
+            self.claims
+                .extend(led(&replicas).map(|group| (group, node)));
+        }
+        for held in &replicas {
+            if let Some(weight) = held.leader.as_ref().and_then(|leader| leader.weight) {
+                let known = self.weights.entry(held.group).or_insert(weight);
+                if weight.epoch >= known.epoch {
+                    *known = weight;
+                }
+            }
+            if let Some(split) = &held.split
+                && state.groups.get(&held.group).map(|group| group.epoch) == Some(split.epoch)
+            {
+                self.splits.insert(held.group, split.clone());
             }
         }
-        self.ailing.retain(|(id, replica), _| {
-            let group = state.groups.get(id);
-            group.is_some_and(|group| group.replicas.contains_key(replica))
-        });
+        self.heard.insert(node, (now, replicas));
     }
 
-    fn note_ailment(&mut self, now: Instant, of: (GroupId, ReplicaId), ailment: Option<Ailment>) {
-        match (ailment, self.ailing.get(&of)) {
-            (None, _) => drop(self.ailing.remove(&of)),
-            (Some(ailment), Some((known, _))) if *known == ailment => {}
-            (Some(ailment), _) => drop(self.ailing.insert(of, (ailment, now))),
-        }
-    }
-
-    /// What is wrong with a replica whose node is there.
-    fn ailment(&self, group: GroupId, replica: ReplicaId) -> Option<Ailment> {
-        self.ailing
-            .get(&(group, replica))
-            .map(|(ailment, _)| *ailment)
-    }
-
-    /// Whether it has been so for too long to get well.
-    fn is_lost(&self, now: Instant, group: GroupId, replica: ReplicaId) -> bool {
-        let since = self.ailing.get(&(group, replica));
-        since.is_some_and(|(_, since)| now.since(*since) >= LOST_AFTER)
-            && !planted!("lost_replica_kept")
+    fn look(&mut self, now: Instant, state: &MasterState) {
+        self.looks = self.looks.wrapping_add(1);
+        self.dead_after = state.chosen().dead_after;
+        let given_up = state.dead.iter().chain(state.removed.keys());
+        self.given_up = given_up.copied().collect();
+        self.heard.retain(|node, _| state.nodes.contains_key(node));
+        let unheard = state
+            .nodes
+            .keys()
+            .filter(|node| !self.heard.contains_key(node));
+        let unheard = unheard.map(|node| (*node, now - self.silence(now, *node)));
+        self.unheard = unheard.collect();
+        self.vitals.retain(|node, _| state.nodes.contains_key(node));
+        self.handed
+            .retain(|_, (at, _)| now.since(*at) < leaders::COOL_DOWN);
+        let survey = survey::Survey::new(self, now, state, None);
+        let (ailing, filling) = (survey.ailing(), survey.filling());
+        let (outputs, handed) = decide::Plan::new(&survey).decide();
+        (self.ailing, self.filling, self.outputs) = (ailing, filling, outputs.into());
+        self.handed
+            .extend(handed.into_iter().map(|(group, to)| (group, (now, to))));
+        self.splits.clear();
     }
 
     /// The next thing to do. What was not fetched before the next look is decided anew.
@@ -362,15 +401,27 @@ impl Controller {
     /// How alive a node is.
     #[must_use]
     pub fn liveness(&self, now: Instant, node: NodeId) -> Liveness {
-        let heard = self.heard.get(&node).map(|(at, _)| *at);
-        let silence = now.since(heard.unwrap_or(self.since));
-        if silence >= DEAD_AFTER {
-            Liveness::Dead
-        } else if heard.is_some() && silence < ALIVE_WITHIN {
+        let silence = self.silence(now, node);
+        if silence < ALIVE_WITHIN && self.heard.contains_key(&node) {
             Liveness::Alive
+        } else if silence >= self.dead_after || self.given_up.contains(&node) {
+            Liveness::Dead
         } else {
             Liveness::Silent
         }
+    }
+
+    /// For how long a node has not been heard, by this master and since it joined.
+    fn silence(&self, now: Instant, node: NodeId) -> Duration {
+        let heard = self.heard.get(&node).map(|(at, _)| at);
+        let since = heard.or_else(|| self.unheard.get(&node));
+        since.map_or(Duration::ZERO, |since| now.since(*since))
+    }
+
+    /// What each node said last of itself.
+    #[must_use]
+    pub const fn vitals(&self) -> &BTreeMap<NodeId, Vitals> {
+        &self.vitals
     }
 
     /// The fresh report of a group's leader, of the highest term.
@@ -380,14 +431,26 @@ impl Controller {
         now: Instant,
         group: GroupId,
     ) -> Option<(NodeId, ReplicaId, &LeaderReport)> {
-        let fresh = self
-            .heard
-            .iter()
-            .filter(|(_, (at, _))| now.since(*at) < ALIVE_WITHIN);
-        fresh
-            .flat_map(|(node, (_, report))| report.replicas.iter().map(move |r| (*node, r)))
-            .filter(|(_, replica)| replica.group == group)
-            .filter_map(|(node, r)| Some((node, r.replica, r.leader.as_ref()?)))
-            .max_by_key(|(_, _, leader)| leader.term)
+        let claims = self.claims.range((group, NodeId(0))..);
+        let claims = claims.take_while(|(of, _)| *of == group);
+        let fresh = claims.filter_map(|(_, node)| {
+            let (at, replicas) = self.heard.get(node)?;
+            let mut held = of_group(replicas, group).iter();
+            let leader = held.find_map(|held| Some((*node, held.replica, held.leader.as_ref()?)));
+            leader.filter(|_| now.since(*at) < ALIVE_WITHIN)
+        });
+        fresh.max_by_key(|(_, _, leader)| leader.term)
     }
+}
+
+/// The groups that are led by these.
+fn led(replicas: &[ReplicaReport]) -> impl Iterator<Item = GroupId> {
+    let leaders = replicas.iter().filter(|held| held.leader.is_some());
+    leaders.map(|held| held.group)
+}
+
+/// Those of one group, out of reports that are sorted by groups.
+fn of_group(replicas: &[ReplicaReport], group: GroupId) -> &[ReplicaReport] {
+    let rest = &replicas[replicas.partition_point(|held| held.group < group)..];
+    &rest[..rest.iter().take_while(|held| held.group == group).count()]
 }

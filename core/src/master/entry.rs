@@ -6,10 +6,18 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
+use super::controller::Measure;
+use super::events::Topic;
+use crate::codec::{self, DecodeError};
 use crate::ids::{
     BootNumber, ClusterId, Epoch, GroupId, NodeId, ReplicaId, SessionId, StoreId, VolumeId,
 };
-use crate::place::{Ino, Place};
+use crate::place::Ino;
+use crate::region::split::{Birth, Split};
+use crate::time::Timestamp;
+
+/// An [`Entry::All`] takes no more entries when it has this many bytes.
+const PACKED_BYTES_MAX: usize = 128 << 10;
 
 /// What a replica is in its group, as the master last heard from the group's leader.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -18,6 +26,38 @@ pub enum Role {
     Learner,
     /// Has a vote.
     Voter,
+}
+
+/// Why a group gets a new replica.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum Why {
+    /// It is to have more than it ever had.
+    Growth,
+    /// One is lost, or on a dead node.
+    Repair,
+    /// One is on a node that is being drained.
+    Drain,
+    /// Two are in one zone.
+    Zone,
+    /// One is on a full node.
+    Full,
+    /// One is on a node that is fuller than others.
+    Balance,
+}
+
+impl Why {
+    /// As it is told to people.
+    #[must_use]
+    pub const fn in_words(self) -> &'static str {
+        match self {
+            Self::Growth => "there are nodes for more copies",
+            Self::Repair => "a copy is lost, or on a dead node",
+            Self::Drain => "a node is being drained",
+            Self::Zone => "two copies are in one zone",
+            Self::Full => "a node is full",
+            Self::Balance => "the nodes are unevenly filled",
+        }
+    }
 }
 
 /// One entry of group 0.
@@ -71,21 +111,23 @@ pub enum Entry {
         /// The version of the group this was decided on.
         version: u64,
     },
-    /// Draws the ids for the split of a region (P5); asked again, it gives the same ones.
+    /// Draws the ids for the split of a region (P5); asked again while its replicas are the same, it gives the same ones.
     DrawSplit {
         /// Which region.
         group: GroupId,
         /// The epoch the drawn ids are for.
         epoch: Epoch,
+        /// For how many new regions.
+        births: u8,
+        /// What it has too much of.
+        by: Measure,
     },
-    /// A region's leader reported that it has split as drawn.
+    /// A replica reported that its region has split.
     Split {
         /// The region that was cut.
         group: GroupId,
-        /// The first place of the new region.
-        at: Place,
-        /// The epoch of both halves.
-        epoch: Epoch,
+        /// The entry of the region's own log.
+        split: Split,
     },
     /// A new volume; a name that exists gives that volume.
     CreateVolume {
@@ -130,6 +172,91 @@ pub enum Entry {
         /// To which.
         in_favour_of: ClusterId,
     },
+    /// Several entries as one, with the time for what they add to the events: [`Entry::pack`].
+    All {
+        /// The proposer's time.
+        at: Timestamp,
+        /// Each encoded by itself, so that no bytes can make the decoder descend without end.
+        entries: Vec<Vec<u8>>,
+    },
+    /// A new replica of a group, as a learner, unless the group has changed since this was decided.
+    Add {
+        /// Of which group.
+        group: GroupId,
+        /// The version of the group this was decided on.
+        version: u64,
+        /// On which node, which has none of it.
+        node: NodeId,
+        /// The replica that leaves when the new one has caught up: a move.
+        instead_of: Option<ReplicaId>,
+        /// Why.
+        why: Why,
+    },
+    /// The replica that a move was to take away stays.
+    CallOff {
+        /// Of which group.
+        group: GroupId,
+        /// The version of the group this was decided on.
+        version: u64,
+    },
+    /// A node has been silent for too long, or is heard again: the next master need not wait as long.
+    SetDead {
+        /// Which node.
+        node: NodeId,
+        /// Whether.
+        dead: bool,
+    },
+    /// A node's replicas are moved away, if enough other nodes remain.
+    Drain {
+        /// Which node.
+        node: NodeId,
+        /// So many must be neither draining nor dead.
+        others_min: u8,
+    },
+    /// A node is one no more, and its store never again.
+    Remove {
+        /// Which node.
+        node: NodeId,
+    },
+    /// For the events: something was done that changes nothing else here.
+    Tell {
+        /// What it is about.
+        topic: Topic,
+        /// What.
+        what: String,
+        /// Why.
+        why: String,
+    },
+}
+
+impl Entry {
+    /// These entries in as few [`Entry::All`] as their size allows.
+    #[must_use]
+    pub fn pack(at: Timestamp, entries: &[Self]) -> Vec<Self> {
+        let mut packs: Vec<Vec<Vec<u8>>> = Vec::new();
+        let mut bytes = 0;
+        for entry in entries.iter().map(codec::encode) {
+            bytes += entry.len();
+            match packs.last_mut() {
+                Some(pack) if bytes <= PACKED_BYTES_MAX => pack.push(entry),
+                Some(_) | None => {
+                    bytes = entry.len();
+                    packs.push(alloc::vec![entry]);
+                }
+            }
+        }
+        let all = |entries| Self::All { at, entries };
+        packs.into_iter().map(all).collect()
+    }
+
+    /// What an [`Entry::All`] holds.
+    ///
+    /// # Errors
+    /// When one is no entry.
+    pub fn unpack(entries: &[Vec<u8>]) -> Result<Vec<Self>, DecodeError> {
+        let decode = |entry: &Vec<u8>| codec::decode("master entry", entry);
+        entries.iter().map(decode).collect()
+    }
 }
 
 /// What apply answers. Refusals change nothing.
@@ -144,12 +271,7 @@ pub enum Reply {
     /// The new replica, or the one that is on that node already.
     Placed(ReplicaId),
     /// The ids for a split.
-    SplitDrawn {
-        /// The new group.
-        group: GroupId,
-        /// The old replica, and the new group's one on the same node.
-        replicas: Vec<(ReplicaId, ReplicaId)>,
-    },
+    SplitDrawn(Vec<Birth>),
     /// The volume.
     Volume(VolumeId, Ino),
     /// The session and its volume's root.
@@ -159,8 +281,10 @@ pub enum Reply {
     NotFound,
     /// The cluster gave way to this one.
     Dissolved(ClusterId),
-    /// It can't: sessions have been granted writing, or there is more than one node.
+    /// It can't: sessions have been granted writing, or there is more than one node, or too few would remain.
     InUse,
     /// A name or value is too long, or a table is full.
     TooLarge,
+    /// The store was a node, and that was removed.
+    Removed,
 }

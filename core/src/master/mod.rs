@@ -6,6 +6,10 @@
 
 pub mod controller;
 pub mod entry;
+pub mod events;
+pub mod operator;
+pub mod placement;
 pub mod sessions;
+pub mod settings;
 pub mod state;
 pub mod status;

@@ -3,15 +3,21 @@
 //! Owns [`MasterState`] and what each [`Entry`] does to it: a pure function, the same on every replica. Stored and
 //! sent as pieces, one per thing ([`Piece`]). Deliberately knows no liveness: heartbeats are not replicated.
 
+mod groups;
+mod nodes;
 #[cfg(test)]
 mod tests;
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-use super::entry::{Entry, Reply, Role};
+pub use self::groups::BIRTHS_MAX;
+use super::entry::{Entry, Reply, Role, Why};
+use super::events::{self, Event, Topic};
+use super::settings::Settings;
 use crate::client::port::{RegionLine, ReplicaPlace};
 use crate::ids::{
     BootNumber, ClusterId, Epoch, GroupId, NodeId, ReplicaId, SessionId, StoreId, VolumeId,
@@ -19,7 +25,9 @@ use crate::ids::{
 use crate::limits::FIRST_REGIONS_PER_KIND;
 use crate::place::{Ino, PLACES, Places};
 use crate::planted;
+use crate::region::split::Birth;
 use crate::request::Space;
+use crate::time::Timestamp;
 
 /// The longest name, address, zone or setting, in bytes.
 pub const TEXT_BYTES_MAX: usize = 512;
@@ -65,8 +73,19 @@ pub struct Group {
     pub replicas: BTreeMap<ReplicaId, Replica>,
     /// The version of the map that changed it last.
     pub version: u64,
-    /// Ids drawn for a split that has not been reported yet: the new group, and per old replica the new one.
-    pub split: Option<(GroupId, Vec<(ReplicaId, ReplicaId)>)>,
+    /// Ids drawn for a split that has not been reported yet.
+    pub split: Vec<Birth>,
+}
+
+/// A replica that leaves a node which could keep it, and the one that takes its seat.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Move {
+    /// The one that leaves.
+    pub from: ReplicaId,
+    /// The one that comes.
+    pub to: ReplicaId,
+    /// Why.
+    pub why: Why,
 }
 
 /// A named tree.
@@ -131,6 +150,14 @@ pub enum Piece {
     Session(SessionId, Session),
     /// A setting.
     Setting(String, String),
+    /// A move under way.
+    Move(GroupId, Move),
+    /// A node that is given up for dead.
+    Dead(NodeId),
+    /// A node that was removed.
+    Removed(NodeId, StoreId),
+    /// An event, by its number.
+    Event(u64, Event),
 }
 
 /// The whole state.
@@ -138,7 +165,7 @@ pub enum Piece {
 pub struct MasterState {
     /// What is one of its kind.
     pub header: Header,
-    /// All nodes that ever joined.
+    /// All nodes that joined and were not removed.
     pub nodes: BTreeMap<NodeId, Node>,
     /// Group 0 and all regions.
     pub groups: BTreeMap<GroupId, Group>,
@@ -148,6 +175,16 @@ pub struct MasterState {
     pub sessions: BTreeMap<SessionId, Session>,
     /// By name.
     pub settings: BTreeMap<String, String>,
+    /// Moves under way: one of a group at most.
+    pub moves: BTreeMap<GroupId, Move>,
+    /// Nodes that a master has given up, and none has heard since.
+    pub dead: BTreeSet<NodeId>,
+    /// Nodes that are none any more. Replicas may still be placed on them.
+    pub removed: BTreeMap<NodeId, StoreId>,
+    /// What was done lately, by rising numbers.
+    pub events: BTreeMap<u64, Event>,
+    /// The time of the entries that are being applied, if they have one; `None` between two applies.
+    applying_at: Option<Timestamp>,
 }
 
 /// The founder, as it joins its own cluster.
@@ -201,20 +238,10 @@ impl MasterState {
             capacity,
             draining: false,
         };
-        let mut state = Self {
-            header,
-            nodes: BTreeMap::from([(NodeId(1), node)]),
-            groups: BTreeMap::new(),
-            volumes: BTreeMap::from([(
-                "default".into(),
-                Volume {
-                    id: VolumeId(1),
-                    root,
-                },
-            )]),
-            sessions: BTreeMap::new(),
-            settings: BTreeMap::new(),
-        };
+        let mut state = Self::empty(header);
+        state.nodes.insert(NodeId(1), node);
+        let id = VolumeId(1);
+        state.volumes.insert("default".into(), Volume { id, root });
         state.first_group(GroupId::MASTER, None);
         let size = PLACES / FIRST_REGIONS_PER_KIND;
         for space in [Space::Meta, Space::Data] {
@@ -234,6 +261,28 @@ impl MasterState {
         state
     }
 
+    const fn empty(header: Header) -> Self {
+        Self {
+            header,
+            nodes: BTreeMap::new(),
+            groups: BTreeMap::new(),
+            volumes: BTreeMap::new(),
+            sessions: BTreeMap::new(),
+            settings: BTreeMap::new(),
+            moves: BTreeMap::new(),
+            dead: BTreeSet::new(),
+            removed: BTreeMap::new(),
+            events: BTreeMap::new(),
+            applying_at: None,
+        }
+    }
+
+    /// The settings that hold.
+    #[must_use]
+    pub fn chosen(&self) -> Settings {
+        Settings::of(&self.settings)
+    }
+
     fn first_group(&mut self, id: GroupId, region: Option<(Space, Places)>) {
         let replica = self.next_replica();
         let replicas = BTreeMap::from([(
@@ -248,7 +297,7 @@ impl MasterState {
             epoch: Epoch(1),
             replicas,
             version: 1,
-            split: None,
+            split: Vec::new(),
         };
         self.groups.insert(id, group);
     }
@@ -258,13 +307,40 @@ impl MasterState {
         self.header.last_replica
     }
 
-    /// One entry, in the order of group 0's log.
+    /// One entry, in the order of group 0's log. It has no time, and so leaves no event. What an [`Entry::All`] holds is for
+    /// [`Self::apply_all`].
     pub fn apply(&mut self, entry: Entry) -> Reply {
         let reply = self.apply_entry(entry);
         if cfg!(debug_assertions) {
             self.check_invariants();
         }
         reply
+    }
+
+    /// What an [`Entry::All`] holds, each by itself; the answer is that of the last.
+    pub fn apply_all(&mut self, at: Timestamp, entries: Vec<Entry>) -> Reply {
+        self.applying_at = Some(at);
+        let mut reply = Reply::Done;
+        for entry in entries {
+            reply = self.apply_entry(entry);
+        }
+        self.applying_at = None;
+        if cfg!(debug_assertions) {
+            self.check_invariants();
+        }
+        reply
+    }
+
+    fn tell(&mut self, topic: Topic, what: String, why: &str) {
+        let Some(at) = self.applying_at else { return };
+        let event = Event {
+            at,
+            topic,
+            what,
+            why: why.into(),
+            more: 0,
+        };
+        events::record(&mut self.events, event);
     }
 
     fn apply_entry(&mut self, entry: Entry) -> Reply {
@@ -285,38 +361,36 @@ impl MasterState {
                 capacity,
                 draining: false,
             }),
-            Entry::SetDraining { node, draining } => match self.nodes.get_mut(&node) {
-                Some(node) => {
-                    node.draining = draining;
-                    Reply::Done
-                }
-                None => Reply::NotFound,
-            },
+            Entry::SetDraining { node, draining } => self.set_draining(node, draining),
+            Entry::Drain { node, others_min } => self.drain(node, others_min),
+            Entry::SetDead { node, dead } => self.set_dead(node, dead),
+            Entry::Remove { node } => self.remove(node),
             Entry::Place { group, node } => self.place(group, node),
+            Entry::Add {
+                group,
+                version,
+                node,
+                instead_of,
+                why,
+            } => self.add(group, version, node, instead_of, why),
+            Entry::CallOff { group, version } => self.call_off(group, version),
             Entry::SetRole {
                 group,
                 replica,
                 role,
-            } => {
-                let version = self.header.map_version + 1;
-                let Some(group) = self.groups.get_mut(&group) else {
-                    return Reply::NotFound;
-                };
-                let Some(known) = group.replicas.get_mut(&replica) else {
-                    return Reply::NotFound;
-                };
-                known.role = role;
-                group.version = version;
-                self.header.map_version = version;
-                Reply::Done
-            }
+            } => self.set_role(group, replica, role),
             Entry::Unplace {
                 group,
                 replica,
                 version,
             } => self.unplace(group, replica, version),
-            Entry::DrawSplit { group, epoch } => self.draw_split(group, epoch),
-            Entry::Split { group, at, epoch } => self.split(group, at.0, epoch),
+            Entry::DrawSplit {
+                group,
+                epoch,
+                births,
+                by,
+            } => self.draw_split(group, epoch, births, by),
+            Entry::Split { group, split } => self.split(group, &split),
             Entry::CreateVolume { name, root } => self.create_volume(name, root),
             Entry::RemoveVolume { name } => match self.volumes.remove(&name) {
                 Some(_) => Reply::Done,
@@ -343,17 +417,25 @@ impl MasterState {
                 None => Reply::Done,
             },
             Entry::Set { name, value } => self.set(name, value),
-            Entry::Dissolve { in_favour_of } => {
-                if let Some(other) = self.header.dissolved {
-                    return Reply::Dissolved(other);
-                }
-                if self.header.wrote || self.nodes.len() > 1 {
-                    return Reply::InUse;
-                }
-                self.header.dissolved = Some(in_favour_of);
-                Reply::Dissolved(in_favour_of)
+            Entry::Dissolve { in_favour_of } => self.dissolve(in_favour_of),
+            Entry::Tell { topic, what, why } => {
+                self.tell(topic, what, &why);
+                Reply::Done
             }
+            Entry::All { .. } => Reply::NotFound,
         }
+    }
+
+    /// P3: only a cluster that never had a second node, removed since or not.
+    fn dissolve(&mut self, in_favour_of: ClusterId) -> Reply {
+        if let Some(other) = self.header.dissolved {
+            return Reply::Dissolved(other);
+        }
+        if self.header.wrote || self.header.last_node > NodeId(1) {
+            return Reply::InUse;
+        }
+        self.header.dissolved = Some(in_favour_of);
+        Reply::Dissolved(in_favour_of)
     }
 
     /// P1: the same store gets the same answer; an older start, or a second process of the same one, is a copy.
@@ -363,6 +445,9 @@ impl MasterState {
         }
         if new.address.len() > TEXT_BYTES_MAX || new.zone.len() > TEXT_BYTES_MAX {
             return Reply::TooLarge;
+        }
+        if self.removed.values().any(|store| *store == new.store) {
+            return Reply::Removed;
         }
         let known = self
             .nodes
@@ -374,6 +459,8 @@ impl MasterState {
             }
             self.header.last_node.0 += 1;
             self.header.map_version += 1;
+            let what = format!("{} at {} has joined", self.header.last_node, new.address);
+            self.tell(Topic::Node, what, "it asked to");
             self.nodes.insert(self.header.last_node, new);
             return Reply::Joined(self.header.last_node);
         };
@@ -392,133 +479,6 @@ impl MasterState {
             self.header.map_version += 1;
         }
         Reply::Joined(id)
-    }
-
-    fn place(&mut self, group: GroupId, node: NodeId) -> Reply {
-        if !self.nodes.contains_key(&node) {
-            return Reply::NotFound;
-        }
-        let Some(known) = self.groups.get_mut(&group) else {
-            return Reply::NotFound;
-        };
-        if let Some((replica, _)) = known
-            .replicas
-            .iter()
-            .find(|(_, placed)| placed.node == node)
-        {
-            return Reply::Placed(*replica);
-        }
-        self.header.last_replica.0 += 1;
-        self.header.map_version += 1;
-        known.version = self.header.map_version;
-        let replica = self.header.last_replica;
-        known.replicas.insert(
-            replica,
-            Replica {
-                node,
-                role: Role::Learner,
-            },
-        );
-        Reply::Placed(replica)
-    }
-
-    fn unplace(&mut self, group: GroupId, replica: ReplicaId, decided_on: u64) -> Reply {
-        let version = self.header.map_version + 1;
-        let Some(group) = self.groups.get_mut(&group) else {
-            return Reply::NotFound;
-        };
-        let is_last = group.replicas.len() == 1;
-        let is_late = group.version != decided_on && !planted!("unplaced_together");
-        if is_last || is_late || group.replicas.remove(&replica).is_none() {
-            return Reply::NotFound;
-        }
-        group.version = version;
-        self.header.map_version = version;
-        Reply::Done
-    }
-
-    fn draw_split(&mut self, group: GroupId, epoch: Epoch) -> Reply {
-        let Some(known) = self.groups.get(&group).filter(|g| g.region.is_some()) else {
-            return Reply::NotFound;
-        };
-        if known.epoch != epoch {
-            return Reply::NotFound;
-        }
-        let olds: Vec<ReplicaId> = known.replicas.keys().copied().collect();
-        if let Some((child, replicas)) = &known.split
-            && replicas
-                .iter()
-                .map(|(old, _)| *old)
-                .eq(olds.iter().copied())
-        {
-            return Reply::SplitDrawn {
-                group: *child,
-                replicas: replicas.clone(),
-            };
-        }
-        self.header.last_group.0 += 1;
-        let child = self.header.last_group;
-        let replicas: Vec<_> = olds
-            .into_iter()
-            .map(|old| (old, self.next_replica()))
-            .collect();
-        if let Some(known) = self.groups.get_mut(&group) {
-            known.split = Some((child, replicas.clone()));
-        }
-        Reply::SplitDrawn {
-            group: child,
-            replicas,
-        }
-    }
-
-    fn split(&mut self, group: GroupId, at: u32, epoch: Epoch) -> Reply {
-        let Some(known) = self.groups.get_mut(&group) else {
-            return Reply::NotFound;
-        };
-        let Some((space, places)) = known.region else {
-            return Reply::NotFound;
-        };
-        if epoch <= known.epoch {
-            return Reply::Done;
-        }
-        if at <= places.start || at >= places.end {
-            return Reply::NotFound;
-        }
-        let Some((child, ids)) = known.split.take() else {
-            return Reply::NotFound;
-        };
-        self.header.map_version += 1;
-        let version = self.header.map_version;
-        let replicas = ids
-            .iter()
-            .filter_map(|(old, new)| Some((*new, known.replicas.get(old)?.clone())))
-            .collect();
-        known.region = Some((
-            space,
-            Places {
-                start: places.start,
-                end: at,
-            },
-        ));
-        (known.epoch, known.version) = (epoch, version);
-        let region = Some((
-            space,
-            Places {
-                start: at,
-                end: places.end,
-            },
-        ));
-        self.groups.insert(
-            child,
-            Group {
-                region,
-                epoch,
-                replicas,
-                version,
-                split: None,
-            },
-        );
-        Reply::Done
     }
 
     fn create_volume(&mut self, name: String, root: Ino) -> Reply {
@@ -574,6 +534,10 @@ impl MasterState {
         let is_full = self.settings.len() >= TABLE_MAX && !self.settings.contains_key(&name);
         if name.len() > TEXT_BYTES_MAX || value.len() > TEXT_BYTES_MAX || is_full {
             return Reply::TooLarge;
+        }
+        if self.settings.get(&name).map_or("", String::as_str) != value {
+            let what = format!("{name} is set to {value}");
+            self.tell(Topic::Operator, what, nodes::ORDERED);
         }
         if value.is_empty() {
             self.settings.remove(&name);
@@ -636,39 +600,47 @@ impl MasterState {
             .settings
             .iter()
             .map(|(id, v)| Piece::Setting(id.clone(), v.clone()));
+        let moves = self.moves.iter().map(|(id, v)| Piece::Move(*id, *v));
+        let dead = self.dead.iter().map(|id| Piece::Dead(*id));
+        let removed = self.removed.iter().map(|(id, v)| Piece::Removed(*id, *v));
+        let events = self.events.iter().map(|(n, v)| Piece::Event(*n, v.clone()));
         header
             .chain(nodes)
             .chain(groups)
             .chain(volumes)
             .chain(sessions)
             .chain(settings)
+            .chain(moves)
+            .chain(dead)
+            .chain(removed)
+            .chain(events)
     }
 
     /// The state that [`Self::pieces`] came from, or `None` when the header is missing.
     #[must_use]
     pub fn from_pieces(pieces: impl IntoIterator<Item = Piece>) -> Option<Self> {
-        let mut header = None;
-        let (mut nodes, mut groups) = (BTreeMap::new(), BTreeMap::new());
-        let (mut volumes, mut sessions) = (BTreeMap::new(), BTreeMap::new());
-        let mut settings = BTreeMap::new();
+        let pieces: Vec<Piece> = pieces.into_iter().collect();
+        let mut state = pieces.iter().find_map(|piece| {
+            let Piece::Header(header) = piece else {
+                return None;
+            };
+            Some(Self::empty(header.clone()))
+        })?;
         for piece in pieces {
             match piece {
-                Piece::Header(found) => header = Some(found),
-                Piece::Node(id, value) => drop(nodes.insert(id, value)),
-                Piece::Group(id, value) => drop(groups.insert(id, value)),
-                Piece::Volume(id, value) => drop(volumes.insert(id, value)),
-                Piece::Session(id, value) => drop(sessions.insert(id, value)),
-                Piece::Setting(id, value) => drop(settings.insert(id, value)),
+                Piece::Header(_) => {}
+                Piece::Node(id, value) => drop(state.nodes.insert(id, value)),
+                Piece::Group(id, value) => drop(state.groups.insert(id, value)),
+                Piece::Volume(id, value) => drop(state.volumes.insert(id, value)),
+                Piece::Session(id, value) => drop(state.sessions.insert(id, value)),
+                Piece::Setting(id, value) => drop(state.settings.insert(id, value)),
+                Piece::Move(id, value) => drop(state.moves.insert(id, value)),
+                Piece::Dead(id) => drop(state.dead.insert(id)),
+                Piece::Removed(id, value) => drop(state.removed.insert(id, value)),
+                Piece::Event(number, value) => drop(state.events.insert(number, value)),
             }
         }
-        Some(Self {
-            header: header?,
-            nodes,
-            groups,
-            volumes,
-            sessions,
-            settings,
-        })
+        Some(state)
     }
 
     /// The laws of the state.
@@ -704,6 +676,13 @@ impl MasterState {
                 "a node holds one replica of a group at most"
             );
             assert!(count > 0, "a group has a replica");
+        }
+        for (id, moving) in &self.moves {
+            let is_placed = |replica| self.groups[id].replicas.contains_key(replica);
+            assert!(
+                is_placed(&moving.from) && is_placed(&moving.to),
+                "both ends of a move are placed"
+            );
         }
     }
 }

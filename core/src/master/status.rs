@@ -3,7 +3,6 @@
 //! Owns the answer's shape and its making from state and reports. Deliberately decides nothing: the verdict is
 //! [`health`](super::controller::health)'s.
 
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -11,9 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use super::controller::health::Verdict;
 use super::controller::{Controller, Liveness};
+use super::entry::Why;
 use super::state::MasterState;
 use crate::ids::{ClusterId, GroupId, NodeId};
-use crate::limits::REGION_REPLICAS_GOAL;
 use crate::request::Space;
 use crate::time::Instant;
 
@@ -40,6 +39,28 @@ pub struct ClusterStatus {
     pub nodes: Vec<NodeLine>,
     /// All regions, counted.
     pub regions: RegionCounts,
+    /// Replicas on their way to a node; the first [`MOVES_SHOWN_MAX`].
+    pub moves: Vec<MoveLine>,
+}
+
+/// A status lists so many moves at most.
+pub const MOVES_SHOWN_MAX: usize = 4096;
+
+/// A replica on its way to a node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MoveLine {
+    /// Of which group.
+    pub group: GroupId,
+    /// The node whose replica it replaces, if any.
+    pub from: Option<NodeId>,
+    /// Where it goes.
+    pub to: NodeId,
+    /// Why.
+    pub why: Why,
+    /// Bytes that have yet to come.
+    pub bytes_left: u64,
+    /// How long that takes at the rate so far, or at `move_rate` before there is one.
+    pub seconds_left: u64,
 }
 
 /// Group 0: the master's own.
@@ -68,6 +89,10 @@ pub struct NodeLine {
     pub used_bytes: u64,
     /// Bytes it can hold.
     pub capacity_bytes: u64,
+    /// Replicas that are placed on it, that of group 0 too.
+    pub replicas: usize,
+    /// Regions that it leads.
+    pub leaders: usize,
 }
 
 /// How a node is.
@@ -122,10 +147,15 @@ impl Vitals {
         self.capacity_bytes.saturating_sub(self.used_bytes)
     }
 
+    /// With less free than this it is nearly full: it gets no more replicas.
+    #[must_use]
+    pub fn headroom_bytes(&self) -> u64 {
+        LOW_SPACE_BYTES.min(self.capacity_bytes / NEARLY_FULL_PART)
+    }
+
     /// What is wrong with its disk, and what to do about it.
     fn ails(&self) -> impl Iterator<Item = &'static str> {
-        let low = LOW_SPACE_BYTES.min(self.capacity_bytes / NEARLY_FULL_PART);
-        let full = self.free_bytes() < low;
+        let full = self.free_bytes() < self.headroom_bytes();
         let stalled = self.log_stalled;
         let stalled = stalled.then_some("keeps its log waiting: look at that disk");
         let full = full.then_some("is full, or nearly so: delete files or add nodes");
@@ -136,28 +166,28 @@ impl Vitals {
 /// Whether so many nodes are low on space that what mounts have not saved yet may find no room: half of a region's replicas
 /// are enough to refuse it. Also as long as no node has been heard.
 #[must_use]
-pub fn is_low_on_space<'a>(heard: impl Iterator<Item = &'a Vitals>) -> bool {
+pub fn is_low_on_space<'a>(heard: impl Iterator<Item = &'a Vitals>, replicas: usize) -> bool {
     let (mut nodes, mut low) = (0, 0);
     for vitals in heard {
         nodes += 1;
         low += usize::from(vitals.free_bytes() < LOW_SPACE_BYTES);
     }
-    2 * low >= nodes.min(REGION_REPLICAS_GOAL)
+    2 * low >= nodes.min(replicas)
 }
 
 impl ClusterStatus {
-    /// The status as the master `me` sees it; `vitals` are the last heard of each node. `commits` says whether group 0 has
+    /// The status as the master `me` sees it. `commits` says whether group 0 has
     /// just committed an entry: a leader that is one, and can write nothing, is none.
     #[must_use]
     pub fn new(
         me: NodeId,
         state: &MasterState,
         controller: &Controller,
-        vitals: &BTreeMap<NodeId, Vitals>,
         commits: bool,
         now: Instant,
     ) -> Self {
-        let mut health = controller.health(now, state);
+        let (vitals, overview) = (controller.vitals(), controller.overview(now, state));
+        let mut health = overview.health;
         for (id, node) in &state.nodes {
             let heard = vitals.get(id);
             let heard = heard.filter(|_| controller.liveness(now, *id) == Liveness::Alive);
@@ -194,6 +224,7 @@ impl ClusterStatus {
             } else {
                 node.capacity
             };
+            let (replicas, leaders) = overview.counts.get(id).copied().unwrap_or_default();
             NodeLine {
                 id: *id,
                 address: node.address.clone(),
@@ -208,6 +239,8 @@ impl ClusterStatus {
                 version: heard.version,
                 used_bytes: heard.used_bytes,
                 capacity_bytes: known_capacity,
+                replicas,
+                leaders,
             }
         };
         Self {
@@ -221,6 +254,7 @@ impl ClusterStatus {
             },
             nodes: state.nodes.iter().map(line).collect(),
             regions,
+            moves: overview.moves,
         }
     }
 }
@@ -265,7 +299,7 @@ mod tests {
         let (low, roomy) = (with_free(500 << 20), with_free(50 << 30));
         let warned = |low_nodes: usize, roomy_nodes: usize| {
             let low = core::iter::repeat_n(&low, low_nodes);
-            is_low_on_space(low.chain(core::iter::repeat_n(&roomy, roomy_nodes)))
+            is_low_on_space(low.chain(core::iter::repeat_n(&roomy, roomy_nodes)), 3)
         };
         assert!(warned(0, 0) && warned(1, 0) && warned(1, 1) && warned(2, 1) && warned(2, 9));
         assert!(!warned(0, 1) && !warned(1, 2) && !warned(1, 9));
@@ -282,21 +316,22 @@ mod tests {
             capacity: 0,
         };
         let state = MasterState::found(ClusterId(1), founder, Ino(1 << 32));
-        let (now, mut vitals) = (Now::default(), BTreeMap::new());
+        let now = Now::default();
         let mut controller = Controller::new(now);
         let report = NodeReport {
             node: NodeId(1),
             replicas: Vec::new(),
         };
         controller.handle_input(now, &state, Input::Report(report));
-        let status = |vitals: &BTreeMap<_, _>, commits| {
-            ClusterStatus::new(NodeId(1), &state, &controller, vitals, commits, now.mono)
+        let mut status = |vitals: Vitals, commits| {
+            controller.handle_input(now, &state, Input::Vitals(NodeId(1), vitals));
+            ClusterStatus::new(NodeId(1), &state, &controller, commits, now.mono)
         };
         let says = |status: &ClusterStatus, what: &str| {
             status.why.iter().filter(|why| why.contains(what)).count()
         };
-        assert_eq!(says(&status(&vitals, true), "commit"), 0);
-        let stuck = status(&vitals, false);
+        assert_eq!(says(&status(Vitals::default(), true), "commit"), 0);
+        let stuck = status(Vitals::default(), false);
         assert_eq!(stuck.health, Verdict::Unavailable);
         assert_eq!(says(&stuck, "can't commit"), 1);
         assert!(stuck.regions.unavailable > 0);
@@ -304,8 +339,7 @@ mod tests {
             log_stalled: true,
             ..Vitals::default()
         };
-        vitals.insert(NodeId(1), stalled);
-        let stalled = status(&vitals, true);
+        let stalled = status(stalled, true);
         assert!(stalled.health >= Verdict::Degraded);
         assert_eq!(says(&stalled, "a:1 keeps its log waiting"), 1);
         let of = |used_bytes, capacity_bytes| Vitals {
@@ -313,11 +347,9 @@ mod tests {
             capacity_bytes,
             ..Vitals::default()
         };
-        vitals.insert(NodeId(1), of(296 << 20, 300 << 20));
-        let full = status(&vitals, true);
+        let full = status(of(296 << 20, 300 << 20), true);
         assert!(full.health >= Verdict::Degraded);
         assert_eq!(says(&full, "node n1 at a:1 is full"), 1);
-        vitals.insert(NodeId(1), of(200 << 20, 300 << 20));
-        assert_eq!(says(&status(&vitals, true), "full"), 0);
+        assert_eq!(says(&status(of(200 << 20, 300 << 20), true), "full"), 0);
     }
 }

@@ -87,9 +87,10 @@ impl Master {
                 version: 1,
                 lines: map(),
             },
-            MasterRequest::Stats | MasterRequest::Status | MasterRequest::Join(_) => {
-                MasterReply::Stats(FsStats::default())
-            }
+            MasterRequest::Stats
+            | MasterRequest::Status
+            | MasterRequest::Join(_)
+            | MasterRequest::Operator(_) => MasterReply::Stats(FsStats::default()),
         }
     }
 

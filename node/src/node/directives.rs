@@ -64,6 +64,8 @@ const fn group_of(directive: &Directive) -> GroupId {
         | Directive::AddLearner { group, .. }
         | Directive::ChangeVoters { group, .. }
         | Directive::RemoveLearner { group, .. }
+        | Directive::Split { group, .. }
+        | Directive::CreateUnborn { group, .. }
         | Directive::TransferLeader { group, .. } => *group,
     }
 }
@@ -116,6 +118,7 @@ impl<R: Runtime> Node<R> {
                 }
                 Ok(())
             }
+            Directive::Split { .. } | Directive::CreateUnborn { .. } => Ok(()),
             Directive::TransferLeader { group, to } => {
                 if let Some(leader) = self.replica(group) {
                     let _ = leader.raft().trigger().transfer_leader(to.0).await;

@@ -9,6 +9,7 @@ mod bad_usage;
 mod build;
 pub(crate) mod cluster;
 mod context;
+mod controller;
 mod damage;
 mod databases;
 mod durability;
@@ -106,6 +107,7 @@ const TABLE: &[&Line] = &[
     &damage::SINGLE,
     &damage::THREE,
     &idle::IDLE,
+    &controller::LARGE,
     &jepsen::KILL,
     &jepsen::HALVES,
     &jepsen::CLIENTS,

@@ -217,9 +217,10 @@ impl Cluster {
                 version: self.map_version,
                 lines: self.map_for_clients.clone(),
             },
-            MasterRequest::Stats | MasterRequest::Status | MasterRequest::Join(_) => {
-                MasterReply::Stats(FsStats::default())
-            }
+            MasterRequest::Stats
+            | MasterRequest::Status
+            | MasterRequest::Join(_)
+            | MasterRequest::Operator(_) => MasterReply::Stats(FsStats::default()),
         }
     }
 

@@ -358,7 +358,8 @@ impl Mount {
                         | MasterRequest::CloseSession { .. }
                         | MasterRequest::Stats
                         | MasterRequest::Status
-                        | MasterRequest::Join(_) => MasterReply::Renewed {
+                        | MasterRequest::Join(_)
+                        | MasterRequest::Operator(_) => MasterReply::Renewed {
                             renewal: Renewal(1),
                             map: 0,
                             low_on_space: false,

@@ -1,26 +1,27 @@
 //! What status says: is everything served, and does everything have its copies?
 //!
 //! A group without a living majority of its voters, or whose leader is not heard, is unavailable. A group with fewer
-//! living voters than it should have, three at the least, is under-replicated, also in a cluster that has fewer than
-//! three nodes: a cluster of one node is `degraded: one copy` by design, and says so. A node that is not heard degrades. A
-//! replica that its own node does not report (retired) is no living copy; one whose disk failed a sync (suspect) serves, and
-//! is no copy to rely on.
+//! living voters than it should have, the setting `replicas` at the least, is under-replicated, also in a cluster that has not
+//! so many nodes: a cluster of one node is `degraded: one copy` by design, and says so. A node that is not heard degrades,
+//! until it is dead and holds nothing. A replica that its own node does not report (retired) is no living copy; one whose
+//! disk failed a sync (suspect) serves, and is no copy to rely on.
 
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-use super::decide::seats;
+use super::survey::{Held, Survey};
 use super::{Ailment, Controller, Liveness, MasterState};
-use crate::ids::ReplicaId;
-use crate::limits::REGION_REPLICAS_GOAL;
+use crate::ids::NodeId;
+use crate::master::status::MoveLine;
 use crate::time::Instant;
 
 /// In one word.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Verdict {
-    /// Every group has all its copies, three or more, and every node is heard.
+    /// Every group has all its copies, and every node that counts is heard.
     Ok,
     /// Everything is served, something has fewer copies than it should.
     Degraded,
@@ -41,35 +42,58 @@ pub struct Health {
     pub unavailable: usize,
 }
 
+/// What one survey tells status.
+pub(in crate::master) struct Overview {
+    pub(in crate::master) health: Health,
+    /// Replicas placed on each node, and regions led by it.
+    pub(in crate::master) counts: BTreeMap<NodeId, (usize, usize)>,
+    pub(in crate::master) moves: Vec<MoveLine>,
+}
+
 impl Controller {
+    pub(in crate::master) fn overview(&self, now: Instant, state: &MasterState) -> Overview {
+        let survey = Survey::new(self, now, state, None);
+        let nodes = survey.nodes.iter();
+        Overview {
+            health: survey.health(),
+            counts: nodes
+                .map(|node| (node.id, (node.placed, node.leads)))
+                .collect(),
+            moves: survey.move_lines(),
+        }
+    }
+
     /// The health of the cluster as this master sees it; a new master sees little until the nodes have reported.
     #[must_use]
     pub fn health(&self, now: Instant, state: &MasterState) -> Health {
-        let alive = |node| self.liveness(now, node) == Liveness::Alive;
-        let usable = state
-            .nodes
-            .iter()
-            .filter(|(id, node)| !node.draining && self.liveness(now, **id) != Liveness::Dead);
-        let usable = usable.count();
+        Survey::new(self, now, state, None).health()
+    }
+}
+
+impl Survey<'_> {
+    pub(super) fn health(&self) -> Health {
+        let state = self.state;
         let (mut under_replicated, mut unavailable, mut single_vote, mut suspect) = (0, 0, 0, 0);
-        for (id, group) in &state.groups {
-            let Some((_, _, leader)) = self.leader(now, *id) else {
+        for seen in &self.groups {
+            let Some(leader) = seen.leader else {
                 unavailable += 1;
                 continue;
             };
-            let placed = |voter: &ReplicaId| group.replicas.get(voter);
-            let living = leader.voters().into_iter().filter(|voter| {
-                placed(voter).is_some_and(|placed| alive(placed.node))
-                    && self.ailment(*id, *voter) != Some(Ailment::Missing)
-            });
-            let living: Vec<ReplicaId> = living.collect();
-            let sound = living.iter().filter(|v| self.ailment(*id, **v).is_none());
-            let (sound, all) = (sound.count(), leader.voters().len());
-            suspect += living.len() - sound;
-            unavailable += usize::from(living.len() * 2 <= all);
-            let should = seats(*id, usable).max(REGION_REPLICAS_GOAL);
-            under_replicated += usize::from(sound < should);
-            single_vote += usize::from(all == 1 && state.nodes.len() > 1);
+            let living = || {
+                seen.held
+                    .iter()
+                    .filter(|held| held.votes() && held.serves())
+            };
+            let is_suspect = |held: &&Held<'_>| held.ailment == Some(Ailment::Suspect);
+            let (living, unsound) = (living().count(), living().filter(is_suspect).count());
+            let all = leader.voter_count();
+            suspect += unsound;
+            unavailable += usize::from(living * 2 <= all);
+            let should = seen
+                .seats
+                .max(self.goal(seen.id).min(self.settings.replicas));
+            under_replicated += usize::from(living - unsound < should);
+            single_vote += usize::from(all == 1 && should > 1 && state.nodes.len() > 1);
         }
         let mut why = Vec::new();
         if unavailable > 0 {
@@ -95,8 +119,13 @@ impl Controller {
             ));
         }
         let mut all_heard = true;
-        for (id, node) in state.nodes.iter().filter(|(id, _)| !alive(**id)) {
-            why.push(format!("node {id} at {} is not heard", node.address));
+        for seen in &self.nodes {
+            let is_past = seen.liveness == Liveness::Dead && seen.placed == 0;
+            let node = state.nodes.get(&seen.id);
+            let Some(node) = node.filter(|_| seen.liveness != Liveness::Alive && !is_past) else {
+                continue;
+            };
+            why.push(format!("node {} at {} is not heard", seen.id, node.address));
             all_heard = false;
         }
         let verdict = if unavailable > 0 {

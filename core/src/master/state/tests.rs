@@ -93,19 +93,36 @@ fn a_split_tiles_the_places_and_map_readers_fetch_only_changes() {
     let draw = Entry::DrawSplit {
         group: GroupId(1),
         epoch: Epoch(1),
+        births: 3,
+        by: crate::master::controller::Measure::Size,
     };
     let drawn = state.apply(draw.clone());
-    assert_eq!(state.apply(draw), drawn, "asked again, the same ids");
-    let split = Entry::Split {
-        group: GroupId(1),
-        at: Place(1000),
-        epoch: Epoch(2),
+    assert_eq!(
+        state.apply(draw.clone()),
+        drawn,
+        "asked again, the same ids"
+    );
+    let Reply::SplitDrawn(births) = drawn.clone() else {
+        panic!("drawn")
     };
+    // The report comes when the region has another replica, and other ids are drawn.
+    state.apply(join(2, 1, 5));
+    let (group, node) = (GroupId(1), NodeId(2));
+    state.apply(Entry::Place { group, node });
+    assert_ne!(state.apply(draw), drawn);
+    let cuts = [Place(1000), Place(2000)].into_iter().zip(births).collect();
+    let split = crate::region::split::Split {
+        epoch: Epoch(1),
+        cuts,
+    };
+    let split = Entry::Split { group, split };
     assert_eq!(state.apply(split.clone()), Reply::Done);
     assert_eq!(state.apply(split), Reply::Done, "a repeated report");
     let (_, changed) = state.map_since(version);
     let groups: Vec<GroupId> = changed.iter().map(|line| line.group).collect();
-    assert_eq!(groups, vec![GroupId(1), GroupId(5)]);
+    assert_eq!(groups, vec![GroupId(1), GroupId(5), GroupId(6)]);
+    let copies = changed.iter().map(|line| line.replicas.len());
+    assert!(copies.eq([2, 1, 1]), "born where the region was then");
 }
 
 #[test]
@@ -131,6 +148,66 @@ fn writing_or_dissolving_the_first_in_the_log_wins() {
 }
 
 #[test]
+fn a_removed_store_never_joins_again_and_its_cluster_never_dissolves() {
+    let mut state = founded();
+    state.apply(join(2, 1, 5));
+    assert_eq!(state.apply(Entry::Remove { node: NodeId(2) }), Reply::Done);
+    assert_eq!(state.apply(join(2, 2, 6)), Reply::Removed);
+    assert_eq!(state.apply(Entry::Remove { node: NodeId(1) }), Reply::InUse);
+    let in_favour_of = ClusterId(4);
+    assert_eq!(state.apply(Entry::Dissolve { in_favour_of }), Reply::InUse);
+    assert_eq!(state.apply(join(3, 1, 7)), Reply::Joined(NodeId(3)));
+}
+
+#[test]
+fn of_two_drains_that_were_judged_together_the_second_is_refused() {
+    let mut state = founded();
+    (2..=4).for_each(|store| drop(state.apply(join(store, 1, 5))));
+    let drain = |node| Entry::Drain {
+        node: NodeId(node),
+        others_min: 3,
+    };
+    assert_eq!(state.apply(drain(1)), Reply::Done);
+    assert_eq!(state.apply(drain(2)), Reply::InUse);
+}
+
+#[test]
+fn many_entries_are_packed_in_few_that_can_be_decoded() {
+    let entries: Vec<Entry> = (0..100_000)
+        .map(|node| Entry::Remove { node: NodeId(node) })
+        .collect();
+    let packs = Entry::pack(Timestamp::default(), &entries);
+    assert!((2..10).contains(&packs.len()));
+    let unpacked = packs.iter().flat_map(|pack| {
+        let Ok(Entry::All { entries, .. }) =
+            crate::codec::decode("pack", &crate::codec::encode(pack))
+        else {
+            panic!("a pack can be decoded")
+        };
+        Entry::unpack(&entries).expect("entries")
+    });
+    assert!(unpacked.eq(entries));
+}
+
+/// As it was written when a group had at most one split drawn, and never had one.
+#[test]
+fn a_group_of_an_older_data_directory_is_read() {
+    let group = founded().groups[&GroupId(1)].clone();
+    let none: Option<(GroupId, Vec<(ReplicaId, ReplicaId)>)> = None;
+    let old = (
+        group.region,
+        group.epoch,
+        &group.replicas,
+        group.version,
+        none,
+    );
+    assert_eq!(
+        crate::codec::decode("group", &crate::codec::encode(&old)),
+        Ok(group)
+    );
+}
+
+#[test]
 fn the_pieces_make_the_whole_again() {
     let mut state = founded();
     state.apply(join(2, 1, 5));
@@ -139,6 +216,24 @@ fn the_pieces_make_the_whole_again() {
         name: "a".to_string(),
         value: "b".to_string(),
     });
+    let moved = Entry::Add {
+        group: GroupId(1),
+        version: 1,
+        node: NodeId(2),
+        instead_of: Some(ReplicaId(2)),
+        why: Why::Balance,
+    };
+    let (node, dead) = (NodeId(2), true);
+    let gone = Entry::Remove { node: NodeId(3) };
+    let entries = vec![moved, Entry::SetDead { node, dead }, join(3, 1, 5), gone];
+    state.apply_all(Timestamp::default(), entries);
+    let counts = [
+        state.moves.len(),
+        state.dead.len(),
+        state.removed.len(),
+        state.events.len(),
+    ];
+    assert_eq!(counts, [1, 1, 1, 4]);
     let stored: Vec<Vec<u8>> = state.pieces().map(|p| crate::codec::encode(&p)).collect();
     let pieces = stored
         .iter()

@@ -206,6 +206,7 @@ impl Census {
             | Kind::Clock
             | Kind::CarriedOut
             | Kind::Fences
+            | Kind::LastSplit
             | Kind::Chunk
             | Kind::Tombstone => {}
         }

@@ -1,0 +1,191 @@
+//! `polyfs node drain|undrain|remove`, `polyfs settings` and `polyfs events`.
+//!
+//! Owns both presentations of the master's answers; a refusal is a failure with its reason. Whether an order may be
+//! carried out is the master's to say.
+
+use anyhow::{Context as _, bail};
+use polyfs_core::master::events::{Event, Topic};
+use polyfs_core::master::operator::{Answer, Order, Request};
+use polyfs_core::master::settings::{self, SettingLine};
+use polyfs_core::time::Timestamp;
+use serde_json::{Value, json};
+
+use crate::arguments::{Ask, Forcible, NodeCommand, SettingsCommand};
+use crate::output::{self, usage};
+use crate::{cluster, status};
+
+const OTHER_ANSWER: &str = "the master has answered another question";
+
+/// An order about a node.
+pub(crate) fn node(command: &NodeCommand) -> anyhow::Result<()> {
+    match command {
+        NodeCommand::Drain(Forcible { of, force }) => {
+            let (node, force) = (of.id, *force);
+            let done = format!(
+                "{node} is being drained; when polyfs status shows no replicas on it, it can be stopped or removed"
+            );
+            order(&of.ask, Order::Drain { node, force }, &done)
+        }
+        NodeCommand::Undrain(of) => {
+            let done = format!("{} takes replicas again", of.id);
+            order(&of.ask, Order::Undrain { node: of.id }, &done)
+        }
+        NodeCommand::Remove(Forcible { of, force }) => {
+            let (node, force) = (of.id, *force);
+            let done = format!("{node} is removed; if it still runs, it ends");
+            order(&of.ask, Order::Remove { node, force }, &done)
+        }
+    }
+}
+
+/// `polyfs settings`. What is wrong with a name or a value is said before anybody is asked.
+pub(crate) fn settings(command: &SettingsCommand) -> anyhow::Result<()> {
+    match command {
+        SettingsCommand::Get { name, ask } => show_settings(name.as_deref(), ask),
+        SettingsCommand::Set { name, value, ask } => {
+            let value = settings::check(name, value).map_err(usage)?;
+            let (done, name) = (format!("{name} is {value}"), name.clone());
+            order(ask, Order::Set { name, value }, &done)
+        }
+    }
+}
+
+/// `polyfs events`.
+pub(crate) fn events(options: &Ask) -> anyhow::Result<()> {
+    let Answer::Events(events) = ask(options, &Request::Events)? else {
+        bail!(OTHER_ANSWER);
+    };
+    let text = match events.is_empty() {
+        true => "nothing has happened yet".to_owned(),
+        false => events.iter().map(event_text).collect::<Vec<_>>().join("\n"),
+    };
+    print(options, &events.iter().map(event_json).collect(), &text)
+}
+
+fn ask(options: &Ask, request: &Request) -> anyhow::Result<Answer> {
+    cluster::block_on(async {
+        let access = cluster::reach(&options.cluster).await?;
+        let answer = polyfs_node::status::operate(&access, request).await;
+        answer.context(
+            "no master answers, and polyfs status says why; an order can safely be given again",
+        )
+    })
+}
+
+fn print(options: &Ask, json: &Value, text: &str) -> anyhow::Result<()> {
+    match options.json {
+        true => output::print(&format!("{json:#}")),
+        false => output::print(text),
+    }
+}
+
+fn order(options: &Ask, order: Order, done: &str) -> anyhow::Result<()> {
+    match ask(options, &Request::Order(order))? {
+        Answer::Done { losses } => {
+            let lost: String = losses
+                .iter()
+                .map(|loss| format!("\nforced: {loss}"))
+                .collect();
+            let json = json!({ "done": true, "losses": losses });
+            print(options, &json, &format!("{done}{lost}"))
+        }
+        Answer::Refused(why) => {
+            if options.json {
+                output::print(&format!("{:#}", json!({ "done": false, "why": why })))?;
+            }
+            bail!("refused: {why}")
+        }
+        Answer::Settings(_) | Answer::Events(_) => bail!(OTHER_ANSWER),
+    }
+}
+
+fn show_settings(name: Option<&str>, options: &Ask) -> anyhow::Result<()> {
+    name.map_or(Ok(()), settings::check_name).map_err(usage)?;
+    let Answer::Settings(mut lines) = ask(options, &Request::Settings)? else {
+        bail!(OTHER_ANSWER);
+    };
+    lines.retain(|line| name.is_none_or(|name| line.name == name));
+    let mut table = status::table(&["name", "value", "default", "meaning"]);
+    for line in &lines {
+        table.add_row([&line.name, &line.value, &line.default, &line.help]);
+    }
+    let text = match &lines[..] {
+        [only] => only.value.clone(),
+        _ => table.to_string(),
+    };
+    let field = |line: &SettingLine| {
+        let about = json!({ "value": line.value, "default": line.default, "help": line.help });
+        (line.name.clone(), about)
+    };
+    print(options, &lines.iter().map(field).collect(), &text)
+}
+
+const fn topic(topic: Topic) -> &'static str {
+    match topic {
+        Topic::Node => "node",
+        Topic::Operator => "operator",
+        Topic::Split => "split",
+        Topic::Move => "move",
+        Topic::Repair => "repair",
+        Topic::Leader => "leader",
+    }
+}
+
+fn event_json(event: &Event) -> Value {
+    json!({
+        "time": utc(event.at),
+        "topic": topic(event.topic),
+        "what": event.what,
+        "why": event.why,
+        "more": event.more,
+    })
+}
+
+fn event_text(event: &Event) -> String {
+    let more = match event.more {
+        0 => String::new(),
+        more => format!(" (and {more} more like it)"),
+    };
+    let (time, topic) = (utc(event.at), topic(event.topic));
+    format!("{time}  {topic:<8}  {}{more}: {}", event.what, event.why)
+}
+
+/// As RFC 3339 has it, to the second (H. Hinnant's `civil_from_days`: years begin in March, and repeat after 400).
+fn utc(at: Timestamp) -> String {
+    let (days, second) = (at.seconds.div_euclid(86_400), at.seconds.rem_euclid(86_400));
+    let days = days + 719_468;
+    let (era, day) = (days.div_euclid(146_097), days.rem_euclid(146_097));
+    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
+    let day = day - (365 * year + year / 4 - year / 100);
+    let month = (5 * day + 2) / 153;
+    let day = day - (153 * month + 2) / 5 + 1;
+    let (year, month) = (
+        era * 400 + year + i64::from(month >= 10),
+        (month + 2) % 12 + 1,
+    );
+    let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);
+    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_event_is_one_line_with_its_time_in_utc() {
+        let at = |seconds| Timestamp { seconds, nanos: 0 };
+        assert_eq!(utc(at(-1)), "1969-12-31T23:59:59Z");
+        assert_eq!(utc(at(951_782_400)), "2000-02-29T00:00:00Z");
+        let event = Event {
+            at: at(1_700_000_000),
+            topic: Topic::Split,
+            what: "g3 is split in 2".into(),
+            why: "so".into(),
+            more: 4,
+        };
+        assert_eq!(
+            event_text(&event),
+            "2023-11-14T22:13:20Z  split     g3 is split in 2 (and 4 more like it): so"
+        );
+    }
+}

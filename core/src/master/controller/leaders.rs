@@ -1,0 +1,104 @@
+//! Which node leads what.
+//!
+//! Owns that leaders leave draining and stalled nodes, and that they are spread: a region is handed over when the node of
+//! one of its voters leads two fewer. Deliberately leaves the first regions together, which is faster while they are all.
+
+use alloc::format;
+use alloc::vec;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use super::Directive;
+use super::decide::Plan;
+use super::survey::{Held, Leader, Seen};
+use crate::ids::GroupId;
+use crate::master::entry::Entry;
+use crate::master::events::Topic;
+
+/// A region is handed over for evenness only once in this.
+pub(super) const COOL_DOWN: Duration = Duration::from_secs(20);
+/// A handing over shows in the reports within this, or has failed.
+const SHOWS_WITHIN: Duration = Duration::from_secs(3);
+
+const DRAINING: &str = "its node is being drained";
+const STALLED: &str = "the disk of its node keeps the log waiting";
+const UNEVEN: &str = "its node leads more regions than others";
+
+impl Plan<'_, '_> {
+    pub(super) fn hand_over(&mut self) {
+        let survey = self.survey;
+        let mut leads = self.leads();
+        // How many each node has given or taken for evenness in this look.
+        let mut turns = vec![0; leads.len()];
+        let (limits, pace) = (survey.split_limits(), survey.settings.moves_per_node);
+        let spreads = !survey.is_young() && survey.has_heard_all();
+        for seen in &survey.groups {
+            let Some(leader) = seen.leader.filter(|leader| !leader.report.joint) else {
+                continue;
+            };
+            let last = survey.controller.handed.get(&seen.id);
+            if last.is_some_and(|(at, _)| survey.now.since(*at) < SHOWS_WITHIN) {
+                continue;
+            }
+            let is_fit = |heir: &&Held<'_>| {
+                heir.stays && heir.ailment.is_none() && !survey.nodes[heir.site].is_stalled()
+            };
+            let heirs = seen.heirs().filter(is_fit);
+            let Some(heir) = heirs.min_by_key(|heir| leads[heir.site]) else {
+                continue;
+            };
+            let (from, to, is_region) = (leader.site, heir.site, seen.id != GroupId::MASTER);
+            let why = if !survey.nodes[from].is_usable {
+                DRAINING
+            } else if survey.nodes[from].is_stalled() {
+                STALLED
+            } else if spreads
+                && is_region
+                && leads[from] >= leads[to] + 2
+                && last.is_none()
+                && turns[from].max(turns[to]) < pace
+                && seen.is_settled()
+                && limits.wish(seen).is_none()
+            {
+                turns[from] += 1;
+                turns[to] += 1;
+                UNEVEN
+            } else {
+                continue;
+            };
+            leads[from] -= usize::from(is_region);
+            leads[to] += usize::from(is_region);
+            self.transfer(seen, leader, heir, why);
+        }
+    }
+
+    /// Regions that each node leads, or is about to.
+    fn leads(&self) -> Vec<usize> {
+        let survey = self.survey;
+        let mut leads = vec![0; survey.nodes.len()];
+        for seen in survey
+            .groups
+            .iter()
+            .filter(|seen| seen.id != GroupId::MASTER)
+        {
+            let handed = survey.controller.handed.get(&seen.id);
+            let handed = handed.filter(|(at, _)| survey.now.since(*at) < SHOWS_WITHIN);
+            let heir = handed.and_then(|(_, node)| survey.site(*node));
+            if let Some(site) = heir.or(seen.leader.map(|leader| leader.site)) {
+                leads[site] += 1;
+            }
+        }
+        leads
+    }
+
+    fn transfer(&mut self, seen: &Seen<'_>, leader: Leader<'_>, heir: &Held<'_>, why: &str) {
+        let (group, to) = (seen.id, heir.replica);
+        self.direct(leader.node, Directive::TransferLeader { group, to });
+        self.handed.insert(group, heir.node);
+        self.propose(Entry::Tell {
+            topic: Topic::Leader,
+            what: format!("{group} is handed from {} to {}", leader.node, heir.node),
+            why: why.into(),
+        });
+    }
+}

@@ -1,0 +1,175 @@
+//! Whether an operator's order may be carried out.
+//!
+//! Owns the checks that need heartbeats, and the words for what would be lost. Deliberately proposes nothing: it says
+//! which entry it takes.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use super::survey::{Held, Seen, Survey};
+use super::{Controller, Liveness};
+use crate::ids::{GroupId, NodeId};
+use crate::master::entry::{Entry, Role};
+use crate::master::operator::Order;
+use crate::master::settings;
+use crate::master::state::MasterState;
+use crate::time::Instant;
+
+/// Groups that are named in one sentence.
+const NAMED_MAX: usize = 8;
+
+impl Controller {
+    /// The entry for an order, and what is lost by it if it is forced.
+    ///
+    /// # Errors
+    /// Why it is refused, in words.
+    pub fn judge(
+        &self,
+        now: Instant,
+        state: &MasterState,
+        order: &Order,
+    ) -> Result<(Entry, Vec<String>), String> {
+        let known = |node: &NodeId| {
+            let known = state.nodes.get(node);
+            known.ok_or_else(|| format!("there is no node {node}; polyfs status lists them"))
+        };
+        let (entry, losses, force) = match order {
+            Order::Set { name, value } => {
+                let (name, value) = (name.clone(), settings::check(name, value)?);
+                (Entry::Set { name, value }, Vec::new(), false)
+            }
+            Order::Undrain { node } => {
+                let (node, draining) = known(node).map(|_| (*node, false))?;
+                (Entry::SetDraining { node, draining }, Vec::new(), false)
+            }
+            Order::Drain { node, force } if known(node)?.draining => {
+                let (node, others_min) = (*node, 0);
+                (Entry::Drain { node, others_min }, Vec::new(), *force)
+            }
+            Order::Drain { node, force } => {
+                let survey = Survey::new(self, now, state, Some(*node));
+                let others_min = if *force { 1 } else { survey.settings.replicas };
+                let (node, others_min) = (*node, u8::try_from(others_min).expect("a few"));
+                (
+                    Entry::Drain { node, others_min },
+                    survey.lost_by_drain(node)?,
+                    *force,
+                )
+            }
+            Order::Remove { node, force } if state.removed.contains_key(node) => {
+                (Entry::Remove { node: *node }, Vec::new(), *force)
+            }
+            Order::Remove { node, force } => {
+                known(node)?;
+                let losses = Survey::new(self, now, state, None).lost_by_removal(*node)?;
+                (Entry::Remove { node: *node }, losses, *force)
+            }
+        };
+        if force || losses.is_empty() {
+            return Ok((entry, losses));
+        }
+        Err(format!(
+            "{}; --force does it all the same",
+            losses.join("; ")
+        ))
+    }
+
+    /// Whether this master knows enough of the nodes to judge an order: it has heard them all, or had time to.
+    #[must_use]
+    pub fn can_judge(&self, now: Instant, state: &MasterState) -> bool {
+        let is_known = |node: &NodeId| self.liveness(now, *node) != Liveness::Silent;
+        now.since(self.since) >= super::ALIVE_WITHIN || state.nodes.keys().all(is_known)
+    }
+}
+
+impl Survey<'_> {
+    /// Of a survey that has the node as draining: every replica on it is given a place, on trial.
+    fn lost_by_drain(&self, node: NodeId) -> Result<Vec<String>, String> {
+        let (left, replicas) = (self.usable, self.settings.replicas);
+        if left == 0 {
+            return Err(format!("no node but {node} is left to hold anything"));
+        }
+        let mut losses = Vec::new();
+        if left < replicas {
+            losses.push(format!(
+                "without {node} only {left} usable nodes remain for {replicas} copies: the loss of one disk can then lose data"
+            ));
+        }
+        let mut layout = self.layout();
+        layout.rules.pace = usize::MAX;
+        let mut homeless = Vec::new();
+        for (load, seen) in self.groups.iter().enumerate() {
+            let is_there = seen.held.iter().any(|held| held.node == node);
+            if is_there && seen.leader.is_some() && seen.staying() < seen.copies {
+                match layout.pick(load, None) {
+                    Some(to) => layout.add(load, to),
+                    None => homeless.push(seen.id),
+                }
+            }
+        }
+        if !homeless.is_empty() {
+            losses.push(format!(
+                "no living node in a fitting zone has room for {}: {node} can't be emptied until one has",
+                name(&homeless)
+            ));
+        }
+        Ok(losses)
+    }
+
+    fn lost_by_removal(&self, node: NodeId) -> Result<Vec<String>, String> {
+        if self.state.nodes.len() == 1 {
+            return Err(format!("{node} is the only node"));
+        }
+        let is_there = |seen: &&Seen<'_>| seen.held.iter().any(|held| held.node == node);
+        let there: Vec<&Seen<'_>> = self.groups.iter().filter(is_there).collect();
+        let mut losses = Vec::new();
+        if !there.is_empty() && self.controller.liveness(self.now, node) == Liveness::Alive {
+            losses.push(format!(
+                "{node} is alive and holds {} replicas, whose groups are a copy short without it: drain it first, and wait until it holds none",
+                there.len()
+            ));
+        }
+        let needy = there.iter().filter(|seen| seen.needs(node));
+        let needy: Vec<GroupId> = needy.map(|seen| seen.id).collect();
+        if !needy.is_empty() {
+            let what = match needy[0] == GroupId::MASTER {
+                true => "the master's group and with it the whole cluster is",
+                false => "their files are",
+            };
+            losses.push(format!(
+                "without {node} there is no living majority of {}: {what} lost unless other nodes return",
+                name(&needy)
+            ));
+        }
+        Ok(losses)
+    }
+}
+
+impl Seen<'_> {
+    /// Whether a node has a vote, and the living voters on the others are no majority.
+    fn needs(&self, node: NodeId) -> bool {
+        let votes = |held: &&Held<'_>| match self.leader {
+            Some(_) => held.votes(),
+            None => held.role == Role::Voter,
+        };
+        let voters = || self.held.iter().filter(votes);
+        let all = self
+            .leader
+            .map_or(voters().count(), |leader| leader.voter_count());
+        let others = voters().filter(|held| held.node != node && held.serves());
+        voters().any(|held| held.node == node) && others.count() * 2 <= all
+    }
+}
+
+fn name(groups: &[GroupId]) -> String {
+    let named: Vec<String> = groups
+        .iter()
+        .take(NAMED_MAX)
+        .map(ToString::to_string)
+        .collect();
+    match groups.len() - named.len() {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
+    }
+}

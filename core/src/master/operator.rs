@@ -1,0 +1,69 @@
+//! What an operator asks of the master, and what it answers.
+//!
+//! Owns the vocabulary. Whether an order may be carried out is the [`controller`](super::controller)'s to say.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
+
+use super::events::Event;
+use super::settings::SettingLine;
+use crate::ids::NodeId;
+
+/// A question or an order.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Request {
+    /// All settings.
+    Settings,
+    /// What the master did lately.
+    Events,
+    /// A change.
+    Order(Order),
+}
+
+/// A change that an operator wants. Given twice, it does no more than once.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Order {
+    /// Move everything off a node.
+    Drain {
+        /// Which.
+        node: NodeId,
+        /// Even if copies are lost by it.
+        force: bool,
+    },
+    /// Let a node hold replicas again.
+    Undrain {
+        /// Which.
+        node: NodeId,
+    },
+    /// Forget a node for good.
+    Remove {
+        /// Which.
+        node: NodeId,
+        /// Even if copies or data are lost by it.
+        force: bool,
+    },
+    /// Change a setting.
+    Set {
+        /// Which.
+        name: String,
+        /// To what.
+        value: String,
+    },
+}
+
+/// The master's answer.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Answer {
+    /// All settings.
+    Settings(Vec<SettingLine>),
+    /// The oldest first.
+    Events(Vec<Event>),
+    /// The order holds.
+    Done {
+        /// What is lost because it was forced, in sentences.
+        losses: Vec<String>,
+    },
+    /// Nothing was changed, for this reason.
+    Refused(String),
+}

@@ -1,0 +1,69 @@
+//! What entries do to the standing of nodes: given up for dead, back again, drained, removed.
+//!
+//! Owns the checks that need no heartbeat, made here because two orders may have been judged on the same state.
+
+use alloc::format;
+
+use super::MasterState;
+use crate::ids::NodeId;
+use crate::master::entry::Reply;
+use crate::master::events::Topic;
+use crate::master::settings::span;
+
+/// Why an operator's order was carried out.
+pub(super) const ORDERED: &str = "an operator ordered it";
+
+impl MasterState {
+    pub(super) fn set_dead(&mut self, node: NodeId, dead: bool) -> Reply {
+        if !self.nodes.contains_key(&node) {
+            return Reply::NotFound;
+        }
+        if dead && self.dead.insert(node) {
+            let why = format!("it was not heard for {}", span(self.chosen().dead_after));
+            self.tell(Topic::Node, format!("{node} is given up for dead"), &why);
+        } else if !dead && self.dead.remove(&node) {
+            self.tell(Topic::Node, format!("{node} is back"), "it is heard again");
+        }
+        Reply::Done
+    }
+
+    pub(super) fn set_draining(&mut self, id: NodeId, draining: bool) -> Reply {
+        let Some(node) = self.nodes.get_mut(&id) else {
+            return Reply::NotFound;
+        };
+        if core::mem::replace(&mut node.draining, draining) != draining {
+            let now = if draining { "is being" } else { "is no longer" };
+            self.tell(Topic::Operator, format!("{id} {now} drained"), ORDERED);
+        }
+        Reply::Done
+    }
+
+    pub(super) fn drain(&mut self, node: NodeId, others_min: u8) -> Reply {
+        let others = self.nodes.iter();
+        let others =
+            others.filter(|(id, other)| **id != node && !other.draining && !self.dead.contains(id));
+        if others.count() < usize::from(others_min) {
+            return Reply::InUse;
+        }
+        self.set_draining(node, true)
+    }
+
+    /// Its replicas stay placed until others have taken their seats, as a dead node's do.
+    pub(super) fn remove(&mut self, id: NodeId) -> Reply {
+        if self.removed.contains_key(&id) {
+            return Reply::Done;
+        }
+        if self.nodes.keys().eq([&id]) {
+            return Reply::InUse;
+        }
+        let Some(node) = self.nodes.remove(&id) else {
+            return Reply::NotFound;
+        };
+        self.removed.insert(id, node.store);
+        self.dead.remove(&id);
+        self.header.map_version += 1;
+        let what = format!("{id} at {} is removed", node.address);
+        self.tell(Topic::Operator, what, ORDERED);
+        Reply::Done
+    }
+}
