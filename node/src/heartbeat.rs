@@ -19,6 +19,7 @@ use polyfs_core::master::controller::{
     Directive, LeaderReport, MemberReport, NodeReport, ReplicaReport, Weight,
 };
 use polyfs_core::master::entry::Role;
+
 use polyfs_core::master::status::Vitals;
 
 use polyfs_core::time::Instant;
@@ -57,6 +58,10 @@ pub struct Heard {
     pub version: u64,
     /// Who is where, when the asker knows another version.
     pub peers: Option<Peers>,
+    /// Bytes a second that a node may send as snapshots; only the master says.
+    pub move_rate: Option<u64>,
+    /// An operator has removed the asker; only the master says.
+    pub is_removed: bool,
 }
 
 /// A node whose heartbeats were not taken in for this long takes what comes from the master for old news.
@@ -72,6 +77,7 @@ struct Facts {
     version: u64,
     /// When the last heartbeat went out that the master took in.
     taken: Option<Instant>,
+    is_removed: bool,
 }
 
 impl Known {
@@ -95,6 +101,15 @@ impl Known {
     fn raise_version(&self, version: u64) {
         let mut known = self.0.lock();
         known.version = known.version.max(version);
+    }
+
+    /// Whether the master has said that this node is none any more.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.0.lock().is_removed
+    }
+
+    fn note_orders(&self, heard: &Heard) {
+        self.0.lock().is_removed |= heard.is_removed;
     }
 
     fn note_taken(&self, now: Instant) {
@@ -153,7 +168,7 @@ impl<R: Runtime> Node<R> {
         let led = groups.iter().map(Group::replica);
         let led = led.filter(|replica| replica.raft().is_leader());
         let inodes = led.filter_map(|replica| replica.state().inodes()).sum();
-        let (status, room) = (self.status(), self.room());
+        let room = self.room();
         Heartbeat {
             report: NodeReport {
                 node: self.identity().node,
@@ -164,7 +179,7 @@ impl<R: Runtime> Node<R> {
                 address: self.address(),
                 used_bytes: room.total - room.free.min(room.total),
                 capacity_bytes: room.total,
-                log_stalled: status.log_stalled,
+                log_stalled: self.is_log_stalled(),
                 inodes,
             },
             knows: self.known().version(),
@@ -274,6 +289,8 @@ impl<R: Runtime> Node<R> {
                 .filter(|node| *node != self.identity().node),
             version,
             peers: (version > knows).then(|| self.peers()),
+            move_rate: None,
+            is_removed: false,
         }
     }
 
@@ -325,6 +342,10 @@ impl<R: Runtime> Node<R> {
     }
 
     async fn take_note(&self, heard: &Heard) {
+        self.known().note_orders(heard);
+        if let Some(rate) = heard.move_rate {
+            self.pace().set(rate);
+        }
         if heard.master.is_some() {
             self.known().set_master(heard.master);
         }

@@ -643,6 +643,10 @@ impl<R: Runtime> Node<R> {
         self.inner.ground.log.health()
     }
 
+    pub(crate) fn is_log_stalled(&self) -> bool {
+        self.inner.ground.log.anything_stands_still()
+    }
+
     /// How it is doing.
     #[must_use]
     pub fn status(&self) -> NodeStatus {
@@ -654,7 +658,7 @@ impl<R: Runtime> Node<R> {
                 .iter()
                 .map(|group| replica_status(group.replica()))
                 .collect(),
-            log_stalled: self.inner.ground.log.anything_stands_still(),
+            log_stalled: self.is_log_stalled(),
             log_tight: self.inner.ground.log.pressure() > Pressure::None,
             reserve_only: self.inner.ground.state.reserve_only(),
             failure: self.failure(),

@@ -90,9 +90,10 @@ impl Master {
                 version: self.map,
                 lines: map(),
             },
-            MasterRequest::Stats | MasterRequest::Status | MasterRequest::Join(_) => {
-                MasterReply::Stats(FsStats::default())
-            }
+            MasterRequest::Stats
+            | MasterRequest::Status
+            | MasterRequest::Join(_)
+            | MasterRequest::Operator(_) => MasterReply::Stats(FsStats::default()),
         }
     }
 

@@ -482,10 +482,14 @@ mod tests {
         }
         batch.commit().expect("it works");
         let view = db.view().expect("it works");
+        let holding = Holding {
+            lineage,
+            share: None,
+        };
         let mut cursor = Cursor::default();
         let mut whole = Vec::new();
         loop {
-            let (read_to, piece) = cursor.read(&view, lineage).expect("it is readable");
+            let (read_to, piece) = cursor.read(&view, holding).expect("it is readable");
             cursor = read_to;
             let Some(piece) = piece else { break };
             whole.push(piece);
@@ -496,7 +500,7 @@ mod tests {
                 skip,
                 ..Cursor::default()
             };
-            let (_, next) = cursor.read(&view, lineage).expect("it is readable");
+            let (_, next) = cursor.read(&view, holding).expect("it is readable");
             assert!(next.as_ref() == Some(piece), "piece {skip}");
         }
     }
