@@ -10,7 +10,7 @@ use polyfs_processes::{self as process, Echo};
 
 use crate::sim::{self, Floor};
 use crate::workspace::Workspace;
-use crate::{fuzz, jepsen, planted};
+use crate::{accept, fuzz, jepsen, planted};
 
 /// The parts, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -29,6 +29,8 @@ enum Part {
     Fuzz,
     /// Real clusters: every workload under every nemesis
     Jepsen,
+    /// The long acceptance lines: 4 GB on a changing cluster, 1,000 regions, a million files
+    Accept,
 }
 
 /// `cargo xtask nightly`.
@@ -58,6 +60,7 @@ impl Part {
             Self::Planted => planted::run(&planted::Arguments::ALL),
             Self::Fuzz => fuzz::run(&fuzz::Arguments::each(FUZZ_SECONDS)),
             Self::Jepsen => real_clusters(),
+            Self::Accept => accept::long(),
         }
     }
 }

@@ -374,17 +374,17 @@ fn crc32c(bytes: &[u8]) -> u32 {
 }
 
 /// A disk of this size, in memory.
-const SMALL_DISK: &str = "size=900m";
+pub(super) const SMALL_DISK: &str = "size=900m";
 
 /// Making the file, writing and syncing it may each find the disk full.
-fn store(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
+pub(super) fn store(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let mut file = std::fs::File::create(path)?;
     file.write_all(bytes)?;
     file.sync_all()
 }
 
 /// Reads past the kernel's pages.
-fn stored(path: &Path) -> Result<Vec<u8>> {
+pub(super) fn stored(path: &Path) -> Result<Vec<u8>> {
     let direct = nix::libc::O_DIRECT;
     let mut file = std::fs::File::options()
         .read(true)
@@ -395,12 +395,13 @@ fn stored(path: &Path) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn block(number: u64) -> Vec<u8> {
+/// What the file `fill-NUMBER` of [`fill_up`] holds.
+pub(super) fn block(number: u64) -> Vec<u8> {
     content(100 + number, 4 << 20)
 }
 
 /// Stores blocks until there is no room for another: how many were acknowledged, and how long the refusal took.
-fn fill_up(point: &Path) -> Result<(u64, Duration)> {
+pub(super) fn fill_up(point: &Path) -> Result<(u64, Duration)> {
     for number in 0..1000 {
         let (path, bytes) = (point.join(format!("fill-{number}")), block(number));
         let tried = Instant::now();

@@ -3,6 +3,8 @@
 //! Owns which node listens where and keeps its data where, and what `polyfs status` says of them. Deliberately knows the
 //! binary by its command line and output alone.
 
+mod operator;
+
 use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -38,6 +40,8 @@ pub(super) struct Status {
     pub(super) mrg: Mrg,
     pub(super) nodes: Vec<NodeLine>,
     pub(super) regions: Regions,
+    #[serde(default)]
+    pub(super) moves: Vec<serde::de::IgnoredAny>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -51,10 +55,17 @@ pub(super) struct NodeLine {
     pub(super) id: u64,
     pub(super) address: String,
     pub(super) state: String,
+    pub(super) used_bytes: u64,
+    #[serde(default)]
+    pub(super) replicas: u64,
+    #[serde(default)]
+    pub(super) leaders: u64,
 }
 
 #[derive(Debug, Deserialize)]
 pub(super) struct Regions {
+    pub(super) meta: u64,
+    pub(super) data: u64,
     pub(super) under_replicated: u64,
     pub(super) unavailable: u64,
 }
@@ -71,6 +82,8 @@ pub(crate) struct Cluster {
     home: PathBuf,
     /// host:port.
     pub(crate) waypoint: String,
+    /// What each node offers; without it, all of its disk.
+    capacity: Option<&'static str>,
     nodes: Vec<Node>,
     // Dropped after the nodes, so that they can still sign off.
     door: Option<Daemon>,
@@ -79,11 +92,28 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Starts a waypoint and `nodes` nodes side by side, until all say `ready`.
     pub(crate) fn start(binary: &Path, home: &Path, nodes: usize) -> Result<Self> {
+        Self::offering(binary, home, nodes, Some(CAPACITY))
+    }
+
+    /// Like [`Self::whole`], where a disk is mounted for each node at `n1`, `n2`, ... in `home`: it offers all of that.
+    pub(super) fn on_own_disks(binary: &Path, home: &Path, nodes: usize) -> Result<Self> {
+        let cluster = Self::offering(binary, home, nodes, None)?;
+        cluster.heal(nodes)?;
+        Ok(cluster)
+    }
+
+    fn offering(
+        binary: &Path,
+        home: &Path,
+        nodes: usize,
+        capacity: Option<&'static str>,
+    ) -> Result<Self> {
         std::fs::create_dir_all(home)?;
         let mut cluster = Self {
             binary: binary.to_owned(),
             home: home.to_owned(),
             waypoint: String::new(),
+            capacity,
             nodes: Vec::new(),
             door: None,
         };
@@ -128,7 +158,7 @@ impl Cluster {
         let mut command = process::command(&self.binary);
         command.arg("node").arg("--data").arg(&node.data);
         command.args(["--listen", &node.address, "--waypoint", &self.waypoint]);
-        command.args(["--capacity", CAPACITY]);
+        command.args(self.capacity.iter().flat_map(|size| ["--capacity", size]));
         let name = format!("node-{}", index + 1);
         let log = fresh_log(&self.home, &name);
         node.daemon = Some(Daemon::start(&name, &mut command, &log)?);
@@ -241,7 +271,12 @@ impl Cluster {
 
     /// `polyfs fsck` must find nothing.
     pub(super) fn fsck(&self) -> Result<()> {
-        let found = self.ask(&["fsck", "--json"], FSCK_LIMIT);
+        self.fsck_within(FSCK_LIMIT)
+    }
+
+    /// The same, of a cluster that holds much.
+    pub(super) fn fsck_within(&self, limit: Duration) -> Result<()> {
+        let found = self.ask(&["fsck", "--json"], limit);
         found.context("fsck").map(drop)
     }
 
@@ -326,9 +361,14 @@ fn cost_of(id: u32) -> Result<(f64, u64)> {
     let fields: Vec<&str> = after_name.split_whitespace().collect();
     let ticks = |field: usize| -> Result<u32> { Ok(fields[field - 3].parse()?) };
     let seconds = f64::from(ticks(14)? + ticks(15)?) / 100.0;
+    Ok((seconds, memory_of(id, "VmRSS:")?))
+}
+
+/// Bytes that a field of a process's status tells.
+fn memory_of(id: u32, field: &str) -> Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{id}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    let line = status.lines().find_map(|line| line.strip_prefix(field));
     let kib = line.and_then(|line| line.split_whitespace().next());
-    let kib: u64 = kib.context("no VmRSS")?.parse()?;
-    Ok((seconds, kib * 1024))
+    let kib: u64 = kib.with_context(|| format!("no {field}"))?.parse()?;
+    Ok(kib * 1024)
 }

@@ -34,7 +34,7 @@ const CLONES: &str = r#"mkdir "$4"; cd "$4"; n=0; while [ ! -e "$1" ]; do
 struct Seen {
     acks: AtomicU64,
     stop: AtomicBool,
-    longest: Mutex<Duration>,
+    waits: Mutex<Vec<(Instant, Duration)>>,
 }
 
 /// Loops at work.
@@ -52,6 +52,8 @@ pub(super) struct Report {
     pub(super) acks: u64,
     /// The longest time between two of them.
     pub(super) longest: Duration,
+    /// When each wait for one began, and how long it was.
+    pub(super) waits: Vec<(Instant, Duration)>,
 }
 
 fn record(number: u64) -> Vec<u8> {
@@ -69,8 +71,8 @@ fn write_loop(path: &Path, seen: &Seen) -> std::io::Result<()> {
         journal.write_all(&record(number))?;
         journal.sync_data()?;
         let now = Instant::now();
-        let mut longest = seen.longest.lock().expect("no holder panics");
-        *longest = longest.max(now - last);
+        let mut waits = seen.waits.lock().expect("no holder panics");
+        waits.push((last, now - last));
         last = now;
         seen.acks.fetch_add(1, Ordering::AcqRel);
     }
@@ -165,7 +167,16 @@ impl Load {
             found == Self::journal_of(acks),
             "the journal is not what fsync acknowledged"
         );
-        let longest = *self.seen.longest.lock().expect("no holder panics");
-        Ok(Report { acks, longest })
+        let waits = std::mem::take(&mut *self.seen.waits.lock().expect("no holder panics"));
+        let longest = waits
+            .iter()
+            .map(|(_, took)| *took)
+            .max()
+            .unwrap_or_default();
+        Ok(Report {
+            acks,
+            longest,
+            waits,
+        })
     }
 }

@@ -1,6 +1,6 @@
 //! Acceptance lines: what PolyFS must show, each a check with a figure, run against the real binary.
 //!
-//! Owns the table of lines ([`TABLE`]) and nothing about how one is carried out: the topics do that, one file each,
+//! Owns the lines ([`TABLE`], [`LONG`]) and nothing about how one is carried out: the topics do that, one file each,
 //! with [`context`] and [`mount`] as their tools, and [`runner`] runs each line in a process of its own. A line that
 //! does not exist yet is not in the table.
 
@@ -12,7 +12,10 @@ mod context;
 mod damage;
 mod databases;
 mod durability;
+mod elastic;
 mod faults;
+mod files;
+mod format;
 mod formation;
 mod idle;
 mod jepsen;
@@ -21,7 +24,10 @@ mod load;
 pub(crate) mod mount;
 mod powercut;
 mod runner;
+mod scale;
+mod scrub;
 mod sharing;
+mod space;
 mod suites;
 mod tree;
 mod up;
@@ -29,7 +35,7 @@ mod up;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 
 pub(crate) use context::{Context, Figure, is_mounted};
 pub(crate) use runner::{LineArguments, run_line};
@@ -62,7 +68,7 @@ pub(crate) enum Needs {
     Mount,
 }
 
-/// Every line there is, in the order they run. This table decides what CI holds us to.
+/// The lines of every day, in the order they run. This table decides what CI holds us to.
 const TABLE: &[&Line] = &[
     &build::CLEAN,
     &build::VERSION,
@@ -105,11 +111,18 @@ const TABLE: &[&Line] = &[
     &bad_usage::LOSSES,
     &damage::SINGLE,
     &damage::THREE,
+    &scrub::SCRUB,
+    &space::FULL,
+    &elastic::SMALL,
+    &format::OLD,
     &idle::IDLE,
     &jepsen::KILL,
     &jepsen::HALVES,
     &jepsen::CLIENTS,
 ];
+
+/// Those that take too long for CI: `cargo xtask nightly` runs them, and `--only` with the whole id.
+const LONG: &[&Line] = &[&elastic::LARGE, &scale::REGIONS, &scale::MILLION];
 
 /// `cargo xtask accept`.
 #[derive(clap::Args)]
@@ -117,7 +130,7 @@ pub(crate) struct Arguments {
     /// Only list the lines
     #[arg(long)]
     list: bool,
-    /// Only lines whose id contains this
+    /// Only the long line of this id, or else the lines of CI whose id contains it
     #[arg(long, value_name = "PATTERN")]
     only: Option<String>,
     /// Print results as JSON
@@ -140,7 +153,7 @@ pub(crate) fn packages() -> Vec<&'static str> {
     packages
 }
 
-/// Runs every line, for CI; those that could not begin before `deadline` fail.
+/// Runs all but the long lines, for CI; those that could not begin before `deadline` fail.
 pub(crate) fn all(workspace: &Workspace, deadline: Instant) -> Result<Counts> {
     println!("--- accept");
     let options = runner::Options {
@@ -152,17 +165,37 @@ pub(crate) fn all(workspace: &Workspace, deadline: Instant) -> Result<Counts> {
     Ok(runner::counts(&outcomes))
 }
 
+/// Runs the long lines.
+pub(crate) fn long() -> Result<()> {
+    let outcomes = runner::run(&Workspace::load()?, LONG, &runner::Options::default())?;
+    runner::print_table(&outcomes);
+    let (passed, all) = (runner::counts(&outcomes).passed, LONG.len());
+    ensure!(passed == all as u64, "{passed} of {all} long lines hold");
+    Ok(())
+}
+
+/// What `--only` asks for.
+fn chosen(pattern: &str) -> Vec<&'static Line> {
+    if let Some(line) = LONG.iter().find(|line| line.id == pattern) {
+        return vec![line];
+    }
+    let chosen = TABLE.iter().filter(|line| line.id.contains(pattern));
+    chosen.copied().collect()
+}
+
 /// `cargo xtask accept`.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let pattern = arguments.only.as_deref().unwrap_or_default();
-    let chosen = TABLE.iter().filter(|line| line.id.contains(pattern));
-    let lines: Vec<&Line> = chosen.copied().collect();
+    let lines = chosen(pattern);
     if lines.is_empty() {
         bail!("no such line; --list shows all");
     }
     if arguments.list {
         for line in lines {
             println!("{:<16} {}", line.id, line.title);
+        }
+        for line in LONG.iter().filter(|_| pattern.is_empty()) {
+            println!("{:<16} (long) {}", line.id, line.title);
         }
         return Ok(());
     }
@@ -186,7 +219,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 
 /// The line of that id.
 fn find(id: &str) -> Option<&'static Line> {
-    TABLE.iter().copied().find(|line| line.id == id)
+    TABLE.iter().chain(LONG).copied().find(|line| line.id == id)
 }
 
 #[cfg(test)]
@@ -195,7 +228,7 @@ mod tests {
 
     #[test]
     fn ids_are_unique_and_plain() {
-        let mut ids: Vec<&str> = TABLE.iter().map(|line| line.id).collect();
+        let mut ids: Vec<&str> = TABLE.iter().chain(LONG).map(|line| line.id).collect();
         let plain = |id: &&str| {
             id.chars()
                 .all(|c| c.is_ascii_lowercase() || "-0123456789".contains(c))
