@@ -3,6 +3,8 @@
 //! Owns who runs where and what is done to them. What goes wrong when is the nemesis's affair. Deliberately knows the
 //! binary by its command line and output alone.
 
+mod operator;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,7 +21,7 @@ use crate::log::Log;
 use crate::network::{Machine, Network};
 use crate::seats::Seat;
 
-/// The waypoint's machine; nodes follow, then mounts.
+/// The waypoint's machine; nodes follow, then a spare one, then mounts.
 const WAYPOINT: Machine = Machine(0);
 const PORT: u16 = 7790;
 const START_LIMIT: Duration = Duration::from_secs(60);
@@ -39,10 +41,19 @@ pub(crate) struct Status {
     master: Option<u64>,
     nodes: Vec<Listed>,
     regions: Regions,
+    #[serde(default)]
+    moves: Vec<Move>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Move {
+    to: u64,
 }
 
 #[derive(Debug, Deserialize)]
 struct Regions {
+    meta: u64,
+    data: u64,
     unavailable: u64,
 }
 
@@ -51,6 +62,8 @@ struct Listed {
     id: u64,
     address: String,
     state: String,
+    #[serde(default)]
+    replicas: u64,
 }
 
 /// What is to be started.
@@ -72,6 +85,7 @@ pub(crate) struct Cluster {
     binary: PathBuf,
     home: PathBuf,
     waypoint: Option<Daemon>,
+    /// The last is that of the spare machine.
     nodes: Vec<Option<Daemon>>,
     mounts: Vec<Option<Daemon>>,
     seats: Vec<Arc<Seat>>,
@@ -82,6 +96,8 @@ pub(crate) struct Cluster {
     launched: Vec<usize>,
     /// Some node lost its data: health stays `degraded` until the master gives up who it was.
     has_ghosts: bool,
+    /// How many regions there were before the first storm of splits.
+    pub(crate) regions_unsplit: Option<u64>,
     /// Dropped last: what runs on it ends first.
     pub(crate) network: Network,
 }
@@ -101,14 +117,15 @@ impl Cluster {
             binary: plan.binary.clone(),
             home: plan.home.clone(),
             waypoint: None,
-            nodes: (0..nodes).map(|_| None).collect(),
+            nodes: (0..=nodes).map(|_| None).collect(),
             mounts: (0..mounts).map(|_| None).collect(),
             seats: (0..mounts).map(seat).collect(),
             own_disks: plan.own_disks,
             starts: 0,
             launched: Vec::new(),
             has_ghosts: false,
-            network: Network::new(1 + nodes + mounts)?,
+            regions_unsplit: None,
+            network: Network::new(2 + nodes + mounts)?,
         };
         if plan.own_disks {
             (0..nodes).try_for_each(|node| disk::make(&cluster.disk(node)))?;
@@ -121,9 +138,14 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// How many nodes there are.
+    /// How many nodes there are, without one on the spare machine.
     pub(crate) fn size(&self) -> usize {
-        self.nodes.len()
+        self.nodes.len() - 1
+    }
+
+    /// The number of a node on the machine that has none at first.
+    pub(crate) fn spare(&self) -> usize {
+        self.size()
     }
 
     /// The machine of a node.
@@ -137,7 +159,7 @@ impl Cluster {
     }
 
     fn machine_of_mount(&self, mount: usize) -> Machine {
-        Machine(1 + self.size() + mount)
+        Machine(1 + self.nodes.len() + mount)
     }
 
     fn address(&self, machine: Machine) -> String {

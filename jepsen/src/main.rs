@@ -163,9 +163,9 @@ fn all(arguments: &Run) -> Result<bool> {
     );
     let machines = arguments.nodes.saturating_add(arguments.mounts);
     ensure!(
-        machines < network::MACHINES_MAX,
+        machines < network::MACHINES_MAX - 1,
         "{machines} nodes and mounts are too many: {} at most",
-        network::MACHINES_MAX - 1
+        network::MACHINES_MAX - 2
     );
     let pairs = pairs(arguments)?;
     let built = std::env::current_exe()?.with_file_name("../release/polyfs");

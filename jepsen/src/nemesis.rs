@@ -2,6 +2,8 @@
 //!
 //! Owns the table of faults: how each begins, and how it ends. When it does is the run's affair.
 
+mod changes;
+
 use anyhow::Result;
 use nix::sys::signal::Signal;
 use rand::RngExt as _;
@@ -272,6 +274,31 @@ pub(crate) const TABLE: &[Nemesis] = &[
             }
             Ok(harm)
         },
+    ),
+    nemesis(
+        "join",
+        "a new node takes replicas; later it is drained and removed",
+        changes::join,
+    ),
+    nemesis(
+        "drain",
+        "a node gives all its replicas to others",
+        changes::drain,
+    ),
+    nemesis(
+        "loss",
+        "a node killed for good, given up after 6 s, and a new one in its place",
+        changes::loss,
+    ),
+    nemesis(
+        "split-storm",
+        "ever smaller regions, down to 1 KiB",
+        changes::split_storm,
+    ),
+    nemesis(
+        "rolling-restart",
+        "SIGTERM and a new start of each node, one by one",
+        changes::rolling_restart,
     ),
 ];
 
