@@ -20,6 +20,7 @@ const SUSPECT_SILENCE: Duration = Duration::from_secs(60);
 
 impl<R: Runtime> Node<R> {
     pub(super) async fn open_store(&self, torn: bool, found: &Found) -> Result<(), NodeError> {
+        self.inner.ground.state.recall_holes().await?;
         self.open_replicas(torn, found).await?;
         if torn {
             self.runtime().spawn(self.clone().forget_torn_tail());

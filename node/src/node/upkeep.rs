@@ -13,6 +13,7 @@ use polyfs_core::planted;
 
 use super::{Node, shorten};
 use crate::health::NodeEnd;
+use crate::raft::state::Spare;
 use crate::runtime::Runtime;
 use crate::wire::Message;
 
@@ -24,6 +25,7 @@ const CHECKPOINT_PAUSE: Duration = Duration::from_millis(20);
 impl<R: Runtime> Node<R> {
     pub(super) async fn checkpoint_often(self) {
         let mut trail = shorten::Trail::default();
+        let mut spare = Spare::default();
         while !self.inner.stopped.load(Ordering::Acquire) {
             // P10: every second, or when log or memory need room; then not faster than it can help.
             self.runtime().sleep(CHECKPOINT_PAUSE).await;
@@ -32,7 +34,12 @@ impl<R: Runtime> Node<R> {
             let early = R::Async::select2(ground.log.needs_room(), ground.state.crowded());
             let _ = R::Async::timeout(rest, early).await;
             match self.checkpoint().await {
-                Ok(()) => self.shorten_logs(&mut trail).await,
+                Ok(()) => {
+                    self.shorten_logs(&mut trail).await;
+                    if let Err(error) = ground.state.give_back_spare(&mut spare).await {
+                        self.health().node_failed(&error);
+                    }
+                }
                 Err(error) => self.checkpoint_failed(&error),
             }
         }

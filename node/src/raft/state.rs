@@ -10,6 +10,7 @@ mod check;
 mod checkpoint;
 mod fetched;
 mod gone;
+mod holes;
 mod reads;
 mod record;
 mod sweep;
@@ -55,6 +56,7 @@ pub(crate) use check::Checked;
 pub use checkpoint::CheckpointError;
 pub(crate) use fetched::{Fetched, Part, Waiting};
 pub(crate) use gone::Gone;
+pub(crate) use holes::Spare;
 pub(crate) use reads::ChunkPart;
 pub use record::ReplicaRecord;
 
