@@ -6,8 +6,9 @@ mod cuts;
 mod parts;
 mod steps;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use polyfs_core::attr::FileKind;
 use polyfs_core::place::{Ino, Place, Salt};
 use polyfs_core::vfs::{AllocateMode, Call, LockOwner, Outcome, Reply};
 use serde::{Deserialize, Serialize};
@@ -99,6 +100,28 @@ impl History {
     /// From now on the names of a directory before this place and from it on are in different regions (P4).
     pub fn cut(&mut self, dir: Ino, salt: Salt, at: Place) {
         self.cuts.add(dir, salt, at, self.steps);
+    }
+
+    /// How far it has come: a moment that can be named later.
+    #[must_use]
+    pub const fn step(&self) -> u64 {
+        self.steps
+    }
+
+    /// As [`Self::cut`], from an earlier step on, for every directory of that bucket whose attributes were shown.
+    pub fn cut_after(&mut self, step: u64, at: Place) {
+        let shown = self.events.iter().filter_map(|event| match &event.ended {
+            Some((_, Ok(Reply::Attr(attr)))) if attr.kind == FileKind::Directory => {
+                Some((attr.ino, attr.salt))
+            }
+            _ => None,
+        });
+        let dirs: BTreeMap<Ino, Salt> = shown
+            .filter(|(dir, _)| dir.bucket() == at.bucket())
+            .collect();
+        for (dir, salt) in dirs {
+            self.cuts.add(dir, salt, at, step);
+        }
     }
 
     /// Other events, of the same directories.

@@ -25,6 +25,7 @@ use openraft_rt::watch::WatchReceiver;
 use openraft_rt::{AsyncRuntime, Select3};
 use parking_lot::{Mutex, MutexGuard};
 use polyfs_core::ids::{GroupId, NodeId, Renewal, ReplicaId, SessionId};
+use polyfs_core::limits::RAFT_ELECTION_MIN;
 use polyfs_core::region::kv::{KvError, KvRead};
 use polyfs_core::region::leader::port::{Asker, Input, Output, Token};
 use polyfs_core::request::{
@@ -448,6 +449,8 @@ impl<R: Runtime> Driver<R> {
     }
 
     fn lose_leadership(&mut self) {
+        // A late answer may depose one that has just gone quiet: no pulse must speak for it.
+        self.replica.wake(RAFT_ELECTION_MIN);
         self.end_leadership(&self.not_leader());
     }
 

@@ -290,6 +290,7 @@ impl<R: Runtime> Node<R> {
         runtime.spawn(node.clone().watch_health());
         runtime.spawn(node.clone().attend_births());
         runtime.spawn(node.clone().scrub_often());
+        runtime.spawn(node.clone().pulse_often());
         Ok(node)
     }
 

@@ -265,7 +265,11 @@ impl Disk for FileDisk {
 
     fn punch(&self, offset: u64, bytes: u64) -> Result<(), DiskError> {
         let mode = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
-        self.fallocate(mode, offset, bytes)
+        match fallocate(self.file.as_raw_fd(), mode, offset, bytes) {
+            _ if bytes == 0 => Ok(()),
+            Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => Err(DiskError::Full),
+            done => done.map_err(|error| disk_error(&error, &self.name, offset)),
+        }
     }
 }
 

@@ -13,7 +13,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use polyfs_core::attr::{Attr, FileKind};
 use polyfs_core::error::FsError;
-use polyfs_core::place::{Cookie, Ino};
+use polyfs_core::place::{Cookie, Ino, Place};
 use polyfs_core::time::Instant;
 use polyfs_core::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
 use polyfs_model::generate::Workload;
@@ -37,6 +37,8 @@ pub struct Notes(Arc<Mutex<Noted>>);
 #[derive(Default)]
 struct Noted {
     history: History,
+    /// Where directories are cut, and after which step of the history that was.
+    cuts: BTreeMap<Place, u64>,
     mounts: BTreeMap<ClientId, Seat>,
     /// The newest mount of each seat, and what it has open.
     seats: BTreeMap<Seat, (ClientId, BTreeMap<Handle, Ino>)>,
@@ -126,7 +128,22 @@ impl Notes {
     /// All that was noted.
     #[must_use]
     pub fn history(&self) -> History {
-        self.0.lock().history.clone()
+        let noted = self.0.lock();
+        let mut history = noted.history.clone();
+        for (at, step) in &noted.cuts {
+            history.cut_after(*step, *at);
+        }
+        history
+    }
+
+    /// A meta region begins inside a bucket, at these places; when `since` was given none of them did. Returns what to give
+    /// next time.
+    pub(crate) fn note_cuts(&self, places: impl Iterator<Item = Place>, since: u64) -> u64 {
+        let mut noted = self.0.lock();
+        for at in places {
+            noted.cuts.entry(at).or_insert(since);
+        }
+        noted.history.step()
     }
 
     /// Calls that failed with EIO.

@@ -79,7 +79,8 @@ pub trait Disk: Send + Sync + 'static {
     fn set_len(&self, bytes: u64) -> Result<(), DiskError>;
     /// Reserves space for a range without changing what it reads as (fallocate, mode 0: extends the length).
     fn allocate(&self, offset: u64, bytes: u64) -> Result<(), DiskError>;
-    /// Gives the space of a range back; it reads as zeros afterwards (FALLOC_FL_PUNCH_HOLE).
+    /// Gives the space of a range back; it reads as zeros afterwards (FALLOC_FL_PUNCH_HOLE). `Full` where the
+    /// filesystem can't: nothing has changed then.
     fn punch(&self, offset: u64, bytes: u64) -> Result<(), DiskError>;
 }
 

@@ -227,6 +227,17 @@ pub enum Entry {
         /// Why.
         why: String,
     },
+    /// A member that was given up for lost is there after all: it is placed again, instead of what was to follow it there.
+    Restore {
+        /// Of which group.
+        group: GroupId,
+        /// The version of the group this was decided on.
+        version: u64,
+        /// Which replica.
+        replica: ReplicaId,
+        /// Where it is.
+        node: NodeId,
+    },
 }
 
 impl Entry {

@@ -373,6 +373,12 @@ impl MasterState {
                 instead_of,
                 why,
             } => self.add(group, version, node, instead_of, why),
+            Entry::Restore {
+                group,
+                version,
+                replica,
+                node,
+            } => self.restore(group, version, replica, node),
             Entry::CallOff { group, version } => self.call_off(group, version),
             Entry::SetRole {
                 group,

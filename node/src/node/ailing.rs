@@ -182,11 +182,13 @@ impl<R: Runtime> Node<R> {
     /// What a split gives birth to stands on the same bytes as its parent.
     pub(super) async fn inherit_suspicion(
         &self,
-        parent: &Replica<R>,
+        parent: GroupId,
         born: (GroupId, ReplicaId),
     ) -> Result<(), NodeError> {
-        let of_parent = (parent.group(), parent.id());
-        let why = self.inner.suspect.lock().get(&of_parent).cloned();
+        let why = self.replica(parent).and_then(|held| {
+            let suspect = self.inner.suspect.lock();
+            suspect.get(&(parent, held.id())).cloned()
+        });
         match why {
             Some(why) => self.suspect(born, why).await,
             None => Ok(()),

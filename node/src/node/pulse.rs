@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use polyfs_core::ids::{GroupId, NodeId};
-use polyfs_core::limits::RAFT_ELECTION_MIN;
+use polyfs_core::limits::{RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
 use polyfs_core::planted;
 
 use super::Node;
@@ -14,8 +14,15 @@ use crate::runtime::Runtime;
 use crate::wire::Message;
 
 impl<R: Runtime> Node<R> {
-    /// To be called at each heartbeat's time.
-    pub(super) fn pulse(&self) {
+    /// For as long as the node runs; it waits for no disk.
+    pub(super) async fn pulse_often(self) {
+        while !self.is_stopped() {
+            self.runtime().rest(RAFT_HEARTBEAT).await;
+            self.pulse();
+        }
+    }
+
+    fn pulse(&self) {
         let (ground, now) = (&self.inner.ground, self.runtime().now().mono);
         ground.lull.count_replicas(self.inner.groups.lock().len());
         // P2: a node whose disk stands still is to lose its leaders.

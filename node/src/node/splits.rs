@@ -20,7 +20,7 @@ use polyfs_core::request::Space;
 
 use super::{Node, NodeError, Peers};
 use crate::raft::replica::Replica;
-use crate::raft::state::Born;
+use crate::raft::state::{Born, ReplicaRecord};
 use crate::raft::types::GroupCommand;
 use crate::runtime::Runtime;
 
@@ -69,9 +69,13 @@ impl<R: Runtime> Node<R> {
             .iter()
             .filter_map(|it| it.replica().state().descriptor());
         let is_covered = regions.any(|it| it.space == space && it.places.overlap(places).is_some());
-        let state = &self.inner.ground.state;
-        // With a record it has been here, whether it is open or not.
-        if is_covered && !planted!("late_birth_overwrites") || state.record(group)?.is_some() {
+        // With a record it has been here, open or not; but for one of an earlier attempt that found no room.
+        let record = self.inner.ground.state.record(group)?;
+        let is_attempt = |it: &ReplicaRecord| it.replica == replica && it.applied.is_none();
+        let has_been = self.replica(group).is_some()
+            || self.is_retired(group, replica)
+            || record.is_some_and(|record| !is_attempt(&record));
+        if is_covered && !planted!("late_birth_overwrites") || has_been {
             return Ok(());
         }
         tracing::info!(%group, %replica, "a split was passed over: its replica begins blank");
@@ -110,6 +114,10 @@ impl<R: Runtime> Node<R> {
         for Born { parent, birth } in all {
             let seats = birth.seats.iter();
             replicas.extend(seats.map(|seat| ((birth.group, seat.new), seat.node)));
+            if let Some(record) = self.inner.ground.state.record(birth.group)? {
+                self.inherit_suspicion(*parent, (birth.group, record.replica))
+                    .await?;
+            }
             if let Some(parent) = self.group(*parent) {
                 parent.was_split();
             }
@@ -138,25 +146,27 @@ impl<R: Runtime> Node<R> {
             ground.state.nursery().dismiss(group);
             return Ok(());
         };
-        let parent = self.replica(born.parent);
-        if let Some(parent) = &parent {
-            self.inherit_suspicion(parent, (group, record.replica))
-                .await?;
-        }
         let machine = (self.inner.machines)(group);
         let opened = Replica::open(ground, group, record, Arc::clone(&machine), true).await;
-        ground.state.nursery().dismiss(group);
         let replica = match opened {
             Ok(replica) => replica,
-            Err(error) => return self.does_not_open(group, error).await,
+            Err(error) => {
+                self.does_not_open(group, error).await?;
+                ground.state.nursery().dismiss(group);
+                return Ok(());
+            }
         };
+        ground.state.nursery().dismiss(group);
         if self.is_stopped() {
             replica.close().await;
             return Ok(());
         }
         tracing::info!(%group, parent = %born.parent, "a split has given birth to a replica");
         self.take_in(replica.clone(), machine);
-        if parent.is_some_and(|parent| parent.raft().is_leader()) {
+        if self
+            .replica(born.parent)
+            .is_some_and(|parent| parent.raft().is_leader())
+        {
             self.runtime().spawn(self.clone().campaign(replica));
         }
         Ok(())

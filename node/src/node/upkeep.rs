@@ -57,7 +57,6 @@ impl<R: Runtime> Node<R> {
                 self.health().end(NodeEnd::Poisoned(why));
             }
             self.heartbeats_follow(&mut silent);
-            self.pulse();
         }
     }
 

@@ -96,10 +96,11 @@ impl Lull {
         }
     }
 
-    fn is_forsaken(&self, group: GroupId, now: Instant) -> bool {
+    /// Whether a group is quiet here by the word of a node that is heard.
+    fn is_led(&self, group: GroupId, now: Instant) -> bool {
         let followed = self.0.followed.lock();
         let mut all = followed.values();
-        all.any(|(heard, quiet)| quiet.contains_key(&group) && !is_fresh(*heard, now))
+        all.any(|(heard, quiet)| quiet.contains_key(&group) && is_fresh(*heard, now))
     }
 }
 
@@ -228,7 +229,7 @@ impl<R: Runtime> Replica<R> {
         if self.raft().is_leader() {
             return self.wake(RAFT_ELECTION_MIN);
         }
-        !(self.quiet.lull.is_forsaken(self.group(), now) && self.wake(Duration::ZERO))
+        self.quiet.lull.is_led(self.group(), now) || !self.wake(Duration::ZERO)
     }
 
     /// Wakes it for work. A leader is heard by a majority again when this returns, unless that takes long: before that

@@ -16,7 +16,8 @@ use polyfs_core::ids::{GroupId, NodeId};
 use polyfs_core::limits::WRITE_BACK_BYTES_MAX;
 use polyfs_core::master::controller::Directive;
 use polyfs_core::master::operator;
-use polyfs_core::place::Ino;
+use polyfs_core::place::{Ino, Place};
+use polyfs_core::request::Space;
 use polyfs_core::time::Instant;
 use polyfs_model::generate::Workload;
 use polyfs_node::access::Access;
@@ -212,10 +213,20 @@ fn mark_torn(shared: &Shared, plan: &Plan) {
 
 /// Notes what the master says, when it is here, who leads, and which replicas are replaced.
 async fn watch(node: Node<SimRuntime>, shared: Shared, look: Box<dyn Fn() + Send>) {
-    let mut held = BTreeMap::new();
+    let (mut held, mut step) = (BTreeMap::new(), 0);
     loop {
         look();
-        for group in node.groups() {
+        let groups = node.groups();
+        let regions = groups
+            .iter()
+            .filter_map(|group| group.replica().state().descriptor());
+        let starts = regions
+            .filter(|it| it.space == Space::Meta)
+            .map(|it| Place(it.places.start));
+        step = shared
+            .notes
+            .note_cuts(starts.filter(|at| at.cuts_bucket()), step);
+        for group in groups {
             let (group, id) = (group.replica().group(), group.replica().id());
             if held.insert(group, id).is_some_and(|before| before != id) {
                 shared.seen.mark("replica replaced");

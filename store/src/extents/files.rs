@@ -457,7 +457,10 @@ impl<D: Dir> DataFiles<D> {
             let file = self.file(run.file).expect("a free run lies in a file");
             let bytes = u64::from(run.count) * BLOCK;
             let done = file.disk.punch(u64::from(run.first) * BLOCK, bytes);
-            self.space().put_hole(run);
+            match done {
+                Ok(()) => self.space().put_hole(run),
+                Err(_) => self.space().put_back(run),
+            }
             done.map_err(|error| self.poison.disk("punching a data file", error))?;
             left -= run.count;
             punched += bytes;

@@ -104,6 +104,15 @@ impl<'s, 'a> Plan<'s, 'a> {
                 });
                 if !is_placed && !is_member && replica <= survey.state.header.last_replica {
                     self.direct(node.id, Directive::DestroyReplica { group, replica });
+                } else if !is_placed && !report.suspect && seen.is_voter(replica) {
+                    // Born late, on a disk that was full: it would keep its successor out for ever.
+                    let (version, node) = (seen.group.version, node.id);
+                    self.propose(Entry::Restore {
+                        group,
+                        version,
+                        replica,
+                        node,
+                    });
                 }
             }
         }

@@ -69,10 +69,16 @@ impl Plan<'_, '_> {
         let Some(replica) = to_go.min_by_key(|replica| *replica == leader.replica) else {
             return;
         };
-        if replica != leader.replica {
+        let heir = seen.heirs().min_by_key(|heir| heir.ailment.is_some());
+        // A successor is filled from the leader: one that meets its own damage then would be the second vote to go.
+        let is_bad_source = seen
+            .find(leader.replica)
+            .is_some_and(|own| own.ailment.is_some())
+            && heir.is_some_and(|heir| heir.ailment.is_none());
+        if replica != leader.replica && !is_bad_source {
             self.unplace(seen, replica);
         } else if !leader.report.joint
-            && let Some(heir) = seen.heirs().next()
+            && let Some(heir) = heir
         {
             let (group, to) = (seen.id, heir.replica);
             self.direct(leader.node, Directive::TransferLeader { group, to });
@@ -242,6 +248,12 @@ impl<'a> Seen<'a> {
             .iter()
             .filter(move |held| Some(held.replica) != leader);
         followers.filter(|held| held.votes() && held.is_near && held.is_alive())
+    }
+
+    /// Whether a replica, placed or not, has a vote that no change under way takes from it.
+    pub(super) fn is_voter(&self, replica: ReplicaId) -> bool {
+        self.leader
+            .is_some_and(|leader| leader.report.voters().contains(&replica))
     }
 
     /// Whether a member was lost and has not been replaced yet.

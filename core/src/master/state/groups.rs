@@ -114,6 +114,26 @@ impl MasterState {
         Reply::Placed(to)
     }
 
+    pub(super) fn restore(
+        &mut self,
+        id: GroupId,
+        decided_on: u64,
+        replica: ReplicaId,
+        node: NodeId,
+    ) -> Reply {
+        let version = self.groups.get(&id).map(|known| known.version);
+        if version != Some(decided_on) || !self.nodes.contains_key(&node) {
+            return Reply::NotFound;
+        }
+        self.moves.remove(&id);
+        let (replicas, role) = (&mut self.touch(id).replicas, Role::Voter);
+        replicas.retain(|_, placed| placed.node != node);
+        replicas.insert(replica, Replica { node, role });
+        let what = format!("{id} keeps its replica on {node}");
+        self.tell(Topic::Repair, what, "it was missed, and is there after all");
+        Reply::Done
+    }
+
     pub(super) fn call_off(&mut self, group: GroupId, decided_on: u64) -> Reply {
         let version = self.groups.get(&group).map(|known| known.version);
         if version != Some(decided_on) || self.moves.remove(&group).is_none() {

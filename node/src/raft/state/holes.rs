@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use polyfs_core::time::Instant;
+use polyfs_store::disk::DiskError;
 use polyfs_store::state::StoreError;
 
 use super::SharedState;
@@ -69,7 +70,11 @@ impl<R: Runtime> SharedState<R> {
     async fn punch(&self, bytes: u64) -> Result<(), StoreError> {
         let db = self.inner.db.clone();
         let punch = move || db.data().punch_free(bytes).map(drop);
-        self.inner.runtime.blocking(Lane::Checkpoint, punch).await
+        match self.inner.runtime.blocking(Lane::Checkpoint, punch).await {
+            // The filesystem can't, now or ever: the space stays where it is.
+            Err(StoreError::Disk(DiskError::Full)) => Ok(()),
+            punched => punched,
+        }
     }
 }
 
