@@ -6,8 +6,9 @@ mod cuts;
 mod parts;
 mod steps;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use polyfs_core::attr::FileKind;
 use polyfs_core::place::{Ino, Place, Salt};
 use polyfs_core::vfs::{AllocateMode, Call, LockOwner, Outcome, Reply};
 use serde::{Deserialize, Serialize};
@@ -99,6 +100,23 @@ impl History {
     /// From now on the names of a directory before this place and from it on are in different regions (P4).
     pub fn cut(&mut self, dir: Ino, salt: Salt, at: Place) {
         self.cuts.add(dir, salt, at, self.steps);
+    }
+
+    /// For who does not know where regions were cut: every directory that some reply shows may have been, anywhere.
+    pub fn cut_everywhere(&mut self) {
+        let mut salts = BTreeMap::new();
+        for event in &self.events {
+            if let Some((_, Ok(Reply::Attr(attr)))) = &event.ended
+                && attr.kind == FileKind::Directory
+            {
+                salts.insert(attr.ino, attr.salt);
+            }
+        }
+        for (dir, salt) in salts {
+            for cell in 1..=u8::MAX {
+                self.cuts.add(dir, salt, Place::new(dir.bucket(), cell), 0);
+            }
+        }
     }
 
     /// Other events, of the same directories.

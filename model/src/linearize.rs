@@ -298,9 +298,9 @@ mod tests {
     use polyfs_core::attr::{Attr, FileKind, NewInode, SetAttr};
     use polyfs_core::error::FsError;
     use polyfs_core::ids::{Fence, VolumeId};
-    use polyfs_core::place::{Ino, Salt};
+    use polyfs_core::place::{Cookie, Ino, NameHash, Salt};
     use polyfs_core::time::Timestamp;
-    use polyfs_core::vfs::{Handle, OpenFlags, Outcome, RenameMode, Reply};
+    use polyfs_core::vfs::{DirEntry, Handle, OpenFlags, Outcome, RenameMode, Reply};
 
     use crate::history::ClientId;
 
@@ -444,6 +444,73 @@ mod tests {
         assert_eq!(seen_then(b"", b""), Verdict::Linearizable);
         assert_eq!(seen_then(b"", b"new"), Verdict::Linearizable);
         assert!(matches!(seen_then(b"new", b""), Verdict::Violated { .. }));
+    }
+
+    /// Whether a listing may show these names of the one file, which is `moved` from "f" to "g" meanwhile or not.
+    fn may_list(names: &[&[u8]], moved: bool, cut: bool) -> bool {
+        let verdict = judge(|history| {
+            // The file lives where its first name does.
+            let fits = |salt: &Salt| NameHash::of(*salt, b"f").place(ROOT) == Ino(7).place();
+            let root = Attr {
+                salt: (0..).map(Salt).find(fits).expect("one in 256 does"),
+                kind: FileKind::Directory,
+                mode: 0o755,
+                nlink: 2,
+                ..attr(1, 1)
+            };
+            let seen = history.invoke(B, Call::GetAttr { ino: ROOT });
+            history.end(seen, Ok(Reply::Attr(root)));
+            let (handle, cookie) = (Handle(0), Cookie::START);
+            let listed = history.invoke(
+                B,
+                Call::ReadDir {
+                    ino: ROOT,
+                    handle,
+                    cookie,
+                    limit: 9,
+                    plus: false,
+                },
+            );
+            if moved {
+                let (name, to_name, mode) = (b"f".to_vec(), b"g".to_vec(), RenameMode::Replace);
+                let rename = Call::Rename {
+                    dir: ROOT,
+                    name,
+                    to_dir: ROOT,
+                    to_name,
+                    mode,
+                    victim: None,
+                };
+                let renamed = history.invoke(A, rename);
+                history.end(renamed, Ok(Reply::Done));
+            }
+            let entry = |name: &&[u8]| DirEntry {
+                cookie,
+                name: name.to_vec(),
+                ino: Ino(7),
+                kind: FileKind::Regular,
+                attr: None,
+            };
+            history.end(
+                listed,
+                Ok(Reply::Entries(names.iter().map(entry).collect())),
+            );
+            if cut {
+                history.cut_everywhere();
+            }
+        });
+        verdict == Verdict::Linearizable
+    }
+
+    #[test]
+    fn only_a_directory_that_is_cut_is_listed_name_by_name() {
+        for cut in [false, true] {
+            assert!(may_list(&[b"f"], false, cut) && may_list(&[b"g"], true, cut));
+            assert_eq!(may_list(&[b"f", b"g"], true, cut), cut);
+            assert_eq!(may_list(&[], true, cut), cut);
+            assert!(!may_list(&[], false, cut), "it was there all the time");
+            assert!(!may_list(&[b"f", b"g"], false, cut), "it never was");
+        }
     }
 
     #[test]

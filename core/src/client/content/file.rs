@@ -390,6 +390,16 @@ impl FileState {
             && self.back.syncs.is_empty()
     }
 
+    /// Forgets a lease that nobody uses and that a new leader knows nothing of; true when it was one.
+    pub(super) fn let_go_if_idle(&mut self) -> bool {
+        let idle =
+            self.opens == 0 && self.is_quiet() && !self.may_have_unsaved() && !self.lease.failed;
+        if idle {
+            (self.lease.held, self.lease.lapsed) = (None, None);
+        }
+        idle
+    }
+
     /// Whether something may not be committed that was done under the lease, here or by the kernel.
     pub(super) fn may_have_unsaved(&self) -> bool {
         self.is_dirty() || self.pages.mapped

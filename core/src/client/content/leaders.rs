@@ -11,6 +11,7 @@
 //!  confirmed ──sign──▶ in doubt: frames to all replicas ──T waits──▶ asserts all to T ──taken──▶ confirmed by T
 //! ```
 
+use alloc::collections::btree_map::Entry;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -25,14 +26,15 @@ use crate::ids::{Epoch, GroupId, NodeId};
 use crate::limits::{LEASE_RENEWAL, LEASE_TERM};
 use crate::place::{Ino, Place, Places};
 use crate::planted;
-use crate::request::{Assertion, Leadership, LeaseSerial, RecallKind, Renewed};
+use crate::request::{Assertion, Hold, Leadership, LeaseSerial, RecallKind, Renewed};
 use crate::time::Instant;
 
 /// A frame unanswered for this long is forgotten.
 const FRAME_LIFE: Duration = LEASE_TERM;
 /// While a region is in doubt its replicas are asked this often.
 const PROBE_PAUSE: Duration = Duration::from_millis(100);
-/// A mount with more leases in a region asserts nothing there: its frame would be too big. The new leader waits its term.
+/// With more leases in a region a frame would be too big. A mount lets those go that it does not use; with more in use it
+/// asserts nothing, and the new leader waits its term.
 const HOLDS_MAX: usize = 10_000;
 
 /// What is known of one region's leadership.
@@ -130,17 +132,13 @@ impl Client {
 
     /// A region was asked for a lease at a node that leads it: its leaders may wait for this mount from now on.
     pub(in super::super) fn leased_from(&mut self, route: &Route) {
-        if !self.files.leaders.led.contains_key(&route.group) {
-            let led = Led::new(route.node, route.sent, route.epoch, route.places);
-            self.files.leaders.led.insert(route.group, led);
-            self.send_frames_soon();
-            if self
-                .regions
-                .knows(route.group, Epoch(route.epoch.0.saturating_add(1)))
-            {
-                self.follow_splits();
-            }
-        }
+        let Entry::Vacant(unknown) = self.files.leaders.led.entry(route.group) else {
+            return;
+        };
+        unknown.insert(Led::new(route.node, route.sent, route.epoch, route.places));
+        self.send_frames_soon();
+        // It may have been split since it answered.
+        self.follow_splits();
     }
 
     /// The map has changed: new regions that came of one that this mount is in touch with wait for it, and are asked at once.
@@ -382,6 +380,14 @@ impl Client {
 
     /// Everything this mount has by the grants of earlier leaders of these places.
     fn assertion(&mut self, to: Leadership, places: Places) -> Option<Assertion> {
+        let mut holds = self.holds_before(to, places);
+        if holds.len() > HOLDS_MAX {
+            holds.retain(|hold| !self.file(hold.ino).let_go_if_idle());
+        }
+        (holds.len() <= HOLDS_MAX).then_some(Assertion { to, holds })
+    }
+
+    fn holds_before(&self, to: Leadership, places: Places) -> Vec<Hold> {
         let now = self.now.mono;
         let mut holds = Vec::new();
         for (ino, file) in &self.files.by_ino {
@@ -392,7 +398,7 @@ impl Client {
                 holds.push(hold);
             }
         }
-        (holds.len() <= HOLDS_MAX).then_some(Assertion { to, holds })
+        holds
     }
 
     /// A leadership has confirmed what it granted and what it has taken up.

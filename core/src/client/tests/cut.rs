@@ -14,6 +14,7 @@ use crate::request::{MetaOp, MetaQuery, RequestBody};
 use crate::time::Timestamp;
 use crate::vfs::{Call, Handle, OpenFlags, Reply};
 
+/// Makes a file and closes it.
 fn create(real: &mut Real, number: u32) -> Attr {
     let new = NewInode {
         kind: FileKind::Regular,
@@ -29,20 +30,22 @@ fn create(real: &mut Real, number: u32) -> Attr {
         ..OpenFlags::default()
     };
     let name = format!("f{number}").into_bytes();
-    attr(
-        real,
-        Call::Create {
-            dir: ROOT,
-            name,
-            new,
-            flags,
-        },
-    )
+    let Ok(Reply::Created(attr, handle)) = real.call(Call::Create {
+        dir: ROOT,
+        name,
+        new,
+        flags,
+    }) else {
+        panic!("file {number} is made");
+    };
+    let (ino, owner) = (attr.ino, None);
+    real.call(Call::Release { ino, handle, owner }).unwrap();
+    attr
 }
 
 fn attr(real: &mut Real, call: Call) -> Attr {
     match real.call(call) {
-        Ok(Reply::Attr(attr) | Reply::Created(attr, _)) => attr,
+        Ok(Reply::Attr(attr)) => attr,
         other => panic!("no attributes: {other:?}"),
     }
 }
@@ -176,6 +179,17 @@ fn a_lease_lives_through_a_split() {
     real.call(Call::Open { ino, flags }).unwrap();
     let opens = |body: &RequestBody| matches!(body, RequestBody::MetaQuery(MetaQuery::Open { ino: it, .. }) if *it == ino);
     assert!(!real.asked.iter().any(opens), "{:?}", real.asked);
+}
+
+/// Leases outlive close: who fills a directory has more than it can assert, and would stand still for a term at each split.
+#[test]
+fn who_has_made_many_files_goes_on_at_once_after_a_split() {
+    let mut real = Real::new();
+    for number in 0..10_200 {
+        create(&mut real, number);
+    }
+    real.split(1, &[1]);
+    assert!(create(&mut real, 10_200).ino.place() > ROOT.place());
 }
 
 /// Looks for a name that is not there, in this cell of the root's bucket.
