@@ -102,6 +102,15 @@ impl History {
         self.cuts.add(dir, salt, at, self.steps);
     }
 
+    /// For who does not know where regions were cut: every directory that some reply shows may have been, anywhere.
+    pub fn cut_everywhere(&mut self) {
+        for (dir, salt) in self.directories() {
+            for cell in 1..=u8::MAX {
+                self.cuts.add(dir, salt, Place::new(dir.bucket(), cell), 0);
+            }
+        }
+    }
+
     /// How far it has come: a moment that can be named later.
     #[must_use]
     pub const fn step(&self) -> u64 {
@@ -110,18 +119,21 @@ impl History {
 
     /// As [`Self::cut`], from an earlier step on, for every directory of that bucket whose attributes were shown.
     pub fn cut_after(&mut self, step: u64, at: Place) {
+        for (dir, salt) in self.directories() {
+            if dir.bucket() == at.bucket() {
+                self.cuts.add(dir, salt, at, step);
+            }
+        }
+    }
+
+    fn directories(&self) -> BTreeMap<Ino, Salt> {
         let shown = self.events.iter().filter_map(|event| match &event.ended {
             Some((_, Ok(Reply::Attr(attr)))) if attr.kind == FileKind::Directory => {
                 Some((attr.ino, attr.salt))
             }
             _ => None,
         });
-        let dirs: BTreeMap<Ino, Salt> = shown
-            .filter(|(dir, _)| dir.bucket() == at.bucket())
-            .collect();
-        for (dir, salt) in dirs {
-            self.cuts.add(dir, salt, at, step);
-        }
+        shown.collect()
     }
 
     /// Other events, of the same directories.
