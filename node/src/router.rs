@@ -58,23 +58,31 @@ impl<R: Runtime> Router<R> {
     /// Puts a transaction request to every meta region that holds some of `places`; the worst answer, or none when one
     /// of them can't be had.
     pub async fn txn(&self, places: Places, request: TxnRequest) -> Option<TxnReply> {
-        let mut worst: Option<TxnReply> = None;
-        let mut at = places.start;
+        let (mut parts, mut start) = (Vec::new(), places.start);
+        while start < places.end {
+            let held = self.line(Space::Meta, Place(start)).await?.places;
+            let end = held.end.min(places.end);
+            parts.push(self.txn_of_part(Places { start, end }, &request));
+            start = end;
+        }
+        // Side by side: intents wait meanwhile, and others' transactions for them.
+        let replies: Option<Vec<_>> = join_all(parts).await.into_iter().collect();
+        replies?.into_iter().flatten().max_by_key(badness)
+    }
+
+    /// ... which were one region's when they were looked up.
+    async fn txn_of_part(&self, places: Places, request: &TxnRequest) -> Option<Vec<TxnReply>> {
+        let (mut replies, mut at) = (Vec::new(), places.start);
         while at < places.end {
             let body = |_| RequestBody::Txn(request.clone());
             let (Answer::Txn(reply), held) = self.ask(Space::Meta, Place(at), body).await? else {
                 return None;
             };
-            // By the epoch that has answered: the region may have been cut since it was looked up.
+            replies.push(reply);
+            // By the epoch that has answered: the region may have been cut meanwhile.
             at = held.end;
-            if worst
-                .as_ref()
-                .is_none_or(|worst| badness(&reply) > badness(worst))
-            {
-                worst = Some(reply);
-            }
         }
-        worst
+        Some(replies)
     }
 
     /// Puts a query to the meta region that holds a place.

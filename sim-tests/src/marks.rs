@@ -58,6 +58,7 @@ pub const MARKS: &Table = &[
             "power cut during a split",
             "replica born of a split",
             "split passed over",
+            "split while a node lagged",
             "snapshot interrupted and gone on with",
             "unborn replica refused",
         ],

@@ -98,10 +98,13 @@ pub enum Fault {
     BirthCut,
     /// A node is away while a region splits, and until the logs are purged.
     SplitMissed,
+    /// A node hears only the master while a region splits: it applies that when the new regions have long gone on.
+    SplitLagged,
 }
 
 /// What goes wrong beside these where the master splits and moves.
-pub(super) const ELASTIC: [Fault; 4] = [
+pub(super) const ELASTIC: [Fault; 5] = [
+    Fault::SplitLagged,
     Fault::Drain,
     Fault::Loss,
     Fault::BirthCut,
@@ -199,7 +202,8 @@ impl Fault {
             | Self::AllSyncsFail
             | Self::SnapshotCut
             | Self::BirthCut
-            | Self::SplitMissed => Scope::Everything,
+            | Self::SplitMissed
+            | Self::SplitLagged => Scope::Everything,
         }
     }
 
@@ -229,6 +233,7 @@ impl Fault {
                 | Self::Drain
                 | Self::Loss
                 | Self::SplitMissed
+                | Self::SplitLagged
         )
     }
 }
@@ -380,6 +385,7 @@ impl Course {
             Fault::Loss => self.lose(number).await,
             Fault::BirthCut => self.cut_birth().await,
             Fault::SplitMissed => self.miss_split(number).await,
+            Fault::SplitLagged => self.lag_behind_split(number).await,
         }
     }
 

@@ -71,3 +71,48 @@ fn calls_go_on_soon_when_a_leader_dies_with_its_mount() {
         holds(&plan, 0..1, "gap under the fault of one node judged");
     }
 }
+
+/// Three nodes whose regions split.
+fn splitting(fault: Fault) -> Plan {
+    Plan {
+        elastic: Some(12),
+        rounds: 2,
+        ..Plan::of(fault)
+    }
+}
+
+#[test]
+fn who_was_born_of_a_split_outlives_a_power_cut() {
+    holds(
+        &splitting(Fault::BirthCut),
+        0..1,
+        "power cut during a split",
+    );
+}
+
+#[test]
+fn who_has_missed_a_split_gets_all_its_pieces() {
+    let plan = Plan {
+        rounds: 3,
+        ..splitting(Fault::SplitMissed)
+    };
+    holds(&plan, 0..1, "split passed over");
+}
+
+#[test]
+fn quiet_groups_elect_when_their_leader_is_gone() {
+    let plan = Plan {
+        rounds: 6,
+        ..splitting(Fault::LeaderCrash)
+    };
+    holds(&plan, 0..1, "quiet group forsaken");
+}
+
+#[test]
+fn a_late_birth_overwrites_nothing() {
+    let plan = Plan {
+        rounds: 5,
+        ..splitting(Fault::SplitLagged)
+    };
+    holds(&plan, 0..1, "split while a node lagged");
+}

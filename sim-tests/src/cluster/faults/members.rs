@@ -1,6 +1,6 @@
 //! Nodes that leave, by an order or for good, and what goes wrong around a split.
 
-use polyfs_core::ids::NodeId;
+use polyfs_core::ids::{GroupId, NodeId};
 use polyfs_core::master::operator::{Answer, Order as Wish};
 
 use super::Course;
@@ -109,6 +109,22 @@ impl Course {
             self.a_while(1, 2_000).await;
             dark.iter()
                 .for_each(|number| self.machines.nodes[*number].restart());
+        }
+    }
+
+    /// The master hears it, and misses the new replicas there.
+    pub(super) async fn lag_behind_split(&self, number: usize) {
+        let (nodes, master) = (&self.machines.nodes, self.shared.leader(GroupId::MASTER));
+        let others = (0..nodes.len()).filter(|other| *other != number && Some(*other) != master);
+        let others: Vec<_> = others.map(|other| &nodes[other]).collect();
+        nodes.iter().for_each(|node| self.disturb(node));
+        self.world.network().partition(&[&nodes[number]], &others);
+        if master != Some(number) && self.provoke_split().await {
+            self.a_while(4_000, 6_000).await;
+            self.shared.seen.mark("split while a node lagged");
+        }
+        for other in others {
+            self.world.network().heal_between(&nodes[number], other);
         }
     }
 
