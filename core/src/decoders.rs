@@ -54,6 +54,7 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<region::command::Command>("command"),
     Decoder::of::<region::command::Applied>("applied"),
     Decoder::of::<region::command::Descriptor>("descriptor"),
+    Decoder::of::<region::split::Split>("split"),
     Decoder::of::<txn::TxnRecord>("transaction"),
 ];
 

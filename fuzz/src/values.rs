@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crc_fast::crc32_iscsi;
 use polyfs_core::decoders::{self, Decoder};
 use polyfs_core::ids::{ClusterId, GroupId, Lineage, ReplicaId};
+use polyfs_core::time::Timestamp;
 use polyfs_node::heartbeat::{Heard, Heartbeat};
 use polyfs_node::identity::StoreIdentity;
 use polyfs_node::node::Peers;
@@ -34,6 +35,7 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<Peers>("peers"),
     Decoder::of::<(BTreeMap<GroupId, ReplicaId>, BTreeSet<Lineage>)>("gone replicas"),
     Decoder::of::<ReplicaRecord>("replica record"),
+    Decoder::of::<(Timestamp, GroupId)>("scrub's bookmark"),
     Decoder::of::<Membership>("membership"),
     Decoder::of::<Vote>("vote"),
     Decoder::of::<(u64, u64)>("log id"),
