@@ -10,6 +10,7 @@ use openraft::ChangeMembers;
 use openraft_rt::watch::WatchReceiver;
 
 use polyfs_core::ids::{GroupId, Lineage, NodeId, ReplicaId};
+use polyfs_core::limits::RAFT_HEARTBEAT;
 use polyfs_core::master::controller::Directive;
 use polyfs_core::planted;
 
@@ -227,6 +228,9 @@ impl<R: Runtime> Node<R> {
         };
         let Some(held) = held else { return Ok(()) };
         held.stop();
+        // A leader may still be feeding it: what consensus has taken in it answers first, or it logs errors.
+        held.replica().fall_silent();
+        self.runtime().sleep(RAFT_HEARTBEAT).await;
         held.replica().state().end();
         held.replica().close().await;
         held.replica().drop_staged().await;

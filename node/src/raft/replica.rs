@@ -525,7 +525,9 @@ impl<R: Runtime> Replica<R> {
             *promised = acknowledged.max(*promised);
             request
         });
-        let results = self.raft.stream_append(requests);
+        let broken = Arc::clone(&self.broken);
+        let speaks = move |_: &_| std::future::ready(!broken.load(Ordering::Acquire));
+        let results = self.raft.stream_append(requests.take_while(speaks));
         let replica = self.clone();
         self.runtime.spawn(async move {
             let mut results = std::pin::pin!(results);
