@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::error::ErrorKind;
-use clap::{ArgMatches, Args, CommandFactory as _, Parser, Subcommand};
+use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use polyfs_core::ids::NodeId;
 
@@ -83,14 +83,36 @@ pub(crate) struct Up {
     pub(crate) listen: Option<SocketAddr>,
 }
 
-/// `polyfs node`: one of the two.
-#[derive(Args, Debug)]
-#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
-pub(crate) struct Node {
-    #[command(flatten)]
-    pub(crate) options: Option<NodeOptions>,
-    #[command(subcommand)]
-    pub(crate) command: Option<NodeCommand>,
+/// `polyfs node`. Not derived: a flag that comes from the environment would make every order an attempt to run one.
+#[derive(Debug)]
+pub(crate) enum Node {
+    Run(NodeOptions),
+    Order(NodeCommand),
+}
+
+impl Args for Node {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        NodeCommand::augment_subcommands(NodeOptions::augment_args(command))
+            .args_conflicts_with_subcommands(true)
+            .subcommand_negates_reqs(true)
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for Node {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        match matches.subcommand() {
+            Some(_) => NodeCommand::from_arg_matches(matches).map(Self::Order),
+            None => NodeOptions::from_arg_matches(matches).map(Self::Run),
+        }
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|node| *self = node)
+    }
 }
 
 #[derive(Subcommand, Debug)]
@@ -407,7 +429,7 @@ mod tests {
             let Command::Node(node) = parse_words(&words).expect("well formed").command else {
                 panic!("node was asked for")
             };
-            let Some(NodeCommand::Drain(drain)) = node.command else {
+            let Node::Order(NodeCommand::Drain(drain)) = node else {
                 panic!("drain was asked for")
             };
             assert!(drain.force && drain.of.id == NodeId(3));
@@ -423,6 +445,17 @@ mod tests {
             assert_eq!(error.exit_code(), 2);
             assert!(error.to_string().contains(named), "{error}");
         }
+    }
+
+    /// As `POLYFS_WAYPOINT` does; but a test can't set a variable, so one that is always there stands in.
+    #[test]
+    fn an_order_stays_one_when_the_environment_gives_a_flag_for_running_a_node() {
+        let from_path = |node: clap::Command| node.mut_arg("mount", |flag| flag.env("PATH"));
+        let command = Invocation::command().mut_subcommand("node", from_path);
+        let matches = command.try_get_matches_from(["polyfs", "node", "drain", "3"]);
+        let invocation = Invocation::from_arg_matches(&matches.expect("well formed"));
+        let command = invocation.expect("nothing is missing").command;
+        assert!(matches!(command, Command::Node(Node::Order(_))));
     }
 
     #[test]
@@ -456,16 +489,18 @@ mod tests {
             ["polyfs", "node", "--config", name],
             ["polyfs", "--config", name, "node"],
         ] {
-            let Command::Node(node) = parse_words(&typed).expect("well formed").command else {
+            let Command::Node(Node::Run(node)) = parse_words(&typed).expect("well formed").command
+            else {
                 panic!("node was asked for")
             };
-            assert_eq!(node.options.expect("to run one").listen, "10.0.0.1:7791");
+            assert_eq!(node.listen, "10.0.0.1:7791");
         }
         // The file of a node serves an order about one, too.
         let order = parse_words(&["polyfs", "node", "undrain", "n1", "--config", name]);
-        assert!(
-            matches!(order.expect("well formed").command, Command::Node(node) if node.command.is_some())
-        );
+        assert!(matches!(
+            order.expect("well formed").command,
+            Command::Node(Node::Order(_))
+        ));
         std::fs::write(&file, "data = \"/d\"\n").expect("a file");
         let error = parse_words(&["polyfs", "node", "--config", name]).expect_err("no address");
         assert_eq!(error.exit_code(), 2);

@@ -26,7 +26,7 @@ mod waypoint;
 
 use std::process::ExitCode;
 
-use arguments::{Command, Invocation};
+use arguments::{Command, Invocation, Node};
 
 fn main() -> ExitCode {
     polyfs_runtime_tokio::prepare_heap();
@@ -62,11 +62,8 @@ fn abort_on_panic() {
 fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
     match invocation.command {
         Command::Up(options) => up::run(&options)?,
-        Command::Node(node) => match (node.command, node.options) {
-            (Some(command), _) => operator::node(&command)?,
-            (None, Some(options)) => node::run(&options)?,
-            (None, None) => return Err(output::usage("give --data and --listen")),
-        },
+        Command::Node(Node::Run(options)) => node::run(&options)?,
+        Command::Node(Node::Order(command)) => operator::node(&command)?,
         Command::Settings(command) => operator::settings(&command)?,
         Command::Events(options) => operator::events(&options)?,
         Command::Waypoint(options) => waypoint::run(&options)?,
