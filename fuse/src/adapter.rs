@@ -19,6 +19,7 @@ use fuser::{
 use polyfs_core::attr::{FileKind, NewInode, SetAttr};
 use polyfs_core::error::FsError;
 use polyfs_core::limits::NAME_BYTES_MAX;
+use polyfs_core::place::Cookie;
 use polyfs_core::vfs::{AllocateMode, Call, DirEntry, Handle, Reply, SeekWhat};
 
 use crate::calls::{
@@ -75,6 +76,9 @@ impl Filesystem for Adapter {
     }
 
     fn forget(&self, _request: &Request, ino: INodeNo, _nlookup: u64) {
+        if self.unshown.explains_forget(ino) {
+            return;
+        }
         self.known.forgotten(ino);
         self.whereabouts.forgotten(ino);
     }
@@ -451,10 +455,14 @@ impl Filesystem for Adapter {
         mut reply: ReplyDirectoryPlus,
     ) {
         let (numbers, whereabouts) = (self.numbers, Arc::clone(&self.whereabouts));
+        let unshown = Arc::clone(&self.unshown);
         self.list((ino, fh, offset), true, move |listed| match listed {
             Ok(listed) => {
                 listed.into(|entry| {
                     let full = add_plus(&mut reply, numbers, entry);
+                    if !full && entry.attr.is_none() && entry.cookie > Cookie::DOT_DOT {
+                        unshown.listed(numbers.number(entry.ino));
+                    }
                     if !full && is_shown(entry) && entry.kind == FileKind::Directory {
                         // The kernel moves what it has elsewhere: nothing that it does here keeps it from that.
                         let name = OsStr::from_bytes(&entry.name);

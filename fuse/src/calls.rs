@@ -29,6 +29,7 @@ use crate::listings::{Batch, Listings};
 use crate::lock_waits::LockWaits;
 use crate::lockers::Lockers;
 use crate::session::Stale;
+use crate::unshown::{self, Unshown};
 use crate::whereabouts::{Place, Whereabouts};
 
 /// How long the kernel may keep entries, and most attributes: not at all. To forget an entry it would wait for the lock of
@@ -46,6 +47,7 @@ pub(crate) struct Adapter {
     pub(crate) files: Arc<Known>,
     pub(crate) listings: Arc<Listings>,
     pub(crate) whereabouts: Arc<Whereabouts>,
+    pub(crate) unshown: Arc<Unshown>,
     drops: mpsc::Sender<Stale>,
     waits: Arc<LockWaits>,
     pub(crate) lockers: Lockers,
@@ -73,6 +75,7 @@ impl Adapter {
             files: Arc::default(),
             listings: Arc::default(),
             whereabouts: Arc::default(),
+            unshown: Arc::default(),
             drops,
             waits,
             lockers: Lockers::default(),
@@ -454,27 +457,14 @@ impl Adapter {
     }
 }
 
-/// Adds an entry with its attributes; one without them gets inode number 0 as its node, which tells the kernel that
-/// they were not wanted (fuse_direntplus). Answers whether the buffer is full.
+/// Adds an entry, with its attributes if it has any. Answers whether the buffer is full.
 pub(crate) fn add_plus(reply: &mut ReplyDirectoryPlus, numbers: Numbers, entry: &DirEntry) -> bool {
-    let name = OsStr::from_bytes(&entry.name);
-    match &entry.attr {
-        Some(attr) if is_shown(entry) => {
-            let (number, attr) = (numbers.number(entry.ino), numbers.attr(attr));
-            reply.add(number, entry.cookie.0, name, &KEEP, &attr, Generation(0))
-        }
-        _ => {
-            let attr = convert::bare(numbers.number(entry.ino), entry.kind);
-            reply.add(
-                INodeNo(0),
-                entry.cookie.0,
-                name,
-                &KEEP,
-                &attr,
-                Generation(0),
-            )
-        }
-    }
+    let (name, number) = (OsStr::from_bytes(&entry.name), numbers.number(entry.ino));
+    let attr = match &entry.attr {
+        Some(attr) if is_shown(entry) => numbers.attr(attr),
+        _ => unshown::attr(number, entry.kind),
+    };
+    reply.add(number, entry.cookie.0, name, &KEEP, &attr, Generation(0))
 }
 
 /// Whether the kernel learns of the inode itself by the entry.

@@ -55,27 +55,6 @@ impl Numbers {
     }
 }
 
-/// Attributes of an entry whose inode was not looked at: only number and kind mean anything.
-pub(crate) fn bare(number: INodeNo, kind: FileKind) -> FileAttr {
-    FileAttr {
-        ino: number,
-        size: 0,
-        blocks: 0,
-        atime: UNIX_EPOCH,
-        mtime: UNIX_EPOCH,
-        ctime: UNIX_EPOCH,
-        crtime: UNIX_EPOCH,
-        kind: file_type(kind),
-        perm: 0,
-        nlink: 0,
-        uid: 0,
-        gid: 0,
-        rdev: 0,
-        blksize: 4096,
-        flags: 0,
-    }
-}
-
 /// What the kernel calls a kind.
 pub(crate) fn file_type(kind: FileKind) -> FileType {
     match kind {

@@ -15,6 +15,7 @@ mod mount_table;
 mod mountpoint;
 mod probe;
 mod session;
+mod unshown;
 mod users;
 mod whereabouts;
 

@@ -485,7 +485,7 @@ mod tests {
                 history.end(renamed, Ok(Reply::Done));
             }
             let entry = |name: &&[u8]| DirEntry {
-                cookie,
+                cookie: Cookie(name[0].into()),
                 name: name.to_vec(),
                 ino: Ino(7),
                 kind: FileKind::Regular,
@@ -507,6 +507,7 @@ mod tests {
         for cut in [false, true] {
             assert!(may_list(&[b"f"], false, cut) && may_list(&[b"g"], true, cut));
             assert_eq!(may_list(&[b"f", b"g"], true, cut), cut);
+            assert!(!may_list(&[b"f", b"f"], false, cut) && !may_list(&[b"g", b"f"], true, cut));
             assert_eq!(may_list(&[], true, cut), cut);
             assert!(!may_list(&[], false, cut), "it was there all the time");
             assert!(!may_list(&[b"f", b"g"], false, cut), "it never was");

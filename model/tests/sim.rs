@@ -10,6 +10,7 @@ use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::time::Duration;
 
+use polyfs_core::vfs::Call;
 use polyfs_model::failure::said;
 use polyfs_model::generate::Mix;
 use polyfs_model::history::{Event, History, Kind};
@@ -167,7 +168,7 @@ fn nothing_hurt(world: &World, weather: Weather) -> Result<(), Failure> {
     let (took, event) = world.slowest();
     let most = match world.mix() {
         Mix::Directories => CALL_MAX_MOVING,
-        _ if weather == Weather::Growing => CALL_MAX_MOVING,
+        _ if weather == Weather::Growing && changes_names(&events[event].call) => CALL_MAX_MOVING,
         Mix::Even | Mix::Names | Mix::Content => CALL_MAX,
     };
     if took > most {
@@ -175,6 +176,20 @@ fn nothing_hurt(world: &World, weather: Weather) -> Result<(), Failure> {
         return Err(Failure::call(why, &events[event]));
     }
     Ok(())
+}
+
+/// In a directory that is cut these are transactions, which take no turns.
+const fn changes_names(call: &Call) -> bool {
+    matches!(
+        call,
+        Call::Make { .. }
+            | Call::Create { .. }
+            | Call::Link { .. }
+            | Call::Rename { .. }
+            | Call::Unlink { .. }
+            | Call::RemoveDir { .. }
+            | Call::SetAttr { size: None, .. }
+    )
 }
 
 /// Whatever goes wrong, a call ends, and in EIO only at its deadline or after its mount said what it lost.

@@ -185,6 +185,14 @@ pub(super) fn decide(
         Decision::Commit(time) => {
             let here = Here::at(state, places, time)?;
             carry_out(state, here, txn)?;
+            // For a step on all of a bucket this region was asked like any other: a late copy of that must find it over.
+            if record
+                .steps
+                .iter()
+                .any(|step| matches!(step, Step::Inherit { .. }))
+            {
+                slot::note_carried_out(state, txn)?;
+            }
             set_times(&mut record.reply, here.time);
             if let MetaReply::Inode { attr, .. } = &mut record.reply
                 && let Some(inode) = inode::get(state, attr.ino)?

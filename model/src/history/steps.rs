@@ -5,6 +5,8 @@
 //! stays whole: a name and an inode that share a bucket share a region, unless it was cut between them. A listing of a
 //! directory that is cut is not one moment's: it shows what was there at some time, and all that was there all the time.
 
+use std::collections::BTreeSet;
+
 use polyfs_core::attr::{Attr, FileKind, Name, SetAttr};
 use polyfs_core::error::FsError;
 use polyfs_core::limits::NAME_BYTES_MAX;
@@ -72,7 +74,7 @@ pub(super) fn of(call: &Call, outcome: &Outcome, layout: &Layout<'_>) -> Vec<Ste
                 ino, cookie, limit, ..
             },
             Ok(Reply::Entries(entries)),
-        ) if *limit > 1 && layout.is_cut(*ino) => {
+        ) if *limit > 1 && layout.is_cut(*ino) && is_orderly(*cookie, entries) => {
             let is_all = *cookie == Cookie::START && entries.len() < *limit as usize;
             listing(*ino, entries, is_all, layout)
         }
@@ -112,6 +114,15 @@ fn create(
         steps.push(cut(attr.ino, handle));
     }
     steps
+}
+
+/// Whether each name comes once, and in the order of the cookies: what does not fits no moment, and is judged as one step.
+fn is_orderly(after: Cookie, entries: &[DirEntry]) -> bool {
+    let names: BTreeSet<&Name> = entries.iter().map(|entry| &entry.name).collect();
+    let cookies = [after]
+        .into_iter()
+        .chain(entries.iter().map(|entry| entry.cookie));
+    names.len() == entries.len() && cookies.is_sorted_by(|one, next| one < next)
 }
 
 /// Each name that is shown was there; if that `is_all`, each other one was not.

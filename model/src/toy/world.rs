@@ -78,7 +78,7 @@ pub enum Fault {
     Crash,
     /// A node can't be reached for a while.
     Isolate,
-    /// A mount's machine stands still for longer than a lease reign, and goes on.
+    /// A mount's machine stands still for longer than a lease term, and goes on.
     Pause,
     /// The same, at the moment in which a lease is recalled from some mount: others change what it may have cached.
     PauseRecalled,
@@ -131,7 +131,7 @@ pub struct World {
 
 /// Mounts of one seed that may die.
 const DEATHS: u32 = 2;
-/// A mount stands still for at least and at most so many milliseconds: longer than a lease reign, not a session's life.
+/// A mount stands still for at least and at most so many milliseconds: longer than a lease term, not a session's life.
 const PAUSE_MILLIS: core::ops::Range<u64> = 2100..6000;
 
 /// A late request arrives after so many milliseconds: after its repetition, or after its session's end.

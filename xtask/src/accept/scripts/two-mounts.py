@@ -347,6 +347,21 @@ same(said, errno.ESTALE, "a file that was replaced after its name was looked up"
 os.close(found)
 ok("a replaced file is stale, not missing")
 
+# Some of these directories are in another region than the file: their listings come without its attributes.
+write(a("mapped-far"), b"x" * 65536)
+for number in range(40):
+    os.mkdir(a(f"far{number}"))
+    os.link(a("mapped-far"), a(f"far{number}/link"))
+with open(a("mapped-far"), "rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as mapping:
+    for number in range(40):
+        found = [(entry.name, entry.inode()) for entry in os.scandir(a(f"far{number}"))]
+        same(mapping[60000:60001], b"x", "a mapped file after a listing")
+        same(found, [("link", os.fstat(file.fileno()).st_ino)], "a link from another region")
+for number in range(40):
+    os.unlink(a(f"far{number}/link"))
+    os.rmdir(a(f"far{number}"))
+ok("a listing leaves a mapped file alone")
+
 os.mkdir(a("going"))
 mine = os.open(a("going"), os.O_RDONLY | os.O_DIRECTORY)
 os.rmdir(b("going"))
