@@ -192,6 +192,9 @@ pub(crate) struct NodeOptions {
     /// How much of the disk to offer, such as 500GB or 2TiB, at least 256MiB [default: all of it].
     #[arg(long, value_name = "SIZE", value_parser = values::capacity)]
     pub(crate) capacity: Option<u64>,
+    /// Keep the cluster at this feature level or below, so that the release before can be started again.
+    #[arg(long, value_name = "LEVEL", value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) max_feature_level: Option<u16>,
     /// Found a new cluster only when so many fresh nodes are there.
     #[arg(long, value_name = "N", conflicts_with = "join_only", value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub(crate) expect: Option<u32>,
@@ -402,6 +405,7 @@ mod tests {
             ("--capacity", "0"),
             ("--capacity", "9999999EB"),
             ("--expect", "0"),
+            ("--max-feature-level", "0"),
         ] {
             let mut words = node.to_vec();
             words.extend([flag, value]);

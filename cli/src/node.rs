@@ -4,6 +4,7 @@
 
 use std::path::Path;
 
+use polyfs_core::level::Level;
 use polyfs_node::join::JoinConfig;
 use polyfs_runtime_tokio::TokioRuntime;
 
@@ -37,7 +38,10 @@ async fn serve(options: &NodeOptions) -> anyhow::Result<()> {
         runtime.keep_log_apart();
     }
     let advertise = options.advertise.as_deref();
-    let ground = Ground::open(&runtime, &options.data, &options.listen, advertise).await?;
+    let mut ground = Ground::open(&runtime, &options.data, &options.listen, advertise).await?;
+    if let Some(level) = options.max_feature_level {
+        ground.know_up_to(Level(level));
+    }
     let config = JoinConfig {
         waypoints: options.waypoint.clone(),
         address: ground.address.clone(),

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, bail};
 use polyfs_core::ids::{ClusterId, NodeId};
+use polyfs_core::level::Level;
 use polyfs_node::founding::{self, Founding};
 use polyfs_node::join::{Broken, JoinConfig, Joined, join};
 use polyfs_node::node::Node;
@@ -93,6 +94,11 @@ impl Ground {
     /// Whether it belongs to a cluster already.
     pub(crate) fn is_member(&self) -> bool {
         self.store.identity.member.is_some()
+    }
+
+    /// Its node is to know no feature level after `newest`.
+    pub(crate) fn know_up_to(&mut self, newest: Level) {
+        self.store.levels = self.store.levels.up_to(newest);
     }
 
     /// Makes an empty directory the first of a cluster of its own, without asking anybody: only for a process that runs

@@ -10,7 +10,7 @@ use comfy_table::{Cell, CellAlignment, Table, presets};
 use polyfs_core::ids::NodeId;
 use polyfs_core::master::controller::health::Verdict;
 use polyfs_core::master::entry::Why;
-use polyfs_core::master::status::{ClusterStatus, MoveLine, NodeLine, NodeState};
+use polyfs_core::master::status::{ClusterStatus, LevelStatus, MoveLine, NodeLine, NodeState};
 use polyfs_node::find::FindError;
 use polyfs_node::status::{Headless, Known, look};
 use serde_json::{Value, json};
@@ -117,6 +117,15 @@ fn move_json(line: &MoveLine) -> Value {
     })
 }
 
+fn level_json(level: &LevelStatus) -> Value {
+    let held_back_by: Vec<u64> = level.held_back_by.iter().map(|node| node.0).collect();
+    json!({
+        "current": level.current.0,
+        "newest": level.newest.0,
+        "held_back_by": held_back_by,
+    })
+}
+
 fn to_json(known: &Known) -> Value {
     match known {
         Known::Cluster(status) => cluster_json(status),
@@ -144,6 +153,7 @@ fn cluster_json(status: &ClusterStatus) -> Value {
         "health": word(status.health),
         "why": status.why,
         "master": status.master.0,
+        "feature_level": level_json(&status.level),
         "mrg": { "members": members, "leader": status.mrg.leader.0 },
         "nodes": status.nodes.iter().map(node).collect::<Vec<_>>(),
         "moves": status.moves.iter().map(move_json).collect::<Vec<_>>(),
@@ -176,6 +186,7 @@ fn headless_json(left: &Headless) -> Value {
         "health": "unavailable",
         "why": left.why(),
         "master": null,
+        "feature_level": null,
         "mrg": { "members": [], "leader": null },
         "nodes": nodes,
         "moves": [],
@@ -242,17 +253,27 @@ fn cluster_text(status: &ClusterStatus) -> String {
     let members: Vec<String> = status.mrg.members.iter().map(ToString::to_string).collect();
     let regions = &status.regions;
     format!(
-        "cluster {}: {}\n{}\n{table}\n\nmaster group: {}\nregions: {} of names, {} of content; {} groups short of copies, {} not served{}",
+        "cluster {}: {}\n{}\n{table}\n\nmaster group: {}\nfeature level: {}\nregions: {} of names, {} of content; {} groups short of copies, {} not served{}",
         status.cluster_id,
         word(status.health),
         reasons(&status.why),
         members.join(", "),
+        level_text(&status.level),
         regions.meta,
         regions.data,
         regions.under_replicated,
         regions.unavailable,
         moves_text(&status.moves),
     )
+}
+
+fn level_text(level: &LevelStatus) -> String {
+    let (current, newest) = (level.current, level.newest);
+    let nodes: Vec<String> = level.held_back_by.iter().map(ToString::to_string).collect();
+    match nodes.is_empty() {
+        true => current.to_string(),
+        false => format!("{current} of {newest}, held back by {}", nodes.join(", ")),
+    }
 }
 
 /// Nothing when nothing moves.
@@ -303,6 +324,18 @@ fn bytes(count: u64) -> String {
 mod tests {
     use super::*;
     use polyfs_core::ids::{ClusterId, GroupId};
+    use polyfs_core::level::Level;
+
+    #[test]
+    fn who_holds_the_level_back_is_named() {
+        let level = LevelStatus {
+            current: Level(1),
+            newest: Level(2),
+            held_back_by: vec![NodeId(2), NodeId(3)],
+        };
+        assert_eq!(level_text(&level), "1 of 2, held back by n2, n3");
+        assert_eq!(level_json(&level)["held_back_by"], json!([2, 3]));
+    }
 
     #[test]
     fn bytes_are_said_in_fitting_units() {

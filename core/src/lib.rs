@@ -20,6 +20,7 @@ pub mod decoders;
 pub mod error;
 pub mod ids;
 pub mod join;
+pub mod level;
 pub mod limits;
 pub mod locks;
 pub mod master;

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use polyfs_core::codec;
 use polyfs_core::ids::{ClusterId, GroupId, ReplicaId};
+use polyfs_core::level::{Level, Levels};
 use polyfs_fuzz::{fold, play, samples, values};
 use polyfs_model::script::Script;
 use polyfs_node::frame;
@@ -69,6 +70,8 @@ fn write_frames() -> std::io::Result<()> {
         cluster: ClusterId(7),
         expects: None,
         from: Dialler::Mount,
+        levels: Levels::BUILD,
+        level: Some(Level::FIRST),
     });
     let command = GroupCommand::new(&5_u64, Bytes::from_static(b"what is written"));
     let membership = Membership::new_with_defaults(vec![[1, 2].into()], [1, 2, 3]);

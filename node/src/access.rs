@@ -93,11 +93,15 @@ impl<R: Runtime> Access<R> {
 
     async fn met(runtime: R, finder: Finder<R>) -> Result<Self, FindError> {
         let found = finder.find().await?;
-        let links = Links::outside(runtime.clone(), found.cluster);
+        let links = Links::outside(runtime.clone(), found.cluster, finder.known);
         let sessions: Arc<Sessions> = Arc::default();
         links.set_incoming(Arc::new(Mailbox(Arc::clone(&sessions))));
         let access = Self::with(runtime, links, sessions, Stand::Outside(finder));
-        if !access.meet(&found.addresses).await {
+        let is_met = access.meet(&found.addresses).await;
+        if let Some(unknown) = access.links().gate().left_out() {
+            return Err(FindError::Level(unknown));
+        }
+        if !is_met {
             return Err(FindError::NoMember {
                 cluster: found.cluster,
                 addresses: found.addresses,

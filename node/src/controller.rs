@@ -106,6 +106,7 @@ impl<R: Runtime> Master<R> {
             peers: (version != heartbeat.knows).then(|| peers_of(&state)),
             move_rate: Some(state.chosen().move_rate),
             is_removed: state.removed.contains_key(&node),
+            level: Some(state.level),
         })
     }
 

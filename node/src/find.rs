@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use openraft_rt::AsyncRuntime;
 use polyfs_core::ids::ClusterId;
+use polyfs_core::level::{Levels, UnknownLevel};
 use polyfs_core::waypoint::{Answer, Request};
 use thiserror::Error;
 
@@ -63,6 +64,9 @@ pub enum FindError {
         .0.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
     )]
     Conflict(Vec<ClusterId>),
+    /// The cluster is at a feature level that the asker does not know.
+    #[error(transparent)]
+    Level(UnknownLevel),
     /// Members were named and none can be reached.
     #[error(
         "cluster {cluster} is there, but none of its members can be reached: {}; check that this machine can reach them",
@@ -151,6 +155,8 @@ pub struct Finder<R> {
     runtime: R,
     waypoints: Vec<String>,
     nodes: Vec<String>,
+    /// The feature levels of who asks.
+    pub(crate) known: Levels,
 }
 
 impl<R: Runtime> Finder<R> {
@@ -162,6 +168,7 @@ impl<R: Runtime> Finder<R> {
             runtime,
             waypoints,
             nodes,
+            known: Levels::BUILD,
         }
     }
 
@@ -173,7 +180,14 @@ impl<R: Runtime> Finder<R> {
             runtime,
             waypoints,
             nodes,
+            known: Levels::BUILD,
         }
+    }
+
+    /// For one who knows these feature levels instead of the build's.
+    #[must_use]
+    pub fn knowing(self, known: Levels) -> Self {
+        Self { known, ..self }
     }
 
     /// Asks until somebody knows, at most [`FIND_DEADLINE`].

@@ -67,7 +67,8 @@ pub async fn found<R: Runtime>(node: &Node<R>, founding: &Founding) -> Result<()
         zone: founding.zone.clone(),
         capacity: founding.capacity,
     };
-    let state = MasterState::found(me.cluster, founder, ROOT);
+    let mut state = MasterState::found(me.cluster, founder, ROOT);
+    state.level = node.links().gate().known().newest;
     let root = Root {
         ino: ROOT,
         salt: Salt(runtime.random()),

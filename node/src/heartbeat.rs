@@ -14,6 +14,7 @@ use openraft_rt::watch::WatchReceiver;
 use parking_lot::Mutex;
 use polyfs_core::client::port::{MasterReply, MasterRequest};
 use polyfs_core::ids::{GroupId, NodeId, ReplicaId};
+use polyfs_core::level::Level;
 use polyfs_core::limits::REQUEST_DEADLINE;
 use polyfs_core::master::controller::{
     Directive, LeaderReport, MemberReport, NodeReport, ReplicaReport, Weight,
@@ -62,6 +63,8 @@ pub struct Heard {
     pub move_rate: Option<u64>,
     /// An operator has removed the asker; only the master says.
     pub is_removed: bool,
+    /// The cluster's feature level; only the master says.
+    pub level: Option<Level>,
 }
 
 /// A node whose heartbeats were not taken in for this long takes what comes from the master for old news.
@@ -181,6 +184,8 @@ impl<R: Runtime> Node<R> {
                 capacity_bytes: room.total,
                 log_stalled: self.is_log_stalled(),
                 inodes,
+                boot: self.identity().boot,
+                levels: self.links().gate().known(),
             },
             knows: self.known().version(),
         }
@@ -291,6 +296,7 @@ impl<R: Runtime> Node<R> {
             peers: (version > knows).then(|| self.peers()),
             move_rate: None,
             is_removed: false,
+            level: None,
         }
     }
 
@@ -348,6 +354,9 @@ impl<R: Runtime> Node<R> {
         }
         if heard.master.is_some() {
             self.known().set_master(heard.master);
+        }
+        if let Some(level) = heard.level {
+            self.learn_level(level).await;
         }
         let Some(peers) = &heard.peers else { return };
         match self.learn(peers).await {

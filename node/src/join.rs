@@ -18,12 +18,13 @@ use polyfs_core::client::port::{Joiner, MasterReply, MasterRequest};
 use polyfs_core::codec::{self, DecodeError};
 use polyfs_core::ids::{ClusterId, GroupId, NodeId};
 use polyfs_core::join::{Config, Input, Join, JoinAnswer, Output, Record};
+use polyfs_core::level::{Levels, UnknownLevel};
 use polyfs_core::waypoint::Claim;
 use polyfs_store::disk::{Dir, DiskError};
 use thiserror::Error;
 
 use crate::access::Access;
-use crate::find::Finder;
+use crate::find::{FindError, Finder};
 use crate::heartbeat::leader_report;
 use crate::identity::{self, IdentityError, StoreIdentity};
 use crate::node::Node;
@@ -84,6 +85,9 @@ pub enum JoinError {
         "this node was removed from its cluster: to let the machine join again, start it with an empty data directory"
     )]
     Removed,
+    /// The cluster is at a feature level that this node does not know.
+    #[error(transparent)]
+    Level(UnknownLevel),
 }
 
 impl From<DecodeError> for JoinError {
@@ -109,6 +113,7 @@ struct Driver<R: Runtime> {
     runtime: R,
     dir: Arc<R::Dir>,
     identity: StoreIdentity,
+    levels: Levels,
     config: JoinConfig,
     process: u128,
     machine: Join,
@@ -155,6 +160,7 @@ pub async fn join<R: Runtime>(
         runtime: runtime.clone(),
         dir,
         identity,
+        levels: store.levels,
         config,
         process,
         inbox,
@@ -287,8 +293,9 @@ impl<R: Runtime> Driver<R> {
 
     fn join_via(&self, address: String, cluster: ClusterId) {
         let (runtime, inbox, joiner) = (self.runtime.clone(), self.inbox.clone(), self.joiner());
+        let levels = self.levels;
         self.runtime.spawn(async move {
-            let answer = join_at(&runtime, &address, cluster, joiner).await;
+            let answer = join_at(&runtime, &address, cluster, joiner, levels).await;
             let _ = inbox.unbounded_send(Input::Joined(answer));
         });
     }
@@ -376,10 +383,12 @@ async fn join_at<R: Runtime>(
     address: &str,
     cluster: ClusterId,
     joiner: Joiner,
+    levels: Levels,
 ) -> JoinAnswer {
-    let finder = Finder::nodes(runtime.clone(), vec![address.to_owned()]);
+    let finder = Finder::nodes(runtime.clone(), vec![address.to_owned()]).knowing(levels);
     let access = match Access::outside(runtime.clone(), finder).await {
         Ok(access) => access,
+        Err(FindError::Level(unknown)) => return JoinAnswer::Refused(unknown.to_string()),
         Err(error) => {
             tracing::warn!(
                 "waiting: the member at {address}, which should let us in, can't be reached ({error}): does a firewall stand between, or does it advertise an address of its own machine only?"

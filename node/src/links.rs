@@ -3,6 +3,8 @@
 //! Owns greetings, addresses, dialling with backoff, and which node holds which replica. Deliberately knows nothing of
 //! what is said over a connection.
 
+mod gate;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,10 +14,12 @@ use futures::channel::oneshot;
 use openraft_rt::AsyncRuntime;
 use parking_lot::Mutex;
 use polyfs_core::ids::{ClusterId, GroupId, NodeId, ReplicaId};
+use polyfs_core::level::{Levels, UnknownLevel};
 use polyfs_core::limits::{GREETING_BYTES_MAX, GREETINGS_MAX, REQUEST_DEADLINE};
 use polyfs_core::planted;
 use polyfs_core::time::Instant;
 
+pub use self::gate::Gate;
 use crate::conn::{Conn, Incoming, Peer};
 use crate::runtime::{Frame, FrameReceiver, FrameSender, Listener, Net, NetError, Runtime};
 use crate::wire::{Dialler, Hello, HelloRefusal, Message, NodeIdentity, WIRE_VERSION};
@@ -43,6 +47,7 @@ struct Inner<R: Runtime> {
     runtime: R,
     cluster: ClusterId,
     me: Option<NodeIdentity>,
+    gate: Gate,
     peers: Mutex<BTreeMap<NodeId, PeerLink>>,
     replicas: Mutex<BTreeMap<(GroupId, ReplicaId), NodeId>>,
     incoming: Mutex<Option<Arc<dyn Incoming>>>,
@@ -70,23 +75,24 @@ impl PeerLink {
 }
 
 impl<R: Runtime> Links<R> {
-    /// The links of the node `me`.
+    /// The links of the node `me`, which knows these feature levels.
     #[must_use]
-    pub fn new(runtime: R, me: NodeIdentity) -> Self {
-        Self::with(runtime, me.cluster, Some(me))
+    pub fn new(runtime: R, me: NodeIdentity, known: Levels) -> Self {
+        Self::with(runtime, me.cluster, Some(me), known)
     }
 
     /// The links of a process that is no node of `cluster`: a mount, or a tool.
     #[must_use]
-    pub fn outside(runtime: R, cluster: ClusterId) -> Self {
-        Self::with(runtime, cluster, None)
+    pub fn outside(runtime: R, cluster: ClusterId, known: Levels) -> Self {
+        Self::with(runtime, cluster, None, known)
     }
 
-    fn with(runtime: R, cluster: ClusterId, me: Option<NodeIdentity>) -> Self {
+    fn with(runtime: R, cluster: ClusterId, me: Option<NodeIdentity>, known: Levels) -> Self {
         let inner = Inner {
             runtime,
             cluster,
             me,
+            gate: Gate::new(known),
             peers: Mutex::default(),
             replicas: Mutex::default(),
             incoming: Mutex::new(None),
@@ -117,6 +123,12 @@ impl<R: Runtime> Links<R> {
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
         self.inner.cluster
+    }
+
+    /// Who may be talked to, by feature levels.
+    #[must_use]
+    pub fn gate(&self) -> &Gate {
+        &self.inner.gate
     }
 
     fn is_me(&self, node: NodeId) -> bool {
@@ -284,11 +296,21 @@ impl<R: Runtime> Links<R> {
             cluster: self.inner.cluster,
             expects,
             from: self.inner.me.map_or(Dialler::Mount, Dialler::Node),
+            levels: self.gate().known(),
+            level: self.gate().level(),
         };
         let identity = exchange(&mut sender, &mut receiver, hello).await?;
         if let Err(HelloRefusal::Copy(by)) = identity {
             tracing::warn!(node = %by, "refuses this node: a later start of the same store goes by its id; if its data directory was copied, stop one of the two");
             self.inner.highest_met.fetch_max(by.0, Ordering::AcqRel);
+        }
+        if let Err(HelloRefusal::Level(
+            UnknownLevel::Newer(level, _) | UnknownLevel::Older(level, _),
+        )) = identity
+        {
+            self.gate()
+                .check(level)
+                .map_err(|unknown| refused(unknown.into()))?;
         }
         let identity = identity.map_err(refused)?;
         if expects.is_some_and(|node| identity.node != node)
@@ -355,7 +377,11 @@ impl<R: Runtime> Links<R> {
         let welcome = Message::Welcome(judged.clone().map(|_| self.me()));
         sender.send(vec![welcome.frame(vec![])]).await?;
         match judged {
-            Ok(peer) => self.begin((sender, receiver), peer),
+            Ok(peer) => {
+                if let Some(conn) = self.begin((sender, receiver), peer) {
+                    self.gate().watch(&conn, hello.levels);
+                }
+            }
             // They are told ours; what is logged here is theirs.
             Err(HelloRefusal::Version(_)) => {
                 let theirs = HelloRefusal::Version(hello.version);
@@ -368,20 +394,26 @@ impl<R: Runtime> Links<R> {
 
     fn judge(&self, hello: &Hello) -> Result<Peer, HelloRefusal> {
         let me = self.me();
-        if hello.version != WIRE_VERSION {
-            return Err(HelloRefusal::Version(WIRE_VERSION));
-        }
+        HelloRefusal::check(self.gate().known(), hello.version, hello.levels)?;
         if hello.cluster != me.cluster {
             return Err(HelloRefusal::Cluster(me.cluster));
         }
         if hello.expects.is_some_and(|expected| expected != me.node) {
             return Err(HelloRefusal::OtherNode(me.node));
         }
+        self.gate().admit(hello.levels)?;
         match hello.from {
             Dialler::Mount => Ok(Peer::Mount),
             Dialler::Node(identity) if identity.node == me.node => Err(HelloRefusal::Myself),
             Dialler::Node(identity) => {
                 self.admit(identity)?;
+                // Its word may be old: only a level beyond those known here is sure to stay unknown.
+                if let Some(level) = hello
+                    .level
+                    .filter(|level| *level > self.gate().known().newest)
+                {
+                    self.gate().check(level)?;
+                }
                 Ok(Peer::Node(identity))
             }
         }
@@ -403,16 +435,20 @@ impl<R: Runtime> Links<R> {
         Ok(())
     }
 
-    fn begin(&self, halves: (impl FrameSender, impl FrameReceiver), peer: Peer) {
-        let Some(incoming) = self.inner.incoming.lock().clone() else {
-            return;
-        };
+    fn begin(
+        &self,
+        halves: (impl FrameSender, impl FrameReceiver),
+        peer: Peer,
+    ) -> Option<Arc<Conn>> {
+        let incoming = self.inner.incoming.lock().clone()?;
         if self.inner.stopped.load(Ordering::Acquire) {
-            return;
+            return None;
         }
         let number = self.inner.next_number.fetch_add(1, Ordering::Relaxed);
         let conn = Conn::start(&self.inner.runtime, halves, peer, number, incoming);
-        let Peer::Node(identity) = peer else { return };
+        let Peer::Node(identity) = peer else {
+            return Some(conn);
+        };
         // Closed only when nothing is locked: whoever waits for an answer over it hears at once, and asks for another way.
         let mut stale = None;
         let mut peers = self.inner.peers.lock();
@@ -421,7 +457,7 @@ impl<R: Runtime> Links<R> {
         // earlier start's.
         let older = link.live().filter(|live| live.peer() == peer);
         if older.is_none() {
-            stale = link.conn.replace(conn);
+            stale = link.conn.replace(Arc::clone(&conn));
         }
         link.waiting.drain(..).for_each(|waiting| {
             let _ = waiting.send(());
@@ -430,6 +466,7 @@ impl<R: Runtime> Links<R> {
         if let Some(stale) = stale {
             stale.close();
         }
+        Some(conn)
     }
 
     /// Ends all connections and makes no more.
@@ -461,6 +498,8 @@ pub async fn cluster_at<R: Runtime>(runtime: &R, address: &str) -> Result<Cluste
             cluster: ClusterId::default(),
             expects: None,
             from: Dialler::Mount,
+            levels: Levels::BUILD,
+            level: None,
         };
         match exchange(&mut sender, &mut receiver, hello).await? {
             Ok(NodeIdentity { cluster, .. }) | Err(HelloRefusal::Cluster(cluster)) => Ok(cluster),

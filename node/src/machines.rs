@@ -157,6 +157,7 @@ fn key(piece: &Piece) -> Vec<u8> {
         Piece::Dead(id) => (0x08, id.0.to_be_bytes().to_vec()),
         Piece::Removed(id, _) => (0x09, id.0.to_be_bytes().to_vec()),
         Piece::Event(number, _) => (0x0a, number.to_be_bytes().to_vec()),
+        Piece::Level(_) => (0x0b, Vec::new()),
     };
     [vec![kind], id].concat()
 }

@@ -5,6 +5,7 @@
 
 mod ailing;
 mod directives;
+mod level;
 mod opening;
 mod pulse;
 mod scrub;
@@ -22,6 +23,7 @@ use parking_lot::Mutex;
 use polyfs_core::client::port::MasterRequest;
 use polyfs_core::codec;
 use polyfs_core::ids::{Epoch, GroupId, Lineage, NodeId, Renewal, ReplicaId, SessionId, StoreId};
+use polyfs_core::level::UnknownLevel;
 use polyfs_core::region::kv::{Kv, KvError};
 use polyfs_core::request::{Answer, Assertion, Refusal, Request, Space};
 use polyfs_store::disk::DiskError;
@@ -121,6 +123,9 @@ pub enum NodeError {
     /// A checkpoint.
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
+    /// The store is of a feature level that this node does not know.
+    #[error(transparent)]
+    Level(#[from] UnknownLevel),
     /// The store has not joined a cluster.
     #[error("this store belongs to no cluster yet: join one, or found one")]
     NoMember,
@@ -235,7 +240,7 @@ impl<R: Runtime> Node<R> {
             store.pins,
         );
         let state = SharedState::new(runtime.clone(), store.db)?;
-        let links = Links::new(runtime.clone(), me);
+        let links = Links::new(runtime.clone(), me, store.levels);
         let full_nodes = Arc::default();
         let ground = Ground {
             backlogs: Backlogs::new(Arc::clone(&full_nodes)),
@@ -269,6 +274,7 @@ impl<R: Runtime> Node<R> {
         let node = Self {
             inner: Arc::new(inner),
         };
+        node.remember_level()?;
         node.remember_peers()?;
         if let Err(error) = node.open_store(store.torn, &store.found).await {
             // What has failed meanwhile is for the next start to know as well.

@@ -34,6 +34,7 @@ impl<R: Runtime> Standing<R> {
                 false => self.announce(&mut announced).await,
             };
             let refusal = refusal
+                .or_else(|| self.node.links().gate().left_out().map(JoinError::Level))
                 .or_else(|| self.node.known().is_removed().then_some(JoinError::Removed))
                 .or_else(|| self.node.is_of_before().then_some(JoinError::ComeBackEmpty));
             if let Some(refusal) = refusal {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use polyfs_core::ids::{GroupId, Lineage, StoreId};
+use polyfs_core::level::Levels;
 use polyfs_core::planted;
 use polyfs_core::time::Instant;
 use polyfs_store::disk::{Dir, DiskError};
@@ -43,6 +44,8 @@ pub struct StoreConfig {
 pub struct Store<R: Runtime> {
     /// Who it is; this start's boot number is synced.
     pub identity: StoreIdentity,
+    /// The feature levels that its node will know: those of this build, unless they are lowered before it joins or starts.
+    pub levels: Levels,
     pub(crate) dir: Arc<R::Dir>,
     pub(crate) log: Log<R::Dir>,
     pub(crate) db: StateDb<R::Dir>,
@@ -210,6 +213,7 @@ impl<R: Runtime> Store<R> {
         })?;
         Ok(Self {
             identity,
+            levels: Levels::BUILD,
             dir,
             log,
             db: opened.db,

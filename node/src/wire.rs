@@ -13,6 +13,7 @@ use polyfs_core::codec::{self, DecodeError};
 use polyfs_core::ids::{
     BootNumber, ClusterId, Epoch, GroupId, NodeId, Renewal, ReplicaId, SessionId, StoreId,
 };
+use polyfs_core::level::{Level, Levels, UnknownLevel};
 use polyfs_core::master::controller::Directive;
 use polyfs_core::place::Ino;
 use polyfs_core::request::{Answer, Assertion, Recall, Renewed, Request};
@@ -26,7 +27,8 @@ use crate::raft::quiet::Pulse;
 use crate::raft::types::{LogId, SnapshotMeta, Vote};
 use crate::runtime::Frame;
 
-/// The version of this format. Another one is refused at the first frame.
+/// The version of this format. Another one is refused at the first frame, so it stays as it is from release to release:
+/// what is new is a variant at the end of its enum, said only at a [`Level`] that allows it. Greetings never change.
 pub const WIRE_VERSION: u16 = 11;
 
 /// The header of a frame.
@@ -89,6 +91,8 @@ pub enum Message {
     Ask {
         /// [`WIRE_VERSION`].
         version: u16,
+        /// The feature levels that the asker knows.
+        levels: Levels,
         /// What is asked.
         request: waypoint::Request,
     },
@@ -111,6 +115,10 @@ pub struct Hello {
     pub expects: Option<NodeId>,
     /// Who dials.
     pub from: Dialler,
+    /// The feature levels that they know.
+    pub levels: Levels,
+    /// The cluster's, if they have heard of it.
+    pub level: Option<Level>,
 }
 
 /// Who dials.
@@ -161,6 +169,27 @@ pub enum HelloRefusal {
     /// A waypoint was expected.
     #[error("that is a node's address: a waypoint's is wanted")]
     IsNode,
+    /// No feature level is known to both: those of who refuses, and of who is refused.
+    #[error(
+        "one side knows feature levels {0}, the other {1}: upgrade the older one, by way of a release in between"
+    )]
+    Apart(Levels, Levels),
+    /// One of the two does not know the cluster's feature level.
+    #[error(transparent)]
+    Level(#[from] UnknownLevel),
+}
+
+impl HelloRefusal {
+    /// Whether who knows `ours` can talk to a peer of this version that knows `theirs`.
+    pub(crate) fn check(ours: Levels, version: u16, theirs: Levels) -> Result<(), Self> {
+        if version != WIRE_VERSION {
+            return Err(Self::Version(WIRE_VERSION));
+        }
+        if !ours.overlap(theirs) {
+            return Err(Self::Apart(ours, theirs));
+        }
+        Ok(())
+    }
 }
 
 /// Both ends of a Raft message: a receiver that is not exactly `to` refuses (P1).

@@ -16,6 +16,7 @@ mod failures;
 mod fsck;
 mod groups;
 mod growth;
+mod levels;
 mod log;
 mod outside;
 mod poisoned;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use polyfs_core::ids::{BootNumber, NodeId, ReplicaId, StoreId};
+use polyfs_core::level::Levels;
 use polyfs_node::links::Links;
 use polyfs_node::raft::types::{SnapshotMeta, Vote, log_id};
 use polyfs_node::wire::{
@@ -107,7 +108,7 @@ fn a_copy_of_a_store_is_turned_away() {
             .expect("node 1 knows node 2 now");
         let real = world.nodes[&2].identity();
         let reached = async |identity: NodeIdentity| {
-            let links = Links::new(Host::new(&world.fabric, "copy", 1), identity);
+            let links = Links::new(Host::new(&world.fabric, "copy", 1), identity, Levels::BUILD);
             links.set_incoming(std::sync::Arc::new(Deaf));
             links.set_address(NodeId(1), &world.nodes[&1].address());
             links.reach(NodeId(1)).await.is_some()
@@ -201,7 +202,7 @@ fn a_connection_that_is_closed_from_outside_is_over_for_whoever_takes_its_frames
         let world = World::new(44).await;
         let counted = std::sync::Arc::new(Counted::default());
         let cluster = world.nodes[&1].identity().cluster;
-        let links = Links::outside(Host::new(&world.fabric, "tool", 1), cluster);
+        let links = Links::outside(Host::new(&world.fabric, "tool", 1), cluster, Levels::BUILD);
         links.set_incoming(counted.clone());
         links.set_address(NodeId(1), &world.nodes[&1].address());
         let conn = links.reach(NodeId(1)).await.expect("it is there");
@@ -217,7 +218,11 @@ fn who_hears_of_a_closed_connection_may_ask_for_another_at_once() {
     once(async {
         let world = World::new(45).await;
         let links = world.nodes[&1].links().clone();
-        let outside = Links::outside(Host::new(&world.fabric, "tool", 1), links.cluster());
+        let outside = Links::outside(
+            Host::new(&world.fabric, "tool", 1),
+            links.cluster(),
+            Levels::BUILD,
+        );
         outside.set_incoming(std::sync::Arc::new(Deaf));
         outside.set_address(NodeId(1), &world.nodes[&1].address());
         let conn = outside.reach(NodeId(1)).await.expect("it is there");

@@ -1,8 +1,9 @@
 //! Peers that speak another version of the wire: each is told so, at a node's port and at a waypoint's, and the others
-//! are served on.
+//! are served on. So are those that share no feature level with it; one level in common is enough.
 
 use bytes::Bytes;
 use polyfs_core::ids::ClusterId;
+use polyfs_core::level::{Level, Levels};
 use polyfs_core::waypoint::{Answer, Request};
 use polyfs_node::links::cluster_at;
 use polyfs_node::runtime::{FrameReceiver, FrameSender, Listener, Net, Runtime};
@@ -14,6 +15,15 @@ use crate::support::{Fabric, Machine as Host, once};
 
 const NEWER: u16 = WIRE_VERSION + 1;
 const OLDER: u16 = WIRE_VERSION - 1;
+/// A release that begins where this one ends, and one that begins after it.
+const NEXT: Levels = Levels {
+    oldest: Levels::BUILD.newest,
+    newest: Level(u16::MAX),
+};
+const APART: Levels = Levels {
+    oldest: Level(Levels::BUILD.newest.0 + 1),
+    ..NEXT
+};
 
 /// The answer to the first frame of a connection, after which there is nothing more.
 async fn told(host: &Host, address: &str, first: Message) -> Message {
@@ -26,18 +36,24 @@ async fn told(host: &Host, address: &str, first: Message) -> Message {
     Message::of(frame).expect("it is a message").0
 }
 
-fn hello(version: u16, cluster: ClusterId) -> Message {
+fn hello(version: u16, levels: Levels, cluster: ClusterId) -> Message {
     Message::Hello(Hello {
         version,
         cluster,
         expects: None,
         from: Dialler::Mount,
+        levels,
+        level: None,
     })
 }
 
-fn question(version: u16) -> Message {
+fn question(version: u16, levels: Levels) -> Message {
     let request = Request::Where;
-    Message::Ask { version, request }
+    Message::Ask {
+        version,
+        levels,
+        request,
+    }
 }
 
 #[test]
@@ -51,12 +67,20 @@ fn a_node_refuses_other_versions_and_serves_on() {
             for version in [NEWER, OLDER, u16::MAX] {
                 // The version comes first: a newer one is not judged by what else it says.
                 for cluster in [cluster, ClusterId(99)] {
-                    let answer = told(&host, &address, hello(version, cluster)).await;
+                    let answer = told(&host, &address, hello(version, NEXT, cluster)).await;
                     assert_eq!(
                         answer,
                         Message::Welcome(Err(HelloRefusal::Version(WIRE_VERSION)))
                     );
                 }
+            }
+            for (levels, refusal) in [
+                (APART, HelloRefusal::Apart(Levels::BUILD, APART)),
+                (NEXT, HelloRefusal::Cluster(cluster)),
+            ] {
+                let answer =
+                    told(&host, &address, hello(WIRE_VERSION, levels, ClusterId(99))).await;
+                assert_eq!(answer, Message::Welcome(Err(refusal)));
             }
             assert_eq!(cluster_at(&host, &address).await, Ok(cluster));
         }
@@ -74,12 +98,17 @@ fn a_waypoint_refuses_other_versions_and_serves_on() {
         let address = address.expect("the address is free");
         let host = Host::new(&fabric, "newer", 2);
         for version in [NEWER, OLDER, u16::MAX] {
-            let answer = told(&host, &address, question(version)).await;
+            let answer = told(&host, &address, question(version, NEXT)).await;
             assert_eq!(
                 answer,
                 Message::Told(Err(HelloRefusal::Version(WIRE_VERSION)))
             );
         }
+        let answer = told(&host, &address, question(WIRE_VERSION, APART)).await;
+        let refusal = HelloRefusal::Apart(Levels::BUILD, APART);
+        assert_eq!(answer, Message::Told(Err(refusal)));
+        let answer = told(&host, &address, question(WIRE_VERSION, NEXT)).await;
+        assert!(matches!(answer, Message::Told(Ok(_))), "{answer:?}");
         let reply = waypoint::ask(&host, &address, Request::Where).await;
         assert_eq!(reply.expect("it serves on").answer, Answer::JustStarted);
     });

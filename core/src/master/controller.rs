@@ -14,6 +14,7 @@
 mod decide;
 pub mod health;
 mod leaders;
+mod level;
 mod members;
 mod moves;
 mod orders;
@@ -392,6 +393,7 @@ impl Controller {
         self.handed
             .extend(handed.into_iter().map(|(group, to)| (group, (now, to))));
         self.splits.clear();
+        self.outputs.extend(self.raise(now, state));
     }
 
     /// The next thing to do. What was not fetched before the next look is decided anew.

@@ -2,6 +2,7 @@
 //!
 //! Owns the vocabulary. Everything that is random or comes from a clock travels in the entry (DESIGN section 3).
 
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -12,6 +13,7 @@ use crate::codec::{self, DecodeError};
 use crate::ids::{
     BootNumber, ClusterId, Epoch, GroupId, NodeId, ReplicaId, SessionId, StoreId, VolumeId,
 };
+use crate::level::Level;
 use crate::place::Ino;
 use crate::region::split::{Birth, Split};
 use crate::time::Timestamp;
@@ -237,6 +239,13 @@ pub enum Entry {
         replica: ReplicaId,
         /// Where it is.
         node: NodeId,
+    },
+    /// The cluster's feature level rises, unless a node has joined or started again since this was decided.
+    Raise {
+        /// To which.
+        to: Level,
+        /// The start of each node that has reported to know it.
+        known_by: BTreeMap<NodeId, BootNumber>,
     },
 }
 

@@ -18,7 +18,7 @@ const TOLD_ONCE_IN: Duration = Duration::from_secs(60);
 /// What an event is about.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Topic {
-    /// A node joins, dies or returns.
+    /// A node joins, dies or returns; or all of them know a new feature level.
     Node,
     /// Somebody gave an order.
     Operator,

@@ -4,6 +4,7 @@
 //! sent as pieces, one per thing ([`Piece`]). Deliberately knows no liveness: heartbeats are not replicated.
 
 mod groups;
+mod level;
 mod nodes;
 #[cfg(test)]
 mod tests;
@@ -22,6 +23,7 @@ use crate::client::port::{RegionLine, ReplicaPlace};
 use crate::ids::{
     BootNumber, ClusterId, Epoch, GroupId, NodeId, ReplicaId, SessionId, StoreId, VolumeId,
 };
+use crate::level::{Level, Levels};
 use crate::limits::FIRST_REGIONS_PER_KIND;
 use crate::place::{Ino, PLACES, Places};
 use crate::planted;
@@ -158,6 +160,8 @@ pub enum Piece {
     Removed(NodeId, StoreId),
     /// An event, by its number.
     Event(u64, Event),
+    /// The feature level.
+    Level(Level),
 }
 
 /// The whole state.
@@ -165,6 +169,8 @@ pub enum Piece {
 pub struct MasterState {
     /// What is one of its kind.
     pub header: Header,
+    /// What the cluster may use. Beside the header, whose stored form has no room for it.
+    pub level: Level,
     /// All nodes that joined and were not removed.
     pub nodes: BTreeMap<NodeId, Node>,
     /// Group 0 and all regions.
@@ -239,6 +245,7 @@ impl MasterState {
             draining: false,
         };
         let mut state = Self::empty(header);
+        state.level = Levels::BUILD.newest;
         state.nodes.insert(NodeId(1), node);
         let id = VolumeId(1);
         state.volumes.insert("default".into(), Volume { id, root });
@@ -264,6 +271,7 @@ impl MasterState {
     const fn empty(header: Header) -> Self {
         Self {
             header,
+            level: Level::FIRST,
             nodes: BTreeMap::new(),
             groups: BTreeMap::new(),
             volumes: BTreeMap::new(),
@@ -428,6 +436,7 @@ impl MasterState {
                 self.tell(topic, what, &why);
                 Reply::Done
             }
+            Entry::Raise { to, known_by } => self.raise(to, &known_by),
             Entry::All { .. } => Reply::NotFound,
         }
     }
@@ -620,6 +629,7 @@ impl MasterState {
             .chain(dead)
             .chain(removed)
             .chain(events)
+            .chain([Piece::Level(self.level)])
     }
 
     /// The state that [`Self::pieces`] came from, or `None` when the header is missing.
@@ -635,6 +645,7 @@ impl MasterState {
         for piece in pieces {
             match piece {
                 Piece::Header(_) => {}
+                Piece::Level(level) => state.level = level,
                 Piece::Node(id, value) => drop(state.nodes.insert(id, value)),
                 Piece::Group(id, value) => drop(state.groups.insert(id, value)),
                 Piece::Volume(id, value) => drop(state.volumes.insert(id, value)),

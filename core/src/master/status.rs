@@ -12,7 +12,8 @@ use super::controller::health::Verdict;
 use super::controller::{Controller, Liveness};
 use super::entry::Why;
 use super::state::MasterState;
-use crate::ids::{ClusterId, GroupId, NodeId};
+use crate::ids::{BootNumber, ClusterId, GroupId, NodeId};
+use crate::level::{Level, Levels};
 use crate::request::Space;
 use crate::time::Instant;
 
@@ -41,6 +42,19 @@ pub struct ClusterStatus {
     pub regions: RegionCounts,
     /// Replicas on their way to a node; the first [`MOVES_SHOWN_MAX`].
     pub moves: Vec<MoveLine>,
+    /// What the cluster may use.
+    pub level: LevelStatus,
+}
+
+/// The feature level, and why it is no higher.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LevelStatus {
+    /// The cluster's.
+    pub current: Level,
+    /// The highest that the master's release or any node knows.
+    pub newest: Level,
+    /// While there is a higher one: the nodes that know none, or are not heard.
+    pub held_back_by: Vec<NodeId>,
 }
 
 /// A status lists so many moves at most.
@@ -138,6 +152,10 @@ pub struct Vitals {
     pub log_stalled: bool,
     /// Inodes in the regions that it leads, as far as they are counted.
     pub inodes: u64,
+    /// Which start of it says all this.
+    pub boot: BootNumber,
+    /// The feature levels that this start knows.
+    pub levels: Levels,
 }
 
 impl Vitals {
@@ -255,6 +273,7 @@ impl ClusterStatus {
             nodes: state.nodes.iter().map(line).collect(),
             regions,
             moves: overview.moves,
+            level: controller.level_status(now, state),
         }
     }
 }
@@ -283,7 +302,7 @@ fn mrg_members(state: &MasterState, controller: &Controller, now: Instant) -> Ve
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{BootNumber, StoreId};
+    use crate::ids::StoreId;
     use crate::master::controller::{Input, NodeReport};
     use crate::master::state::Founder;
     use crate::place::Ino;

@@ -1,6 +1,7 @@
 //! Asking a waypoint.
 
 use openraft_rt::AsyncRuntime;
+use polyfs_core::level::Levels;
 use polyfs_core::limits::REQUEST_DEADLINE;
 use polyfs_core::waypoint::{Reply, Request};
 use thiserror::Error;
@@ -32,6 +33,7 @@ pub async fn ask<R: Runtime>(
         let (mut sender, mut receiver) = runtime.net().dial(address).await?;
         let question = Message::Ask {
             version: WIRE_VERSION,
+            levels: Levels::BUILD,
             request,
         };
         sender.send(vec![question.frame(vec![])]).await?;

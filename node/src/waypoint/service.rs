@@ -12,13 +12,14 @@ use openraft_rt::AsyncRuntime;
 use parking_lot::Mutex;
 use polyfs_core::codec::{self, DecodeError};
 use polyfs_core::ids::ClusterId;
+use polyfs_core::level::Levels;
 use polyfs_core::limits::{GREETING_BYTES_MAX, GREETINGS_MAX};
 use polyfs_core::waypoint::{Config, Input, Output, Reply, Request, Token, Waypoint, WaypointId};
 use polyfs_store::disk::{Dir, Disk as _, DiskError, OpenMode};
 use thiserror::Error;
 
 use crate::runtime::{FrameReceiver, FrameSender, Lane, Listener, Net, NetError, Runtime};
-use crate::wire::{HelloRefusal, Message, WIRE_VERSION};
+use crate::wire::{HelloRefusal, Message};
 
 /// A question must be there within this.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -171,15 +172,17 @@ impl<R: Runtime> Service<R> {
         mut receiver: impl FrameReceiver,
     ) -> Result<(), NetError> {
         receiver.expect_small(GREETING_BYTES_MAX);
-        let answer = match Message::of(receiver.receive().await?) {
-            Ok((Message::Ask { version, .. }, _)) if version != WIRE_VERSION => {
-                Message::Told(Err(HelloRefusal::Version(WIRE_VERSION)))
-            }
-            Ok((Message::Ask { request, .. }, _)) => match self.answer(request).await {
-                Some(reply) => Message::Told(Ok(reply)),
-                None => return Err(NetError::Closed),
+        let first = Message::of(receiver.receive().await?).map(|(message, _)| message);
+        let answer = match first {
+            Ok(Message::Ask {
+                version,
+                levels,
+                request,
+            }) => match HelloRefusal::check(Levels::BUILD, version, levels) {
+                Ok(()) => Message::Told(Ok(self.answer(request).await.ok_or(NetError::Closed)?)),
+                Err(refusal) => Message::Told(Err(refusal)),
             },
-            Ok((Message::Hello(_), _)) => Message::Welcome(Err(HelloRefusal::IsWaypoint)),
+            Ok(Message::Hello(_)) => Message::Welcome(Err(HelloRefusal::IsWaypoint)),
             Ok(_) | Err(_) => return Err(NetError::Garbage("no question")),
         };
         sender.send(vec![answer.frame(vec![])]).await

@@ -13,6 +13,7 @@ use polyfs_core::client::ClientConfig;
 use polyfs_core::client::port::{MasterReply, MasterRequest};
 use polyfs_core::codec;
 use polyfs_core::ids::{ClusterId, GroupId, NodeId};
+use polyfs_core::level::Levels;
 use polyfs_core::master::controller::health::Verdict;
 use polyfs_core::master::entry::{Entry, Reply as Applied};
 use polyfs_core::master::state::MasterState;
@@ -21,7 +22,7 @@ use polyfs_core::place::Ino;
 use polyfs_core::vfs::{AllocateMode, Call, Handle, OpenFlags, Outcome, Reply};
 use polyfs_node::client::{self, ClientHandle};
 use polyfs_node::founding::{self, Founding};
-use polyfs_node::node::{Node, Peers};
+use polyfs_node::node::{Node, NodeError, Peers};
 use polyfs_node::raft::types::{GroupApplied, GroupCommand};
 use polyfs_node::store::Store;
 use polyfs_node::{identity, machines};
@@ -38,6 +39,8 @@ pub(crate) struct Cluster {
     pub(crate) seed: u64,
     pub(crate) dirs: BTreeMap<u64, MemoryDir>,
     pub(crate) nodes: BTreeMap<u64, Node<Host>>,
+    /// What the nodes know that start from now on.
+    pub(crate) levels: Levels,
     starts: u64,
 }
 
@@ -48,11 +51,16 @@ fn address(node: u64) -> String {
 impl Cluster {
     /// A cluster of one node.
     pub(crate) async fn found(seed: u64) -> Self {
+        Self::found_knowing(seed, Levels::BUILD).await
+    }
+
+    pub(crate) async fn found_knowing(seed: u64, levels: Levels) -> Self {
         let mut cluster = Self {
             fabric: Fabric::default(),
             seed,
             dirs: BTreeMap::from([(1, disk(seed))]),
             nodes: BTreeMap::new(),
+            levels,
             starts: 0,
         };
         cluster.start(1).await;
@@ -75,14 +83,19 @@ impl Cluster {
         let seed = self.seed + node;
         let dir = self.dirs.entry(node).or_insert_with(|| disk(seed));
         let dir = Arc::new(dir.clone());
-        let store = Store::open(&host, Arc::clone(&dir), store_config())
+        let mut store = Store::open(&host, Arc::clone(&dir), store_config())
             .await
             .expect("opens");
+        store.levels = self.levels;
         (host, dir, store)
     }
 
     /// Starts a node that is a member already (the first one is, by founding).
     pub(crate) async fn start(&mut self, node: u64) {
+        self.try_start(node).await.expect("starts");
+    }
+
+    pub(crate) async fn try_start(&mut self, node: u64) -> Result<(), NodeError> {
         let (host, dir, mut store) = self.open(node).await;
         if store.identity.member.is_none() {
             store.identity.member = Some((ClusterId(1), NodeId(node)));
@@ -90,7 +103,8 @@ impl Cluster {
         }
         let machines = Arc::new(machines::of_group);
         let started = Node::start(host, store, &address(node), machines).await;
-        self.nodes.insert(node, started.expect("starts"));
+        self.nodes.insert(node, started?);
+        Ok(())
     }
 
     /// A new node, registered with the master; it knows only the address of one other.

@@ -9,6 +9,7 @@ use super::decide::Plan;
 use super::survey::{Seen, Survey};
 use super::{Ailment, Directive, Measure};
 use crate::ids::Epoch;
+use crate::level::Level;
 use crate::master::entry::{Entry, Role};
 use crate::master::state::BIRTHS_MAX;
 use crate::request::Space;
@@ -87,6 +88,9 @@ impl Plan<'_, '_> {
     /// First the ids are drawn; in a later look the leader is told.
     pub(super) fn ask_for_splits(&mut self) {
         let survey = self.survey;
+        if survey.state.level < Level::SPLITS {
+            return;
+        }
         // A new master has weighed too little to know a node's share.
         if !survey.has_heard_all() && survey.groups.iter().any(|seen| !seen.is_weighed()) {
             return;

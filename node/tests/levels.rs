@@ -1,0 +1,105 @@
+//! Two releases side by side: a node that knows only the first feature level stands for the older one.
+
+use polyfs_core::ids::NodeId;
+use polyfs_core::level::{Level, Levels, UnknownLevel};
+use polyfs_core::master::entry::Entry;
+use polyfs_core::master::status::ClusterStatus;
+use polyfs_node::access::Access;
+use polyfs_node::find::{FindError, Finder};
+use polyfs_node::node::NodeError;
+
+use crate::support::cluster::Cluster;
+use crate::support::{Machine as Host, once};
+
+const NEW: Levels = Levels::BUILD;
+const OLD: Levels = Levels {
+    oldest: Level::FIRST,
+    newest: Level::FIRST,
+};
+const REFUSAL: UnknownLevel = UnknownLevel::Newer(NEW.newest, OLD);
+
+fn regions(status: &ClusterStatus) -> usize {
+    status.regions.meta + status.regions.data
+}
+
+/// What a mount on a machine without a node does first.
+async fn outsider(cluster: &Cluster, name: &str, known: Levels) -> Result<Access<Host>, FindError> {
+    let host = Host::new(&cluster.fabric, name, 1);
+    let finder = Finder::nodes(host.clone(), vec![cluster.nodes[&1].address()]);
+    Access::outside(host, finder.knowing(known)).await
+}
+
+/// Three old nodes with regions that would be split if they might.
+async fn old_cluster() -> Cluster {
+    let mut cluster = Cluster::found_knowing(70, OLD).await;
+    cluster.join().await;
+    cluster.join().await;
+    let (name, value) = ("region_size".into(), "64KiB".into());
+    cluster.propose(Entry::Set { name, value }).await;
+    let mount = cluster.mount(1).await;
+    for number in 0..8 {
+        let name = format!("file {number}");
+        mount.write(mount.root, &name, &vec![7; 100_000]).await;
+    }
+    cluster
+}
+
+async fn restart(cluster: &mut Cluster, node: u64, known: Levels) {
+    cluster.kill(node).await;
+    cluster.levels = known;
+    cluster.start(node).await;
+}
+
+#[test]
+fn a_mixed_cluster_serves_is_raised_after_its_last_upgrade_and_refuses_the_old() {
+    once(async {
+        let mut cluster = old_cluster().await;
+        let first = regions(&cluster.until_ok(3).await.0);
+        for node in 1..=2 {
+            restart(&mut cluster, node, NEW).await;
+            let old: Vec<_> = (node + 1..=3).map(NodeId).collect();
+            let is_mixed = |status: &ClusterStatus| status.level.held_back_by == old;
+            cluster.until("the others hold it back", is_mixed).await;
+            let (upgraded, other) = (cluster.mount(node).await, cluster.mount(3).await);
+            let name = format!("by {node}");
+            upgraded.write(upgraded.root, &name, b"mixed").await;
+            assert_eq!(other.read(other.root, &name).await, b"mixed"[..]);
+            let (status, _) = cluster.until_ok(3).await;
+            assert_eq!(status.level.current, Level::FIRST);
+            assert_eq!(regions(&status), first, "nothing is split at that level");
+        }
+        let old_mount = outsider(&cluster, "old mount", OLD).await;
+        let old_mount = old_mount.expect("it knows the level");
+
+        restart(&mut cluster, 3, NEW).await;
+        let is_split = |status: &ClusterStatus| regions(status) > first;
+        let (status, _) = cluster.until("regions are split", is_split).await;
+        assert_eq!(status.level.current, NEW.newest);
+        assert_eq!(status.level.held_back_by, []);
+
+        let is_told = |_: &ClusterStatus| old_mount.links().gate().left_out() == Some(REFUSAL);
+        cluster.until("the old mount is told", is_told).await;
+        let refused = outsider(&cluster, "late mount", OLD).await.err();
+        assert_eq!(refused, Some(FindError::Level(REFUSAL)));
+        assert!(outsider(&cluster, "new mount", NEW).await.is_ok());
+
+        // One that has not heard of the level is told by the others ...
+        cluster.levels = OLD;
+        let late = cluster.join().await;
+        let gate = cluster.nodes[&late].links().gate();
+        let is_told = |_: &ClusterStatus| gate.left_out() == Some(REFUSAL);
+        cluster.until("the old node is told", is_told).await;
+        assert!(cluster.nodes[&late].groups().is_empty());
+        cluster.kill(late).await;
+
+        // ... and one that has, by its own data directory.
+        let noted = cluster.nodes[&3].checkpoint().await;
+        noted.expect("the disk works");
+        cluster.kill(3).await;
+        let refused = cluster.try_start(3).await;
+        let is_refused = matches!(refused, Err(NodeError::Level(REFUSAL)));
+        assert!(is_refused, "{refused:?}");
+        let mount = cluster.mount(1).await;
+        assert_eq!(mount.read(mount.root, "file 7").await, vec![7; 100_000]);
+    });
+}
