@@ -119,6 +119,32 @@ pub struct DirPart {
 }
 
 impl Attr {
+    /// All that is known of an inode that is no more: it has no name, and nobody has it open.
+    #[must_use]
+    pub fn of_removed(ino: Ino, kind: FileKind) -> Self {
+        let never = Timestamp::default();
+        Self {
+            ino,
+            kind,
+            mode: 0,
+            nlink: 0,
+            uid: 0,
+            gid: 0,
+            rdev: 0,
+            size: 0,
+            allocated: 0,
+            atime: never,
+            mtime: never,
+            ctime: never,
+            btime: never,
+            change: 0,
+            fence: Fence(0),
+            volume: VolumeId(0),
+            salt: Salt(0),
+            parent: ino,
+        }
+    }
+
     /// The attributes of a directory over all its parts.
     #[must_use]
     pub fn over(mut self, parts: &[DirPart]) -> Self {

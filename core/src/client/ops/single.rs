@@ -6,7 +6,7 @@
 use alloc::boxed::Box;
 
 use super::{Got, Next, Op, View};
-use crate::attr::{FileKind, Name};
+use crate::attr::{Attr, FileKind, Name};
 use crate::error::FsError;
 use crate::limits::CALL_DEADLINE;
 use crate::place::{Ino, Salt};
@@ -290,8 +290,8 @@ pub(in super::super) struct Link {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LinkStage {
     Kind,
-    Link,
-    Attr,
+    Link(FileKind),
+    Attr(FileKind),
 }
 
 impl Link {
@@ -316,7 +316,7 @@ impl Link {
             self.stage = LinkStage::Kind;
             return self.get_attr();
         };
-        self.stage = LinkStage::Link;
+        self.stage = LinkStage::Link(kind);
         Next::Ask(RequestBody::MetaOp(MetaOp::Link {
             dir: self.dir,
             salt,
@@ -331,22 +331,28 @@ impl Link {
 
 impl Op for Link {
     fn next(&mut self, view: &mut View<'_>, got: Got) -> Next {
-        match got {
-            Got::Start | Got::Changed | Got::Woken => self.ask(view),
-            Got::Meta(Err(error)) => Next::fail(error),
-            Got::Meta(Ok(MetaReply::Inode { .. })) if self.stage == LinkStage::Kind => {
-                self.ask(view)
+        match (got, self.stage) {
+            (Got::Start | Got::Changed | Got::Woken, _) => self.ask(view),
+            // The link was made, and all names were removed since: it has succeeded all the same.
+            (Got::Meta(Err(FsError::NotFound)), LinkStage::Attr(kind)) => {
+                view.caches.forget_name(self.dir, &self.name);
+                Next::Done(Ok(Reply::Attr(Attr::of_removed(self.ino, kind))))
             }
-            Got::Meta(Ok(MetaReply::Inode { attr, .. } | MetaReply::Made { attr, .. })) => {
+            (Got::Meta(Err(error)), _) => Next::fail(error),
+            (Got::Meta(Ok(MetaReply::Inode { .. })), LinkStage::Kind) => self.ask(view),
+            (Got::Meta(Ok(MetaReply::Inode { attr, .. } | MetaReply::Made { attr, .. })), _) => {
                 view.caches.forget_name(self.dir, &self.name);
                 Next::Done(Ok(Reply::Attr(attr)))
             }
             // Made by a transaction, or at an inode that lives elsewhere: its attributes are asked for.
-            Got::Meta(Ok(MetaReply::Done | MetaReply::Elsewhere { .. })) => {
-                self.stage = LinkStage::Attr;
+            (
+                Got::Meta(Ok(MetaReply::Done | MetaReply::Elsewhere { .. })),
+                LinkStage::Link(kind),
+            ) => {
+                self.stage = LinkStage::Attr(kind);
                 self.get_attr()
             }
-            Got::Meta(Ok(_)) | Got::Stats(_) => Next::fail(FsError::Io),
+            (Got::Meta(Ok(_)) | Got::Stats(_), _) => Next::fail(FsError::Io),
         }
     }
 }
