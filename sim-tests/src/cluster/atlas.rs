@@ -37,6 +37,8 @@ impl Atlas {
         let must_be_spared = needs_others || hits_node && !self.nodes.is_empty();
         let is_spared = is_other
             && (!must_be_spared || keep_majorities(&nodes, shared))
+            && (!matches!(fault, Fault::Rot | Fault::SetBack | Fault::Loss)
+                || outlasts_rot(&nodes, shared))
             && (fault != Fault::SyncFails || suspects(shared) == 0)
             && (!matches!(scope, Scope::Node | Scope::Everything) || suspects(shared) < 2)
             && (fault != Fault::AllSyncsFail
@@ -59,6 +61,12 @@ pub(super) fn suspects(shared: &Shared) -> usize {
         held.any(|held| node.is_suspect(held.group(), held.id()))
     });
     suspects.count()
+}
+
+/// Whether majorities are kept even if all rot comes to light now: it may lie unread for longer than a seed lasts.
+fn outlasts_rot(at_fault: &BTreeSet<usize>, shared: &Shared) -> bool {
+    let all = at_fault | &*shared.rotten.lock();
+    keep_majorities(&all, shared)
 }
 
 /// Whether some group has a voter that is not there, or whose vote does not count.
@@ -95,7 +103,7 @@ fn voters(shared: &Shared) -> BTreeMap<GroupId, Vec<Vec<Option<usize>>>> {
             if !doubts {
                 homes.insert((replica.group(), replica.id().0), *number);
             }
-            let metrics = replica.raft().metrics();
+            let metrics = replica.metrics();
             let metrics = metrics.borrow_watched();
             let known = (metrics.current_term, metrics.state.is_leader());
             let membership = metrics.membership_config.membership();
