@@ -28,6 +28,9 @@ use std::process::ExitCode;
 
 use arguments::{Command, Invocation, Node};
 
+#[global_allocator]
+static ALLOCATOR: polyfs_runtime_tokio::Allocator = polyfs_runtime_tokio::Allocator;
+
 fn main() -> ExitCode {
     polyfs_runtime_tokio::prepare_heap();
     abort_on_panic();

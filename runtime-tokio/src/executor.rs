@@ -11,7 +11,7 @@ use std::time::Duration;
 use openraft_rt::{AsyncRuntime, Instant as _, OptionalSend};
 use openraft_rt_tokio::{TokioInstant, TokioRuntime as Tokio};
 
-use crate::grid;
+use crate::{grid, heap};
 
 /// Ticks come at multiples of this: openraft's own period is 40 ms (13/64 of a heartbeat). A heartbeat is due every second
 /// one, and an election begins at most this much after its time-out (docs/decisions/2026-12-20-waking-together.md).
@@ -27,9 +27,11 @@ pub struct Executor(Tokio);
 /// When the host refuses what it needs to wait for events.
 pub fn executor() -> io::Result<tokio::runtime::Runtime> {
     grid::begin();
-    tokio::runtime::Builder::new_current_thread()
+    let executor = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .build()
+        .build()?;
+    executor.spawn(heap::shrink_when_idle());
+    Ok(executor)
 }
 
 /// Waits for less than this are about something else, and end when they were asked to: appends rest for up to 8 ms.

@@ -1,7 +1,7 @@
 //! How the C library's allocator gets and keeps its memory.
 //!
 //! Owns its settings (mallopt(3)). Left alone it gives the memory of a burst of chunks back at once, and the next burst takes a
-//! page fault for each 4 KiB: in a virtual machine that costs more than the copy into it. Deliberately replaces no allocator.
+//! page fault for each 4 KiB: in a virtual machine that costs more than the copy into it. An idle process gives it back.
 
 /// Lets the heap keep what bursts of file data need, in huge pages where the host has some. For the main thread, before there
 /// is another. What the host refuses stays as it was; other C libraries than GNU's are left alone.
@@ -10,8 +10,28 @@ pub fn prepare_heap() {
     gnu::prepare();
 }
 
+/// Gives back what the heap does not use whenever the process has been idle for a while; for as long as it runs.
+pub(crate) async fn shrink_when_idle() {
+    #[cfg(target_env = "gnu")]
+    gnu::shrink_when_idle().await;
+}
+
 #[cfg(target_env = "gnu")]
+#[expect(
+    unsafe_code,
+    reason = "the standard library has no mallopt, malloc_trim, sbrk, madvise or clock of CPU time"
+)]
 mod gnu {
+    use std::sync::OnceLock;
+    use std::time::Duration;
+
+    /// A process that uses less than a tenth of this, in this, is idle.
+    const LOOK: Duration = Duration::from_secs(1);
+    /// After so many looks at an idle process its heap shrinks.
+    const IDLE_LOOKS: u64 = 30;
+    /// Address and bytes of what is to be in huge pages.
+    static KEPT: OnceLock<(usize, usize)> = OnceLock::new();
+
     /// The heap begins with so many bytes, and shrinks when more than that is free at its end. What was never used takes no
     /// memory.
     const KEPT_BYTES: libc::c_int = 192 << 20;
@@ -22,10 +42,6 @@ mod gnu {
     /// Bytes of a huge page, on most machines; more than the heap has at the start.
     const HUGE_BYTES: usize = 2 << 20;
 
-    #[expect(
-        unsafe_code,
-        reason = "the standard library has no mallopt, sbrk or madvise"
-    )]
     pub(super) fn prepare() {
         // SAFETY: plain integers, and an increment of 0 only asks where the heap ends.
         let before = unsafe {
@@ -37,11 +53,53 @@ mod gnu {
         // Its first step.
         drop(std::hint::black_box(Vec::<u8>::with_capacity(HUGE_BYTES)));
         let start = before.wrapping_byte_add(before.align_offset(HUGE_BYTES));
-        // SAFETY: as above; this advice changes no content, and a range that is not mapped would only give an error.
-        unsafe {
+        // SAFETY: as above.
+        let end = unsafe {
             libc::mallopt(libc::M_TOP_PAD, STEP_BYTES);
-            let bytes = libc::sbrk(0).addr().saturating_sub(start.addr());
-            libc::madvise(start, bytes, libc::MADV_HUGEPAGE);
+            libc::sbrk(0)
+        };
+        KEPT.get_or_init(|| (start.addr(), end.addr().saturating_sub(start.addr())));
+        advise(libc::MADV_HUGEPAGE);
+    }
+
+    fn advise(huge_or_not: libc::c_int) {
+        if let Some(&(start, bytes)) = KEPT.get() {
+            // SAFETY: this advice changes no content, and a range that is not mapped would only give an error.
+            unsafe { libc::madvise(std::ptr::without_provenance_mut(start), bytes, huge_or_not) };
         }
+    }
+
+    pub(super) async fn shrink_when_idle() {
+        let (mut used, mut idle_looks) = (cpu_time(), 0_u64);
+        while KEPT.get().is_some() {
+            tokio::time::sleep(LOOK).await;
+            let before = std::mem::replace(&mut used, cpu_time());
+            if used.saturating_sub(before) >= LOOK / 10 {
+                if std::mem::take(&mut idle_looks) >= IDLE_LOOKS {
+                    advise(libc::MADV_HUGEPAGE);
+                }
+                continue;
+            }
+            idle_looks += 1;
+            if idle_looks.is_multiple_of(IDLE_LOOKS) {
+                // Or the kernel would fill the holes again, to make huge pages.
+                advise(libc::MADV_NOHUGEPAGE);
+                // SAFETY: it touches only what is free.
+                unsafe { libc::malloc_trim(0) };
+                used = cpu_time();
+            }
+        }
+    }
+
+    /// Of all threads so far.
+    fn cpu_time() -> Duration {
+        let mut time = libc::timespec {
+            tv_sec: 0,
+            tv_nsec: 0,
+        };
+        // SAFETY: it writes one such struct.
+        unsafe { libc::clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &raw mut time) };
+        let (seconds, nanos) = (time.tv_sec.try_into(), time.tv_nsec.try_into());
+        Duration::new(seconds.unwrap_or(0), nanos.unwrap_or(0))
     }
 }

@@ -5,6 +5,7 @@
 //! each use with its reason: `libc` calls that the standard library lacks.
 #![warn(missing_docs)]
 
+mod allocator;
 mod clock;
 mod disk;
 mod errno;
@@ -21,6 +22,7 @@ mod runtime;
 mod sockets;
 mod tcp;
 
+pub use allocator::Allocator;
 pub use disk::{FileDisk, TokioDir};
 pub use executor::{Executor, executor};
 pub use heap::prepare_heap;
