@@ -36,6 +36,8 @@ use polyfs_core::time::{Instant, Now};
 use self::load::Load;
 use crate::full::FullNodes;
 use crate::links::Links;
+use crate::raft::consensus::{Metrics, Roles};
+use crate::raft::quiet::SHELVE_AFTER;
 use crate::raft::replica::Replica;
 use crate::raft::state::{ChunkPart, Fetched, Machine};
 use crate::raft::types::{GroupApplied, GroupCommand};
@@ -312,13 +314,36 @@ struct Driver<R: Runtime> {
     reading: bool,
 }
 
+/// What a group's task does when nothing else has happened.
+enum Due {
+    Tick,
+    Shelving,
+}
+
+/// Waits for the next tick, which a quiet replica gets when it is woken.
+async fn due<R: Runtime>(
+    replica: &Replica<R>,
+    runtime: &R,
+    is_quiet: bool,
+    pause: core::time::Duration,
+) -> Due {
+    if !is_quiet {
+        runtime.sleep(pause).await;
+    } else if replica.is_shelved() {
+        replica.woken().await;
+    } else if R::Async::timeout(SHELVE_AFTER, replica.woken())
+        .await
+        .is_err()
+    {
+        return Due::Shelving;
+    }
+    Due::Tick
+}
+
 impl<R: Runtime> Driver<R> {
     async fn run(mut self, events: mpsc::UnboundedReceiver<Event>) {
         let mut events = events.ready_chunks(TURN_INPUTS_MAX);
-        let (mut all, mut roles) = {
-            let raft = self.replica.raft();
-            (raft.metrics(), raft.server_metrics())
-        };
+        let mut news = Some(self.news());
         let mut looks = true;
         loop {
             let now = self.runtime.now().mono;
@@ -331,23 +356,28 @@ impl<R: Runtime> Driver<R> {
             // All metrics change several times with each entry, and only who begins to lead has to see it. A change of
             // roles is told before the metrics have it.
             let changed = async {
-                match looks {
-                    true => all.changed().await,
-                    false => roles.changed().await,
+                match &mut news {
+                    Some((all, _)) if looks => all.changed().await,
+                    Some((_, roles)) => roles.changed().await,
+                    None => std::future::pending().await,
                 }
             };
             let was_quiet = self.replica.is_quiet();
-            let (replica, runtime) = (&self.replica, &self.runtime);
-            let due = async move {
-                match was_quiet {
-                    true => replica.woken().await,
-                    false => runtime.sleep(pause).await,
-                }
-            };
+            let due = due(&self.replica, &self.runtime, was_quiet, pause);
             let came = R::Async::select3(events.next(), changed, due).await;
+            if matches!(came, Select3::Third(Due::Shelving)) {
+                if self.replica.shelve().await {
+                    news = None;
+                }
+                continue;
+            }
             if matches!(came, Select3::First(_)) && self.leading.is_some() {
                 self.replica.rouse().await;
                 self.active_at = self.runtime.now().mono;
+            }
+            if news.is_none() && !(self.replica.is_quiet() && self.replica.is_shelved()) {
+                self.replica.unshelved().await;
+                (news, looks) = (Some(self.news()), true);
             }
             if was_quiet && !self.replica.is_quiet() {
                 self.led_since = self.runtime.now().mono;
@@ -357,13 +387,13 @@ impl<R: Runtime> Driver<R> {
             looks = match came {
                 Select3::Second(_) if looks => !began,
                 Select3::Second(_) => true,
-                Select3::First(_) | Select3::Third(()) => looks,
+                Select3::First(_) | Select3::Third(_) => looks,
             };
             let handled = match came {
                 Select3::First(None) | Select3::Second(Err(_)) => break,
                 Select3::First(Some(events)) => self.take(events),
                 Select3::Second(Ok(())) => Ok(true),
-                Select3::Third(()) => self.feed(vec![Input::Tick]).map(|()| true),
+                Select3::Third(_) => self.feed(vec![Input::Tick]).map(|()| true),
             };
             match handled {
                 Ok(true) => {}
@@ -379,6 +409,12 @@ impl<R: Runtime> Driver<R> {
         self.lose_leadership();
     }
 
+    /// All metrics, and roles alone, of the present consensus.
+    fn news(&self) -> (Metrics<R>, Roles<R>) {
+        let raft = self.replica.raft();
+        (raft.metrics(), raft.server_metrics())
+    }
+
     fn lull_if_idle(&self, now: Instant) {
         let is_idle =
             self.askers.is_empty() && now.since(self.active_at.max(self.led_since)) >= QUIET_AFTER;
@@ -391,12 +427,7 @@ impl<R: Runtime> Driver<R> {
 
     /// Who leads, as far as this replica knows.
     fn not_leader(&self) -> Refusal {
-        let leader = self
-            .replica
-            .raft()
-            .metrics()
-            .borrow_watched()
-            .current_leader;
+        let leader = self.replica.metrics().borrow_watched().current_leader;
         let leader = leader
             .filter(|leader| *leader != self.replica.id().0)
             .map(ReplicaId);
@@ -411,7 +442,7 @@ impl<R: Runtime> Driver<R> {
     /// is applied here: then everything committed before it is, too.
     fn follow_leadership(&mut self) -> bool {
         let (leads, settled, term) = {
-            let metrics = self.replica.raft().metrics();
+            let metrics = self.replica.metrics();
             let metrics = metrics.borrow_watched();
             let applied = metrics.last_applied.map(|id| id.committed_leader_id().term);
             let leads = metrics.state == ServerState::Leader;
@@ -663,7 +694,7 @@ impl<R: Runtime> Driver<R> {
         }
         let (tokens, commands): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.proposals).into_iter().unzip();
-        let (raft, inbox) = (self.replica.raft().clone(), self.inbox.clone());
+        let (raft, inbox) = (self.replica.raft(), self.inbox.clone());
         let leadership = self.leadership;
         self.runtime.spawn(async move {
             let mut tokens = tokens.into_iter();
@@ -693,7 +724,7 @@ impl<R: Runtime> Driver<R> {
         }
         self.reading = true;
         let tokens = std::mem::take(&mut self.reads);
-        let (raft, inbox) = (self.replica.raft().clone(), self.inbox.clone());
+        let (raft, inbox) = (self.replica.raft(), self.inbox.clone());
         let leadership = self.leadership;
         self.runtime.spawn(async move {
             let good = match raft.get_read_linearizer(ReadPolicy::ReadIndex).await {

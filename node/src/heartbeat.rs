@@ -127,7 +127,7 @@ impl Known {
 
 /// What the leader of a group knows of it; `None` when this replica does not lead.
 pub(crate) fn leader_report<R: Runtime>(replica: &Replica<R>) -> Option<LeaderReport> {
-    let metrics = replica.raft().metrics();
+    let metrics = replica.metrics();
     let metrics = metrics.borrow_watched();
     if metrics.state != ServerState::Leader || metrics.running_state.is_err() {
         return None;
@@ -169,7 +169,7 @@ impl<R: Runtime> Node<R> {
         let groups = self.groups();
         let replicas = groups.iter().map(|group| self.report_of(group));
         let led = groups.iter().map(Group::replica);
-        let led = led.filter(|replica| replica.raft().is_leader());
+        let led = led.filter(|replica| replica.is_leader());
         let inodes = led.filter_map(|replica| replica.state().inodes()).sum();
         let room = self.room();
         Heartbeat {
@@ -183,6 +183,7 @@ impl<R: Runtime> Node<R> {
                 used_bytes: room.total - room.free.min(room.total),
                 capacity_bytes: room.total,
                 log_stalled: self.is_log_stalled(),
+                write_time: self.log_write_time(),
                 inodes,
                 boot: self.identity().boot,
                 levels: self.links().gate().known(),
@@ -233,10 +234,10 @@ impl<R: Runtime> Node<R> {
     /// The node that leads a group which has a replica here, as far as that one knows.
     pub(crate) fn leader_of(&self, group: GroupId) -> Option<NodeId> {
         let replica = self.replica(group)?;
-        let leader = replica.raft().metrics().borrow_watched().current_leader?;
+        let leader = replica.metrics().borrow_watched().current_leader?;
         if leader == replica.id().0 {
             // The vote still names one that has been stopped, or has left the group.
-            return replica.raft().is_leader().then(|| self.identity().node);
+            return replica.is_leader().then(|| self.identity().node);
         }
         self.links().node_of(group, ReplicaId(leader))
     }

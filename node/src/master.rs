@@ -229,7 +229,7 @@ impl<R: Runtime> Master<R> {
     }
 
     pub(crate) async fn propose(&self, entry: Entry) -> Option<Applied> {
-        let raft = self.replica()?.raft().clone();
+        let raft = self.replica()?.raft();
         let written = raft
             .client_write(GroupCommand::new(&entry, Bytes::new()))
             .await
@@ -251,7 +251,7 @@ impl<R: Runtime> Master<R> {
     }
 
     async fn read_index(&self) -> Option<()> {
-        let raft = self.replica()?.raft().clone();
+        let raft = self.replica()?.raft();
         let index = raft.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
         index.await_ready(&raft).await.ok()?;
         Some(())
@@ -268,7 +268,7 @@ impl<R: Runtime> Master<R> {
     fn under_term<T>(&self, use_it: impl FnOnce(&mut Term, Now) -> T) -> Option<T> {
         let replica = self.replica()?;
         let (leads, term) = {
-            let metrics = replica.raft().metrics();
+            let metrics = replica.metrics();
             let metrics = metrics.borrow_watched();
             let leads = metrics.state == openraft::ServerState::Leader;
             let settled = metrics.last_applied.map(|id| id.committed_leader_id().term)

@@ -386,7 +386,7 @@ impl<R: Runtime> Node<R> {
         addresses.entry(self.identity().node).or_insert(mine);
         let leader = |group: &Group<R>| {
             let replica = group.replica();
-            let leader = replica.raft().metrics().borrow_watched().current_leader?;
+            let leader = replica.metrics().borrow_watched().current_leader?;
             if leader == replica.id().0 {
                 return Some(self.identity().node);
             }
@@ -487,7 +487,7 @@ impl<R: Runtime> Node<R> {
         // Data regions give no leases: they may stay quiet.
         let gives_leases = |group: &&Group<R>| {
             let (replica, region) = (group.replica(), group.replica().state().descriptor());
-            region.is_none_or(|region| region.space == Space::Meta) && replica.raft().is_leader()
+            region.is_none_or(|region| region.space == Space::Meta) && replica.is_leader()
         };
         let groups: Vec<_> = self
             .inner
@@ -650,6 +650,10 @@ impl<R: Runtime> Node<R> {
         self.inner.ground.log.health()
     }
 
+    pub(crate) fn log_write_time(&self) -> core::time::Duration {
+        self.inner.ground.log.write_time()
+    }
+
     pub(crate) fn is_log_stalled(&self) -> bool {
         self.inner.ground.log.anything_stands_still()
     }
@@ -695,7 +699,7 @@ impl<R: Runtime> Node<R> {
 }
 
 fn replica_status<R: Runtime>(replica: &Replica<R>) -> ReplicaStatus {
-    let metrics = replica.raft().metrics();
+    let metrics = replica.metrics();
     let metrics = metrics.borrow_watched();
     ReplicaStatus {
         group: replica.group(),

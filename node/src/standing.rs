@@ -87,11 +87,11 @@ impl<R: Runtime> Node<R> {
             return false;
         };
         let rules_alone = {
-            let metrics = replica.raft().metrics();
+            let metrics = replica.metrics();
             let metrics = metrics.borrow_watched();
             let mut voters = metrics.membership_config.voter_ids();
             // All it ever ordered is applied: the first thing a leader orders comes after everything before it.
-            replica.raft().is_leader()
+            replica.is_leader()
                 && voters.all(|voter| voter == replica.id().0)
                 && metrics
                     .last_applied

@@ -69,7 +69,8 @@ async fn put(node: &Node<Host>, key: u64, value: u64) -> Result<(), String> {
         let Some(replica) = node.replica(GROUP) else {
             return Err("no replica".into());
         };
-        let written = replica.raft().client_write(command.clone());
+        let raft = replica.raft();
+        let written = raft.client_write(command.clone());
         match tokio::time::timeout(Duration::from_secs(2), written).await {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(_)) if node.health().ended().is_none() => {}
@@ -630,7 +631,7 @@ async fn lead(world: &World, group: GroupId, node: u64) {
     let own = world.nodes[&node].replica(group).expect("it runs");
     loop {
         tokio::time::sleep(Duration::from_millis(500)).await;
-        let leader = own.raft().metrics().borrow_watched().current_leader;
+        let leader = own.metrics().borrow_watched().current_leader;
         if leader == Some(own.id().0) {
             return;
         }
@@ -679,7 +680,7 @@ fn a_follower_whose_disk_is_full_waits_for_room_and_catches_up() {
             if bytes < 10_000 {
                 // The log is full of what waits: nothing else goes on here either.
                 let follower = world.nodes[&victim].replica(other).expect("it runs");
-                let leader = follower.raft().metrics().borrow_watched().current_leader;
+                let leader = follower.metrics().borrow_watched().current_leader;
                 assert_ne!(leader, Some(follower.id().0));
                 let killed = tokio::time::timeout(Duration::from_secs(30), world.kill(victim));
                 assert!(killed.await.is_ok(), "it ends");

@@ -35,7 +35,7 @@ async fn burst(world: &World, fill: u8) -> Duration {
 /// The last index that a node's log has purged, and the last that it has.
 fn log_of(world: &World, node: u64) -> (Option<u64>, Option<u64>) {
     let replica = world.nodes[&node].replica(GROUP).expect("it runs");
-    let metrics = replica.raft().metrics();
+    let metrics = replica.metrics();
     let metrics = metrics.borrow_watched();
     (metrics.purged.map(|id| id.index()), metrics.last_log_index)
 }

@@ -187,7 +187,7 @@ async fn purge(world: &World) {
     for (id, node) in world.nodes.iter().filter(|(id, _)| **id != leader) {
         node.checkpoint().await.expect("the disk works");
         let replica = node.replica(GROUP).expect("it runs");
-        let applied = replica.raft().metrics().borrow_watched().last_applied;
+        let applied = replica.metrics().borrow_watched().last_applied;
         let applied = applied.expect("something was written").index();
         replica.raft().trigger().snapshot().await.expect("it runs");
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -198,7 +198,7 @@ async fn purge(world: &World) {
             .await
             .expect("it runs");
         tokio::time::sleep(Duration::from_millis(50)).await;
-        let purged = replica.raft().metrics().borrow_watched().purged;
+        let purged = replica.metrics().borrow_watched().purged;
         assert_eq!(
             purged.map(|id| id.index()),
             Some(applied),
@@ -363,7 +363,8 @@ fn a_group_that_waits_for_room_takes_no_other_along() {
         let leader = world.leader().expect("somebody leads");
         let replica = world.nodes[&leader].replica(GROUP).expect("it leads");
         let command = GroupCommand::new(&Put { key: 1, value: 1 }, Bytes::from(vec![9; 1 << 20]));
-        let written = replica.raft().client_write(command);
+        let raft = replica.raft();
+        let written = raft.client_write(command);
         let written = tokio::time::timeout(Duration::from_secs(5), written).await;
         assert!(!matches!(written, Ok(Ok(_))), "there is no room for it");
         for node in world.nodes.values() {

@@ -65,7 +65,7 @@ fn who_has_promised_its_vote_leaves_the_campaign_to_another() {
         tokio::time::sleep(RAFT_ELECTION_MIN + Duration::from_millis(10)).await;
         let others: Vec<u64> = world.nodes.keys().copied().collect();
         let replica = |node: u64| world.nodes[&node].replica(GROUP).expect("it runs");
-        let term = |node: u64| replica(node).raft().metrics().borrow_watched().current_term;
+        let term = |node: u64| replica(node).metrics().borrow_watched().current_term;
         let before = term(others[0]);
         let ask = VoteAsk {
             vote: Vote::new(before + 1, others[1]),
@@ -77,7 +77,7 @@ fn who_has_promised_its_vote_leaves_the_campaign_to_another() {
         let granted = matches!(promised, Reply::Raft(RaftReply::Vote { granted: true, .. }));
         assert!(granted, "{promised:?}");
         let campaign = async || {
-            let raft = replica(others[0]).raft().clone();
+            let raft = replica(others[0]).raft();
             raft.trigger().elect(true).await.expect("it runs");
             tokio::time::sleep(Duration::from_millis(20)).await;
         };
@@ -100,7 +100,7 @@ fn of_two_that_campaign_at_once_one_is_elected() {
         world.kill(leader).await;
         tokio::time::sleep(RAFT_ELECTION_MIN + Duration::from_millis(10)).await;
         for node in world.nodes.values() {
-            let raft = node.replica(GROUP).expect("it runs").raft().clone();
+            let raft = node.replica(GROUP).expect("it runs").raft();
             raft.trigger().elect(true).await.expect("it runs");
         }
         tokio::time::sleep(Duration::from_millis(300)).await;

@@ -38,6 +38,8 @@ pub const MARKS: &Table = &[
             "node drained",
             "number of copies changed",
             "quiet group forsaken",
+            "shelved follower went on",
+            "shelved leader went on",
             "heartbeats without disk",
             "leader changed while a replica was made",
             "leadership handed over",
@@ -83,6 +85,8 @@ pub const MARKS: &Table = &[
 /// How a line of the log begins, and what it shows to have happened.
 const SAID: &[(&str, &str)] = &[
     ("a group goes quiet", "group gone quiet"),
+    ("a shelved follower goes on", "shelved follower went on"),
+    ("a shelved leader goes on", "shelved leader went on"),
     ("a split has given birth", "replica born of a split"),
     ("a split was passed over", "split passed over"),
     ("quiet groups wake", "quiet group forsaken"),

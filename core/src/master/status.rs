@@ -150,6 +150,8 @@ pub struct Vitals {
     pub capacity_bytes: u64,
     /// Its disk keeps the log waiting.
     pub log_stalled: bool,
+    /// What its disk has taken for a batch of the log, of late.
+    pub write_time: core::time::Duration,
     /// Inodes in the regions that it leads, as far as they are counted.
     pub inodes: u64,
     /// Which start of it says all this.

@@ -50,7 +50,7 @@ impl<R: Runtime> Driver<R> {
     fn voters_with_room(&self) -> BTreeMap<ReplicaId, u64> {
         let full = self.full_nodes.all(self.runtime.now().mono);
         let (group, own) = (self.replica.group(), self.replica.id());
-        let metrics = self.replica.raft().metrics();
+        let metrics = self.replica.metrics();
         let metrics = metrics.borrow_watched();
         let heard = |voter: ReplicaId| {
             let acked = metrics.heartbeat.as_ref()?.get(&voter.0)?.as_ref()?;
@@ -78,7 +78,7 @@ impl<R: Runtime> Driver<R> {
     /// Somebody whose disk has room is to lead, if anybody has all of the log but for its last entries: until the next
     /// leadership begins this one answers nothing. Whoever asks waits meanwhile.
     fn hand_over(&self, to: &BTreeMap<ReplicaId, u64>) -> Refusal {
-        let raft = self.replica.raft().clone();
+        let raft = self.replica.raft();
         let last = raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
         let heir = to.iter().max_by_key(|(_, matched)| **matched);
         let heir = heir.filter(|(_, matched)| **matched + CATCH_UP_ENTRIES >= last);

@@ -282,7 +282,7 @@ impl<R: Runtime> Node<R> {
         let takes_itself_for_alone = planted!("broken_takes_itself_for_alone");
         if told_of.is_none() || takes_itself_for_alone {
             let applied = replica.state().record().membership.membership().clone();
-            let metrics = replica.raft().metrics();
+            let metrics = replica.metrics();
             let newest = metrics
                 .borrow_watched()
                 .membership_config

@@ -158,14 +158,14 @@ impl<R: Runtime> Node<R> {
     /// before one is added. Whether they are gone.
     async fn give_by_snapshot(&self, leader: &Replica<R>) -> Result<bool, NodeError> {
         let is_purged = || {
-            let metrics = leader.raft().metrics();
+            let metrics = leader.metrics();
             metrics.borrow_watched().purged.is_some()
         };
         if is_purged() || planted!("blank_replica_fed_by_log") {
             return Ok(true);
         }
         self.checkpoint().await?;
-        let applied = leader.raft().metrics().borrow_watched().last_applied;
+        let applied = leader.metrics().borrow_watched().last_applied;
         let Some(applied) = applied.map(|id| id.index()) else {
             return Ok(false);
         };
@@ -175,7 +175,7 @@ impl<R: Runtime> Node<R> {
             if is_purged() {
                 return Ok(true);
             }
-            let snapshot = leader.raft().metrics().borrow_watched().snapshot;
+            let snapshot = leader.metrics().borrow_watched().snapshot;
             if let Some(snapshot) = snapshot {
                 let upto = snapshot.index().min(applied);
                 let _ = leader.raft().trigger().purge_log(upto).await;

@@ -9,7 +9,7 @@ use openraft::metrics::RaftMetrics;
 use openraft_rt::Instant as _;
 use openraft_rt::watch::WatchReceiver;
 use polyfs_core::ids::GroupId;
-use polyfs_core::limits::FOLLOWER_KEEPS_LOG;
+use polyfs_core::limits::{FOLLOWER_KEEPS_LOG, RAFT_ELECTION_MIN};
 use polyfs_core::planted;
 use polyfs_core::time::Instant;
 use polyfs_store::wal::Pressure;
@@ -118,8 +118,8 @@ impl<R: Runtime> Node<R> {
         // A segment that is made costs the disk as much as one that is written, and every start reads it.
         let in_the_way = self.inner.ground.log.in_the_way();
         for group in self.groups() {
-            let (id, raft) = (group.replica().group(), group.replica().raft());
-            let span = Span::of(&raft.metrics().borrow_watched());
+            let (id, replica) = (group.replica().group(), group.replica());
+            let span = Span::of(&replica.metrics().borrow_watched());
             reached.insert(id, span.applied);
             let spare = span.spare(match kept > KEPT_BYTES_MAX {
                 true => span.applied,
@@ -130,7 +130,11 @@ impl<R: Runtime> Node<R> {
                 None if can_keep => spare.min(trail.settled(now, id)),
                 None | Some(_) => spare,
             };
-            if spare > span.purged {
+            if spare > span.purged && replica.is_shelved() {
+                // Its turn comes after the next checkpoint.
+                replica.wake(RAFT_ELECTION_MIN);
+            } else if spare > span.purged {
+                let raft = replica.raft();
                 // A replica that is stopping needs no shorter log.
                 let _ = raft.trigger().snapshot().await;
                 let _ = raft.trigger().purge_log(spare).await;

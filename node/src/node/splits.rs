@@ -35,7 +35,7 @@ const CAMPAIGN_PAUSE: Duration = Duration::from_millis(25);
 impl<R: Runtime> Node<R> {
     /// Proposes the split of a region that is led here.
     pub(super) async fn split(&self, id: GroupId, epoch: Epoch, by: Measure, births: Vec<Birth>) {
-        let Some(group) = self.group(id).filter(|it| it.replica().raft().is_leader()) else {
+        let Some(group) = self.group(id).filter(|it| it.replica().is_leader()) else {
             return;
         };
         let state = group.replica().state();
@@ -51,7 +51,8 @@ impl<R: Runtime> Node<R> {
         let cuts: Vec<_> = inside.zip(births).collect();
         if !cuts.is_empty() {
             let command = GroupCommand::of_split(&Split { epoch, cuts });
-            let written = group.replica().raft().client_write(command);
+            let raft = group.replica().raft();
+            let written = raft.client_write(command);
             // What became of it the master hears with the next heartbeat.
             let _ = R::Async::timeout(REQUEST_DEADLINE, written).await;
         }
@@ -165,7 +166,7 @@ impl<R: Runtime> Node<R> {
         self.take_in(replica.clone(), machine);
         if self
             .replica(born.parent)
-            .is_some_and(|parent| parent.raft().is_leader())
+            .is_some_and(|parent| parent.is_leader())
         {
             self.runtime().spawn(self.clone().campaign(replica));
         }
@@ -176,7 +177,7 @@ impl<R: Runtime> Node<R> {
     async fn campaign(self, replica: Replica<R>) {
         for _ in 0..CAMPAIGNS {
             let (leader, state) = {
-                let metrics = replica.raft().metrics();
+                let metrics = replica.metrics();
                 let metrics = metrics.borrow_watched();
                 (metrics.current_leader, metrics.state)
             };

@@ -88,7 +88,7 @@ impl<R: Runtime> Node<R> {
             };
             if changed {
                 tracing::warn!(group = %who.0, beat, "the disk keeps a group waiting, or does no longer: heartbeats follow");
-                replica.raft().runtime_config().heartbeat(beat);
+                replica.beat(beat);
             }
         }
     }

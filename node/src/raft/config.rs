@@ -44,6 +44,8 @@ pub fn config() -> Arc<Config> {
         // A snapshot is bounded by its own progress, not by a clock.
         install_snapshot_timeout: millis(Duration::from_secs(3600)),
         max_payload_entries: 256,
+        // Statistics that nobody reads: 150 KB for each replica by default.
+        log_stage_capacity: Some(1),
         api_batch_capacity: append_entries_max,
         max_append_entries: Some(append_entries_max),
         ..Config::default()
@@ -53,6 +55,15 @@ pub fn config() -> Arc<Config> {
         .expect("these settings agree with each other");
     assert_protocol(&config);
     Arc::new(config)
+}
+
+/// For a leader whose consensus is made anew within one process. P2 forbids a restarted one to go on, for it may have lost entries
+/// that it had sent; this one has lost nothing.
+pub(super) fn config_to_go_on() -> Arc<Config> {
+    Arc::new(Config {
+        enable_leader_restore: Some(true),
+        ..Config::clone(&config())
+    })
 }
 
 /// P2: what the protocol rests on.

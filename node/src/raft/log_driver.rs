@@ -152,6 +152,8 @@ pub(super) struct Books<R: Runtime> {
     committed: BTreeMap<GroupId, (u64, Bytes)>,
     last_ticket: Ticket,
     writing_since: Option<Instant>,
+    /// What a batch has taken of late.
+    write_time: Duration,
     /// Nothing is carried forward before this.
     carry_from: Instant,
     /// The log is full, and staged entries wait until it is not.
@@ -234,6 +236,7 @@ impl<R: Runtime> SharedLog<R> {
             committed: BTreeMap::new(),
             last_ticket: Ticket(0),
             writing_since: None,
+            write_time: Duration::ZERO,
             carry_from: Instant::default(),
             no_room: false,
             no_disk: BTreeMap::new(),
@@ -657,7 +660,7 @@ impl<R: Runtime> Inner<R> {
             let mut books = self.books.lock();
             match outcome {
                 Outcome::Written(batch, written) => {
-                    books.writing_since = None;
+                    books.end_writing(self.runtime.now().mono);
                     books.written(batch, written);
                     if books.index.pressure() > Pressure::None {
                         self.tight.ring();

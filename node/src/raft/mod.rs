@@ -10,6 +10,7 @@
 
 mod ballot;
 pub mod config;
+pub mod consensus;
 mod followers;
 mod hold;
 pub mod holding;

@@ -2,7 +2,7 @@
 //!
 //! Owns who is quiet on this node, and whom each relies on. A leader's node says in one frame for all of them, a *pulse*,
 //! that it still leads; when that stays away its followers wake and elect. Nothing but speed rests on it: a quiet leader
-//! answers nothing before a majority has heard it again.
+//! answers nothing before a majority has heard it again. Who stays quiet has its [`consensus`](super::consensus) shelved.
 //!
 //! ```text
 //!  leader:    awake ──idle, all have its log──▶ quiet ──a request, a directive, any word of a peer──▶ awake
@@ -14,21 +14,27 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use openraft::ServerState;
+use openraft::metrics::RaftMetrics;
 use openraft_rt::watch::WatchReceiver as _;
 use openraft_rt::{AsyncRuntime as _, Instant as _};
 use parking_lot::Mutex;
 use polyfs_core::ids::{GroupId, NodeId};
-use polyfs_core::limits::{RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
+use polyfs_core::limits::{RAFT_ELECTION_MAX, RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
 use polyfs_core::time::Instant;
 
+use super::consensus::Raft;
 use super::replica::Replica;
-use super::types::LogId;
+use super::types::{LogId, TypeConfig};
 use crate::notify::Bell;
 use crate::runtime::Runtime;
 
 /// So few groups cost a node little, and answer their first request a round trip sooner when they stay awake.
 const FEW: usize = 8;
+/// A replica that has been quiet for so long is shelved. Consensus forgets then whom it has promised to stand by (P2): that has
+/// run out long before.
+pub(crate) const SHELVE_AFTER: Duration = RAFT_ELECTION_MAX.saturating_mul(3);
 
 /// The last entry of each quiet group, which its leader has made.
 pub type Pulse = BTreeMap<GroupId, LogId>;
@@ -113,6 +119,8 @@ fn is_fresh(heard: Instant, now: Instant) -> bool {
 pub(super) struct Quiet {
     lull: Lull,
     is_on: AtomicBool,
+    /// When it went quiet last.
+    since: Mutex<Instant>,
     woken: Bell,
 }
 
@@ -121,6 +129,7 @@ impl Quiet {
         Self {
             lull,
             is_on: AtomicBool::new(false),
+            since: Mutex::default(),
             woken: Bell::default(),
         }
     }
@@ -163,7 +172,7 @@ impl<R: Runtime> Replica<R> {
 
     /// The last entry and the other members, if this one leads and nothing is left to tell them.
     fn all_level(&self) -> Option<(LogId, Vec<u64>)> {
-        let metrics = self.raft().metrics();
+        let metrics = self.metrics();
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership();
         let last = metrics.last_applied?;
@@ -185,7 +194,7 @@ impl<R: Runtime> Replica<R> {
     /// awake: it campaigns, and so wakes its leader.
     pub(crate) fn lull_follower(&self, leader: NodeId, last: LogId) {
         let is_level = {
-            let metrics = self.raft().metrics();
+            let metrics = self.metrics();
             let metrics = metrics.borrow_watched();
             metrics.state != ServerState::Leader
                 && metrics.current_term == last.committed_leader_id().term
@@ -203,9 +212,49 @@ impl<R: Runtime> Replica<R> {
         }
     }
 
+    fn now(&self) -> Instant {
+        self.state().log.runtime().now().mono
+    }
+
     fn stop_clock(&self) {
+        *self.quiet.since.lock() = self.now();
         self.quiet.is_on.store(true, Ordering::Release);
         self.raft().runtime_config().tick(false);
+    }
+
+    /// Shelves its consensus and forgets what is cached of its log, if it has been quiet for [`SHELVE_AFTER`] and all that it
+    /// has is applied and durable; whether it did.
+    pub(crate) async fn shelve(&self) -> bool {
+        let is_at_rest = |metrics: &RaftMetrics<TypeConfig<R>>| {
+            let is_durable = |last| self.state().is_durable(last).now_or_never();
+            self.is_quiet()
+                && !self.is_broken()
+                && self.now().since(*self.quiet.since.lock()) >= SHELVE_AFTER
+                && metrics.last_log_index == metrics.last_applied.map(|id| id.index())
+                && matches!(metrics.last_applied.and_then(is_durable), Some(Ok(true)))
+        };
+        let is_shelved = self.consensus.shelve(is_at_rest).await;
+        if is_shelved {
+            self.state().log.uncache(self.group());
+        }
+        is_shelved
+    }
+
+    /// Whether its consensus is shelved.
+    #[must_use]
+    pub fn is_shelved(&self) -> bool {
+        self.consensus.is_shelved()
+    }
+
+    /// Its consensus, made anew if it was shelved.
+    pub(crate) async fn unshelved(&self) -> Arc<Raft<R>> {
+        if self.is_shelved() {
+            // A pulse may have lulled it meanwhile; the new one ticks.
+            self.consensus.unshelve().await;
+            self.wake(RAFT_ELECTION_MIN);
+            self.raft().runtime_config().elect(!self.is_broken());
+        }
+        self.raft()
     }
 
     /// Its clock goes on; whether it was quiet. A follower's time-out is long over: it campaigns after `patience`.
@@ -226,7 +275,7 @@ impl<R: Runtime> Replica<R> {
         if !self.is_quiet() {
             return false;
         }
-        if self.raft().is_leader() {
+        if self.is_leader() {
             return self.wake(RAFT_ELECTION_MIN);
         }
         self.quiet.lull.is_led(self.group(), now) || !self.wake(Duration::ZERO)
@@ -234,13 +283,18 @@ impl<R: Runtime> Replica<R> {
 
     /// Wakes it for work. A leader is heard by a majority again when this returns, unless that takes long: before that
     /// consensus refuses what it proposes.
-    pub(crate) async fn rouse(&self) {
-        if !self.wake(RAFT_ELECTION_MIN) || !self.raft().is_leader() {
+    pub async fn rouse(&self) {
+        let slept = self.wake(RAFT_ELECTION_MIN) || self.is_shelved();
+        if !slept {
             return;
         }
-        let mut metrics = self.raft().metrics();
+        let raft = self.unshelved().await;
+        if !raft.is_leader() {
+            return;
+        }
+        let mut metrics = self.metrics();
         let heard = async {
-            self.raft().trigger().heartbeat().await.ok()?;
+            raft.trigger().heartbeat().await.ok()?;
             while !self.was_answered_within(RAFT_HEARTBEAT) {
                 metrics.changed().await.ok()?;
             }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::channel::mpsc;
-use openraft::errors::Fatal;
+
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderError,
     TransferLeaderRequest, VoteRequest, VoteResponse,
@@ -25,7 +25,7 @@ use polyfs_core::planted;
 use polyfs_core::time::Instant;
 use thiserror::Error;
 
-use super::config::config;
+use super::consensus::{Consensus, Metrics, Parts, Raft};
 use super::hold::Hold;
 use super::log::GroupLog;
 use super::log_driver::SharedLog;
@@ -46,8 +46,6 @@ use crate::wire::{
     AppendStop, Message, RaftCall, RaftReply, Refused, Reply, TransferRefusal, VoteAsk,
 };
 
-/// openraft, as a group uses it.
-pub type Raft<R> = openraft::Raft<TypeConfig<R>, GroupState<R>>;
 /// An append, and what the leader knows acknowledged.
 type Append<R> = (AppendEntriesRequest<TypeConfig<R>>, Option<LogId>);
 /// The way into a stream of appends.
@@ -95,7 +93,7 @@ impl<R: Runtime> Clone for Ground<R> {
 pub struct Replica<R: Runtime> {
     group: GroupId,
     id: ReplicaId,
-    raft: Raft<R>,
+    pub(super) consensus: Arc<Consensus<R>>,
     state: GroupState<R>,
     stage: Arc<Stage<R>>,
     runtime: R,
@@ -116,7 +114,7 @@ impl<R: Runtime> Clone for Replica<R> {
         Self {
             group: self.group,
             id: self.id,
-            raft: self.raft.clone(),
+            consensus: Arc::clone(&self.consensus),
             state: self.state.clone(),
             stage: Arc::clone(&self.stage),
             runtime: self.runtime.clone(),
@@ -178,22 +176,28 @@ impl<R: Runtime> Replica<R> {
             turn.give_for(settled.since(ground.runtime.now().mono));
         }
         let vacancy = Arc::new(Vacancy::new(ground.runtime.now().mono));
-        let open_raft = |log| {
-            let networks = Networks::new(ground, &state, group, id, &hold, &turn, &vacancy);
-            Raft::new(id.0, config(), networks, log, state.clone())
+        let networks = {
+            let (ground, state) = (ground.clone(), state.clone());
+            let (hold, turn, vacancy) =
+                (Arc::clone(&hold), Arc::clone(&turn), Arc::clone(&vacancy));
+            move || Networks::new(&ground, &state, group, id, &hold, &turn, &vacancy)
         };
-        let mut raft = open_raft(log.clone()).await;
-        if raft.is_err() && state.lacks_room() {
-            // Others may make room, once this node runs; what is committed it hears again from a leader.
-            raft = open_raft(log.with_committed_unknown()).await;
-        }
-        let raft = raft.map_err(|error: Fatal<TypeConfig<R>>| OpenError::Refused {
-            group,
-            replica: id,
-            why: error.to_string(),
-        })?;
+        let parts = Parts {
+            id,
+            log,
+            state: state.clone(),
+            networks: Box::new(networks),
+        };
+        let consensus = Consensus::open(parts)
+            .await
+            .map_err(|error| OpenError::Refused {
+                group,
+                replica: id,
+                why: error.to_string(),
+            })?;
         state.begin();
         // From the log: the state may be as old as its last checkpoint.
+        let raft = consensus.raft();
         let voters = raft.with_raft_state(|state| {
             let voters = state.membership_state.effective().voter_ids();
             voters.collect::<Vec<_>>()
@@ -207,7 +211,7 @@ impl<R: Runtime> Replica<R> {
         Ok(Self {
             group,
             id,
-            raft,
+            consensus: Arc::new(consensus),
             state,
             stage,
             runtime,
@@ -240,10 +244,27 @@ impl<R: Runtime> Replica<R> {
         self.alone
     }
 
-    /// Its consensus.
+    /// Its consensus. That of a quiet replica may be shelved, and then refuses everything: who has work for it rouses it first.
     #[must_use]
-    pub fn raft(&self) -> &Raft<R> {
-        &self.raft
+    pub fn raft(&self) -> Arc<Raft<R>> {
+        self.consensus.raft()
+    }
+
+    /// What consensus tells of it, also while that is shelved. Changes end when it is shelved, or made anew.
+    #[must_use]
+    pub fn metrics(&self) -> Metrics<R> {
+        self.consensus.metrics()
+    }
+
+    /// Whether it leads, as far as it knows.
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        self.metrics().borrow_watched().state.is_leader()
+    }
+
+    /// Whether it is to send heartbeats when it leads.
+    pub(crate) fn beat(&self, beats: bool) {
+        self.consensus.beat(beats);
     }
 
     /// Whether a majority has answered this leader of late, if it needs any other. One that nobody has answered for so long is
@@ -254,7 +275,7 @@ impl<R: Runtime> Replica<R> {
     }
 
     pub(super) fn was_answered_within(&self, span: Duration) -> bool {
-        let metrics = self.raft.metrics();
+        let metrics = self.metrics();
         let metrics = metrics.borrow_watched();
         let mut voters = metrics.membership_config.voter_ids();
         let alone = voters.all(|voter| voter == self.id().0);
@@ -264,7 +285,7 @@ impl<R: Runtime> Replica<R> {
 
     /// This leader, and the members that have answered it of late.
     pub(crate) fn answering(&self) -> BTreeSet<u64> {
-        let metrics = self.raft.metrics();
+        let metrics = self.metrics();
         let metrics = metrics.borrow_watched();
         let all = metrics.heartbeat.iter().flatten();
         let fresh = all.filter(|(_, at)| at.is_some_and(|at| at.elapsed() < RAFT_ELECTION_MIN));
@@ -296,10 +317,10 @@ impl<R: Runtime> Replica<R> {
     /// It says nothing any more.
     pub(crate) fn fall_silent(&self) {
         self.broken.store(true, Ordering::Release);
-        self.raft.runtime_config().elect(false);
+        self.raft().runtime_config().elect(false);
     }
 
-    fn is_broken(&self) -> bool {
+    pub(super) fn is_broken(&self) -> bool {
         self.broken.load(Ordering::Acquire)
     }
 
@@ -309,7 +330,7 @@ impl<R: Runtime> Replica<R> {
             return AppendStop::Conflict(missing);
         }
         if !self.broken.swap(true, Ordering::AcqRel) {
-            self.raft.runtime_config().elect(false);
+            self.raft().runtime_config().elect(false);
             let health = self.state.log.health();
             health.promise_broken(self.group, self.id, missing.index());
         }
@@ -335,6 +356,7 @@ impl<R: Runtime> Replica<R> {
         if call.confirms().is_some() {
             self.vacancy.heard(self.runtime.now().mono);
         }
+        let raft = self.unshelved().await;
         let asked = self.witness.told();
         let in_doubt = self.hold.is_on() && !planted!("torn_replica_votes");
         let answered = match call {
@@ -343,7 +365,7 @@ impl<R: Runtime> Replica<R> {
             {
                 Err(Refused::JustStarted)
             }
-            RaftCall::Vote(ask) => self.raft.vote(vote_request(&ask)).await.map_or_else(
+            RaftCall::Vote(ask) => raft.vote(vote_request(&ask)).await.map_or_else(
                 |_| Err(Refused::Stopping),
                 |response| {
                     if response.vote_granted {
@@ -358,7 +380,7 @@ impl<R: Runtime> Replica<R> {
                     Ok(self.vote_reply(response, in_doubt))
                 },
             ),
-            RaftCall::PreVote(ask) => self.raft.pre_vote(vote_request(&ask)).await.map_or_else(
+            RaftCall::PreVote(ask) => raft.pre_vote(vote_request(&ask)).await.map_or_else(
                 |_| Err(Refused::Stopping),
                 |response| {
                     if response.vote_granted {
@@ -379,7 +401,7 @@ impl<R: Runtime> Replica<R> {
             }
             RaftCall::Transfer { from, to, last } => {
                 let request = TransferLeaderRequest::new(from, to, last);
-                self.raft.handle_transfer_leader(request).await.map_or_else(
+                raft.handle_transfer_leader(request).await.map_or_else(
                     |_| Err(Refused::Stopping),
                     |taken| Ok(RaftReply::Transfer(taken.map_err(transfer_refusal))),
                 )
@@ -430,7 +452,7 @@ impl<R: Runtime> Replica<R> {
     /// A snapshot of less than the log has only tells how far that is committed (Raft, section 7). Installed, it would set back
     /// how far openraft takes the log to be written.
     async fn commit_if_logged(&self, vote: Vote, last: Option<LogId>) -> Result<(), Refused> {
-        let logged = self.raft.metrics().borrow_watched().last_log_index;
+        let logged = self.metrics().borrow_watched().last_log_index;
         if logged > last.map(|id| id.index()) && !planted!("snapshot_behind_log_installed") {
             let commit = AppendEntriesRequest {
                 vote,
@@ -439,7 +461,7 @@ impl<R: Runtime> Replica<R> {
                 leader_commit: last,
             };
             // Another entry there, or a later leader: installing finds out as well.
-            self.raft
+            self.raft()
                 .append_entries(commit)
                 .await
                 .map_err(|_| Refused::Stopping)?;
@@ -458,7 +480,7 @@ impl<R: Runtime> Replica<R> {
         let staged = self.stage.end(meta, pieces).await;
         let staged = staged.ok_or(Refused::NoReplica)?;
         let lineage = staged.snapshot.staged();
-        let installed = self.raft.install_full_snapshot(from, staged).await;
+        let installed = self.raft().install_full_snapshot(from, staged).await;
         let response = installed.map_err(|_| Refused::Stopping)?;
         // openraft answers when it is current, or when it never will be: what is not newer than what is here is left.
         if let Some(lineage) = lineage.filter(|lineage| *lineage != self.state.record().lineage) {
@@ -482,7 +504,7 @@ impl<R: Runtime> Replica<R> {
         request.leader_commit = self.state.log.to_apply(self.group, request.leader_commit);
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
         let response = self
-            .raft
+            .raft()
             .append_entries(request)
             .await
             .map_err(|_| Refused::Stopping)?;
@@ -527,10 +549,13 @@ impl<R: Runtime> Replica<R> {
         });
         let broken = Arc::clone(&self.broken);
         let speaks = move |_: &_| std::future::ready(!broken.load(Ordering::Acquire));
-        let results = self.raft.stream_append(requests.take_while(speaks));
+
         let replica = self.clone();
         self.runtime.spawn(async move {
-            let mut results = std::pin::pin!(results);
+            replica.wake(RAFT_ELECTION_MIN);
+            // Held for as long as the stream lasts.
+            let raft = replica.unshelved().await;
+            let mut results = std::pin::pin!(raft.stream_append(requests.take_while(speaks)));
             while let Some(result) = results.next().await {
                 let mut result = match result {
                     Ok(Ok(matching)) if may_acknowledge(&replica.state, matching).await => {
@@ -569,9 +594,7 @@ impl<R: Runtime> Replica<R> {
     pub async fn close(&self) {
         // No pulse speaks for it any more.
         self.wake(Duration::ZERO);
-        if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!(group = %self.group, %error, "a replica ended with a panic");
-        }
+        self.consensus.close().await;
     }
 }
 

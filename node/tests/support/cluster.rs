@@ -149,7 +149,8 @@ impl Cluster {
                     continue;
                 };
                 let command = GroupCommand::new(&entry, Bytes::new());
-                let written = replica.raft().client_write(command);
+                let raft = replica.raft();
+                let written = raft.client_write(command);
                 let written = tokio::time::timeout(Duration::from_secs(2), written).await;
                 if let Ok(Ok(done)) = written
                     && let GroupApplied::Master(reply) = done.data
@@ -225,7 +226,7 @@ impl Cluster {
     pub(crate) fn leader(&self, group: GroupId) -> Option<u64> {
         let leads = |node: &Node<Host>| {
             let replica = node.replica(group)?;
-            let metrics = replica.raft().metrics();
+            let metrics = replica.metrics();
             let metrics = metrics.borrow_watched();
             (metrics.state == ServerState::Leader).then_some(metrics.current_term)
         };
@@ -250,7 +251,7 @@ impl Cluster {
                 .collect();
             let applied: BTreeSet<_> = replicas
                 .iter()
-                .map(|replica| replica.raft().metrics().borrow_watched().last_applied)
+                .map(|replica| replica.metrics().borrow_watched().last_applied)
                 .collect();
             let read = |replica: &polyfs_node::raft::replica::Replica<Host>| {
                 let all = replica

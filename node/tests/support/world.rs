@@ -384,7 +384,8 @@ impl World {
             for node in self.nodes.values() {
                 let replica = node.replica(group).expect("it was made");
                 let command = GroupCommand::new(&command, payload.clone());
-                let ordered = replica.raft().client_write(command);
+                let raft = replica.raft();
+                let ordered = raft.client_write(command);
                 let ordered = tokio::time::timeout(Duration::from_secs(2), ordered).await;
                 if let Ok(Ok(done)) = ordered
                     && let GroupApplied::Region(Applied::Answer(answer)) = done.data
@@ -413,7 +414,7 @@ impl World {
     pub(crate) fn leader(&self) -> Option<u64> {
         let leads = |node: &Node<Host>| {
             let replica = node.replica(GROUP)?;
-            let metrics = replica.raft().metrics();
+            let metrics = replica.metrics();
             let metrics = metrics.borrow_watched();
             (metrics.state == ServerState::Leader).then_some(metrics.current_term)
         };
@@ -430,10 +431,9 @@ impl World {
             if let Some(leader) = self.leader() {
                 let replica = self.nodes[&leader].replica(GROUP).expect("it leads");
                 let command = GroupCommand::new(&Put { key, value }, payload.clone());
-                let written = tokio::time::timeout(
-                    Duration::from_secs(2),
-                    replica.raft().client_write(command),
-                );
+                let raft = replica.raft();
+                let written =
+                    tokio::time::timeout(Duration::from_secs(2), raft.client_write(command));
                 if matches!(written.await, Ok(Ok(_))) {
                     return;
                 }
@@ -455,7 +455,7 @@ impl World {
                 let raft = replica.raft();
                 let index = raft.get_read_linearizer(ReadPolicy::ReadIndex);
                 if let Ok(Ok(index)) = tokio::time::timeout(Duration::from_secs(1), index).await
-                    && index.await_ready(raft).await.is_ok()
+                    && index.await_ready(&raft).await.is_ok()
                 {
                     let value = replica
                         .state()

@@ -158,8 +158,7 @@ impl Shared {
         let nodes = self.nodes.lock();
         let leads = |node: &Node<SimRuntime>| {
             let replica = node.replica(group)?;
-            let raft = replica.raft();
-            raft.is_leader().then_some(())
+            replica.is_leader().then_some(())
         };
         nodes
             .iter()
@@ -181,7 +180,7 @@ impl Shared {
         };
         let leads = |node: &Node<SimRuntime>, group: GroupId| {
             let replica = node.replica(group)?;
-            let metrics = replica.raft().metrics();
+            let metrics = replica.metrics();
             let metrics = metrics.borrow_watched();
             let voters = metrics.membership_config.membership().voter_ids().count();
             let term = metrics.vote.leader_id.term;

@@ -232,8 +232,7 @@ async fn watch(node: Node<SimRuntime>, shared: Shared, look: Box<dyn Fn() + Send
                 shared.seen.mark("replica replaced");
             }
         }
-        let leads =
-            |replica: polyfs_node::raft::replica::Replica<SimRuntime>| replica.raft().is_leader();
+        let leads = |replica: polyfs_node::raft::replica::Replica<SimRuntime>| replica.is_leader();
         if node.replica(GroupId::MASTER).is_some_and(leads)
             && let Some(MasterReply::Status(status)) = node.ask_master(MasterRequest::Status).await
         {
@@ -276,6 +275,7 @@ async fn tell(
 
 async fn purge(node: &Node<SimRuntime>) {
     for group in node.groups() {
+        group.replica().rouse().await;
         let raft = group.replica().raft();
         let applied = raft.metrics().borrow_watched().last_applied;
         if let (Some(applied), Ok(())) = (applied, node.checkpoint().await) {

@@ -109,6 +109,11 @@ fn quiet_groups_elect_when_their_leader_is_gone() {
 }
 
 #[test]
+fn shelved_groups_go_on_under_their_leader() {
+    holds(&splitting(Fault::Pause), 0..1, "shelved leader went on");
+}
+
+#[test]
 fn a_late_birth_overwrites_nothing() {
     let plan = Plan {
         rounds: 5,

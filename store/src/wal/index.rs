@@ -363,6 +363,16 @@ impl LogIndex {
         }
     }
 
+    /// Drops what is cached of a group's durable entries: nobody will ask for them soon.
+    pub fn uncache(&mut self, id: GroupId) {
+        let group = self.groups.get_mut(&id);
+        for slot in group.into_iter().flat_map(|group| group.slots.values_mut()) {
+            if slot.at.is_some() && slot.cached.take().is_some() {
+                self.cached_bytes -= slot_bytes(slot);
+            }
+        }
+    }
+
     /// The entry that a note in the cache's order is about; None when it is gone.
     fn cached_slot(&mut self, (id, index, ticket): (GroupId, u64, Ticket)) -> Option<&mut Slot> {
         let slot = self.groups.get_mut(&id)?.slots.get_mut(&index)?;

@@ -1,6 +1,6 @@
 //! Which node leads what.
 //!
-//! Owns that leaders leave draining and stalled nodes, and that they are spread: a region is handed over when the node of
+//! Owns that leaders leave draining, stalled and slow nodes, and that they are spread: a region is handed over when the node of
 //! one of its voters leads two fewer. Deliberately leaves the first regions together, which is faster while they are all.
 
 use alloc::format;
@@ -22,6 +22,7 @@ const SHOWS_WITHIN: Duration = Duration::from_secs(3);
 
 const DRAINING: &str = "its node is being drained";
 const STALLED: &str = "the disk of its node keeps the log waiting";
+const SLOW: &str = "the disk of its node is much slower than that of another copy";
 const UNEVEN: &str = "its node leads more regions than others";
 
 impl Plan<'_, '_> {
@@ -43,8 +44,14 @@ impl Plan<'_, '_> {
             let is_fit = |heir: &&Held<'_>| {
                 heir.stays && heir.ailment.is_none() && !survey.nodes[heir.site].is_stalled()
             };
+            let is_slower =
+                |one: usize, other: usize| survey.nodes[one].is_slow_beside(&survey.nodes[other]);
             let heirs = seen.heirs().filter(is_fit);
-            let Some(heir) = heirs.min_by_key(|heir| leads[heir.site]) else {
+            let rank = |heir: &&Held<'_>| {
+                let (from, to) = (leader.site, heir.site);
+                (is_slower(to, from), !is_slower(from, to), leads[to])
+            };
+            let Some(heir) = heirs.min_by_key(rank) else {
                 continue;
             };
             let (from, to, is_region) = (leader.site, heir.site, seen.id != GroupId::MASTER);
@@ -52,8 +59,11 @@ impl Plan<'_, '_> {
                 DRAINING
             } else if survey.nodes[from].is_stalled() {
                 STALLED
+            } else if is_slower(from, to) && last.is_none() {
+                SLOW
             } else if spreads
                 && is_region
+                && !is_slower(to, from)
                 && leads[from] >= leads[to] + 2
                 && last.is_none()
                 && turns[from].max(turns[to]) < pace

@@ -66,6 +66,15 @@ impl NodeSeen<'_> {
     pub(super) fn is_stalled(&self) -> bool {
         self.vitals.is_some_and(|vitals| vitals.log_stalled)
     }
+
+    /// Whether its disk is slow enough to be felt, and many times slower than the other's: where all are slow, none is.
+    pub(super) fn is_slow_beside(&self, other: &Self) -> bool {
+        const FELT: Duration = Duration::from_millis(100);
+        let (Some(own), Some(other)) = (self.vitals, other.vitals) else {
+            return false;
+        };
+        own.write_time >= FELT && own.write_time / 4 >= other.write_time
+    }
 }
 
 /// A placed replica.

@@ -20,6 +20,18 @@ use crate::runtime::Runtime;
 const ROUND_BYTES_MIN: usize = 4 << 20;
 
 impl<R: Runtime> SharedLog<R> {
+    /// Forgets the copies in memory of a group's durable entries.
+    pub(in super::super) fn uncache(&self, group: GroupId) {
+        let mut books = self.books();
+        books.index.uncache(group);
+        let own = books
+            .bulk
+            .extract_if((group, 0)..=(group, u64::MAX), |_, _| true);
+        let bytes: usize = own.map(|(_, bulk)| bulk.payload.len()).sum();
+        books.bulk_bytes -= bytes;
+        books.bulk_order.retain(|(of, _)| *of != group);
+    }
+
     /// Waits for the appends of a group whose payloads are still on their way to extents: what is queued next would
     /// overtake them. Not for those that wait for room: that may take this group's own next purge.
     ///

@@ -4,6 +4,7 @@
 //! on their way to it, and nobody else: they may be the ones that make room.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use polyfs_core::ids::GroupId;
 use polyfs_core::planted;
@@ -11,6 +12,11 @@ use polyfs_core::time::Instant;
 
 use super::{Books, STALLED_DISK, SharedLog};
 use crate::runtime::Runtime;
+
+/// The time of a write is a mean over about so many.
+const WRITES_WEIGHED: u32 = 32;
+/// None counts for more: one long stall makes no slow disk.
+const WRITE_TIME_MAX: Duration = Duration::from_millis(250);
 
 /// What a group waits for room for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,6 +45,11 @@ impl<R: Runtime> SharedLog<R> {
         books.stalled(now) || !books.waiting_groups(now).is_empty()
     }
 
+    /// What the disk has taken for a batch of late.
+    pub(crate) fn write_time(&self) -> Duration {
+        self.books().write_time
+    }
+
     /// Something that was ordered waits for room on the disk, or no longer does: whoever leads here and can't go on is to
     /// be replaced by somebody who can.
     pub(in crate::raft) fn waits_for_disk(&self, group: GroupId, waits: bool) {
@@ -60,6 +71,13 @@ impl<R: Runtime> Books<R> {
         for group in groups {
             self.no_disk.entry((*group, For::Payload)).or_insert(now);
         }
+    }
+
+    /// A batch is on the disk.
+    pub(super) fn end_writing(&mut self, now: Instant) {
+        let took = now.since(self.writing_since.take().unwrap_or(now));
+        let sum = self.write_time * (WRITES_WEIGHED - 1) + took.min(WRITE_TIME_MAX);
+        self.write_time = sum / WRITES_WEIGHED;
     }
 
     /// Whether the disk has kept a batch waiting for too long.

@@ -132,7 +132,7 @@ impl Known {
         let Some(promised) = self.votes.get(&(replica.group(), replica.id())) else {
             return;
         };
-        let kept = replica.raft().metrics().borrow_watched().vote;
+        let kept = replica.metrics().borrow_watched().vote;
         let promised = promised.vote;
         if kept.leader_id.term < promised.leader_id.term {
             let (group, id) = (replica.group(), replica.id());
@@ -205,7 +205,7 @@ impl Known {
 
     /// State Machine Safety (Ongaro and Ousterhout 2014, figure 3): all apply one log, along which terms never fall.
     fn look_at_applied(&mut self, replica: &Replica<SimRuntime>) {
-        let Some(last) = replica.raft().metrics().borrow_watched().last_applied else {
+        let Some(last) = replica.metrics().borrow_watched().last_applied else {
             return;
         };
         let (group, index, term) = (replica.group(), last.index(), last.leader_id.term);
@@ -227,7 +227,7 @@ impl Known {
             let replica = group.replica();
             self.look_at_applied(replica);
             let (leads, term, grows) = {
-                let metrics = replica.raft().metrics();
+                let metrics = replica.metrics();
                 let metrics = metrics.borrow_watched();
                 let membership = metrics.membership_config.membership();
                 (

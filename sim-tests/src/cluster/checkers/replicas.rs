@@ -37,7 +37,7 @@ fn compare(shared: &Shared, group: GroupId) -> Option<String> {
     let replicas: Vec<_> = nodes.values().filter_map(replicas).collect();
     let applied: BTreeSet<_> = replicas
         .iter()
-        .map(|replica| replica.raft().metrics().borrow_watched().last_applied)
+        .map(|replica| replica.metrics().borrow_watched().last_applied)
         .collect();
     if applied.len() != 1 {
         return Some(format!("{group}: replicas have applied {applied:?}"));

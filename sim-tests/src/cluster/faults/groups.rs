@@ -61,7 +61,7 @@ impl Course {
     fn other_voters(&self, number: usize, group: GroupId) -> Vec<ReplicaId> {
         let leader = self.shared.nodes.lock()[&number].replica(group);
         let leader = leader.expect("it leads");
-        let metrics = leader.raft().metrics();
+        let metrics = leader.metrics();
         let metrics = metrics.borrow_watched();
         let voters = metrics.membership_config.voter_ids().map(ReplicaId);
         voters.filter(|voter| *voter != leader.id()).collect()

@@ -13,6 +13,7 @@ use crate::master::events::Topic;
 use crate::place::Place;
 use std::format;
 use std::string::{String, ToString};
+use std::time::Duration;
 use std::vec;
 
 pub(super) const REGION_SIZE: u64 = 1 << 20;
@@ -83,6 +84,7 @@ pub(super) struct Elastic {
     pub(super) unborn: BTreeSet<ReplicaId>,
     pub(super) capacities: BTreeMap<NodeId, u64>,
     pub(super) stalled: BTreeSet<NodeId>,
+    pub(super) write_times: BTreeMap<NodeId, Duration>,
     /// What has happened, of all that should.
     seen: BTreeSet<&'static str>,
     /// Moves that have begun.
@@ -107,6 +109,11 @@ impl World {
                 .sum(),
             capacity_bytes: *self.elastic.capacities.get(&node).unwrap_or(&CAPACITY),
             log_stalled: self.elastic.stalled.contains(&node),
+            write_time: *self
+                .elastic
+                .write_times
+                .get(&node)
+                .unwrap_or(&Duration::ZERO),
             ..Vitals::default()
         }
     }
@@ -481,6 +488,24 @@ fn leaders_leave_a_node_whose_disk_stands_still() {
     world.elastic.stalled.insert(NodeId(2));
     (0..30).for_each(|_| world.step());
     assert_eq!(world.leads()[1], 0);
+}
+
+#[test]
+fn leaders_leave_a_slow_node_unless_all_are_slow() {
+    let mut world = filled(2, 3, 8);
+    let (before, slow) = (world.leads(), Duration::from_millis(200));
+    world.elastic.write_times = (1..=3).map(|node| (NodeId(node), slow)).collect();
+    (0..100).for_each(|_| world.step());
+    assert_eq!(world.leads(), before);
+    world.elastic.write_times = BTreeMap::from([(NodeId(2), slow)]);
+    (0..100).for_each(|_| world.step());
+    for _ in 0..200 {
+        world.step();
+        assert_eq!(world.leads()[1], 0, "evenness gives it none back");
+    }
+    world.elastic.write_times.clear();
+    (0..200).for_each(|_| world.step());
+    assert!(world.leads()[1] > 0);
 }
 
 #[test]
