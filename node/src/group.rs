@@ -121,7 +121,7 @@ enum Event {
 /// A group on this node. Cheap to clone.
 pub struct Group<R: Runtime> {
     runtime: R,
-    replica: Replica<R>,
+    replica: Arc<Replica<R>>,
     inbox: mpsc::UnboundedSender<Event>,
     /// Requests that wait for the disk to read what they are about.
     fetching: Arc<AtomicUsize>,
@@ -132,7 +132,7 @@ impl<R: Runtime> Clone for Group<R> {
     fn clone(&self) -> Self {
         Self {
             runtime: self.runtime.clone(),
-            replica: self.replica.clone(),
+            replica: Arc::clone(&self.replica),
             inbox: self.inbox.clone(),
             fetching: Arc::clone(&self.fetching),
             load: Arc::clone(&self.load),
@@ -176,7 +176,7 @@ impl<R: Runtime> Group<R> {
         runtime.spawn(driver.run(events));
         Self {
             runtime: runtime.clone(),
-            replica,
+            replica: Arc::new(replica),
             inbox,
             fetching: Arc::default(),
             load: Arc::default(),
@@ -214,7 +214,7 @@ impl<R: Runtime> Group<R> {
         }
         let group = self.clone();
         self.runtime.spawn(async move {
-            let replica = group.replica.clone();
+            let replica = Arc::clone(&group.replica);
             let fetch = move || replica.state().fetch(&part);
             asked.fetched = group.runtime.blocking(Lane::Read, fetch).await;
             group.fetching.fetch_sub(1, Ordering::AcqRel);

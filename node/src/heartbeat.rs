@@ -35,6 +35,8 @@ use crate::wire::{Call, Reply};
 
 /// Between two heartbeats.
 pub const HEARTBEAT_EVERY: Duration = Duration::from_millis(500);
+/// ... of a node whose many replicas have no news; well within [`IN_TOUCH`].
+const QUIET_HEARTBEAT_EVERY: Duration = Duration::from_millis(1250);
 /// Redirects followed for one question to the master.
 const REDIRECTS_MAX: usize = 4;
 
@@ -305,7 +307,10 @@ impl<R: Runtime> Node<R> {
     pub(crate) async fn beat(self) {
         while !self.is_stopped() {
             self.beat_once().await;
-            let rest = self.runtime().rest(HEARTBEAT_EVERY);
+            let rest = self.runtime().rest(match self.is_mostly_quiet() {
+                true => QUIET_HEARTBEAT_EVERY,
+                false => HEARTBEAT_EVERY,
+            });
             R::Async::select2(rest, self.known().1.rung()).await;
         }
     }

@@ -58,10 +58,10 @@ pub(super) fn of(call: &Call, outcome: &Outcome, layout: &Layout<'_>) -> Vec<Ste
         ) if layout.is_elsewhere(*to_dir, to_name, attr.ino) => {
             // As its size is beside the point of a link, so it is here.
             let look = match *attr == Attr::of_removed(*ino, attr.kind) {
- true => Step::of(Call::GetAttr { ino: *ino }, Err(FsError::NotFound)),
- false => Step::of(set_attr(*ino, None, Handle(0)), outcome.clone()),
- };
- vec![Step::of(call.clone(), Ok(Reply::Done)), look]
+                true => Step::of(Call::GetAttr { ino: *ino }, Err(FsError::NotFound)),
+                false => Step::of(set_attr(*ino, None, Handle(0)), outcome.clone()),
+            };
+            vec![Step::of(call.clone(), Ok(Reply::Done)), look]
         }
         (
             Call::Create {

@@ -41,6 +41,11 @@ impl<R: Runtime> Node<R> {
         }
     }
 
+    /// Whether it has many replicas, and hardly any of them is awake.
+    pub(crate) fn is_mostly_quiet(&self) -> bool {
+        self.inner.ground.lull.is_deep()
+    }
+
     /// A node says which quiet groups it leads.
     pub(crate) fn hear_pulse(&self, from: NodeId, pulse: Pulse) {
         let (lull, now) = (&self.inner.ground.lull, self.runtime().now().mono);

@@ -32,6 +32,8 @@ use crate::runtime::Runtime;
 
 /// So few groups cost a node little, and answer their first request a round trip sooner when they stay awake.
 const FEW: usize = 8;
+/// To tell the master of so many is most of what an idle node does.
+const MANY: usize = 100;
 /// A replica that has been quiet for so long is shelved. Consensus forgets then whom it has promised to stand by (P2): that has
 /// run out long before.
 pub(crate) const SHELVE_AFTER: Duration = RAFT_ELECTION_MAX.saturating_mul(3);
@@ -47,6 +49,8 @@ pub struct Lull(Arc<Shared>);
 struct Shared {
     /// How many replicas the node has.
     replicas: AtomicUsize,
+    /// How many of them are quiet.
+    quiet: AtomicUsize,
     /// What is led here, by the nodes of the followers.
     led: Mutex<BTreeMap<NodeId, Pulse>>,
     /// What is followed here, by the node of the leader, and when that was heard last.
@@ -56,6 +60,12 @@ struct Shared {
 impl Lull {
     pub(crate) fn count_replicas(&self, replicas: usize) {
         self.0.replicas.store(replicas, Ordering::Relaxed);
+    }
+
+    /// Whether the node has many replicas, and nine in ten of them are quiet.
+    pub(crate) fn is_deep(&self) -> bool {
+        let replicas = self.0.replicas.load(Ordering::Relaxed);
+        replicas >= MANY && self.0.quiet.load(Ordering::Relaxed) * 10 >= replicas * 9
     }
 
     /// What to tell each node.
@@ -218,7 +228,9 @@ impl<R: Runtime> Replica<R> {
 
     fn stop_clock(&self) {
         *self.quiet.since.lock() = self.now();
-        self.quiet.is_on.store(true, Ordering::Release);
+        if !self.quiet.is_on.swap(true, Ordering::AcqRel) {
+            self.quiet.lull.0.quiet.fetch_add(1, Ordering::Relaxed);
+        }
         self.raft().runtime_config().tick(false);
     }
 
@@ -262,6 +274,7 @@ impl<R: Runtime> Replica<R> {
         if !self.is_quiet() || !self.quiet.is_on.swap(false, Ordering::AcqRel) {
             return false;
         }
+        self.quiet.lull.0.quiet.fetch_sub(1, Ordering::Relaxed);
         self.quiet.lull.forget(self.group());
         self.turn.give_for(patience);
         self.raft().runtime_config().tick(true);
