@@ -17,7 +17,7 @@ use super::tree::content;
 /// Files in a directory. Half of its bytes are in the first one; the others go from next to nothing to the average.
 pub(super) const BATCH: u64 = 100;
 /// Threads that work side by side.
-const THREADS: usize = 4;
+pub(super) const THREADS: usize = 8;
 
 /// Files numbered from 0.
 #[derive(Clone, Copy)]

@@ -79,8 +79,11 @@ fn in_big(point: &Path, number: u64) -> PathBuf {
     ))
 }
 
+/// Neighbours lie in different directories: the kernel makes those who create in one take turns.
 fn in_many(point: &Path, number: u64) -> PathBuf {
-    point.join(format!("d{}/f{number}", number / IN_EACH))
+    let at_a_time = files::THREADS as u64;
+    let directory = number / (IN_EACH * at_a_time) * at_a_time + number % at_a_time;
+    point.join(format!("d{directory}/f{number}"))
 }
 
 type Place = fn(&Path, u64) -> PathBuf;

@@ -59,6 +59,8 @@ struct File {
 #[derive(Debug, Default)]
 pub(super) struct LeaseTable {
     files: BTreeMap<Ino, File>,
+    /// Every file of which a recall is out, and perhaps some more: few beside all, and looked at after each input.
+    recalled: BTreeSet<Ino>,
     /// Until when each session's leases here are good, by this machine's clock.
     terms: BTreeMap<SessionId, Instant>,
     last_serial: LeaseSerial,
@@ -209,6 +211,7 @@ impl LeaseTable {
         }
         let want = RecallKind::Flush;
         held.recalled = Some(want);
+        self.recalled.insert(ino);
         Some(RecallOut {
             session: *session,
             ino,
@@ -255,6 +258,7 @@ impl LeaseTable {
         else {
             return Vec::new();
         };
+        self.recalled.insert(ino);
         file.recalls(ino, session, kind)
     }
 
@@ -352,6 +356,7 @@ impl LeaseTable {
         file.round += 1;
         file.flushes.push((file.round, ticket));
         held.recalled = held.recalled.max(Some(RecallKind::Flush));
+        self.recalled.insert(ino);
         Some(RecallOut {
             session: *session,
             ino,
@@ -387,33 +392,30 @@ impl LeaseTable {
             let until = self.terms.get(session);
             until.is_none_or(|until| *until <= by(*session))
         };
-        let mut out = Vec::new();
-        for (ino, file) in &self.files {
-            for (session, held) in &file.holders {
-                if held.recalled.is_some() && dead(session) {
-                    out.push((*ino, *session));
-                }
-            }
-        }
-        out
+        self.recalled()
+            .filter(|(_, session)| dead(session))
+            .collect()
+    }
+
+    /// The holders that are recalled.
+    fn recalled(&self) -> impl Iterator<Item = (Ino, SessionId)> {
+        self.recalled.iter().flat_map(|ino| {
+            let holders = self
+                .files
+                .get(ino)
+                .into_iter()
+                .flat_map(|file| &file.holders);
+            let recalled = holders.filter(|(_, held)| held.recalled.is_some());
+            recalled.map(|(session, _)| (*ino, *session))
+        })
     }
 
     /// When the next recalled holder's term is over; those in `under_way` are being shut out already.
     pub(super) fn next_overdue(&self, under_way: &BTreeSet<(Ino, SessionId)>) -> Option<Instant> {
-        let mut next = None;
-        for (ino, file) in &self.files {
-            let recalled = file
-                .holders
-                .iter()
-                .filter(|(_, held)| held.recalled.is_some());
-            for (session, _) in recalled {
-                if !under_way.contains(&(*ino, *session)) {
-                    let until = self.terms.get(session).copied().unwrap_or_default();
-                    next = Some(next.map_or(until, |next: Instant| next.min(until)));
-                }
-            }
-        }
-        next
+        let waited_for = self.recalled().filter(|held| !under_way.contains(held));
+        waited_for
+            .map(|(_, session)| self.terms.get(&session).copied().unwrap_or_default())
+            .min()
     }
 
     /// Whether a session has any lease here.
@@ -425,9 +427,10 @@ impl LeaseTable {
     /// A session is over: what it held is to be taken over when its term is. Until then it may show what it knows: who
     /// can't reach the master has not heard of its end.
     pub(super) fn condemn(&mut self, session: SessionId) {
-        for file in self.files.values_mut() {
+        for (ino, file) in &mut self.files {
             if let Some(held) = file.holders.get_mut(&session) {
                 held.recalled = Some(RecallKind::Release);
+                self.recalled.insert(*ino);
             }
         }
     }
@@ -462,6 +465,10 @@ impl LeaseTable {
         };
         if self.files.get(&ino).is_some_and(idle) {
             self.files.remove(&ino);
+        }
+        let is_recalled = |file: &File| file.holders.values().any(|held| held.recalled.is_some());
+        if !self.files.get(&ino).is_some_and(is_recalled) {
+            self.recalled.remove(&ino);
         }
     }
 }
