@@ -160,8 +160,9 @@ impl Serving {
         }
     }
 
-    /// A clean end: a checkpoint makes the next start quick.
+    /// A clean end: others take over what it leads, and a checkpoint makes the next start quick.
     pub(crate) async fn stop(self) {
+        self.node.hand_over().await;
         // What is only in memory is in the log too.
         if self.node.health().ended().is_none()
             && let Err(error) = self.node.checkpoint().await

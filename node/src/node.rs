@@ -5,6 +5,7 @@
 
 mod ailing;
 mod directives;
+mod farewell;
 mod level;
 mod opening;
 mod pulse;

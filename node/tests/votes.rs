@@ -53,6 +53,25 @@ fn a_vote_never_overtakes_an_append() {
     });
 }
 
+/// jepsen, `rolling-restart`: each node that ended cost its groups an election, and two in a row a call 3 s.
+#[test]
+fn who_ends_in_order_leaves_another_leader_behind() {
+    once(async {
+        let mut world = World::new(8).await;
+        for value in 1..=3 {
+            world.put(1, value, Bytes::new()).await;
+            let leader = world.leader().expect("it has answered");
+            let began = tokio::time::Instant::now();
+            world.nodes[&leader].hand_over().await;
+            world.kill(leader).await;
+            world.put(2, value, Bytes::new()).await;
+            assert!(began.elapsed() < RAFT_ELECTION_MIN / 2, "round {value}");
+            world.start(leader).await;
+            world.converge().await;
+        }
+    });
+}
+
 /// Both followers of a dead leader may campaign at the same moment: then none wins, and nobody leads for another timeout.
 #[test]
 fn who_has_promised_its_vote_leaves_the_campaign_to_another() {
