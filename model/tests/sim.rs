@@ -166,9 +166,12 @@ fn nothing_hurt(world: &World, weather: Weather) -> Result<(), Failure> {
         ));
     }
     let (took, event) = world.slowest();
+    let is_of_names = events
+        .get(event)
+        .is_some_and(|slowest| changes_names(&slowest.call));
     let most = match world.mix() {
         Mix::Directories => CALL_MAX_MOVING,
-        _ if weather == Weather::Growing && changes_names(&events[event].call) => CALL_MAX_MOVING,
+        _ if weather == Weather::Growing && is_of_names => CALL_MAX_MOVING,
         Mix::Even | Mix::Names | Mix::Content => CALL_MAX,
     };
     if took > most {

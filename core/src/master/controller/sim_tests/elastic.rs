@@ -493,6 +493,8 @@ fn leaders_leave_a_node_whose_disk_stands_still() {
 #[test]
 fn leaders_leave_a_slow_node_unless_all_are_slow() {
     let mut world = filled(2, 3, 8);
+    // Until the leaders of the new regions are spread.
+    (0..200).for_each(|_| world.step());
     let (before, slow) = (world.leads(), Duration::from_millis(200));
     world.elastic.write_times = (1..=3).map(|node| (NodeId(node), slow)).collect();
     (0..100).for_each(|_| world.step());
