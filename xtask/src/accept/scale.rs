@@ -173,8 +173,8 @@ const SMALL_REGION_SIZE: &str = "256KiB";
 const FILES_MAX: u64 = 200 * BATCH;
 /// Splits are taken to be over when there was none for so long.
 const SPLITS_REST: Duration = Duration::from_secs(2);
-/// A mount keeps idle leases for 10 s; groups go quiet 5 s later, and are shelved within 10 s more.
-const FALLING_QUIET: Duration = Duration::from_secs(30);
+/// Groups go quiet after 5 s, and are shelved within 10 s more.
+const FALLING_QUIET: Duration = Duration::from_secs(20);
 const WATCHED: Duration = Duration::from_secs(60);
 /// Of one core, and resident: all nodes together.
 const IDLE_PERCENT_MAX: f64 = 5.0;
@@ -218,6 +218,8 @@ fn regions(context: &Context) -> Result<Figure> {
     let mut cluster = Cluster::whole(&context.binary, &context.scratch, NODES)?;
     let mount = cluster.mount("m")?;
     let mut files = make_regions(&cluster, &mount.point)?;
+    // Its lease frames would keep the regions of names awake (docs/decisions/2026-12-26-quiet-groups.md).
+    mount.stop()?;
     let status = cluster.reach("all is at rest", HEAL_LIMIT, |status| {
         status.health == "ok" && status.moves.is_empty()
     })?;
@@ -231,6 +233,7 @@ fn regions(context: &Context) -> Result<Figure> {
     let text = format!("{} MB resident", bytes / 1_000_000);
     findings.note(bytes <= IDLE_BYTES_MAX, text);
 
+    let mount = cluster.mount("m")?;
     extend(&mut files, &mount.point).context("after the rest")?;
     files.check(&mount.point).context("after the rest")?;
     std::thread::sleep(FALLING_QUIET);
