@@ -52,6 +52,7 @@ impl<R: Runtime> Standing<R> {
 
     /// The master hears of this start of the store; why it refuses it, if it does.
     async fn announce(&self, announced: &mut bool) -> Option<JoinError> {
+        self.node.greet_partners();
         let request = MasterRequest::Join(self.joiner.clone());
         match self.node.ask_master(request).await {
             Some(MasterReply::Joined(node)) if node == self.node.identity().node => {
@@ -68,6 +69,21 @@ impl<R: Runtime> Standing<R> {
 }
 
 impl<R: Runtime> Node<R> {
+    /// Whoever shares a group with this node hears of this start, and from then on not of an earlier one. If this is a copy
+    /// whose original still runs, that one must not go on committing with one voter while this one elects with another.
+    fn greet_partners(&self) {
+        if planted!("start_told_to_one") {
+            return;
+        }
+        for group in self.groups() {
+            let members = self.links().replicas_of(group.replica().group());
+            let others = members
+                .into_iter()
+                .filter(|(_, node)| *node != self.identity().node);
+            others.for_each(|(_, node)| drop(self.links().to(node)));
+        }
+    }
+
     /// Each start has a higher boot number: without a mark a later one would pass.
     async fn disown(&self) {
         let dir = self.dir();
