@@ -61,7 +61,8 @@ struct Inner<R: Runtime> {
 struct PeerLink {
     address: Option<String>,
     identity: Option<NodeIdentity>,
-    conn: Option<Arc<Conn>>,
+    /// When both dialled at once both stay, and this side speaks over the one it had first.
+    conns: Vec<Arc<Conn>>,
     dialling: bool,
     failures: u32,
     not_before: Instant,
@@ -70,7 +71,16 @@ struct PeerLink {
 
 impl PeerLink {
     fn live(&self) -> Option<Arc<Conn>> {
-        self.conn.as_ref().filter(|conn| conn.is_open()).cloned()
+        self.conns.iter().find(|conn| conn.is_open()).cloned()
+    }
+
+    /// Takes a connection in, and gives up all that are not with the latest start (P1): that may be even this one.
+    fn take_in(&mut self, conn: Arc<Conn>) -> Vec<Arc<Conn>> {
+        self.conns.retain(|conn| conn.is_open());
+        self.conns.push(conn);
+        let latest = self.identity.map(Peer::Node);
+        let is_stale = |conn: &mut Arc<Conn>| Some(conn.peer()) != latest;
+        self.conns.extract_if(.., is_stale).collect()
     }
 }
 
@@ -450,20 +460,15 @@ impl<R: Runtime> Links<R> {
             return Some(conn);
         };
         // Closed only when nothing is locked: whoever waits for an answer over it hears at once, and asks for another way.
-        let mut stale = None;
+
         let mut peers = self.inner.peers.lock();
         let link = peers.entry(identity.node).or_default();
-        // When both dialled at once both stay, and this side speaks over the one it had first, unless that was an
-        // earlier start's.
-        let older = link.live().filter(|live| live.peer() == peer);
-        if older.is_none() {
-            stale = link.conn.replace(Arc::clone(&conn));
-        }
+        let stale = link.take_in(Arc::clone(&conn));
         link.waiting.drain(..).for_each(|waiting| {
             let _ = waiting.send(());
         });
         drop(peers);
-        if let Some(stale) = stale {
+        for stale in stale {
             stale.close();
         }
         Some(conn)
@@ -475,7 +480,7 @@ impl<R: Runtime> Links<R> {
         let mut peers = self.inner.peers.lock();
         let conns: Vec<_> = peers
             .values_mut()
-            .filter_map(|peer| peer.conn.take())
+            .flat_map(|peer| std::mem::take(&mut peer.conns))
             .collect();
         drop(peers);
         for conn in conns {

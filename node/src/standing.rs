@@ -72,9 +72,6 @@ impl<R: Runtime> Node<R> {
     /// Whoever shares a group with this node hears of this start, and from then on not of an earlier one. If this is a copy
     /// whose original still runs, that one must not go on committing with one voter while this one elects with another.
     fn greet_partners(&self) {
-        if planted!("start_told_to_one") {
-            return;
-        }
         for group in self.groups() {
             let members = self.links().replicas_of(group.replica().group());
             let others = members
