@@ -9,7 +9,7 @@
 //! no member any more is unplaced (proposal) and destroyed (directive). A move is the same, with a replica marked as
 //! leaving.
 //!
-//! A look is one [`survey`] of everything, about linear in the number of replicas, and then what [`decide`] makes of it.
+//! A look is one `survey` of everything, about linear in the number of replicas, and then what `decide` makes of it.
 
 mod decide;
 pub mod health;

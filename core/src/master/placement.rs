@@ -1,6 +1,6 @@
 //! Where replicas should be: by zones, room, fill and copysets.
 //!
-//! Owns the choice of a node for one more replica, and in [`balance`] the choice of what to move. Nodes and groups are
+//! Owns the choice of a node for one more replica, and in `balance` the choice of what to move. Nodes and groups are
 //! indexes here. Deliberately knows no replica id, report or consensus: only how much is where.
 //!
 //! Two nodes that share a group are *partners*. The fewer partners each node has, the fewer sets of nodes there are whose

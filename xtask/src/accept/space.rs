@@ -17,6 +17,8 @@ const NODES: usize = 4;
 const MIB: u64 = 1 << 20;
 /// A disk with so much free has room beyond doubt: data files and the log grow by 64 MiB.
 const ROOMY: u64 = 128 * MIB;
+/// What the data files of all nodes may keep free: each some for the next burst, and runs too short to give back.
+const SPARE: u64 = NODES as u64 * 64 * MIB;
 /// What truncated files keep.
 const STUMP: usize = 5_000;
 const RETURN_LIMIT: Duration = Duration::from_secs(120);
@@ -35,6 +37,12 @@ pub(super) const FULL: Line = Line {
 fn free(path: &Path) -> Result<u64> {
     let found = statvfs(path)?;
     Ok(found.blocks_available() * found.fragment_size())
+}
+
+/// Bytes that a filesystem says are in use.
+fn used(path: &Path) -> Result<u64> {
+    let found = statvfs(path)?;
+    Ok((found.blocks() - found.blocks_free()) * found.fragment_size())
 }
 
 /// The files of a node that hold the content of files.
@@ -88,7 +96,7 @@ fn full(context: &Context) -> Result<Figure> {
     let (blocks, refusal) = until_refused(&cluster, point)?;
     (0..NODES).try_for_each(|node| fill(context, &cluster, node))?;
     files.check(point).context("with all disks full")?;
-    let back = make_room(&cluster, point, blocks).context("with all disks full")?;
+    let back = make_room(&cluster, point, blocks, files.total()).context("with all disks full")?;
     for node in 0..NODES {
         std::fs::remove_file(cluster.data(node).join("filler"))?;
     }
@@ -149,9 +157,9 @@ fn until_refused(cluster: &Cluster, point: &Path) -> Result<(u64, Duration)> {
     Ok((blocks, refusal))
 }
 
-/// Truncates every other block and removes the rest; the space must come back, and be usable.
-fn make_room(cluster: &Cluster, point: &Path, blocks: u64) -> Result<String> {
-    let (free_before, taken_before) = (free(point)?, taken(cluster)?);
+/// Truncates every other block and removes the rest; the space must come back, and be usable. `live` bytes are others'.
+fn make_room(cluster: &Cluster, point: &Path, blocks: u64, live: u64) -> Result<String> {
+    let taken_before = taken(cluster)?;
     for number in 0..blocks {
         let path = point.join(format!("fill-{number}"));
         let is_right = stored(&path)? == block(number);
@@ -164,17 +172,18 @@ fn make_room(cluster: &Cluster, point: &Path, blocks: u64) -> Result<String> {
     }
     let (started, freed) = (Instant::now(), blocks * 4 * MIB);
     loop {
-        let in_statfs = free(point)?.saturating_sub(free_before);
-        let on_disks = taken_before.saturating_sub(taken(cluster)?);
-        // Half of each: the reserve is filled up first, and a full node may never have had its copy.
-        let is_back = in_statfs >= freed / 2 && on_disks >= 3 * freed / 2;
+        // Not by what has changed: a full node lacks copies, which others make once they have room.
+        let (in_statfs, on_disks) = (used(point)?, taken(cluster)?);
+        let is_back = in_statfs <= live + freed / 4 && on_disks <= 3 * in_statfs + SPARE;
         let written = is_back.then(|| store(&point.join("after"), &block(0)));
         let text = format!(
-            "{:.0?} after freeing {} MiB statfs has {} MiB more, and the disks {} MiB",
+            "{:.0?} after freeing {} MiB, with {} MiB left, statfs counts {} MiB, and the disks {} MiB of {} before",
             started.elapsed(),
             freed / MIB,
+            live / MIB,
             in_statfs / MIB,
-            on_disks / MIB
+            on_disks / MIB,
+            taken_before / MIB
         );
         if matches!(written, Some(Ok(()))) {
             return Ok(text);
