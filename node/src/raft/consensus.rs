@@ -7,6 +7,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use futures::FutureExt as _;
+use futures::channel::oneshot;
+use futures::future::Shared;
 use openraft::errors::Fatal;
 use openraft::metrics::{RaftMetrics, RaftServerMetrics};
 use openraft::type_config::TypeConfigExt as _;
@@ -62,6 +65,9 @@ pub(super) struct Consensus<R: Runtime> {
     /// Held while an instance is made or shut down: two never run.
     turn: futures::lock::Mutex<()>,
     beats: AtomicBool,
+    /// Dropped when it is closed.
+    open: Mutex<Option<oneshot::Sender<()>>>,
+    closed: Shared<oneshot::Receiver<()>>,
 }
 
 struct Present<R: Runtime> {
@@ -86,11 +92,14 @@ impl<R: Runtime> Consensus<R> {
                 .await;
         }
         let (raft, shelved) = (Arc::new(raft?), None);
+        let (open, closed) = oneshot::channel();
         Ok(Self {
             parts,
             present: Mutex::new(Present { raft, shelved }),
             turn: futures::lock::Mutex::new(()),
             beats: AtomicBool::new(true),
+            open: Mutex::new(Some(open)),
+            closed: closed.shared(),
         })
     }
 
@@ -164,8 +173,15 @@ impl<R: Runtime> Consensus<R> {
         }
     }
 
+    /// Ready from just before it is closed. A call that waits then, for a full disk say, is dropped: openraft would log its end
+    /// as an error.
+    pub(super) fn closing(&self) -> impl Future + Unpin + Send + use<R> {
+        self.closed.clone()
+    }
+
     /// For good.
     pub(super) async fn close(&self) {
+        *self.open.lock() = None;
         let _turn = self.turn.lock().await;
         self.present.lock().shelved = None;
         self.shut_down(&self.raft()).await;

@@ -11,7 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::channel::mpsc;
+use futures::future::{Either, select};
 
+use openraft::errors::Fatal;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderError,
     TransferLeaderRequest, VoteRequest, VoteResponse,
@@ -503,11 +505,12 @@ impl<R: Runtime> Replica<R> {
             .leader_says(request.vote.leader_id.term, request.leader_commit);
         request.leader_commit = self.state.log.to_apply(self.group, request.leader_commit);
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
-        let response = self
-            .raft()
-            .append_entries(request)
-            .await
-            .map_err(|_| Refused::Stopping)?;
+        let raft = self.raft();
+        let appending = std::pin::pin!(raft.append_entries(request));
+        let Either::Right((Ok(response), _)) = select(self.consensus.closing(), appending).await
+        else {
+            return Err(Refused::Stopping);
+        };
         let matching = match &response {
             AppendEntriesResponse::Success => last,
             AppendEntriesResponse::PartialSuccess(matching) => *matching,
@@ -556,7 +559,13 @@ impl<R: Runtime> Replica<R> {
             // Held for as long as the stream lasts.
             let raft = replica.unshelved().await;
             let mut results = std::pin::pin!(raft.stream_append(requests.take_while(speaks)));
-            while let Some(result) = results.next().await {
+            let mut closing = replica.consensus.closing();
+            loop {
+                let result = match select(&mut closing, results.next()).await {
+                    Either::Left(_) => Err(Fatal::Stopped),
+                    Either::Right((Some(result), _)) => result,
+                    Either::Right((None, _)) => break,
+                };
                 let mut result = match result {
                     Ok(Ok(matching)) if may_acknowledge(&replica.state, matching).await => {
                         Ok(matching)

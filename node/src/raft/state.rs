@@ -584,7 +584,11 @@ impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for GroupState<R> {
                 bytes += entry_bytes(&next.0);
                 batch.push(next);
             }
-            self.apply_batch(batch).await?;
+            match self.apply_batch(batch).await {
+                // Its consensus is being shut down, and would log an error.
+                Err(_) if self.not_ended().is_err() => break,
+                applied => applied?,
+            }
         }
         Ok(())
     }
