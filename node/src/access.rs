@@ -15,10 +15,10 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use openraft_rt::{AsyncRuntime, Select2};
 use parking_lot::Mutex;
-use polyfs_core::client::port::{MasterReply, MasterRequest};
-use polyfs_core::ids::{ClusterId, NodeId, Renewal, SessionId};
+use polyfs_core::client::port::{LeaseFrame, MasterReply, MasterRequest};
+use polyfs_core::ids::{ClusterId, NodeId};
 use polyfs_core::limits::{CALL_DEADLINE, CLIENT_RETRY, REQUEST_DEADLINE};
-use polyfs_core::request::{Assertion, Request};
+use polyfs_core::request::Request;
 use polyfs_core::time::Instant;
 
 use crate::conn::{Conn, Incoming, Peer};
@@ -167,24 +167,10 @@ impl<R: Runtime> Access<R> {
     }
 
     /// A mount's lease frame for a node; `answer` is called once.
-    pub fn renew_leases(
-        &self,
-        node: NodeId,
-        session: SessionId,
-        renewal: Renewal,
-        assertions: Vec<Assertion>,
-        answer: Answerer,
-    ) {
+    pub fn renew_leases(&self, node: NodeId, frame: LeaseFrame, answer: Answerer) {
         match self.here(node) {
-            Some(here) => here.renew_leases(session, renewal, assertions, answer),
-            None => {
-                let frame = Call::RenewLeases {
-                    session,
-                    renewal,
-                    assertions,
-                };
-                self.send(node, frame, vec![], answer);
-            }
+            Some(here) => here.renew_leases(&frame, answer),
+            None => self.send(node, Call::RenewLeases(frame), vec![], answer),
         }
     }
 

@@ -15,11 +15,11 @@ use openraft_rt::AsyncRuntime;
 use openraft_rt::Select2;
 use parking_lot::Mutex;
 use polyfs_core::attr::{Attr, Name};
-use polyfs_core::client::port::{CallId, Input, MasterRequest, MessageId, Output};
+use polyfs_core::client::port::{CallId, Input, LeaseFrame, MasterRequest, MessageId, Output};
 use polyfs_core::client::{Client, ClientConfig};
-use polyfs_core::ids::{NodeId, Renewal, SessionId};
+use polyfs_core::ids::{NodeId, SessionId};
 use polyfs_core::place::Ino;
-use polyfs_core::request::{Assertion, Request};
+use polyfs_core::request::Request;
 use polyfs_core::time::Instant;
 use polyfs_core::vfs::{Call, Handle, Outcome};
 use thiserror::Error;
@@ -250,12 +250,8 @@ impl<R: Runtime> Driver<R> {
             Output::RenewLeases {
                 message,
                 node,
-                session,
-                renewal,
-                assertions,
-            } => {
-                self.renew_leases(message, node, session, renewal, assertions);
-            }
+                frame,
+            } => self.renew_leases(message, node, frame),
             Output::Invalidate { ino } => {
                 let told = self.invalidate.lock().clone();
                 match told {
@@ -335,23 +331,15 @@ impl<R: Runtime> Driver<R> {
         });
     }
 
-    fn renew_leases(
-        self: &Arc<Self>,
-        message: MessageId,
-        node: NodeId,
-        session: SessionId,
-        renewal: Renewal,
-        assertions: Vec<Assertion>,
-    ) {
-        self.listen_as(session);
+    fn renew_leases(self: &Arc<Self>, message: MessageId, node: NodeId, frame: LeaseFrame) {
+        self.listen_as(frame.session);
         let mount = Arc::clone(self);
         let confirmed = move |reply, _: Bytes| match reply {
             Reply::LeasesRenewed(by) => mount.feed(Input::LeasesRenewed { message, node, by }),
             // Its leaders are perhaps gone: the others are asked at once.
             _ => mount.feed(Input::Undelivered { message }),
         };
-        self.access
-            .renew_leases(node, session, renewal, assertions, Box::new(confirmed));
+        self.access.renew_leases(node, frame, Box::new(confirmed));
     }
 
     /// Ticks the machine when it wants to be.

@@ -25,7 +25,7 @@ use openraft_rt::watch::WatchReceiver;
 use openraft_rt::{AsyncRuntime, Select3};
 use parking_lot::{Mutex, MutexGuard};
 use polyfs_core::ids::{GroupId, NodeId, Renewal, ReplicaId, SessionId};
-use polyfs_core::limits::RAFT_ELECTION_MIN;
+use polyfs_core::limits::{LEASE_TERM, RAFT_ELECTION_MIN};
 use polyfs_core::region::kv::{KvError, KvRead};
 use polyfs_core::region::leader::port::{Asker, Input, Output, Token};
 use polyfs_core::request::{
@@ -126,6 +126,8 @@ pub struct Group<R: Runtime> {
     /// Requests that wait for the disk to read what they are about.
     fetching: Arc<AtomicUsize>,
     load: Arc<Mutex<Load>>,
+    /// When a leader's machine was made last.
+    began: Arc<Mutex<Option<Instant>>>,
 }
 
 impl<R: Runtime> Clone for Group<R> {
@@ -136,6 +138,7 @@ impl<R: Runtime> Clone for Group<R> {
             inbox: self.inbox.clone(),
             fetching: Arc::clone(&self.fetching),
             load: Arc::clone(&self.load),
+            began: Arc::clone(&self.began),
         }
     }
 }
@@ -153,6 +156,7 @@ impl<R: Runtime> Group<R> {
         router: Router<R>,
     ) -> Self {
         let (inbox, events) = mpsc::unbounded();
+        let began = Arc::default();
         let driver = Driver {
             runtime: runtime.clone(),
             replica: replica.clone(),
@@ -165,6 +169,7 @@ impl<R: Runtime> Group<R> {
             leading: None,
             term: 0,
             led_since: Instant::default(),
+            began: Arc::clone(&began),
             active_at: Instant::default(),
             leadership: 0,
             askers: BTreeMap::new(),
@@ -180,6 +185,7 @@ impl<R: Runtime> Group<R> {
             inbox,
             fetching: Arc::default(),
             load: Arc::default(),
+            began,
         }
     }
 
@@ -236,6 +242,13 @@ impl<R: Runtime> Group<R> {
             assertion,
             answer,
         });
+    }
+
+    /// Whether its leader is so new that it may wait for mounts to say what they hold: for a lease term at most (P8).
+    pub(crate) fn may_wait_for_mounts(&self, now: Instant) -> bool {
+        self.began
+            .lock()
+            .is_some_and(|began| now.since(began) <= LEASE_TERM)
     }
 
     /// The master says that a session is over.
@@ -303,6 +316,7 @@ struct Driver<R: Runtime> {
     /// Of which term `leading` is, and since when it is awake.
     term: u64,
     led_since: Instant,
+    began: Arc<Mutex<Option<Instant>>>,
     /// When it was asked anything, or wanted anything, last.
     active_at: Instant,
     /// Which leadership of this process `leading` is; results of earlier ones are dropped.
@@ -472,6 +486,7 @@ impl<R: Runtime> Driver<R> {
                     self.leading = leading;
                     self.term = term;
                     self.led_since = now.mono;
+                    *self.began.lock() = Some(now.mono);
                 }
                 Err(error) => tracing::warn!(%group, %error, "no leader can be made"),
             }

@@ -21,9 +21,9 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use openraft_rt::watch::WatchReceiver;
 use parking_lot::Mutex;
-use polyfs_core::client::port::MasterRequest;
+use polyfs_core::client::port::{LeaseFrame, MasterRequest};
 use polyfs_core::codec;
-use polyfs_core::ids::{Epoch, GroupId, Lineage, NodeId, Renewal, ReplicaId, SessionId, StoreId};
+use polyfs_core::ids::{Epoch, GroupId, Lineage, NodeId, ReplicaId, SessionId, StoreId};
 use polyfs_core::level::UnknownLevel;
 use polyfs_core::region::kv::{Kv, KvError};
 use polyfs_core::request::{Answer, Assertion, Refusal, Request, Space};
@@ -478,24 +478,25 @@ impl<R: Runtime> Node<R> {
     }
 
     /// A mount's lease frame: the answer says which of the regions led here confirm it (P8).
-    pub fn renew_leases(
-        &self,
-        session: SessionId,
-        renewal: Renewal,
-        assertions: Vec<Assertion>,
-        answer: Answerer,
-    ) {
-        // Data regions give no leases: they may stay quiet.
-        let gives_leases = |group: &&Group<R>| {
-            let (replica, region) = (group.replica(), group.replica().state().descriptor());
-            region.is_none_or(|region| region.space == Space::Meta) && replica.is_leader()
+    pub fn renew_leases(&self, frame: &LeaseFrame, answer: Answerer) {
+        let now = self.runtime().now().mono;
+        // All others may stay quiet.
+        let is_concerned = |group: &&Group<R>| {
+            let replica = group.replica();
+
+            (frame.regions.contains(&replica.group()) || group.may_wait_for_mounts(now))
+                && replica
+                    .state()
+                    .descriptor()
+                    .is_none_or(|region| region.space == Space::Meta)
+                && replica.is_leader()
         };
         let groups: Vec<_> = self
             .inner
             .groups
             .lock()
             .values()
-            .filter(gives_leases)
+            .filter(is_concerned)
             .cloned()
             .collect();
         let confirmed = Arc::new(Mutex::new(Vec::new()));
@@ -514,8 +515,8 @@ impl<R: Runtime> Node<R> {
                 all.lock().part(true);
             };
             let of_it = |assertion: &&Assertion| assertion.to.group == group.replica().group();
-            let assertion = assertions.iter().find(of_it).cloned();
-            group.renew(session, renewal, assertion, Box::new(part));
+            let assertion = frame.assertions.iter().find(of_it).cloned();
+            group.renew(frame.session, frame.renewal, assertion, Box::new(part));
         }
     }
 

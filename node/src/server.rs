@@ -101,18 +101,13 @@ impl<R: Runtime> Server<R> {
                 let answer = move |reply, payload| from.reply(id, reply, payload);
                 self.node.request(request, payload, Box::new(answer));
             }
-            Call::RenewLeases {
-                session,
-                renewal,
-                assertions,
-            } => {
+            Call::RenewLeases(frame) => {
                 self.node
                     .sessions()
-                    .heard(session, &Way::Conn(Arc::clone(from)));
+                    .heard(frame.session, &Way::Conn(Arc::clone(from)));
                 let from = Arc::clone(from);
                 let answer = move |reply, payload| from.reply(id, reply, payload);
-                self.node
-                    .renew_leases(session, renewal, assertions, Box::new(answer));
+                self.node.renew_leases(&frame, Box::new(answer));
             }
             Call::Master(MasterRequest::Join(joiner)) if self.goes_by_masters_id(from, &joiner) => {
                 let (node, from) = (self.node.clone(), Arc::clone(from));

@@ -8,15 +8,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyfs_core::client::port::{MasterReply, MasterRequest};
+use polyfs_core::client::port::{LeaseFrame, MasterReply, MasterRequest};
 use polyfs_core::codec::{self, DecodeError};
 use polyfs_core::ids::{
-    BootNumber, ClusterId, Epoch, GroupId, NodeId, Renewal, ReplicaId, SessionId, StoreId,
+    BootNumber, ClusterId, Epoch, GroupId, NodeId, ReplicaId, SessionId, StoreId,
 };
 use polyfs_core::level::{Level, Levels, UnknownLevel};
 use polyfs_core::master::controller::Directive;
 use polyfs_core::place::Ino;
-use polyfs_core::request::{Answer, Assertion, Recall, Renewed, Request};
+use polyfs_core::request::{Answer, Recall, Renewed, Request};
 use polyfs_core::waypoint;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -216,14 +216,7 @@ pub enum Call {
     /// To the leader of a region; bulk bytes are the frame's payload.
     Request(Request),
     /// A mount's lease frame: all its leases at this node.
-    RenewLeases {
-        /// Whose.
-        session: SessionId,
-        /// Under which renewal number.
-        renewal: Renewal,
-        /// What it asserts to leaders here.
-        assertions: Vec<Assertion>,
-    },
+    RenewLeases(LeaseFrame),
     /// To the master.
     Master(MasterRequest),
     /// To any node: where the others are, as far as it knows.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft_rt::watch::WatchReceiver;
 use polyfs_core::attr::{FileKind, NewInode};
+use polyfs_core::client::port::LeaseFrame;
 use polyfs_core::ids::{Fence, NodeId, Renewal, SessionId};
 use polyfs_core::place::{Ino, Salt};
 use polyfs_core::region::command::CommandBody;
@@ -148,11 +149,12 @@ fn requests_over_a_connection_are_answered_by_the_leader() {
                     Reply::Answer(Answer::Meta(Ok(MetaReply::Bytes(value))))
                 );
             }
-            let renew = Call::RenewLeases {
+            let renew = Call::RenewLeases(LeaseFrame {
+                regions: [GROUP].into(),
                 assertions: vec![],
                 session: SessionId(5),
                 renewal: Renewal(1),
-            };
+            });
             let (told, _) = conn.call(renew, vec![]).await.expect("it answers");
             assert!(matches!(told, Reply::LeasesRenewed(by) if by.len() == 1));
 

@@ -3,6 +3,7 @@
 //! Owns the vocabulary between [`Client`](super) and its driver. Calls and their answers are in [`crate::vfs`], requests
 //! to regions in [`crate::request`], those to the master here.
 
+use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -19,6 +20,19 @@ use crate::vfs::{Call, FsStats, Outcome};
 /// The driver's name for a call that waits for its outcome: each gets exactly one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CallId(pub u64);
+
+/// What a mount tells a node again and again, for all its leases and views there (P8).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaseFrame {
+    /// Whose.
+    pub session: SessionId,
+    /// Under which renewal number.
+    pub renewal: Renewal,
+    /// The regions that are to confirm it. Of the others only those need hear it whose leader is new, and may wait for it.
+    pub regions: BTreeSet<GroupId>,
+    /// What it asserts to leaders there.
+    pub assertions: Vec<Assertion>,
+}
 
 /// The client's name for a message it sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -260,12 +274,8 @@ pub enum Output {
         message: MessageId,
         /// To which node.
         node: NodeId,
-        /// Whose.
-        session: SessionId,
-        /// Under which renewal number.
-        renewal: Renewal,
-        /// What it asserts to leaders there.
-        assertions: Vec<Assertion>,
+        /// What it says.
+        frame: LeaseFrame,
     },
     /// The kernel must drop its pages and attributes of an inode; `Invalidated` follows.
     Invalidate {

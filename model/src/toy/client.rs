@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use polyfs_core::attr::Attr;
-use polyfs_core::client::port::{CallId, Input, MasterRequest, MessageId, Output, RegionLine};
+use polyfs_core::client::port::{
+    CallId, Input, LeaseFrame, MasterRequest, MessageId, Output, RegionLine,
+};
 use polyfs_core::client::{Client, ClientConfig};
 use polyfs_core::ids::NodeId;
 use polyfs_core::limits::CALL_DEADLINE;
@@ -331,9 +333,13 @@ impl World {
             Output::RenewLeases {
                 message,
                 node,
-                session,
-                renewal,
-                assertions,
+                frame:
+                    LeaseFrame {
+                        session,
+                        renewal,
+                        assertions,
+                        ..
+                    },
             } => {
                 let (from, to) = (Party::Mount(client), Some(Party::Node(node)));
                 if self.is_lost(from, to, &assertions) {

@@ -29,7 +29,7 @@ pub(super) const MILLION: Line = Line {
 /// Many regions.
 pub(super) const REGIONS: Line = Line {
     id: "many-regions",
-    title: "1,000 idle regions on three nodes use 5% of a core and 600 MB at most, and wake, also without a node",
+    title: "1,000 idle regions on three nodes, mounted, use 5% of a core and 600 MB at most, and wake, also without a node",
     needs: Needs::Mount,
     packages: up::PACKAGES,
     limit: Duration::from_secs(2400),
@@ -173,8 +173,8 @@ const SMALL_REGION_SIZE: &str = "256KiB";
 const FILES_MAX: u64 = 200 * BATCH;
 /// Splits are taken to be over when there was none for so long.
 const SPLITS_REST: Duration = Duration::from_secs(2);
-/// Groups go quiet after 5 s, and are shelved within 10 s more.
-const FALLING_QUIET: Duration = Duration::from_secs(20);
+/// A mount keeps leases for 10 s, and names their regions for 10 s more. Groups go quiet after 5 s, and are shelved within 10 s more.
+const FALLING_QUIET: Duration = Duration::from_secs(40);
 const WATCHED: Duration = Duration::from_secs(60);
 /// Of one core, and resident: all nodes together.
 const IDLE_PERCENT_MAX: f64 = 5.0;
@@ -218,8 +218,6 @@ fn regions(context: &Context) -> Result<Figure> {
     let mut cluster = Cluster::whole(&context.binary, &context.scratch, NODES)?;
     let mount = cluster.mount("m")?;
     let mut files = make_regions(&cluster, &mount.point)?;
-    // Its lease frames would keep the regions of names awake (docs/decisions/2026-12-26-quiet-groups.md).
-    mount.stop()?;
     let status = cluster.reach("all is at rest", HEAL_LIMIT, |status| {
         status.health == "ok" && status.moves.is_empty()
     })?;
@@ -233,7 +231,6 @@ fn regions(context: &Context) -> Result<Figure> {
     let text = format!("{} MB resident", bytes / 1_000_000);
     findings.note(bytes <= IDLE_BYTES_MAX, text);
 
-    let mount = cluster.mount("m")?;
     extend(&mut files, &mount.point).context("after the rest")?;
     files.check(&mount.point).context("after the rest")?;
     std::thread::sleep(FALLING_QUIET);

@@ -3,6 +3,8 @@
 //! Owns what is known of each such region's leadership. A region is *in doubt* from the first sign that its leader is gone
 //! (a broken connection, silence, an answer that does not confirm) until some leadership answers: its replicas are all
 //! asked meanwhile. A region once leased from is kept in touch with as long as the session lives: its leaders wait for it.
+//! Of many, those *rest* that the mount has no use for at present: frames do not name them, so they can go quiet, and only a new
+//! leader answers. Views of theirs run out.
 //!
 //! A split is a change of leader for all pieces (P5). Leases belong to places, not to groups: whoever holds a place under the
 //! latest epoch is told of them and confirms them.
@@ -18,7 +20,7 @@ use core::time::Duration;
 
 use super::lease::term_end;
 use crate::client::Client;
-use crate::client::port::{MessageId, Output};
+use crate::client::port::{LeaseFrame, MessageId, Output};
 use crate::client::questions::Route;
 use crate::client::regions::RegionMap;
 use crate::client::timers::Wake;
@@ -37,6 +39,11 @@ const PROBE_PAUSE: Duration = Duration::from_millis(100);
 /// asserts nothing, and the new leader waits its term.
 const HOLDS_MAX: usize = 10_000;
 
+/// So few regions never rest: what is known of them is worth more than their silence.
+const FEW: usize = 8;
+/// A region rests when it has granted nothing for so long, and none of its files is in use.
+const REST_AFTER: Duration = Duration::from_secs(10);
+
 /// What is known of one region's leadership.
 #[derive(Clone, Copy, Debug)]
 struct Led {
@@ -46,6 +53,8 @@ struct Led {
     /// It led when asked then.
     heard: Instant,
     in_doubt: bool,
+    /// When it was last asked for a lease or a view.
+    used: Instant,
     /// The epoch of that term, ...
     epoch: Epoch,
     /// ... and places that the region holds under it.
@@ -62,6 +71,7 @@ impl Led {
             node,
             heard,
             in_doubt: false,
+            used: heard,
             epoch,
             places,
             reach: places,
@@ -81,6 +91,8 @@ impl Led {
 struct Frame {
     node: NodeId,
     sent: Instant,
+    /// Which regions it names.
+    regions: BTreeSet<GroupId>,
     /// What it asserts, to which leadership.
     asserted: BTreeMap<Leadership, BTreeMap<Ino, LeaseSerial>>,
 }
@@ -127,13 +139,15 @@ impl Client {
         ) {
             self.send_frames_soon();
         }
+        self.leased_from(route);
         true
     }
 
     /// A region was asked for a lease at a node that leads it: its leaders may wait for this mount from now on.
     pub(in super::super) fn leased_from(&mut self, route: &Route) {
-        let Entry::Vacant(unknown) = self.files.leaders.led.entry(route.group) else {
-            return;
+        let unknown = match self.files.leaders.led.entry(route.group) {
+            Entry::Occupied(known) => return known.into_mut().used = self.now.mono,
+            Entry::Vacant(unknown) => unknown,
         };
         unknown.insert(Led::new(route.node, route.sent, route.epoch, route.places));
         self.send_frames_soon();
@@ -176,6 +190,7 @@ impl Client {
             term: by.term,
             heard: before.map_or(heard.heard, |led| led.heard.max(heard.heard)),
             reach: before.map_or(heard.reach, |led| led.reach),
+            used: before.map_or(heard.used, |led| led.used),
             ..heard
         };
         self.files.leaders.led.insert(by.group, led);
@@ -252,21 +267,27 @@ impl Client {
         self.doubt_the_silent();
         let leaders = &self.files.leaders;
         let mut nodes: BTreeSet<NodeId> = leaders.led.values().map(|led| led.node).collect();
-        let doubtful = leaders.led.iter().filter(|(_, led)| led.in_doubt);
-        let doubtful: Vec<GroupId> = doubtful.map(|(group, _)| *group).collect();
-        for group in &doubtful {
+        // A new leader waits for this mount, and nobody tells it of the one of a region that rests.
+        let unsure = |(_, led): &(&GroupId, &Led)| led.in_doubt || self.rests(led);
+        for (group, _) in leaders.led.iter().filter(unsure) {
             nodes.extend(self.regions.replicas(*group));
         }
+        let pause = match leaders.led.values().any(|led| led.in_doubt) {
+            true => PROBE_PAUSE,
+            false => LEASE_RENEWAL,
+        };
         for node in nodes {
             self.send_frame(node, Vec::new());
         }
-        let pause = if doubtful.is_empty() {
-            LEASE_RENEWAL
-        } else {
-            PROBE_PAUSE
-        };
         self.files.leaders.frames_at = Some(now + pause);
         self.timers.set(now + pause, Wake::Leases);
+    }
+
+    fn rests(&self, led: &Led) -> bool {
+        self.files.leaders.led.len() > FEW
+            && !led.in_doubt
+            && self.now.mono.since(led.used) >= REST_AFTER
+            && self.files.at(led.places).next().is_none()
     }
 
     /// Who does not answer a frame within a renewal is perhaps gone.
@@ -301,18 +322,30 @@ impl Client {
             let holds = holds.map(|hold| (hold.ino, hold.claim.serial)).collect();
             asserted.insert(assertion.to, holds);
         }
+        let named = self
+            .files
+            .leaders
+            .led
+            .iter()
+            .filter(|(_, led)| !self.rests(led));
+        let mut regions: BTreeSet<GroupId> = named.map(|(group, _)| *group).collect();
+        regions.extend(asserted.keys().map(|to| to.group));
         let frame = Frame {
             node,
             sent: self.now.mono,
+            regions: regions.clone(),
             asserted,
         };
         self.files.leaders.frames.insert(message, frame);
         self.out.push_back(Output::RenewLeases {
             message,
             node,
-            session: live.id,
-            renewal: live.renewal,
-            assertions,
+            frame: LeaseFrame {
+                session: live.id,
+                renewal: live.renewal,
+                regions,
+                assertions,
+            },
         });
     }
 
@@ -367,6 +400,7 @@ impl Client {
         }
         let unconfirmed = |(group, led): (&GroupId, &Led)| {
             let gone = led.node == node
+                && frame.regions.contains(group)
                 && led.heard <= frame.sent
                 && !by.iter().any(|renewed| renewed.by.group == *group);
             gone.then_some(*group)
@@ -390,9 +424,8 @@ impl Client {
     fn holds_before(&self, to: Leadership, places: Places) -> Vec<Hold> {
         let now = self.now.mono;
         let mut holds = Vec::new();
-        for (ino, file) in &self.files.by_ino {
+        for (ino, file) in self.files.at(places) {
             if let Some(hold) = file.hold(*ino, now)
-                && places.contains(ino.place())
                 && hold.claim.serial.term < to.term
             {
                 holds.push(hold);
@@ -411,7 +444,7 @@ impl Client {
         let mut deposed = Vec::new();
         let reach = self.files.leaders.led.get(&by.group).map(|led| led.reach);
         let reach = reach.filter(|_| planted!("parent_confirms_right_half"));
-        for (ino, file) in &mut self.files.by_ino {
+        for (ino, file) in self.files.at_mut(reach.unwrap_or(renewed.places)) {
             // One that has run out may be somebody else's by now: a late confirmation doesn't bring it back.
             let Some(held) = file.lease.held.as_mut() else {
                 continue;

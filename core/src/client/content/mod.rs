@@ -21,7 +21,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 
 use super::port::CallId;
 use crate::error::FsError;
-use crate::place::Ino;
+use crate::place::{Ino, Place, Places};
 use crate::planted;
 use crate::time::Instant;
 use crate::vfs::{Handle, OpenFlags};
@@ -85,6 +85,17 @@ impl Files {
     const fn fresh(&mut self) -> u64 {
         self.last += 1;
         self.last
+    }
+
+    /// Those that live at these places.
+    fn at(&self, places: Places) -> impl Iterator<Item = (&Ino, &FileState)> {
+        let from = self.by_ino.range(Ino::new(Place(places.start), 0)..);
+        from.take_while(move |(ino, _)| places.contains(ino.place()))
+    }
+
+    fn at_mut(&mut self, places: Places) -> impl Iterator<Item = (&Ino, &mut FileState)> {
+        let from = self.by_ino.range_mut(Ino::new(Place(places.start), 0)..);
+        from.take_while(move |(ino, _)| places.contains(ino.place()))
     }
 
     /// The call that a file's job carries out.

@@ -3,6 +3,7 @@
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::time::Duration;
 
 use super::real::{ROOT, Real, SALT};
 use crate::attr::{Attr, FileKind, MODE_SGID, NewInode, SetAttr, SetTime};
@@ -106,6 +107,29 @@ fn a_directory_is_shown_over_all_its_parts_though_the_master_knows_of_none() {
     };
     assert_eq!(entries.len(), 40);
     assert!(entries.is_sorted_by_key(|entry| entry.cookie));
+}
+
+#[test]
+fn of_many_regions_frames_name_those_in_use() {
+    let long = Duration::from_secs(25);
+    let mut real = cut();
+    real.pass(long);
+    assert_eq!(real.named.len(), 3, "so few never rest");
+    real.split(1, &[10, 20, 30, 40, 50, 60, 70]);
+    let ino = create(&mut real, 21).ino;
+    let flags = OpenFlags::default();
+    let Ok(Reply::Opened(handle)) = real.call(Call::Open { ino, flags }) else {
+        panic!("it can be opened");
+    };
+    real.pass(long);
+    assert_eq!(real.named.len(), 1, "that of the open file");
+    let owner = None;
+    real.call(Call::Release { ino, handle, owner }).unwrap();
+    real.pass(long);
+    assert_eq!(real.named.len(), 0);
+    create(&mut real, 22);
+    real.pass(LEASE_RENEWAL);
+    assert!(!real.named.is_empty());
 }
 
 /// The kernel asks for a directory's attributes after each create.

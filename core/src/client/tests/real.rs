@@ -1,7 +1,7 @@
 //! One mount and the real leaders of meta regions on one node. Messages take no time, and no time passes unless it is said;
 //! the master never hears of a split.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -39,6 +39,8 @@ pub(super) struct Real {
     pub held_back: Option<Vec<port::Input>>,
     /// No lease frame reaches this region.
     pub mute: Option<GroupId>,
+    /// The regions that the last lease frame named.
+    pub named: BTreeSet<GroupId>,
     regions: BTreeMap<GroupId, (MemKv, Leader)>,
     inbox: VecDeque<port::Input>,
     outcomes: BTreeMap<CallId, Outcome>,
@@ -128,6 +130,7 @@ impl Real {
             asked: Vec::new(),
             held_back: None,
             mute: None,
+            named: BTreeSet::new(),
             regions: BTreeMap::from([(GroupId(1), lead(GroupId(1), now, state))]),
             inbox: VecDeque::new(),
             outcomes: BTreeMap::new(),
@@ -238,10 +241,15 @@ impl Real {
             port::Output::RenewLeases {
                 message,
                 node,
-                session,
-                renewal,
-                assertions,
+                frame:
+                    port::LeaseFrame {
+                        session,
+                        renewal,
+                        assertions,
+                        regions,
+                    },
             } => {
+                self.named = regions;
                 let groups = self
                     .regions
                     .keys()
