@@ -63,7 +63,7 @@ impl Headless {
         )];
         if !gone.is_empty() {
             why.push(format!(
-                "not reached: {}; start them again",
+                "not reached: {}; start them again, but for those that were removed",
                 gone.join(", ")
             ));
         }

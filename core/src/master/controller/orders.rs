@@ -138,7 +138,7 @@ impl Survey<'_> {
                 false => "their files are",
             };
             losses.push(format!(
-                "without {node} there is no living majority of {}: {what} lost unless other nodes return",
+                "without {node} there is no living majority of {}: {what} lost unless other nodes that hold them return, so keep its data directory",
                 name(&needy)
             ));
         }
