@@ -126,8 +126,8 @@ pub struct Group<R: Runtime> {
     /// Requests that wait for the disk to read what they are about.
     fetching: Arc<AtomicUsize>,
     load: Arc<Mutex<Load>>,
-    /// When a leader's machine was made last.
-    began: Arc<Mutex<Option<Instant>>>,
+    /// When a request came, or a leader's machine was made, last.
+    stirred: Arc<Mutex<Option<Instant>>>,
 }
 
 impl<R: Runtime> Clone for Group<R> {
@@ -138,7 +138,7 @@ impl<R: Runtime> Clone for Group<R> {
             inbox: self.inbox.clone(),
             fetching: Arc::clone(&self.fetching),
             load: Arc::clone(&self.load),
-            began: Arc::clone(&self.began),
+            stirred: Arc::clone(&self.stirred),
         }
     }
 }
@@ -156,7 +156,7 @@ impl<R: Runtime> Group<R> {
         router: Router<R>,
     ) -> Self {
         let (inbox, events) = mpsc::unbounded();
-        let began = Arc::default();
+        let stirred = Arc::default();
         let driver = Driver {
             runtime: runtime.clone(),
             replica: replica.clone(),
@@ -169,7 +169,7 @@ impl<R: Runtime> Group<R> {
             leading: None,
             term: 0,
             led_since: Instant::default(),
-            began: Arc::clone(&began),
+            stirred: Arc::clone(&stirred),
             active_at: Instant::default(),
             leadership: 0,
             askers: BTreeMap::new(),
@@ -185,7 +185,7 @@ impl<R: Runtime> Group<R> {
             inbox,
             fetching: Arc::default(),
             load: Arc::default(),
-            began,
+            stirred,
         }
     }
 
@@ -198,6 +198,7 @@ impl<R: Runtime> Group<R> {
     /// Puts a request to the group; `answer` is called once.
     pub fn request(&self, request: Request, payload: Bytes, answer: Answerer) {
         self.load().note(&request.body);
+        *self.stirred.lock() = Some(self.runtime.now().mono);
         let part = part_read(&request).filter(|part| self.replica.state().read_waits(part));
         let asked = Asked {
             request,
@@ -244,11 +245,11 @@ impl<R: Runtime> Group<R> {
         });
     }
 
-    /// Whether its leader is so new that it may wait for mounts to say what they hold: for a lease term at most (P8).
-    pub(crate) fn may_wait_for_mounts(&self, now: Instant) -> bool {
-        self.began
-            .lock()
-            .is_some_and(|began| now.since(began) <= LEASE_TERM)
+    /// Whether it needs lease frames that do not name it. A new leader waits for mounts to say what they hold; one that is asked
+    /// may wait for a silent holder, and counts that time only while it is confirmed itself (P8).
+    pub(crate) fn hears_all_frames(&self, now: Instant) -> bool {
+        let stirred = *self.stirred.lock();
+        stirred.is_some_and(|at| now.since(at) <= LEASE_TERM)
     }
 
     /// The master says that a session is over.
@@ -316,7 +317,7 @@ struct Driver<R: Runtime> {
     /// Of which term `leading` is, and since when it is awake.
     term: u64,
     led_since: Instant,
-    began: Arc<Mutex<Option<Instant>>>,
+    stirred: Arc<Mutex<Option<Instant>>>,
     /// When it was asked anything, or wanted anything, last.
     active_at: Instant,
     /// Which leadership of this process `leading` is; results of earlier ones are dropped.
@@ -486,7 +487,7 @@ impl<R: Runtime> Driver<R> {
                     self.leading = leading;
                     self.term = term;
                     self.led_since = now.mono;
-                    *self.began.lock() = Some(now.mono);
+                    *self.stirred.lock() = Some(now.mono);
                 }
                 Err(error) => tracing::warn!(%group, %error, "no leader can be made"),
             }

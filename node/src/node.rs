@@ -484,7 +484,7 @@ impl<R: Runtime> Node<R> {
         let is_concerned = |group: &&Group<R>| {
             let replica = group.replica();
 
-            (frame.regions.contains(&replica.group()) || group.may_wait_for_mounts(now))
+            (frame.regions.contains(&replica.group()) || group.hears_all_frames(now))
                 && replica
                     .state()
                     .descriptor()

@@ -28,7 +28,7 @@ pub struct LeaseFrame {
     pub session: SessionId,
     /// Under which renewal number.
     pub renewal: Renewal,
-    /// The regions that are to confirm it. Of the others only those need hear it whose leader is new, and may wait for it.
+    /// The regions that are to confirm it. Of the others only those need hear it whose leader is new, or at work.
     pub regions: BTreeSet<GroupId>,
     /// What it asserts to leaders there.
     pub assertions: Vec<Assertion>,

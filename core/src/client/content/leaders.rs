@@ -4,7 +4,7 @@
 //! (a broken connection, silence, an answer that does not confirm) until some leadership answers: its replicas are all
 //! asked meanwhile. A region once leased from is kept in touch with as long as the session lives: its leaders wait for it.
 //! Of many, those *rest* that the mount has no use for at present: frames do not name them, so they can go quiet, and only a new
-//! leader answers. Views of theirs run out.
+//! or busy leader answers. Views of theirs run out.
 //!
 //! A split is a change of leader for all pieces (P5). Leases belong to places, not to groups: whoever holds a place under the
 //! latest epoch is told of them and confirms them.
@@ -227,7 +227,9 @@ impl Client {
 
     /// The leader that `node` was is perhaps gone.
     fn doubt_node(&mut self, node: NodeId) {
-        let of = |(group, led): (&GroupId, &Led)| (led.node == node).then_some(*group);
+        let of = |(group, led): (&GroupId, &Led)| {
+            (led.node == node && !self.rests(led)).then_some(*group)
+        };
         let groups: Vec<GroupId> = self.files.leaders.led.iter().filter_map(of).collect();
         for group in groups {
             self.doubt(group, node);
@@ -301,7 +303,10 @@ impl Client {
         for frame in leaders.frames.values() {
             for (group, led) in &leaders.led {
                 let unheard = led.node == frame.node && led.heard <= frame.sent;
-                if unheard && now.since(frame.sent) >= LEASE_RENEWAL {
+                if unheard
+                    && frame.regions.contains(group)
+                    && now.since(frame.sent) >= LEASE_RENEWAL
+                {
                     silent.push((*group, led.node));
                 }
             }
