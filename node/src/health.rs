@@ -67,8 +67,18 @@ pub(crate) struct Damage {
 #[derive(Default)]
 struct State {
     damage: BTreeMap<(GroupId, Option<ReplicaId>), String>,
+    /// What was met by nobody who needs these very bytes from this replica.
+    flaws: BTreeMap<GroupId, String>,
     end: Option<NodeEnd>,
     silent: bool,
+}
+
+/// Whether it concerns the replica that has met it, and no other.
+fn is_damage(error: &StoreError) -> bool {
+    matches!(
+        error,
+        StoreError::Corrupt { .. } | StoreError::CorruptExtent(_) | StoreError::ExtentGone(_)
+    )
 }
 
 impl Health {
@@ -111,14 +121,27 @@ impl Health {
 
     /// Files a failure of state or data files, met on behalf of a group.
     pub fn store_failed(&self, group: GroupId, error: &StoreError) {
-        match error {
-            StoreError::Corrupt { .. }
-            | StoreError::CorruptExtent(_)
-            | StoreError::ExtentGone(_) => {
-                self.corrupt(group, &error.to_string());
-            }
-            other => self.node_failed(other),
+        match is_damage(error) {
+            true => self.corrupt(group, &error.to_string()),
+            false => self.node_failed(error),
         }
+    }
+
+    /// Files a failure to read a snapshot. Its group lacks a copy already, and may need this one's vote.
+    pub(crate) fn source_failed(&self, group: GroupId, error: &StoreError) {
+        if !is_damage(error) {
+            return self.node_failed(error);
+        }
+        self.inner
+            .state
+            .lock()
+            .flaws
+            .insert(group, error.to_string());
+        self.inner.news.ring();
+    }
+
+    pub(crate) fn take_flaws(&self) -> BTreeMap<GroupId, String> {
+        std::mem::take(&mut self.inner.state.lock().flaws)
     }
 
     /// Files a failure of state or data files that concerns the node.

@@ -440,7 +440,7 @@ fn a_block_that_cannot_be_read_costs_one_replica_and_not_every_start() {
 }
 
 #[test]
-fn a_leader_that_cannot_read_its_snapshot_retires_and_another_sends_it() {
+fn a_leader_that_cannot_read_its_snapshot_keeps_its_vote_and_another_sends_it() {
     once(async {
         let log = LogConfig {
             segment_bytes: 256 << 10,
@@ -469,6 +469,23 @@ fn a_leader_that_cannot_read_its_snapshot_retires_and_another_sends_it() {
         }
         world.start(behind).await;
         let other = if victim == leader { third } else { leader };
+        let is_suspect =
+            |world: &World| world.nodes[&victim].is_suspect(GROUP, ReplicaId(10 + victim));
+        for _ in 0..3000 {
+            if !is_suspect(&world) {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        }
+        assert!(is_suspect(&world), "the source says that it is damaged");
+        // As the master does.
+        let source = world.nodes[&victim].replica(GROUP).expect("it serves");
+        source
+            .raft()
+            .trigger()
+            .transfer_leader(10 + other)
+            .await
+            .expect("it runs");
+
         for _ in 0..3000 {
             tokio::time::sleep(Duration::from_millis(20)).await;
             let replica = world.nodes[&behind].replica(GROUP).expect("it runs");
@@ -478,8 +495,7 @@ fn a_leader_that_cannot_read_its_snapshot_retires_and_another_sends_it() {
             }
         }
         let status = world.nodes[&victim].status();
-        assert_eq!(status.lost.len(), 1, "the source says what it lost");
-        assert!(status.replicas.is_empty() && status.failure.is_none());
+        assert!(status.lost.is_empty() && status.failure.is_none());
         for key in 200..220 {
             world.put(key, key, Bytes::new()).await;
         }

@@ -257,9 +257,24 @@ impl<R: Runtime> Node<R> {
             for damage in self.health().take_damage() {
                 self.lose(damage).await;
             }
+            for (group, what) in self.health().take_flaws() {
+                self.cannot_be_source(group, what).await;
+            }
             if let Some(end) = self.health().ended() {
                 return self.fall_silent(&end).await;
             }
+        }
+    }
+
+    /// A leader has met damage in its snapshot. It is suspect, as after a scrub: the master moves leadership, and then replaces it.
+    async fn cannot_be_source(&self, group: GroupId, what: String) {
+        let held = self.replica(group).map(|held| held.id());
+        let Some(replica) = held.filter(|id| !self.is_suspect(group, *id)) else {
+            return;
+        };
+        tracing::warn!(%group, %replica, what, "a snapshot has met damage: this replica is replaced from its peers");
+        if let Err(error) = self.suspect((group, replica), what).await {
+            tracing::warn!(%group, %error, "that it is suspect is not written down");
         }
     }
 

@@ -139,8 +139,8 @@ async fn carry<R: Runtime>(
                 tracing::info!(why, "a snapshot's way broke; it goes on where it was");
             }
             Err(Broken::Source(error)) => {
-                // Trying again would read the same bytes: this replica can't be the source (P1).
-                health.store_failed(network.ends.group, &error);
+                // Trying again would read the same bytes: another has to lead, and be the source.
+                health.source_failed(network.ends.group, &error);
                 return Err(error.to_string());
             }
         }

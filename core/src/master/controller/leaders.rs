@@ -1,6 +1,6 @@
 //! Which node leads what.
 //!
-//! Owns that leaders leave draining, stalled and slow nodes, and that they are spread: a region is handed over when the node of
+//! Owns that leaders leave suspect replicas and draining, stalled and slow nodes, and that they are spread: a region is handed over when the node of
 //! one of its voters leads two fewer. Deliberately leaves the first regions together, which is faster while they are all.
 
 use alloc::format;
@@ -21,6 +21,7 @@ pub(super) const COOL_DOWN: Duration = Duration::from_secs(20);
 const SHOWS_WITHIN: Duration = Duration::from_secs(3);
 
 const DRAINING: &str = "its node is being drained";
+const SUSPECT: &str = "its copy is suspect, and others are filled from the leader";
 const STALLED: &str = "the disk of its node keeps the log waiting";
 const SLOW: &str = "the disk of its node is much slower than that of another copy";
 const UNEVEN: &str = "its node leads more regions than others";
@@ -57,6 +58,11 @@ impl Plan<'_, '_> {
             let (from, to, is_region) = (leader.site, heir.site, seen.id != GroupId::MASTER);
             let why = if !survey.nodes[from].is_usable {
                 DRAINING
+            } else if seen
+                .find(leader.replica)
+                .is_some_and(|own| own.ailment.is_some())
+            {
+                SUSPECT
             } else if survey.nodes[from].is_stalled() {
                 STALLED
             } else if is_slower(from, to) && last.is_none() {

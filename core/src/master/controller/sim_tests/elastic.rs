@@ -510,6 +510,18 @@ fn leaders_leave_a_slow_node_unless_all_are_slow() {
     assert!(world.leads()[1] > 0);
 }
 
+/// The next copy would be filled from it.
+#[test]
+fn a_suspect_leader_hands_over_though_it_cannot_be_spared() {
+    let mut world = filled(2, 3, 8);
+    (0..200).for_each(|_| world.step());
+    assert!(world.leads()[1] > 0);
+    world.down.insert(NodeId(3), u64::MAX);
+    world.poison(NodeId(2));
+    (0..100).for_each(|_| world.step());
+    assert_eq!(world.leads()[1], 0);
+}
+
 #[test]
 fn a_full_node_gets_nothing_and_gives_until_it_has_room() {
     let mut world = filled(3, 4, 8);
