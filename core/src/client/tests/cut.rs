@@ -3,7 +3,6 @@
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use core::time::Duration;
 
 use super::real::{ROOT, Real, SALT};
 use crate::attr::{Attr, FileKind, MODE_SGID, NewInode, SetAttr, SetTime};
@@ -111,9 +110,9 @@ fn a_directory_is_shown_over_all_its_parts_though_the_master_knows_of_none() {
 
 #[test]
 fn of_many_regions_frames_name_those_in_use() {
-    let long = Duration::from_secs(25);
+    let idle = |real: &mut Real| (0..50).for_each(|_| real.pass(LEASE_RENEWAL));
     let mut real = cut();
-    real.pass(long);
+    idle(&mut real);
     assert_eq!(real.named.len(), 3, "so few never rest");
     real.split(1, &[10, 20, 30, 40, 50, 60, 70]);
     let ino = create(&mut real, 21).ino;
@@ -121,11 +120,11 @@ fn of_many_regions_frames_name_those_in_use() {
     let Ok(Reply::Opened(handle)) = real.call(Call::Open { ino, flags }) else {
         panic!("it can be opened");
     };
-    real.pass(long);
+    idle(&mut real);
     assert_eq!(real.named.len(), 1, "that of the open file");
     let owner = None;
     real.call(Call::Release { ino, handle, owner }).unwrap();
-    real.pass(long);
+    idle(&mut real);
     assert_eq!(real.named.len(), 0);
     create(&mut real, 22);
     real.pass(LEASE_RENEWAL);
