@@ -13,8 +13,8 @@ use tracing_subscriber::EnvFilter;
 
 use sparing::Sparing;
 
-/// What is logged unless asked otherwise.
-const DEFAULT: &str = "warn,openraft=error";
+/// What is logged unless asked otherwise. A change of voters that the next leader has to finish is no error.
+const DEFAULT: &str = "warn,openraft=error,openraft::raft::api::management=off";
 
 /// Starts logging. An empty filter is none: a variable of the environment may be set to nothing.
 pub(crate) fn start(filter: Option<&str>, file: Option<&Path>) -> anyhow::Result<()> {

@@ -32,7 +32,7 @@ use super::entry::{Entry, Role};
 use super::state::MasterState;
 use super::status::Vitals;
 use crate::ids::{Epoch, GroupId, NodeId, ReplicaId};
-use crate::limits::DEAD_AFTER;
+use crate::limits::{DEAD_AFTER, LEASE_TERM};
 use crate::place::Places;
 use crate::planted;
 use crate::region::split::{Birth, Split};
@@ -272,6 +272,8 @@ pub struct Controller {
     filling: BTreeMap<ReplicaId, (Instant, u64)>,
     /// Leaders that were told lately to hand over: when, and to which node.
     handed: BTreeMap<GroupId, (Instant, NodeId)>,
+    /// The pieces of splits that were heard of within a lease term, and when.
+    cut: BTreeMap<GroupId, Instant>,
     /// The setting, as of the last look.
     dead_after: Duration,
     /// The nodes that the state has as dead or removed, as of the last look.
@@ -315,6 +317,7 @@ impl Controller {
             splits: BTreeMap::new(),
             filling: BTreeMap::new(),
             handed: BTreeMap::new(),
+            cut: BTreeMap::new(),
             dead_after: DEAD_AFTER,
             given_up: BTreeSet::new(),
             ailing: BTreeMap::new(),
@@ -362,6 +365,9 @@ impl Controller {
                 && state.groups.get(&held.group).map(|group| group.epoch) == Some(split.epoch)
                 && self.splits.insert(held.group, split.clone()).is_none()
             {
+                let born = split.cuts.iter().map(|(_, birth)| birth.group);
+                self.cut
+                    .extend(born.chain([held.group]).map(|group| (group, now)));
                 // Before the next look: other regions find the new ones through the master's map.
                 let (group, split) = (held.group, split.clone());
                 self.outputs
@@ -386,6 +392,7 @@ impl Controller {
         self.vitals.retain(|node, _| state.nodes.contains_key(node));
         self.handed
             .retain(|_, (at, _)| now.since(*at) < leaders::COOL_DOWN);
+        self.cut.retain(|_, at| now.since(*at) < LEASE_TERM);
         let survey = survey::Survey::new(self, now, state, None);
         let (ailing, filling) = (survey.ailing(), survey.filling());
         let (outputs, handed) = decide::Plan::new(&survey).decide();

@@ -12,6 +12,8 @@ use crate::support;
 const DEFAULT: Range<u64> = 1..41;
 /// ... and those of elastic worlds.
 const ELASTIC: Range<u64> = 300..308;
+/// A split and a handing over, each of which waited for a dead mount.
+const FOUND: [u64; 1] = [319];
 /// The seeds are shared by so many tests, which run side by side.
 const PARTS: u64 = 4;
 
@@ -66,7 +68,9 @@ fn judge(seed: u64, marks: &mut Marks) -> Result<(), String> {
 fn part(part: u64) {
     support::show_log();
     let (mut failed, mut marks) = (Vec::new(), Marks::of(MARKS));
-    let more = ELASTIC.filter(|_| support::wanted(DEFAULT) == DEFAULT);
+    let more = ELASTIC
+        .chain(FOUND)
+        .filter(|_| support::wanted(DEFAULT) == DEFAULT);
     for seed in support::wanted(DEFAULT)
         .chain(more)
         .filter(|seed| seed % PARTS == part)

@@ -10,10 +10,11 @@ use core::time::Duration;
 
 use super::Directive;
 use super::decide::Plan;
-use super::survey::{Held, Leader, Seen};
+use super::survey::{Held, Leader, Seen, Survey};
 use crate::ids::GroupId;
 use crate::master::entry::Entry;
 use crate::master::events::Topic;
+use crate::request::Space;
 
 /// A region is handed over for evenness only once in this.
 pub(super) const COOL_DOWN: Duration = Duration::from_secs(20);
@@ -25,6 +26,17 @@ const SUSPECT: &str = "its copy is suspect, and others are filled from the leade
 const STALLED: &str = "the disk of its node keeps the log waiting";
 const SLOW: &str = "the disk of its node is much slower than that of another copy";
 const UNEVEN: &str = "its node leads more regions than others";
+
+impl Survey<'_> {
+    /// Whether a region of names was split or handed over just now. Each new leader waits a lease term for a mount that has died
+    /// (P8): what can be put off is, or the waits would add up.
+    pub(super) fn may_wait_for_mounts(&self, seen: &Seen<'_>) -> bool {
+        let handed = self.controller.handed.get(&seen.id);
+        let is_new = self.controller.cut.contains_key(&seen.id)
+            || handed.is_some_and(|(at, _)| self.now.since(*at) < SHOWS_WITHIN);
+        is_new && matches!(seen.group.region, Some((Space::Meta, _)))
+    }
+}
 
 impl Plan<'_, '_> {
     pub(super) fn hand_over(&mut self) {
@@ -56,6 +68,7 @@ impl Plan<'_, '_> {
                 continue;
             };
             let (from, to, is_region) = (leader.site, heir.site, seen.id != GroupId::MASTER);
+            let is_rested = last.is_none() && !survey.may_wait_for_mounts(seen);
             let why = if !survey.nodes[from].is_usable {
                 DRAINING
             } else if seen
@@ -65,13 +78,13 @@ impl Plan<'_, '_> {
                 SUSPECT
             } else if survey.nodes[from].is_stalled() {
                 STALLED
-            } else if is_slower(from, to) && last.is_none() {
+            } else if is_slower(from, to) && is_rested {
                 SLOW
             } else if spreads
                 && is_region
                 && !is_slower(to, from)
                 && leads[from] >= leads[to] + 2
-                && last.is_none()
+                && is_rested
                 && turns[from].max(turns[to]) < pace
                 && seen.is_settled()
                 && limits.wish(seen).is_none()

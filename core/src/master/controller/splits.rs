@@ -103,7 +103,8 @@ impl Plan<'_, '_> {
             };
             let is_busy =
                 survey.controller.splits.contains_key(&group) || self.handed.contains_key(&group);
-            if is_busy || !seen.is_settled() {
+            let is_early = seen.group.is_split_drawn() && survey.may_wait_for_mounts(seen);
+            if is_busy || is_early || !seen.is_settled() {
                 continue;
             }
             limits.replicas += count * seen.held.len();

@@ -38,6 +38,10 @@ impl Run {
         if self.plan.nodes < 3 || self.plan.fills || !self.disturbed.is_empty() {
             expected.push("writes could not be saved");
         }
+        if !self.struck.is_empty() {
+            // A leader was deposed between the two steps of a change of voters; its successor finishes it.
+            expected.push("the second step error: has to forward request");
+        }
         expected
     }
 }
