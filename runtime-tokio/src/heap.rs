@@ -39,12 +39,16 @@ mod gnu {
     const STEP_BYTES: libc::c_int = 1 << 20;
     /// From this size on an allocation is a mapping of its own: more than the buffer that a chunk is received into.
     const MAPPED_BYTES_MIN: libc::c_int = 4 << 20;
+    /// What one thread frees in another's arena is of no use to it: as the database's cache is filled by one reader after the
+    /// other, each arena grows to its size. Nine of them kept 214 MB free.
+    const ARENAS_MAX: libc::c_int = 4;
     /// Bytes of a huge page, on most machines; more than the heap has at the start.
     const HUGE_BYTES: usize = 2 << 20;
 
     pub(super) fn prepare() {
         // SAFETY: plain integers, and an increment of 0 only asks where the heap ends.
         let before = unsafe {
+            libc::mallopt(libc::M_ARENA_MAX, ARENAS_MAX);
             libc::mallopt(libc::M_MMAP_THRESHOLD, MAPPED_BYTES_MIN);
             libc::mallopt(libc::M_TRIM_THRESHOLD, KEPT_BYTES);
             libc::mallopt(libc::M_TOP_PAD, KEPT_BYTES - MAPPED_BYTES_MIN);
