@@ -60,8 +60,8 @@ pub(super) struct Load {
     pub(super) holders: Vec<usize>,
     /// The sites of those that go: they take no other.
     pub(super) former: Vec<usize>,
-    /// How many voters it is to have.
-    pub(super) seats: usize,
+    /// How many replicas it is to have.
+    pub(super) copies: usize,
     /// Its leader's site.
     pub(super) sender: Option<usize>,
     /// Nothing else is being done to it.
@@ -216,7 +216,7 @@ impl Layout {
         if is_paced && self.is_sending_enough(load) {
             return None;
         }
-        let keeps_apart = self.rules.zones >= self.loads[load].seats;
+        let keeps_apart = self.rules.zones >= self.loads[load].copies;
         let rank = |site: usize| {
             let neighbours = self.neighbours(load, from, site);
             if keeps_apart && neighbours > 0 {

@@ -89,7 +89,7 @@ impl Survey<'_> {
                 bytes: seen.bytes().max(u64::from(is_region)),
                 holders: sites_of(true),
                 former: sites_of(false),
-                seats: seen.seats,
+                copies: seen.copies,
                 sender: seen.leader.map(|leader| leader.site),
                 is_movable: seen.is_settled()
                     && seen.held.iter().all(|held| held.is_alive() && held.is_near)

@@ -69,6 +69,19 @@ fn a_replica_that_its_living_node_has_lost_is_replaced_and_no_copy_meanwhile() {
     assert_eq!(world.at_goal(), Ok(()));
 }
 
+/// Seed 68: one zone was enough for the one vote, so the second copy waited for a node in another.
+#[test]
+fn two_nodes_in_one_zone_hold_a_copy_each() {
+    let mut world = World::new(1);
+    join(&mut world, 2);
+    for node in world.state.nodes.values_mut() {
+        node.zone = "z".to_string();
+    }
+    world.step = CALM;
+    (0..400).for_each(|_| world.step());
+    assert_eq!(world.at_goal(), Ok(()));
+}
+
 fn join(world: &mut World, node: u64) {
     world.state.apply(Entry::Join {
         store: StoreId(u128::from(node)),

@@ -214,7 +214,7 @@ impl Layout {
             && !taker.is_doubtful
             && taker.room - self.loads[load].bytes >= taker.headroom
             && self.neighbours(load, Some(from), to) <= self.neighbours(load, Some(from), from)
-            && (self.rules.zones < self.loads[load].seats
+            && (self.rules.zones < self.loads[load].copies
                 || self.neighbours(load, Some(from), to) == 0);
         if !is_allowed {
             return None;
