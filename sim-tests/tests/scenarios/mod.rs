@@ -123,5 +123,5 @@ fn a_late_birth_overwrites_nothing() {
         rounds: 5,
         ..splitting(Fault::SplitLagged)
     };
-    holds(&plan, 0..1, "split while a node lagged");
+    holds(&plan, 1..2, "split while a node lagged");
 }
