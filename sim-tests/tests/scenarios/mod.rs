@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use polyfs_model::failure::said;
 use polyfs_sim_tests::cluster::{self, Fault, Plan};
 
 use crate::support;
@@ -10,7 +11,9 @@ use crate::support;
 fn holds(plan: &Plan, seeds: Range<u64>, mark: &str) {
     support::show_log();
     for seed in support::wanted(seeds) {
-        let run = cluster::scenario(seed, plan.clone());
+        let run = std::panic::catch_unwind(|| cluster::scenario(seed, plan.clone()));
+        let run =
+            run.unwrap_or_else(|panic| panic!("seed {seed} failed: {}", said(panic.as_ref())));
         if let Err(wrong) = run.judge() {
             panic!("{}seed {seed} failed: {wrong}", run.story);
         }
