@@ -157,13 +157,18 @@ impl Adapter {
         reply: ReplyEmpty,
     ) {
         let replaces = mode == RenameMode::Replace;
+        let victim = self.victim(tid, &to).filter(|_| replaces);
+        // The kernel asks only if it has found two inodes there, one after the other: it would give up the second, which stays.
+        if from == to && victim.is_some() {
+            return reply.error(errno(FsError::Stale));
+        }
         let call = Call::Rename {
             dir: self.numbers.ino(from.0),
             name: from.1.as_bytes().to_vec(),
             to_dir: self.numbers.ino(to.0),
             to_name: to.1.as_bytes().to_vec(),
             mode,
-            victim: self.victim(tid, &to).filter(|_| replaces),
+            victim,
         };
         let whereabouts = Arc::clone(&self.whereabouts);
         self.call(call, move |outcome| match outcome {
