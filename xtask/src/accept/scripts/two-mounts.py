@@ -1,5 +1,6 @@
 """What one mount does the other sees at once. Arguments: the two mount points. Each step prints `ok NAME`."""
 
+import ctypes
 import errno
 import fcntl
 import mmap
@@ -370,6 +371,30 @@ for _ in range(30):
     same(os.fstat(mine).st_nlink < 2 and os.listdir(mine), [], "an open directory that was removed")
 os.close(mine)
 ok("a removed directory that is open")
+
+
+def exchange_or_stay(exchanges):
+    at_cwd, rename_exchange = -100, 2
+    renameat2, until = ctypes.CDLL(None).renameat2, time.monotonic() + 8
+    while time.monotonic() < until:
+        if exchanges:
+            renameat2(at_cwd, b("x").encode(), at_cwd, b("y").encode(), rename_exchange)
+        else:
+            # ESTALE when the name has changed under it twice.
+            renameat2(at_cwd, a("x").encode(), at_cwd, a("x").encode(), 0)
+
+
+os.mkdir(a("x"))
+os.mkdir(a("y"))
+both = [os.open(a(name), os.O_RDONLY | os.O_DIRECTORY) for name in "xy"]
+together(exchange_or_stay, [(True,), (False,)])
+for directory in both:
+    os.mkdir("inside", dir_fd=directory)
+    os.rmdir("inside", dir_fd=directory)
+    os.close(directory)
+os.rmdir(b("x"))
+os.rmdir(b("y"))
+ok("a name that is renamed to itself hides no directory")
 
 for name in os.listdir(two):
     os.unlink(b(name))
