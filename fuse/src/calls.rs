@@ -28,6 +28,7 @@ use crate::known::Known;
 use crate::listings::{Batch, Listings};
 use crate::lock_waits::LockWaits;
 use crate::lockers::Lockers;
+use crate::old_names::OldNames;
 use crate::session::Stale;
 use crate::unshown::{self, Unshown};
 use crate::whereabouts::{Place, Whereabouts};
@@ -47,6 +48,7 @@ pub(crate) struct Adapter {
     pub(crate) files: Arc<Known>,
     pub(crate) listings: Arc<Listings>,
     pub(crate) whereabouts: Arc<Whereabouts>,
+    old_names: Arc<OldNames>,
     pub(crate) unshown: Arc<Unshown>,
     drops: mpsc::Sender<Stale>,
     waits: Arc<LockWaits>,
@@ -75,6 +77,7 @@ impl Adapter {
             files: Arc::default(),
             listings: Arc::default(),
             whereabouts: Arc::default(),
+            old_names: Arc::default(),
             unshown: Arc::default(),
             drops,
             waits,
@@ -202,6 +205,7 @@ impl Adapter {
         let (client, known) = (self.client.clone(), Arc::clone(&self.known));
         let (whereabouts, drops) = (Arc::clone(&self.whereabouts), self.drops.clone());
         let (files, here) = (Arc::clone(&self.files), name.to_owned());
+        let old_names = Arc::clone(&self.old_names);
         let call = Call::Lookup {
             dir: numbers.ino(dir),
             name: name.as_bytes().to_vec(),
@@ -213,11 +217,17 @@ impl Adapter {
                     whereabouts.shown_none(tid, (dir, here));
                 } else {
                     let directory = numbers.number(attr.ino);
-                    if let Some(old) = whereabouts.found(directory, dir, &here) {
-                        // Without the mount's threads the mount is over.
-                        let _ = drops.send(Stale::Name(old));
-                    }
+                    let old = whereabouts.found(directory, dir, &here);
                     whereabouts.shown(tid, directory, (dir, here));
+                    if let Some(old) = old {
+                        // Within one directory the kernel moves it even in the middle of rename(2).
+                        let in_the_way = (old.0 != dir).then(|| old_names.add(directory));
+                        // Without the mount's threads the mount is over.
+                        let _ = drops.send(Stale::Name(old, in_the_way));
+                    } else if old_names.contains(directory) {
+                        let answer = move || enter(Ok(Reply::Attr(attr)), numbers, reply);
+                        return old_names.after(directory, answer);
+                    }
                 }
                 // What the kernel may not know yet it could not be told to drop.
                 let keep = if known.contains(numbers.number(attr.ino)) {

@@ -13,6 +13,7 @@ mod lock_waits;
 mod lockers;
 mod mount_table;
 mod mountpoint;
+mod old_names;
 mod probe;
 mod session;
 mod unshown;

@@ -18,6 +18,7 @@ use crate::convert::Numbers;
 use crate::known::Known;
 use crate::lock_waits::LockWaits;
 use crate::mountpoint::{self, MountError};
+use crate::old_names::InTheWay;
 use crate::whereabouts::Place;
 
 /// Threads that take requests from the kernel; they never block.
@@ -220,8 +221,8 @@ fn config(options: &Options, acl: SessionACL) -> Config {
 pub(crate) enum Stale {
     /// Pages and attributes of an inode; the client hears when they are.
     Pages(Ino),
-    /// A name.
-    Name(Place),
+    /// A name; lookups of the directory that had it may wait for that.
+    Name(Place, Option<InTheWay>),
 }
 
 /// Starts the threads that make the kernel drop things, one each at a time. The kernel waits for a page that is being read:
@@ -245,7 +246,7 @@ fn start_droppers(
                             drop_pages(&notifier, numbers.number(ino));
                             client.invalidated(ino);
                         }
-                        Stale::Name(place) => drop_name(&notifier, &place),
+                        Stale::Name(place, _until_then) => drop_name(&notifier, &place),
                     }
                 }
             })?;
