@@ -13,7 +13,7 @@
 //! What the kernel was told of it is dropped first, each time (`kept`).
 //!
 //! What comes late must not undo what came since: an answer teaches nothing about an item that this mount itself has
-//! changed after its question was sent, and nothing at all when its grant is older than a recall.
+//! changed after its question was sent, and nothing at all when its grant is older than a recall, or than a term.
 
 mod answers;
 mod aside;
@@ -226,7 +226,9 @@ impl Views {
             self.kept.drop_all();
         }
         let standing = self.standing(by);
-        if views.serial.number <= standing.floor || route.message <= not_before {
+        // Its term may have been over meanwhile, and then the leader drops views without a recall.
+        let is_late = now >= term_end(route.sent);
+        if views.serial.number <= standing.floor || route.message <= not_before || is_late {
             return;
         }
         for view in views.names {

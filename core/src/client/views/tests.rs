@@ -109,6 +109,15 @@ fn a_view_is_used_until_its_term_is_over_and_never_again() {
     assert_eq!(mode(&views, at(2602)), Some(8));
 }
 
+/// The leader has let the view go when the term was over, and has confirmed the mount again since.
+#[test]
+fn a_grant_that_took_longer_than_a_term_teaches_nothing() {
+    let mut views = Views::default();
+    views.confirmed(leadership(4), Epoch(1), at(2500), at(2501));
+    views.granted(&route(1, at(0)), grant(4, 1, 7), at(2502));
+    assert_eq!(mode(&views, at(2502)), None);
+}
+
 #[test]
 fn what_is_recalled_is_forgotten_and_so_are_grants_that_come_late() {
     let mut views = Views::default();

@@ -48,7 +48,8 @@ struct Bar {
     by: Option<(SessionId, u64)>,
 }
 
-type Holders = BTreeMap<Ino, BTreeMap<SessionId, u64>>;
+/// Flat, for most inodes have one holder: a map for each would take five times the memory.
+type Holders = BTreeMap<Held, u64>;
 
 /// All views of one region.
 #[derive(Debug, Default)]
@@ -96,8 +97,8 @@ impl ViewTable {
 
     /// Whether a session may still show what it was granted.
     pub(super) fn is_used_by(&self, session: SessionId, now: Instant) -> bool {
-        let mut shown = self.young.values().chain(self.old.values());
-        !self.is_over(session, now) && shown.any(|holders| holders.contains_key(&session))
+        let mut shown = self.young.keys().chain(self.old.keys());
+        !self.is_over(session, now) && shown.any(|(_, holder)| *holder == session)
     }
 
     fn is_over(&self, session: SessionId, now: Instant) -> bool {
@@ -116,11 +117,7 @@ impl ViewTable {
             .is_some_and(|bars| !bars.values().all(own));
         let granted = self.granted.get(&to.session).copied().unwrap_or_default();
         // One that it has already takes no more room: who fills a directory goes on seeing it.
-        let has = || {
-            self.young
-                .get(&ino)
-                .is_some_and(|holders| holders.contains_key(&to.session))
-        };
+        let has = || self.young.contains_key(&(ino, to.session));
         to.aside.generation > 0
             && (!barred || planted!("view_granted_while_barred"))
             && !self.recalls.contains_key(&(ino, to.session))
@@ -136,34 +133,33 @@ impl ViewTable {
     /// Grants a view.
     pub(super) fn show(&mut self, ino: Ino, to: Party<'_>) {
         let (session, generation) = (to.session, to.aside.generation);
-        let holders = self.young.entry(ino).or_default();
-        if !holders.contains_key(&session) {
+        let latest = self.young.entry((ino, session)).or_insert_with(|| {
             *self.granted.entry(session).or_default() += 1;
-        }
+            generation
+        });
         // Copies of questions may arrive in any order.
-        let latest = holders.entry(session).or_default();
         *latest = (*latest).max(generation);
     }
 
+    /// The views of an inode; a holder may come twice.
+    fn of(&self, ino: Ino) -> impl Iterator<Item = (&Held, &u64)> {
+        let all = (ino, SessionId(0))..=(ino, SessionId(u64::MAX));
+        self.old.range(all.clone()).chain(self.young.range(all))
+    }
+
     fn holders(&self, ino: Ino) -> BTreeMap<SessionId, u64> {
-        let mut holders = self.old.get(&ino).cloned().unwrap_or_default();
-        for (session, generation) in self.young.get(&ino).into_iter().flatten() {
+        let mut holders: BTreeMap<SessionId, u64> = BTreeMap::new();
+        for ((_, session), generation) in self.of(ino) {
             let latest = holders.entry(*session).or_default();
             *latest = (*latest).max(*generation);
         }
         holders
     }
 
-    fn remove(&mut self, (ino, session): Held) {
-        self.recalls.remove(&(ino, session));
-        for table in [&mut self.young, &mut self.old] {
-            if let Some(holders) = table.get_mut(&ino) {
-                holders.remove(&session);
-                if holders.is_empty() {
-                    table.remove(&ino);
-                }
-            }
-        }
+    fn remove(&mut self, held: Held) {
+        self.recalls.remove(&held);
+        self.young.remove(&held);
+        self.old.remove(&held);
     }
 
     /// Who must forget the inode before it changes, but for whom `spared` says otherwise; with the recalls to send.
@@ -258,14 +254,9 @@ impl ViewTable {
 
     /// Whether somebody else may show what the inode looked like.
     pub(super) fn seen_elsewhere(&self, now: Instant, ino: Ino, session: SessionId) -> bool {
-        let other = |table: &Holders| {
-            table.get(&ino).is_some_and(|holders| {
-                holders
-                    .keys()
-                    .any(|holder| *holder != session && !self.is_over(*holder, now))
-            })
-        };
-        (other(&self.young) || other(&self.old)) && !planted!("view_beside_exclusive")
+        let mut holders = self.of(ino).map(|((_, holder), _)| *holder);
+        holders.any(|holder| holder != session && !self.is_over(holder, now))
+            && !planted!("view_beside_exclusive")
     }
 
     /// Recalls the views of everybody else: somebody is to get the exclusive content lease.
@@ -298,12 +289,7 @@ impl ViewTable {
             false => generation,
         };
         for table in [&mut self.young, &mut self.old] {
-            table.retain(|_, holders| {
-                if holders.get(&session).is_some_and(|of| *of <= upto) {
-                    holders.remove(&session);
-                }
-                !holders.is_empty()
-            });
+            table.retain(|(_, holder), of| *holder != session || *of > upto);
         }
         let kept = |ino: &Ino| self.holders(*ino).contains_key(&session);
         let answered = |(ino, holder): &&Held| *holder == session && !kept(ino);
@@ -342,8 +328,13 @@ impl ViewTable {
         self.recalls.keys().map(until).min()
     }
 
-    /// Drops views that are too old to be used.
+    /// Drops views that are too old to be used, and all when everybody's term is over: a group that goes quiet gets no more ticks.
     pub(super) fn age(&mut self, now: Instant) {
+        if self.terms.values().all(|until| *until <= now) {
+            self.young.clear();
+            self.old.clear();
+            self.granted.clear();
+        }
         if now < self.ages_at {
             return;
         }
@@ -494,6 +485,15 @@ mod tests {
         assert!(table.is_used_by(A, aged));
         table.age(aged + VIEW_LIFE);
         assert!(!table.is_used_by(A, aged));
+    }
+
+    #[test]
+    fn nothing_is_kept_when_all_terms_are_over() {
+        let mut table = shown();
+        table.age(at(1999));
+        assert_eq!(table.holders(dir()).len(), 2);
+        table.age(at(2000));
+        assert_eq!(table.holders(dir()).len(), 0);
     }
 
     #[test]
