@@ -447,7 +447,7 @@ pub enum RaftReply {
     Append(Result<Option<LogId>, AppendStop>),
     /// Of a transfer.
     Transfer(Result<(), TransferRefusal>),
-    /// How many pieces of a snapshot are there.
+    /// How many pieces of a snapshot are there; `u64::MAX` when all that it holds has been applied.
     SnapshotAt(u64),
     /// It is current; the replica's vote.
     SnapshotDone(Vote),

@@ -20,6 +20,7 @@ mod levels;
 mod log;
 mod outside;
 mod poisoned;
+mod quiet;
 mod refusals;
 mod room;
 mod space;

@@ -35,7 +35,7 @@ use super::network::{Backlogs, Networks, append_request};
 use super::pace::Pace;
 use super::promises::breaks_promise;
 use super::quiet::{Lull, Quiet};
-use super::snapshot::Stage;
+use super::snapshot::{ALL_PIECES, Snapshot, SnapshotOf, Stage};
 use super::state::{GroupState, Machine, ReplicaRecord, SharedState};
 use super::turn::Turn;
 use super::types::{LogId, SnapshotMeta, TypeConfig, Vote};
@@ -408,6 +408,9 @@ impl<R: Runtime> Replica<R> {
                     |taken| Ok(RaftReply::Transfer(taken.map_err(transfer_refusal))),
                 )
             }
+            RaftCall::SnapshotBegin { meta, .. } if self.has_applied(&meta) => {
+                Ok(RaftReply::SnapshotAt(ALL_PIECES))
+            }
             RaftCall::SnapshotBegin { from_leader, meta } => {
                 let there = self.stage.begin(from_leader, &meta).await;
                 there.map(RaftReply::SnapshotAt).ok_or(Refused::NoReplica)
@@ -451,6 +454,12 @@ impl<R: Runtime> Replica<R> {
         self.stage.close().await;
     }
 
+    /// Whether a snapshot has nothing for it. A shelved leader that goes on knows nothing of its followers, and if its log is empty
+    /// openraft has no entry to find out with: it offers each a snapshot, and commits nothing meanwhile.
+    fn has_applied(&self, meta: &SnapshotMeta) -> bool {
+        self.state.record().applied >= meta.last_log_id && !planted!("snapshot_for_who_has_it")
+    }
+
     /// A snapshot of less than the log has only tells how far that is committed (Raft, section 7). Installed, it would set back
     /// how far openraft takes the log to be written.
     async fn commit_if_logged(&self, vote: Vote, last: Option<LogId>) -> Result<(), Refused> {
@@ -479,8 +488,15 @@ impl<R: Runtime> Replica<R> {
     ) -> Result<RaftReply, Refused> {
         let last = meta.last_log_id;
         self.commit_if_logged(from, last).await?;
-        let staged = self.stage.end(meta, pieces).await;
-        let staged = staged.ok_or(Refused::NoReplica)?;
+        let staged = match self.stage.end(meta.clone(), pieces).await {
+            Some(staged) => staged,
+            // openraft hears its leader, and leaves it.
+            None if self.has_applied(&meta) => SnapshotOf::<R> {
+                meta,
+                snapshot: Snapshot::Known,
+            },
+            None => return Err(Refused::NoReplica),
+        };
         let lineage = staged.snapshot.staged();
         let installed = self.raft().install_full_snapshot(from, staged).await;
         let response = installed.map_err(|_| Refused::Stopping)?;

@@ -77,6 +77,8 @@ pub(super) fn pin<R: Runtime>(
     }))
 }
 
+/// So many pieces has who needs none.
+pub(super) const ALL_PIECES: u64 = u64::MAX;
 /// How often a broken transfer is taken up again.
 const RETRY: Duration = Duration::from_millis(200);
 /// One that was taken up so often at the same piece is given up, and openraft begins with a newer view. A view keeps all space
@@ -175,6 +177,9 @@ async fn send_pieces<R: Runtime>(
         ..Cursor::default()
     };
     let pieces = loop {
+        if there == ALL_PIECES {
+            break there;
+        }
         // Beside the executor, which has heartbeats to send: a piece is a megabyte, and there may be many to pass over.
         let view = Arc::clone(view);
         let read = move || cursor.read(&view, holding);
