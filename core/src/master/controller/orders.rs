@@ -78,8 +78,13 @@ impl Controller {
     /// Whether this master knows enough of the nodes to judge an order: it has heard them all, or had time to.
     #[must_use]
     pub fn can_judge(&self, now: Instant, state: &MasterState) -> bool {
-        let is_known = |node: &NodeId| self.liveness(now, *node) != Liveness::Silent;
-        now.since(self.since) >= super::ALIVE_WITHIN || state.nodes.keys().all(is_known)
+        let is_settled = now.since(self.since) >= super::ALIVE_WITHIN;
+        // Who has been silent for less has only just joined: a drain would be refused for want of it.
+        let is_known = |node: &NodeId| {
+            self.liveness(now, *node) != Liveness::Silent
+                || is_settled && self.silence(now, *node) >= super::ALIVE_WITHIN
+        };
+        state.nodes.keys().all(is_known)
     }
 }
 

@@ -143,3 +143,25 @@ fn a_dead_node_that_holds_nothing_is_shown_and_degrades_nothing_under_the_next_m
         .collect();
     assert_eq!(told, ["n2 is given up for dead", "n2 is back"]);
 }
+
+/// A drain right after a join was refused, for the newcomer had no room as far as anybody knew.
+#[test]
+fn orders_wait_for_the_first_word_of_who_has_joined_but_not_for_ever() {
+    let mut world = filled(1, 3, 4);
+    let can_judge = |world: &World| world.controller.can_judge(world.now().mono, &world.state);
+    world.status();
+    assert!(can_judge(&world));
+    world.commit(Entry::Join {
+        store: crate::ids::StoreId(99),
+        boot: crate::ids::BootNumber(1),
+        process: 0,
+        address: "x".into(),
+        zone: String::new(),
+        capacity: 1,
+    });
+    assert!(!can_judge(&world));
+    world.down.insert(NodeId(4), u64::MAX);
+    (0..8).for_each(|_| world.step());
+    world.status();
+    assert!(can_judge(&world));
+}
