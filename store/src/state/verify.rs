@@ -29,6 +29,8 @@ const COMPARE_BYTES: usize = 1 << 20;
 /// A file that is never written: changes stay in memory, by block.
 struct Overlay<K: Disk> {
     disk: K,
+    /// Its length.
+    held: u64,
     changed: Mutex<Changed>,
     /// Of what was read.
     sums: BlockSums,
@@ -52,8 +54,7 @@ impl<K: Disk> Overlay<K> {
         }
         let mut bytes = vec![0; BLOCK_BYTES];
         let start = block * BLOCK_BYTES as u64;
-        let held = self.disk.len().map_err(io::Error::other)?;
-        let left = held.min(changed.len).saturating_sub(start);
+        let left = self.held.min(changed.len).saturating_sub(start);
         let here = usize::try_from(left)
             .unwrap_or(BLOCK_BYTES)
             .min(BLOCK_BYTES);
@@ -101,7 +102,9 @@ impl<K: Disk> StorageBackend for Overlay<K> {
         if offset.saturating_add(out.len() as u64) > changed.len {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        if changed.blocks.is_empty() {
+        let end = offset + out.len() as u64;
+        let blocks = offset / BLOCK_BYTES as u64..end.div_ceil(BLOCK_BYTES as u64);
+        if end <= self.held && changed.blocks.range(blocks).next().is_none() {
             self.disk.read_at(offset, out).map_err(io::Error::other)?;
             self.sums.lock().learn(offset, out);
             return Ok(());
@@ -165,6 +168,7 @@ pub fn check_database<D: Dir>(dir: &D, cache_bytes: usize) -> Result<BlockSums, 
     builder.set_cache_size(cache_bytes);
     let sums = BlockSums::default();
     let overlay = Overlay {
+        held: disk.len()?,
         disk,
         changed,
         sums: sums.clone(),
