@@ -64,8 +64,7 @@ const IN_ONE_DIRECTORY: u64 = 300_000;
 const DIRECTORIES: u64 = 1_000;
 const IN_EACH: u64 = 1_000;
 const SMALL_BYTES: u64 = 100;
-/// Regions of names are cut at a 32nd of this, 4 MiB: the big directory's names alone are three times as much.
-const BIG_REGION_SIZE: &str = "128MiB";
+
 /// Of the rate of the first tenth, in the last.
 const RATE_PERCENT_MIN: f64 = 80.0;
 const NODE_BYTES_MAX: u64 = 400_000_000;
@@ -121,14 +120,13 @@ fn million(context: &Context) -> Result<Figure> {
     let mut cluster = Cluster::whole(&context.binary, &context.scratch, NODES)?;
     let mount = cluster.mount("m")?;
     // The big directory first: then there is nothing else that could be split.
-    cluster.set("region_size", BIG_REGION_SIZE)?;
+
     let before = cluster.status()?.regions.meta;
     std::fs::create_dir(mount.point.join("big"))?;
     create(&mount.point, in_big, IN_ONE_DIRECTORY, &mut findings)?;
     let after = cluster.status()?.regions.meta;
     let text = format!("meanwhile {before} regions of names became {after}");
     findings.note(after > before, text);
-    cluster.set("region_size", REGION_SIZE)?;
     for number in 0..DIRECTORIES {
         std::fs::create_dir(mount.point.join(format!("d{number}")))?;
     }
