@@ -11,7 +11,7 @@ use anyhow::{Result, bail, ensure};
 
 use polyfs_processes::{self as process, Echo};
 
-/// A program from the crate registry. Versions are pinned: a new release must not break an old commit.
+/// A program from the crate registry, at a version that conda-forge has built. Versions are pinned: a new release must not break an old commit.
 struct Tool {
     name: &'static str,
     version: &'static str,
@@ -20,11 +20,11 @@ struct Tool {
 const TOOLS: &[Tool] = &[
     Tool {
         name: "cargo-nextest",
-        version: "0.9.143",
+        version: "0.9.132",
     },
     Tool {
         name: "cargo-deny",
-        version: "0.20.2",
+        version: "0.19.0",
     },
 ];
 
@@ -54,11 +54,33 @@ pub(crate) fn install(packages: &[&str]) -> Result<()> {
         toolchain(component)?;
     }
     for tool in TOOLS {
-        if find(tool.name).is_none() {
+        if find(tool.name).is_none() && !fetch_built(tool) {
             cargo_install(tool)?;
         }
     }
     Ok(())
+}
+
+/// From conda-forge, where there is micromamba: building both takes two cores a quarter of an hour. Whether that worked.
+fn fetch_built(tool: &Tool) -> bool {
+    let (prefix, bin) = (cache().join(tool.name), cache().join("bin"));
+    let mut create = process::command("micromamba");
+    create
+        .args([
+            "create",
+            "--yes",
+            "--quiet",
+            "--channel",
+            "conda-forge",
+            "--prefix",
+        ])
+        .arg(&prefix)
+        .arg(format!("{}={}", tool.name, tool.version));
+    let program = prefix.join("bin").join(tool.name);
+    process::check(tool.name, &mut create, APT_LIMIT).is_ok()
+        && std::fs::create_dir_all(&bin).is_ok()
+        && std::os::unix::fs::symlink(program, bin.join(tool.name)).is_ok()
+        && find(tool.name).is_some()
 }
 
 fn cargo_install(tool: &Tool) -> Result<()> {
