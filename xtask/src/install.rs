@@ -61,7 +61,7 @@ pub(crate) fn install(packages: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// From conda-forge, where there is micromamba: building both takes two cores a quarter of an hour. Whether that worked.
+/// From conda-forge, where there is micromamba: building one takes minutes. Whether that worked.
 fn fetch_built(tool: &Tool) -> bool {
     let (prefix, bin) = (cache().join(tool.name), cache().join("bin"));
     let mut create = process::command("micromamba");
