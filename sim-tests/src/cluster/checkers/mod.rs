@@ -39,8 +39,9 @@ impl Run {
             expected.push("writes could not be saved");
         }
         if !self.struck.is_empty() {
-            // A leader was deposed between the two steps of a change of voters; its successor finishes it.
-            expected.push("the second step error: has to forward request");
+            // A leader was deposed in either step of a change of voters; its successor is told anew, or finishes it.
+            expected.push("step error: has to forward request");
+            expected.push("step error: log entry discarded on leader change");
         }
         expected
     }
