@@ -43,7 +43,9 @@ pub struct StateConfig {
 impl Default for StateConfig {
     fn default() -> Self {
         Self {
-            cache_bytes: 32 << 20,
+            // Names lie in the order of their hashes, so a directory that is being filled touches all its pages: these hold
+            // those of some 300,000 files. It is taken only as the database grows.
+            cache_bytes: 96 << 20,
             data: DataConfig::default(),
             reserve: ReserveConfig::default(),
         }
