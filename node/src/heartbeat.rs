@@ -174,6 +174,8 @@ impl<R: Runtime> Node<R> {
         let led = led.filter(|replica| replica.is_leader());
         let inodes = led.filter_map(|replica| replica.state().inodes()).sum();
         let room = self.room();
+        // What its data files have free is no room as long as it takes nothing.
+        let free = if self.is_full() { 0 } else { room.free };
         Heartbeat {
             report: NodeReport {
                 node: self.identity().node,
@@ -182,7 +184,7 @@ impl<R: Runtime> Node<R> {
             vitals: Vitals {
                 version: env!("CARGO_PKG_VERSION").into(),
                 address: self.address(),
-                used_bytes: room.total - room.free.min(room.total),
+                used_bytes: room.total - free.min(room.total),
                 capacity_bytes: room.total,
                 log_stalled: self.is_log_stalled(),
                 write_time: self.log_write_time(),

@@ -656,6 +656,12 @@ impl<R: Runtime> Node<R> {
         self.inner.ground.log.write_time()
     }
 
+    /// Whether it takes nothing that needs room, or has long been waiting for some.
+    pub(crate) fn is_full(&self) -> bool {
+        let ground = &self.inner.ground;
+        ground.state.stays_full() || ground.log.waits_for_room()
+    }
+
     pub(crate) fn is_log_stalled(&self) -> bool {
         self.inner.ground.log.anything_stands_still()
     }

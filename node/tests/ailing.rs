@@ -692,6 +692,8 @@ fn a_follower_whose_disk_is_full_waits_for_room_and_catches_up() {
             assert!(held.running && held.applied < leads.applied, "{held:?}");
             let status = world.nodes[&victim].status();
             assert!(status.log_stalled, "it is no leader to rely on");
+            let vitals = world.nodes[&victim].heartbeat().vitals;
+            assert_eq!(vitals.free_bytes(), 0, "and the master is told why");
             // Also where it is to end meanwhile.
             if bytes < 10_000 {
                 // The log is full of what waits: nothing else goes on here either.

@@ -127,6 +127,8 @@ struct Inner<R: Runtime> {
     changed: AtomicBool,
     /// The disk is full but for the reserve (P10).
     reserve_only: AtomicBool,
+    /// ... and was when it had been tried to fill the reserve up.
+    stays_full: AtomicBool,
     /// The most this node offers for file data, bytes; `u64::MAX`: whatever the disk has.
     capacity: AtomicU64,
     /// What the last checkpoint made durable of each replica: nothing else may be reported to openraft as snapshot.
@@ -165,6 +167,7 @@ impl<R: Runtime> SharedState<R> {
             checkpointing: futures::lock::Mutex::new(()),
             changed: AtomicBool::new(false),
             reserve_only: AtomicBool::new(false),
+            stays_full: AtomicBool::new(false),
             capacity: AtomicU64::new(u64::MAX),
             durable: Mutex::new(durable),
             by_snapshot: Mutex::default(),
@@ -261,6 +264,7 @@ impl<R: Runtime> SharedState<R> {
         let full =
             (level == SpaceLevel::Reserve || self.room().free == 0) && !planted!("reserve_ignored");
         self.inner.reserve_only.store(full, Ordering::Release);
+        self.inner.stays_full.store(full, Ordering::Release);
         if was_full != full {
             tracing::warn!(
                 full,
@@ -274,6 +278,11 @@ impl<R: Runtime> SharedState<R> {
     #[must_use]
     pub fn reserve_only(&self) -> bool {
         self.inner.reserve_only.load(Ordering::Acquire)
+    }
+
+    /// The same, but not for the moment in which the reserve is filled up from what data files have free.
+    pub(crate) fn stays_full(&self) -> bool {
+        self.inner.stays_full.load(Ordering::Acquire)
     }
 
     /// What is kept of a replica; `None` when the state has no such group.

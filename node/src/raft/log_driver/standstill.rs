@@ -45,6 +45,12 @@ impl<R: Runtime> SharedLog<R> {
         books.stalled(now) || !books.waiting_groups(now).is_empty()
     }
 
+    /// Whether any group has waited for room for too long.
+    pub(crate) fn waits_for_room(&self) -> bool {
+        let now = self.inner.runtime.now().mono;
+        !self.books().waiting_groups(now).is_empty()
+    }
+
     /// What the disk has taken for a batch of late.
     pub(crate) fn write_time(&self) -> Duration {
         self.books().write_time
