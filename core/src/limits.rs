@@ -12,6 +12,8 @@ pub const RAFT_ELECTION_MIN: Duration = Duration::from_millis(800);
 pub const RAFT_ELECTION_MAX: Duration = Duration::from_millis(1600);
 /// A follower's answer confirms its leader for what that one was asked up to so long after it had sent the request.
 pub const ANSWER_REACH: Duration = Duration::from_millis(200);
+/// The part of [`ANSWER_REACH`] in which a leader answers queries on what its majority has acknowledged before they came.
+pub const CONFIRMED_FOR: Duration = Duration::from_millis(50);
 /// Members register at each waypoint, and the master pings it, this often.
 pub const WAYPOINT_PING: Duration = Duration::from_millis(500);
 /// A waypoint that just started answers `JustStarted` for this long.
@@ -136,6 +138,10 @@ const _: () = {
     assert!(
         ANSWER_REACH.as_millis() * 2 <= RAFT_ELECTION_MIN.as_millis(),
         "a follower stands by its leader for as long as its answer reaches"
+    );
+    assert!(
+        CONFIRMED_FOR.as_millis() * 2 <= ANSWER_REACH.as_millis(),
+        "most of an answer's reach is left for slow followers"
     );
     assert!(
         BACKLOG_WAIT_MAX.as_millis() + RAFT_ELECTION_MAX.as_millis()

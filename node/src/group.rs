@@ -11,6 +11,7 @@
 //! ```
 
 mod load;
+mod reads;
 mod room;
 
 use std::collections::BTreeMap;
@@ -20,7 +21,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::channel::mpsc;
-use openraft::{ReadPolicy, ServerState};
+use openraft::ServerState;
 use openraft_rt::watch::WatchReceiver;
 use openraft_rt::{AsyncRuntime, Select3};
 use parking_lot::{Mutex, MutexGuard};
@@ -34,6 +35,7 @@ use polyfs_core::request::{
 use polyfs_core::time::{Instant, Now};
 
 use self::load::Load;
+use self::reads::Reads;
 use crate::full::FullNodes;
 use crate::links::Links;
 use crate::raft::consensus::{Metrics, Roles};
@@ -175,8 +177,7 @@ impl<R: Runtime> Group<R> {
             askers: BTreeMap::new(),
             next_asker: 0,
             proposals: Vec::new(),
-            reads: Vec::new(),
-            reading: false,
+            reads: Reads::default(),
         };
         runtime.spawn(driver.run(events));
         Self {
@@ -325,8 +326,7 @@ struct Driver<R: Runtime> {
     askers: BTreeMap<Asker, Answerer>,
     next_asker: u64,
     proposals: Vec<(Token, GroupCommand)>,
-    reads: Vec<Token>,
-    reading: bool,
+    reads: Reads,
 }
 
 /// What a group's task does when nothing else has happened.
@@ -505,8 +505,7 @@ impl<R: Runtime> Driver<R> {
         self.leading = None;
         self.leadership += 1;
         self.proposals.clear();
-        self.reads.clear();
-        self.reading = false;
+        self.reads = Reads::default();
         for (_, answer) in std::mem::take(&mut self.askers) {
             // What was proposed may still happen: the client asks again under the same slot and sequence (P6).
             answer(
@@ -562,11 +561,7 @@ impl<R: Runtime> Driver<R> {
                     tokens,
                     good,
                 } if leadership == self.leadership => {
-                    self.reading = false;
-                    inputs.extend(tokens.into_iter().map(|token| match good {
-                        true => Input::ReadReady { token },
-                        false => Input::ReadFailed { token },
-                    }));
+                    inputs.extend(self.reads.end(tokens, good));
                 }
                 Event::Input { .. } | Event::ReadRound { .. } | Event::Look => {}
                 Event::Stop => goes_on = false,
@@ -623,7 +618,7 @@ impl<R: Runtime> Driver<R> {
             self.carry_out(output);
         }
         self.propose();
-        self.read_round();
+        self.read_round(now.mono);
         Ok(())
     }
 
@@ -637,7 +632,7 @@ impl<R: Runtime> Driver<R> {
                 self.proposals
                     .push((token, GroupCommand::new(&command, payload)));
             }
-            Output::ReadIndex { token } => self.reads.push(token),
+            Output::ReadIndex { token } => self.reads.waiting.push(token),
             Output::Answer {
                 asker,
                 answer,
@@ -730,28 +725,6 @@ impl<R: Runtime> Driver<R> {
                 let input = Input::Unknown { token };
                 let _ = inbox.unbounded_send(Event::Input { leadership, input });
             }
-        });
-    }
-
-    /// One round of heartbeats serves every read that waits; those that come meanwhile share the next.
-    fn read_round(&mut self) {
-        if self.reading || self.reads.is_empty() {
-            return;
-        }
-        self.reading = true;
-        let tokens = std::mem::take(&mut self.reads);
-        let (raft, inbox) = (self.replica.raft(), self.inbox.clone());
-        let leadership = self.leadership;
-        self.runtime.spawn(async move {
-            let good = match raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
-                Ok(index) => index.await_ready(&raft).await.is_ok(),
-                Err(_) => false,
-            };
-            let _ = inbox.unbounded_send(Event::ReadRound {
-                leadership,
-                tokens,
-                good,
-            });
         });
     }
 }

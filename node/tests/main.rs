@@ -21,6 +21,7 @@ mod log;
 mod outside;
 mod poisoned;
 mod quiet;
+mod reads;
 mod refusals;
 mod room;
 mod space;

@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use openraft_rt::watch::WatchReceiver;
+use polyfs_core::ids::GroupId;
 use polyfs_core::master::entry::Entry;
 use polyfs_core::master::settings;
+use polyfs_core::place::Ino;
 use polyfs_node::runtime::Lane;
 
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, Mount};
 use crate::support::once;
 use crate::support::world::name;
 
@@ -31,30 +33,36 @@ async fn empty_all_logs(cluster: &Cluster) {
     }
 }
 
+/// Three nodes whose many regions have gone quiet, and a directory that lies in them.
+async fn many_at_rest() -> (Cluster, Mount, Ino) {
+    let mut cluster = Cluster::found(70).await;
+    cluster.join().await;
+    cluster.join().await;
+    cluster.until_ok(3).await;
+    let value = settings::check("region_size", "64KiB").expect("it is allowed");
+    let setting = "region_size".into();
+    cluster
+        .propose(Entry::Set {
+            name: setting,
+            value,
+        })
+        .await;
+    let mount = cluster.mount(1).await;
+    let dir = mount.make_dir("dir").await;
+    for number in 0..FILES {
+        mount
+            .write(dir, &format!("before {number}"), b"small")
+            .await;
+    }
+    tokio::time::sleep(REST).await;
+    (cluster, mount, dir)
+}
+
 /// A million files: whole regions were sent to followers that lacked nothing, and each time their writers waited for seconds.
 #[test]
 fn a_shelved_leader_with_an_empty_log_copies_nothing() {
     once(async {
-        let mut cluster = Cluster::found(70).await;
-        cluster.join().await;
-        cluster.join().await;
-        cluster.until_ok(3).await;
-        let value = settings::check("region_size", "64KiB").expect("it is allowed");
-        let setting = "region_size".into();
-        cluster
-            .propose(Entry::Set {
-                name: setting,
-                value,
-            })
-            .await;
-        let mount = cluster.mount(1).await;
-        let dir = mount.make_dir("dir").await;
-        for number in 0..FILES {
-            mount
-                .write(dir, &format!("before {number}"), b"small")
-                .await;
-        }
-        tokio::time::sleep(REST).await;
+        let (cluster, mount, dir) = many_at_rest().await;
         empty_all_logs(&cluster).await;
         tokio::time::sleep(REST).await;
         let is_bare = |group: &_| {
@@ -73,5 +81,39 @@ fn a_shelved_leader_with_an_empty_log_copies_nothing() {
             mount.write(dir, &format!("after {number}"), b"small").await;
         }
         assert_eq!(mount.names(dir).await, 2 * FILES);
+    });
+}
+
+/// Its followers stand by it no more, and shelved it would forget that: it would answer queries beside a successor.
+#[test]
+fn a_leader_whose_handover_fails_does_not_go_quiet() {
+    const NOBODY: u64 = 1 << 40;
+    once(async {
+        let (cluster, _mount, _) = many_at_rest().await;
+        let mut leaders = Vec::new();
+        for group in cluster
+            .groups()
+            .into_iter()
+            .filter(|group| *group != GroupId::MASTER)
+        {
+            let leader = cluster.leader(group).expect("it is led");
+            let replica = cluster.nodes[&leader].replica(group).expect("it runs");
+            replica.rouse().await;
+            let term = replica.metrics().borrow_watched().current_term;
+            leaders.push((replica, term));
+        }
+        // One after the other, around the time at which they would go quiet again.
+        tokio::time::sleep(Duration::from_millis(4500)).await;
+        for (replica, _) in &leaders {
+            replica.rouse().await;
+            let handed = replica.raft().trigger().transfer_leader(NOBODY).await;
+            handed.expect("it runs");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        tokio::time::sleep(REST).await;
+        for (replica, term) in leaders {
+            let now = replica.metrics().borrow_watched().current_term;
+            assert!(now > term, "{} is led as before", replica.group());
+        }
     });
 }

@@ -455,6 +455,8 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
         request: TransferLeaderRequest<Config<R>>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Config<R>>, RPCError<Config<R>>> {
+        self.vacancy
+            .hands_over(request.from_leader().leader_id.term);
         if !planted!("heir_kept_waiting") {
             self.followers.lock().handed_over = Some(*request.from_leader());
         }

@@ -194,6 +194,7 @@ impl<R: Runtime> Replica<R> {
         let others = members.nodes().map(|(id, ())| *id);
         let others: Vec<u64> = others.filter(|id| *id != self.id().0).collect();
         let is_done = metrics.state == ServerState::Leader
+            && !self.vacancy.has_handed_over(metrics.current_term)
             && metrics.last_log_index == Some(last.index())
             && members.get_joint_config().len() == 1
             && others.iter().all(is_level);
@@ -241,6 +242,7 @@ impl<R: Runtime> Replica<R> {
             let is_durable = |last| self.state().is_durable(last).now_or_never();
             self.is_quiet()
                 && !self.is_broken()
+                && !self.vacancy.has_handed_over(metrics.current_term)
                 && self.now().since(*self.quiet.since.lock()) >= SHELVE_AFTER
                 && metrics.last_log_index == metrics.last_applied.map(|id| id.index())
                 && matches!(metrics.last_applied.and_then(is_durable), Some(Ok(true)))

@@ -104,7 +104,7 @@ pub struct Replica<R: Runtime> {
     hold: Arc<Hold>,
     pub(super) turn: Arc<Turn<R>>,
     pub(super) quiet: Arc<Quiet>,
-    vacancy: Arc<Vacancy>,
+    pub(super) vacancy: Arc<Vacancy>,
     /// It has lost what it acknowledged, or is damaged: it says nothing any more (P1).
     broken: Arc<AtomicBool>,
     alone: bool,

@@ -2,7 +2,8 @@
 //!
 //! Owns for how long a replica that has promised its vote, or has just started, leaves the campaign to others. Followers of one leader
 //! wait almost equally long, and nodes look at the clock in steps: two whose steps happen to coincide would often collide.
-//! This is courtesy, nothing rests on it: a promise binds nobody, as ever (Raft dissertation, 9.6).
+//! Among candidates this is courtesy: a promise binds nobody, as ever (Raft dissertation, 9.6). After a start it also keeps what the
+//! process before has promised its leader (P2).
 
 use polyfs_core::ids::ReplicaId;
 use polyfs_core::planted;

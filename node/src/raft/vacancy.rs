@@ -23,6 +23,8 @@ struct Known {
     contact: Option<Instant>,
     /// The latest term in which it has spoken as the leader.
     led: u64,
+    /// The latest that it has handed over.
+    handed_over: Option<u64>,
     /// Of its latest candidacy: the term, and since when neither it nor any of its voters had to do with a leader.
     candidacy: Option<(u64, Instant)>,
 }
@@ -33,6 +35,7 @@ impl Vacancy {
             opened,
             contact: None,
             led: 0,
+            handed_over: None,
             candidacy: None,
         }))
     }
@@ -48,6 +51,17 @@ impl Vacancy {
         let mut known = self.0.lock();
         known.contact = known.contact.max(Some(now));
         known.led = known.led.max(term);
+    }
+
+    /// This replica is about to release its voters from standing by it in a term.
+    pub(super) fn hands_over(&self, term: u64) {
+        let mut known = self.0.lock();
+        known.handed_over = known.handed_over.max(Some(term));
+    }
+
+    /// Whether it has. Consensus would forget that if it were shelved, and take their answers for promises again.
+    pub(super) fn has_handed_over(&self, term: u64) -> bool {
+        self.0.lock().handed_over == Some(term) && !planted!("quiet_after_handover")
     }
 
     /// What it tells a candidate, once its vote is given.

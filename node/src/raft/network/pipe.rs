@@ -14,7 +14,9 @@ use openraft::OptionalSend;
 use openraft::errors::RPCError;
 use openraft_rt::{AsyncRuntime, Instant as _, Select3};
 use parking_lot::Mutex;
-use polyfs_core::limits::{ANSWER_REACH, EXTENT_PAYLOAD_BYTES_MIN, REQUEST_DEADLINE};
+use polyfs_core::limits::{
+    ANSWER_REACH, CONFIRMED_FOR, EXTENT_PAYLOAD_BYTES_MIN, REQUEST_DEADLINE,
+};
 use polyfs_core::planted;
 
 use super::backlog::{Append, Backlog};
@@ -301,10 +303,9 @@ where
                 let to = self.line.ends.to;
                 followers.acknowledged.note(to, self.vote, matching);
             }
-            if !self
-                .asks
-                .answered(result.ok().flatten(), sent + ANSWER_REACH)
-            {
+            // What openraft takes it for an answer to lets later queries pass as well.
+            let reach = sent + (ANSWER_REACH - CONFIRMED_FOR);
+            if !self.asks.answered(result.ok().flatten(), reach) {
                 return Ok(());
             }
         }

@@ -1,0 +1,96 @@
+//! How a leader makes sure that it leads before it answers a query (P2).
+//!
+//! Owns the queries that wait for that, and when a majority's recent answers will do instead of a round of heartbeats: a
+//! leader that commits all the time has them anyway. Deliberately knows no query.
+
+use core::time::Duration;
+
+use openraft::LinearizerOption;
+use polyfs_core::limits::{CONFIRMED_FOR, RAFT_HEARTBEAT};
+use polyfs_core::planted;
+use polyfs_core::region::leader::port::{Input, Token};
+use polyfs_core::time::Instant;
+
+use super::{Driver, Event};
+use crate::runtime::Runtime;
+
+/// The queries of one leadership that have yet to be confirmed.
+#[derive(Debug, Default)]
+pub(super) struct Reads {
+    pub(super) waiting: Vec<Token>,
+    /// Earlier ones are being confirmed.
+    is_busy: bool,
+    /// When the last round began that took no earlier answer, unless one has failed since.
+    thorough: Option<Instant>,
+}
+
+impl Reads {
+    /// How old an answer may be for the round that begins now. openraft's clock stands still while the machine is suspended,
+    /// and `now` does not: by that a thorough round must be recent too.
+    fn begin(&mut self, now: Instant) -> Duration {
+        self.is_busy = true;
+        if planted!("old_answers_confirm") {
+            return Duration::MAX;
+        }
+        if self.thorough.is_some_and(|at| now < at + RAFT_HEARTBEAT) {
+            return CONFIRMED_FOR;
+        }
+        self.thorough = Some(now);
+        Duration::ZERO
+    }
+
+    /// The round of these has ended: what the leader's machine is told.
+    pub(super) fn end(&mut self, tokens: Vec<Token>, good: bool) -> impl Iterator<Item = Input> {
+        self.is_busy = false;
+        self.thorough = self.thorough.filter(|_| good);
+        tokens.into_iter().map(move |token| match good {
+            true => Input::ReadReady { token },
+            false => Input::ReadFailed { token },
+        })
+    }
+}
+
+impl<R: Runtime> Driver<R> {
+    /// One round serves every read that waits; those that come meanwhile share the next.
+    pub(super) fn read_round(&mut self, now: Instant) {
+        if self.reads.is_busy || self.reads.waiting.is_empty() {
+            return;
+        }
+        let how = LinearizerOption::new(Some(self.reads.begin(now)), true);
+        let tokens = std::mem::take(&mut self.reads.waiting);
+        let (raft, inbox) = (self.replica.raft(), self.inbox.clone());
+        let leadership = self.leadership;
+        self.runtime.spawn(async move {
+            let good = match raft.get_read_linearizer(how).await {
+                Ok(index) => index.await_ready(&raft).await.is_ok(),
+                Err(_) => false,
+            };
+            let _ = inbox.unbounded_send(Event::ReadRound {
+                leadership,
+                tokens,
+                good,
+            });
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn earlier_answers_do_only_soon_after_a_round_that_took_none() {
+        let mut reads = Reads::default();
+        let mut round = |ms: u64, good| {
+            let age = reads.begin(Instant(ms * 1_000_000));
+            assert_eq!(reads.end(vec![Token(1)], good).count(), 1);
+            age
+        };
+        assert_eq!(round(0, true), Duration::ZERO);
+        assert_eq!(round(199, true), CONFIRMED_FOR);
+        let suspended = round(200, false);
+        assert_eq!(suspended, Duration::ZERO);
+        assert_eq!(round(201, true), Duration::ZERO, "the last one failed");
+        assert_eq!(round(202, true), CONFIRMED_FOR);
+    }
+}
