@@ -19,6 +19,8 @@ use crate::wire::Message;
 
 /// A checkpoint is due this often (P10).
 const CHECKPOINT_EVERY: Duration = Duration::from_secs(1);
+/// ... one of a few rows in a large database only every so many times: more rows share more pages.
+const SPARSE_EVERY: u32 = 8;
 /// ... or when the log needs room, but at most this often.
 const CHECKPOINT_PAUSE: Duration = Duration::from_millis(20);
 
@@ -31,8 +33,12 @@ impl<R: Runtime> Node<R> {
             self.runtime().sleep(CHECKPOINT_PAUSE).await;
             let rest = CHECKPOINT_EVERY.saturating_sub(CHECKPOINT_PAUSE);
             let ground = &self.inner.ground;
-            let early = R::Async::select2(ground.log.needs_room(), ground.state.crowded());
-            let _ = R::Async::timeout(rest, early).await;
+            for _ in 0..SPARSE_EVERY {
+                let early = R::Async::select2(ground.log.needs_room(), ground.state.crowded());
+                if R::Async::timeout(rest, early).await.is_ok() || !ground.state.is_sparse() {
+                    break;
+                }
+            }
             match self.checkpoint().await {
                 Ok(()) => {
                     self.shorten_logs(&mut trail).await;

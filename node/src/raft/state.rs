@@ -222,6 +222,11 @@ impl<R: Runtime> SharedState<R> {
         self.inner.capacity.store(bytes, Ordering::Release);
     }
 
+    /// Whether the next checkpoint had better wait for more: see [`StateDb::is_sparse`].
+    pub(crate) fn is_sparse(&self) -> bool {
+        self.inner.db.is_sparse() && !self.reserve_only()
+    }
+
     /// Room for file data: what the data files hold free, and what the disk still has, less the reserve; at most what
     /// the node offers.
     #[must_use]

@@ -241,6 +241,12 @@ impl<D: Dir> StateDb<D> {
         self.inner.shelf().pending_bytes()
     }
 
+    /// Whether the next checkpoint had better wait for more: it would write several pages for each row, and free no space.
+    #[must_use]
+    pub fn is_sparse(&self) -> bool {
+        self.inner.shelf().is_sparse()
+    }
+
     /// Whether half the room is taken that small overwrites have in memory until a checkpoint writes them.
     #[must_use]
     pub fn pages_crowd(&self) -> bool {
@@ -340,7 +346,7 @@ impl<D: Dir> Inner<D> {
     /// Marks what the durable page maps refer to; returns the lineages of those that make no sense.
     fn derive_space(&self) -> Result<Vec<Lineage>, StoreError> {
         let sight = self.shelf().newest();
-        let table = &sight.base.pages;
+        let table = &sight.base.pages.rows;
         let (mut damaged, mut short) = (Vec::new(), false);
         self.ask_all(|| {
             for row in table.iter().map_err(|error| self.failed(error))? {

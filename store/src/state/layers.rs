@@ -5,7 +5,7 @@
 //! keep its key from being deleted.
 
 use std::collections::BTreeSet;
-use std::ops::Bound;
+use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
 use polyfs_core::ids::{GroupId, Lineage};
@@ -125,6 +125,43 @@ impl<K: Kept> Found<'_, K> {
 /// Stored keys of a range.
 pub(super) type Span = (Bound<Vec<u8>>, Bound<Vec<u8>>);
 
+/// A stored key and its value.
+type Row<'t> = (AccessGuard<'t, Bytes>, AccessGuard<'t, Bytes>);
+/// All rows behind one.
+type Later<'t> = redb::Range<'t, Bytes, Bytes>;
+
+/// A [`Span`], borrowed.
+type Keys<'k> = (Bound<&'k [u8]>, Bound<&'k [u8]>);
+
+fn holds(range: Keys<'_>, key: &[u8]) -> bool {
+    RangeBounds::<[u8]>::contains(&range, key)
+}
+
+impl Table {
+    /// The first row of a range, and what follows it up to the table's end.
+    fn first(
+        &self,
+        range: Keys<'_>,
+    ) -> Result<(Option<Row<'_>>, Option<Later<'_>>), redb::StorageError> {
+        if matches!(range, (Bound::Included(from), Bound::Excluded(to)) if self.recent.is_empty(from, to))
+        {
+            return Ok((None, None));
+        }
+        let mut later = self.rows.range::<&[u8]>((range.0, Bound::Unbounded))?;
+        let row = later.next().transpose()?;
+        let next = row.as_ref().map(|(key, _)| key.value());
+        if next.is_some_and(|next| holds(range, next)) {
+            return Ok((row, Some(later)));
+        }
+        if let Bound::Included(from) = range.0
+            && next != Some(from)
+        {
+            self.recent.note_gap(from, next);
+        }
+        Ok((None, None))
+    }
+}
+
 /// Everything that a batch or view sees.
 #[derive(Clone, Copy)]
 pub(super) struct Layers<'a, D: Dir> {
@@ -140,12 +177,25 @@ impl<D: Dir> Layers<'_, D> {
         if let Some(found) = self.pending::<K, _>(key, Option::clone) {
             return Ok(found);
         }
+        let Table { rows, recent, .. } = K::stored(&self.sight.base);
+        if let Some(value) = recent.value(key) {
+            return K::decode(&value).map(Some);
+        }
+        if recent.is_empty(key, key) {
+            return Ok(None);
+        }
+        let failed = |error| self.inner.failed(error);
         self.inner.ask_all(|| {
-            let stored = K::stored(&self.sight.base).get(key);
-            let stored = stored.map_err(|error| self.inner.failed(error))?;
-            stored
-                .map(|stored| K::decode(unseal(K::TAG, key, stored.value())?))
-                .transpose()
+            let Some(stored) = rows.get(key).map_err(failed)? else {
+                // What is asked for next is often a neighbour: the next new inode.
+                let mut later = rows.range::<&[u8]>(key..).map_err(failed)?;
+                let next = later.next().transpose().map_err(failed)?;
+                recent.note_gap(key, next.as_ref().map(|(next, _)| next.value()));
+                return Ok(None);
+            };
+            let value = unseal(K::TAG, key, stored.value())?;
+            recent.note_value(key, value);
+            K::decode(value).map(Some)
         })
     }
 
@@ -154,7 +204,7 @@ impl<D: Dir> Layers<'_, D> {
         if let Some(found) = self.pending::<K, _>(key, Option::is_some) {
             return Ok(found);
         }
-        let stored = K::stored(&self.sight.base);
+        let stored = &K::stored(&self.sight.base).rows;
         self.inner
             .ask(|| Ok::<_, redb::StorageError>(stored.get(key)?.is_some()))
     }
@@ -191,9 +241,7 @@ impl<D: Dir> Layers<'_, D> {
         );
         let failed = |error| self.inner.failed(error);
         self.inner.ask_all(|| {
-            let stored = K::stored(&self.sight.base).range::<&[u8]>(range);
-            let mut stored = stored.map_err(failed)?;
-            let mut row = stored.next().transpose().map_err(failed)?;
+            let (mut row, mut stored) = K::stored(&self.sight.base).first(range).map_err(failed)?;
             loop {
                 let pending = cursors.iter_mut().filter_map(Cursor::key);
                 let behind = row.as_ref().map(|(key, _)| key.value());
@@ -210,7 +258,12 @@ impl<D: Dir> Layers<'_, D> {
                 }
                 if let Some((_, value)) = row.take_if(|(stored, _)| stored.value() == key) {
                     believed.get_or_insert(Some(Found::Stored(value)));
-                    row = stored.next().transpose().map_err(failed)?;
+                    row = stored
+                        .as_mut()
+                        .and_then(Iterator::next)
+                        .transpose()
+                        .map_err(failed)?;
+                    row = row.filter(|(key, _)| holds(range, key.value()));
                 }
                 if let Some(Some(found)) = believed
                     && !each(&key, found)?

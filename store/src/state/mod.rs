@@ -20,6 +20,7 @@ mod error;
 mod kv;
 mod layers;
 mod pending;
+mod recent;
 mod record;
 mod reserve;
 mod shelf;

@@ -7,14 +7,26 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::{Condvar, Mutex};
-use redb::{Database, ReadOnlyTable, ReadableDatabase};
+use redb::{Database, ReadOnlyTable, ReadableDatabase, ReadableTableMetadata};
 
 use super::caught::Held;
 use super::error::{Poison, StoreError};
 use super::pending::{Commit, Generation, Tables, Viewed};
+use super::recent::Recent;
 use super::record::{Bytes, GROUPS, NODE, PAGES, STATE};
 
-pub(super) type Table = Held<ReadOnlyTable<Bytes, Bytes>>;
+/// Of so many stored rows, each one that is changed has a page, and soon a branch, to itself.
+const MANY_ROWS: u64 = 50_000;
+/// What is pending up to here is replayed in a fraction of a second.
+const FEW_BYTES: usize = 2 << 20;
+
+/// One table as a checkpoint left it.
+pub(super) struct Table {
+    pub(super) rows: Held<ReadOnlyTable<Bytes, Bytes>>,
+    /// How many.
+    count: u64,
+    pub(super) recent: Recent,
+}
 
 /// The tables as a checkpoint left them.
 pub(super) struct Base {
@@ -30,7 +42,12 @@ impl Base {
         let txn = Held::new(txn, poison);
         let open = |table| {
             let opened = poison.ask(|| txn.open_table(table))?;
-            Ok::<Table, StoreError>(Held::new(opened, poison))
+            let rows = Held::new(opened, poison);
+            Ok::<Table, StoreError>(Table {
+                count: poison.ask(|| rows.len())?,
+                rows,
+                recent: Recent::default(),
+            })
         };
         Ok(Self {
             state: open(STATE)?,
@@ -151,6 +168,14 @@ impl Shelf {
     /// About how many bytes of rows were committed since the last freeze.
     pub(super) fn pending_bytes(&self) -> usize {
         self.now.active.read().bytes()
+    }
+
+    /// Whether a few rows are pending over very many, and no file data.
+    pub(super) fn is_sparse(&self) -> bool {
+        let pending = self.now.active.read();
+        self.now.base.state.count >= MANY_ROWS
+            && (1..FEW_BYTES).contains(&pending.bytes())
+            && pending.pages.newest().next().is_none()
     }
 }
 

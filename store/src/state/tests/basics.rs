@@ -614,3 +614,28 @@ fn dropping_the_store_makes_nothing_durable() {
     let keys = db.view().unwrap().chunk_keys(ONE, &[], None, 9).unwrap();
     assert_eq!(keys, [b"a"]);
 }
+
+#[test]
+fn only_a_few_rows_over_very_many_are_sparse() {
+    let (_dir, db) = fresh();
+    let set = |keys: std::ops::Range<u32>| {
+        let mut batch = db.begin().unwrap();
+        let mut state = batch.lineage(ONE).unwrap();
+        for key in keys {
+            state.put(&key.to_be_bytes(), b"value").unwrap();
+        }
+        batch.commit().unwrap();
+    };
+    set(0..10);
+    assert!(!db.is_sparse(), "the database is small");
+    set(0..50_000);
+    checkpoint(&db);
+    assert!(!db.is_sparse(), "nothing is pending");
+    set(0..10);
+    assert!(db.is_sparse());
+    put(&db, ONE, b"chunk", 0, b"bytes");
+    assert!(!db.is_sparse(), "file data waits");
+    checkpoint(&db);
+    set(0..50_000);
+    assert!(!db.is_sparse(), "a start would take long to replay them");
+}

@@ -1,0 +1,107 @@
+//! What was just read of a stored table, so that it is not searched again: each level of a large tree is a miss of the
+//! processor's cache, and one request asks for the same few keys and empty ranges many times.
+//!
+//! Owns how much is remembered. It belongs to the tables as one checkpoint left them, which never change, and goes with
+//! them: so nothing here is ever out of date. Deliberately knows nothing pending.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+/// So many values, and as many gaps, are remembered; then all are forgotten.
+const COUNT_MAX: usize = 512;
+/// Longer values are not.
+const VALUE_BYTES_MAX: usize = 256;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Recent(Mutex<Known>);
+
+#[derive(Debug, Default)]
+struct Known {
+    /// Checked already.
+    values: BTreeMap<Vec<u8>, Arc<[u8]>>,
+    /// For a stored key: from where on there is none before it.
+    gaps: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// From here on there is none at all.
+    end: Option<Vec<u8>>,
+}
+
+impl Recent {
+    /// The value of a key, if it is remembered.
+    pub(super) fn value(&self, key: &[u8]) -> Option<Arc<[u8]>> {
+        self.0.lock().values.get(key).cloned()
+    }
+
+    pub(super) fn note_value(&self, key: &[u8], value: &[u8]) {
+        if value.len() <= VALUE_BYTES_MAX {
+            let values = &mut self.0.lock().values;
+            if values.len() >= COUNT_MAX {
+                values.clear();
+            }
+            values.insert(key.to_vec(), value.into());
+        }
+    }
+
+    /// Whether it is known that `from` is not stored, nor any later key before `to`.
+    pub(super) fn is_empty(&self, from: &[u8], to: &[u8]) -> bool {
+        let known = self.0.lock();
+        let later = (Bound::Excluded(from), Bound::Unbounded);
+        match known.gaps.range::<[u8], _>(later).next() {
+            Some((next, start)) => start[..] <= *from && *to <= next[..],
+            None => known.end.as_ref().is_some_and(|end| end[..] <= *from),
+        }
+    }
+
+    /// The first stored key from `from` on is `next`, a later one, or there is none.
+    pub(super) fn note_gap(&self, from: &[u8], next: Option<&[u8]>) {
+        let mut known = self.0.lock();
+        if known.gaps.len() >= COUNT_MAX {
+            known.gaps.clear();
+        }
+        let start = match next {
+            Some(next) => known
+                .gaps
+                .entry(next.to_vec())
+                .or_insert_with(|| from.to_vec()),
+            None => known.end.get_or_insert_with(|| from.to_vec()),
+        };
+        if *from < start[..] {
+            *start = from.to_vec();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gap_reaches_from_where_it_was_looked_for_up_to_the_next_key() {
+        let recent = Recent::default();
+        recent.note_gap(b"d", Some(b"g"));
+        recent.note_gap(b"x", None);
+        let is_empty = |from: &str, to: &str| recent.is_empty(from.as_bytes(), to.as_bytes());
+        assert!(is_empty("d", "g") && is_empty("e", "e") && is_empty("x", "zz"));
+        assert!(!is_empty("c", "e") && !is_empty("d", "ga") && !is_empty("w", "z"));
+        assert!(!is_empty("g", "g"), "that one is stored");
+        recent.note_gap(b"b", Some(b"g"));
+        recent.note_gap(b"f", Some(b"g"));
+        assert!(is_empty("c", "e"), "gaps only grow");
+    }
+
+    #[test]
+    fn little_is_remembered() {
+        let recent = Recent::default();
+        for number in 0..=COUNT_MAX {
+            let key = number.to_be_bytes();
+            recent.note_value(&key, b"short");
+            recent.note_gap(b"", Some(&key));
+        }
+        recent.note_value(b"long", &[0; VALUE_BYTES_MAX + 1]);
+        let known = recent.0.lock();
+        assert_eq!((known.values.len(), known.gaps.len()), (1, 1));
+    }
+}
