@@ -2,6 +2,7 @@
 //!
 //! Each measures everything before it judges, so that a failure tells all figures.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -67,6 +68,8 @@ const SMALL_BYTES: u64 = 100;
 
 /// Of the rate of the first tenth, in the last.
 const RATE_PERCENT_MIN: f64 = 80.0;
+/// Of two clusters that are compared. Few, for what one has put off it does in the other's turn.
+const TURNS: u64 = 4;
 const NODE_BYTES_MAX: u64 = 400_000_000;
 const RESTART_MAX: Duration = Duration::from_secs(10);
 const LS_MAX: Duration = Duration::from_secs(5);
@@ -87,17 +90,62 @@ fn in_many(point: &Path, number: u64) -> PathBuf {
 
 type Place = fn(&Path, u64) -> PathBuf;
 
-/// Creates files in ten equal parts, and notes their rates.
-fn create(point: &Path, place: Place, count: u64, findings: &mut Findings) -> Result<()> {
-    let (part, mut rates) = (count / 10, Vec::new());
-    for first in (0..10).map(|tenth| tenth * part) {
-        let started = Instant::now();
-        files::for_each(first..first + part, |number| {
-            std::fs::write(place(point, number), content(number, SMALL_BYTES))
-                .with_context(|| format!("file {number} of {count}, after rates of {rates:.0?}"))
-        })?;
-        rates.push(part as f64 / started.elapsed().as_secs_f64());
+/// Creates the files of these numbers: how long that took.
+fn create(point: &Path, place: Place, numbers: Range<u64>) -> Result<Duration> {
+    let started = Instant::now();
+    files::for_each(numbers, |number| {
+        let path = place(point, number);
+        std::fs::write(&path, content(number, SMALL_BYTES))
+            .with_context(|| path.display().to_string())
+    })?;
+    Ok(started.elapsed())
+}
+
+/// Creates so many parts of `part` files each: their rates.
+fn rates(point: &Path, place: Place, part: u64, parts: u64) -> Result<Vec<f64>> {
+    let mut rates = Vec::new();
+    for first in (0..parts).map(|index| index * part) {
+        let took = create(point, place, first..first + part);
+        let took = took.with_context(|| format!("after rates of {rates:.0?}"))?;
+        rates.push(part as f64 / took.as_secs_f64());
     }
+    Ok(rates)
+}
+
+/// Fills the big directory. A shared machine's speed drifts in these ten minutes by more than the rate may fall, so the last
+/// tenth is judged by a first tenth that a new cluster makes in turns with it. The real first tenth is told beside that.
+fn fill_big(context: &Context, point: &Path, findings: &mut Findings) -> Result<()> {
+    const TENTH: u64 = IN_ONE_DIRECTORY / 10;
+    const TURN: u64 = TENTH / TURNS;
+    std::fs::create_dir(point.join("big"))?;
+    let mut rates = rates(point, in_big, TENTH, 9)?;
+    let twin = Cluster::whole(&context.binary, &context.directory("twin")?, NODES)?;
+    let fresh = twin.mount("m")?;
+    std::fs::create_dir(fresh.point.join("big"))?;
+    let (mut beginning, mut end) = (Duration::ZERO, Duration::ZERO);
+    for first in (0..TURNS).map(|turn| turn * TURN) {
+        let late = 9 * TENTH + first;
+        beginning += create(&fresh.point, in_big, first..first + TURN)?;
+        end += create(point, in_big, late..late + TURN)?;
+    }
+    fresh.stop()?;
+    let [beginning, end] = [beginning, end].map(|took| TENTH as f64 / took.as_secs_f64());
+    rates.push(end);
+    let (percent, plain) = (end / beginning * 100.0, end / rates[0] * 100.0);
+    let text = format!(
+        "{IN_ONE_DIRECTORY} files at {rates:.0?} a second: at last {percent:.0}% of a new cluster's {beginning:.0} \
+         in the same minutes, {plain:.0}% of at first"
+    );
+    findings.note(percent >= RATE_PERCENT_MIN, text);
+    Ok(())
+}
+
+fn fill_many(point: &Path, findings: &mut Findings) -> Result<()> {
+    for number in 0..DIRECTORIES {
+        std::fs::create_dir(point.join(format!("d{number}")))?;
+    }
+    let count = DIRECTORIES * IN_EACH;
+    let rates = rates(point, in_many, count / 10, 10)?;
     let percent = rates[9] / rates[0] * 100.0;
     let text = format!("{count} files at {rates:.0?} a second, at last {percent:.0}% of at first");
     findings.note(percent >= RATE_PERCENT_MIN, text);
@@ -120,17 +168,12 @@ fn million(context: &Context) -> Result<Figure> {
     let mut cluster = Cluster::whole(&context.binary, &context.scratch, NODES)?;
     let mount = cluster.mount("m")?;
     // The big directory first: then there is nothing else that could be split.
-
     let before = cluster.status()?.regions.meta;
-    std::fs::create_dir(mount.point.join("big"))?;
-    create(&mount.point, in_big, IN_ONE_DIRECTORY, &mut findings)?;
+    fill_big(context, &mount.point, &mut findings)?;
     let after = cluster.status()?.regions.meta;
     let text = format!("meanwhile {before} regions of names became {after}");
     findings.note(after > before, text);
-    for number in 0..DIRECTORIES {
-        std::fs::create_dir(mount.point.join(format!("d{number}")))?;
-    }
-    create(&mount.point, in_many, DIRECTORIES * IN_EACH, &mut findings)?;
+    fill_many(&mount.point, &mut findings)?;
     mount.stop()?;
     let written = cluster.peak_memory()?;
 
