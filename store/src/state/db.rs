@@ -43,9 +43,8 @@ pub struct StateConfig {
 impl Default for StateConfig {
     fn default() -> Self {
         Self {
-            // Names lie in the order of their hashes, so a directory that is being filled touches all its pages: these hold
-            // those of some 300,000 files. It is taken only as the database grows.
-            cache_bytes: 96 << 20,
+            // Each MiB here was three and more resident with a million files: docs/decisions/2026-12-26-large-databases.md.
+            cache_bytes: 32 << 20,
             data: DataConfig::default(),
             reserve: ReserveConfig::default(),
         }
