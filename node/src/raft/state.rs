@@ -598,13 +598,12 @@ impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for GroupState<R> {
                 bytes += entry_bytes(&next.0);
                 batch.push(next);
             }
-            match self.apply_batch(batch).await {
-                // Its consensus is being shut down, and would log an error.
-                Err(_) if self.not_ended().is_err() => break,
-                applied => applied?,
-            }
+            let applied = self.apply_batch(batch).await;
+            self.not_ended().and(applied)?;
         }
-        Ok(())
+        // openraft's worker outlives its shutdown and goes on with what it was told, until something fails: but the log of
+        // a replica that has ended is gone, or its successor's.
+        self.not_ended()
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {

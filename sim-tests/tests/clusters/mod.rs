@@ -12,8 +12,8 @@ use crate::support;
 const DEFAULT: Range<u64> = 1..41;
 /// ... and those of elastic worlds.
 const ELASTIC: Range<u64> = 300..308;
-/// A split and a handing over, each of which waited for a dead mount.
-const FOUND: [u64; 1] = [319];
+/// A replica that was destroyed while it waited to apply; a split and a handing over, each of which waited for a dead mount.
+const FOUND: [u64; 2] = [61, 319];
 /// The seeds are shared by so many tests, which run side by side.
 const PARTS: u64 = 4;
 

@@ -35,6 +35,8 @@ impl Run {
     fn expected_alarms(&self) -> Vec<&'static str> {
         let alarms = self.struck.iter().flat_map(|fault| fault.alarms());
         let mut expected: Vec<_> = alarms.copied().collect();
+        // That is how openraft's worker is stopped, when a replica is moved away.
+        expected.push("this replica was destroyed while execute state machine command");
         if self.plan.nodes < 3 || self.plan.fills || !self.disturbed.is_empty() {
             expected.push("writes could not be saved");
         }
