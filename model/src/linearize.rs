@@ -641,6 +641,49 @@ mod tests {
     }
 
     #[test]
+    fn an_unknown_create_may_have_inherited_a_group_that_is_not_passed_on_any_more() {
+        let verdict = judge(|history| {
+            let chmod = |history: &mut History, mode| {
+                let (gid, kind) = (20, FileKind::Directory);
+                let set = SetAttr {
+                    mode: Some(mode),
+                    gid: Some(gid),
+                    ..SetAttr::default()
+                };
+                let (ino, size, handle) = (ROOT, None, None);
+                let call = Call::SetAttr {
+                    ino,
+                    set,
+                    size,
+                    handle,
+                };
+                let changed = history.invoke(B, call);
+                let root = Attr {
+                    kind,
+                    mode,
+                    gid,
+                    nlink: 2,
+                    ..attr(1, 1)
+                };
+                history.end(changed, Ok(Reply::Attr(root)));
+            };
+            chmod(history, 0o2755);
+            history.invoke(A, create(b"x", true));
+            chmod(history, 0o755);
+            let (dir, name) = (ROOT, b"x".to_vec());
+            let seen = history.invoke(B, Call::Lookup { dir, name });
+            history.end(
+                seen,
+                Ok(Reply::Attr(Attr {
+                    gid: 20,
+                    ..attr(31, 0)
+                })),
+            );
+        });
+        assert_eq!(verdict, Verdict::Linearizable);
+    }
+
+    #[test]
     fn what_an_unknown_create_made_is_recognised_when_seen() {
         let verdict = judge(|history| {
             history.invoke(A, create(b"x", true));

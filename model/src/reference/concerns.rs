@@ -64,8 +64,13 @@ impl<'a> Places<'a> {
             | Call::ListXattr { ino }
             | Call::TestLock { ino, .. }
             | Call::Seek { ino, .. } => self.look_at(*ino, &mut found),
-            Call::SetAttr { ino, .. }
-            | Call::Open { ino, .. }
+            Call::SetAttr { ino, .. } => {
+                self.look_at(*ino, &mut found);
+                found.changes.insert(Part::Inode(*ino));
+                // What is made in a directory inherits one thing before this, and another after.
+                found.looks_at.insert(Part::Names(*ino));
+            }
+            Call::Open { ino, .. }
             | Call::Write { ino, .. }
             | Call::Allocate { ino, .. }
             | Call::Flush { ino, .. }
