@@ -14,6 +14,7 @@ use crate::ids::GroupId;
 use crate::master::entry::{Entry, Why};
 use crate::master::placement::{Layout, Load, Rules, Shift, Site, scatter_width_max};
 use crate::master::status::{MOVES_SHOWN_MAX, MoveLine, Vitals};
+use crate::planted;
 
 /// Nodes that differ by less than this part of `region_size` are level.
 const LEVEL_PART: u64 = 16;
@@ -189,10 +190,12 @@ impl Plan<'_, '_> {
         }
     }
 
-    /// Another place for a new replica whose node has become full before it had caught up.
+    /// Another place for a replica that can't catch up, because its node is full.
     fn divert(&self, load: usize) -> Option<Shift> {
         let seen = &self.survey.groups[load];
-        let is_stuck = |held: &&Held<'_>| held.is_filling() && self.layout.is_full(held.site);
+        let is_stuck = |held: &&Held<'_>| {
+            self.layout.is_full(held.site) && (held.is_filling() || self.lags_alone(seen, held))
+        };
         let is_complete = seen.moving.is_none() && seen.staying() == seen.copies;
         let stuck = seen.held.iter().find(is_stuck);
         let from = stuck
@@ -200,6 +203,21 @@ impl Plan<'_, '_> {
             .site;
         let to = self.layout.pick(load, Some(from))?;
         seen.leader.map(|_| Shift { load, from, to })
+    }
+
+    /// Whether the log of a member waits, and the others can do without it. It may hold much more than the region weighs by
+    /// now: the deletes and splits that would make room are behind what waits for room.
+    fn lags_alone(&self, seen: &Seen<'_>, held: &Held<'_>) -> bool {
+        let ends = seen.leader.zip(held.member);
+        let is_sound = |other: &Held<'_>| {
+            other.is_alive() && other.is_near && !self.survey.nodes[other.site].is_stalled()
+        };
+        let mut others = seen.held.iter().filter(|other| other.site != held.site);
+        self.survey.nodes[held.site].is_stalled()
+            && ends.is_some_and(|(leader, member)| member.matched < leader.report.last_log)
+            && seen.is_settled()
+            && others.all(is_sound)
+            && !planted!("stuck_voter_stays")
     }
 
     fn propose_move(&mut self, Shift { load, from, to }: Shift, why: Why) {

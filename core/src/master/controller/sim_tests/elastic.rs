@@ -84,6 +84,8 @@ pub(super) struct Elastic {
     pub(super) unborn: BTreeSet<ReplicaId>,
     pub(super) capacities: BTreeMap<NodeId, u64>,
     pub(super) stalled: BTreeSet<NodeId>,
+    /// Replicas whose next entry finds no room.
+    pub(super) stuck: BTreeSet<ReplicaId>,
     pub(super) write_times: BTreeMap<NodeId, Duration>,
     /// What has happened, of all that should.
     seen: BTreeSet<&'static str>,
@@ -532,6 +534,24 @@ fn a_full_node_gets_nothing_and_gives_until_it_has_room() {
     let relieved = world.vitals(NodeId(2));
     assert!(relieved.free_bytes() > relieved.headroom_bytes());
     assert_eq!(world.vitals(NodeId(5)).used_bytes, 0);
+}
+
+/// With real processes a node kept 119 MiB of deleted files for good, and was full for it.
+#[test]
+fn a_voter_that_waits_for_room_is_moved_however_little_its_region_weighs() {
+    let mut world = filled(3, 4, 8);
+    (0..200).for_each(|_| world.step());
+    let (node, mut placed) = (NodeId(2), world.created.iter());
+    let here = placed.rfind(|(_, (_, at))| *at == node);
+    let (replica, group) = here.map(|(id, (group, _))| (*id, *group)).expect("one");
+    world.content(group.0).bytes = 0;
+    world.elastic.stuck.insert(replica);
+    world.elastic.stalled.insert(node);
+    world.elastic.capacities.insert(node, 0);
+    (0..300).for_each(|_| world.step());
+    assert_eq!(world.broken, None);
+    assert!(!world.created.contains_key(&replica), "it is still there");
+    assert_eq!(world.voters(group).len(), 3);
 }
 
 #[test]

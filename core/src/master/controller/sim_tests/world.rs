@@ -228,9 +228,8 @@ impl World {
             if group.leader.is_some() {
                 group.last_log += grown;
                 let last = group.last_log;
-                for (_, (role, matched)) in
-                    group.members.iter_mut().filter(|(id, _)| ups.contains(id))
-                {
+                let follows = |id: &ReplicaId| ups.contains(id) && !self.elastic.stuck.contains(id);
+                for (_, (role, matched)) in group.members.iter_mut().filter(|(id, _)| follows(id)) {
                     let most = if *role == Role::Voter { 5000 } else { 300 };
                     *matched = last.min(*matched + most);
                 }
