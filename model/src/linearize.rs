@@ -159,6 +159,25 @@ impl Frame {
         }
     }
 
+    /// Whether an event is a loss that may as well come later. A mount that dies leaves one for each of its files, which all
+    /// overlap: each is tried only when it must come, or when somebody may be about to see it.
+    fn can_wait(&self, number: usize, events: &[Event]) -> bool {
+        let (Kind::Lost, Call::Sync { ino, .. }) = (events[number].kind, &events[number].call)
+        else {
+            return false;
+        };
+        let open = self.placed.candidates(events);
+        let end = |number: &&usize| events[**number].ended.as_ref().map(|(end, _)| *end);
+        if open.known.iter().min_by_key(end) == Some(&number) {
+            return false;
+        }
+        let places = Places::of(&self.tree);
+        let others = open.known.iter().chain(&open.unknown);
+        !others
+            .map(|other| &events[*other])
+            .any(|other| other.kind != Kind::Lost && places.may_see(other, *ino))
+    }
+
     fn with(&self, number: usize, tree: Tree, events: &[Event]) -> Self {
         let mut next = Self {
             tree,
@@ -242,7 +261,7 @@ impl Search<'_> {
                 continue;
             };
             let event = &self.events[number];
-            if !self.settled.admits(&frame.tree, event) {
+            if !self.settled.admits(&frame.tree, event) || frame.can_wait(number, self.events) {
                 continue;
             }
             let Some(mut tree) = frame.tree.after(event) else {

@@ -143,6 +143,12 @@ impl<'a> Places<'a> {
         found
     }
 
+    /// Whether an event may see or change an inode.
+    pub(crate) fn may_see(&self, event: &Event, ino: Ino) -> bool {
+        matches!(event.call, Call::ReadDir { plus: true, .. })
+            || self.concerns(event).looks_at.contains(&Part::Inode(ino))
+    }
+
     fn look_at(&self, ino: Ino, found: &mut Concerns) {
         let inode = [Part::Inode(ino), Part::Links(ino)];
         found.looks_at.extend(inode);
