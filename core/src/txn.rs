@@ -87,6 +87,15 @@ pub enum Step {
         gid: Option<u32>,
         mtime: Option<SetTime>,
     },
+    /// The rename fails with `error` if its target names `named`, as its client has said. Never prepared, so it has no effect:
+    /// the target's region vouches for the failure while an intent holds the source.
+    Refuse {
+        dir: Ino,
+        salt: Salt,
+        name: Name,
+        named: Option<Ino>,
+        error: FsError,
+    },
 }
 
 impl Step {
@@ -101,6 +110,9 @@ impl Step {
                 dir, salt, name, ..
             }
             | Self::Replace {
+                dir, salt, name, ..
+            }
+            | Self::Refuse {
                 dir, salt, name, ..
             } => NameHash::of(*salt, name).place(*dir),
             Self::Create { ino, .. }

@@ -33,6 +33,9 @@ fn guarded(step: &Step, places: Places, txn: &TxnId) -> Vec<u8> {
         }
         | Step::Replace {
             dir, salt, name, ..
+        }
+        | Step::Refuse {
+            dir, salt, name, ..
         } => name_key(*dir, *salt, name),
         Step::Create { ino, .. }
         | Step::AddLink { ino }
@@ -265,6 +268,9 @@ pub(super) fn blocks_step(
             dir, salt, name, ..
         }
         | Step::Replace {
+            dir, salt, name, ..
+        }
+        | Step::Refuse {
             dir, salt, name, ..
         } => {
             found.extend(exactly(state, &name_key(*dir, *salt, name))?);

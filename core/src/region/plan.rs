@@ -113,34 +113,7 @@ pub(super) fn plan(
             },
             *target,
         ),
-        MetaOp::Rename {
-            dir,
-            salt,
-            name,
-            source,
-            to_dir,
-            to_salt,
-            to_name,
-            target,
-            mode,
-        } => {
-            let rename = Rename {
-                from: Named {
-                    dir: *dir,
-                    salt: *salt,
-                    name,
-                },
-                to: Named {
-                    dir: *to_dir,
-                    salt: *to_salt,
-                    name: to_name,
-                },
-                source: *source,
-                target: *target,
-                mode: *mode,
-            };
-            rename.plan(state, places)
-        }
+        MetaOp::Rename { .. } => Rename::of(op).expect("a rename").plan(state, places),
         MetaOp::SetAttr { ino, set } => set_attr(state, places, *ino, set),
         MetaOp::Reserve { .. }
         | MetaOp::SetXattr { .. }
@@ -155,6 +128,12 @@ pub(super) fn plan(
         | MetaOp::AdmitSession { .. }
         | MetaOp::EndSession { .. } => panic!("only what may span regions is planned"),
     }
+}
+
+/// The steps by which a rename fails whose target is another region's; `None` for any other operation, which just fails.
+/// Why it fails is known by hearsay, and may be of long ago: that region has to confirm it while the source can't change.
+pub(super) fn refusal(places: Places, op: &MetaOp, error: FsError) -> Option<Vec<Step>> {
+    Rename::of(op)?.refusal(places, error)
 }
 
 /// A change of a cut directory's attributes. Its answer is read anew with the decision.
@@ -406,7 +385,55 @@ struct Rename<'a> {
     mode: RenameMode,
 }
 
-impl Rename<'_> {
+impl<'a> Rename<'a> {
+    fn of(op: &'a MetaOp) -> Option<Self> {
+        let MetaOp::Rename {
+            dir,
+            salt,
+            name,
+            source,
+            to_dir,
+            to_salt,
+            to_name,
+            target,
+            mode,
+        } = op
+        else {
+            return None;
+        };
+        let named = |dir: &Ino, salt: &Salt, name| Named {
+            dir: *dir,
+            salt: *salt,
+            name,
+        };
+        Some(Self {
+            from: named(dir, salt, name),
+            to: named(to_dir, to_salt, to_name),
+            source: *source,
+            target: *target,
+            mode: *mode,
+        })
+    }
+
+    fn refusal(&self, places: Places, error: FsError) -> Option<Vec<Step>> {
+        let refuse = || Step::Refuse {
+            dir: self.to.dir,
+            salt: self.to.salt,
+            name: self.to.name.clone(),
+            named: self.target.map(|seen| seen.ino),
+            error,
+        };
+        (!self.to.is_here(places)).then(|| vec![self.from.remove(self.source.ino), refuse()])
+    }
+
+    /// It fails for what its target is.
+    fn fail(&self, places: Places, error: FsError) -> Result<Plan, KvError> {
+        match self.refusal(places, error) {
+            Some(refusal) => steps(refusal, MetaReply::Done),
+            None => fail(error),
+        }
+    }
+
     fn plan(&self, state: &dyn KvRead, places: Places) -> Result<Plan, KvError> {
         match find(state, places, self.from)? {
             Err(error) => return fail(error),
@@ -431,17 +458,22 @@ impl Rename<'_> {
             }
         }
         match (self.mode, self.target) {
-            (RenameMode::NoReplace, Some(_)) => return fail(FsError::Exists),
-            (RenameMode::Exchange, None) => return fail(FsError::NotFound),
+            (RenameMode::NoReplace, Some(_)) => return self.fail(places, FsError::Exists),
+            (RenameMode::Exchange, None) => return self.fail(places, FsError::NotFound),
             (_, Some(target)) if target.ino == self.source.ino => {
-                return Ok(Plan::Answer(MetaReply::Done));
+                return match self.to.is_here(places) {
+                    true => Ok(Plan::Answer(MetaReply::Done)),
+                    // Only a failure changes nothing. The client knows what this one means.
+                    false => self.fail(places, FsError::Exists),
+                };
             }
             _ => {}
         }
         match self.below_itself(state, places)? {
-            Below::Yes => fail(FsError::Invalid),
+            Below::Yes if self.to.is_here(places) => fail(FsError::Invalid),
             Below::No => self.steps(state, places, false),
-            Below::Unseen => self.steps(state, places, true),
+            // It must still be so when the target is confirmed, which takes the rename lock.
+            Below::Yes | Below::Unseen => self.steps(state, places, true),
         }
     }
 
@@ -495,8 +527,12 @@ impl Rename<'_> {
             );
         } else {
             match (source_is_dir, self.target) {
-                (true, Some(_)) if !target_is_dir => return fail(FsError::NotDirectory),
-                (false, Some(_)) if target_is_dir => return fail(FsError::IsDirectory),
+                (true, Some(_)) if !target_is_dir => {
+                    return self.fail(places, FsError::NotDirectory);
+                }
+                (false, Some(_)) if target_is_dir => {
+                    return self.fail(places, FsError::IsDirectory);
+                }
                 _ => {}
             }
             steps.push(self.from.remove(self.source.ino));

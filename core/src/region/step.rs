@@ -13,6 +13,7 @@ use crate::attr::FileKind;
 use crate::error::FsError;
 use crate::limits::LINKS_MAX;
 use crate::place::{Ino, Places};
+use crate::planted;
 use crate::time::Timestamp;
 use crate::txn::Step;
 
@@ -96,6 +97,22 @@ pub(super) fn check(
             Some(fragment) if fragment.entries > 0 => Some(Against::Error(FsError::NotEmpty)),
             Some(_) => None,
         },
+        Step::Refuse {
+            dir,
+            salt,
+            name,
+            named,
+            error,
+        } => {
+            let found = entry::find(state, *dir, *salt, name)?.map(|(_, entry)| entry.child);
+            Some(match entry::fragment(state, places, *dir)? {
+                None => Against::Error(FsError::NotFound),
+                Some(_) if found == *named || planted!("failure_by_hearsay") => {
+                    Against::Error(*error)
+                }
+                Some(_) => Against::Changed,
+            })
+        }
         Step::RenameLock { .. } | Step::SetAttr { .. } | Step::Inherit { .. } => None,
     })
 }
@@ -195,7 +212,7 @@ pub(super) fn effect(state: &mut dyn Kv, here: Here, step: &Step) -> Result<(), 
             change(state, here, *dir, |inode| inode.nlink = 0)?;
             orphan::if_unnamed(state, *dir)
         }
-        Step::RenameLock { .. } => Ok(()),
+        Step::RenameLock { .. } | Step::Refuse { .. } => Ok(()),
         Step::SetAttr { dir, set } => attributes::set(state, here, *dir, set).map(drop),
         Step::Inherit { dir, gid, mtime } => attributes::inherit(state, here, *dir, *gid, *mtime),
     }

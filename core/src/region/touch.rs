@@ -68,7 +68,7 @@ pub(super) fn by_steps(steps: &[Step]) -> Vec<Ino> {
         Step::Insert { dir, .. } | Step::Remove { dir, .. } | Step::Replace { dir, .. } => {
             Some(*dir)
         }
-        Step::Create { .. } | Step::RenameLock { .. } => None,
+        Step::Create { .. } | Step::RenameLock { .. } | Step::Refuse { .. } => None,
         Step::AddLink { ino } | Step::DropLink { ino } | Step::Moved { ino, .. } => Some(*ino),
         Step::Subdirs { dir, .. }
         | Step::Kill { dir }

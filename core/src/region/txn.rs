@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use super::command::{Applied, Command, TxnFailure};
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
-use super::plan::{Plan, plan};
+use super::plan::{Plan, plan, refusal};
 use super::session;
 use super::slot;
 use super::step::{self, Against, Here};
@@ -91,38 +91,43 @@ pub(super) fn begin(
     op: &MetaOp,
     (time, unseen): (Timestamp, &[Ino]),
 ) -> Result<Applied, KvError> {
-    let reply = match plan(state, places, op, time)? {
+    let (mut steps, reply) = match plan(state, places, op, time)? {
         Plan::Answer(reply) => return Ok(Applied::Answer(Answer::Meta(Ok(reply)))),
         Plan::Against(against) => {
             let blocked = intent::blocks_failure(state, places, op)?;
             let reply = blocked.map_or_else(|| replied(against), TxnReply::Conflict);
             return Ok(Applied::Txn(reply));
         }
-        Plan::Steps { steps, reply, .. } => {
-            let own: Vec<Step> = steps
-                .iter()
-                .filter(|step| places.overlap(step.places()).is_some())
-                .cloned()
-                .collect();
-            let seen = touch::seen(&own, unseen);
-            if !seen.is_empty() {
-                return Ok(Applied::Seen(seen));
-            }
-            let prepared = prepare(state, places, txn, &own)?;
-            if prepared != TxnReply::Prepared {
-                return Ok(Applied::Txn(prepared));
-            }
-            let record = TxnRecord {
-                txn: *txn,
-                steps,
-                reply,
-                decision: None,
-            };
-            super::write(state, &key::txn(txn), &record)?;
-            prepared
-        }
+        Plan::Steps { steps, reply, .. } => (steps, reply),
     };
-    Ok(Applied::Txn(reply))
+    let own = within(places, &steps);
+    let seen = touch::seen(&own, unseen);
+    if !seen.is_empty() {
+        return Ok(Applied::Seen(seen));
+    }
+    let mut prepared = prepare(state, places, txn, &own)?;
+    if let TxnReply::Failed(error) = prepared
+        && let Some(instead) = refusal(places, op, error)
+    {
+        steps = instead;
+        prepared = prepare(state, places, txn, &within(places, &steps))?;
+    }
+    if prepared == TxnReply::Prepared {
+        let record = TxnRecord {
+            txn: *txn,
+            steps,
+            reply,
+            decision: None,
+        };
+        super::write(state, &key::txn(txn), &record)?;
+    }
+    Ok(Applied::Txn(prepared))
+}
+
+/// The steps that a region takes part in.
+fn within(places: Places, steps: &[Step]) -> Vec<Step> {
+    let own = |step: &&Step| places.overlap(step.places()).is_some();
+    steps.iter().filter(own).cloned().collect()
 }
 
 /// What another region's transaction wants of this one. A copy that comes when all is over leaves nothing.
@@ -135,9 +140,7 @@ pub(super) fn take_part(
     if slot::is_past(state, txn)? && !planted!("late_prepare_counts") {
         return Ok(TxnReply::Finished);
     }
-    let own = |step: &&Step| places.overlap(step.places()).is_some();
-    let steps: Vec<Step> = steps.iter().filter(own).cloned().collect();
-    prepare(state, places, txn, &steps)
+    prepare(state, places, txn, &within(places, steps))
 }
 
 /// Checks steps and leaves intents on their keys; steps prepared before are left alone.
@@ -240,7 +243,8 @@ fn carry_out(state: &mut dyn Kv, here: Here, txn: &TxnId) -> Result<(), KvError>
         | Step::Moved { .. }
         | Step::SetAttr { .. }
         | Step::Inherit { .. }
-        | Step::RenameLock { .. } => 3,
+        | Step::RenameLock { .. }
+        | Step::Refuse { .. } => 3,
         Step::Kill { .. } => 4,
         Step::DropDir { .. } => 5,
     });

@@ -61,6 +61,7 @@ pub const MARKS: &Table = &[
             "refused: busy",
             "refused: changed",
             "rename lock asked for",
+            "failure of a rename confirmed",
             "transaction aborted",
             "transaction committed",
         ],
@@ -209,6 +210,9 @@ fn of_command(body: &CommandBody) -> Option<&'static str> {
         CommandBody::Prepare { steps, .. } => {
             let is_lock = |step: &Step| matches!(step, Step::RenameLock { .. });
             let inherits = |step: &Step| matches!(step, Step::Inherit { .. });
+            if steps.iter().any(|step| matches!(step, Step::Refuse { .. })) {
+                return Some("failure of a rename confirmed");
+            }
             let set = steps.iter().any(inherits).then_some("set in all fragments");
             set.or(steps.iter().any(is_lock).then_some("rename lock asked for"))
         }

@@ -7,7 +7,7 @@ use core::time::Duration;
 use super::{Got, Next, Op, View};
 use crate::attr::Name;
 use crate::error::FsError;
-use crate::place::{Ino, NameHash, Salt};
+use crate::place::{Ino, Salt};
 use crate::request::{MetaOp, MetaQuery, MetaReply, RequestBody, Seen};
 use crate::vfs::{RenameMode, Reply};
 
@@ -19,8 +19,6 @@ enum Stage {
     Source,
     Target,
     Rename,
-    /// The rename ended; whether what was said about its target still holds is being looked at.
-    Check,
 }
 
 /// A rename.
@@ -32,10 +30,8 @@ pub(in super::super) struct Rename {
     victim: Option<Ino>,
     stage: Stage,
     looks: u32,
-    /// What source and target were said to be in the question.
-    asked: (Option<Seen>, Option<Seen>),
-    /// Its answer, while it is checked.
-    answer: Result<(), FsError>,
+    /// Source and target were said to be one file in the question.
+    is_one_file: bool,
 }
 
 impl Rename {
@@ -52,8 +48,7 @@ impl Rename {
             victim,
             stage: Stage::Source,
             looks: 0,
-            asked: (None, None),
-            answer: Ok(()),
+            is_one_file: false,
         }
     }
 
@@ -87,7 +82,7 @@ impl Rename {
                 return Next::fail(FsError::Stale);
             }
             (Some(Some(source)), Some(target)) => {
-                self.asked = (Some(source), target);
+                self.is_one_file = target == Some(source);
                 let op = MetaOp::Rename {
                     dir: self.from.0,
                     salt,
@@ -121,51 +116,18 @@ impl Rename {
             Stage::Source => view.caches.note_name(self.from.0, &self.from.1, seen),
             Stage::Target => view.caches.note_name(self.to.0, &self.to.1, seen),
             Stage::Rename => unreachable!("a rename is not answered with an inode's name"),
-            Stage::Check => return self.checked(view, seen),
         }
         self.ask(view)
     }
 
-    /// The rename was answered. The region of the source's name knows the target of another region by hearsay only: an
-    /// answer that changed nothing, because of what the target is, may be about a target of long ago.
-    fn ended(&mut self, view: &mut View<'_>, result: Result<(), FsError>) -> Next {
-        let (source, target) = self.asked;
+    /// Of two names of one file nothing changes, and that is a success (rename(2)); two regions say so by failing.
+    fn ended(&self, view: &mut View<'_>, result: Result<(), FsError>) -> Next {
         self.forget(view);
-        let by_hearsay = match result {
-            // Of two names of one file nothing changed; else the target was there, or its step would have failed.
-            Ok(()) => target.is_some() && target == source,
-            Err(
-                FsError::NotFound
-                | FsError::Exists
-                | FsError::NotDirectory
-                | FsError::IsDirectory
-                | FsError::NotEmpty
-                | FsError::Invalid,
-            ) => true,
-            Err(_) => false,
-        };
-        let salt = view.caches.salt(self.to.0);
-        let seen_there = salt.is_some_and(|salt| {
-            let place = NameHash::of(salt, &self.to.1).place(self.to.0);
-            view.answered.is_some_and(|places| places.contains(place))
-        });
-        match salt {
-            Some(salt) if by_hearsay && !seen_there => {
-                self.answer = result;
-                let next;
-                (self.stage, next) = Self::look(Stage::Check, salt, &self.to);
-                next
-            }
-            _ => Next::Done(result.map(|()| Reply::Done)),
+        let is_needless = self.is_one_file && self.mode != RenameMode::NoReplace;
+        match result {
+            Err(FsError::Exists) if is_needless => Next::Done(Ok(Reply::Done)),
+            Ok(()) | Err(_) => Next::Done(result.map(|()| Reply::Done)),
         }
-    }
-
-    /// The target was looked at again after the answer: the same as before, so it was so when the answer was given.
-    fn checked(&mut self, view: &mut View<'_>, seen: Option<Seen>) -> Next {
-        if seen == self.asked.1 {
-            return Next::Done(self.answer.map(|()| Reply::Done));
-        }
-        self.again(view)
     }
 
     fn again(&mut self, view: &mut View<'_>) -> Next {

@@ -461,6 +461,6 @@ fn concerned(step: &Step) -> Vec<Ino> {
         | Step::Inherit { dir, .. } => {
             alloc::vec![*dir]
         }
-        Step::RenameLock { .. } => Vec::new(),
+        Step::RenameLock { .. } | Step::Refuse { .. } => Vec::new(),
     }
 }

@@ -25,6 +25,7 @@ use crate::ids::{Renewal, SessionId};
 use crate::place::{Ino, Places};
 use crate::region::command::{Applied, CommandBody, TxnFailure};
 use crate::region::kv::{KvError, KvRead};
+use crate::region::plan::refusal;
 use crate::region::touch;
 use crate::region::txn as records;
 use crate::request::{Answer, Aside, Header, MetaQuery, MetaReply, Refusal, RequestBody, SlotUse};
@@ -157,12 +158,17 @@ impl Leader {
         let Some(running) = self.txns.get_mut(&txn) else {
             return Ok(());
         };
+        // Without the rename lock ancestors say nothing; an attempt that fails anyway takes none.
+        let op = running
+            .op
+            .as_ref()
+            .filter(|_| record.steps.iter().any(is_lock));
+        running.walks = op.map(walks).unwrap_or_default();
         running.remote = record
             .steps
             .into_iter()
             .filter(|step| !own.covers(step.places()))
             .collect();
-        running.walks = running.op.as_ref().map(walks).unwrap_or_default();
         let lock: Vec<Step> = running
             .remote
             .iter()
@@ -210,6 +216,11 @@ impl Leader {
             return self.ask_participants(txn, Stage::Prepare, steps);
         };
         if moving == ancestor {
+            let (places, op) = (self.descriptor.places, running.op.as_ref());
+            if let Some(mut steps) = op.and_then(|op| refusal(places, op, FsError::Invalid)) {
+                steps.retain(|step| matches!(step, Step::Refuse { .. }));
+                return self.ask_participants(txn, Stage::Prepare, steps);
+            }
             running.failure = Some(TxnFailure::Error(FsError::Invalid));
             return self.decide(now, txn);
         }
