@@ -440,6 +440,14 @@ fn part_passes(part: u64, weather: Weather) {
     all_marked(&marks, weather);
 }
 
+/// 3691: a rename said EINVAL of a target that had changed, and changed back. 1499: a false alarm of the checker.
+#[test]
+fn what_failed_beyond_the_usual_ranges_holds() {
+    for (seed, weather) in [(3691, Weather::Stormy), (1499, Weather::Regrown)] {
+        assert_eq!(run(seed, weather, &mut Marks::of(MARKS)), Ok(()), "{seed}");
+    }
+}
+
 #[test]
 fn seeds_in_calm_weather_0() {
     part_passes(0, Weather::Calm);

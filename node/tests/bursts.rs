@@ -140,3 +140,17 @@ fn a_spared_follower_that_is_to_lead_is_sent_everything() {
         assert_eq!(world.leader(), Some(spared));
     });
 }
+
+/// P2: its group commits without its disk. Here no master is there to take the lead from it.
+#[test]
+fn a_leader_whose_disk_stands_still_falls_silent() {
+    once(async {
+        let (world, leader) = level(8).await;
+        world.fabric.stop_disk(&name(leader));
+        world.put(1, 1, Bytes::new()).await;
+        sleep(Duration::from_secs(4)).await;
+        assert_ne!(world.leader(), Some(leader), "it still leads");
+        world.fabric.let_disk_go_on(&name(leader));
+        world.converge().await;
+    });
+}

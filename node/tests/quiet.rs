@@ -117,3 +117,26 @@ fn a_leader_whose_handover_fails_does_not_go_quiet() {
         }
     });
 }
+
+/// A request would wake them too; but then it is that request which waits for the election.
+#[test]
+fn followers_of_a_quiet_group_elect_though_nobody_asks() {
+    once(async {
+        let (cluster, _mount, _) = many_at_rest().await;
+        let gone = 2 + u64::from(cluster.leader(GroupId::MASTER) == Some(2));
+        let led_by_it = || {
+            let mut groups = cluster.groups();
+            groups.retain(|group| cluster.leader(*group) == Some(gone));
+            groups
+        };
+        let is_quiet = |group: &GroupId| {
+            let replica = cluster.nodes[&1].replica(*group);
+            replica.expect("each node has all").is_quiet()
+        };
+        assert!(led_by_it().iter().any(is_quiet), "nothing to show");
+        cluster.fabric.freeze(&name(gone));
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        let forsaken = led_by_it();
+        assert!(forsaken.is_empty(), "nobody has taken over {forsaken:?}");
+    });
+}

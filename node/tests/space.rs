@@ -2,16 +2,21 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use openraft_rt::watch::WatchReceiver as _;
 use polyfs_core::limits::BACKLOG_WAIT_MAX;
 use polyfs_core::vfs::Call;
 
 use crate::support::cluster::Cluster;
 use crate::support::once;
+use crate::support::world::{GROUP, NODES, World, leave_room};
 
 const FILES: usize = 40;
 const FILE_BYTES: usize = 2 << 20;
 /// Small enough to tell from what the files had: tables, and what the log may keep.
 const LEFT_MAX: u64 = 24 << 20;
+/// Of a mebibyte each.
+const CHUNKS: u64 = 20;
 
 fn name_of(number: usize) -> String {
     format!("file {number}")
@@ -50,5 +55,47 @@ fn what_removed_files_had_comes_back_on_every_node() {
         tokio::time::sleep(Duration::from_secs(20)).await;
         let left = used(&cluster);
         assert!(left.iter().all(|used| *used <= LEFT_MAX), "{left:?}");
+    });
+}
+
+/// Writes the same chunks each time, and leaves nothing in the leader's log.
+async fn write_over(world: &World, fill: u8) {
+    for key in 0..CHUNKS {
+        world.put(key, key, Bytes::from(vec![fill; 1 << 20])).await;
+    }
+    let leader = &world.nodes[&world.leader().expect("it took the writes")];
+    leader.checkpoint().await.expect("the disk works");
+    let replica = leader.replica(GROUP).expect("it leads");
+    let applied = replica.metrics().borrow_watched().last_applied;
+    let applied = applied.expect("something was written").index();
+    replica.raft().trigger().snapshot().await.expect("it runs");
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    let purged = replica.raft().trigger().purge_log(applied).await;
+    purged.expect("it runs");
+    tokio::time::sleep(Duration::from_secs(5)).await;
+}
+
+/// A snapshot is read from a view, which keeps all that is freed after it.
+#[test]
+fn a_snapshot_for_a_full_disk_keeps_no_space_at_its_sender() {
+    once(async {
+        let mut world = World::new(61).await;
+        world.put(0, 0, Bytes::new()).await;
+        world.converge().await;
+        let leader = world.leader().expect("it took a write");
+        let full = 1 + leader % NODES;
+        world.kill(full).await;
+        write_over(&world, 1).await;
+        world.start(full).await;
+        leave_room(&world.dirs[&full], 0);
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        write_over(&world, 2).await;
+        tokio::time::sleep(Duration::from_secs(90)).await;
+        let behind = world.nodes[&full].replica(GROUP).expect("it runs");
+        let applied = behind.metrics().borrow_watched().last_applied;
+        assert!(applied.is_some_and(|id| id.index() < CHUNKS), "it had room");
+        let room = world.nodes[&leader].room();
+        let used = (room.total - room.free) >> 20;
+        assert!(used < CHUNKS * 3 / 2, "{used} MiB are kept");
     });
 }
