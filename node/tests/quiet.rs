@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use openraft::ReadPolicy;
 use openraft_rt::watch::WatchReceiver;
 use polyfs_core::ids::GroupId;
+use polyfs_core::master::controller::Directive;
 use polyfs_core::master::entry::Entry;
 use polyfs_core::master::settings;
 use polyfs_core::place::Ino;
@@ -138,5 +140,37 @@ fn followers_of_a_quiet_group_elect_though_nobody_asks() {
         tokio::time::sleep(Duration::from_secs(3)).await;
         let forsaken = led_by_it();
         assert!(forsaken.is_empty(), "nobody has taken over {forsaken:?}");
+    });
+}
+
+/// Cluster seeds 415 and 446: the master had not missed that node yet, and calls waited for one election after another.
+#[test]
+fn no_group_is_handed_to_a_node_that_has_just_died() {
+    once(async {
+        let (cluster, _mount, _) = many_at_rest().await;
+        let gone = 2 + u64::from(cluster.leader(GroupId::MASTER) == Some(2));
+        cluster.fabric.freeze(&name(gone));
+        let mut leaders = Vec::new();
+        for group in cluster.groups() {
+            let leader = cluster.leader(group).expect("it is led");
+            let replica = |node| cluster.nodes[&node].replica(group).expect("each has all");
+            let (led, to) = (replica(leader), replica(gone).id());
+            if leader != gone && led.is_quiet() {
+                let term = led.metrics().borrow_watched().current_term;
+                leaders.push((led, term));
+                cluster.nodes[&leader].obey(vec![Directive::TransferLeader { group, to }]);
+            }
+        }
+        assert!(!leaders.is_empty(), "nothing to show");
+        tokio::time::sleep(Duration::from_millis(700)).await;
+        for (led, term) in leaders {
+            let is_as_before = led.metrics().borrow_watched().current_term == term;
+            let confirmed = led.raft().ensure_linearizable(ReadPolicy::ReadIndex).await;
+            assert!(
+                is_as_before && confirmed.is_ok(),
+                "{} has lost its leader",
+                led.group()
+            );
+        }
     });
 }

@@ -39,6 +39,17 @@ const fn group_of(directive: &Directive) -> GroupId {
     }
 }
 
+/// A leader that has handed over answers nothing any more, and the master hears of a death a second or two later than the
+/// leader: just when that node seems to lead too little.
+async fn hand_over<R: Runtime>(leader: &Replica<R>, to: ReplicaId) {
+    if leader.misses(to).await && !planted!("dead_heir") {
+        tracing::info!(group = %leader.group(), %to, "not handed over: the heir does not answer");
+        return;
+    }
+    // It comes again while it is needed.
+    let _ = leader.raft().trigger().transfer_leader(to.0).await;
+}
+
 impl<R: Runtime> Node<R> {
     /// Begins to carry out directives. A group that is still busy with an earlier one ignores the new one.
     pub fn obey(&self, directives: Vec<Directive>) {
@@ -106,7 +117,7 @@ impl<R: Runtime> Node<R> {
             } => self.create_unborn(group, replica, region).await,
             Directive::TransferLeader { group, to } => {
                 if let Some(leader) = self.replica(group) {
-                    let _ = leader.raft().trigger().transfer_leader(to.0).await;
+                    hand_over(&leader, to).await;
                 }
                 Ok(())
             }

@@ -18,11 +18,11 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderError,
     TransferLeaderRequest, VoteRequest, VoteResponse,
 };
-use openraft_rt::Instant as _;
 use openraft_rt::watch::WatchReceiver as _;
+use openraft_rt::{AsyncRuntime as _, Instant as _};
 use parking_lot::Mutex;
 use polyfs_core::ids::{GroupId, ReplicaId};
-use polyfs_core::limits::{RAFT_ELECTION_MAX, RAFT_ELECTION_MIN};
+use polyfs_core::limits::{RAFT_ELECTION_MAX, RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
 use polyfs_core::planted;
 use polyfs_core::time::Instant;
 use thiserror::Error;
@@ -287,11 +287,27 @@ impl<R: Runtime> Replica<R> {
 
     /// This leader, and the members that have answered it of late.
     pub(crate) fn answering(&self) -> BTreeSet<u64> {
+        self.answering_within(RAFT_ELECTION_MIN)
+    }
+
+    fn answering_within(&self, span: Duration) -> BTreeSet<u64> {
         let metrics = self.metrics();
         let metrics = metrics.borrow_watched();
         let all = metrics.heartbeat.iter().flatten();
-        let fresh = all.filter(|(_, at)| at.is_some_and(|at| at.elapsed() < RAFT_ELECTION_MIN));
+        let fresh = all.filter(|(_, at)| at.is_some_and(|at| at.elapsed() < span));
         fresh.map(|(id, _)| *id).chain([self.id.0]).collect()
+    }
+
+    /// Whether a member has left this leader's last heartbeats unanswered, which a majority has answered. It has one more
+    /// heartbeat's time for that: a leader that was roused has waited for its majority only.
+    pub(crate) async fn misses(&self, member: ReplicaId) -> bool {
+        let lately = 2 * RAFT_HEARTBEAT;
+        let is_missed = || {
+            self.was_answered_within(lately) && !self.answering_within(lately).contains(&member.0)
+        };
+        let mut metrics = self.metrics();
+        let answered = async { while is_missed() && metrics.changed().await.is_ok() {} };
+        is_missed() && R::Async::timeout(RAFT_HEARTBEAT, answered).await.is_err()
     }
 
     /// For so long at least no leader has been confirmed before this one, which leads in `term`.
