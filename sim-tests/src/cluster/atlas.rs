@@ -90,8 +90,14 @@ pub(super) fn keep_majorities(at_fault: &BTreeSet<usize>, shared: &Shared) -> bo
     })
 }
 
-/// The nodes that vote in each group, as its newest leader has it (twice during a change of members); none for one that is
-/// not up, or that leaves the votes to others for a while (P10).
+/// Whether some group can do nothing without that node, whichever others are well: the cluster is still growing out of it.
+pub(super) fn has_only_vote(node: usize, shared: &Shared) -> bool {
+    let mut quorums = voters(shared).into_values().flatten();
+    quorums.any(|voters| voters == [Some(node)])
+}
+
+/// The nodes that vote in each group, as its newest leader has it; none for one that is not up, or that leaves the votes to
+/// others for a while (P10). Until a change of members is committed the voters of before count too: the others may not have it.
 fn voters(shared: &Shared) -> BTreeMap<GroupId, Vec<Vec<Option<usize>>>> {
     let nodes = shared.nodes.lock();
     let mut newest = BTreeMap::new();
@@ -106,8 +112,12 @@ fn voters(shared: &Shared) -> BTreeMap<GroupId, Vec<Vec<Option<usize>>>> {
             let metrics = replica.metrics();
             let metrics = metrics.borrow_watched();
             let known = (metrics.current_term, metrics.state.is_leader());
-            let membership = metrics.membership_config.membership();
-            let configs = membership.get_joint_config().clone();
+            let both = [
+                &metrics.committed_membership_config,
+                &metrics.membership_config,
+            ];
+            let configs = both.map(|stored| stored.membership().get_joint_config().clone());
+            let configs: BTreeSet<_> = configs.into_iter().flatten().collect();
             let kept = newest
                 .entry(replica.group())
                 .or_insert_with(|| (known, configs.clone()));

@@ -16,7 +16,7 @@ use futures::future::{join, join_all};
 use polyfs_core::limits::{SESSION_RENEWAL, SESSION_TERM};
 use polyfs_runtime_sim::Machine;
 
-use super::atlas::Atlas;
+use super::atlas::{self, Atlas};
 use super::{Course, programs};
 use crate::workload::Seat;
 
@@ -280,7 +280,8 @@ impl Course {
 
     /// The longest fault of a node.
     fn longest(&self, number: usize) -> u64 {
-        if self.plan.nodes < 3 || self.plan.mount_inside == Some(number) {
+        let is_alone = self.plan.nodes < 3 || atlas::has_only_vote(number, &self.shared);
+        if is_alone || self.plan.mount_inside == Some(number) {
             LONGEST_ALONE
         } else {
             LONGEST
