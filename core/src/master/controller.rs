@@ -32,7 +32,7 @@ use super::entry::{Entry, Role};
 use super::state::MasterState;
 use super::status::Vitals;
 use crate::ids::{Epoch, GroupId, NodeId, ReplicaId};
-use crate::limits::{DEAD_AFTER, LEASE_TERM};
+use crate::limits::DEAD_AFTER;
 use crate::place::Places;
 use crate::planted;
 use crate::region::split::{Birth, Split};
@@ -272,8 +272,10 @@ pub struct Controller {
     filling: BTreeMap<ReplicaId, (Instant, u64)>,
     /// Leaders that were told lately to hand over: when, and to which node.
     handed: BTreeMap<GroupId, (Instant, NodeId)>,
-    /// The pieces of splits that were heard of within a lease term, and when.
-    cut: BTreeMap<GroupId, Instant>,
+    /// The groups of which it was heard lately that they have a new leader, or are the pieces of a split, and when.
+    newly_led: BTreeMap<GroupId, Instant>,
+    /// When it was heard last that some group has a leader that nobody has asked for: this master is one.
+    last_election: Instant,
     /// The setting, as of the last look.
     dead_after: Duration,
     /// The nodes that the state has as dead or removed, as of the last look.
@@ -317,7 +319,8 @@ impl Controller {
             splits: BTreeMap::new(),
             filling: BTreeMap::new(),
             handed: BTreeMap::new(),
-            cut: BTreeMap::new(),
+            newly_led: BTreeMap::new(),
+            last_election: now.mono,
             dead_after: DEAD_AFTER,
             given_up: BTreeSet::new(),
             ailing: BTreeMap::new(),
@@ -348,6 +351,7 @@ impl Controller {
         let before = self.heard.remove(&node).map(|(_, before)| before);
         let before = before.unwrap_or_default();
         if !led(&before).eq(led(&replicas)) {
+            self.note_new_leaders(now, node, &replicas);
             for group in led(&before) {
                 self.claims.remove(&(group, node));
             }
@@ -366,7 +370,7 @@ impl Controller {
                 && self.splits.insert(held.group, split.clone()).is_none()
             {
                 let born = split.cuts.iter().map(|(_, birth)| birth.group);
-                self.cut
+                self.newly_led
                     .extend(born.chain([held.group]).map(|group| (group, now)));
                 // Before the next look: other regions find the new ones through the master's map.
                 let (group, split) = (held.group, split.clone());
@@ -375,6 +379,22 @@ impl Controller {
             }
         }
         self.heard.insert(node, (now, replicas));
+    }
+
+    /// Before the claims of this report are written down.
+    fn note_new_leaders(&mut self, now: Instant, node: NodeId, replicas: &[ReplicaReport]) {
+        for held in replicas.iter().filter(|_| !planted!("elected_hands_over")) {
+            let is_new = |_: &&LeaderReport| !self.claims.contains(&(held.group, node));
+            let Some(leader) = held.leader.as_ref().filter(is_new) else {
+                continue;
+            };
+            self.newly_led.insert(held.group, now);
+            let heir = self.handed.get(&held.group).map(|(_, heir)| *heir);
+            // The first term is that of a birth.
+            if heir != Some(node) && leader.term > 1 {
+                self.last_election = now;
+            }
+        }
     }
 
     fn look(&mut self, now: Instant, state: &MasterState) {
@@ -392,7 +412,8 @@ impl Controller {
         self.vitals.retain(|node, _| state.nodes.contains_key(node));
         self.handed
             .retain(|_, (at, _)| now.since(*at) < leaders::COOL_DOWN);
-        self.cut.retain(|_, at| now.since(*at) < LEASE_TERM);
+        self.newly_led
+            .retain(|_, at| now.since(*at) < leaders::NEW_FOR);
         let survey = survey::Survey::new(self, now, state, None);
         let (ailing, filling) = (survey.ailing(), survey.filling());
         let (outputs, handed) = decide::Plan::new(&survey).decide();

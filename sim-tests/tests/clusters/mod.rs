@@ -13,8 +13,9 @@ const DEFAULT: Range<u64> = 1..41;
 /// ... and those of elastic worlds.
 const ELASTIC: Range<u64> = 300..308;
 /// A replica that was destroyed while it waited to apply; a split and a handing over, each of which waited for a dead mount;
-/// a crash during a change of voters; a handing over to a node that had just died; the only voter cut off.
-const FOUND: [u64; 5] = [61, 319, 372, 415, 469];
+/// a crash during a change of voters; a handing over to a node that had just died; the only voter cut off;
+/// an election and a handing over, each of which waited for a dead mount.
+const FOUND: [u64; 6] = [61, 319, 372, 415, 469, 459];
 /// The seeds are shared by so many tests, which run side by side.
 const PARTS: u64 = 4;
 

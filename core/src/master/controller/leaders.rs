@@ -12,12 +12,17 @@ use super::Directive;
 use super::decide::Plan;
 use super::survey::{Held, Leader, Seen, Survey};
 use crate::ids::GroupId;
+use crate::limits::{CLIENT_RETRY, LEASE_TERM, SESSION_TERM};
 use crate::master::entry::Entry;
 use crate::master::events::Topic;
 use crate::request::Space;
 
 /// A region is handed over for evenness only once in this.
 pub(super) const COOL_DOWN: Duration = Duration::from_secs(20);
+/// A new leader has waited for dead mounts within this, and answered those who waited with it.
+pub(super) const NEW_FOR: Duration = LEASE_TERM.saturating_add(CLIENT_RETRY);
+/// All regions have heard within this that the session of a dead mount is over.
+const MOURNED_FOR: Duration = SESSION_TERM.saturating_add(LEASE_TERM);
 /// A handing over shows in the reports within this, or has failed.
 const SHOWS_WITHIN: Duration = Duration::from_secs(3);
 
@@ -28,13 +33,25 @@ const SLOW: &str = "the disk of its node is much slower than that of another cop
 const UNEVEN: &str = "its node leads more regions than others";
 
 impl Survey<'_> {
-    /// Whether a region of names was split or handed over just now. Each new leader waits a lease term for a mount that has died
-    /// (P8): what can be put off is, or the waits would add up.
+    /// Whether a region of names was split, handed over or has elected just now. Each new leader waits a lease term for a mount
+    /// that has died (P8): what can be put off is, or the waits would add up.
     pub(super) fn may_wait_for_mounts(&self, seen: &Seen<'_>) -> bool {
         let handed = self.controller.handed.get(&seen.id);
-        let is_new = self.controller.cut.contains_key(&seen.id)
+        let is_new = self.controller.newly_led.contains_key(&seen.id)
             || handed.is_some_and(|(at, _)| self.now.since(*at) < SHOWS_WITHIN);
-        is_new && matches!(seen.group.region, Some((Space::Meta, _)))
+        is_new && seen.has_names()
+    }
+
+    /// Whether a region of names may still count on a mount that has died with some leader. A rename needs several regions:
+    /// were they handed over one by one, it would wait for that mount in each.
+    fn may_count_on_the_dead(&self, seen: &Seen<'_>) -> bool {
+        self.now.since(self.controller.last_election) < MOURNED_FOR && seen.has_names()
+    }
+}
+
+impl Seen<'_> {
+    const fn has_names(&self) -> bool {
+        matches!(self.group.region, Some((Space::Meta, _)))
     }
 }
 
@@ -85,6 +102,7 @@ impl Plan<'_, '_> {
                 && !is_slower(to, from)
                 && leads[from] >= leads[to] + 2
                 && is_rested
+                && !survey.may_count_on_the_dead(seen)
                 && turns[from].max(turns[to]) < pace
                 && seen.is_settled()
                 && limits.wish(seen).is_none()

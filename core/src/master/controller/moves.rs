@@ -208,13 +208,16 @@ impl Plan<'_, '_> {
     /// Whether the log of a member waits, and the others can do without it. It may hold much more than the region weighs by
     /// now: the deletes and splits that would make room are behind what waits for room.
     fn lags_alone(&self, seen: &Seen<'_>, held: &Held<'_>) -> bool {
-        let ends = seen.leader.zip(held.member);
-        let is_sound = |other: &Held<'_>| {
-            other.is_alive() && other.is_near && !self.survey.nodes[other.site].is_stalled()
+        // A node is stalled when any of its groups waits: the log tells whether this one does.
+        let waits = |held: &Held<'_>| {
+            let ends = seen.leader.zip(held.member);
+            self.survey.nodes[held.site].is_stalled()
+                && ends.is_some_and(|(leader, member)| member.matched < leader.report.last_log)
         };
+        let is_sound = |other: &Held<'_>| other.is_alive() && other.is_near && !waits(other);
         let mut others = seen.held.iter().filter(|other| other.site != held.site);
-        self.survey.nodes[held.site].is_stalled()
-            && ends.is_some_and(|(leader, member)| member.matched < leader.report.last_log)
+        waits(held)
+            && seen.held.len() > 1
             && seen.is_settled()
             && others.all(is_sound)
             && !planted!("stuck_voter_stays")

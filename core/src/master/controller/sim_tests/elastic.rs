@@ -6,8 +6,9 @@
 //! too large, and nodes and leaders are level.
 
 use super::super::*;
-use super::world::{CALM, END, Group, World};
+use super::world::{CALM, END, Group, STEP, World};
 use super::{calm, join};
+use crate::limits::SESSION_TERM;
 use crate::master::entry::{Reply, Why};
 use crate::master::events::Topic;
 use crate::place::Place;
@@ -552,6 +553,48 @@ fn a_voter_that_waits_for_room_is_moved_however_little_its_region_weighs() {
     assert_eq!(world.broken, None);
     assert!(!world.created.contains_key(&replica), "it is still there");
     assert_eq!(world.voters(group).len(), 3);
+}
+
+/// Nodes that are level fill up together.
+#[test]
+fn a_voter_that_waits_for_room_is_moved_though_another_group_waits_on_a_node_beside_it() {
+    let mut world = filled(3, 5, 8);
+    (0..200).for_each(|_| world.step());
+    let group = *world.groups.keys().last().expect("one");
+    let leader = world.groups[&group].leader;
+    let followers = world.voters(group).into_iter();
+    let followers: Vec<_> = followers.filter(|id| Some(*id) != leader).collect();
+    world.content(group.0).bytes = 0;
+    world.elastic.stuck.insert(followers[0]);
+    for follower in &followers {
+        let (_, node) = world.created[follower];
+        world.elastic.stalled.insert(node);
+        world.elastic.capacities.insert(node, 0);
+    }
+    (0..300).for_each(|_| world.step());
+    assert_eq!(world.broken, None);
+    let is_there = world.created.contains_key(&followers[0]);
+    assert!(!is_there, "it is still there");
+}
+
+/// Cluster seeds 431 and 459: a node had died with its mount, and each heir waited for that mount again.
+#[test]
+fn no_region_of_names_is_handed_over_for_evenness_soon_after_an_election() {
+    let (mut world, node) = (filled(1, 3, 8), NodeId(1));
+    (0..50).for_each(|_| world.step());
+    for (replica, (id, at)) in &world.created {
+        let group = world.groups.get_mut(id).expect("there");
+        if *at == node && group.leader.replace(*replica) != Some(*replica) {
+            group.term += 1;
+        }
+    }
+    for _ in 0..SESSION_TERM.as_secs() / STEP.as_secs() {
+        world.step();
+    }
+    let space = |id: &GroupId| world.state.groups[id].region.map(|(space, _)| space);
+    let handed: Vec<_> = world.controller.handed.keys().filter_map(space).collect();
+    assert!(handed.contains(&Space::Data), "nothing to show");
+    assert!(!handed.contains(&Space::Meta), "handed over at once");
 }
 
 #[test]
