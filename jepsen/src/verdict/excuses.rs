@@ -7,6 +7,7 @@ use polyfs_core::place::Ino;
 use polyfs_core::vfs::Call;
 use polyfs_model::history::{Event, History};
 
+use super::overtaken::Movers;
 use super::{clamped, nested};
 use crate::workloads::Order;
 
@@ -19,7 +20,9 @@ pub(super) fn left_to_judge(history: &History, root: Ino, order: Order) -> Histo
     let judged = history.events().iter();
     let judged = judged.filter(|event| !kernels.contains(&event.invoked));
     let judged = judged.filter(|event| !is_excused(event, history, order));
-    History::of(judged.cloned().map(stale_as_missing).collect())
+    let movers = Movers::of(history);
+    let judged = judged.cloned().map(|event| movers.believe(event));
+    History::of(judged.map(stale_as_missing).collect())
 }
 
 /// A mount says ESTALE of an inode that is gone, so that the kernel walks its path again: it must be gone.
@@ -70,7 +73,7 @@ fn is_excused(event: &Event, history: &History, order: Order) -> bool {
     }
 }
 
-fn overlap(one: &Event, other: &Event) -> bool {
+pub(super) fn overlap(one: &Event, other: &Event) -> bool {
     let precedes = |first: &Event, second: &Event| {
         let ended = first.ended.as_ref();
         ended.is_some_and(|(at, _)| *at < second.invoked)

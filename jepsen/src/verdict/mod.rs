@@ -10,6 +10,7 @@ mod excuses;
 pub(crate) mod gaps;
 pub(crate) mod listing;
 mod nested;
+mod overtaken;
 
 use std::collections::BTreeMap;
 use std::sync::mpsc;
