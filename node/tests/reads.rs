@@ -1,10 +1,12 @@
 //! When a leader answers queries: without a round while its majority has just answered, and never when another may lead.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::channel::oneshot;
 use polyfs_core::limits::CONFIRMED_FOR;
+use polyfs_core::master::controller::Directive;
 use polyfs_core::place::Ino;
 use polyfs_core::request::{Answer, MetaQuery, RequestBody};
 use polyfs_node::wire::Reply;
@@ -58,5 +60,35 @@ fn a_leader_that_hands_over_answers_nothing_on_earlier_answers() {
         let handed = raft.trigger().transfer_leader(heir.0).await;
         handed.expect("it runs");
         assert!(!answers(&world, leader).await);
+    });
+}
+
+/// An only voter elects itself whatever it has just answered.
+#[test]
+fn a_leader_that_has_given_its_vote_away_answers_nothing_on_earlier_answers() {
+    once(async {
+        let (world, leader) = busy(3).await;
+        let replica = |node: u64| world.nodes[&node].replica(GROUP).expect("it runs");
+        let (raft, heir) = (replica(leader).raft(), replica(1 + leader % NODES).id());
+        let changed = raft.change_membership(BTreeSet::from([heir.0]), true).await;
+        changed.expect("all are there");
+        world.fabric.freeze(&name(leader));
+        assert!(replica(leader).is_leader(), "nothing to show");
+        assert!(!answers(&world, leader).await, "its heir may lead");
+    });
+}
+
+#[test]
+fn a_late_word_to_hand_over_to_who_is_a_learner_by_now_silences_no_leader() {
+    once(async {
+        let (world, leader) = busy(4).await;
+        let replica = |node: u64| world.nodes[&node].replica(GROUP).expect("it runs");
+        let (raft, own) = (replica(leader).raft(), replica(leader).id());
+        let changed = raft.change_membership(BTreeSet::from([own.0]), true).await;
+        changed.expect("all are there");
+        let (group, to) = (GROUP, replica(1 + leader % NODES).id());
+        world.nodes[&leader].obey(vec![Directive::TransferLeader { group, to }]);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert!(answers(&world, leader).await, "it answers no more");
     });
 }

@@ -56,6 +56,11 @@ impl<R: Runtime> Driver<R> {
         if self.reads.is_busy || self.reads.waiting.is_empty() {
             return;
         }
+        // Who is left as the only voter stands by nobody: it elects itself as soon as it knows that.
+        if !self.replica.is_settled_voter(self.replica.id()) && !planted!("outgoing_leader_trusts")
+        {
+            self.reads.thorough = None;
+        }
         let how = LinearizerOption::new(Some(self.reads.begin(now)), true);
         let tokens = std::mem::take(&mut self.reads.waiting);
         let (raft, inbox) = (self.replica.raft(), self.inbox.clone());

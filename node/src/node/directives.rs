@@ -46,6 +46,10 @@ async fn hand_over<R: Runtime>(leader: &Replica<R>, to: ReplicaId) {
         tracing::info!(group = %leader.group(), %to, "not handed over: the heir does not answer");
         return;
     }
+    // The word may be late. A learner never campaigns, and where this is the only voter nobody would.
+    if !leader.is_settled_voter(to) && !planted!("learner_heir") {
+        return;
+    }
     // It comes again while it is needed.
     let _ = leader.raft().trigger().transfer_leader(to.0).await;
 }

@@ -285,6 +285,14 @@ impl<R: Runtime> Replica<R> {
         alone || answered.is_some_and(|at| at.into_inner().elapsed() < span)
     }
 
+    /// Whether a member is a voter, and the voters are not being changed.
+    pub(crate) fn is_settled_voter(&self, member: ReplicaId) -> bool {
+        let metrics = self.metrics();
+        let metrics = metrics.borrow_watched();
+        let configs = metrics.membership_config.membership().get_joint_config();
+        matches!(&configs[..], [voters] if voters.contains(&member.0))
+    }
+
     /// This leader, and the members that have answered it of late.
     pub(crate) fn answering(&self) -> BTreeSet<u64> {
         self.answering_within(RAFT_ELECTION_MIN)
