@@ -11,7 +11,7 @@ use core::time::Duration;
 use super::Directive;
 use super::decide::Plan;
 use super::survey::{Held, Leader, Seen, Survey};
-use crate::ids::GroupId;
+use crate::ids::{GroupId, NodeId};
 use crate::limits::{CLIENT_RETRY, LEASE_TERM, SESSION_TERM};
 use crate::master::entry::Entry;
 use crate::master::events::Topic;
@@ -36,10 +36,21 @@ impl Survey<'_> {
     /// Whether a region of names was split, handed over or has elected just now. Each new leader waits a lease term for a mount
     /// that has died (P8): what can be put off is, or the waits would add up.
     pub(super) fn may_wait_for_mounts(&self, seen: &Seen<'_>) -> bool {
-        let handed = self.controller.handed.get(&seen.id);
-        let is_new = self.controller.newly_led.contains_key(&seen.id)
-            || handed.is_some_and(|(at, _)| self.now.since(*at) < SHOWS_WITHIN);
+        let is_new =
+            self.controller.newly_led.contains_key(&seen.id) || self.heir_awaited(seen).is_some();
         is_new && seen.has_names()
+    }
+
+    /// To which node a group was handed so lately that the reports may not show it.
+    fn heir_awaited(&self, seen: &Seen<'_>) -> Option<NodeId> {
+        let (at, node) = self.controller.handed.get(&seen.id)?;
+        (self.now.since(*at) < SHOWS_WITHIN).then_some(*node)
+    }
+
+    /// Whether this follower was named last time. Its leader may not reach it, though the master does: another is tried.
+    pub(super) fn was_passed_over(&self, seen: &Seen<'_>, heir: &Held<'_>) -> bool {
+        let last = self.controller.handed.get(&seen.id);
+        last.is_some_and(|(_, node)| *node == heir.node)
     }
 
     /// Whether a region of names may still count on a mount that has died with some leader. A rename needs several regions:
@@ -67,8 +78,7 @@ impl Plan<'_, '_> {
             let Some(leader) = seen.leader.filter(|leader| !leader.report.joint) else {
                 continue;
             };
-            let last = survey.controller.handed.get(&seen.id);
-            if last.is_some_and(|(at, _)| survey.now.since(*at) < SHOWS_WITHIN) {
+            if survey.heir_awaited(seen).is_some() {
                 continue;
             }
             let is_fit = |heir: &&Held<'_>| {
@@ -79,13 +89,17 @@ impl Plan<'_, '_> {
             let heirs = seen.heirs().filter(is_fit);
             let rank = |heir: &&Held<'_>| {
                 let (from, to) = (leader.site, heir.site);
-                (is_slower(to, from), !is_slower(from, to), leads[to])
+                let doubts = (survey.was_passed_over(seen, heir), self.layout.is_full(to));
+                (doubts, is_slower(to, from), !is_slower(from, to), leads[to])
             };
             let Some(heir) = heirs.min_by_key(rank) else {
                 continue;
             };
             let (from, to, is_region) = (leader.site, heir.site, seen.id != GroupId::MASTER);
-            let is_rested = last.is_none() && !survey.may_wait_for_mounts(seen);
+            // A node without room gives back what it is handed, at the first write.
+            let is_worth_it = !survey.controller.handed.contains_key(&seen.id)
+                && !survey.may_wait_for_mounts(seen)
+                && !self.layout.is_full(to);
             let why = if !survey.nodes[from].is_usable {
                 DRAINING
             } else if seen
@@ -95,13 +109,13 @@ impl Plan<'_, '_> {
                 SUSPECT
             } else if survey.nodes[from].is_stalled() {
                 STALLED
-            } else if is_slower(from, to) && is_rested {
+            } else if is_slower(from, to) && is_worth_it {
                 SLOW
             } else if spreads
                 && is_region
                 && !is_slower(to, from)
                 && leads[from] >= leads[to] + 2
-                && is_rested
+                && is_worth_it
                 && !survey.may_count_on_the_dead(seen)
                 && turns[from].max(turns[to]) < pace
                 && seen.is_settled()
@@ -128,9 +142,7 @@ impl Plan<'_, '_> {
             .iter()
             .filter(|seen| seen.id != GroupId::MASTER)
         {
-            let handed = survey.controller.handed.get(&seen.id);
-            let handed = handed.filter(|(at, _)| survey.now.since(*at) < SHOWS_WITHIN);
-            let heir = handed.and_then(|(_, node)| survey.site(*node));
+            let heir = survey.heir_awaited(seen).and_then(|node| survey.site(node));
             if let Some(site) = heir.or(seen.leader.map(|leader| leader.site)) {
                 leads[site] += 1;
             }
@@ -138,10 +150,18 @@ impl Plan<'_, '_> {
         leads
     }
 
-    fn transfer(&mut self, seen: &Seen<'_>, leader: Leader<'_>, heir: &Held<'_>, why: &str) {
+    /// One handing over at a time, and each is noted: else its heir would count as elected.
+    pub(super) fn direct_transfer(&mut self, seen: &Seen<'_>, leader: Leader<'_>, heir: &Held<'_>) {
         let (group, to) = (seen.id, heir.replica);
-        self.direct(leader.node, Directive::TransferLeader { group, to });
-        self.handed.insert(group, heir.node);
+        if self.survey.heir_awaited(seen).is_none() && !self.handed.contains_key(&group) {
+            self.direct(leader.node, Directive::TransferLeader { group, to });
+            self.handed.insert(group, heir.node);
+        }
+    }
+
+    fn transfer(&mut self, seen: &Seen<'_>, leader: Leader<'_>, heir: &Held<'_>, why: &str) {
+        let group = seen.id;
+        self.direct_transfer(seen, leader, heir);
         self.propose(Entry::Tell {
             topic: Topic::Leader,
             what: format!("{group} is handed from {} to {}", leader.node, heir.node),

@@ -69,7 +69,9 @@ impl Plan<'_, '_> {
         let Some(replica) = to_go.min_by_key(|replica| *replica == leader.replica) else {
             return;
         };
-        let heir = seen.heirs().min_by_key(|heir| heir.ailment.is_some());
+        let survey = self.survey;
+        let rank = |heir: &&Held<'_>| (heir.ailment.is_some(), survey.was_passed_over(seen, heir));
+        let heir = seen.heirs().min_by_key(rank);
         // A successor is filled from the leader: one that meets its own damage then would be the second vote to go.
         let is_bad_source = seen
             .find(leader.replica)
@@ -80,8 +82,7 @@ impl Plan<'_, '_> {
         } else if !leader.report.joint
             && let Some(heir) = heir
         {
-            let (group, to) = (seen.id, heir.replica);
-            self.direct(leader.node, Directive::TransferLeader { group, to });
+            self.direct_transfer(seen, leader, heir);
         }
     }
 
@@ -153,12 +154,12 @@ impl Plan<'_, '_> {
             assert!(voters.len() % 2 == 1, "the number of voters is odd");
         }
         let heirs = seen.heirs().filter(|heir| voters.contains(&heir.replica));
-        let heir = heirs.min_by_key(|heir| self.survey.nodes[heir.site].is_stalled());
+        let heir = heirs.min_by_key(|heir| {
+            let is_stalled = self.survey.nodes[heir.site].is_stalled();
+            (self.survey.was_passed_over(seen, heir), is_stalled)
+        });
         match heir.filter(|_| !voters.contains(&leader.replica)) {
-            Some(heir) => {
-                let (group, to) = (seen.id, heir.replica);
-                self.direct(leader.node, Directive::TransferLeader { group, to });
-            }
+            Some(heir) => self.direct_transfer(seen, leader, heir),
             None => self.direct_voters(seen, leader, voters),
         }
     }

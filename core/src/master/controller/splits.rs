@@ -3,6 +3,8 @@
 //! Owns the limits, and the help for a replica that a split has passed over. Deliberately knows no place to cut at: the
 //! region's leader does.
 
+use alloc::vec;
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::decide::Plan;
@@ -24,6 +26,9 @@ const BUSY_REPLICAS_MAX: usize = 256;
 const REPLICAS_MAX: usize = 8192;
 /// New regions that a split by load makes at most: what is hot now may be cold soon.
 const BUSY_BIRTHS_MAX: usize = 3;
+/// A node with so many replicas of groups that have only just got a leader takes part in no split: each costs it an election,
+/// and those who call wait behind all of them.
+const UNSETTLED_MAX: usize = 16;
 /// A replica that a split should have made is waited for so long.
 const UNBORN_AFTER: Duration = Duration::from_secs(2);
 
@@ -82,6 +87,22 @@ impl Survey<'_> {
             nodes: self.usable.max(1),
         }
     }
+
+    /// For each node, its replicas of groups that were born or have got a new leader just now.
+    fn unsettled(&self) -> Vec<usize> {
+        let mut counts = vec![0; self.nodes.len()];
+        for seen in &self.groups {
+            let pieces = match self.controller.splits.get(&seen.id) {
+                // The state does not have the new ones yet.
+                Some(split) => 1 + split.cuts.len(),
+                None => usize::from(self.controller.newly_led.contains_key(&seen.id)),
+            };
+            for held in &seen.held {
+                counts[held.site] += pieces;
+            }
+        }
+        counts
+    }
 }
 
 impl Plan<'_, '_> {
@@ -95,7 +116,7 @@ impl Plan<'_, '_> {
         if !survey.has_heard_all() && survey.groups.iter().any(|seen| !seen.is_weighed()) {
             return;
         }
-        let mut limits = survey.split_limits();
+        let (mut limits, mut unsettled) = (survey.split_limits(), survey.unsettled());
         for seen in &survey.groups {
             let (group, epoch) = (seen.id, seen.group.epoch);
             let Some(((by, count), leader)) = limits.wish(seen).zip(seen.leader) else {
@@ -104,9 +125,12 @@ impl Plan<'_, '_> {
             let is_busy =
                 survey.controller.splits.contains_key(&group) || self.handed.contains_key(&group);
             let is_early = seen.group.is_split_drawn() && survey.may_wait_for_mounts(seen);
-            if is_busy || is_early || !seen.is_settled() {
+            let sites = || seen.held.iter().map(|held| held.site);
+            let is_crowded = sites().any(|site| unsettled[site] >= UNSETTLED_MAX);
+            if is_busy || is_early || is_crowded || !seen.is_settled() {
                 continue;
             }
+            sites().for_each(|site| unsettled[site] += 1 + count);
             limits.replicas += count * seen.held.len();
             if seen.group.is_split_drawn() {
                 let births = seen.group.split.iter().take(count).cloned().collect();

@@ -85,6 +85,8 @@ pub(super) struct Elastic {
     pub(super) unborn: BTreeSet<ReplicaId>,
     pub(super) capacities: BTreeMap<NodeId, u64>,
     pub(super) stalled: BTreeSet<NodeId>,
+    /// Nodes that the master hears, and no leader does.
+    pub(super) unreached: BTreeSet<NodeId>,
     /// Replicas whose next entry finds no room.
     pub(super) stuck: BTreeSet<ReplicaId>,
     pub(super) write_times: BTreeMap<NodeId, Duration>,
@@ -491,6 +493,50 @@ fn leaders_leave_a_node_whose_disk_stands_still() {
     world.elastic.stalled.insert(NodeId(2));
     (0..30).for_each(|_| world.step());
     assert_eq!(world.leads()[1], 0);
+}
+
+#[test]
+fn a_leader_that_does_not_reach_one_heir_is_named_the_other() {
+    for unreached in [1, 3] {
+        let mut world = filled(2, 3, 8);
+        (0..200).for_each(|_| world.step());
+        assert!(world.leads()[1] > 0);
+        world.elastic.stalled.insert(NodeId(2));
+        world.elastic.unreached.insert(NodeId(unreached));
+        (0..60).for_each(|_| world.step());
+        assert_eq!(world.leads()[1], 0, "node {unreached} is not reached");
+    }
+}
+
+#[test]
+fn evenness_gives_a_full_node_nothing_to_lead() {
+    let (mut world, node) = (filled(2, 3, 8), NodeId(2));
+    world.elastic.stalled.insert(node);
+    (0..60).for_each(|_| world.step());
+    world.elastic.capacities.insert(node, 0);
+    world.elastic.stalled.clear();
+    (0..100).for_each(|_| world.step());
+    assert_eq!(world.leads()[1], 0);
+    world.elastic.capacities.clear();
+    (0..100).for_each(|_| world.step());
+    assert!(world.leads()[1] > 0);
+}
+
+/// With real processes a call waited 3.3 s while 5 regions became 190.
+#[test]
+fn regions_that_are_all_too_large_are_not_split_all_at_once() {
+    let mut world = filled(5, 3, 30);
+    let before = world.groups.len();
+    world.set("region_size", REGION_SIZE / 8);
+    let births = (0..400).map(|_| {
+        let count = world.groups.len();
+        world.step();
+        world.groups.len() - count
+    });
+    let most = births.max().expect("some steps");
+    assert!(most <= 40, "{most} regions were born at once");
+    assert_eq!(world.settle(), Ok(()));
+    assert!(world.groups.len() > 6 * before, "nothing to show");
 }
 
 #[test]

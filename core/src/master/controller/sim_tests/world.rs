@@ -329,7 +329,8 @@ impl World {
                 }
             }
             Directive::TransferLeader { group, to } if leads(self, group) => {
-                if self.up(to) && self.voters(group).contains(&to) {
+                let is_reached = || !self.elastic.unreached.contains(&self.created[&to].1);
+                if self.up(to) && is_reached() && self.voters(group).contains(&to) {
                     let group = self.groups.get_mut(&group).expect("there");
                     group.leader = Some(to);
                     group.term += 1;
