@@ -4,6 +4,8 @@
 //! which change nothing, and operations, which become log entries. Who may ask and in which order is decided where
 //! they are applied (`region`), not here. Bulk bytes travel beside a request or answer, as its payload.
 
+mod viewed;
+
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -612,7 +614,7 @@ pub enum Answer {
     Txn(crate::txn::TxnReply),
     /// Nothing was done: do what the refusal says.
     Refused(Refusal),
-    /// One of the others, with views that hold from now on.
+    /// One of the others, with views that hold from now on: see [`Self::with_views`].
     Viewed(Box<Self>, Views),
 }
 

@@ -37,6 +37,10 @@ const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// What was refused for so long because disks are full fails, though an earlier copy of it may still be on its way.
 const NO_ROOM_PATIENCE: Duration = Duration::from_secs(3);
 
+/// A node is not asked for the same listing again within this. The answer is a thousand times as large as the question: over a
+/// slow line each copy would make all others later, and so bring more copies.
+const LISTING_PATIENCE: Duration = Duration::from_secs(2);
+
 /// A question's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct QuestionId(u64);
@@ -131,6 +135,18 @@ pub(super) struct Questions {
 impl Question {
     const fn awaits_slot(&self) -> bool {
         self.slotted && self.slot.is_none()
+    }
+
+    /// Whether it is a listing that this node may be sending still. Other replicas are asked meanwhile, in case they lead.
+    fn may_be_coming(
+        &self,
+        flights: &BTreeMap<MessageId, Flight>,
+        node: NodeId,
+        now: Instant,
+    ) -> bool {
+        let mut sent = self.tries.messages.iter().filter_map(|id| flights.get(id));
+        matches!(self.body, RequestBody::MetaQuery(MetaQuery::ReadDir { .. }))
+            && sent.any(|flight| flight.node == node && now < flight.sent + LISTING_PATIENCE)
     }
 }
 
@@ -387,6 +403,10 @@ impl Client {
             self.want_map();
             return self.pause(id);
         };
+        if question.may_be_coming(&self.questions.flights, node, now) {
+            question.tries.failed = Some(node);
+            return self.pause(id);
+        }
         let count = self.questions.in_flight.entry(line.group).or_insert(0);
         // Others may wait for what a mount gives back, and this mount for them.
         if *count >= IN_FLIGHT_PER_REGION && !question.body.gives_back() {
@@ -528,12 +548,7 @@ impl Client {
         if !self.questions.open.contains_key(&id) {
             return;
         }
-        let (answer, views) = match answer {
-            Answer::Viewed(answer, views) => (*answer, Some(views)),
-            answer @ (Answer::Meta(_) | Answer::Data(_) | Answer::Txn(_) | Answer::Refused(_)) => {
-                (answer, None)
-            }
-        };
+        let (answer, views) = answer.and_its_views();
         if let Answer::Refused(refusal) = answer {
             let latest = self.questions.open[&id].tries.messages.last() == Some(&message);
             return self.refused(id, message, flight, refusal, latest);

@@ -10,7 +10,7 @@ use crate::attr::{FileKind, SetAttr};
 use crate::client::port::CallId;
 use crate::error::FsError;
 use crate::limits::CALL_DEADLINE;
-use crate::place::Ino;
+use crate::place::{Cookie, Ino};
 use crate::vfs::{Call, Handle};
 
 const A_SECOND: Duration = Duration::from_secs(1);
@@ -96,4 +96,28 @@ fn a_call_that_waited_for_what_goes_on_has_time_when_it_begins() {
             net.outcomes[&(0, id)]
         );
     }
+}
+
+/// `set` under `slow`: ten listings, each sent again every half second, kept a line of 2 Mbit/s busy for 3.3 s.
+#[test]
+fn a_node_that_is_late_with_a_listing_is_not_asked_for_it_again_soon() {
+    let mut net = Net::new(1, 5);
+    create(&mut net, 0);
+    net.pass(A_SECOND);
+    let regions = &net.clients[0].regions;
+    let line = regions.find(crate::request::Space::Meta, ROOT.place());
+    net.dead = line.expect("the root is somewhere").leader;
+    let list = Call::ReadDir {
+        ino: ROOT,
+        handle: Handle(0),
+        cookie: Cookie::DOT_DOT,
+        limit: 9,
+        plus: true,
+    };
+    let listed = net.start(0, list);
+    net.pass(A_SECOND * 19 / 10);
+    assert_eq!(net.sent_to_the_dead, 1);
+    net.dead = None;
+    assert!(net.run_until(A_SECOND, |net| net.outcomes.contains_key(&(0, listed))));
+    assert!(net.outcomes[&(0, listed)].is_ok());
 }

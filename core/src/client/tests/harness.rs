@@ -34,6 +34,8 @@ pub(super) struct Net {
     pub master_silent: bool,
     /// Nothing reaches this node.
     pub dead: Option<NodeId>,
+    /// How many requests that node was sent.
+    pub sent_to_the_dead: usize,
     pub outcomes: BTreeMap<(usize, CallId), Outcome>,
     pub gone: Vec<usize>,
     /// Who said that locks on which file are lost.
@@ -60,6 +62,7 @@ impl Net {
             silent: false,
             master_silent: false,
             dead: None,
+            sent_to_the_dead: 0,
             outcomes: BTreeMap::new(),
             gone: Vec::new(),
             locks_lost: Vec::new(),
@@ -145,6 +148,7 @@ impl Net {
                     request,
                     payload,
                 } => {
+                    self.sent_to_the_dead += usize::from(self.dead == Some(node));
                     if !self.lost() && !self.silent && self.dead != Some(node) {
                         let event = Event::Arrive(client, message, node, request, payload);
                         self.at(delay, event);

@@ -3,7 +3,6 @@
 //! Owns which parts of an answer may be views: what is so now, without any intent in its way, and about to be changed by
 //! nobody; of a regular file's attributes moreover what nobody else can be writing to.
 
-use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::Leader;
@@ -200,11 +199,7 @@ impl Leader {
     }
 
     pub(super) fn answer_viewed(&mut self, asker: Asker, answer: Answer, views: Option<Views>) {
-        let answer = match views {
-            Some(views) => Answer::Viewed(Box::new(answer), views),
-            None => answer,
-        };
-        self.answer(asker, answer);
+        self.answer(asker, answer.with_views(views));
     }
 }
 

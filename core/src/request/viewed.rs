@@ -1,0 +1,81 @@
+//! How an answer and its views travel together.
+//!
+//! Owns that attributes which a listing shows and grants are sent once, as views: they are a third of its bytes each time.
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+
+use super::{Answer, MetaReply, Views};
+
+impl Answer {
+    /// This answer with views, if there are any.
+    #[must_use]
+    pub fn with_views(mut self, views: Option<Views>) -> Self {
+        let Some(views) = views else { return self };
+        if let Self::Meta(Ok(MetaReply::Entries { entries, .. })) = &mut self {
+            let granted: BTreeMap<_, _> = views.attrs.iter().map(|attr| (attr.ino, attr)).collect();
+            for entry in entries {
+                entry
+                    .attr
+                    .take_if(|attr| granted.get(&entry.ino) == Some(&&*attr));
+            }
+        }
+        Self::Viewed(Box::new(self), views)
+    }
+
+    /// What [`Self::with_views`] was given.
+    #[must_use]
+    pub fn and_its_views(self) -> (Self, Option<Views>) {
+        let Self::Viewed(mut answer, views) = self else {
+            return (self, None);
+        };
+        if let Self::Meta(Ok(MetaReply::Entries { entries, .. })) = &mut *answer {
+            let granted: BTreeMap<_, _> = views.attrs.iter().map(|attr| (attr.ino, attr)).collect();
+            for entry in entries.iter_mut().filter(|entry| entry.attr.is_none()) {
+                entry.attr = granted.get(&entry.ino).copied().cloned();
+            }
+        }
+        (*answer, Some(views))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec;
+
+    use super::*;
+    use crate::attr::{Attr, FileKind};
+    use crate::place::{Cookie, Ino};
+    use crate::request::LeaseSerial;
+    use crate::vfs::DirEntry;
+
+    /// Of three entries these have attributes.
+    fn listing(shown: &[u64]) -> Answer {
+        let entry = |number| DirEntry {
+            cookie: Cookie(number),
+            name: vec![b'a'],
+            ino: Ino(number),
+            kind: FileKind::Regular,
+            attr: shown.contains(&number).then(|| attr(number)),
+        };
+        let entries = [1, 2, 3].map(entry).into();
+        Answer::Meta(Ok(MetaReply::Entries { entries, end: true }))
+    }
+
+    fn attr(number: u64) -> Attr {
+        Attr::of_removed(Ino(number), FileKind::Regular)
+    }
+
+    #[test]
+    fn granted_attributes_travel_once_and_arrive_in_both_places() {
+        let views = Views {
+            serial: LeaseSerial { term: 1, number: 1 },
+            names: vec![],
+            attrs: vec![attr(2)],
+            parts: vec![],
+        };
+        let sent = listing(&[1, 2]).with_views(Some(views.clone()));
+        assert_eq!(sent, Answer::Viewed(listing(&[1]).into(), views.clone()));
+        assert_eq!(sent.and_its_views(), (listing(&[1, 2]), Some(views)));
+    }
+}
