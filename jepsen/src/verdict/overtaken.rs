@@ -30,6 +30,7 @@ impl<'a> Movers<'a> {
                 name,
                 to_dir,
                 to_name,
+                mode,
                 ..
             },
             Some((_, Ok(_))),
@@ -41,10 +42,14 @@ impl<'a> Movers<'a> {
         let others = self.0.iter().filter(|other| {
             (other.client != event.client || other.ended.is_none()) && overlap(&event, other)
         });
-        let mut calls = others.map(|other| &other.call);
-        if !calls.clone().any(|call| gives(call, *to_dir, to_name)) {
+        let mut givers = others.filter(|other| gives(&other.call, *to_dir, to_name));
+        let exchanges_both = |other: &&Event| {
+            is_exchange(&other.call) && gives(&other.call, *dir, name) && other.ended.is_some()
+        };
+        // With RENAME_NOREPLACE it says EEXIST before it compares the two.
+        if *mode == RenameMode::NoReplace || givers.clone().next().is_none() {
             event.kind = Kind::Call;
-        } else if calls.any(|call| is_exchange(call) && gives(call, *dir, name)) {
+        } else if givers.any(exchanges_both) {
             // The model lets a rename do nothing only while its source is missing, which this one never was.
             event.ended = None;
         }
@@ -102,8 +107,9 @@ mod tests {
         }
     }
 
-    /// There are a and b. A mount renames a to b in some way; mount 1 does so too, meanwhile or afterwards, and nothing happens.
-    fn may_do_nothing(mount: u32, mode: RenameMode, meanwhile: bool) -> bool {
+    /// There are a and b. A mount renames a to b in some way; mount 1 does so too, in its `own`, meanwhile or afterwards, and
+    /// nothing happens.
+    fn may_do_nothing(mount: u32, [mode, own]: [RenameMode; 2], meanwhile: bool) -> bool {
         let mut history = History::default();
         let done = |history: &mut History, call| {
             let event = history.invoke(ClientId(1), call);
@@ -117,7 +123,7 @@ mod tests {
         if !meanwhile {
             history.end(first, Ok(Reply::Done));
         }
-        let second = history.invoke_as(Kind::Named, ClientId(1), rename(RenameMode::Replace));
+        let second = history.invoke_as(Kind::Named, ClientId(1), rename(own));
         history.end(second, Ok(Reply::Done));
         if meanwhile {
             history.end(first, Ok(Reply::Done));
@@ -133,9 +139,11 @@ mod tests {
     #[test]
     fn a_rename_does_nothing_only_while_another_mount_moves_its_file_there() {
         for mode in [RenameMode::Replace, RenameMode::Exchange] {
-            assert!(may_do_nothing(2, mode, true), "{mode:?}");
-            assert!(!may_do_nothing(2, mode, false), "{mode:?}");
-            assert!(!may_do_nothing(1, mode, true), "{mode:?}");
+            let modes = [mode, RenameMode::Replace];
+            assert!(may_do_nothing(2, modes, true), "{mode:?}");
+            assert!(!may_do_nothing(2, modes, false), "{mode:?}");
+            assert!(!may_do_nothing(1, modes, true), "{mode:?}");
+            assert!(!may_do_nothing(2, [mode, RenameMode::NoReplace], true));
         }
     }
 }
