@@ -192,8 +192,12 @@ impl<R: Runtime> Master<R> {
 
     fn wishes(&self) -> Option<Vec<Output>> {
         let state = self.state()?;
+        let input = match self.is_any_mount_overdue()? {
+            true => Input::MountOverdue,
+            false => Input::Tick,
+        };
         self.steering(|steering, now| {
-            steering.controller.handle_input(now, &state, Input::Tick);
+            steering.controller.handle_input(now, &state, input);
             std::iter::from_fn(|| steering.controller.poll_output()).collect()
         })
     }

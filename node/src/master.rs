@@ -257,6 +257,11 @@ impl<R: Runtime> Master<R> {
         Some(())
     }
 
+    /// `None` when this node does not lead.
+    pub(crate) fn is_any_mount_overdue(&self) -> Option<bool> {
+        self.lives(|sessions, now, _| sessions.is_any_overdue(now.mono))
+    }
+
     /// The lives of the present leadership; a new one gives everybody a whole new life.
     fn lives<T>(&self, use_them: impl FnOnce(&mut Sessions, Now, u64) -> T) -> Option<T> {
         self.under_term(|term, now| {

@@ -239,6 +239,8 @@ pub enum Input {
     Vitals(NodeId, Vitals),
     /// A node's heartbeat.
     Report(NodeReport),
+    /// Some mount has missed a renewal; said again and again until its session is over.
+    MountOverdue,
 }
 
 /// What the controller wants. Either may be lost; it comes again while it is still needed.
@@ -276,6 +278,7 @@ pub struct Controller {
     newly_led: BTreeMap<GroupId, Instant>,
     /// When it was heard last that some group has a leader that nobody has asked for: this master is one.
     last_election: Instant,
+    mourning: leaders::Mourning,
     /// The setting, as of the last look.
     dead_after: Duration,
     /// The nodes that the state has as dead or removed, as of the last look.
@@ -321,6 +324,7 @@ impl Controller {
             handed: BTreeMap::new(),
             newly_led: BTreeMap::new(),
             last_election: now.mono,
+            mourning: leaders::Mourning::NONE,
             dead_after: DEAD_AFTER,
             given_up: BTreeSet::new(),
             ailing: BTreeMap::new(),
@@ -332,6 +336,7 @@ impl Controller {
     pub fn handle_input(&mut self, now: Now, state: &MasterState, input: Input) {
         match input {
             Input::Tick => {}
+            Input::MountOverdue => self.mourning.go_on(now.mono),
             Input::Vitals(node, vitals) => drop(self.vitals.insert(node, vitals)),
             Input::Report(report) => {
                 if state.nodes.contains_key(&report.node) {

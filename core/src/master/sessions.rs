@@ -11,7 +11,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use core::time::Duration;
 
 use crate::ids::{Renewal, SessionId};
-use crate::limits::{CLOCK_DRIFT_PPM, SESSION_TERM};
+use crate::limits::{CLIENT_RETRY, CLOCK_DRIFT_PPM, SESSION_RENEWAL, SESSION_TERM};
 use crate::planted;
 use crate::time::{Instant, Now};
 
@@ -137,6 +137,14 @@ impl Sessions {
         ))
     }
 
+    /// Whether some mount has missed a renewal, and its session is not over yet: it has died, most likely.
+    #[must_use]
+    pub fn is_any_overdue(&self, now: Instant) -> bool {
+        let left_when_late = life().saturating_sub(SESSION_RENEWAL + CLIENT_RETRY);
+        let mut lives = self.lives.values();
+        lives.any(|life| life.ending || life.until < now + left_when_late)
+    }
+
     fn renew(&mut self, now: Instant, session: SessionId, token: u64) {
         let Some(known) = self.lives.get_mut(&session).filter(|known| {
             (!known.ending && known.until > now) || planted!("session_revived_while_ending")
@@ -189,6 +197,17 @@ mod tests {
         );
         assert_eq!(step(&mut lives, 20_200, Input::Ended(session)), []);
         assert_eq!(step(&mut lives, 30_000, renew), [Output::Over { token: 1 }]);
+    }
+
+    #[test]
+    fn a_session_is_overdue_from_a_missed_renewal_until_its_end() {
+        let session = SessionId(4);
+        let mut lives = Sessions::new(3, [session], Now::default());
+        let at = |ms| Instant(0) + Duration::from_millis(ms);
+        step(&mut lives, 2000, Input::Renew { session, token: 1 });
+        assert!(!lives.is_any_overdue(at(4400)) && lives.is_any_overdue(at(4600)));
+        step(&mut lives, 13_000, Input::Ended(session));
+        assert!(!lives.is_any_overdue(at(13_000)));
     }
 
     #[test]

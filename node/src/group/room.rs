@@ -78,6 +78,10 @@ impl<R: Runtime> Driver<R> {
     /// Somebody whose disk has room is to lead, if anybody has all of the log but for its last entries: until the next
     /// leadership begins this one answers nothing. Whoever asks waits meanwhile.
     fn hand_over(&self, to: &BTreeMap<ReplicaId, u64>) -> Refusal {
+        // What is applied may name as voters who are learners by now, and would never campaign.
+        if !to.keys().all(|heir| self.replica.is_settled_voter(*heir)) {
+            return Refusal::Busy;
+        }
         let raft = self.replica.raft();
         let last = raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
         let heir = to.iter().max_by_key(|(_, matched)| **matched);

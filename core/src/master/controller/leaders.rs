@@ -16,6 +16,7 @@ use crate::limits::{CLIENT_RETRY, LEASE_TERM, SESSION_TERM};
 use crate::master::entry::Entry;
 use crate::master::events::Topic;
 use crate::request::Space;
+use crate::time::Instant;
 
 /// A region is handed over for evenness only once in this.
 pub(super) const COOL_DOWN: Duration = Duration::from_secs(20);
@@ -23,6 +24,8 @@ pub(super) const COOL_DOWN: Duration = Duration::from_secs(20);
 pub(super) const NEW_FOR: Duration = LEASE_TERM.saturating_add(CLIENT_RETRY);
 /// All regions have heard within this that the session of a dead mount is over.
 const MOURNED_FOR: Duration = SESSION_TERM.saturating_add(LEASE_TERM);
+/// Where mounts die all the time, regions are split and handed over all the same after this.
+const MOURNING_MAX: Duration = Duration::from_secs(60);
 /// A handing over shows in the reports within this, or has failed.
 const SHOWS_WITHIN: Duration = Duration::from_secs(3);
 
@@ -32,25 +35,41 @@ const STALLED: &str = "the disk of its node keeps the log waiting";
 const SLOW: &str = "the disk of its node is much slower than that of another copy";
 const UNEVEN: &str = "its node leads more regions than others";
 
+/// From when to when some mount was overdue last, without a break.
+pub(super) struct Mourning(Option<(Instant, Instant)>);
+
+impl Mourning {
+    pub(super) const NONE: Self = Self(None);
+
+    pub(super) fn go_on(&mut self, now: Instant) {
+        self.0 = Some((self.since(now).unwrap_or(now), now));
+    }
+
+    /// It lasts until the regions have heard of the session's end.
+    fn since(&self, now: Instant) -> Option<Instant> {
+        let (since, last) = self.0?;
+        (now.since(last) <= LEASE_TERM).then_some(since)
+    }
+
+    fn holds_back(&self, now: Instant) -> bool {
+        self.since(now)
+            .is_some_and(|since| now.since(since) < MOURNING_MAX)
+    }
+}
+
 impl Survey<'_> {
-    /// Whether a region of names was split, handed over or has elected just now. Each new leader waits a lease term for a mount
+    /// Whether a region of names was split, handed over or has elected just now, or a mount is overdue. Each new leader waits a lease term for a mount
     /// that has died (P8): what can be put off is, or the waits would add up.
     pub(super) fn may_wait_for_mounts(&self, seen: &Seen<'_>) -> bool {
         let is_new =
             self.controller.newly_led.contains_key(&seen.id) || self.heir_awaited(seen).is_some();
-        is_new && seen.has_names()
+        (is_new || self.controller.mourning.holds_back(self.now)) && seen.has_names()
     }
 
     /// To which node a group was handed so lately that the reports may not show it.
     fn heir_awaited(&self, seen: &Seen<'_>) -> Option<NodeId> {
         let (at, node) = self.controller.handed.get(&seen.id)?;
         (self.now.since(*at) < SHOWS_WITHIN).then_some(*node)
-    }
-
-    /// Whether this follower was named last time. Its leader may not reach it, though the master does: another is tried.
-    pub(super) fn was_passed_over(&self, seen: &Seen<'_>, heir: &Held<'_>) -> bool {
-        let last = self.controller.handed.get(&seen.id);
-        last.is_some_and(|(_, node)| *node == heir.node)
     }
 
     /// Whether a region of names may still count on a mount that has died with some leader. A rename needs several regions:
@@ -89,7 +108,7 @@ impl Plan<'_, '_> {
             let heirs = seen.heirs().filter(is_fit);
             let rank = |heir: &&Held<'_>| {
                 let (from, to) = (leader.site, heir.site);
-                let doubts = (survey.was_passed_over(seen, heir), self.layout.is_full(to));
+                let doubts = self.doubts(seen, heir);
                 (doubts, is_slower(to, from), !is_slower(from, to), leads[to])
             };
             let Some(heir) = heirs.min_by_key(rank) else {
@@ -131,6 +150,17 @@ impl Plan<'_, '_> {
             leads[to] += usize::from(is_region);
             self.transfer(seen, leader, heir, why);
         }
+    }
+
+    /// What speaks against an heir, the gravest first. One that was named last time in vain its leader may not reach, though the
+    /// master does.
+    pub(super) fn doubts(&self, seen: &Seen<'_>, heir: &Held<'_>) -> [bool; 3] {
+        let last = self.survey.controller.handed.get(&seen.id);
+        [
+            self.survey.nodes[heir.site].is_stalled(),
+            last.is_some_and(|(_, node)| *node == heir.node),
+            self.layout.is_full(heir.site),
+        ]
     }
 
     /// Regions that each node leads, or is about to.

@@ -69,8 +69,7 @@ impl Plan<'_, '_> {
         let Some(replica) = to_go.min_by_key(|replica| *replica == leader.replica) else {
             return;
         };
-        let survey = self.survey;
-        let rank = |heir: &&Held<'_>| (heir.ailment.is_some(), survey.was_passed_over(seen, heir));
+        let rank = |heir: &&Held<'_>| (heir.ailment.is_some(), self.doubts(seen, heir));
         let heir = seen.heirs().min_by_key(rank);
         // A successor is filled from the leader: one that meets its own damage then would be the second vote to go.
         let is_bad_source = seen
@@ -154,10 +153,7 @@ impl Plan<'_, '_> {
             assert!(voters.len() % 2 == 1, "the number of voters is odd");
         }
         let heirs = seen.heirs().filter(|heir| voters.contains(&heir.replica));
-        let heir = heirs.min_by_key(|heir| {
-            let is_stalled = self.survey.nodes[heir.site].is_stalled();
-            (self.survey.was_passed_over(seen, heir), is_stalled)
-        });
+        let heir = heirs.min_by_key(|heir| self.doubts(seen, heir));
         match heir.filter(|_| !voters.contains(&leader.replica)) {
             Some(heir) => self.direct_transfer(seen, leader, heir),
             None => self.direct_voters(seen, leader, voters),

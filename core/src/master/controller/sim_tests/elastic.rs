@@ -643,6 +643,24 @@ fn no_region_of_names_is_handed_over_for_evenness_soon_after_an_election() {
     assert!(!handed.contains(&Space::Meta), "handed over at once");
 }
 
+/// Cluster seed 372: a call waited for an election in one region, and then in another for a mount that had died 8 s before.
+#[test]
+fn no_region_of_names_is_split_while_a_mount_is_overdue_unless_one_always_is() {
+    let mut world = filled(1, 3, 2);
+    world.content(1).bytes = REGION_SIZE / 8;
+    let epoch = world.content(1).epoch;
+    let mut is_split_after = |steps| {
+        for _ in 0..steps {
+            let (now, overdue) = (world.now(), Input::MountOverdue);
+            world.controller.handle_input(now, &world.state, overdue);
+            world.step();
+        }
+        world.content(1).epoch != epoch
+    };
+    assert!(!is_split_after(25));
+    assert!(is_split_after(25));
+}
+
 #[test]
 fn the_numbers_of_replicas_change_both_ways() {
     let mut world = filled(4, 5, 2);
