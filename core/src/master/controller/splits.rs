@@ -27,7 +27,7 @@ const REPLICAS_MAX: usize = 8192;
 /// New regions that a split by load makes at most: what is hot now may be cold soon.
 const BUSY_BIRTHS_MAX: usize = 3;
 /// A node with so many replicas of groups that have only just got a leader takes part in no split: each costs it an election,
-/// and those who call wait behind all of them.
+/// and those who call wait behind all of them. Nodes that are set to bear more moves at a time bear as many of these.
 const UNSETTLED_MAX: usize = 16;
 /// A replica that a split should have made is waited for so long.
 const UNBORN_AFTER: Duration = Duration::from_secs(2);
@@ -117,6 +117,7 @@ impl Plan<'_, '_> {
             return;
         }
         let (mut limits, mut unsettled) = (survey.split_limits(), survey.unsettled());
+        let pace = UNSETTLED_MAX.max(survey.settings.moves_per_node);
         for seen in &survey.groups {
             let (group, epoch) = (seen.id, seen.group.epoch);
             let Some(((by, count), leader)) = limits.wish(seen).zip(seen.leader) else {
@@ -126,7 +127,7 @@ impl Plan<'_, '_> {
                 survey.controller.splits.contains_key(&group) || self.handed.contains_key(&group);
             let is_early = seen.group.is_split_drawn() && survey.may_wait_for_mounts(seen);
             let sites = || seen.held.iter().map(|held| held.site);
-            let is_crowded = sites().any(|site| unsettled[site] >= UNSETTLED_MAX);
+            let is_crowded = sites().any(|site| unsettled[site] >= pace);
             if is_busy || is_early || is_crowded || !seen.is_settled() {
                 continue;
             }
