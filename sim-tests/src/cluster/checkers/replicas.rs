@@ -1,10 +1,15 @@
-//! Whether all replicas of a group hold the same, byte by byte.
+//! Whether all replicas of a group hold the same, byte by byte: their records, and the content of their chunks.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openraft_rt::watch::WatchReceiver as _;
 use polyfs_core::ids::GroupId;
+use polyfs_core::limits::CHUNK_BYTES;
+use polyfs_core::place::Ino;
+use polyfs_core::region::key::{self, Kind};
+use polyfs_core::region::kv::{KvError, KvRead};
+use polyfs_core::request::ChunkName;
 use polyfs_node::node::Node;
 use polyfs_runtime_sim::{SimRuntime, World};
 
@@ -31,6 +36,7 @@ pub(in crate::cluster) async fn differences(world: &World, shared: &Shared) -> V
     differences
 }
 
+/// A replica that meets rot here is retired as in any other read, and has to be replaced while it is waited for.
 fn compare(shared: &Shared, group: GroupId) -> Option<String> {
     let nodes = shared.nodes.lock();
     let replicas = |node: &Node<SimRuntime>| node.replica(group);
@@ -42,31 +48,89 @@ fn compare(shared: &Shared, group: GroupId) -> Option<String> {
     if applied.len() != 1 {
         return Some(format!("{group}: replicas have applied {applied:?}"));
     }
-    let mut all = replicas.iter().map(|replica| {
-        let read = replica
-            .state()
-            .read(|kv| kv.scan(&[0], &[0xff; 64], usize::MAX));
-        (replica.id(), read)
-    });
-    let (one, first) = all.next()?;
-    let (Ok(first), others) = (first, all) else {
-        return Some(format!("{group}: the state of replica {one} can't be read"));
-    };
-    for (other, second) in others {
-        let Ok(second) = second else {
-            return Some(format!(
-                "{group}: the state of replica {other} can't be read"
-            ));
+    let first = replicas.first()?;
+    // The first with itself too: an only replica must at least be readable.
+    replicas.iter().find_map(|second| {
+        let read = first.state().read(|one| {
+            second.state().read(|other| {
+                let records = unequal_record(one, other)?;
+                match records.is_some() || group == GroupId::MASTER {
+                    true => Ok(records),
+                    false => unequal_chunk(one, other),
+                }
+            })
+        });
+        let wrong = read.unwrap_or_else(|error| Some(format!("can't be read: {error}")))?;
+        let (one, other) = (first.id(), second.id());
+        Some(format!("{group}: replicas {one} and {other} {wrong}"))
+    })
+}
+
+fn unequal_record(one: &dyn KvRead, other: &dyn KvRead) -> Result<Option<String>, KvError> {
+    let all = |state: &dyn KvRead| state.scan(&[0], &[0xff; 64], usize::MAX);
+    let (first, second) = (all(one)?, all(other)?);
+    let at = (0..first.len().max(second.len())).find(|at| first.get(*at) != second.get(*at));
+    Ok(at.map(|at| {
+        let (first, second) = (first.get(at), second.get(at));
+        format!("differ at record {at}: {first:?} and {second:?}")
+    }))
+}
+
+/// Of regions whose records are equal.
+fn unequal_chunk(one: &dyn KvRead, other: &dyn KvRead) -> Result<Option<String>, KvError> {
+    let whole = u32::try_from(CHUNK_BYTES).expect("a chunk is small");
+    let (from, to) = key::all_of(Kind::Chunk);
+    for (record, _) in one.scan(&from, &to, usize::MAX)? {
+        let part = |index| key::number(&record, index).expect("the key of a chunk names it");
+        let chunk = ChunkName {
+            ino: Ino(part(0)),
+            number: part(1),
+            version: part(2),
         };
-        if let Some(at) =
-            (0..first.len().max(second.len())).find(|at| first.get(*at) != second.get(*at))
-        {
-            return Some(format!(
-                "{group}: replicas {one} and {other} differ at record {at}: {:?} and {:?}",
-                first.get(at),
-                second.get(at)
-            ));
+        let first = one.read_chunk(&chunk, 0, whole)?;
+        let second = other.read_chunk(&chunk, 0, whole)?;
+        if first != second {
+            let both = first.zip(second);
+            let at = both.and_then(|(one, other)| one.iter().zip(&other).position(|(a, b)| a != b));
+            return Ok(Some(match at {
+                Some(at) => format!("differ at byte {at} of {chunk:?}"),
+                None => format!("differ: only one has {chunk:?}"),
+            }));
         }
     }
-    None
+    Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use polyfs_core::region::kv::Kv as _;
+    use polyfs_core::region::mem::MemKv;
+
+    use super::*;
+
+    fn region(content: Option<&'static [u8]>) -> MemKv {
+        let chunk = ChunkName {
+            ino: Ino(7),
+            number: 3,
+            version: 5,
+        };
+        let mut state = MemKv::default();
+        state.put(&key::chunk(Kind::Chunk, &chunk), b"").unwrap();
+        if let Some(content) = content {
+            state.write_chunk(&chunk, 70_000, &content.into()).unwrap();
+        }
+        state
+    }
+
+    #[test]
+    fn equal_records_hide_no_other_content() {
+        let one = region(Some(b"abc"));
+        let told = |other: &MemKv| {
+            assert_eq!(unequal_record(&one, other).unwrap(), None);
+            unequal_chunk(&one, other).unwrap()
+        };
+        assert_eq!(told(&region(Some(b"abc"))), None);
+        assert!(told(&region(Some(b"abd"))).unwrap().contains("byte 70002"));
+        assert!(told(&region(None)).unwrap().contains("only one has"));
+    }
 }
