@@ -20,12 +20,15 @@ mod seats;
 mod verdict;
 mod workloads;
 
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::{Parser, Subcommand};
+use nix::sys::stat::{Mode, umask};
 
 use client::Cache;
 use figures::Figures;
@@ -208,8 +211,6 @@ fn one(
     nemesis: &'static Nemesis,
     binary: PathBuf,
 ) -> Result<bool> {
-    // Modes are what calls say.
-    nix::sys::stat::umask(nix::sys::stat::Mode::empty());
     let name = format!("{}-{}-{}", workload.name, nemesis.name, arguments.seed);
     let home = arguments.out.join(name);
     let setup = Setup {
@@ -239,8 +240,12 @@ fn run_and_judge(setup: &Setup, home: &Path, keep: bool) -> Result<bool> {
         std::fs::remove_dir_all(home)
             .with_context(|| format!("what an earlier run left in {}", home.display()))?;
     }
-    std::fs::create_dir_all(&setup.home)?;
+    std::fs::create_dir_all(home).with_context(|| format!("--out: {}", home.display()))?;
+    // Modes are what calls say; so all that is made meanwhile would be anybody's to change, could they reach it.
+    DirBuilder::new().mode(0o700).create(&setup.home)?;
+    let mask = umask(Mode::empty());
     let outcome = run::run(setup);
+    umask(mask);
     if !keep {
         cluster::remove_data(&setup.home)?;
     }

@@ -115,7 +115,8 @@ pub(crate) fn line(event: &Event) -> String {
     let (to, outcome) = match &event.ended {
         Some((to, Ok(_))) => (to.to_string(), String::new()),
         Some((to, Err(error))) => (to.to_string(), format!(": {error}")),
-        None => ("?".into(), ": nobody knows".into()),
+        // Shrinking also takes ends away that the history has.
+        None => ("?".into(), ": however it ended".into()),
     };
     let (what, _, value) = files::told(event);
     let part = match event.kind {
