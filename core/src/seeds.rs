@@ -2,8 +2,12 @@
 
 use core::ops::Range;
 
-/// The usual ones, unless `POLYFS_SEEDS=a..b` says others.
+/// The usual ones, unless `POLYFS_SEED=n` or `POLYFS_SEEDS=a..b` says others.
 pub(crate) fn wanted(usual: Range<u64>) -> Range<u64> {
+    if let Ok(asked) = std::env::var("POLYFS_SEED") {
+        let seed: u64 = asked.parse().expect("POLYFS_SEED is a number");
+        return seed..seed + 1;
+    }
     let Ok(asked) = std::env::var("POLYFS_SEEDS") else {
         return usual;
     };

@@ -17,6 +17,8 @@ use crate::{accept, fuzz, jepsen, planted};
 enum Part {
     /// 4,000 seeds of core's machines in each of six weathers
     Machines,
+    /// 5,000 seeds of the master's controller
+    Controller,
     /// 200 seeds of one whole node
     Nodes,
     /// 500 seeds of clusters of whole nodes, 200 of them elastic
@@ -54,6 +56,7 @@ impl Part {
         let swarm = |floor, depth, seeds| sim::run(&sim::Arguments::many(floor, depth, seeds));
         match self {
             Self::Machines => swarm(Floor::Machine, None, 0..4_000),
+            Self::Controller => swarm(Floor::Controller, None, 0..5_000),
             Self::Nodes => swarm(Floor::Node, None, 1..201),
             Self::Clusters => swarm(Floor::Cluster, None, 0..500),
             Self::Sequences => swarm(Floor::Sequence, Some(3), 1..SEQUENCES_END),

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 
 use self::coverage::Coverage;
-use crate::test_binaries::TestBinaries;
+use crate::test_binaries::{LIB, TestBinaries};
 use crate::workspace::Workspace;
 use polyfs_processes::{self as process, Echo, Finished};
 
@@ -81,6 +81,8 @@ impl Arguments {
 pub(crate) enum Floor {
     /// State machines on a toy network, one thread
     Machine,
+    /// The master's controller among toy nodes: splits, moves, drains, losses, changes of its own group
+    Controller,
     /// A whole node on a simulated runtime: power cuts of the only one
     Node,
     /// Clusters of whole nodes on a simulated runtime
@@ -123,13 +125,23 @@ impl Floor {
     fn package(self) -> &'static str {
         match self {
             Self::Machine => "polyfs-model",
+            Self::Controller => "polyfs-core",
             Self::Node | Self::Cluster | Self::Sequence => "polyfs-sim-tests",
+        }
+    }
+
+    /// The test binary of its package that runs seeds.
+    fn target(self) -> &'static str {
+        match self {
+            Self::Controller => LIB,
+            Self::Machine | Self::Node | Self::Cluster | Self::Sequence => "sim",
         }
     }
 
     fn name(self) -> &'static str {
         match self {
             Self::Machine => "machine",
+            Self::Controller => "controller",
             Self::Node => "node",
             Self::Cluster => "cluster",
             Self::Sequence => "sequence",
@@ -140,7 +152,7 @@ impl Floor {
     fn meets_all_marks(self, seeds: u64) -> bool {
         match self {
             Self::Machine => seeds >= 4_000,
-            Self::Cluster => seeds >= 500,
+            Self::Controller | Self::Cluster => seeds >= 500,
             Self::Node | Self::Sequence => false,
         }
     }
@@ -148,7 +160,7 @@ impl Floor {
     /// How many seeds one process may run.
     fn seeds_per_process(self) -> u64 {
         match self {
-            Self::Machine | Self::Node | Self::Cluster => 1,
+            Self::Machine | Self::Controller | Self::Node | Self::Cluster => 1,
             // What a node that lost its power had in memory stays there.
             Self::Sequence => 250,
         }
@@ -170,14 +182,13 @@ fn tests_of(floor: Floor, weather: Option<Weather>) -> Vec<String> {
     match (floor, weather) {
         (Floor::Machine, Some(weather)) => vec![format!("seeds_in_{}", weather.name())],
         (Floor::Machine, None) => vec!["seeds_in_".into()],
+        (Floor::Controller, _) => vec!["regions_split_and_move_by_lawful_steps".into()],
         (Floor::Node, _) => vec!["seeds".into(), "--exact".into()],
         (Floor::Cluster, _) => vec!["clusters::seeds_".into()],
         (Floor::Sequence, _) => vec!["sequences::seeds_".into()],
     }
 }
 
-/// The integration test of a floor's package that runs seeds.
-const TEST_BINARY: &str = "sim";
 /// For one process, whatever it runs.
 const RANGE_LIMIT: Duration = Duration::from_secs(30 * 60);
 
@@ -200,7 +211,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let floor = arguments.floor;
     ensure!(
         floor == Floor::Machine || arguments.weather.is_none(),
-        "--weather is the machine floor's: whole nodes draw their faults by the seed"
+        "--weather is the machine floor's: the others draw their faults by the seed"
     );
     let finder = Finder {
         floor,
@@ -437,7 +448,8 @@ fn build(workspace: &Workspace, floor: Floor, release: bool) -> Result<PathBuf> 
         &["--workspace"]
     };
     let mut cargo = workspace.cargo(&[&["test"], which].concat());
-    TestBinaries::build(&mut cargo, &[TEST_BINARY])?.find(workspace, package, TEST_BINARY)
+    let target = floor.target();
+    TestBinaries::build(&mut cargo, &[target])?.find(workspace, package, target)
 }
 
 #[cfg(test)]

@@ -20,6 +20,10 @@ use std::vec;
 pub(super) const REGION_SIZE: u64 = 1 << 20;
 /// Of a node for which nothing else is said.
 const CAPACITY: u64 = 1 << 30;
+/// What one more replica to copy adds to the time until all is at rest, with several nodes copying side by side.
+const STEPS_PER_TURN: u64 = 10;
+/// So many worlds meet everything that should happen.
+const USUAL_SEEDS: u64 = 40;
 
 /// What a group holds.
 #[derive(Clone)]
@@ -358,8 +362,12 @@ impl World {
 
     /// Goes on until it has been at rest for a while.
     pub(super) fn settle(&mut self) -> Result<(), String> {
+        self.settle_within(END - CALM)
+    }
+
+    fn settle_within(&mut self, steps: u64) -> Result<(), String> {
         let mut rested = 0;
-        for _ in 0..END - CALM {
+        for _ in 0..steps {
             self.step();
             if let Some(broken) = self.broken.take() {
                 return Err(format!("step {}: {broken}", self.step));
@@ -404,14 +412,17 @@ fn run(seed: u64) -> Result<BTreeSet<&'static str>, String> {
     }
     world.elastic.capacities.clear();
     world.elastic.stalled.clear();
-    world.settle()?;
+    // Every replica may be suspect by now, and is replaced at the pace that is set.
+    let turns = world.created.len() / world.state.chosen().moves_per_node;
+    world.settle_within(END - CALM + STEPS_PER_TURN * turns as u64)?;
     Ok(world.elastic.seen)
 }
 
 #[test]
 fn regions_split_and_move_by_lawful_steps() {
     let (mut failed, mut seen) = (Vec::new(), BTreeSet::new());
-    for seed in crate::seeds::wanted(0..40) {
+    let seeds = crate::seeds::wanted(0..USUAL_SEEDS);
+    for seed in seeds.clone() {
         match run(seed) {
             Ok(more) => seen.extend(more),
             Err(broken) => {
@@ -422,11 +433,22 @@ fn regions_split_and_move_by_lawful_steps() {
     }
     assert!(failed.is_empty(), "seeds {failed:?} failed");
     let whys = [Why::Repair, Why::Drain, Why::Zone, Why::Full, Why::Balance].map(Why::in_words);
-    for wanted in whys
-        .iter()
-        .chain(&["called off", "unborn", "unborn, and needed"])
-    {
-        assert!(seen.contains(wanted), "in no world: {wanted}");
+    let others = ["called off", "unborn", "unborn, and needed"];
+    for wanted in whys.iter().chain(&others) {
+        let is_met = seen.contains(wanted);
+        // `cargo xtask sim` adds these up, and judges the sums.
+        std::println!("\nmark {} {wanted}", u8::from(is_met));
+        let are_few = seeds.end - seeds.start < USUAL_SEEDS;
+        assert!(is_met || are_few, "in no world: {wanted}");
+    }
+}
+
+/// Seeds 513 and 783: a member that was never born was taken out, made blank and brought in again, and the word to make it
+/// came once more. Seed 160: 85 groups of five, nearly all suspect, with one move at a time.
+#[test]
+fn worlds_that_raised_false_alarms_hold() {
+    for seed in [160, 513, 783] {
+        assert_eq!(run(seed).map(drop), Ok(()), "seed {seed}");
     }
 }
 

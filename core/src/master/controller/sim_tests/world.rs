@@ -294,6 +294,8 @@ impl World {
                 }
                 if placed && !self.lost.contains(&replica) {
                     self.make_way(group, node, replica);
+                    // A birth that comes now finds it there, and gives way.
+                    self.elastic.unborn.remove(&replica);
                     self.created.insert(replica, (group, node));
                 }
             }
