@@ -8,6 +8,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use polyfs_core::time::Instant;
 
+/// Who waits for its turn notices another rate within this.
+const LOOK: Duration = Duration::from_secs(1);
+
 /// See the module. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Pace(Arc<Mutex<Turns>>);
@@ -18,6 +21,15 @@ struct Turns {
     bytes_per_second: u64,
     /// What was sent so far takes until then.
     busy_until: Instant,
+}
+
+/// When some bytes may be sent.
+#[derive(Debug)]
+pub(super) struct Turn {
+    bytes: usize,
+    /// The rate under which it was booked.
+    bytes_per_second: u64,
+    begins: Instant,
 }
 
 impl Pace {
@@ -32,13 +44,26 @@ impl Pace {
         }
     }
 
-    /// How long to wait before so many bytes are sent.
-    pub(super) fn wait_for(&self, bytes: usize, now: Instant) -> Duration {
+    /// Takes the next turn for so many bytes.
+    pub(super) fn book(&self, bytes: usize, now: Instant) -> Turn {
         let mut turns = self.0.lock();
-        let micros = (bytes as u64 * 1_000_000).checked_div(turns.bytes_per_second);
+        let bytes_per_second = turns.bytes_per_second;
+        let micros = (bytes as u64 * 1_000_000).checked_div(bytes_per_second);
         let begins = turns.busy_until.max(now);
         turns.busy_until = begins + Duration::from_micros(micros.unwrap_or(0));
-        begins.since(now)
+        Turn {
+            bytes,
+            bytes_per_second,
+            begins,
+        }
+    }
+
+    /// How long to wait before asking again; `None` when the turn has come. Under another rate it is booked anew.
+    pub(super) fn pause(&self, turn: &mut Turn, now: Instant) -> Option<Duration> {
+        if self.0.lock().bytes_per_second != turn.bytes_per_second {
+            *turn = self.book(turn.bytes, now);
+        }
+        (turn.begins > now).then(|| turn.begins.since(now).min(LOOK))
     }
 }
 
@@ -49,13 +74,24 @@ mod tests {
     #[test]
     fn senders_share_the_rate_and_save_nothing_up() {
         let (pace, now, second) = (Pace::default(), Instant(1), Duration::from_secs(1));
-        assert_eq!(pace.wait_for(1 << 30, now), Duration::ZERO);
+        assert_eq!(pace.pause(&mut pace.book(1 << 30, now), now), None);
         pace.set(1000);
-        let waits = |now| [(); 3].map(|()| pace.wait_for(1000, now));
+        let waits = |now| [(); 3].map(|()| pace.book(1000, now).begins.since(now));
         assert_eq!(waits(now), [0, 1, 2].map(|turn| second * turn));
         assert_eq!(
             waits(now + second * 60),
             [0, 1, 2].map(|turn| second * turn)
         );
+    }
+
+    /// At a mistyped KiB a second one piece books 17 minutes.
+    #[test]
+    fn who_waits_under_a_low_rate_goes_on_when_it_is_raised() {
+        let (pace, now) = (Pace::default(), Instant(1));
+        pace.set(1 << 10);
+        let [_, mut next] = [(); 2].map(|()| pace.book(1 << 20, now));
+        assert_eq!(pace.pause(&mut next, now), Some(LOOK));
+        pace.set(1 << 30);
+        assert_eq!(pace.pause(&mut next, now + LOOK), None);
     }
 }

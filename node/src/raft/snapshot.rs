@@ -196,9 +196,9 @@ async fn send_pieces<R: Runtime>(
             chunks,
         };
         let runtime = network.log.runtime();
-        let wait = network.pace.wait_for(piece.bytes(), runtime.now().mono);
-        if !wait.is_zero() {
-            runtime.sleep(wait).await;
+        let mut turn = network.pace.book(piece.bytes(), runtime.now().mono);
+        while let Some(pause) = network.pace.pause(&mut turn, runtime.now().mono) {
+            runtime.sleep(pause).await;
         }
         match network
             .ask(RaftCall::SnapshotPiece(piece), payload, PIECE_DEADLINE)
