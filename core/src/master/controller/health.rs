@@ -110,7 +110,7 @@ impl Survey<'_> {
         }
         if suspect > 0 {
             why.push(format!(
-                "{suspect} replicas are on a disk that failed a sync: they serve, and are replaced once others can do without them"
+                "{suspect} replicas are damaged, or on a disk that failed a sync (the logs of the nodes say which): they serve, and are replaced once others can do without them"
             ));
         }
         if single_vote > 0 {

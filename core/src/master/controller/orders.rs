@@ -91,16 +91,10 @@ impl Controller {
 impl Survey<'_> {
     /// Of a survey that has the node as draining: every replica on it is given a place, on trial.
     fn lost_by_drain(&self, node: NodeId) -> Result<Vec<String>, String> {
-        let (left, replicas) = (self.usable, self.settings.replicas);
-        if left == 0 {
+        if self.usable == 0 {
             return Err(format!("no node but {node} is left to hold anything"));
         }
-        let mut losses = Vec::new();
-        if left < replicas {
-            losses.push(format!(
-                "without {node} only {left} usable nodes remain for {replicas} copies: the loss of one disk can then lose data"
-            ));
-        }
+        let mut losses = Vec::from_iter(self.too_few_without(node));
         let mut layout = self.layout();
         layout.rules.pace = usize::MAX;
         let mut homeless = Vec::new();
@@ -122,6 +116,20 @@ impl Survey<'_> {
         Ok(losses)
     }
 
+    /// What follows if the other nodes are fewer than the copies.
+    fn too_few_without(&self, node: NodeId) -> Option<String> {
+        let others = self.nodes.iter().filter(|seen| seen.id != node);
+        let left = others.filter(|seen| seen.is_usable).count();
+        let replicas = self.settings.replicas;
+        let then = match left {
+            ..3 => "the loss of one disk can then lose data",
+            3.. => "fewer are kept until another node joins",
+        };
+        (left < replicas).then(|| {
+            format!("without {node} only {left} usable nodes remain for {replicas} copies: {then}")
+        })
+    }
+
     fn lost_by_removal(&self, node: NodeId) -> Result<Vec<String>, String> {
         if self.state.nodes.len() == 1 {
             return Err(format!("{node} is the only node"));
@@ -135,6 +143,11 @@ impl Survey<'_> {
                 there.len()
             ));
         }
+        // One that is dead or draining is done without already.
+        let is_counted = self
+            .site(node)
+            .is_some_and(|site| self.nodes[site].is_usable);
+        losses.extend(self.too_few_without(node).filter(|_| is_counted));
         let needy = there.iter().filter(|seen| seen.needs(node));
         let needy: Vec<GroupId> = needy.map(|seen| seen.id).collect();
         if !needy.is_empty() {
@@ -143,7 +156,7 @@ impl Survey<'_> {
                 false => "their files are",
             };
             losses.push(format!(
-                "without {node} there is no living majority of {}: {what} lost unless other nodes that hold them return, so keep its data directory",
+                "without {node} there is no living majority of {}: {what} lost unless other nodes that hold them return, for a removed node never does",
                 name(&needy)
             ));
         }

@@ -120,6 +120,16 @@ fn a_silent_node_that_is_removed_is_replaced_at_once_unless_it_is_needed() {
     assert_eq!(world.health().verdict, Verdict::Ok);
 }
 
+/// It may come back, and two nodes have one vote between them.
+#[test]
+fn a_silent_one_of_three_is_removed_only_when_another_has_joined() {
+    let mut world = filled(3, 3, 4);
+    world.kill(2);
+    says(world.remove(2, false).err(), "only 2 usable nodes remain");
+    super::join(&mut world, 4);
+    assert_eq!(world.remove(2, false), Ok(String::new()));
+}
+
 #[test]
 fn a_dead_node_that_holds_nothing_is_shown_and_degrades_nothing_under_the_next_master_too() {
     let mut world = filled(4, 4, 2);
