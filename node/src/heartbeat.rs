@@ -20,9 +20,8 @@ use polyfs_core::master::controller::{
     Directive, LeaderReport, MemberReport, NodeReport, ReplicaReport, Weight,
 };
 use polyfs_core::master::entry::Role;
-
 use polyfs_core::master::status::Vitals;
-
+use polyfs_core::planted;
 use polyfs_core::time::Instant;
 use serde::{Deserialize, Serialize};
 
@@ -135,7 +134,14 @@ pub(crate) fn leader_report<R: Runtime>(replica: &Replica<R>) -> Option<LeaderRe
         return None;
     }
     let last_log = metrics.last_log_index.unwrap_or(0);
-    let membership = metrics.membership_config.membership();
+    // A joint change is over when its end is committed: until then a crash brings it back, and with it the need for those who go.
+    let committed = metrics.committed_membership_config.membership();
+    let is_ending =
+        committed.get_joint_config().len() > 1 && !planted!("change_over_when_appended");
+    let membership = match is_ending {
+        true => committed,
+        false => metrics.membership_config.membership(),
+    };
     let configs = membership.get_joint_config();
     // Of a joint change the wish counts: whoever finishes it goes there.
     let voters = configs.last()?;
@@ -209,7 +215,8 @@ impl<R: Runtime> Node<R> {
                 load,
             })
         };
-        let leader = leader_report(replica).map(|report| LeaderReport {
+        let leader = leader_report(replica).filter(|report| !self.is_cut_off(replica, report));
+        let leader = leader.map(|report| LeaderReport {
             weight: weight(),
             ..report
         });
@@ -221,6 +228,20 @@ impl<R: Runtime> Node<R> {
             split: state.last_split(),
             received_bytes: replica.received_bytes(),
         }
+    }
+
+    /// Whether others may have elected a leader, and changed the members, without this one hearing of it: the master would
+    /// destroy the replicas that it does not know. A quiet leader asks nobody, so connections speak for it.
+    fn is_cut_off(&self, leader: &Replica<R>, report: &LeaderReport) -> bool {
+        if leader.hears_majority() || planted!("cut_off_leader_reports") {
+            return false;
+        }
+        let (links, voters) = (self.links(), report.voters());
+        let is_reached = |voter: &&ReplicaId| {
+            let node = links.node_of(leader.group(), **voter);
+            **voter == leader.id() || node.is_some_and(|node| links.reaches(node))
+        };
+        voters.iter().filter(is_reached).count() * 2 <= voters.len()
     }
 
     /// The node that leads group 0, as far as this one knows: by its own replica, else by what it was told last.

@@ -9,6 +9,7 @@ mod farewell;
 mod level;
 mod opening;
 mod pulse;
+mod remains;
 mod scrub;
 mod shorten;
 mod splits;

@@ -1,9 +1,10 @@
 //! Groups of three replicas on three nodes: elections, writes, restarts after power cuts, broken connections.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt as _;
 use openraft_rt::watch::WatchReceiver;
 use polyfs_core::attr::{FileKind, NewInode};
 use polyfs_core::client::port::LeaseFrame;
@@ -378,5 +379,37 @@ fn a_group_that_waits_for_room_takes_no_other_along() {
             let made = tokio::time::timeout(Duration::from_secs(10), made).await;
             assert!(matches!(made, Ok(Answer::Meta(Ok(_)))), "{made:?}");
         }
+    });
+}
+
+/// After a power cut the leader would be in the joint change again, and need one of the two.
+#[test]
+fn who_leaves_is_a_member_until_that_is_committed() {
+    once(async {
+        let world = World::new(90).await;
+        world.put(1, 1, Bytes::new()).await;
+        let leader = world.leader().expect("somebody leads");
+        let node = &world.nodes[&leader];
+        let replica = node.replica(GROUP).expect("it leads");
+        let (raft, alone) = (replica.raft(), [replica.id().0]);
+        let change = || raft.change_membership(BTreeSet::from(alone), false);
+        let told = || {
+            let mut held = node.heartbeat().report.replicas.into_iter();
+            let report = held
+                .find(|held| held.group == GROUP)
+                .and_then(|held| held.leader);
+            report.map(|report| (report.joint, report.members.len()))
+        };
+        // Only its first step is taken.
+        assert!(change().now_or_never().is_none());
+        world.put(2, 2, Bytes::new()).await;
+        assert_eq!(told(), Some((true, 3)));
+        world.fabric.stop_disk(&name(leader));
+        let waited = tokio::time::timeout(Duration::from_millis(300), change()).await;
+        assert!(waited.is_err(), "the end is appended, and not committed");
+        assert_eq!(told(), Some((true, 3)), "the others may be destroyed");
+        world.fabric.let_disk_go_on(&name(leader));
+        world.put(3, 3, Bytes::new()).await;
+        assert_eq!(told(), Some((false, 1)));
     });
 }

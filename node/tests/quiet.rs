@@ -174,3 +174,22 @@ fn no_group_is_handed_to_a_node_that_has_just_died() {
         }
     });
 }
+
+/// Quiet or not: the others go on without it, and the master must not take its members for the group's.
+#[test]
+fn a_leader_that_is_cut_off_claims_nothing() {
+    once(async {
+        let (cluster, _mount, _) = many_at_rest().await;
+        let claims = || {
+            let held = cluster.nodes[&2].heartbeat().report.replicas.into_iter();
+            held.filter(|held| held.leader.is_some()).count()
+        };
+        let before = claims();
+        assert!(before > 0, "it leads its share");
+        cluster.fabric.cut(&name(2), &name(1), true);
+        assert_eq!(claims(), before, "with one other it has a majority");
+        cluster.fabric.cut(&name(2), &name(3), true);
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        assert_eq!(claims(), 0, "it still speaks for its groups");
+    });
+}

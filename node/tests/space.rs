@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::watch::WatchReceiver as _;
+use polyfs_core::ids::GroupId;
 use polyfs_core::limits::BACKLOG_WAIT_MAX;
 use polyfs_core::vfs::Call;
 
 use crate::support::cluster::Cluster;
-use crate::support::once;
 use crate::support::world::{GROUP, NODES, World, leave_room};
+use crate::support::{each, once};
 
 const FILES: usize = 40;
 const FILE_BYTES: usize = 2 << 20;
@@ -97,5 +98,54 @@ fn a_snapshot_for_a_full_disk_keeps_no_space_at_its_sender() {
         let room = world.nodes[&leader].room();
         let used = (room.total - room.free) >> 20;
         assert!(used < CHUNKS * 3 / 2, "{used} MiB are kept");
+    });
+}
+
+/// P10: with three nodes the successor comes to the same one, with five it may come to another.
+#[test]
+fn what_a_retired_replica_had_comes_back_when_its_group_is_whole() {
+    each([3, 5], async |nodes| {
+        let mut cluster = Cluster::found(61).await;
+        for _ in 1..nodes {
+            cluster.join().await;
+        }
+        let nodes = cluster.nodes.len();
+        cluster.until_ok(nodes).await;
+        let mount = cluster.mount(1).await;
+        let content = vec![b'R'; FILE_BYTES];
+        for number in 0..8 {
+            mount.write(mount.root, &name_of(number), &content).await;
+        }
+        drop(mount);
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        let all = || used(&cluster).iter().sum::<u64>();
+        let (before, victim) = (all(), cluster.leader(GroupId(3)).expect("it is led"));
+        let (dir, node) = (&cluster.dirs[&victim], &cluster.nodes[&victim]);
+        for (page, bytes) in dir.image("data-0000").chunks(4096).enumerate() {
+            if bytes[..64] == [b'R'; 64] {
+                dir.flip("data-0000", page * 4096 + 10, 1);
+            }
+        }
+        let mount = cluster.mount(1).await;
+        let read_all = async || {
+            for number in 0..8 {
+                assert!(mount.read(mount.root, &name_of(number)).await == content);
+            }
+        };
+        read_all().await;
+        assert!(!node.lost().is_empty(), "it has met the damage");
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        let slack = u64::try_from(FILE_BYTES).expect("small");
+        assert!(all() + slack > before, "nobody has taken its place yet");
+        tokio::time::sleep(Duration::from_secs(180)).await;
+        let left = all();
+        assert!(
+            left < before + slack,
+            "one of {nodes} still holds it: {left}, {before} before"
+        );
+        read_all().await;
+        cluster.kill(victim).await;
+        cluster.start(victim).await;
+        cluster.until_ok(nodes).await;
     });
 }

@@ -67,7 +67,7 @@ pub struct LeaderReport {
     pub term: u64,
     /// The last entry of its log.
     pub last_log: u64,
-    /// A joint change is under way, or one left its configuration behind.
+    /// A joint change has begun, and its end is not committed. Those who go are among the members, without a vote.
     pub joint: bool,
     /// All members, itself too.
     pub members: Vec<MemberReport>,
@@ -264,6 +264,8 @@ pub struct Controller {
     vitals: BTreeMap<NodeId, Vitals>,
     /// Who said in its last report that it leads what.
     claims: BTreeSet<(GroupId, NodeId)>,
+    /// The highest in which each group was said to be led.
+    terms: BTreeMap<GroupId, u64>,
     /// The last that was heard of each region's size: a new leader takes a while to weigh it.
     weights: BTreeMap<GroupId, Weight>,
     /// Reported since the last look, and not in the state.
@@ -318,6 +320,7 @@ impl Controller {
             unheard: BTreeMap::new(),
             vitals: BTreeMap::new(),
             claims: BTreeSet::new(),
+            terms: BTreeMap::new(),
             weights: BTreeMap::new(),
             splits: BTreeMap::new(),
             filling: BTreeMap::new(),
@@ -364,6 +367,10 @@ impl Controller {
                 .extend(led(&replicas).map(|group| (group, node)));
         }
         for held in &replicas {
+            if let Some(leader) = &held.leader {
+                let term = self.terms.entry(held.group).or_default();
+                *term = leader.term.max(*term);
+            }
             if let Some(weight) = held.leader.as_ref().and_then(|leader| leader.weight) {
                 let known = self.weights.entry(held.group).or_insert(weight);
                 if weight.epoch >= known.epoch {
@@ -466,7 +473,8 @@ impl Controller {
         &self.vitals
     }
 
-    /// The fresh report of a group's leader, of the highest term.
+    /// The fresh report of a group's leader, of the highest term that was ever heard: one that was deposed knows nothing of
+    /// the members that came after it, also when its successor has died.
     #[must_use]
     pub fn leader(
         &self,
@@ -481,7 +489,9 @@ impl Controller {
             let leader = held.find_map(|held| Some((*node, held.replica, held.leader.as_ref()?)));
             leader.filter(|_| now.since(*at) < ALIVE_WITHIN)
         });
-        fresh.max_by_key(|(_, _, leader)| leader.term)
+        let last = fresh.max_by_key(|(_, _, leader)| leader.term)?;
+        let is_deposed = self.terms.get(&group) > Some(&last.2.term);
+        (!is_deposed || planted!("deposed_leader_believed")).then_some(last)
     }
 }
 

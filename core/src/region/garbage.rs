@@ -65,30 +65,51 @@ pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<(Ino, Run), KvError> {
 /// # Errors
 /// As [`KvError`].
 pub fn list(state: &dyn KvRead, limit: usize) -> Result<Vec<ChunkName>, KvError> {
-    let (from, to) = key::all_of(Kind::Garbage);
-    let mut names = Vec::new();
+    list_after(state, None, limit)
+}
+
+/// As [`list`], of those that follow a name.
+pub(super) fn list_after(
+    state: &dyn KvRead,
+    after: Option<ChunkName>,
+    limit: usize,
+) -> Result<Vec<ChunkName>, KvError> {
+    let (mut from, to) = key::all_of(Kind::Garbage);
+    let mut runs = Vec::new();
+    if let Some(last) = after {
+        let (start, end) = keys_beside(last);
+        for (key, value) in state.scan(&start, &end, usize::MAX)? {
+            let (ino, run) = decode(&key, &value)?;
+            let rest = run.first.max(last.number + 1)..run.first + run.count;
+            runs.push((ino, run.version, rest));
+        }
+        from = end;
+    }
     for (key, value) in state.scan(&from, &to, limit)? {
         let (ino, run) = decode(&key, &value)?;
-        for number in run.first..run.first + run.count {
-            if names.len() == limit {
-                return Ok(names);
-            }
-            names.push(ChunkName {
-                ino,
-                version: run.version,
-                number,
-            });
-        }
+        runs.push((ino, run.version, run.first..run.first + run.count));
     }
-    Ok(names)
+    let names = runs.into_iter().flat_map(|(ino, version, numbers)| {
+        numbers.map(move |number| ChunkName {
+            ino,
+            version,
+            number,
+        })
+    });
+    Ok(names.take(limit).collect())
+}
+
+/// The range of the records that have a name's file and version.
+fn keys_beside(chunk: ChunkName) -> (Vec<u8>, Vec<u8>) {
+    let mut prefix = key::garbage(chunk.ino, chunk.version, 0);
+    prefix.truncate(prefix.len() - 8);
+    key::prefix(&prefix)
 }
 
 /// The data of these names is gone: so are their records.
 pub(super) fn strike(state: &mut dyn Kv, chunks: &[ChunkName]) -> Result<(), KvError> {
     for chunk in chunks {
-        let mut prefix = key::garbage(chunk.ino, chunk.version, 0);
-        prefix.truncate(prefix.len() - 8);
-        let (from, to) = key::prefix(&prefix);
+        let (from, to) = keys_beside(*chunk);
         for (key, value) in state.scan(&from, &to, usize::MAX)? {
             let (ino, run) = decode(&key, &value)?;
             let end = run.first + run.count;

@@ -116,6 +116,7 @@ impl<R: Runtime> Node<R> {
         }
         self.retire_unopened(group, &record, &what).await?;
         state.keep_as_is(group, &record);
+        self.clear_when_whole(group, record);
         Ok(())
     }
 
@@ -341,6 +342,7 @@ impl<R: Runtime> Node<R> {
             self.inner.ground.state.keep_as_is(group, &record);
             self.inner.ground.log.give_up(group);
             groups.remove(&group);
+            self.clear_when_whole(group, record);
         }
     }
 

@@ -17,7 +17,7 @@ use polyfs_core::planted;
 use super::{Node, NodeError, Peers};
 use crate::heartbeat::leader_report;
 use crate::raft::replica::Replica;
-use crate::raft::state::Gone;
+use crate::raft::state::{Gone, ReplicaRecord};
 use crate::runtime::Runtime;
 use crate::store::Found;
 
@@ -249,8 +249,17 @@ impl<R: Runtime> Node<R> {
         held.replica().state().end();
         held.replica().close().await;
         held.replica().drop_staged().await;
+        self.erase(group, &held.replica().state().record()).await
+    }
+
+    /// Deletes state and log of a replica that has ended.
+    pub(super) async fn erase(
+        &self,
+        group: GroupId,
+        ended: &ReplicaRecord,
+    ) -> Result<(), NodeError> {
         let ground = &self.inner.ground;
-        let holding = held.replica().state().record().holding();
+        let (replica, holding) = (ended.replica, ended.holding());
         let note = |gone: &mut Gone| {
             gone.replicas.insert(group, replica);
             gone.lineages.extend(holding.lineages());

@@ -47,6 +47,10 @@ impl<R: Runtime> Node<R> {
         for (group, record) in self.inner.ground.state.records()? {
             if self.is_retired(group, record.replica) {
                 self.inner.ground.state.keep_as_is(group, &record);
+                let mut lineages = record.holding().lineages();
+                if !lineages.any(|lineage| found.lineages.contains_key(&lineage)) {
+                    self.clear_when_whole(group, record);
+                }
                 continue;
             }
             let machine = (self.inner.machines)(group);

@@ -206,6 +206,49 @@ fn a_replica_that_is_being_replaced_never_gets_the_only_vote() {
     }
 }
 
+/// A leader that is cut off from its peers still reaches the master. Its successor has brought in a voter, and dies.
+#[test]
+fn a_deposed_leader_is_not_believed_when_its_successor_is_silent() {
+    let mut world = calm(50, 3);
+    world.elastic.is_steady = true;
+    (0..5).for_each(|_| world.step());
+    let group = GroupId(1);
+    let led = world.controller.leader(world.now().mono, group);
+    let (successor, _, report) = led.expect("it is led");
+    let mut old = report.clone();
+    let mut others = world
+        .created
+        .iter()
+        .filter(|(_, at)| at.0 == group && at.1 != successor);
+    let mut other = || others.next().map(|(id, at)| (*id, at.1)).expect("three");
+    let (deposed, newcomer) = (other(), other());
+    old.term -= 1;
+    old.members.retain(|member| member.replica != newcomer.0);
+    world.state.apply(Entry::SetDraining {
+        node: newcomer.1,
+        draining: true,
+    });
+    for _ in 0..10 {
+        world.step += 1;
+        for ((replica, node), leader) in [(deposed, Some(old.clone())), (newcomer, None)] {
+            let replicas = vec![ReplicaReport {
+                group,
+                replica,
+                suspect: false,
+                leader,
+                split: None,
+                received_bytes: 0,
+            }];
+            let (now, input) = (world.now(), Input::Report(NodeReport { node, replicas }));
+            world.controller.handle_input(now, &world.state, input);
+            while let Some(output) = world.controller.poll_output() {
+                let goes = matches!(output, Output::Propose(Entry::Unplace { replica, .. }) if replica == newcomer.0);
+                assert!(!goes, "a voter is given up on the word of a deposed leader");
+            }
+        }
+    }
+}
+
 /// Nobody has been silent for long before a new master: what fills up to replace a dead node's replicas stays all the same.
 #[test]
 fn a_new_master_keeps_what_replaces_a_dead_nodes_replicas() {

@@ -12,6 +12,7 @@ use super::port::Output;
 use super::{Job, Leader, transaction};
 use crate::ids::SessionId;
 use crate::place::Ino;
+use crate::planted;
 use crate::region::command::CommandBody;
 use crate::region::kv::{KvError, KvRead};
 use crate::region::{garbage, intent, orphan};
@@ -34,6 +35,8 @@ pub(super) struct Reclaim {
     next: Instant,
     /// Whether a step's deletions are on the way.
     busy: bool,
+    /// The last name of the last step that failed: a data region that is not served keeps no other from deleting.
+    passed: Option<ChunkName>,
     /// The orphan asked about last: those that stay open for long do not keep others from being asked about.
     asked: Option<Ino>,
 }
@@ -43,6 +46,7 @@ impl Reclaim {
         Self {
             next: now + PACE,
             busy: false,
+            passed: None,
             asked: None,
         }
     }
@@ -81,7 +85,10 @@ impl Leader {
     }
 
     fn delete_garbage(&mut self, state: &dyn KvRead) -> Result<(), KvError> {
-        let chunks = garbage::list(state, CHUNKS_PER_STEP)?;
+        let mut chunks = garbage::list_after(state, self.reclaim.passed, CHUNKS_PER_STEP)?;
+        if chunks.is_empty() && self.reclaim.passed.take().is_some() {
+            chunks = garbage::list(state, CHUNKS_PER_STEP)?;
+        }
         if chunks.is_empty() {
             return Ok(());
         }
@@ -97,7 +104,14 @@ impl Leader {
     /// The data regions have answered: what is deleted is struck off, and the next step need not wait.
     pub(super) fn deleted(&mut self, now: Now, chunks: Vec<ChunkName>, answer: Option<TxnReply>) {
         self.reclaim.busy = false;
-        if answer != Some(TxnReply::Finished) {
+        let has_failed = answer != Some(TxnReply::Finished);
+        // A short step was at the end: what was passed has its turn again, however much keeps coming.
+        if chunks.len() < CHUNKS_PER_STEP {
+            self.reclaim.passed = None;
+        } else if has_failed && !planted!("reclaim_stuck_at_the_first") {
+            self.reclaim.passed = chunks.last().copied();
+        }
+        if has_failed {
             return;
         }
         if chunks.len() == CHUNKS_PER_STEP {

@@ -23,7 +23,7 @@ use crate::region::mem::MemKv;
 use crate::request::{
     Answer, Aside, ChunkName, ContentOp, DataOp, DataQuery, DataReply, Header, Leadership,
     LeaseDone, LeaseKind, LeaseSerial, MetaOp, MetaQuery, MetaReply, Refusal, Request, RequestBody,
-    SlotUse, Space,
+    Run, SlotUse, Space,
 };
 use crate::time::{Instant, Now, Timestamp};
 use crate::txn::{Decision, Step, TxnId, TxnRecord, TxnReply};
@@ -288,6 +288,44 @@ fn orphans_that_stay_open_keep_none_from_being_asked_about() {
         }
     }
     assert_eq!(asked.len(), 600);
+}
+
+/// P9: every step names a chunk of a data region that is not served.
+#[test]
+fn garbage_that_cannot_be_deleted_keeps_no_other_from_it() {
+    let mut state = region();
+    for number in 1..=2 {
+        let runs = [0, 400].map(|first| Run {
+            first,
+            count: 300,
+            version: 1,
+            written: true,
+        });
+        let ino = Ino::new(Place::new(Bucket(0), 0), number);
+        crate::region::garbage::add(&mut state, ino, &runs).expect("memory");
+    }
+    let mut leader = lead(&state);
+    let mut tried = Vec::new();
+    for step in 1..=10 {
+        let mut input = Some(Input::Tick);
+        while let Some(next) = input.take() {
+            let handled = leader.handle_input(now(step * 600), &state, next);
+            handled.expect("memory");
+            while let Some(output) = leader.poll_output() {
+                if let Output::DeleteChunks { token, chunks } = output {
+                    tried.extend(chunks);
+                    let answer = None;
+                    input = Some(Input::TxnAnswer { token, answer });
+                }
+            }
+        }
+    }
+    let all = crate::region::garbage::list(&state, 9999).expect("memory");
+    assert_eq!(all.len(), 1200);
+    assert!(
+        tried == all.repeat(2),
+        "each is tried in its turn, and again"
+    );
 }
 
 /// P8: a session that is over and has not heard of it yet gets no lease: the next leader would not wait for it.
