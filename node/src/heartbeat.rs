@@ -215,7 +215,7 @@ impl<R: Runtime> Node<R> {
                 load,
             })
         };
-        let leader = leader_report(replica).filter(|report| !self.is_cut_off(replica, report));
+        let leader = leader_report(replica).filter(|_| !self.is_cut_off(replica));
         let leader = leader.map(|report| LeaderReport {
             weight: weight(),
             ..report
@@ -228,20 +228,6 @@ impl<R: Runtime> Node<R> {
             split: state.last_split(),
             received_bytes: replica.received_bytes(),
         }
-    }
-
-    /// Whether others may have elected a leader, and changed the members, without this one hearing of it: the master would
-    /// destroy the replicas that it does not know. A quiet leader asks nobody, so connections speak for it.
-    fn is_cut_off(&self, leader: &Replica<R>, report: &LeaderReport) -> bool {
-        if leader.hears_majority() || planted!("cut_off_leader_reports") {
-            return false;
-        }
-        let (links, voters) = (self.links(), report.voters());
-        let is_reached = |voter: &&ReplicaId| {
-            let node = links.node_of(leader.group(), **voter);
-            **voter == leader.id() || node.is_some_and(|node| links.reaches(node))
-        };
-        voters.iter().filter(is_reached).count() * 2 <= voters.len()
     }
 
     /// The node that leads group 0, as far as this one knows: by its own replica, else by what it was told last.

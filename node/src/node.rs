@@ -97,6 +97,8 @@ struct Inner<R: Runtime> {
     busy: Mutex<BTreeSet<GroupId>>,
     address: Mutex<String>,
     retired: Mutex<Marked>,
+    /// Those of them whose bytes are still to be deleted.
+    remains: Mutex<BTreeMap<(GroupId, ReplicaId), ReplicaRecord>>,
     /// Replicas under which a sync failed: they serve until they are replaced (P10).
     suspect: Mutex<Marked>,
     scrub: scrub::Scrub,
@@ -268,6 +270,7 @@ impl<R: Runtime> Node<R> {
             busy: Mutex::default(),
             address: Mutex::default(),
             retired: Mutex::new(store.found.retired.clone()),
+            remains: Mutex::default(),
             suspect: Mutex::new(store.found.suspect.clone()),
             scrub: scrub::Scrub::default(),
             dir: Arc::clone(&store.dir),

@@ -9,6 +9,7 @@ use polyfs_core::master::controller::Directive;
 use polyfs_core::master::entry::Entry;
 use polyfs_core::master::settings;
 use polyfs_core::place::Ino;
+use polyfs_node::group::Group;
 use polyfs_node::runtime::Lane;
 
 use crate::support::cluster::{Cluster, Mount};
@@ -191,5 +192,10 @@ fn a_leader_that_is_cut_off_claims_nothing() {
         cluster.fabric.cut(&name(2), &name(3), true);
         tokio::time::sleep(Duration::from_secs(3)).await;
         assert_eq!(claims(), 0, "it still speaks for its groups");
+        // Once the others have replaced it nobody would wake it, and it would speak again when it is back.
+        let groups = cluster.nodes[&2].groups();
+        let is_asleep =
+            |group: &Group<_>| group.replica().is_leader() && group.replica().is_quiet();
+        assert!(!groups.iter().any(is_asleep), "it sleeps on");
     });
 }

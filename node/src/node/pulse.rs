@@ -2,14 +2,17 @@
 //!
 //! Owns its sending, and what follows when it comes or stays away. Who is quiet is [`crate::raft::quiet`]'s to say.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use polyfs_core::ids::{GroupId, NodeId};
-use polyfs_core::limits::{RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
+use openraft_rt::watch::WatchReceiver as _;
+use polyfs_core::ids::{GroupId, NodeId, ReplicaId};
+use polyfs_core::limits::{RAFT_ELECTION_MAX, RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
 use polyfs_core::planted;
 
 use super::Node;
 use crate::raft::quiet::Pulse;
+use crate::raft::replica::Replica;
 use crate::runtime::Runtime;
 use crate::wire::Message;
 
@@ -17,7 +20,13 @@ impl<R: Runtime> Node<R> {
     /// For as long as the node runs; it waits for no disk.
     pub(super) async fn pulse_often(self) {
         while !self.is_stopped() {
+            let before = self.runtime().now().mono;
             self.runtime().rest(RAFT_HEARTBEAT).await;
+            if self.runtime().now().mono.since(before) > RAFT_ELECTION_MAX {
+                // It has stood still, and others may lead by now: only who is awake finds that out.
+                let led = self.inner.ground.lull.pulses().into_values();
+                self.wake(led.flat_map(Pulse::into_keys).collect(), RAFT_ELECTION_MIN);
+            }
             self.pulse();
         }
     }
@@ -31,6 +40,11 @@ impl<R: Runtime> Node<R> {
                 if let Some(conn) = self.links().to(node) {
                     // Who does not hear it now hears the next, or wakes.
                     let _ = conn.send(&Message::Pulse(pulse), vec![]);
+                } else if !planted!("cut_off_leader_sleeps_on") {
+                    let led = pulse.into_keys().filter_map(|group| self.replica(group));
+                    for leader in led.filter(|leader| self.is_cut_off(leader)) {
+                        leader.wake(RAFT_ELECTION_MIN);
+                    }
                 }
             }
         }
@@ -39,6 +53,20 @@ impl<R: Runtime> Node<R> {
             tracing::debug!("quiet groups wake: their leaders' node is silent");
             self.wake(forsaken, Duration::ZERO);
         }
+    }
+
+    /// Whether others may elect a leader, and change the members, without this one hearing of it: on its word the master would
+    /// destroy the replicas that it does not know. A quiet leader asks nobody, so connections speak for it.
+    pub(crate) fn is_cut_off(&self, leader: &Replica<R>) -> bool {
+        if leader.hears_majority() || planted!("cut_off_leader_reports") {
+            return false;
+        }
+        let members = Arc::clone(&leader.metrics().borrow_watched().membership_config);
+        let is_reached = |voter: &u64| {
+            let node = self.links().node_of(leader.group(), ReplicaId(*voter));
+            *voter == leader.id().0 || node.is_some_and(|node| self.links().reaches(node))
+        };
+        members.voter_ids().filter(is_reached).count() * 2 <= members.voter_ids().count()
     }
 
     /// Whether it has many replicas, and hardly any of them is awake.

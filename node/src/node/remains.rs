@@ -1,6 +1,6 @@
 //! The bytes of retired replicas: kept until their groups are whole, and no longer (P10).
 //!
-//! Owns the wait for that, which the master's status tells. Deliberately leaves alone what a start has found damaged in its
+//! Owns the wait for that, which a successor on this node or the master's status tells. Deliberately leaves alone what a start has found damaged in its
 //! records: it can't be told what those refer to.
 
 use polyfs_core::client::port::{MasterReply, MasterRequest};
@@ -15,33 +15,52 @@ use crate::runtime::Runtime;
 impl<R: Runtime> Node<R> {
     /// Deletes what a retired replica has left, once nobody can need it.
     pub(super) fn clear_when_whole(&self, group: GroupId, retired: ReplicaRecord) {
-        let node = self.clone();
-        self.runtime().spawn(async move {
-            while !node.is_stopped() && !planted!("retired_bytes_stay") {
-                // By then the master counts it as a copy no more.
-                node.runtime().sleep(LOST_AFTER).await;
-                if !node.is_all_whole().await || !node.inner.busy.lock().insert(group) {
+        let mut remains = self.inner.remains.lock();
+        if remains.is_empty() && !planted!("retired_bytes_stay") {
+            self.runtime().spawn(self.clone().attend_remains());
+        }
+        remains.insert((group, retired.replica), retired);
+    }
+
+    /// One task for all of them, for as long as there are any.
+    async fn attend_remains(self) {
+        while !self.is_stopped() {
+            // After this pause the master counts none of them as a copy.
+            let due = self.inner.remains.lock().clone();
+            self.runtime().sleep(LOST_AFTER).await;
+            let is_all_whole = self.is_all_whole().await;
+            for ((group, id), retired) in due {
+                // Without room for all successors at once, those that have come make it for the others.
+                let is_needless = is_all_whole || self.has_successor_seated(group);
+                if !is_needless || self.is_stopped() || !self.inner.busy.lock().insert(group) {
                     continue;
                 }
-                let cleared = node.clear_remains(group, &retired).await;
-                node.inner.busy.lock().remove(&group);
-                match cleared {
-                    Ok(()) => return,
-                    Err(error) => {
-                        tracing::warn!(%group, %error, "a retired replica is not deleted yet")
-                    }
+                let cleared = self.clear_remains(group, &retired).await;
+                self.inner.busy.lock().remove(&group);
+                if let Err(error) = cleared {
+                    tracing::warn!(%group, %error, "a retired replica is not deleted yet");
+                    continue;
+                }
+                let mut remains = self.inner.remains.lock();
+                remains.remove(&(group, id));
+                if remains.is_empty() {
+                    return;
                 }
             }
-        });
+        }
+    }
+
+    /// Whether another replica of the group here has caught up, and got its vote.
+    fn has_successor_seated(&self, group: GroupId) -> bool {
+        self.replica(group)
+            .is_some_and(|held| held.is_settled_voter(held.id()))
     }
 
     async fn is_all_whole(&self) -> bool {
         let Some(MasterReply::Status(status)) = self.ask_master(MasterRequest::Status).await else {
             return false;
         };
-        status.regions.under_replicated == 0
-            && status.regions.unavailable == 0
-            && !self.is_stopped()
+        status.regions.under_replicated == 0 && status.regions.unavailable == 0
     }
 
     async fn clear_remains(

@@ -5,7 +5,7 @@
 //! answers nothing before a majority has heard it again. Who stays quiet has its [`consensus`](super::consensus) shelved.
 //!
 //! ```text
-//!  leader:    awake ──idle, all have its log──▶ quiet ──a request, a directive, any word of a peer──▶ awake
+//!  leader:    awake ──idle, all have its log──▶ quiet ──a request, a directive, any word of a peer, it is cut off──▶ awake
 //!  follower:  awake ──a pulse names its log───▶ quiet ──pulses stop, or name it no more; an append──▶ awake
 //! ```
 
