@@ -209,7 +209,7 @@ fn a_replica_that_is_being_replaced_never_gets_the_only_vote() {
 /// A leader that is cut off from its peers still reaches the master. Its successor has brought in a voter, and dies.
 #[test]
 fn a_deposed_leader_is_not_believed_when_its_successor_is_silent() {
-    let mut world = calm(50, 3);
+    let mut world = calm(50, 4);
     world.elastic.is_steady = true;
     (0..5).for_each(|_| world.step());
     let group = GroupId(1);
@@ -223,7 +223,8 @@ fn a_deposed_leader_is_not_believed_when_its_successor_is_silent() {
     let mut other = || others.next().map(|(id, at)| (*id, at.1)).expect("three");
     let (deposed, newcomer) = (other(), other());
     old.term -= 1;
-    old.members.retain(|member| member.replica != newcomer.0);
+    let seat = old.members.iter_mut().find(|it| it.replica == newcomer.0);
+    seat.expect("it is a member").replica = ReplicaId(0);
     world.state.apply(Entry::SetDraining {
         node: newcomer.1,
         draining: true,
