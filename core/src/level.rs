@@ -17,6 +17,8 @@ impl Level {
     pub const FIRST: Self = Self(1);
     /// Regions are split, and replicas share lineages on disk.
     pub const SPLITS: Self = Self(2);
+    /// The messages and records for slow links, rollback detection and recovery; flock and fcntl locks are independent.
+    pub const RESILIENCE: Self = Self(3);
 }
 
 impl fmt::Display for Level {
@@ -38,7 +40,7 @@ impl Levels {
     /// Those of this build.
     pub const BUILD: Self = Self {
         oldest: Level::FIRST,
-        newest: Level::SPLITS,
+        newest: Level::RESILIENCE,
     };
 
     /// These without what comes after `newest`; the oldest stays.
