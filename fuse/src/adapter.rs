@@ -7,14 +7,15 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
 use bytes::Bytes;
 use fuser::{
     BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
-    KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
+    KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
     ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen,
-    ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
+    ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
 };
 use polyfs_core::attr::{FileKind, NewInode, SetAttr};
 use polyfs_core::error::FsError;
@@ -68,11 +69,22 @@ impl Filesystem for Adapter {
         Ok(())
     }
 
+    fn destroy(&self) {
+        self.ended.store(true, Ordering::Release);
+    }
+
+    /// EAGAIN makes fuser repeat this until the request is answered. That covers an INTERRUPT that overtakes its request,
+    /// and later signals, for which the kernel sends no second one.
+    fn interrupt(&self, _request: &Request, interrupted: RequestId) -> Result<(), Errno> {
+        self.requests.interrupt(interrupted);
+        Err(Errno::EAGAIN)
+    }
+
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         if too_long(name) {
             return reply.error(Errno::ENAMETOOLONG);
         }
-        self.find(request.pid(), parent, name, reply);
+        self.find(request, parent, name, reply);
     }
 
     fn forget(&self, _request: &Request, ino: INodeNo, _nlookup: u64) {
@@ -85,13 +97,13 @@ impl Filesystem for Adapter {
 
     /// The kernel names an open file only before it reads what it caches, and to find the end (lseek); stat(2) and
     /// fstat(2) come without.
-    fn getattr(&self, _request: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
-        self.look(ino, fh, reply);
+    fn getattr(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
+        self.look(request, ino, fh, reply);
     }
 
     fn setattr(
         &self,
-        _request: &Request,
+        request: &Request,
         ino: INodeNo,
         mode: Option<u32>,
         uid: Option<u32>,
@@ -105,6 +117,7 @@ impl Filesystem for Adapter {
         _chgtime: Option<SystemTime>,
         _bkuptime: Option<SystemTime>,
         _flags: Option<BsdFileFlags>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let set = SetAttr {
@@ -117,6 +130,7 @@ impl Filesystem for Adapter {
         };
         let ino = self.numbers.ino(ino);
         self.attr(
+            request,
             Call::SetAttr {
                 ino,
                 set,
@@ -127,8 +141,9 @@ impl Filesystem for Adapter {
         );
     }
 
-    fn readlink(&self, _request: &Request, ino: INodeNo, reply: ReplyData) {
+    fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
         self.data(
+            request,
             Call::ReadLink {
                 ino: self.numbers.ino(ino),
             },
@@ -144,6 +159,7 @@ impl Filesystem for Adapter {
         mode: u32,
         umask: u32,
         rdev: u32,
+        creator: Owner,
         reply: ReplyEntry,
     ) {
         let Some(kind) = convert::kind_of_mode(mode) else {
@@ -151,9 +167,9 @@ impl Filesystem for Adapter {
         };
         let new = NewInode {
             rdev,
-            ..new_inode(request, kind, convert::permissions(mode, umask))
+            ..new_inode(creator, kind, convert::permissions(mode, umask))
         };
-        self.make(parent, name, new, reply);
+        self.make(request, parent, name, new, reply);
     }
 
     fn mkdir(
@@ -163,24 +179,26 @@ impl Filesystem for Adapter {
         name: &OsStr,
         mode: u32,
         umask: u32,
+        creator: Owner,
         reply: ReplyEntry,
     ) {
         let mode = convert::permissions(mode, umask);
         self.make(
+            request,
             parent,
             name,
-            new_inode(request, FileKind::Directory, mode),
+            new_inode(creator, FileKind::Directory, mode),
             reply,
         );
     }
 
-    fn unlink(&self, _request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+    fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let (dir, name) = (self.numbers.ino(parent), name.as_bytes().to_vec());
-        self.empty(Call::Unlink { dir, name }, reply);
+        self.empty(request, Call::Unlink { dir, name }, reply);
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.remove_dir(request.pid(), (parent, name.to_owned()), reply);
+        self.remove_dir(request, (parent, name.to_owned()), reply);
     }
 
     fn symlink(
@@ -189,14 +207,15 @@ impl Filesystem for Adapter {
         parent: INodeNo,
         link_name: &OsStr,
         target: &Path,
+        creator: Owner,
         reply: ReplyEntry,
     ) {
         let target = Bytes::copy_from_slice(target.as_os_str().as_bytes());
         let new = NewInode {
             target,
-            ..new_inode(request, FileKind::Symlink, 0o777)
+            ..new_inode(creator, FileKind::Symlink, 0o777)
         };
-        self.make(parent, link_name, new, reply);
+        self.make(request, parent, link_name, new, reply);
     }
 
     fn rename(
@@ -207,18 +226,19 @@ impl Filesystem for Adapter {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
+        _creator: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let Some(mode) = convert::rename_mode(flags) else {
             return reply.error(Errno::EINVAL);
         };
         let (from, to) = ((parent, name.to_owned()), (newparent, newname.to_owned()));
-        self.rename(request.pid(), from, to, mode, reply);
+        self.rename(request, from, to, mode, reply);
     }
 
     fn link(
         &self,
-        _request: &Request,
+        request: &Request,
         ino: INodeNo,
         newparent: INodeNo,
         newname: &OsStr,
@@ -226,6 +246,7 @@ impl Filesystem for Adapter {
     ) {
         let (ino, to_dir) = (self.numbers.ino(ino), self.numbers.ino(newparent));
         self.entry(
+            request,
             Call::Link {
                 ino,
                 to_dir,
@@ -235,12 +256,19 @@ impl Filesystem for Adapter {
         );
     }
 
-    fn open(&self, _request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+    fn open(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        flags: OpenFlags,
+        _kill_suid_gid: bool,
+        reply: ReplyOpen,
+    ) {
         let flags = convert::open_flags(flags.0);
         let ino = self.numbers.ino(ino);
         let call = Call::Open { ino, flags };
         let (client, way) = (self.client.clone(), self.way_of(flags));
-        self.call(call, move |outcome| match outcome {
+        self.call(request, call, move |outcome| match outcome {
             Ok(Reply::Opened(opened)) => {
                 let keep = if client.keeps_pages(opened) {
                     FopenFlags::FOPEN_KEEP_CACHE
@@ -261,6 +289,8 @@ impl Filesystem for Adapter {
         mode: u32,
         umask: u32,
         flags: i32,
+        _kill_suid_gid: bool,
+        creator: Owner,
         reply: ReplyCreate,
     ) {
         let numbers = self.numbers;
@@ -269,14 +299,14 @@ impl Filesystem for Adapter {
             dir: numbers.ino(parent),
             name: name.as_bytes().to_vec(),
             new: new_inode(
-                request,
+                creator,
                 FileKind::Regular,
                 convert::permissions(mode, umask),
             ),
             flags,
         };
         let way = self.way_of(flags);
-        self.call(call, move |outcome| match outcome {
+        self.call(request, call, move |outcome| match outcome {
             Ok(Reply::Created(attr, Handle(fh))) => {
                 let (attr, fh) = (numbers.attr(&attr), FileHandle(fh));
                 reply.created(&KEEP, &attr, Generation(0), fh, way);
@@ -287,7 +317,7 @@ impl Filesystem for Adapter {
 
     fn read(
         &self,
-        _request: &Request,
+        request: &Request,
         ino: INodeNo,
         fh: FileHandle,
         offset: u64,
@@ -298,6 +328,7 @@ impl Filesystem for Adapter {
     ) {
         let ino = self.numbers.ino(ino);
         self.data(
+            request,
             Call::Read {
                 ino,
                 handle: handle(fh),
@@ -310,7 +341,7 @@ impl Filesystem for Adapter {
 
     fn write(
         &self,
-        _request: &Request,
+        request: &Request,
         ino: INodeNo,
         fh: FileHandle,
         offset: u64,
@@ -331,7 +362,7 @@ impl Filesystem for Adapter {
             data,
             mapped,
         };
-        self.call(call, move |outcome| match outcome {
+        self.call(request, call, move |outcome| match outcome {
             Ok(Reply::Written(bytes)) => reply.written(bytes),
             other => reply.error(failure(other)),
         });
@@ -339,16 +370,17 @@ impl Filesystem for Adapter {
 
     fn flush(
         &self,
-        _request: &Request,
+        request: &Request,
         ino: INodeNo,
         fh: FileHandle,
         lock_owner: LockOwner,
         reply: ReplyEmpty,
     ) {
         self.known.named(ino);
-        self.lockers.flushed((ino, fh), lock_owner);
+        self.locks.flushed((ino, fh), lock_owner);
         let ino = self.numbers.ino(ino);
         self.empty(
+            request,
             Call::Flush {
                 ino,
                 handle: handle(fh),
@@ -360,7 +392,7 @@ impl Filesystem for Adapter {
 
     fn release(
         &self,
-        _request: &Request,
+        request: &Request,
         ino: INodeNo,
         fh: FileHandle,
         _flags: OpenFlags,
@@ -368,25 +400,20 @@ impl Filesystem for Adapter {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        self.lockers.released((ino, fh), lock_owner, |freed| {
-            let call = Call::Release {
-                ino: self.numbers.ino(ino),
-                handle: handle(fh),
-                owner: freed.map(owner),
-            };
-            self.empty(call, reply);
-        });
+        self.locks
+            .release(request.into(), (ino, fh), lock_owner, reply);
     }
 
     fn fsync(
         &self,
-        _request: &Request,
+        request: &Request,
         ino: INodeNo,
         fh: FileHandle,
         datasync: bool,
         reply: ReplyEmpty,
     ) {
         self.empty(
+            request,
             Call::Sync {
                 ino: self.numbers.ino(ino),
                 handle: Some(handle(fh)),
@@ -407,8 +434,9 @@ impl Filesystem for Adapter {
         self.fsync(request, ino, fh, datasync, reply);
     }
 
-    fn opendir(&self, _request: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
+    fn opendir(&self, request: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
         self.call(
+            request,
             Call::OpenDir {
                 ino: self.numbers.ino(ino),
             },
@@ -421,7 +449,7 @@ impl Filesystem for Adapter {
 
     fn readdir(
         &self,
-        _request: &Request,
+        request: &Request,
         ino: INodeNo,
         fh: FileHandle,
         offset: u64,
@@ -437,7 +465,7 @@ impl Filesystem for Adapter {
                 OsStr::from_bytes(&entry.name),
             )
         };
-        self.list(place, false, move |listed| match listed {
+        self.list(request, place, false, move |listed| match listed {
             Ok(listed) => {
                 listed.into(|entry| add(&mut reply, entry));
                 reply.ok();
@@ -448,7 +476,7 @@ impl Filesystem for Adapter {
 
     fn readdirplus(
         &self,
-        _request: &Request,
+        request: &Request,
         ino: INodeNo,
         fh: FileHandle,
         offset: u64,
@@ -456,40 +484,45 @@ impl Filesystem for Adapter {
     ) {
         let (numbers, whereabouts) = (self.numbers, Arc::clone(&self.whereabouts));
         let unshown = Arc::clone(&self.unshown);
-        self.list((ino, fh, offset), true, move |listed| match listed {
-            Ok(listed) => {
-                listed.into(|entry| {
-                    let full = add_plus(&mut reply, numbers, entry);
-                    if !full && entry.attr.is_none() && entry.cookie > Cookie::DOT_DOT {
-                        unshown.listed(numbers.number(entry.ino));
-                    }
-                    if !full && is_shown(entry) && entry.kind == FileKind::Directory {
-                        // The kernel moves what it has elsewhere: nothing that it does here keeps it from that.
-                        let name = OsStr::from_bytes(&entry.name);
-                        whereabouts.found(numbers.number(entry.ino), ino, name);
-                    }
-                    full
-                });
-                reply.ok();
-            }
-            Err(error) => reply.error(error),
-        });
+        self.list(
+            request,
+            (ino, fh, offset),
+            true,
+            move |listed| match listed {
+                Ok(listed) => {
+                    listed.into(|entry| {
+                        let full = add_plus(&mut reply, numbers, entry);
+                        if !full && entry.attr.is_none() && entry.cookie > Cookie::DOT_DOT {
+                            unshown.listed(numbers.number(entry.ino));
+                        }
+                        if !full && is_shown(entry) && entry.kind == FileKind::Directory {
+                            // The kernel moves what it has elsewhere: nothing that it does here keeps it from that.
+                            let name = OsStr::from_bytes(&entry.name);
+                            whereabouts.found(numbers.number(entry.ino), ino, name);
+                        }
+                        full
+                    });
+                    reply.ok();
+                }
+                Err(error) => reply.error(error),
+            },
+        );
     }
 
     fn releasedir(
         &self,
-        _request: &Request,
+        request: &Request,
         _ino: INodeNo,
         fh: FileHandle,
         _flags: OpenFlags,
         reply: ReplyEmpty,
     ) {
         self.listings.closed(fh);
-        self.empty(Call::ReleaseDir { handle: handle(fh) }, reply);
+        self.empty(request, Call::ReleaseDir { handle: handle(fh) }, reply);
     }
 
-    fn statfs(&self, _request: &Request, _ino: INodeNo, reply: ReplyStatfs) {
-        self.call(Call::StatFs, move |outcome| match outcome {
+    fn statfs(&self, request: &Request, _ino: INodeNo, reply: ReplyStatfs) {
+        self.call(request, Call::StatFs, move |outcome| match outcome {
             Ok(Reply::Stats(stats)) => {
                 let (total, free) = (stats.bytes_total / 4096, stats.bytes_free / 4096);
                 let room = u64::from(u32::MAX);
@@ -511,7 +544,7 @@ impl Filesystem for Adapter {
 
     fn setxattr(
         &self,
-        _request: &Request,
+        request: &Request,
         ino: INodeNo,
         name: &OsStr,
         value: &[u8],
@@ -527,6 +560,7 @@ impl Filesystem for Adapter {
         }
         let (ino, name) = (self.numbers.ino(ino), name.as_bytes().to_vec());
         self.empty(
+            request,
             Call::SetXattr {
                 ino,
                 name,
@@ -549,28 +583,27 @@ impl Filesystem for Adapter {
             return reply.error(error);
         }
         let (ino, name) = (self.numbers.ino(ino), name.as_bytes().to_vec());
-        let (call, whose) = (Call::GetXattr { ino, name }, (size, request.uid()));
-        self.xattr(call, whose, reply);
+        self.xattr(request, Call::GetXattr { ino, name }, size, reply);
     }
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         let ino = self.numbers.ino(ino);
-        self.xattr(Call::ListXattr { ino }, (size, request.uid()), reply);
+        self.xattr(request, Call::ListXattr { ino }, size, reply);
     }
 
-    fn removexattr(&self, _request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+    fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         if let Err(error) = check_xattr(name) {
             return reply.error(error);
         }
         let (ino, name) = (self.numbers.ino(ino), name.as_bytes().to_vec());
-        self.empty(Call::RemoveXattr { ino, name }, reply);
+        self.empty(request, Call::RemoveXattr { ino, name }, reply);
     }
 
     fn getlk(
         &self,
-        _request: &Request,
+        request: &Request,
         ino: INodeNo,
-        _fh: FileHandle,
+        fh: FileHandle,
         lock_owner: LockOwner,
         start: u64,
         end: u64,
@@ -578,25 +611,9 @@ impl Filesystem for Adapter {
         pid: u32,
         reply: ReplyLock,
     ) {
-        let Some(lock) = convert::lock_range(start, end, typ, pid) else {
-            return reply.error(Errno::EINVAL);
-        };
-        let (ino, owner) = (self.numbers.ino(ino), owner(lock_owner));
-        self.call(
-            Call::TestLock { ino, owner, lock },
-            move |outcome| match outcome {
-                Ok(Reply::Lock(None)) => reply.locked(start, end, libc::F_UNLCK, 0),
-                Ok(Reply::Lock(Some(held))) => {
-                    reply.locked(
-                        held.start,
-                        held.end,
-                        convert::lock_type(held.kind),
-                        held.pid,
-                    );
-                }
-                other => reply.error(failure(other)),
-            },
-        );
+        let lock = (start, end, typ, pid);
+        self.locks
+            .test(request.into(), (ino, fh), lock_owner, lock, reply);
     }
 
     fn setlk(
@@ -612,33 +629,14 @@ impl Filesystem for Adapter {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        self.lockers.locks((ino, fh), lock_owner);
-        let (ino, owner) = (self.numbers.ino(ino), owner(lock_owner));
-        match convert::lock_range(start, end, typ, pid) {
-            None => self.empty(
-                Call::Unlock {
-                    ino,
-                    owner,
-                    start,
-                    end,
-                },
-                reply,
-            ),
-            Some(lock) => {
-                let call = Call::SetLock {
-                    ino,
-                    owner,
-                    lock,
-                    wait: sleep,
-                };
-                self.lock(call, request.pid(), sleep, reply);
-            }
-        }
+        let lock = (start, end, typ, pid);
+        self.locks
+            .set(request.into(), (ino, fh), lock_owner, lock, sleep, reply);
     }
 
     fn fallocate(
         &self,
-        _request: &Request,
+        request: &Request,
         ino: INodeNo,
         fh: FileHandle,
         offset: u64,
@@ -658,17 +656,17 @@ impl Filesystem for Adapter {
             mode,
         };
         match mode {
-            AllocateMode::Punch => self.empty(call, reply),
+            AllocateMode::Punch => self.empty(request, call, reply),
             AllocateMode::Extend
             | AllocateMode::KeepSize
             | AllocateMode::Zero
-            | AllocateMode::ZeroKeepSize => self.allocate(ino, length, call, reply),
+            | AllocateMode::ZeroKeepSize => self.allocate(request, ino, length, call, reply),
         }
     }
 
     fn lseek(
         &self,
-        _request: &Request,
+        request: &Request,
         ino: INodeNo,
         fh: FileHandle,
         offset: i64,
@@ -690,7 +688,7 @@ impl Filesystem for Adapter {
             offset,
             what,
         };
-        self.call(call, move |outcome| match outcome {
+        self.call(request, call, move |outcome| match outcome {
             Ok(Reply::Offset(found)) => match i64::try_from(found) {
                 Ok(found) => reply.offset(found),
                 Err(_) => reply.error(Errno::EOVERFLOW),

@@ -5,12 +5,13 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
 use fuser::{
-    Errno, FileHandle, FopenFlags, Generation, INodeNo, LockOwner, ReplyAttr, ReplyData,
+    Errno, FileHandle, FopenFlags, Generation, INodeNo, LockOwner, Owner, ReplyAttr, ReplyData,
     ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyXattr, Request,
 };
 use polyfs_core::attr::{FileKind, NewInode};
@@ -26,9 +27,9 @@ use crate::convert::{self, Numbers};
 use crate::errno::errno;
 use crate::known::Known;
 use crate::listings::{Batch, Listings};
-use crate::lock_waits::LockWaits;
-use crate::lockers::Lockers;
+use crate::locks::Locks;
 use crate::old_names::OldNames;
+use crate::requests::Requests;
 use crate::session::Stale;
 use crate::unshown::{self, Unshown};
 use crate::whereabouts::{Place, Whereabouts};
@@ -51,8 +52,10 @@ pub(crate) struct Adapter {
     old_names: Arc<OldNames>,
     pub(crate) unshown: Arc<Unshown>,
     drops: mpsc::Sender<Stale>,
-    waits: Arc<LockWaits>,
-    pub(crate) lockers: Lockers,
+    pub(crate) requests: Arc<Requests>,
+    pub(crate) locks: Arc<Locks>,
+    /// Set when the kernel has ended the connection.
+    pub(crate) ended: Arc<AtomicBool>,
     /// Whether what is read past the page cache can be mapped as well (Linux 6.6).
     pub(crate) maps_past_cache: bool,
 }
@@ -67,7 +70,7 @@ impl Adapter {
         client: ClientHandle,
         numbers: Numbers,
         known: Arc<Known>,
-        waits: Arc<LockWaits>,
+        (requests, locks): (Arc<Requests>, Arc<Locks>),
         drops: mpsc::Sender<Stale>,
     ) -> Self {
         Self {
@@ -80,15 +83,21 @@ impl Adapter {
             old_names: Arc::default(),
             unshown: Arc::default(),
             drops,
-            waits,
-            lockers: Lockers::default(),
+            requests,
+            locks,
+            ended: Arc::default(),
             maps_past_cache: false,
         }
     }
 
     /// A file may be replaced between the LOOKUP of a path and what the kernel does with it. ENOENT would tell the program that
     /// the name was missing; after ESTALE the kernel walks the path again.
-    pub(crate) fn call(&self, call: Call, done: impl FnOnce(Outcome) + Send + 'static) {
+    pub(crate) fn call(
+        &self,
+        request: &Request,
+        call: Call,
+        done: impl FnOnce(Outcome) + Send + 'static,
+    ) {
         let subject = subject(&call).map(|ino| (self.numbers.number(ino), Arc::clone(&self.files)));
         let done = move |outcome: Outcome| match (outcome, subject) {
             (Err(FsError::NotFound), Some((file, files))) if files.contains(file) => {
@@ -96,10 +105,17 @@ impl Adapter {
             }
             (outcome, _) => done(outcome),
         };
-        self.client.call(call, Box::new(done));
+        self.requests.call(request.into(), call, done);
     }
 
-    pub(crate) fn make(&self, dir: INodeNo, name: &OsStr, new: NewInode, reply: ReplyEntry) {
+    pub(crate) fn make(
+        &self,
+        request: &Request,
+        dir: INodeNo,
+        name: &OsStr,
+        new: NewInode,
+        reply: ReplyEntry,
+    ) {
         let call = Call::Make {
             dir: self.numbers.ino(dir),
             name: name.as_bytes().to_vec(),
@@ -107,7 +123,7 @@ impl Adapter {
         };
         let (numbers, whereabouts) = (self.numbers, Arc::clone(&self.whereabouts));
         let here = name.to_owned();
-        self.call(call, move |outcome| {
+        self.call(request, call, move |outcome| {
             if let Ok(Reply::Attr(attr)) = &outcome
                 && attr.kind == FileKind::Directory
             {
@@ -118,22 +134,22 @@ impl Adapter {
     }
 
     /// A call that is answered with an entry.
-    pub(crate) fn entry(&self, call: Call, reply: ReplyEntry) {
+    pub(crate) fn entry(&self, request: &Request, call: Call, reply: ReplyEntry) {
         let numbers = self.numbers;
-        self.call(call, move |outcome| enter(outcome, numbers, reply));
+        self.call(request, call, move |outcome| enter(outcome, numbers, reply));
     }
 
     /// RMDIR. The kernel gives up the directory that it found at that name before it asked. If another machine has put one in
     /// its place since, it would be that one which is removed, and the first, which lives on elsewhere, in which nothing
     /// could be made any more through this mount. After ESTALE the kernel looks again and repeats the call.
-    pub(crate) fn remove_dir(&self, tid: u32, at: Place, reply: ReplyEmpty) {
+    pub(crate) fn remove_dir(&self, request: &Request, at: Place, reply: ReplyEmpty) {
         let call = Call::RemoveDir {
             dir: self.numbers.ino(at.0),
             name: at.1.as_bytes().to_vec(),
-            victim: self.victim(tid, &at),
+            victim: self.victim(request.pid(), &at),
         };
         let whereabouts = Arc::clone(&self.whereabouts);
-        self.call(call, move |outcome| {
+        self.call(request, call, move |outcome| {
             if matches!(outcome, Ok(_) | Err(FsError::Stale)) {
                 whereabouts.none_at(at);
             }
@@ -153,14 +169,14 @@ impl Adapter {
     /// RENAME2. A directory that is replaced the kernel gives up as in RMDIR.
     pub(crate) fn rename(
         &self,
-        tid: u32,
+        request: &Request,
         from: Place,
         to: Place,
         mode: RenameMode,
         reply: ReplyEmpty,
     ) {
         let replaces = mode == RenameMode::Replace;
-        let victim = self.victim(tid, &to).filter(|_| replaces);
+        let victim = self.victim(request.pid(), &to).filter(|_| replaces);
         // The kernel asks only if it has found two inodes there, one after the other: it would give up the second, which stays.
         if from == to && victim.is_some() {
             return reply.error(errno(FsError::Stale));
@@ -174,7 +190,7 @@ impl Adapter {
             victim,
         };
         let whereabouts = Arc::clone(&self.whereabouts);
-        self.call(call, move |outcome| match outcome {
+        self.call(request, call, move |outcome| match outcome {
             Ok(_) => {
                 whereabouts.renamed(from, to, mode == RenameMode::Exchange);
                 reply.ok();
@@ -189,9 +205,9 @@ impl Adapter {
     }
 
     /// A call that is answered with attributes.
-    pub(crate) fn attr(&self, call: Call, reply: ReplyAttr) {
+    pub(crate) fn attr(&self, request: &Request, call: Call, reply: ReplyAttr) {
         let numbers = self.numbers;
-        self.call(call, move |outcome| match outcome {
+        self.call(request, call, move |outcome| match outcome {
             Ok(Reply::Attr(attr)) => reply.attr(&KEEP, &numbers.attr(&attr)),
             other => reply.error(failure(other)),
         });
@@ -199,8 +215,8 @@ impl Adapter {
 
     /// LOOKUP. The kernel may keep the attributes for a blink: of these and of GETATTR's it sees whether it was told to drop
     /// them while the answer was on its way (`attr_version`); of those that other answers show it does not.
-    pub(crate) fn find(&self, tid: u32, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let numbers = self.numbers;
+    pub(crate) fn find(&self, request: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let (numbers, tid) = (self.numbers, request.pid());
         self.known.named(dir);
         let (client, known) = (self.client.clone(), Arc::clone(&self.known));
         let (whereabouts, drops) = (Arc::clone(&self.whereabouts), self.drops.clone());
@@ -210,7 +226,7 @@ impl Adapter {
             dir: numbers.ino(dir),
             name: name.as_bytes().to_vec(),
         };
-        self.call(call, move |outcome| match outcome {
+        self.call(request, call, move |outcome| match outcome {
             Ok(Reply::Attr(attr)) => {
                 if attr.kind != FileKind::Directory {
                     files.named(numbers.number(attr.ino));
@@ -245,7 +261,13 @@ impl Adapter {
     }
 
     /// GETATTR.
-    pub(crate) fn look(&self, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
+    pub(crate) fn look(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        fh: Option<FileHandle>,
+        reply: ReplyAttr,
+    ) {
         let numbers = self.numbers;
         self.known.named(ino);
         let client = self.client.clone();
@@ -257,15 +279,15 @@ impl Adapter {
                 handle: handle(fh),
             },
         };
-        self.call(call, move |outcome| match outcome {
+        self.call(request, call, move |outcome| match outcome {
             Ok(Reply::Attr(attr)) => reply.attr(&client.keep_attr(&attr), &numbers.attr(&attr)),
             other => reply.error(failure(other)),
         });
     }
 
     /// A call that is answered with nothing but success.
-    pub(crate) fn empty(&self, call: Call, reply: ReplyEmpty) {
-        self.call(call, move |outcome| match outcome {
+    pub(crate) fn empty(&self, request: &Request, call: Call, reply: ReplyEmpty) {
+        self.call(request, call, move |outcome| match outcome {
             Ok(_) => reply.ok(),
             Err(error) => reply.error(errno(error)),
         });
@@ -273,14 +295,21 @@ impl Adapter {
 
     /// A call that allocates up to `len` bytes of a file: ENOSPC at once when the cluster has less free than what the
     /// file lacks of them. Chunks are only named when they are allocated, so nothing else would say so before the writes.
-    pub(crate) fn allocate(&self, ino: Ino, len: u64, call: Call, reply: ReplyEmpty) {
-        let client = self.client.clone();
-        self.call(Call::GetAttr { ino }, move |outcome| {
+    pub(crate) fn allocate(
+        &self,
+        request: &Request,
+        ino: Ino,
+        len: u64,
+        call: Call,
+        reply: ReplyEmpty,
+    ) {
+        let (requests, caller) = (Arc::clone(&self.requests), request.into());
+        self.call(request, Call::GetAttr { ino }, move |outcome| {
             let held = match outcome {
                 Ok(Reply::Attr(attr)) => attr.allocated,
                 other => return reply.error(failure(other)),
             };
-            let then = client.clone();
+            let then = Arc::clone(&requests);
             let asked = move |outcome| match outcome {
                 Ok(Reply::Stats(stats)) if lacks(len, held, stats) => {
                     reply.error(errno(FsError::NoSpace));
@@ -290,17 +319,17 @@ impl Adapter {
                         Ok(_) => reply.ok(),
                         Err(error) => reply.error(errno(error)),
                     };
-                    then.call(call, Box::new(done));
+                    then.call(caller, call, done);
                 }
                 other => reply.error(failure(other)),
             };
-            client.call(Call::StatFs, Box::new(asked));
+            requests.call(caller, Call::StatFs, asked);
         });
     }
 
     /// A call that is answered with bytes.
-    pub(crate) fn data(&self, call: Call, reply: ReplyData) {
-        self.call(call, move |outcome| match outcome {
+    pub(crate) fn data(&self, request: &Request, call: Call, reply: ReplyData) {
+        self.call(request, call, move |outcome| match outcome {
             Ok(Reply::Data(bytes)) => reply.data(&bytes),
             other => reply.error(failure(other)),
         });
@@ -308,9 +337,10 @@ impl Adapter {
 
     /// A call that is answered as xattr calls are: with the length when `size` is 0.
     /// Who is not root is not shown names of `trusted.` (xattr(7)): the kernel refuses him their values itself.
-    pub(crate) fn xattr(&self, call: Call, (size, uid): (u32, u32), reply: ReplyXattr) {
-        let shows = move |name: &Vec<u8>| uid == 0 || !name.starts_with(b"trusted.");
-        self.call(call, move |outcome| {
+    pub(crate) fn xattr(&self, request: &Request, call: Call, size: u32, reply: ReplyXattr) {
+        let is_root = request.uid() == Some(0);
+        let shows = move |name: &Vec<u8>| is_root || !name.starts_with(b"trusted.");
+        self.call(request, call, move |outcome| {
             let bytes = match outcome {
                 Ok(Reply::Data(bytes)) => bytes,
                 Ok(Reply::Names(names)) => names
@@ -327,42 +357,6 @@ impl Adapter {
                 _ => reply.error(Errno::ERANGE),
             }
         });
-    }
-
-    pub(crate) fn lock(&self, call: Call, tid: u32, waits: bool, reply: ReplyEmpty) {
-        let answer = move |outcome: Outcome| match outcome {
-            Ok(_) => reply.ok(),
-            // What has no room is the list of locks (fcntl(2)).
-            Err(FsError::NoSpace) => reply.error(Errno::ENOLCK),
-            Err(error) => reply.error(errno(error)),
-        };
-        if !waits {
-            return self.call(call, answer);
-        }
-        let book = Arc::clone(&self.waits);
-        // The outcome may come before the call's name is known here: then there is nothing to watch.
-        let over = Arc::new(std::sync::Mutex::new((false, None)));
-        let seen = Arc::clone(&over);
-        let id = self.client.call(
-            call,
-            Box::new(move |outcome: Outcome| {
-                let mut seen = seen
-                    .lock()
-                    .unwrap_or_else(std::sync::PoisonError::into_inner);
-                seen.0 = true;
-                if let Some(id) = seen.1 {
-                    book.remove(id);
-                }
-                answer(outcome);
-            }),
-        );
-        let mut over = over
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
-        if !over.0 {
-            over.1 = Some(id);
-            self.waits.add(id, tid);
-        }
     }
 }
 
@@ -438,6 +432,7 @@ impl Adapter {
     /// Entries of an open directory from an offset on: what is left of those that were fetched, or the next.
     pub(crate) fn list(
         &self,
+        request: &Request,
         (ino, fh, offset): (INodeNo, FileHandle, u64),
         plus: bool,
         done: impl FnOnce(Result<Listed, Errno>) + Send + 'static,
@@ -461,7 +456,7 @@ impl Adapter {
             limit: ENTRIES_PER_READ,
             plus,
         };
-        self.call(call, move |outcome| match outcome {
+        self.call(request, call, move |outcome| match outcome {
             Ok(Reply::Entries(entries)) => {
                 let ends = u32::try_from(entries.len()).is_ok_and(|len| len < ENTRIES_PER_READ);
                 let entries = entries.into();
@@ -487,8 +482,7 @@ pub(crate) fn is_shown(entry: &DirEntry) -> bool {
     entry.attr.is_some() && entry.cookie > Cookie::DOT_DOT
 }
 
-pub(crate) fn new_inode(request: &Request, kind: FileKind, mode: u16) -> NewInode {
-    let (uid, gid) = (request.uid(), request.gid());
+pub(crate) fn new_inode(Owner { uid, gid }: Owner, kind: FileKind, mode: u16) -> NewInode {
     NewInode {
         kind,
         mode,

@@ -107,14 +107,11 @@ fn timestamp(time: SystemTime) -> Timestamp {
         },
         Err(before) => {
             let before = before.duration();
-            let seconds = i64::try_from(before.as_secs()).unwrap_or(i64::MAX);
+            let seconds = 0_i64.saturating_sub_unsigned(before.as_secs());
             match before.subsec_nanos() {
-                0 => Timestamp {
-                    seconds: -seconds,
-                    nanos: 0,
-                },
+                0 => Timestamp { seconds, nanos: 0 },
                 nanos => Timestamp {
-                    seconds: -seconds - 1,
+                    seconds: seconds.saturating_sub(1),
                     nanos: 1_000_000_000 - nanos,
                 },
             }
@@ -126,19 +123,7 @@ fn timestamp(time: SystemTime) -> Timestamp {
 pub(crate) fn set_time(time: TimeOrNow) -> SetTime {
     match time {
         TimeOrNow::Now => SetTime::Now,
-        TimeOrNow::SpecificTime(time) => SetTime::To(time_asked(time)),
-    }
-}
-
-/// fuser 0.18 counts the nanoseconds of times before 1970 backwards: of (-1 s, 250,000,000 ns) it makes 1.25 s before.
-fn time_asked(time: SystemTime) -> Timestamp {
-    let Err(before) = time.duration_since(UNIX_EPOCH) else {
-        return timestamp(time);
-    };
-    let before = before.duration();
-    Timestamp {
-        seconds: i64::try_from(before.as_secs()).map_or(i64::MIN, i64::wrapping_neg),
-        nanos: before.subsec_nanos(),
+        TimeOrNow::SpecificTime(time) => SetTime::To(timestamp(time)),
     }
 }
 
@@ -260,8 +245,17 @@ mod tests {
 
     #[test]
     fn times_before_1970_keep_their_nanoseconds() {
-        for seconds in [-2, -1, 0, 1, 4_000_000_000] {
-            for nanos in [0, 1, 999_999_999] {
+        for seconds in [
+            i64::MIN,
+            i64::MIN + 1,
+            -2,
+            -1,
+            0,
+            1,
+            4_000_000_000,
+            i64::MAX,
+        ] {
+            for nanos in [0, 1, 5, 999_999_999] {
                 let time = Timestamp { seconds, nanos };
                 assert_eq!(timestamp(system_time(time)), time);
             }

@@ -6,6 +6,7 @@
 use std::io;
 use std::mem::ManuallyDrop;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 
 use fuser::{BackgroundSession, Config, INodeNo, MountOption, Notifier, Session, SessionACL};
@@ -16,9 +17,10 @@ use polyfs_node::client::ClientHandle;
 use crate::calls::Adapter;
 use crate::convert::Numbers;
 use crate::known::Known;
-use crate::lock_waits::LockWaits;
+use crate::locks::Locks;
 use crate::mountpoint::{self, MountError};
 use crate::old_names::InTheWay;
+use crate::requests::Requests;
 use crate::whereabouts::Place;
 
 /// Threads that take requests from the kernel; they never block.
@@ -37,9 +39,11 @@ pub struct Options {
 
 /// A mounted filesystem. Dropping it unmounts, but leaves alone what else may be mounted there by then.
 pub struct Mounted {
-    /// Never dropped: fuser 0.18 unmounts whatever is at the path then. Its threads end with the mount, its descriptors with
+    /// Never dropped: fuser would unmount by path, and wait for it. Its threads end with the mount, its descriptors with
     /// the process.
     session: ManuallyDrop<BackgroundSession>,
+    /// Set when the kernel has ended the connection.
+    ended: Arc<AtomicBool>,
     path: PathBuf,
     /// By which the mount table knows it from others at the same path.
     device: Option<String>,
@@ -60,7 +64,8 @@ impl Mounted {
         let path = mountpoint::prepare(path)?;
         let failed = |error: io::Error| MountError::failed(&path, error);
         let numbers = Numbers { root };
-        let waits = LockWaits::start(client.clone()).map_err(failed)?;
+        let requests = Requests::new(client.clone());
+        let locks = Locks::new(Arc::clone(&requests), numbers);
         let known = Arc::new(Known::default());
         let (door, drops) = mpsc::channel();
         let adapter = || {
@@ -68,14 +73,15 @@ impl Mounted {
                 client.clone(),
                 numbers,
                 Arc::clone(&known),
-                Arc::clone(&waits),
+                (Arc::clone(&requests), Arc::clone(&locks)),
                 door.clone(),
             )
         };
-        let session = mount(adapter, &path, options)?;
+        let (session, ended) = mount(adapter, &path, options)?;
         let session = ManuallyDrop::new(session.spawn().map_err(failed)?);
         let mounted = Self {
             session,
+            ended,
             device: mountpoint::mounted_device(&path),
             path: path.clone(),
             client: client.clone(),
@@ -104,7 +110,7 @@ impl Mounted {
     /// Whether the kernel has let go of it: somebody unmounted it from outside.
     #[must_use]
     pub fn is_gone(&self) -> bool {
-        self.session.guard.is_finished()
+        self.ended.load(Ordering::Acquire)
     }
 
     /// Writes everything back, gives everything back and unmounts. A mount that is in use is detached: its users get
@@ -155,15 +161,19 @@ fn mount(
     adapter: impl Fn() -> Adapter,
     path: &Path,
     options: &Options,
-) -> Result<Session<Adapter>, MountError> {
-    match Session::new(adapter(), path, &config(options, SessionACL::All)) {
+) -> Result<(Session<Adapter>, Arc<AtomicBool>), MountError> {
+    let attempt = |acl| {
+        let adapter = adapter();
+        let ended = Arc::clone(&adapter.ended);
+        Session::new(adapter, path, &config(options, acl)).map(|session| (session, ended))
+    };
+    match attempt(SessionACL::All) {
         Err(error) if is_about_others(&error) => {
             tracing::warn!(
                 path = %path.display(),
                 "only this user can use the mount: for all users, add the line user_allow_other to /etc/fuse.conf, or run polyfs as root"
             );
-            let config = config(options, SessionACL::Owner);
-            Session::new(adapter(), path, &config).map_err(|error| failed(path, error))
+            attempt(SessionACL::Owner).map_err(|error| failed(path, error))
         }
         mounted => mounted.map_err(|error| failed(path, error)),
     }

@@ -1,6 +1,6 @@
 //! Entries of a READDIRPLUS whose attributes are not known: the kernel must list them, and believe nothing else of them.
 //!
-//! The protocol says that by node 0, but fuser 0.18 sends the entry's inode number as its node, and C libraries skip an entry
+//! The protocol says that by node 0, but fuser sends the entry's inode number as its node, and C libraries skip an entry
 //! whose number is 0. Attributes that were made up would replace those of an inode in use: a mapped file would lose its size.
 //! So they are such as no file can have. The kernel lists the entry, refuses them (`fuse_invalid_attr`), and sends a FORGET
 //! for the lookup that it did not count. Owns those attributes, and which FORGETs therefore mean nothing.
