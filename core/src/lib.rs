@@ -15,6 +15,7 @@ extern crate std;
 pub mod attr;
 pub mod client;
 pub mod codec;
+pub mod congestion;
 #[cfg(feature = "testing")]
 pub mod decoders;
 pub mod error;

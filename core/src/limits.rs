@@ -94,6 +94,14 @@ pub const ENTRY_BYTES_MAX: usize = 4 << 20;
 pub const FRAME_HEADER_BYTES_MAX: usize = 2 << 20;
 /// The payload of one frame is at most this large.
 pub const FRAME_PAYLOAD_BYTES_MAX: usize = 8 << 20;
+/// A frame that carries at least this much is bulk data: it is sent in fragments, and control frames overtake it.
+pub const BULK_BYTES_MIN: usize = 16 << 10;
+/// Bytes of bulk data, and of control frames, that may wait to be sent on one connection.
+pub const SEND_QUEUE_BYTES_MAX: usize = 64 << 20;
+/// A connection is closed when its peer has owed a response and sent nothing for this long.
+pub const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// Timeouts follow the measured round trip up to this.
+pub const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// The first frame of a connection, by which a stranger says who it is, is at most this large.
 pub const GREETING_BYTES_MAX: usize = 16 << 10;
 /// Connections whose greeting is awaited, at one node or waypoint; more are closed at once.
@@ -183,6 +191,10 @@ const _: () = {
     assert!(
         ENTRY_BYTES_MAX <= FRAME_PAYLOAD_BYTES_MAX,
         "an entry fits one frame"
+    );
+    assert!(
+        INLINE_BYTES_MAX < BULK_BYTES_MIN,
+        "a recall never overtakes a grant with inline content"
     );
     assert!(INLINE_BYTES_MAX <= XATTR_VALUE_BYTES_MAX);
     assert!(

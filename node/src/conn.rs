@@ -1,27 +1,39 @@
 //! One connection, shared by everything two machines say to each other.
 //!
-//! Owns questions and their answers, the two tasks that move frames, and the bound on what waits to be sent. A thread that
-//! is not the executor's sends by itself when nothing waits before it: waking the task would cost more than the call.
-//! Deliberately knows no address and no deadline: those are [`crate::links`]' and the caller's.
+//! Matches responses to requests, runs the tasks that move frames, and detects a peer that has gone silent. Control frames
+//! overtake bulk data. A thread outside the executor writes to an idle socket itself: waking the task would cost more than
+//! the call. Addresses belong to [`crate::links`].
+
+mod fragment;
+mod outbox;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::channel::{mpsc, oneshot};
 use futures::future::{Either, select};
 use parking_lot::Mutex;
+use polyfs_core::codec::DecodeError;
+use polyfs_core::congestion::Window;
+use polyfs_core::level::Level;
+use polyfs_core::limits::{BULK_BYTES_MIN, CLIENT_RETRY, ROUND_TRIP_MAX, SILENCE_MAX};
+use polyfs_core::time::Instant;
 
+pub use self::fragment::Reassembler;
+use self::fragment::frame_bytes;
+pub(crate) use self::outbox::Channel;
+use self::outbox::Outbox;
 use crate::group::Answerer;
 use crate::notify::Bell;
 use crate::raft::types::LogId;
-use crate::runtime::{Frame, FrameReceiver, FrameSender, Runtime, Shortcut, Tried};
+use crate::runtime::{Frame, FrameReceiver, FrameSender, NetError, Runtime, Shortcut, Tried};
 use crate::wire::{AppendStop, Call, Message, NodeIdentity, Refused, Reply};
 
-/// What may wait to be sent, in bytes; more is refused.
-const QUEUE_BYTES_MAX: usize = 64 << 20;
+/// How often a connection that awaits a response checks on its peer.
+const CHECK_EVERY: Duration = Duration::from_millis(200);
 /// Frames handed to the network at once.
 const FRAMES_AT_ONCE: usize = 64;
 
@@ -47,17 +59,56 @@ pub type Appended = Result<Option<LogId>, AppendStop>;
 
 type Waiting = BTreeMap<u64, Answerer>;
 
-/// What the sending task is told.
-enum Outgoing {
-    Frame(Frame),
-    /// The network took only a part of a frame: the rest is to be sent.
-    Rest,
+/// What the handshake established.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Negotiated {
+    /// The newest level that both ends know; `None` below [`Level::RESILIENCE`], where it is not negotiated.
+    pub(crate) level: Option<Level>,
+    /// Measured by the side that dialled.
+    pub(crate) round_trip: Option<Duration>,
 }
 
-/// The way out of an open connection.
+/// Measurements of a connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LinkStats {
+    /// The recent round trip without queueing, at most [`ROUND_TRIP_MAX`]; zero until measured.
+    pub round_trip: Duration,
+    /// How long the peer has sent nothing while it owed a response. Pings keep this short while the peer runs.
+    pub silence: Duration,
+    /// Bulk bytes that the peer has acknowledged, plus bulk bytes received.
+    pub transferred: u64,
+    /// Bytes that wait to be sent.
+    pub queued: usize,
+}
+
+impl LinkStats {
+    /// Whether the peer shows signs of life, however long its responses take.
+    #[must_use]
+    pub fn is_responsive(&self) -> bool {
+        self.silence < CLIENT_RETRY + self.round_trip * 2
+    }
+}
+
+/// The sending side of an open connection.
 struct Out {
-    queue: mpsc::UnboundedSender<Outgoing>,
+    outbox: Outbox,
     shortcut: Option<Box<dyn Shortcut>>,
+    /// The sending task has work, so the shortcut must not be used.
+    is_writing: bool,
+    /// The shortcut wrote part of a frame; the sending task must write the rest.
+    has_rest: bool,
+    /// When a frame last arrived, or when the peer began to owe one if that was later.
+    silent_since: Instant,
+    /// The watchdog is checking on the peer.
+    is_watched: bool,
+    /// Some call is unanswered.
+    has_calls: bool,
+}
+
+impl Out {
+    fn awaits_peer(&self) -> bool {
+        self.has_calls || self.outbox.awaits_ack()
+    }
 }
 
 /// A living or dead connection.
@@ -65,28 +116,19 @@ pub struct Conn {
     peer: Peer,
     number: u64,
     out: Mutex<Option<Out>>,
-    /// Bytes that the network has not taken yet, more or less; none when nothing is under way.
-    queued: AtomicUsize,
+    /// What was queued when the connection closed; the sending task still tries to deliver it.
+    unsent: Mutex<Option<Outbox>>,
+    level: Option<Level>,
+    clock: Box<dyn Fn() -> Instant + Send + Sync>,
+    transferred: AtomicU64,
+    writer: Bell,
+    watchdog: Bell,
     next: AtomicU64,
     closing: Bell,
     /// Whoever takes what arrives has heard that the connection is over.
     told_closed: AtomicBool,
     calls: Mutex<Option<Waiting>>,
     streams: Mutex<Option<BTreeMap<u64, mpsc::UnboundedSender<Appended>>>>,
-}
-
-impl Outgoing {
-    /// Never 0.
-    fn bytes(&self) -> usize {
-        match self {
-            Self::Frame(frame) => frame_bytes(frame).max(1),
-            Self::Rest => 1,
-        }
-    }
-}
-
-fn frame_bytes(frame: &Frame) -> usize {
-    frame.header.len() + frame.payload.iter().map(Bytes::len).sum::<usize>()
 }
 
 impl std::fmt::Debug for Conn {
@@ -102,29 +144,60 @@ impl Conn {
     /// Starts the tasks of a connection whose greetings are over. `number` is its name in this process.
     pub fn start<R: Runtime>(
         runtime: &R,
-        (sender, receiver): (impl FrameSender, impl FrameReceiver),
+        halves: (impl FrameSender, impl FrameReceiver),
         peer: Peer,
         number: u64,
         incoming: Arc<dyn Incoming>,
     ) -> Arc<Self> {
-        let (queue, frames) = mpsc::unbounded();
+        Self::start_with(
+            runtime,
+            halves,
+            peer,
+            number,
+            incoming,
+            Negotiated::default(),
+        )
+    }
+
+    pub(crate) fn start_with<R: Runtime>(
+        runtime: &R,
+        (sender, receiver): (impl FrameSender, impl FrameReceiver),
+        peer: Peer,
+        number: u64,
+        incoming: Arc<dyn Incoming>,
+        Negotiated { level, round_trip }: Negotiated,
+    ) -> Arc<Self> {
+        let (now, clock) = (runtime.now().mono, runtime.clone());
         let out = Out {
-            queue,
+            outbox: Outbox::new(level.is_some(), Window::new(now, round_trip)),
             shortcut: sender.shortcut(),
+            is_writing: false,
+            has_rest: false,
+            silent_since: now,
+            is_watched: false,
+            has_calls: false,
         };
         let conn = Arc::new(Self {
             peer,
             number,
             out: Mutex::new(Some(out)),
-            queued: AtomicUsize::new(0),
+            unsent: Mutex::new(None),
+            level,
+            clock: Box::new(move || clock.now().mono),
+            transferred: AtomicU64::new(0),
+            writer: Bell::default(),
+            watchdog: Bell::default(),
             next: AtomicU64::new(1),
             closing: Bell::default(),
             told_closed: AtomicBool::new(false),
             calls: Mutex::new(Some(BTreeMap::new())),
             streams: Mutex::new(Some(BTreeMap::new())),
         });
-        runtime.spawn(Arc::clone(&conn).send_frames(sender, frames, Arc::clone(&incoming)));
+        runtime.spawn(Arc::clone(&conn).send_frames(sender, Arc::clone(&incoming)));
         runtime.spawn(Arc::clone(&conn).receive_frames(receiver, incoming));
+        if level.is_some() {
+            runtime.spawn(Arc::clone(&conn).watch_peer(runtime.clone()));
+        }
         conn
     }
 
@@ -146,9 +219,58 @@ impl Conn {
         self.out.lock().is_some()
     }
 
-    /// About how many bytes the network has not taken yet.
-    pub(crate) fn queued_bytes(&self) -> usize {
-        self.queued.load(Ordering::Acquire)
+    /// Whether the handshake showed that both ends know `level`. Always false for a peer below [`Level::RESILIENCE`].
+    #[must_use]
+    pub fn peer_knows(&self, level: Level) -> bool {
+        self.level >= Some(level)
+    }
+
+    /// Current measurements. A closed connection is not responsive.
+    #[must_use]
+    pub fn stats(&self) -> LinkStats {
+        let transferred = self.transferred.load(Ordering::Relaxed);
+        match &*self.out.lock() {
+            Some(out) => LinkStats {
+                round_trip: out.outbox.round_trip().min(ROUND_TRIP_MAX),
+                silence: match out.awaits_peer() {
+                    true => (self.clock)().since(out.silent_since),
+                    false => Duration::ZERO,
+                },
+                transferred,
+                queued: out.outbox.queued(),
+            },
+            None => LinkStats {
+                silence: SILENCE_MAX,
+                transferred,
+                ..LinkStats::default()
+            },
+        }
+    }
+
+    /// The bytes that a new frame of this channel would wait for.
+    pub(crate) fn queued_in(&self, channel: Channel) -> usize {
+        let out = self.out.lock();
+        out.as_ref().map_or(0, |out| out.outbox.queued_in(channel))
+    }
+
+    /// Waits for `work` while the peer is responsive, and for at most `limit`.
+    pub async fn while_responsive<R: Runtime, T>(
+        &self,
+        runtime: &R,
+        limit: Duration,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
+        let (end, mut work) = (runtime.now().mono + limit, std::pin::pin!(work));
+        loop {
+            let pause = end.since(runtime.now().mono).min(CHECK_EVERY / 2);
+            let pause = std::pin::pin!(runtime.sleep(pause));
+            if let Either::Left((done, _)) = select(&mut work, pause).await {
+                return Some(done);
+            }
+            if runtime.now().mono >= end || !self.stats().is_responsive() {
+                return None;
+            }
+        }
     }
 
     /// Queues a frame. That it was queued says nothing of its arrival.
@@ -157,27 +279,52 @@ impl Conn {
     /// `Stopping` on a dead connection, `Overloaded` when too much waits.
     pub fn send(&self, message: &Message, payload: Vec<Bytes>) -> Result<(), Refused> {
         let frame = message.frame(payload);
-        let bytes = frame_bytes(&frame);
-        let out = self.out.lock();
-        let out = out.as_ref().ok_or(Refused::Stopping)?;
-        let queued = self.queued.load(Ordering::Acquire);
-        if queued + bytes > QUEUE_BYTES_MAX {
-            return Err(Refused::Overloaded);
+        let mut out = self.out.lock();
+        let out = out.as_mut().ok_or(Refused::Stopping)?;
+        out.outbox.push(message, frame)?;
+        if matches!(message, Message::Call { .. }) {
+            if !out.awaits_peer() {
+                self.begin_waiting(out);
+            }
+            out.has_calls = true;
         }
-        // Nobody else sends: the task has nothing, and others wait for the lock.
-        let tried = match &out.shortcut {
-            Some(shortcut) if queued == 0 => shortcut.try_send(&frame),
-            _ => Tried::Refused,
-        };
-        let outgoing = match tried {
-            Tried::Sent => return Ok(()),
-            Tried::Begun => Outgoing::Rest,
-            Tried::Refused => Outgoing::Frame(frame),
-        };
-        self.queued.fetch_add(outgoing.bytes(), Ordering::AcqRel);
-        out.queue
-            .unbounded_send(outgoing)
-            .map_err(|_| Refused::Stopping)
+        // Nobody else writes: the task is idle, and other threads wait for the lock.
+        while !out.is_writing && out.shortcut.is_some() {
+            let Some(frame) = self.next_frame(out) else {
+                return Ok(());
+            };
+            match out.shortcut.as_ref().map(|socket| socket.try_send(&frame)) {
+                Some(Tried::Sent) => continue,
+                Some(Tried::Begun) => out.has_rest = true,
+                Some(Tried::Refused) | None => out.outbox.put_back(frame),
+            }
+            break;
+        }
+        self.wake_writer(out);
+        Ok(())
+    }
+
+    fn wake_writer(&self, out: &mut Out) {
+        if !std::mem::replace(&mut out.is_writing, true) {
+            self.writer.ring();
+        }
+    }
+
+    /// The peer owes a response from now on.
+    fn begin_waiting(&self, out: &mut Out) {
+        out.silent_since = (self.clock)();
+        if !std::mem::replace(&mut out.is_watched, true) {
+            self.watchdog.ring();
+        }
+    }
+
+    fn next_frame(&self, out: &mut Out) -> Option<Frame> {
+        let awaited = out.awaits_peer();
+        let frame = out.outbox.pop((self.clock)())?;
+        if !awaited && out.awaits_peer() {
+            self.begin_waiting(out);
+        }
+        Some(frame)
     }
 
     /// Asks; `answer` is called once, with a refusal when the connection ends first. It is called before anything that
@@ -234,7 +381,9 @@ impl Conn {
             vec![payload]
         };
         if let Err(refused) = self.send(&Message::Reply { id, body }, payload) {
-            // The asker's deadline covers it.
+            // The caller does not resend on a live connection unless it is refused.
+            let body = Reply::Refused(refused);
+            let _ = self.send(&Message::Reply { id, body }, vec![]);
             tracing::info!(%refused, "an answer was not sent");
         }
     }
@@ -256,13 +405,20 @@ impl Conn {
         if let Some(streams) = self.streams.lock().as_mut() {
             streams.remove(&stream);
         }
+        if let Some(out) = self.out.lock().as_mut() {
+            out.outbox.cancel(Channel::Stream(stream));
+        }
         // A dead connection has no streams to end.
         let _ = self.send(&Message::AppendEnd { stream }, vec![]);
     }
 
     /// Ends the connection: everything that waits for it learns so.
     pub fn close(&self) {
-        drop(self.out.lock().take());
+        if let Some(out) = self.out.lock().take() {
+            *self.unsent.lock() = Some(out.outbox);
+        }
+        self.writer.ring();
+        self.watchdog.ring();
         let unanswered = self.calls.lock().take();
         drop(self.streams.lock().take());
         self.closing.ring();
@@ -271,27 +427,83 @@ impl Conn {
         }
     }
 
-    async fn send_frames(
-        self: Arc<Self>,
-        mut sender: impl FrameSender,
-        frames: mpsc::UnboundedReceiver<Outgoing>,
-        incoming: Arc<dyn Incoming>,
-    ) {
-        let mut frames = frames.ready_chunks(FRAMES_AT_ONCE);
-        while let Some(batch) = frames.next().await {
-            let bytes: usize = batch.iter().map(Outgoing::bytes).sum();
-            let frames = batch.into_iter().filter_map(|outgoing| match outgoing {
-                Outgoing::Frame(frame) => Some(frame),
-                Outgoing::Rest => None,
-            });
-            if let Err(error) = sender.send(frames.collect()).await {
-                tracing::info!(%error, "a connection broke");
-                break;
-            }
-            // Only now may somebody else send.
-            self.queued.fetch_sub(bytes, Ordering::AcqRel);
+    /// The frames to write next; `None` when the sending task has no work.
+    fn next_batch(&self) -> Option<Vec<Frame>> {
+        let mut out = self.out.lock();
+        let out = out.as_mut()?;
+        let frames = std::iter::from_fn(|| self.next_frame(out));
+        let frames: Vec<_> = frames.take(FRAMES_AT_ONCE).collect();
+        out.is_writing = std::mem::take(&mut out.has_rest) || !frames.is_empty();
+        out.is_writing.then_some(frames)
+    }
+
+    async fn send_frames(self: Arc<Self>, sender: impl FrameSender, incoming: Arc<dyn Incoming>) {
+        if let Err(error) = self.write_until_closed(sender).await {
+            tracing::info!(%error, "a connection broke");
         }
         self.end(&*incoming);
+        *self.unsent.lock() = None;
+    }
+
+    async fn write_until_closed(&self, mut sender: impl FrameSender) -> Result<(), NetError> {
+        while self.is_open() {
+            self.writer.rung().await;
+            while let Some(frames) = self.next_batch() {
+                let whole = frames
+                    .iter()
+                    .map(|frame| self.unfragmented_bulk(frame))
+                    .sum();
+                sender.send(frames).await?;
+                self.count(whole);
+            }
+        }
+        let mut unsent = self.unsent.lock().take();
+        let frames = std::iter::from_fn(|| unsent.as_mut()?.pop((self.clock)())).collect();
+        sender.send(frames).await
+    }
+
+    /// With a peer that knows no fragments, progress is counted in whole frames.
+    fn unfragmented_bulk(&self, frame: &Frame) -> usize {
+        let bytes = self.level.is_none().then(|| frame_bytes(frame));
+        bytes.filter(|bytes| *bytes >= BULK_BYTES_MIN).unwrap_or(0)
+    }
+
+    fn count(&self, bytes: usize) {
+        self.transferred.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// Pings a quiet peer that owes a response, and closes the connection if it stays silent. TCP cannot detect that
+    /// behind a proxy.
+    async fn watch_peer<R: Runtime>(self: Arc<Self>, runtime: R) {
+        while self.is_open() {
+            self.watchdog.rung().await;
+            // Counted in checks, so that a pause of this process is not blamed on the peer.
+            let mut observed = Duration::ZERO;
+            loop {
+                runtime.rest(CHECK_EVERY).await;
+                let Some(silence) = self.check_peer() else {
+                    break;
+                };
+                observed = silence.min(observed + CHECK_EVERY);
+                if observed >= SILENCE_MAX {
+                    tracing::info!(peer = ?self.peer, "peer is unresponsive; closing the connection");
+                    return self.close();
+                }
+            }
+        }
+    }
+
+    /// How long the peer has been silent; `None` if it owes nothing.
+    fn check_peer(&self) -> Option<Duration> {
+        let mut out = self.out.lock();
+        let out = out.as_mut()?;
+        out.is_watched = out.awaits_peer();
+        let silence = (self.clock)().since(out.silent_since);
+        if out.is_watched && silence >= CHECK_EVERY / 2 {
+            out.outbox.ping();
+            self.wake_writer(out);
+        }
+        out.is_watched.then_some(silence)
     }
 
     async fn receive_frames(
@@ -299,6 +511,7 @@ impl Conn {
         mut receiver: impl FrameReceiver,
         incoming: Arc<dyn Incoming>,
     ) {
+        let mut fragments = Reassembler::default();
         while self.is_open() {
             let received = {
                 let closing = std::pin::pin!(self.closing.rung());
@@ -308,14 +521,15 @@ impl Conn {
                 }
             };
             let message = match received {
-                Ok(frame) => Message::of(frame),
+                Ok(frame) => self.decode(frame, &mut fragments),
                 Err(error) => {
                     tracing::info!(%error, "a connection ended");
                     break;
                 }
             };
             match message {
-                Ok((message, payload)) => self.arrived(message, payload, &*incoming),
+                Ok(Some((message, payload))) => self.arrived(message, payload, &*incoming),
+                Ok(None) => self.heard(),
                 Err(error) => {
                     tracing::warn!(%error, "a peer sent what is no message: the connection ends");
                     break;
@@ -323,6 +537,58 @@ impl Conn {
             }
         }
         self.end(&*incoming);
+    }
+
+    /// Handles fragments, pings and acknowledgements; returns any other message once it is complete.
+    fn decode(
+        &self,
+        frame: Frame,
+        fragments: &mut Reassembler,
+    ) -> Result<Option<(Message, Bytes)>, DecodeError> {
+        self.count(self.unfragmented_bulk(&frame));
+        let whole = match Message::of(frame)? {
+            (Message::Ack { arrived }, _) => return self.acknowledged(arrived).map(|()| None),
+            (Message::Ping, _) => None,
+            (Message::Fragment(fragment), bytes) => {
+                self.count(bytes.len());
+                fragments.push(fragment, bytes)?
+            }
+            other => return Ok(Some(other)),
+        };
+        let arrived = (self.clock)().0;
+        if self.send(&Message::Ack { arrived }, vec![]).is_err() {
+            // Later acknowledgements would be matched to the wrong fragments.
+            self.close();
+        }
+        match whole.map(Message::of).transpose()? {
+            Some((Message::Fragment(_) | Message::Ping | Message::Ack { .. }, _)) => {
+                Err(DecodeError::Invalid("fragmented message"))
+            }
+            whole => Ok(whole),
+        }
+    }
+
+    fn acknowledged(&self, arrived: u64) -> Result<(), DecodeError> {
+        if let Some(out) = self.out.lock().as_mut() {
+            let bytes = out.outbox.acknowledged((self.clock)(), Instant(arrived));
+            self.count(bytes.ok_or(DecodeError::Invalid("acknowledgement"))?);
+            if out.outbox.queued() > 0 {
+                self.wake_writer(out);
+            }
+        }
+        Ok(())
+    }
+
+    /// Records a sign of life.
+    fn heard(&self) {
+        if let Some(out) = self.out.lock().as_mut() {
+            out.silent_since = (self.clock)();
+            out.has_calls &= self
+                .calls
+                .lock()
+                .as_ref()
+                .is_some_and(|calls| !calls.is_empty());
+        }
     }
 
     fn end(self: &Arc<Self>, incoming: &dyn Incoming) {
@@ -341,17 +607,22 @@ impl Conn {
                     .lock()
                     .as_mut()
                     .and_then(|calls| calls.remove(&id));
+                self.heard();
                 if let Some(answer) = waiting {
                     answer(body, payload);
                 }
             }
             Message::Appended { stream, result } => {
+                self.heard();
                 let streams = self.streams.lock();
                 if let Some(results) = streams.as_ref().and_then(|all| all.get(&stream)) {
                     let _ = results.unbounded_send(result);
                 }
             }
-            other => incoming.incoming(self, other, payload),
+            other => {
+                self.heard();
+                incoming.incoming(self, other, payload);
+            }
         }
     }
 }

@@ -13,14 +13,15 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use openraft_rt::AsyncRuntime;
 use parking_lot::Mutex;
+use polyfs_core::codec;
 use polyfs_core::ids::{ClusterId, GroupId, NodeId, ReplicaId};
-use polyfs_core::level::{Levels, UnknownLevel};
+use polyfs_core::level::{Level, Levels, UnknownLevel};
 use polyfs_core::limits::{GREETING_BYTES_MAX, GREETINGS_MAX, REQUEST_DEADLINE};
 use polyfs_core::planted;
 use polyfs_core::time::Instant;
 
 pub use self::gate::Gate;
-use crate::conn::{Conn, Incoming, Peer};
+use crate::conn::{Conn, Incoming, LinkStats, Negotiated, Peer};
 use crate::runtime::{Frame, FrameReceiver, FrameSender, Listener, Net, NetError, Runtime};
 use crate::wire::{Dialler, Hello, HelloRefusal, Message, NodeIdentity, WIRE_VERSION};
 
@@ -184,6 +185,37 @@ impl<R: Runtime> Links<R> {
         peers.get(&node).is_some_and(|peer| peer.live().is_some())
     }
 
+    /// Measurements of the connection to a node, if there is one. Never dials.
+    #[must_use]
+    pub fn stats(&self, node: NodeId) -> Option<LinkStats> {
+        Some(self.inner.peers.lock().get(&node)?.live()?.stats())
+    }
+
+    fn all_stats(&self) -> Vec<LinkStats> {
+        let peers = self.inner.peers.lock();
+        let conns = peers.values().flat_map(|peer| &peer.conns);
+        conns.map(|conn| conn.stats()).collect()
+    }
+
+    /// Bulk bytes moved over the current connections to nodes. Any change means progress.
+    #[must_use]
+    pub fn transferred(&self) -> u64 {
+        self.all_stats().iter().map(|link| link.transferred).sum()
+    }
+
+    /// The longest round trip to a connected node.
+    #[must_use]
+    pub fn round_trip(&self) -> Duration {
+        let all = self.all_stats().into_iter().map(|link| link.round_trip);
+        all.max().unwrap_or_default()
+    }
+
+    /// A timeout that suits a LAN, extended by four round trips: enough to connect, send a request and commit it.
+    #[must_use]
+    pub fn deadline(&self, base: Duration) -> Duration {
+        base + self.round_trip() * 4
+    }
+
     /// On which node a replica is.
     pub fn set_replica(&self, group: GroupId, replica: ReplicaId, node: NodeId) {
         self.inner.replicas.lock().insert((group, replica), node);
@@ -243,7 +275,7 @@ impl<R: Runtime> Links<R> {
             waiting
         };
         // Whoever dials tells how it ended; then there is a connection, or there is none.
-        let _ = R::Async::timeout(REQUEST_DEADLINE, waiting).await;
+        let _ = R::Async::timeout(self.deadline(REQUEST_DEADLINE), waiting).await;
         self.inner.peers.lock().get(&node).and_then(PeerLink::live)
     }
 
@@ -309,7 +341,12 @@ impl<R: Runtime> Links<R> {
             levels: self.gate().known(),
             level: self.gate().level(),
         };
-        let identity = exchange(&mut sender, &mut receiver, hello).await?;
+        let sent = self.inner.runtime.now().mono;
+        let (identity, level) = exchange(&mut sender, &mut receiver, hello).await?;
+        let negotiated = Negotiated {
+            level: level.and_then(|level| self.common_level(level)),
+            round_trip: Some(self.inner.runtime.now().mono.since(sent)),
+        };
         if let Err(HelloRefusal::Copy(by)) = identity {
             tracing::warn!(node = %by, "refuses this node: a later start of the same store goes by its id; if its data directory was copied, stop one of the two");
             self.inner.highest_met.fetch_max(by.0, Ordering::AcqRel);
@@ -329,8 +366,12 @@ impl<R: Runtime> Links<R> {
             return Err(refused(HelloRefusal::OtherNode(identity.node)));
         }
         self.admit(identity).map_err(refused)?;
-        self.begin((sender, receiver), Peer::Node(identity));
+        self.begin((sender, receiver), Peer::Node(identity), negotiated);
         Ok(identity.node)
+    }
+
+    fn common_level(&self, theirs: Level) -> Option<Level> {
+        Some(theirs.min(self.gate().known().newest)).filter(|level| *level >= Level::RESILIENCE)
     }
 
     /// Accepts connections until the listener fails or the links are stopped.
@@ -385,10 +426,17 @@ impl<R: Runtime> Links<R> {
         };
         let judged = self.judge(&hello);
         let welcome = Message::Welcome(judged.clone().map(|_| self.me()));
-        sender.send(vec![welcome.frame(vec![])]).await?;
+        let negotiated = Negotiated {
+            level: self.common_level(hello.levels.newest),
+            round_trip: None,
+        };
+        let level = negotiated.level.map(|level| codec::encode(&level).into());
+        sender
+            .send(vec![welcome.frame(Vec::from_iter(level))])
+            .await?;
         match judged {
             Ok(peer) => {
-                if let Some(conn) = self.begin((sender, receiver), peer) {
+                if let Some(conn) = self.begin((sender, receiver), peer, negotiated) {
                     self.gate().watch(&conn, hello.levels);
                 }
             }
@@ -449,13 +497,21 @@ impl<R: Runtime> Links<R> {
         &self,
         halves: (impl FrameSender, impl FrameReceiver),
         peer: Peer,
+        negotiated: Negotiated,
     ) -> Option<Arc<Conn>> {
         let incoming = self.inner.incoming.lock().clone()?;
         if self.inner.stopped.load(Ordering::Acquire) {
             return None;
         }
         let number = self.inner.next_number.fetch_add(1, Ordering::Relaxed);
-        let conn = Conn::start(&self.inner.runtime, halves, peer, number, incoming);
+        let conn = Conn::start_with(
+            &self.inner.runtime,
+            halves,
+            peer,
+            number,
+            incoming,
+            negotiated,
+        );
         let Peer::Node(identity) = peer else {
             return Some(conn);
         };
@@ -506,7 +562,7 @@ pub async fn cluster_at<R: Runtime>(runtime: &R, address: &str) -> Result<Cluste
             levels: Levels::BUILD,
             level: None,
         };
-        match exchange(&mut sender, &mut receiver, hello).await? {
+        match exchange(&mut sender, &mut receiver, hello).await?.0 {
             Ok(NodeIdentity { cluster, .. }) | Err(HelloRefusal::Cluster(cluster)) => Ok(cluster),
             Err(refusal) => Err(refused(refusal)),
         }
@@ -523,13 +579,15 @@ async fn exchange(
     sender: &mut impl FrameSender,
     receiver: &mut impl FrameReceiver,
     hello: Hello,
-) -> Result<Result<NodeIdentity, HelloRefusal>, NetError> {
+) -> Result<(Result<NodeIdentity, HelloRefusal>, Option<Level>), NetError> {
     sender
         .send(vec![Message::Hello(hello).frame(vec![])])
         .await?;
     let frame: Frame = receiver.receive().await?;
     match Message::of(frame) {
-        Ok((Message::Welcome(welcome), _)) => Ok(welcome),
+        Ok((Message::Welcome(welcome), level)) => {
+            Ok((welcome, codec::decode("level", &level).ok()))
+        }
         _ => Err(NetError::Garbage("no greeting")),
     }
 }

@@ -200,7 +200,11 @@ impl<R: Runtime> Incoming for Server<R> {
                     self.node.full_nodes().note(peer.node, now);
                 }
             }
-            Message::Reply { .. } | Message::Appended { .. } => {
+            Message::Reply { .. }
+            | Message::Appended { .. }
+            | Message::Fragment(_)
+            | Message::Ping
+            | Message::Ack { .. } => {
                 unreachable!("a connection keeps answers to itself")
             }
         }

@@ -36,7 +36,7 @@ pub const WIRE_VERSION: u16 = 11;
 pub enum Message {
     /// The first frame of whoever dials.
     Hello(Hello),
-    /// The first frame of whoever accepted.
+    /// The first frame of whoever accepted. If both ends know [`Level::RESILIENCE`], its payload is the newest such level.
     Welcome(Result<NodeIdentity, HelloRefusal>),
     /// A question that gets one answer.
     Call {
@@ -102,6 +102,26 @@ pub enum Message {
     Full,
     /// The quiet groups that the sender leads and the receiver follows; said as often as heartbeats would be.
     Pulse(Pulse),
+    /// The next bytes of a bulk frame, in the payload. Like `Ping`, only sent if both ends know [`Level::RESILIENCE`].
+    Fragment(Fragment),
+    /// Requests an `Ack`.
+    Ping,
+    /// Acknowledges the oldest unacknowledged `Fragment` or `Ping`.
+    Ack {
+        /// When it arrived, in nanoseconds of the receiver's monotonic clock.
+        arrived: u64,
+    },
+}
+
+/// Identifies the frame that a fragment belongs to. Its fragments carry its header and then its payload, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fragment {
+    /// The frame's number, unique on this connection and in this direction.
+    pub frame: u64,
+    /// The length of the whole header.
+    pub header_bytes: u32,
+    /// The length of the whole payload.
+    pub payload_bytes: u32,
 }
 
 /// Who dials, and whom they think they dial.

@@ -261,7 +261,7 @@ where
                 .review(now, self.state.applied_index(), is_spare);
         }
         while self.sent.len() < BACKLOG_WINDOW
-            && (self.sent.is_empty() || self.line.conn.queued_bytes() < BACKLOG_QUEUED_BYTES_MAX)
+            && (self.sent.is_empty() || self.line.conn.stats().queued < BACKLOG_QUEUED_BYTES_MAX)
             && let Some(append) = self.backlog.pop()
         {
             self.held = None;
