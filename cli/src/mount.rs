@@ -57,9 +57,10 @@ async fn open(options: &Mount) -> anyhow::Result<(ClientHandle, Ino)> {
     let end = Instant::now() + patience;
     let access = reach(&options.cluster, end).await?;
     let config = up::client_config(options.read_only);
+    let deadline = access.links().deadline(MASTER_DEADLINE);
     let opened = client::open_through(access, config);
     let left = end.saturating_duration_since(Instant::now());
-    match tokio::time::timeout(MASTER_DEADLINE.max(left), opened).await {
+    match tokio::time::timeout(deadline.max(left), opened).await {
         Ok(opened) => Ok(opened?),
         Err(_) => bail!(
             "the cluster has no master that answers; polyfs status says why, and it may help to try again"

@@ -100,6 +100,8 @@ pub const BULK_BYTES_MIN: usize = 16 << 10;
 pub const SEND_QUEUE_BYTES_MAX: usize = 64 << 20;
 /// A connection is closed when its peer has owed a response and sent nothing for this long.
 pub const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// From this round trip on a peer is distant: its heartbeats are pipelined, and its followers wait longer before an election.
+pub const DISTANT: Duration = Duration::from_millis(80);
 /// Timeouts follow the measured round trip up to this.
 pub const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// The first frame of a connection, by which a stranger says who it is, is at most this large.

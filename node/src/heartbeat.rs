@@ -276,7 +276,9 @@ impl<R: Runtime> Node<R> {
             let (reply, _) = conn.call(call, vec![]).await.ok()?;
             Some(reply)
         };
-        R::Async::timeout(REQUEST_DEADLINE, asked).await.ok()?
+        R::Async::timeout(self.links().deadline(REQUEST_DEADLINE), asked)
+            .await
+            .ok()?
     }
 
     /// Carries out what the master says, if it is news: a node that stood still finds what was said to it before, and not
@@ -390,7 +392,10 @@ impl<R: Runtime> Node<R> {
                 let (answered, wait) = oneshot::channel();
                 let answer = move |reply, _: Bytes| drop(answered.send(reply));
                 self.master(request.clone(), Box::new(answer));
-                R::Async::timeout(REQUEST_DEADLINE, wait).await.ok()?.ok()
+                R::Async::timeout(self.links().deadline(REQUEST_DEADLINE), wait)
+                    .await
+                    .ok()?
+                    .ok()
             } else {
                 self.ask_node(node, Call::Master(request.clone())).await
             };

@@ -210,6 +210,13 @@ impl<R: Runtime> Links<R> {
         all.max().unwrap_or_default()
     }
 
+    /// The longest round trip to another replica of a group.
+    pub(crate) fn round_trip_in(&self, group: GroupId) -> Duration {
+        let replicas = self.replicas_of(group).into_iter();
+        let all = replicas.filter_map(|(_, node)| Some(self.stats(node)?.round_trip));
+        all.max().unwrap_or_default()
+    }
+
     /// A timeout that suits a LAN, extended by four round trips: enough to connect, send a request and commit it.
     #[must_use]
     pub fn deadline(&self, base: Duration) -> Duration {
@@ -291,7 +298,8 @@ impl<R: Runtime> Links<R> {
         peer.dialling = true;
         let links = self.clone();
         self.inner.runtime.spawn(async move {
-            let dialled = R::Async::timeout(GREETING, links.dial(node, &address)).await;
+            let dialled =
+                R::Async::timeout(links.deadline(GREETING), links.dial(node, &address)).await;
             let dialled = dialled.unwrap_or(Err(NetError::Failed("no greeting in time".into())));
             links.dialled(node, &address, dialled.err());
         });

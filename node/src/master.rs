@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use openraft::ReadPolicy;
 use openraft_rt::AsyncRuntime;
 use openraft_rt::watch::WatchReceiver;
 use parking_lot::Mutex;
@@ -26,6 +25,7 @@ use crate::controller::Steering;
 use crate::group::Answerer;
 use crate::machines;
 use crate::node::Node;
+use crate::raft::read_index::read_index;
 use crate::raft::replica::Replica;
 use crate::raft::types::{GroupApplied, GroupCommand, LogId};
 use crate::runtime::Runtime;
@@ -246,15 +246,14 @@ impl<R: Runtime> Master<R> {
         let nobody = Entry::ForgetSession {
             session: SessionId::CLUSTER,
         };
-        let committed = R::Async::timeout(COMMIT_PATIENCE, self.propose(nobody)).await;
+        let round_trip = self.replica().map(|replica| replica.round_trip());
+        let patience = COMMIT_PATIENCE + round_trip.unwrap_or_default() * 2;
+        let committed = R::Async::timeout(patience, self.propose(nobody)).await;
         matches!(committed, Ok(Some(_)))
     }
 
     async fn read_index(&self) -> Option<()> {
-        let raft = self.replica()?.raft();
-        let index = raft.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
-        index.await_ready(&raft).await.ok()?;
-        Some(())
+        read_index(&self.replica()?, core::time::Duration::ZERO).await
     }
 
     /// `None` when this node does not lead.

@@ -143,7 +143,7 @@ impl<R: Runtime> Router<R> {
                 .or_else(|| line.replicas.first().map(|held| held.node))?;
             let body = body(line.places);
             let asked = self.put_to_leader(target, &line, &body);
-            match R::Async::timeout(REQUEST_DEADLINE, asked).await {
+            match R::Async::timeout(self.node.links().deadline(REQUEST_DEADLINE), asked).await {
                 Ok(Answer::Refused(Refusal::NotLeader {
                     leader: Some((node, _)),
                 })) => {

@@ -92,7 +92,7 @@ pub async fn operate<R: Runtime>(access: &Access<R>, request: &Request) -> Optio
 /// Asks how the cluster is doing.
 pub async fn look<R: Runtime>(access: &Access<R>) -> Known {
     let now = || access.runtime().now().mono;
-    let mut give_up = now() + PATIENCE;
+    let mut give_up = now() + access.links().deadline(PATIENCE);
     // What the master said last, and since when one answers.
     let mut said = None;
     while now() < give_up {

@@ -5,13 +5,13 @@
 
 use core::time::Duration;
 
-use openraft::LinearizerOption;
 use polyfs_core::limits::{CONFIRMED_FOR, RAFT_HEARTBEAT};
 use polyfs_core::planted;
 use polyfs_core::region::leader::port::{Input, Token};
 use polyfs_core::time::Instant;
 
 use super::{Driver, Event};
+use crate::raft::read_index::read_index;
 use crate::runtime::Runtime;
 
 /// The queries of one leadership that have yet to be confirmed.
@@ -61,15 +61,12 @@ impl<R: Runtime> Driver<R> {
         {
             self.reads.thorough = None;
         }
-        let how = LinearizerOption::new(Some(self.reads.begin(now)), true);
+        let max_age = self.reads.begin(now);
         let tokens = std::mem::take(&mut self.reads.waiting);
-        let (raft, inbox) = (self.replica.raft(), self.inbox.clone());
+        let (replica, inbox) = (self.replica.clone(), self.inbox.clone());
         let leadership = self.leadership;
         self.runtime.spawn(async move {
-            let good = match raft.get_read_linearizer(how).await {
-                Ok(index) => index.await_ready(&raft).await.is_ok(),
-                Err(_) => false,
-            };
+            let good = read_index(&replica, max_age).await.is_some();
             let _ = inbox.unbounded_send(Event::ReadRound {
                 leadership,
                 tokens,

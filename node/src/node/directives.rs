@@ -9,13 +9,15 @@ use std::time::Duration;
 use openraft::ChangeMembers;
 use openraft_rt::watch::WatchReceiver;
 
+use openraft_rt::AsyncRuntime as _;
 use polyfs_core::ids::{GroupId, Lineage, NodeId, ReplicaId};
-use polyfs_core::limits::RAFT_HEARTBEAT;
+use polyfs_core::limits::{BULK_BYTES_MIN, RAFT_HEARTBEAT};
 use polyfs_core::master::controller::Directive;
 use polyfs_core::planted;
 
 use super::{Node, NodeError, Peers};
 use crate::heartbeat::leader_report;
+use crate::links::Links;
 use crate::raft::replica::Replica;
 use crate::raft::state::{Gone, ReplicaRecord};
 use crate::runtime::Runtime;
@@ -41,9 +43,13 @@ const fn group_of(directive: &Directive) -> GroupId {
 
 /// A leader that has handed over answers nothing any more, and the master hears of a death a second or two later than the
 /// leader: just when that node seems to lead too little.
-async fn hand_over<R: Runtime>(leader: &Replica<R>, to: ReplicaId) {
+async fn hand_over<R: Runtime>(links: &Links<R>, leader: &Replica<R>, to: ReplicaId) {
     if leader.misses(to).await && !planted!("dead_heir") {
         tracing::info!(group = %leader.group(), %to, "not handed over: the heir does not answer");
+        return;
+    }
+    if is_backlogged(links, leader, to).await {
+        tracing::info!(group = %leader.group(), %to, "leadership transfer postponed: the link to the target is backlogged");
         return;
     }
     // The word may be late. A learner never campaigns, and where this is the only voter nobody would.
@@ -52,6 +58,18 @@ async fn hand_over<R: Runtime>(leader: &Replica<R>, to: ReplicaId) {
     }
     // It comes again while it is needed.
     let _ = leader.raft().trigger().transfer_leader(to.0).await;
+}
+
+/// Whether the data queued for a replica's node takes longer than a heartbeat to send. A transfer request would overtake
+/// the entries that its target needs, and the group would have no leader until an election.
+async fn is_backlogged<R: Runtime>(links: &Links<R>, leader: &Replica<R>, to: ReplicaId) -> bool {
+    let stats = || links.stats(links.node_of(leader.group(), to)?);
+    let Some(before) = stats().filter(|link| link.queued >= BULK_BYTES_MIN) else {
+        return false;
+    };
+    R::Async::sleep(RAFT_HEARTBEAT).await;
+    stats()
+        .is_none_or(|link| link.queued as u64 > link.transferred.saturating_sub(before.transferred))
 }
 
 impl<R: Runtime> Node<R> {
@@ -121,7 +139,7 @@ impl<R: Runtime> Node<R> {
             } => self.create_unborn(group, replica, region).await,
             Directive::TransferLeader { group, to } => {
                 if let Some(leader) = self.replica(group) {
-                    hand_over(&leader, to).await;
+                    hand_over(self.links(), &leader, to).await;
                 }
                 Ok(())
             }

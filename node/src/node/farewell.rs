@@ -18,11 +18,11 @@ use crate::runtime::Runtime;
 const PATIENCE: Duration = Duration::from_secs(1);
 
 impl<R: Runtime> Node<R> {
-    /// Hands every group that is led here to another voter; it takes a second at most.
+    /// Hands every group that is led here to another voter; it takes at most a second and a few round trips.
     pub async fn hand_over(&self) {
         let groups = self.groups();
         let all = join_all(groups.iter().map(|group| hand_over(group.replica())));
-        let _ = R::Async::timeout(PATIENCE, all).await;
+        let _ = R::Async::timeout(self.links().deadline(PATIENCE), all).await;
     }
 }
 

@@ -54,7 +54,7 @@ impl<R: Runtime> Node<R> {
             let raft = group.replica().raft();
             let written = raft.client_write(command);
             // What became of it the master hears with the next heartbeat.
-            let _ = R::Async::timeout(REQUEST_DEADLINE, written).await;
+            let _ = R::Async::timeout(self.links().deadline(REQUEST_DEADLINE), written).await;
         }
     }
 

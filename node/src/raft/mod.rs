@@ -10,7 +10,9 @@
 
 mod ballot;
 pub mod config;
+mod confirmations;
 pub mod consensus;
+pub mod executor;
 mod followers;
 mod hold;
 pub mod holding;
@@ -22,6 +24,7 @@ pub mod network;
 pub mod pace;
 mod promises;
 pub mod quiet;
+pub mod read_index;
 pub mod replica;
 mod scale;
 pub mod snapshot;

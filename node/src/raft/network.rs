@@ -26,11 +26,13 @@ use openraft_rt::{AsyncRuntime, BoxFuture, BoxStream};
 use parking_lot::Mutex;
 use polyfs_core::codec::DecodeError;
 use polyfs_core::ids::{GroupId, ReplicaId};
+use polyfs_core::limits::{DISTANT, RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
 use polyfs_core::planted;
 
 pub use self::backlog::Backlogs;
 use self::pipe::Pipe;
 use super::ballot::Ballot;
+use super::confirmations::Confirmations;
 use super::followers::{Followers, PipeId};
 use super::hold::Hold;
 use super::log_driver::SharedLog;
@@ -41,7 +43,7 @@ use super::state::GroupState;
 use super::turn::Turn;
 use super::types::{Entry, LogId, TypeConfig, Vote, join_entry, log_id, split_entry};
 use super::vacancy::Vacancy;
-use crate::conn::{Appended, Conn};
+use crate::conn::{Appended, Channel, Conn};
 use crate::links::Links;
 use crate::runtime::Runtime;
 use crate::wire::{
@@ -67,6 +69,7 @@ pub struct Networks<R: Runtime> {
     hold: Arc<Hold>,
     turn: Arc<Turn<R>>,
     vacancy: Arc<Vacancy>,
+    confirmations: Arc<Confirmations>,
 }
 
 impl<R: Runtime> Networks<R> {
@@ -81,6 +84,7 @@ impl<R: Runtime> Networks<R> {
         hold: &Arc<Hold>,
         turn: &Arc<Turn<R>>,
         vacancy: &Arc<Vacancy>,
+        confirmations: &Arc<Confirmations>,
     ) -> Self {
         Self {
             links: ground.links.clone(),
@@ -95,6 +99,7 @@ impl<R: Runtime> Networks<R> {
             hold: Arc::clone(hold),
             turn: Arc::clone(turn),
             vacancy: Arc::clone(vacancy),
+            confirmations: Arc::clone(confirmations),
         }
     }
 
@@ -115,6 +120,7 @@ impl<R: Runtime> Networks<R> {
             hold: Arc::clone(&self.hold),
             turn: Arc::clone(&self.turn),
             vacancy: Arc::clone(&self.vacancy),
+            confirmations: Arc::clone(&self.confirmations),
             ends,
             heartbeat,
         }
@@ -134,6 +140,7 @@ impl<R: Runtime> RaftNetworkFactory<Config<R>> for Networks<R> {
 }
 
 /// The way from one replica to another.
+#[derive(Clone)]
 pub struct Network<R: Runtime> {
     pub(super) links: Links<R>,
     pub(super) log: SharedLog<R>,
@@ -145,6 +152,7 @@ pub struct Network<R: Runtime> {
     pub(super) hold: Arc<Hold>,
     turn: Arc<Turn<R>>,
     vacancy: Arc<Vacancy>,
+    confirmations: Arc<Confirmations>,
     pub(super) ends: Ends,
     heartbeat: bool,
 }
@@ -190,7 +198,7 @@ impl<R: Runtime> Network<R> {
         self.followers.lock().follows(to, distance)
     }
 
-    /// Asks and waits for at most `deadline`.
+    /// Sends a request and waits for `deadline` plus two round trips. A snapshot piece's deadline starts once it is sent.
     pub(super) async fn ask(
         &self,
         body: RaftCall,
@@ -202,6 +210,8 @@ impl<R: Runtime> Network<R> {
             let now = self.log.runtime().now().mono;
             self.vacancy.speaks(vote.leader_id.term, now);
         }
+        let deadline = deadline + conn.stats().round_trip * 2;
+        let is_bulk = matches!(body, RaftCall::SnapshotPiece(_));
         let asked = conn.call(
             Call::Raft {
                 ends: self.ends,
@@ -209,12 +219,66 @@ impl<R: Runtime> Network<R> {
             },
             payload,
         );
-        match R::Async::timeout(deadline, asked).await {
+        let (mut asked, mut was_queued) = (std::pin::pin!(asked), is_bulk);
+        let answer = loop {
+            let answer = R::Async::timeout(deadline, &mut asked).await;
+            if answer.is_ok() || !was_queued {
+                break answer;
+            }
+            was_queued = conn.queued_in(Channel::Snapshots) > 0;
+        };
+        match answer {
             Ok(Ok((Reply::Raft(reply), _))) => Ok(reply),
             Ok(Ok((Reply::Refused(refused), _)) | Err(refused)) => Err(refused.to_string()),
             Ok(Ok(_)) => Err("the answer belongs to another question".into()),
             Err(_) => Err("no answer in time".into()),
         }
+    }
+
+    /// The round trip to the other replica; zero without a connection.
+    pub(super) fn round_trip(&self) -> Duration {
+        self.conn()
+            .map_or(Duration::ZERO, |conn| conn.stats().round_trip)
+    }
+
+    /// Sends a heartbeat. One to a distant follower that keeps answering is acknowledged provisionally.
+    async fn send_heartbeat(&self, request: Request<R>) -> AppendItem<R> {
+        let (now, round_trip) = (self.log.runtime().now().mono, self.round_trip());
+        let (term, lately) = (
+            request.vote.leader_id.term,
+            now - (round_trip + RAFT_HEARTBEAT * 3),
+        );
+        if round_trip < DISTANT || !self.confirmations.is_following(self.ends.to, term, lately) {
+            return self.await_heartbeat(&request).await;
+        }
+        self.confirmations.note_provisional(now);
+        let (network, matching) = (self.clone(), request.prev_log_id);
+        self.log
+            .runtime()
+            .spawn(async move { drop(network.await_heartbeat(&request).await) });
+        Ok(Ok(matching))
+    }
+
+    async fn await_heartbeat(&self, request: &Request<R>) -> AppendItem<R> {
+        let sent = self.confirmations.stamp(self.log.runtime().now().mono);
+        let item = self.append_alone(request, RAFT_HEARTBEAT * 2).await;
+        match item {
+            Ok(Ok(_)) => {
+                self.confirmations
+                    .accepted(self.ends.to, request.vote.leader_id.term, sent)
+            }
+            Ok(Err(_)) | Err(_) => self.confirmations.failed(self.ends.to),
+        }
+        item
+    }
+
+    /// Whether the leader's silence may be a TCP retransmission, which takes a few round trips.
+    fn leader_may_be_late(&self) -> bool {
+        let (now, round_trip) = (self.log.runtime().now().mono, self.round_trip());
+        round_trip >= DISTANT
+            && self
+                .vacancy
+                .had_contact_since(now - (RAFT_ELECTION_MIN + round_trip * 3))
     }
 
     /// One question and one answer.
@@ -243,6 +307,7 @@ impl<R: Runtime> Network<R> {
         deadline: Duration,
     ) -> Result<VoteResponse<Config<R>>, RPCError<Config<R>>> {
         let body = if binds {
+            tracing::info!(group = %self.ends.group, term = ask.vote.leader_id.term, "requesting a vote");
             RaftCall::Vote(ask)
         } else {
             RaftCall::PreVote(ask)
@@ -259,7 +324,9 @@ impl<R: Runtime> Network<R> {
                     let now = self.log.runtime().now().mono;
                     self.vacancy.granted(ask.vote.leader_id.term, silence, now);
                 }
-                if granted && !self.counts(&ask, binds, in_doubt).await {
+                let patience = deadline + self.links.round_trip_in(self.ends.group) * 2;
+                let counts = self.counts(&ask, binds, in_doubt);
+                if granted && !R::Async::timeout(patience, counts).await.unwrap_or(false) {
                     return Err(unreachable_rpc(
                         "the vote does not count without all others",
                     ));
@@ -392,7 +459,7 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
     fn stream_append<'s, S>(
         &'s mut self,
         mut input: S,
-        option: RPCOption,
+        _: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, AppendItem<R>>, RPCError<Config<R>>>>
     where
         S: Stream<Item = Request<R>> + OptionalSend + Unpin + 'static,
@@ -404,7 +471,7 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
             };
             if self.heartbeat {
                 // A stream would be set up and torn down for it.
-                let item = self.append_alone(&request, option.hard_ttl()).await;
+                let item = self.send_heartbeat(request).await;
                 return Ok(Box::pin(futures::stream::iter([item])) as BoxStream<'s, _>);
             }
             let pipe = Pipe::open(self, &request, input)?;
@@ -431,6 +498,11 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
     ) -> Result<VoteResponse<Config<R>>, RPCError<Config<R>>> {
         if self.turn.is_anothers() {
             return Err(unreachable_rpc("it is another one's turn"));
+        }
+        if self.leader_may_be_late() {
+            return Err(unreachable_rpc(
+                "the election timeout is longer at this round trip",
+            ));
         }
         let answer = self.ask_vote(vote_ask(&request), false, option.hard_ttl());
         let answer = answer.await?;

@@ -308,13 +308,14 @@ impl<R: Runtime> Replica<R> {
             return;
         }
         let mut metrics = self.metrics();
+        let patience = RAFT_HEARTBEAT + self.round_trip() * 2;
         let heard = async {
             raft.trigger().heartbeat().await.ok()?;
-            while !self.was_answered_within(RAFT_HEARTBEAT) {
+            while !self.was_answered_within(patience) {
                 metrics.changed().await.ok()?;
             }
             Some(())
         };
-        let _ = R::Async::timeout(RAFT_HEARTBEAT, heard).await;
+        let _ = R::Async::timeout(patience, heard).await;
     }
 }

@@ -27,6 +27,7 @@ use polyfs_core::planted;
 use polyfs_core::time::Instant;
 use thiserror::Error;
 
+use super::confirmations::Confirmations;
 use super::consensus::{Consensus, Metrics, Parts, Raft};
 use super::hold::Hold;
 use super::log::GroupLog;
@@ -105,6 +106,8 @@ pub struct Replica<R: Runtime> {
     pub(super) turn: Arc<Turn<R>>,
     pub(super) quiet: Arc<Quiet>,
     pub(super) vacancy: Arc<Vacancy>,
+    pub(super) confirmations: Arc<Confirmations>,
+    links: Links<R>,
     /// It has lost what it acknowledged, or is damaged: it says nothing any more (P1).
     broken: Arc<AtomicBool>,
     alone: bool,
@@ -125,6 +128,8 @@ impl<R: Runtime> Clone for Replica<R> {
             turn: Arc::clone(&self.turn),
             quiet: Arc::clone(&self.quiet),
             vacancy: Arc::clone(&self.vacancy),
+            confirmations: Arc::clone(&self.confirmations),
+            links: self.links.clone(),
             broken: Arc::clone(&self.broken),
             alone: self.alone,
             witness: self.witness.clone(),
@@ -178,11 +183,13 @@ impl<R: Runtime> Replica<R> {
             turn.give_for(settled.since(ground.runtime.now().mono));
         }
         let vacancy = Arc::new(Vacancy::new(ground.runtime.now().mono));
+        let confirmations = Arc::default();
         let networks = {
+            let acks = Arc::clone(&confirmations);
             let (ground, state) = (ground.clone(), state.clone());
             let (hold, turn, vacancy) =
                 (Arc::clone(&hold), Arc::clone(&turn), Arc::clone(&vacancy));
-            move || Networks::new(&ground, &state, group, id, &hold, &turn, &vacancy)
+            move || Networks::new(&ground, &state, group, id, &hold, &turn, &vacancy, &acks)
         };
         let parts = Parts {
             id,
@@ -221,6 +228,8 @@ impl<R: Runtime> Replica<R> {
             hold,
             turn,
             vacancy,
+            confirmations,
+            links: ground.links.clone(),
             quiet: Arc::new(Quiet::new(ground.lull.clone())),
             broken: Arc::default(),
             alone,
@@ -262,6 +271,11 @@ impl<R: Runtime> Replica<R> {
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.metrics().borrow_watched().state.is_leader()
+    }
+
+    /// The longest round trip to another replica of its group.
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.links.round_trip_in(self.group)
     }
 
     /// Whether it is to send heartbeats when it leads.
@@ -309,13 +323,14 @@ impl<R: Runtime> Replica<R> {
     /// Whether a member has left this leader's last heartbeats unanswered, which a majority has answered. It has one more
     /// heartbeat's time for that: a leader that was roused has waited for its majority only.
     pub(crate) async fn misses(&self, member: ReplicaId) -> bool {
-        let lately = 2 * RAFT_HEARTBEAT;
+        let patience = RAFT_HEARTBEAT + self.round_trip();
+        let lately = RAFT_HEARTBEAT + patience;
         let is_missed = || {
             self.was_answered_within(lately) && !self.answering_within(lately).contains(&member.0)
         };
         let mut metrics = self.metrics();
         let answered = async { while is_missed() && metrics.changed().await.is_ok() {} };
-        is_missed() && R::Async::timeout(RAFT_HEARTBEAT, answered).await.is_err()
+        is_missed() && R::Async::timeout(patience, answered).await.is_err()
     }
 
     /// For so long at least no leader has been confirmed before this one, which leads in `term`.
@@ -410,7 +425,8 @@ impl<R: Runtime> Replica<R> {
                 |_| Err(Refused::Stopping),
                 |response| {
                     if response.vote_granted {
-                        self.turn.give(ReplicaId(ask.vote.leader_id.voted_for));
+                        self.turn
+                            .give(ReplicaId(ask.vote.leader_id.voted_for), self.round_trip());
                     }
                     Ok(self.vote_reply(response, in_doubt))
                 },

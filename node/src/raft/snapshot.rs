@@ -3,12 +3,14 @@
 //! Owns what openraft takes for a snapshot. Its metadata always belongs to exactly the state it pins: openraft credits
 //! a follower with the metadata it was handed. Deliberately not a file: a view of the state is enough.
 
+use std::collections::VecDeque;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::{Either, select};
 use openraft_rt::{AsyncRuntime, Select2};
 
 use openraft::OptionalSend;
@@ -16,6 +18,7 @@ use openraft::errors::{ReplicationClosed, StreamingError};
 use openraft::raft::SnapshotResponse;
 use polyfs_core::codec::DecodeError;
 use polyfs_core::ids::{GroupId, Lineage};
+use polyfs_core::level::Level;
 use polyfs_core::limits::{CHUNK_BYTES, FRAME_HEADER_BYTES_MAX, PAGE_BYTES};
 use polyfs_core::planted;
 use polyfs_store::disk::Dir;
@@ -86,6 +89,11 @@ const RETRY: Duration = Duration::from_millis(200);
 const TRIES_IN_VAIN_MAX: u32 = 10;
 /// One piece is answered within this, or asked about again.
 const PIECE_DEADLINE: Duration = Duration::from_secs(5);
+/// One more piece is in flight for each such part of the round trip, up to [`PIECES_AHEAD_MAX`].
+const ROUND_TRIP_PER_PIECE: Duration = Duration::from_millis(20);
+const PIECES_AHEAD_MAX: u64 = 5;
+/// A piece that has overtaken its predecessor at the receiver checks for it this often.
+const REORDER_PAUSE: Duration = Duration::from_millis(5);
 /// Pairs in one piece at most ...
 const PAIRS_MAX: usize = 256;
 /// ... their bytes, since they travel in a frame's header (one pair is far smaller) ...
@@ -176,6 +184,7 @@ async fn send_pieces<R: Runtime>(
         skip: there,
         ..Cursor::default()
     };
+    let mut in_flight = VecDeque::new();
     let pieces = loop {
         if there == ALL_PIECES {
             break there;
@@ -200,14 +209,21 @@ async fn send_pieces<R: Runtime>(
         while let Some(pause) = network.pace.pause(&mut turn, runtime.now().mono) {
             runtime.sleep(pause).await;
         }
-        match network
-            .ask(RaftCall::SnapshotPiece(piece), payload, PIECE_DEADLINE)
-            .await?
+        // The first poll sends it.
+        let sending = Box::pin(send_piece(network, piece, payload));
+        match select(sending, std::future::ready(())).await {
+            Either::Left((sent, _)) => sent?,
+            Either::Right(((), sending)) => in_flight.push_back(sending),
+        }
+        while in_flight.len() as u64 > pieces_ahead(network)
+            && let Some(oldest) = in_flight.pop_front()
         {
-            RaftReply::SnapshotAt(at) if at == cursor.pieces => {}
-            _ => return Err(Broken::Way("the receiver is elsewhere".into())),
+            oldest.await?;
         }
     };
+    for sending in in_flight {
+        sending.await?;
+    }
     let end = RaftCall::SnapshotEnd {
         from_leader: vote,
         meta: meta.clone(),
@@ -215,6 +231,33 @@ async fn send_pieces<R: Runtime>(
     };
     match network.ask(end, vec![], PIECE_DEADLINE * 4).await? {
         RaftReply::SnapshotDone(vote) => Ok(vote),
+        _ => Err(Broken::Way("the receiver is elsewhere".into())),
+    }
+}
+
+/// How many pieces may be unanswered when the next is sent. An older receiver rejects pieces that get out of order.
+fn pieces_ahead<R: Runtime>(network: &Network<R>) -> u64 {
+    if !network
+        .conn()
+        .is_ok_and(|conn| conn.peer_knows(Level::RESILIENCE))
+    {
+        return 0;
+    }
+    let parts = network.round_trip().as_millis() / ROUND_TRIP_PER_PIECE.as_millis();
+    PIECES_AHEAD_MAX.min(parts.try_into().unwrap_or(u64::MAX))
+}
+
+async fn send_piece<R: Runtime>(
+    network: &Network<R>,
+    piece: SnapshotPiece,
+    payload: Vec<Bytes>,
+) -> Result<(), Broken> {
+    let next = piece.number + 1;
+    match network
+        .ask(RaftCall::SnapshotPiece(piece), payload, PIECE_DEADLINE)
+        .await?
+    {
+        RaftReply::SnapshotAt(at) if at == next => Ok(()),
         _ => Err(Broken::Way("the receiver is elsewhere".into())),
     }
 }
@@ -414,6 +457,17 @@ impl<R: Runtime> Stage<R> {
         piece: SnapshotPiece,
         payload: Bytes,
     ) -> Result<u64, StoreError> {
+        // Pieces arrive in order, but each is handled by its own task.
+        let give_up = self.runtime.now().mono + PIECE_DEADLINE;
+        let is_early = |staged: &Staging| {
+            let ahead = piece.number.saturating_sub(staged.pieces);
+            staged.last == piece.last && (1..=PIECES_AHEAD_MAX).contains(&ahead)
+        };
+        while self.staging.lock().await.as_ref().is_some_and(is_early)
+            && self.runtime.now().mono < give_up
+        {
+            self.runtime.sleep(REORDER_PAUSE).await;
+        }
         let mut staging = self.staging.lock().await;
         let Some(staging) = staging
             .as_mut()

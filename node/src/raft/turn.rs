@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use crate::runtime::Runtime;
 
-/// A candidate has asked for the vote itself by then, if it still lives: after two round trips and a sync.
+/// A candidate has asked for the vote itself by then, if it still lives: after a sync, and the round trips that are added to this.
 const TURN: Duration = Duration::from_millis(200);
 
 type Moment<R> = <<R as Runtime>::Async as AsyncRuntime>::Instant;
@@ -36,8 +36,8 @@ impl<R: Runtime> Default for Turn<R> {
 
 impl<R: Runtime> Turn<R> {
     /// The replica promises its vote.
-    pub(super) fn give(&self, to: ReplicaId) {
-        self.leave(TURN, Some(to));
+    pub(super) fn give(&self, to: ReplicaId, round_trip: Duration) {
+        self.leave(TURN + round_trip * 3, Some(to));
     }
 
     /// Others go first for so long at least.

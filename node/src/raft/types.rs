@@ -233,7 +233,7 @@ impl<R: Runtime> RaftTypeConfig for TypeConfig<R> {
     type Vote = Vote;
     type Payload = EntryPayload<GroupCommand, u64, ()>;
     type Entry = Entry;
-    type AsyncRuntime = R::Async;
+    type AsyncRuntime = super::executor::RaftExecutor<R::Async>;
     type Responder<T>
         = ProgressResponder<Self, T>
     where

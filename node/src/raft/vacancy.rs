@@ -64,6 +64,11 @@ impl Vacancy {
         self.0.lock().handed_over == Some(term) && !planted!("quiet_after_handover")
     }
 
+    /// Whether a leader has spoken since then.
+    pub(super) fn had_contact_since(&self, since: Instant) -> bool {
+        self.0.lock().contact > Some(since)
+    }
+
     /// What it tells a candidate, once its vote is given.
     pub(super) fn silence(&self, now: Instant) -> Duration {
         let known = self.0.lock();

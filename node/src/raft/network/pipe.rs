@@ -15,9 +15,11 @@ use openraft::errors::RPCError;
 use openraft_rt::{AsyncRuntime, Instant as _, Select3};
 use parking_lot::Mutex;
 use polyfs_core::limits::{
-    ANSWER_REACH, CONFIRMED_FOR, EXTENT_PAYLOAD_BYTES_MIN, REQUEST_DEADLINE,
+    ANSWER_REACH, CONFIRMED_FOR, DISTANT, EXTENT_PAYLOAD_BYTES_MIN, REQUEST_DEADLINE,
+    SEND_QUEUE_BYTES_MAX,
 };
 use polyfs_core::planted;
+use polyfs_store::wal::Pressure;
 
 use super::backlog::{Append, Backlog};
 use super::{
@@ -25,7 +27,8 @@ use super::{
     stream_result, unreachable_rpc,
 };
 use crate::alarm::Alarm;
-use crate::conn::{Appended, Conn};
+use crate::conn::{Appended, Channel, Conn};
+use crate::raft::confirmations::Confirmations;
 use crate::raft::followers::{Electorate, Followers, PipeId, REST};
 use crate::raft::log_driver::SharedLog;
 use crate::raft::state::GroupState;
@@ -50,11 +53,10 @@ const MANY_ENTRIES: usize = 64;
 
 /// Requests on their way at a time.
 const WINDOW: usize = 32;
-/// While so many bytes wait in its connection a backlog has one request on its way: heartbeats go out behind them, and the
-/// backlogs of all groups may end at once.
-const BACKLOG_QUEUED_BYTES_MAX: usize = 4 << 20;
-/// Else it has so many: they are large, and each must be answered in time.
-const BACKLOG_WINDOW: usize = 16;
+/// A stream with this much unsent waits for a response before it queues more.
+const QUEUED_BYTES_MAX: usize = 4 << 20;
+/// A stream fails after so many checks without progress, one per [`REQUEST_DEADLINE`].
+const STALLED_CHECKS_MAX: u32 = 5;
 
 /// The sending end of a stream on its connection; closes it when dropped.
 struct Line {
@@ -64,6 +66,16 @@ struct Line {
 }
 
 impl Line {
+    fn queued(&self) -> usize {
+        self.conn.queued_in(Channel::Stream(self.stream))
+    }
+
+    /// Leaves room in the connection's queue for the streams of other groups.
+    fn is_full(&self) -> bool {
+        let own = self.queued();
+        own >= QUEUED_BYTES_MAX || (own > 0 && self.conn.stats().queued >= SEND_QUEUE_BYTES_MAX / 4)
+    }
+
     fn send(&self, head: AppendHead, payload: Vec<Bytes>) -> Result<(), Refused> {
         self.conn.send(
             &Message::Append {
@@ -98,6 +110,11 @@ pub(super) struct Pipe<R: Runtime, S> {
     id: PipeId,
     followers: Arc<Mutex<Followers>>,
     vacancy: Arc<Vacancy>,
+    confirmations: Arc<Confirmations>,
+    /// When the stream was last checked for progress.
+    checked: <R::Async as AsyncRuntime>::Instant,
+    /// Consecutive checks that found none.
+    stalled_checks: u32,
     input: Option<S>,
     /// While requests wait for company, unasked for.
     resting: Option<Rest<<R::Async as AsyncRuntime>::Instant>>,
@@ -177,6 +194,9 @@ where
             id: network.followed(),
             followers: Arc::clone(&network.followers),
             vacancy: Arc::clone(&network.vacancy),
+            confirmations: Arc::clone(&network.confirmations),
+            checked: <R::Async as AsyncRuntime>::Instant::now(),
+            stalled_checks: 0,
             input: Some(input),
             resting: None,
             backlog: Backlog::new(network.backlogs.clone()),
@@ -214,14 +234,17 @@ where
     /// Waits for whatever comes first: a result, a request, or a time.
     async fn step(&mut self) -> Result<(), &'static str> {
         self.send_backlog()?;
-        let answer_by = self.sent.front().map(|sent| *sent + REQUEST_DEADLINE);
+        let answer_by = self
+            .sent
+            .front()
+            .map(|sent| self.checked.max(*sent) + REQUEST_DEADLINE);
         let held_until = self.held.as_ref().map(|(_, until)| *until);
         let look = self.resting.map(|rest| rest.look);
         let review = self.backlog.waits().then(|| NowPlus::now_plus(REST));
         let times = [answer_by, held_until, look, review].into_iter().flatten();
         let wake = times.min().unwrap_or_else(|| NowPlus::now_plus(IDLE));
         let asks = match self.backlog.is_empty() {
-            true => self.sent.len() < WINDOW && self.resting.is_none(),
+            true => self.has_room() && self.resting.is_none(),
             false => self.backlog.has_room(),
         };
         let input = self.input.as_mut().filter(|_| asks);
@@ -240,9 +263,7 @@ where
                 self.input = None;
                 self.send_held()
             }
-            Select3::Third(()) if answer_by.is_some_and(|by| by <= wake) => {
-                Err("no answer in time")
-            }
+            Select3::Third(()) if answer_by.is_some_and(|by| by <= wake) => self.check_progress(),
             Select3::Third(()) if look.is_some_and(|look| look <= wake) => {
                 let rest = self.resting.expect("it has a time to look");
                 self.rest_until(rest.end, <R::Async as AsyncRuntime>::Instant::now());
@@ -250,6 +271,35 @@ where
             }
             Select3::Third(()) => self.send_held(),
         }
+    }
+
+    fn has_room(&self) -> bool {
+        self.sent.is_empty() || (self.sent.len() < WINDOW && !self.line.is_full())
+    }
+
+    /// A response is late. Failing the stream makes openraft resend, so it stays while bytes or responses flow.
+    fn check_progress(&mut self) -> Result<(), &'static str> {
+        self.checked = <R::Async as AsyncRuntime>::Instant::now();
+        let is_sending = self.line.queued() > 0 && self.line.conn.stats().is_responsive();
+        self.stalled_checks = if is_sending {
+            0
+        } else {
+            self.stalled_checks + 1
+        };
+        if self.stalled_checks >= STALLED_CHECKS_MAX || planted!("appends_time_out_while_sent") {
+            return Err("the follower makes no progress");
+        }
+        // openraft purges nothing that a stream still needs: one slow follower must not stop the quorum.
+        let acknowledged = self
+            .followers
+            .lock()
+            .acknowledged
+            .by(self.line.ends.to, self.vote);
+        let lags = acknowledged.is_none_or(|id| id.index() < self.state.applied_index());
+        if lags && (self.log.pressure() > Pressure::None || self.state.shared.reserve_only()) {
+            return Err("the log cannot wait for this follower");
+        }
+        Ok(())
     }
 
     /// Sends what the backlog has, once it can wait no longer.
@@ -260,8 +310,8 @@ where
             self.backlog
                 .review(now, self.state.applied_index(), is_spare);
         }
-        while self.sent.len() < BACKLOG_WINDOW
-            && (self.sent.is_empty() || self.line.conn.stats().queued < BACKLOG_QUEUED_BYTES_MAX)
+        while !self.backlog.is_empty()
+            && self.has_room()
             && let Some(append) = self.backlog.pop()
         {
             self.held = None;
@@ -294,6 +344,7 @@ where
 
     fn answered(&mut self, result: Appended) -> Result<(), &'static str> {
         let sent = self.sent.pop_front().ok_or("an answer to nothing")?;
+        self.stalled_checks = 0;
         if result.is_ok() {
             let took = <R::Async as AsyncRuntime>::Instant::now() - sent;
             let now = self.log.runtime().now().mono;
@@ -304,7 +355,12 @@ where
                 followers.acknowledged.note(to, self.vote, matching);
             }
             // What openraft takes it for an answer to lets later queries pass as well.
-            let reach = sent + (ANSWER_REACH - CONFIRMED_FOR);
+            let mut reach = sent + (ANSWER_REACH - CONFIRMED_FOR);
+            if took >= DISTANT && self.line.conn.stats().round_trip >= DISTANT {
+                // Withholding it would cost most commits a second round trip.
+                self.confirmations.note_provisional(now);
+                reach = sent + took;
+            }
             if !self.asks.answered(result.ok().flatten(), reach) {
                 return Ok(());
             }
