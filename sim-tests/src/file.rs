@@ -55,6 +55,18 @@ impl<'a> File<'a> {
         }
     }
 
+    /// pwrite(2).
+    pub(crate) async fn write(&self, offset: usize, data: Vec<u8>) -> Result<(), FsError> {
+        let call = Call::Write {
+            ino: self.ino,
+            handle: self.handle,
+            offset: Some(offset as u64),
+            data: data.into(),
+            mapped: false,
+        };
+        ask(self.client, call).await.map(drop)
+    }
+
     /// pwrite(2), then fsync(2).
     pub(crate) async fn save(&self, offset: usize, data: Vec<u8>) -> Result<(), FsError> {
         let Self {
@@ -62,18 +74,7 @@ impl<'a> File<'a> {
             ino,
             handle,
         } = *self;
-        let (offset, data) = (Some(offset as u64), data.into());
-        ask(
-            client,
-            Call::Write {
-                ino,
-                handle,
-                offset,
-                data,
-                mapped: false,
-            },
-        )
-        .await?;
+        self.write(offset, data).await?;
         let (handle, data_only) = (Some(handle), false);
         ask(
             client,

@@ -11,6 +11,7 @@ use parking_lot::{Mutex, MutexGuard};
 use polyfs_node::runtime::NetError;
 
 use super::LinkSettings;
+use super::bandwidth::Bandwidth;
 use super::connection::{ConnectionId, Content, End, Received, Room, Side, reset};
 use super::topology::{MachineId, Topology};
 use crate::{chance, context};
@@ -27,6 +28,7 @@ pub(crate) struct Fabric(Arc<Mutex<State>>);
 #[derive(Default)]
 pub(super) struct State {
     pub(super) topology: Topology,
+    bandwidth: Bandwidth,
     connections: BTreeMap<ConnectionId, [End; 2]>,
     listeners: BTreeMap<(MachineId, u16), Queue>,
     next_connection: u64,
@@ -103,6 +105,14 @@ impl Fabric {
     pub(crate) fn rewire(&self, what: &'static str, change: impl FnOnce(&mut Wiring<'_>)) {
         context::record(what, &[]);
         self.change(|state| change(&mut Wiring(&mut state.topology)));
+    }
+
+    pub(crate) fn set_uplink(&self, id: MachineId, bytes_per_second: Option<u64>) {
+        self.lock().bandwidth.set_uplink(id, bytes_per_second);
+    }
+
+    pub(crate) fn bytes_sent(&self, id: MachineId) -> u64 {
+        self.lock().bandwidth.bytes_sent(id)
     }
 
     /// Breaks every connection between two machines.
@@ -203,7 +213,7 @@ impl State {
     }
 
     /// How long a frame from one machine is on its way to another, and what happens to it there.
-    fn travel(&self, from: MachineId, to: MachineId, bytes: usize) -> Duration {
+    fn travel(&self, from: MachineId, to: MachineId) -> Duration {
         if from == to {
             return Duration::ZERO;
         }
@@ -211,10 +221,6 @@ impl State {
         let mut span = chance::span(&settings.delay);
         if chance::happens(settings.slow_per_million) {
             span += chance::span(&settings.slow);
-        }
-        if let Some(rate) = settings.bytes_per_second {
-            span +=
-                Duration::from_nanos((bytes as u64).saturating_mul(1_000_000_000) / rate.max(1));
         }
         span
     }
@@ -232,10 +238,14 @@ impl State {
             Content::Bytes(bytes) => bytes.len(),
             Content::End => 0,
         };
+        let rate = self.topology.settings(from, to).bytes_per_second;
+        let sent = self
+            .bandwidth
+            .transmit(context::true_now(), (from, to), rate, bytes as u64);
         let arrives = self
             .topology
             .is_open(from, to)
-            .then(|| context::true_now() + nanos(self.travel(from, to, bytes)));
+            .then(|| sent + nanos(self.travel(from, to)));
         let ends = self.connections.get_mut(&id).expect("found above");
         let (_, peer) = two(ends, side);
         if peer.is_held() {
@@ -333,7 +343,7 @@ impl State {
     pub(super) fn handshake(&self, from: MachineId, to: MachineId) -> Option<Duration> {
         self.topology
             .is_round_trip(from, to)
-            .then(|| self.travel(from, to, 0) + self.travel(to, from, 0))
+            .then(|| self.travel(from, to) + self.travel(to, from))
     }
 
     /// The dial has reached the other machine.
@@ -418,7 +428,7 @@ impl State {
         if chance::below(2) == 0 {
             self.put(id, side, Content::Bytes(frame));
         }
-        let (here, there) = (self.travel(to, from, 0), self.travel(from, to, 0));
+        let (here, there) = (self.travel(to, from), self.travel(from, to));
         let now = context::true_now();
         let ends = self.connections.get_mut(&id).expect("found above");
         let (end, peer) = two(ends, side);

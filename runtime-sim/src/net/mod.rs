@@ -12,9 +12,11 @@
 //! * A machine that comes back resets the connections of its former life; a process that dies closes its own.
 //! * A dial to a machine without power, or beyond a cut, ends after [`CONNECT_TIMEOUT`]; to one where nobody listens,
 //!   after a round trip. A paused machine accepts and takes bytes, as its kernel would, and says nothing.
+//! * A link or a machine's uplink with a bandwidth carries one frame after the other; its queue has no bound.
 //! * A sender that is [`WINDOW`] bytes ahead of its receiver waits; if the receiver takes nothing for [`PEER_TIMEOUT`],
 //!   the connection breaks (Linux counts a closed window as silence, too).
 
+mod bandwidth;
 mod connection;
 mod endpoint;
 mod fabric;
@@ -48,7 +50,7 @@ pub struct LinkSettings {
     pub breaks_per_million: u32,
     /// Of a million frames, so many arrive with a bit flipped: receivers see no frame and end the connection.
     pub damage_per_million: u32,
-    /// How many bytes get through in a second; all at once if `None`.
+    /// How many bytes get through in a second, for all connections together: frames queue. All at once if `None`.
     pub bytes_per_second: Option<u64>,
 }
 

@@ -66,6 +66,17 @@ impl Network {
         });
     }
 
+    /// Limits what a machine sends to all others together; `None` removes the limit.
+    pub fn set_uplink(&self, machine: &Machine, bytes_per_second: Option<u64>) {
+        self.0.set_uplink(machine.id(), bytes_per_second);
+    }
+
+    /// The bytes that a machine has sent to others so far.
+    #[must_use]
+    pub fn bytes_sent(&self, machine: &Machine) -> u64 {
+        self.0.bytes_sent(machine.id())
+    }
+
     /// Sets how long frames are on every way, with nothing else wrong.
     pub fn set_delay(&self, delay: Range<Duration>) {
         self.set_all(LinkSettings {

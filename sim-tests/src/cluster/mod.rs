@@ -16,6 +16,7 @@ mod faults;
 mod operator;
 mod plan;
 mod programs;
+pub mod shaped;
 mod story;
 
 use std::collections::{BTreeMap, BTreeSet};

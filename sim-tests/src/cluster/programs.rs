@@ -58,7 +58,7 @@ pub(super) enum Order {
     Tell(operator::Order, oneshot::Sender<operator::Answer>),
 }
 
-fn waypoints(plan: &Plan) -> Vec<String> {
+pub(super) fn waypoints(plan: &Plan) -> Vec<String> {
     plan.waypoint_names()
         .map(|name| format!("{name}:7790"))
         .collect()
@@ -287,7 +287,7 @@ async fn purge(node: &Node<SimRuntime>) {
     }
 }
 
-fn client_config() -> ClientConfig {
+pub(super) fn client_config() -> ClientConfig {
     ClientConfig {
         volume: "default".into(),
         read_only: false,
