@@ -73,6 +73,7 @@ pub(super) struct Regions {
 struct Node {
     data: PathBuf,
     address: String,
+    arguments: Vec<String>,
     daemon: Option<Daemon>,
 }
 
@@ -140,11 +141,22 @@ impl Cluster {
 
     /// Starts more nodes, until all of them say `ready`.
     pub(super) fn add(&mut self, nodes: usize) -> Result<()> {
+        self.add_with(nodes, |_| Ok(Vec::new()))
+    }
+
+    /// Like [`Self::add`], with more arguments for each node, given its listen address.
+    pub(super) fn add_with(
+        &mut self,
+        nodes: usize,
+        arguments: impl Fn(&str) -> Result<Vec<String>>,
+    ) -> Result<()> {
         let first = self.nodes.len();
         for index in first..first + nodes {
+            let address = free_address()?;
             self.nodes.push(Node {
                 data: self.home.join(format!("n{}", index + 1)),
-                address: free_address()?,
+                arguments: arguments(&address)?,
+                address,
                 daemon: None,
             });
             self.launch(index)?;
@@ -159,6 +171,7 @@ impl Cluster {
         command.arg("node").arg("--data").arg(&node.data);
         command.args(["--listen", &node.address, "--waypoint", &self.waypoint]);
         command.args(self.capacity.iter().flat_map(|size| ["--capacity", size]));
+        command.args(&node.arguments);
         let name = format!("node-{}", index + 1);
         let log = fresh_log(&self.home, &name);
         node.daemon = Some(Daemon::start(&name, &mut command, &log)?);

@@ -20,6 +20,7 @@ mod format;
 mod formation;
 mod idle;
 mod jepsen;
+mod links;
 mod live;
 mod load;
 pub(crate) mod mount;
@@ -27,6 +28,7 @@ mod powercut;
 mod runner;
 mod scale;
 mod scrub;
+mod shaper;
 mod sharing;
 mod space;
 mod suites;
@@ -112,6 +114,7 @@ const TABLE: &[&Line] = &[
     &bad_usage::LOSSES,
     &damage::SINGLE,
     &damage::THREE,
+    &links::SHORT,
     &scrub::SCRUB,
     &space::FULL,
     &elastic::SMALL,
@@ -124,7 +127,15 @@ const TABLE: &[&Line] = &[
 ];
 
 /// Those that take too long for CI: `cargo xtask nightly` runs them, and `--only` with the whole id.
-const LONG: &[&Line] = &[&elastic::LARGE, &scale::REGIONS, &scale::MILLION];
+const LONG: &[&Line] = &[
+    &elastic::LARGE,
+    &scale::REGIONS,
+    &scale::MILLION,
+    &links::SLOW_NEAR,
+    &links::SLOW_FAR,
+    &links::FAST_NEAR,
+    &links::FAST_FAR,
+];
 
 /// `cargo xtask accept`.
 #[derive(clap::Args)]
