@@ -158,8 +158,12 @@ pub(crate) enum SettingsCommand {
     Set {
         /// Which; `polyfs settings get` lists them.
         name: String,
-        /// Such as 5, 20s, 256MiB or 50MB/s.
+        /// Such as 5, 1h30m, 1.5G, 50MB/s or 100Mbit/s.
+        #[arg(allow_hyphen_values = true)]
         value: String,
+        /// Do not ask before a risky change, such as fewer replicas.
+        #[arg(long, short)]
+        yes: bool,
         #[command(flatten)]
         ask: Ask,
     },
@@ -171,26 +175,29 @@ pub(crate) struct NodeOptions {
     /// Where to keep data: a directory on a local disk.
     #[arg(long, value_name = "DIR")]
     pub(crate) data: PathBuf,
-    /// Where to listen, host:port.
-    #[arg(long, value_name = "ADDR", value_parser = values::listening)]
+    /// Where to listen: HOST or HOST:PORT [default port: 7791].
+    #[arg(long, value_name = "ADDR", value_parser = values::node_listen)]
     pub(crate) listen: String,
-    /// Where others reach this node, host:port [default: where it listens].
-    #[arg(long, value_name = "ADDR", value_parser = values::dialled)]
+    /// Where others reach this node: HOST or HOST:PORT [default: where it listens].
+    #[arg(long, value_name = "ADDR", value_parser = values::advertised)]
     pub(crate) advertise: Option<String>,
-    /// The waypoints of the cluster, host:port each; a node that is a member already can do without.
+    /// The waypoints of the cluster, each HOST (port 7790) or HOST:PORT; a node that is a member already can do without.
     #[arg(
         long,
         value_name = "ADDR",
         env = "POLYFS_WAYPOINT",
         value_delimiter = ',',
-        value_parser = values::dialled
+        value_parser = values::waypoint_address
     )]
     pub(crate) waypoint: Vec<String>,
-    /// What fails together with this machine: a rack, a room. Replicas are kept in different zones.
+    /// What fails together with this machine: a rack, a room. Replicas are kept in different zones. The node remembers its zone.
     #[arg(long, value_name = "NAME", value_parser = values::zone)]
     pub(crate) zone: Option<String>,
+    /// Forget the zone of earlier starts.
+    #[arg(long, conflicts_with = "zone")]
+    pub(crate) no_zone: bool,
     /// How much of the disk to offer, such as 500GB or 2TiB, at least 256MiB [default: all of it].
-    #[arg(long, value_name = "SIZE", value_parser = values::capacity)]
+    #[arg(long, value_name = "SIZE", allow_hyphen_values = true, value_parser = values::capacity)]
     pub(crate) capacity: Option<u64>,
     /// Keep the cluster at this feature level or below, so that the release before can be started again.
     #[arg(long, value_name = "LEVEL", value_parser = clap::value_parser!(u16).range(1..))]
@@ -210,8 +217,8 @@ pub(crate) struct NodeOptions {
 #[derive(Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct WaypointOptions {
-    /// Where to listen, host:port.
-    #[arg(long, value_name = "ADDR", value_parser = values::listening)]
+    /// Where to listen: HOST or HOST:PORT [default port: 7790].
+    #[arg(long, value_name = "ADDR", value_parser = values::waypoint_listen)]
     pub(crate) listen: Option<String>,
     /// Remember in this file which cluster was here, so that after a restart nobody founds a second one.
     #[arg(long, value_name = "FILE")]
@@ -231,13 +238,13 @@ pub(crate) enum WaypointCommand {
 pub(crate) struct Forget {
     /// The cluster's id, as the nodes that wait for it print it.
     pub(crate) cluster: String,
-    /// Which waypoints to tell, host:port each.
+    /// Which waypoints to tell, each HOST (port 7790) or HOST:PORT.
     #[arg(
         long,
         value_name = "ADDR",
         env = "POLYFS_WAYPOINT",
         value_delimiter = ',',
-        value_parser = values::dialled
+        value_parser = values::waypoint_address
     )]
     pub(crate) waypoint: Vec<String>,
 }
@@ -245,17 +252,17 @@ pub(crate) struct Forget {
 /// Where the cluster is.
 #[derive(Args, Debug)]
 pub(crate) struct Cluster {
-    /// A waypoint of the cluster, host:port; several are tried in turn.
+    /// A waypoint of the cluster: HOST (port 7790) or HOST:PORT. Separate several with commas.
     #[arg(
         long,
         value_name = "ADDR",
         env = "POLYFS_WAYPOINT",
         value_delimiter = ',',
-        value_parser = values::dialled
+        value_parser = values::waypoint_address
     )]
     pub(crate) waypoint: Vec<String>,
     /// A node of the cluster, to be asked instead of a waypoint.
-    #[arg(long, value_name = "ADDR", hide = true, value_delimiter = ',', value_parser = values::dialled)]
+    #[arg(long, value_name = "ADDR", hide = true, value_delimiter = ',', value_parser = values::node_address)]
     pub(crate) node: Vec<String>,
 }
 
@@ -273,8 +280,8 @@ pub(crate) struct Mount {
     #[arg(long)]
     pub(crate) daemon: bool,
     /// Try for so long until the cluster answers: machines that start together do so in any order.
-    #[arg(long, value_name = "SECONDS", default_value_t = 0)]
-    pub(crate) wait: u32,
+    #[arg(long, value_name = "DURATION", default_value = "0", allow_hyphen_values = true, value_parser = values::duration)]
+    pub(crate) wait: std::time::Duration,
     /// Append logs to this file instead of writing them to stderr.
     #[arg(long, value_name = "FILE")]
     pub(crate) log_file: Option<PathBuf>,
@@ -395,11 +402,11 @@ mod tests {
             "10.0.0.1:7791",
         ];
         for (flag, value) in [
-            ("--advertise", "foo"),
+            ("--advertise", "foo:"),
             ("--advertise", "foo:0"),
             ("--advertise", "0.0.0.0:7791"),
             ("--waypoint", ""),
-            ("--waypoint", "w1"),
+            ("--waypoint", "7790"),
             ("--waypoint", "w1:7790,"),
             ("--zone", "a\tb"),
             ("--capacity", "0"),
@@ -509,7 +516,7 @@ mod tests {
         let error = parse_words(&["polyfs", "node", "--config", name]).expect_err("no address");
         assert_eq!(error.exit_code(), 2);
         assert!(error.to_string().contains("--listen"), "{error}");
-        std::fs::write(&file, "data = \"/d\"\nlisten = \"x\"\n").expect("a file");
+        std::fs::write(&file, "data = \"/d\"\nlisten = \"x:\"\n").expect("a file");
         let error = parse_words(&["polyfs", "node", "--config", name]).expect_err("no port");
         assert_eq!(error.exit_code(), 2);
         let text = error.to_string();

@@ -62,7 +62,14 @@ fn wait_mounted(mut child: Child, mut said: File) -> anyhow::Result<()> {
     said.rewind()?;
     said.read_to_end(&mut bytes)?;
     let text = String::from_utf8_lossy(&bytes);
-    let text = text.trim();
+    // The last line is the error; the lines before it are the log.
+    let text = match text.trim().rsplit_once('\n') {
+        Some((log, error)) => {
+            output::notice(log);
+            error
+        }
+        None => text.trim(),
+    };
     let text = text.strip_prefix("polyfs: ").unwrap_or(text);
     if text.is_empty() {
         bail!("the mount's process ended: {status}; run it without --daemon to see why");

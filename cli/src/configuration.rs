@@ -31,10 +31,11 @@ pub(crate) fn flags_of_text(
 ) -> anyhow::Result<Vec<OsString>> {
     let table: toml::Table = text
         .parse()
-        .with_context(|| format!("the configuration file {} is not TOML", file.display()))?;
+        .with_context(|| format!("the configuration file {} is not TOML (text and values with units need quotes: capacity = \"10G\")", file.display()))?;
     let chosen = chosen(command, typed);
     let mut flags = Vec::new();
     for (key, value) in &table {
+        let key = &key.replace('_', "-");
         // The global ones, and those of the command that runs.
         let here = own(command, key).or_else(|| own(chosen, key));
         let anywhere = here.clone().or_else(|| below(command, key));
@@ -123,6 +124,9 @@ fn flag(argument: &Arg, key: &str, value: &toml::Value) -> anyhow::Result<Option
         _ if argument.get_value_delimiter().is_some() => {
             bail!("it must be a string or a list of strings")
         }
+        toml::Value::Float(number) => {
+            bail!("put the value in quotes, with its unit if it has one: {key} = \"{number}\"")
+        }
         _ => bail!("it must be a string or a number"),
     };
     Ok(Some(format!("--{key}={text}").into()))
@@ -148,6 +152,13 @@ mod tests {
         content.iter().fold(content.len(), |sum, byte| {
             sum.wrapping_mul(31).wrapping_add(usize::from(*byte))
         })
+    }
+
+    #[test]
+    fn a_byte_order_mark_crlf_and_spaces_are_accepted() {
+        let text = "\u{feff} capacity\t=  '1.5T' \r\n\r\njoin_only=true\r\n";
+        let made = flags(text.as_bytes(), &["polyfs", "node"]).unwrap();
+        assert_eq!(made, ["--capacity=1.5T", "--join-only"]);
     }
 
     #[test]

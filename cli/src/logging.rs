@@ -2,6 +2,7 @@
 //!
 //! Owns where they go, and that a warning which repeats itself is not all that can be read: see [`sparing`].
 
+mod escaping;
 mod sparing;
 
 use std::fs::File;
@@ -25,6 +26,7 @@ pub(crate) fn start(filter: Option<&str>, file: Option<&Path>) -> anyhow::Result
     // What can't be written is not said: stderr may be a terminal that has gone, or a file on a full disk, and to say so there
     // would end the process.
     let lines = tracing_subscriber::fmt()
+        .fmt_fields(escaping::EscapedFields)
         .with_env_filter(filter)
         .log_internal_errors(false);
     let format = Sparing::new(tracing_subscriber::fmt::format());

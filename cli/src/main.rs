@@ -16,10 +16,13 @@ mod node;
 mod open_files;
 mod operator;
 mod output;
+mod prompt;
 mod scrub;
 mod serving;
+mod setting_change;
 mod signals;
 mod status;
+mod units;
 mod up;
 mod values;
 mod waypoint;
@@ -36,7 +39,7 @@ fn main() -> ExitCode {
     abort_on_panic();
     let invocation = match arguments::parse(std::env::args_os().collect()) {
         Ok(invocation) => invocation,
-        Err(error) => error.exit(),
+        Err(error) => output::exit_with_usage(error),
     };
     let log_file = match &invocation.command {
         Command::Mount(options) if !mount::goes_to_background(options) => options.log_file.clone(),

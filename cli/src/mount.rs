@@ -53,8 +53,7 @@ async fn mount(options: &Mount) -> anyhow::Result<()> {
 }
 
 async fn open(options: &Mount) -> anyhow::Result<(ClientHandle, Ino)> {
-    let patience = Duration::from_secs(options.wait.into());
-    let end = Instant::now() + patience;
+    let end = Instant::now() + options.wait;
     let access = reach(&options.cluster, end).await?;
     let config = up::client_config(options.read_only);
     let deadline = access.links().deadline(MASTER_DEADLINE);

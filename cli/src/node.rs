@@ -45,7 +45,7 @@ async fn serve(options: &NodeOptions) -> anyhow::Result<()> {
     let config = JoinConfig {
         waypoints: options.waypoint.clone(),
         address: ground.address.clone(),
-        zone: options.zone.clone().unwrap_or_default(),
+        zone: ground.zone(options.zone.as_deref().or(options.no_zone.then_some("")))?,
         capacity: options.capacity.unwrap_or(0),
         expect: options.expect.unwrap_or(1),
         join_only: options.join_only,

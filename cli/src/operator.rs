@@ -4,6 +4,7 @@
 //! carried out is the master's to say.
 
 use anyhow::{Context as _, bail};
+use polyfs_core::escape::escaped;
 use polyfs_core::master::events::{Event, Topic};
 use polyfs_core::master::operator::{Answer, Order, Request};
 use polyfs_core::master::settings::{self, SettingLine};
@@ -12,7 +13,8 @@ use serde_json::{Value, json};
 
 use crate::arguments::{Ask, Forcible, NodeCommand, SettingsCommand};
 use crate::output::{self, usage};
-use crate::{cluster, status};
+use crate::prompt::{Confirmation, confirm};
+use crate::{cluster, setting_change, status};
 
 const OTHER_ANSWER: &str = "the master has answered another question";
 
@@ -42,12 +44,34 @@ pub(crate) fn node(command: &NodeCommand) -> anyhow::Result<()> {
 pub(crate) fn settings(command: &SettingsCommand) -> anyhow::Result<()> {
     match command {
         SettingsCommand::Get { name, ask } => show_settings(name.as_deref(), ask),
-        SettingsCommand::Set { name, value, ask } => {
-            let value = settings::check(name, value).map_err(usage)?;
+        SettingsCommand::Set {
+            name,
+            value,
+            yes,
+            ask,
+        } => {
+            let value = setting_change::normalize(name, value).map_err(usage)?;
+            if setting_change::can_be_risky(name) {
+                confirm_change(ask, name, &value, *yes)?;
+            }
             let (done, name) = (format!("{name} is {value}"), name.clone());
             order(ask, Order::Set { name, value }, &done)
         }
     }
+}
+
+/// Warns of a risky change, and fails if a user at a terminal declines it.
+fn confirm_change(options: &Ask, name: &str, value: &str, yes: bool) -> anyhow::Result<()> {
+    let Answer::Settings(current) = ask(options, &Request::Settings)? else {
+        bail!(OTHER_ANSWER);
+    };
+    if let Some(risk) = setting_change::risk(&current, name, value) {
+        output::notice(&format!("warning: {risk}"));
+        if !yes && confirm(&format!("Set {name} to {value}?"))? == Confirmation::No {
+            bail!("cancelled; {name} is unchanged");
+        }
+    }
+    Ok(())
 }
 
 /// `polyfs events`.
@@ -147,7 +171,11 @@ fn event_text(event: &Event) -> String {
         more => format!(" (and {more} more like it)"),
     };
     let (time, topic) = (utc(event.at), topic(event.topic));
-    format!("{time}  {topic:<8}  {}{more}: {}", event.what, event.why)
+    format!(
+        "{time}  {topic:<8}  {}{more}: {}",
+        escaped(&event.what),
+        escaped(&event.why)
+    )
 }
 
 /// As RFC 3339 has it, to the second (H. Hinnant's `civil_from_days`: years begin in March, and repeat after 400).

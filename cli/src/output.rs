@@ -5,6 +5,8 @@
 use std::io::{ErrorKind, Write as _};
 use std::process::ExitCode;
 
+use clap::error::ContextValue;
+use polyfs_core::escape::{escaped, needs_escape};
 use polyfs_node::find::FindError;
 use polyfs_node::join::JoinError;
 
@@ -35,6 +37,51 @@ pub(crate) fn print(text: &str) -> anyhow::Result<()> {
 
 /// Prints a line to stdout; whether anybody reads it.
 pub(crate) fn print_to_reader(text: &str) -> anyhow::Result<bool> {
+    write_line(&printable(text))
+}
+
+/// Clears the terminal, then works like [`print_to_reader`].
+pub(crate) fn redraw(text: &str) -> anyhow::Result<bool> {
+    write_line(&format!("\x1b[H\x1b[2J{}", printable(text)))
+}
+
+/// Prints to stderr, whatever the log level. A closed stderr is ignored.
+pub(crate) fn notice(text: &str) {
+    let _ = writeln!(std::io::stderr(), "{}", printable(text));
+}
+
+/// Escapes all control characters but newlines and tabs. Those that a JSON string may hold unescaped get JSON's own escape,
+/// so a JSON document keeps its value.
+fn printable(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for c in text.chars() {
+        match c {
+            '\n' | '\t' => shown.push(c),
+            ..' ' => shown += &escaped(&c.to_string()).to_string(),
+            c if needs_escape(c) => shown += &format!("\\u{:04x}", u32::from(c)),
+            c => shown.push(c),
+        }
+    }
+    shown
+}
+
+/// Prints the argument parser's help or error, with the quoted input escaped, and exits.
+pub(crate) fn exit_with_usage(mut error: clap::Error) -> ! {
+    let quoted = error.context().filter_map(|(kind, value)| match value {
+        ContextValue::String(text) => Some((kind, escaped(text).to_string())),
+        _ => None,
+    });
+    for (kind, text) in quoted.collect::<Vec<_>>() {
+        error.insert(kind, ContextValue::String(text));
+    }
+    if !error.use_stderr() {
+        error.exit();
+    }
+    notice(error.render().to_string().trim_end());
+    std::process::exit(error.exit_code())
+}
+
+fn write_line(text: &str) -> anyhow::Result<bool> {
     let mut out = std::io::stdout();
     let printed = writeln!(out, "{text}").and_then(|()| out.flush());
     match printed {
@@ -45,8 +92,7 @@ pub(crate) fn print_to_reader(text: &str) -> anyhow::Result<bool> {
 
 /// Says what went wrong; the exit code.
 pub(crate) fn fail(error: &anyhow::Error) -> ExitCode {
-    // Who reads no errors is told by the exit code.
-    let _ = writeln!(std::io::stderr(), "polyfs: {}", explain(error));
+    notice(&format!("polyfs: {}", escaped(&explain(error))));
     if is_usage(error) {
         ExitCode::from(USAGE)
     } else {
@@ -94,6 +140,14 @@ mod tests {
         fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
             Some(&self.0)
         }
+    }
+
+    #[test]
+    fn output_has_no_control_characters_and_json_keeps_its_value() {
+        let name = "a\x1b[2J\r\x7f\u{9b}\u{202e}é";
+        assert_eq!(printable(name), r"a\x1b[2J\r\u007f\u009b\u202eé");
+        let json = printable(&format!("{:#}", serde_json::json!([name])));
+        assert_eq!(serde_json::from_str::<Vec<String>>(&json).unwrap(), [name]);
     }
 
     #[test]

@@ -67,7 +67,10 @@ impl Ground {
         })?;
         let bound = listener.address();
         let address = match advertise {
-            Some(address) => address.to_owned(),
+            Some(address) => {
+                let port = bound.parse::<std::net::SocketAddr>()?.port();
+                crate::values::with_port(address, port).map_err(crate::output::usage)?
+            }
             None if is_unspecified(&bound) => bail!(
                 "{bound} is no address that others can dial: add --advertise HOST:PORT with this machine's own"
             ),
@@ -89,6 +92,11 @@ impl Ground {
             address,
             process: u128::from(runtime.random()) << 64 | u128::from(runtime.random()),
         })
+    }
+
+    /// The node's zone: `given`, which is saved, or else that of the last start.
+    pub(crate) fn zone(&self, given: Option<&str>) -> anyhow::Result<String> {
+        polyfs_node::zone::remember(&self.store, given).with_context(|| what_of(&self.data))
     }
 
     /// Whether it belongs to a cluster already.

@@ -3,6 +3,7 @@
 //! Owns the signals that end it: Ctrl-C, SIGTERM, and SIGHUP of a terminal that is closed, unless it was started to outlive
 //! that (nohup(1)). A command listens once, from its start on: what arrives at any time ends it.
 
+use polyfs_core::escape::escaped;
 use sd_notify::NotifyState;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -52,7 +53,7 @@ fn ignores_hang_up() -> bool {
 
 /// A line on stdout that programs wait for; systemd is told as well, if it has asked (sd_notify(3)).
 pub(crate) fn say(word: &str, what: &str) -> anyhow::Result<()> {
-    output::print(&format!("{word} {what}"))?;
+    output::print(&format!("{word} {}", escaped(what)))?;
     if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {
         tracing::warn!(%error, "systemd could not be told that this is up");
     }

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use comfy_table::{Cell, CellAlignment, Table, presets};
+use polyfs_core::escape::escaped;
 use polyfs_core::ids::NodeId;
 use polyfs_core::master::controller::health::Verdict;
 use polyfs_core::master::entry::Why;
@@ -20,8 +21,6 @@ use crate::{cluster, output};
 
 /// Between two looks of `--watch`.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
-/// Clears a terminal.
-const CLEAR: &str = "\x1b[H\x1b[2J";
 /// Moves that people are shown one by one.
 const MOVES_LISTED_MAX: usize = 12;
 
@@ -35,15 +34,21 @@ pub(crate) fn run(options: &Status) -> anyhow::Result<ExitCode> {
 
 /// Ends when nobody reads it any more.
 async fn watch(options: &Ask) -> anyhow::Result<()> {
-    let access = cluster::reach(&options.cluster).await?;
+    let access = match cluster::reach(&options.cluster).await {
+        Err(error) if options.json => {
+            output::print(&not_found_json(&error).to_string())?;
+            return Err(error.into());
+        }
+        access => access?,
+    };
     loop {
         let known = look(&access).await;
-        let text = match (options.json, std::io::stdout().is_terminal()) {
-            (true, _) => to_json(&known).to_string(),
-            (false, true) => format!("{CLEAR}{}", for_people(&known)),
-            (false, false) => format!("{}\n", for_people(&known)),
+        let is_read = match (options.json, std::io::stdout().is_terminal()) {
+            (true, _) => output::print_to_reader(&to_json(&known).to_string()),
+            (false, true) => output::redraw(&for_people(&known)),
+            (false, false) => output::print_to_reader(&format!("{}\n", for_people(&known))),
         };
-        if !output::print_to_reader(&text)? {
+        if !is_read? {
             return Ok(());
         }
         tokio::time::sleep(WATCH_EVERY).await;
@@ -62,7 +67,12 @@ fn once(options: &Ask) -> anyhow::Result<ExitCode> {
                 nobody_at: addresses,
                 unled: Default::default(),
             })),
-            Err(error) => Err(error.into()),
+            Err(error) => {
+                if options.json {
+                    output::print(&format!("{:#}", not_found_json(&error)))?;
+                }
+                Err(error.into())
+            }
         }
     })?;
     let text = if options.json {
@@ -199,6 +209,25 @@ fn headless_json(left: &Headless) -> Value {
     })
 }
 
+/// The status when no cluster was found: the usual keys, with the error as the reason.
+fn not_found_json(error: &FindError) -> Value {
+    let mut status = headless_json(&Headless {
+        cluster: Default::default(),
+        reachable: Default::default(),
+        unreachable: Default::default(),
+        nobody_at: Vec::new(),
+        unled: Default::default(),
+    });
+    status["why"] = json!([error.to_string()]);
+    status["cluster_id"] = match error {
+        FindError::Lost(cluster) | FindError::NoMember { cluster, .. } => {
+            json!(cluster.to_string())
+        }
+        _ => Value::Null,
+    };
+    status
+}
+
 const REACHED: &str = "reached";
 
 /// Who is left, and who is not: the number when it is known, whether it answers, and where it should be.
@@ -242,7 +271,7 @@ fn cluster_text(status: &ClusterStatus) -> String {
             Cell::new(id),
             Cell::new(state(line.state)),
             Cell::new(&line.address),
-            Cell::new(&line.zone),
+            Cell::new(escaped(&line.zone)),
             Cell::new(&line.version),
             right(bytes(line.used_bytes)),
             right(bytes(line.capacity_bytes)),
@@ -298,7 +327,9 @@ fn moves_text(moves: &[MoveLine]) -> String {
 }
 
 fn reasons(why: &[String]) -> String {
-    why.iter().map(|reason| format!("  {reason}\n")).collect()
+    why.iter()
+        .map(|reason| format!("  {}\n", escaped(reason)))
+        .collect()
 }
 
 /// A table without lines.

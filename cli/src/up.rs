@@ -155,7 +155,7 @@ async fn start_nodes(
         let joining = JoinConfig {
             waypoints: vec![waypoint.clone()],
             address: ground.address.clone(),
-            zone: String::new(),
+            zone: ground.zone(None)?,
             capacity: 0,
             expect: 1,
             // Another machine may know the cluster that this one has lost: the first asks before it founds.

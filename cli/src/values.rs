@@ -4,11 +4,19 @@
 //! code for wrong usage. Deliberately asks nothing of the machine: that an address can be had is found out later.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
 
 use polyfs_core::ids::NodeId;
 use tracing::level_filters::{LevelFilter, STATIC_MAX_LEVEL};
 use tracing_subscriber::EnvFilter;
 
+use super::units;
+pub(crate) use super::units::duration;
+
+/// The default port of a waypoint.
+const WAYPOINT_PORT: u16 = 7790;
+/// The default port of a node.
+const NODE_PORT: u16 = 7791;
 /// The longest host name (RFC 1035), in bytes.
 const HOST_BYTES_MAX: usize = 253;
 /// The longest zone, in bytes.
@@ -18,6 +26,62 @@ const CAPACITY_BYTES_MIN: u64 = 256 << 20;
 /// The most, in bytes: no disk comes near.
 const CAPACITY_BYTES_MAX: u64 = 1 << 60;
 
+/// A duration, or `None` for `never`.
+pub(crate) fn duration_or_never(text: &str) -> Result<Option<Duration>, String> {
+    if text.trim().eq_ignore_ascii_case("never") {
+        return Ok(None);
+    }
+    duration(text)
+        .map(Some)
+        .map_err(|cause| format!("{cause}; for no limit, write never"))
+}
+
+/// `HOST[:PORT]` of a waypoint to connect to.
+pub(crate) fn waypoint_address(text: &str) -> Result<String, String> {
+    dialled(&with_port(text, WAYPOINT_PORT)?)
+}
+
+/// `HOST[:PORT]` of a node to connect to.
+pub(crate) fn node_address(text: &str) -> Result<String, String> {
+    dialled(&with_port(text, NODE_PORT)?)
+}
+
+/// `HOST[:PORT]` for a waypoint to listen at.
+pub(crate) fn waypoint_listen(text: &str) -> Result<String, String> {
+    listening(&with_port(text, WAYPOINT_PORT)?)
+}
+
+/// `HOST[:PORT]` for a node to listen at.
+pub(crate) fn node_listen(text: &str) -> Result<String, String> {
+    listening(&with_port(text, NODE_PORT)?)
+}
+
+/// `HOST[:PORT]` that a node advertises. A missing port is added once the node listens.
+pub(crate) fn advertised(text: &str) -> Result<String, String> {
+    node_address(text).map(|_| text.to_owned())
+}
+
+/// Trims an address, and adds `port` if it has none.
+pub(crate) fn with_port(text: &str, port: u16) -> Result<String, String> {
+    let text = text.trim();
+    let is_number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
+    let is_ipv6 = |text: &str| text.parse::<Ipv6Addr>().is_ok();
+    match text.rsplit_once(':') {
+        _ if text.is_empty() => Ok(String::new()),
+        _ if text.contains("://") => Err("write HOST or HOST:PORT, not a URL".into()),
+        // The resolver would read `7790` or `10.0.1` as an abbreviated IPv4 address.
+        None if text.split('.').all(is_number) && text.parse::<IpAddr>().is_err() => Err(format!(
+            "{text} is not a host: write HOST or HOST:PORT, such as 10.0.0.11:{port}"
+        )),
+        Some((host, last)) if is_ipv6(host) && last.len() >= 4 && is_number(last) => Err(format!(
+            "write this IPv6 address in brackets: [{host}]:{last} if {last} is the port, otherwise [{text}]"
+        )),
+        Some(_) if is_ipv6(text) => Ok(format!("[{text}]:{port}")),
+        Some(_) if !text.ends_with(']') => Ok(text.to_owned()),
+        _ => Ok(format!("{text}:{port}")),
+    }
+}
+
 /// `HOST:PORT` of this machine, to listen at.
 pub(crate) fn listening(text: &str) -> Result<String, String> {
     split(text)?;
@@ -26,6 +90,7 @@ pub(crate) fn listening(text: &str) -> Result<String, String> {
 
 /// `ADDRESS:PORT` of this machine, the first of several ports to listen at.
 pub(crate) fn listening_here(text: &str) -> Result<SocketAddr, String> {
+    let text = &with_port(text, WAYPOINT_PORT)?;
     let host = split(text)?;
     text.parse().map_err(|_| {
         format!("{host} is a name: write an address of this machine, such as 10.0.0.11:7791")
@@ -107,7 +172,7 @@ pub(crate) fn log_filter(text: &str) -> Result<String, String> {
 
 /// Who asks for more than a build has gets all that it has.
 fn at_most(most: LevelFilter, filter: &str) -> String {
-    let lowered = filter.split(',').map(|part| {
+    let lowered = filter.split(',').map(str::trim).map(|part| {
         let (of, level) = part.split_at(part.rfind('=').map_or(0, |at| at + 1));
         match level.trim().parse::<LevelFilter>() {
             Ok(level) if level > most => format!("{of}{most}"),
@@ -119,7 +184,8 @@ fn at_most(most: LevelFilter, filter: &str) -> String {
 
 /// A node of a cluster, with or without its letter.
 pub(crate) fn node(text: &str) -> Result<NodeId, String> {
-    let number = text.strip_prefix('n').unwrap_or(text).parse();
+    let text = text.trim();
+    let number = text.strip_prefix(['n', 'N']).unwrap_or(text).parse();
     number
         .map(NodeId)
         .map_err(|_| "write a node as polyfs status names it, such as n3".to_owned())
@@ -129,7 +195,7 @@ pub(crate) fn node(text: &str) -> Result<NodeId, String> {
 pub(crate) fn zone(text: &str) -> Result<String, String> {
     if text.is_empty() || text.len() > ZONE_BYTES_MAX || text.chars().any(char::is_control) {
         return Err(format!(
-            "a zone has 1 to {ZONE_BYTES_MAX} bytes and no control characters, and this one has {} bytes; leave the flag out for none",
+            "a zone has 1 to {ZONE_BYTES_MAX} bytes and no control characters, and this one has {} bytes; use --no-zone for none",
             text.len()
         ));
     }
@@ -138,10 +204,7 @@ pub(crate) fn zone(text: &str) -> Result<String, String> {
 
 /// Bytes that a node offers, as people write them.
 pub(crate) fn capacity(text: &str) -> Result<u64, String> {
-    let size: bytesize::ByteSize = text
-        .parse()
-        .map_err(|_| "write a size such as 500GB or 2TiB".to_owned())?;
-    let bytes = size.as_u64();
+    let bytes = units::size(text)?;
     if bytes < CAPACITY_BYTES_MIN {
         return Err(
             "a node needs at least 256MiB; leave the flag out to offer all of the disk".into(),
@@ -156,6 +219,44 @@ pub(crate) fn capacity(text: &str) -> Result<u64, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_missing_port_gets_the_default() {
+        for (text, address) in [
+            ("w1", "w1:7790"),
+            (" w1:80\r", "w1:80"),
+            ("10.0.0.1", "10.0.0.1:7790"),
+            ("::1", "[::1]:7790"),
+            ("fd00::1:2", "[fd00::1:2]:7790"),
+            ("[fd00::1:7790]", "[fd00::1:7790]:7790"),
+        ] {
+            assert_eq!(waypoint_address(text).as_deref(), Ok(address));
+        }
+        assert_eq!(node_address("n1").as_deref(), Ok("n1:7791"));
+        assert_eq!(node_listen("::").as_deref(), Ok("[::]:7791"));
+        assert_eq!(waypoint_listen("0.0.0.0").as_deref(), Ok("0.0.0.0:7790"));
+        assert_eq!(listening_here("::1").unwrap().port(), 7790);
+        for bad in [
+            "",
+            "7790",
+            "10.0.1",
+            "10.0.0.1.7790",
+            "::1:7790",
+            "::",
+            "w1:",
+            "[w1]",
+            "tcp://w1",
+        ] {
+            assert!(waypoint_address(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn never_is_no_limit() {
+        assert_eq!(duration_or_never("Never"), Ok(None));
+        assert_eq!(duration_or_never("2m"), Ok(Some(Duration::from_secs(120))));
+        assert!(duration_or_never("always").unwrap_err().contains("never"));
+    }
 
     #[test]
     fn addresses_have_a_host_and_a_port() {

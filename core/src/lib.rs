@@ -19,6 +19,7 @@ pub mod congestion;
 #[cfg(feature = "testing")]
 pub mod decoders;
 pub mod error;
+pub mod escape;
 pub mod ids;
 pub mod join;
 pub mod level;

@@ -15,6 +15,8 @@ use arguments::Invocation;
 mod arguments;
 #[path = "../../cli/src/configuration.rs"]
 mod configuration;
+#[path = "../../cli/src/units.rs"]
+mod units;
 #[path = "../../cli/src/values.rs"]
 mod values;
 
@@ -30,6 +32,8 @@ pub(crate) fn run(input: &[u8]) {
     let Ok(text) = str::from_utf8(input) else {
         return;
     };
+    // The values of settings.
+    let _ = (units::count(text), units::rate(text), units::duration(text));
     for typed in TYPED {
         let mut words: Vec<OsString> = typed.iter().map(OsString::from).collect();
         let file = Path::new("polyfs.toml");

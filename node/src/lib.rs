@@ -39,5 +39,6 @@ pub mod testing;
 
 pub mod waypoint;
 pub mod wire;
+pub mod zone;
 
 pub use runtime::Runtime;

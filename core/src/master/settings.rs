@@ -48,12 +48,18 @@ pub struct SettingLine {
     pub help: String,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Unit {
+/// What a setting measures.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Unit {
+    /// A whole number.
     Count,
+    /// An odd number.
     OddCount,
+    /// A duration.
     Seconds,
+    /// A size.
     Bytes,
+    /// A rate.
     BytesPerSecond,
 }
 
@@ -138,7 +144,15 @@ impl Unit {
         }
     }
 
+    /// Reads the stored form. The command line converts all other spellings to it.
     fn read(self, text: &str) -> Option<u64> {
+        // A bit rate must not be taken for bytes.
+        if self == Self::BytesPerSecond
+            && text.ends_with("b/s")
+            && (text.ends_with("kb/s") || text.contains(char::is_uppercase))
+        {
+            return Some(Self::Bytes.read(text.strip_suffix("/s")?)? / 8);
+        }
         let text = match self {
             Self::BytesPerSecond => text.strip_suffix("/s").unwrap_or(text),
             Self::Count | Self::OddCount | Self::Seconds | Self::Bytes => text,
@@ -228,6 +242,22 @@ fn find(name: &str) -> Result<Setting, String> {
     })
 }
 
+/// The unit of a setting.
+///
+/// # Errors
+/// When there is no such setting.
+pub fn unit(name: &str) -> Result<Unit, String> {
+    find(name).map(|setting| setting.unit)
+}
+
+/// The stored form of `value`, which is given in the setting's [`Unit`].
+///
+/// # Errors
+/// When there is no such setting, or the value is out of bounds.
+pub fn check_value(name: &str, value: u64) -> Result<String, String> {
+    check(name, &unit(name)?.write(value))
+}
+
 /// A value as it is stored.
 ///
 /// # Errors
@@ -239,8 +269,9 @@ pub fn check(name: &str, text: &str) -> Result<String, String> {
         let kind = match setting.unit {
             Unit::Count => "a whole number",
             Unit::OddCount => "an odd number",
-            Unit::Seconds => "a whole number of s, m, h or d",
-            Unit::Bytes | Unit::BytesPerSecond => "a whole number of KiB, MB, GiB or the like",
+            Unit::Seconds => "a duration in s, m, h or d",
+            Unit::Bytes => "a size",
+            Unit::BytesPerSecond => "a rate",
         };
         let (least, most) = (write(*setting.bounds.start()), write(*setting.bounds.end()));
         format!("{name} is {kind}, from {least} to {most}")
@@ -261,6 +292,7 @@ mod tests {
             ("region_size", "4096", "4KiB"),
             ("split_load", "50", "50"),
             ("moves_per_node", "2", "2"),
+            ("move_rate", "80Mb/s", "10MB/s"),
             ("move_rate", "30 mb", "30MB/s"),
         ] {
             assert_eq!(check(name, text).as_deref(), Ok(kept));

@@ -65,7 +65,7 @@ fn flags(context: &Context) -> Result<Figure> {
         ),
         (vec!["waypoint", "forget", "12"], "--waypoint"),
         (vec!["status"], "--waypoint"),
-        (vec!["status", "--waypoint", "w1"], "--waypoint"),
+        (vec!["status", "--waypoint", "w1:"], "--waypoint"),
         (vec!["status", "--waypoint", "w1:0"], "--waypoint"),
         (
             vec!["node", "--data", "n", "--listen", "0.0.0.0:7791"],
@@ -77,7 +77,7 @@ fn flags(context: &Context) -> Result<Figure> {
         ),
     ];
     for (flag, value) in [
-        ("--advertise", "foo"),
+        ("--advertise", "foo:"),
         ("--advertise", "foo:0"),
         ("--waypoint", "a:1,"),
         ("--zone", "a\u{7}b"),
