@@ -8,7 +8,7 @@ use polyfs_core::waypoint::Request;
 use polyfs_node::access::Access;
 use polyfs_node::find::{FindError, Finder};
 use polyfs_node::waypoint;
-use polyfs_runtime_tokio::TokioRuntime;
+use polyfs_runtime_tokio::{TokioRuntime, slowly_resolved_names, wait_for_lookups};
 
 use crate::arguments::Cluster;
 use crate::open_files;
@@ -18,6 +18,9 @@ pub(crate) type Reached = Access<TokioRuntime>;
 
 /// Where `polyfs up` can be asked by this machine's other commands, and where these look when nothing is named.
 pub(crate) const HERE: &str = "127.0.0.1:7790";
+
+/// How long a failed search waits for name lookups that are still in flight.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Finds the cluster that was named, else the one that `polyfs up` runs here.
 pub(crate) async fn reach(named: &Cluster) -> Result<Reached, FindError> {
@@ -29,7 +32,22 @@ pub(crate) async fn reach(named: &Cluster) -> Result<Reached, FindError> {
     } else {
         Finder::waypoints(runtime.clone(), named.waypoint.clone())
     };
-    Access::outside(runtime, finder).await
+    loop {
+        let resolved = slowly_resolved_names();
+        let error = match Access::outside(runtime.clone(), finder.clone()).await {
+            Err(
+                error @ (FindError::NoWaypoint(_)
+                | FindError::NoNode(_)
+                | FindError::NoMember { .. }),
+            ) => error,
+            result => return result,
+        };
+        // A slow lookup may have used up the search's time. Each retry needs a new name, so the loop ends.
+        wait_for_lookups(LOOKUP_TIMEOUT).await;
+        if slowly_resolved_names() <= resolved {
+            return Err(error);
+        }
+    }
 }
 
 async fn is_up(runtime: &TokioRuntime) -> bool {

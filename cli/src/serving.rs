@@ -76,7 +76,7 @@ impl Ground {
             ),
             None => bound,
         };
-        let dir = TokioDir::open(data)
+        let dir = TokioDir::open_data_dir(data)
             .with_context(|| format!("the data directory {}", data.display()))?;
         let dir = Arc::new(dir);
         let store = Store::open(runtime, Arc::clone(&dir), StoreConfig::default())

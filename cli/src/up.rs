@@ -13,7 +13,7 @@ use polyfs_core::client::ClientConfig;
 use polyfs_core::limits::{CALL_DEADLINE, WRITE_BACK_BYTES_MAX};
 use polyfs_fuse::Mounted;
 use polyfs_node::client::{self, ClientHandle};
-use polyfs_node::join::JoinConfig;
+use polyfs_node::join::{JoinConfig, JoinError};
 use polyfs_node::node::Node;
 use polyfs_node::waypoint::{self, WaypointError};
 use polyfs_runtime_tokio::TokioRuntime;
@@ -248,7 +248,7 @@ pub(crate) async fn mount(
 ///
 /// `over` completes with the reason when what it stands on has ended.
 pub(crate) async fn serve(
-    mounted: Mounted,
+    mut mounted: Mounted,
     over: impl Future<Output = anyhow::Error>,
     told: &mut End,
 ) -> anyhow::Result<Ended> {
@@ -277,6 +277,17 @@ pub(crate) async fn serve(
             }
         }
     };
+    // The removal of a node is a planned stop, not a failure.
+    if end
+        .as_ref()
+        .is_err_and(|why| !matches!(why.downcast_ref(), Some(JoinError::Removed)))
+    {
+        mounted.stay_attached();
+        tracing::warn!(
+            "the node failed; {0} stays attached and returns errors, so that programs cannot write to the local disk instead. Start polyfs again, or run: polyfs umount {0}",
+            mounted.path().display()
+        );
+    }
     if let Some(door) = &mut door {
         if matches!(end, Ok(Ended::Unmounted)) {
             door.close();

@@ -29,7 +29,9 @@ pub enum MountError {
     #[error("{0} is not a directory; name an empty directory to mount at")]
     NotDirectory(PathBuf),
     /// Something is in it.
-    #[error("{0} is not empty; a mount would hide what is in it, name an empty directory")]
+    #[error(
+        "{0} is not empty, and a mount would hide its contents; name an empty directory. If PolyFS was mounted here before, a program wrote these files to the local disk after the mount ended, and they are not in the cluster: stop that program, move the files aside, mount again, then copy them in. To prevent such writes, run chattr +i on the empty directory and mount as root"
+    )]
     NotEmpty(PathBuf),
     /// Something is mounted there and lives.
     #[error("{0} has a filesystem mounted already; unmount it first: polyfs umount {0}")]

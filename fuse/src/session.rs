@@ -47,6 +47,8 @@ pub struct Mounted {
     path: PathBuf,
     /// By which the mount table knows it from others at the same path.
     device: Option<String>,
+    /// See [`Self::stay_attached`].
+    stays_attached: bool,
     client: ClientHandle,
 }
 
@@ -83,6 +85,7 @@ impl Mounted {
             session,
             ended,
             device: mountpoint::mounted_device(&path),
+            stays_attached: false,
             path: path.clone(),
             client: client.clone(),
         };
@@ -105,6 +108,12 @@ impl Mounted {
     #[must_use]
     pub fn device(&self) -> Option<&str> {
         self.device.as_deref()
+    }
+
+    /// Leaves the mount attached when this process ends, as a crash does. Programs then get ENOTCONN instead of writing into
+    /// the directory underneath, and the next mount replaces it.
+    pub fn stay_attached(&mut self) {
+        self.stays_attached = true;
     }
 
     /// Whether the kernel has let go of it: somebody unmounted it from outside.
@@ -136,10 +145,11 @@ impl Mounted {
         Ok(())
     }
 
-    /// Whether what is mounted at its path is this one. What lies there once the kernel has let go, or somebody has detached
+    /// Whether what is mounted at its path is this one, and is to be detached. What lies there once the kernel has let go, or somebody has detached
     /// it, is somebody else's, perhaps the next mount.
     fn is_there(&self) -> bool {
-        mountpoint::is_ours(&self.path)
+        !self.stays_attached
+            && mountpoint::is_ours(&self.path)
             && mountpoint::mounted_device(&self.path) == self.device
             // The next mount may get the same number, but it answers; one that was aborted stays there and does not.
             && (!self.is_gone() || mountpoint::is_dead(&self.path))

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join_all, select_ok};
 use openraft_rt::AsyncRuntime;
 use polyfs_core::ids::ClusterId;
 use polyfs_core::level::{Levels, UnknownLevel};
@@ -215,13 +215,20 @@ impl<R: Runtime> Finder<R> {
         if self.nodes.is_empty() && self.waypoints.is_empty() {
             return Err(FindError::NobodyToAsk);
         }
-        for address in &self.nodes {
-            let asked = R::Async::timeout(left, cluster_at(&self.runtime, address));
-            if let Ok(Ok(cluster)) = asked.await {
-                return Ok(Found {
-                    cluster,
-                    addresses: self.nodes.clone(),
-                });
+        if !self.nodes.is_empty() {
+            // All at once, so that unreachable nodes cannot use up the time.
+            let requests = (0..self.nodes.len()).map(|index| {
+                Box::pin(async move {
+                    let cluster = cluster_at(&self.runtime, &self.nodes[index]).await;
+                    cluster.map(|cluster| (cluster, index))
+                })
+            });
+            if let Ok(Ok(((cluster, index), _))) =
+                R::Async::timeout(left, select_ok(requests)).await
+            {
+                let mut addresses = self.nodes.clone();
+                addresses.rotate_left(index);
+                return Ok(Found { cluster, addresses });
             }
         }
         if self.waypoints.is_empty() {

@@ -14,19 +14,26 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use nix::sys::statfs;
-use nix::sys::statvfs::statvfs;
+use nix::sys::statvfs::{fstatvfs, statvfs};
+use polyfs_store::aligned::AlignedBuffer;
 use polyfs_store::disk::{Dir, Disk, DiskError, OpenMode, Space};
 
 use crate::errno::disk_error;
+use crate::filesystem::{Limitations, is_unsupported};
 use crate::precedence::{self, Precedence};
 
 /// What O_DIRECT asks of offsets, lengths and buffers, in bytes.
 const DIRECT_ALIGNMENT: usize = 4096;
+/// Zeros written per call where the filesystem has no fallocate, in bytes.
+const ZEROS_BYTES: usize = 1 << 20;
+/// The mode of fallocate(2) that frees a range.
+pub(crate) const PUNCH_HOLE: libc::c_int = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
 
 /// One directory of the host, flat. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct TokioDir {
     inner: Arc<Inner>,
+    limitations: Limitations,
 }
 
 #[derive(Debug)]
@@ -57,12 +64,26 @@ impl TokioDir {
         let handle = File::open(path).map_err(failed)?;
         let path = path.to_owned();
         Ok(Self {
+            limitations: Limitations::default(),
             inner: Arc::new(Inner {
                 path,
                 handle,
                 precedence: Arc::default(),
             }),
         })
+    }
+
+    /// Opens a node's data directory, which the caller has locked. Turns off copy-on-write where that is possible, and logs a
+    /// warning for each feature that the filesystem lacks.
+    ///
+    /// # Errors
+    /// When it can't be created, opened or synced.
+    pub fn open_data_dir(path: &Path) -> Result<Self, DiskError> {
+        let mut dir = Self::open(path)?;
+        dir.limitations = Limitations::prepare(path, &dir.list()?);
+        // Files may have been replaced: a power cut must not bring the old ones back.
+        dir.sync()?;
+        Ok(dir)
     }
 
     fn path_of(&self, name: &str) -> PathBuf {
@@ -143,11 +164,16 @@ impl Dir for TokioDir {
     }
 
     fn space(&self) -> Result<Space, DiskError> {
-        space_at(&self.inner.path).map_err(|error| self.failed(&error))
+        let space = space_at(&self.inner.path).map_err(|error| self.failed(&error))?;
+        Ok(self.limitations.usable(space))
+    }
+
+    fn can_punch(&self) -> bool {
+        !self.limitations.no_hole_punching
     }
 }
 
-fn space_at(path: &Path) -> io::Result<Space> {
+pub(crate) fn space_at(path: &Path) -> io::Result<Space> {
     let told = statvfs(path)?;
     let bytes = |blocks: u64| blocks.saturating_mul(told.fragment_size());
     Ok(Space {
@@ -187,12 +213,34 @@ impl FileDisk {
         }
     }
 
-    fn fallocate(&self, mode: libc::c_int, offset: u64, bytes: u64) -> Result<(), DiskError> {
-        if bytes == 0 {
+    /// Replaces fallocate: grows the file to `end` bytes by writing zeros, or leaves it as it was. Nothing else may extend the
+    /// file meanwhile.
+    fn extend_with_zeros(&self, end: u64) -> Result<(), DiskError> {
+        let old = self.len()?;
+        if end <= old {
             return Ok(());
         }
-        fallocate(self.file.as_raw_fd(), mode, offset, bytes)
-            .map_err(|error| disk_error(&error, &self.name, offset))
+        let space = fstatvfs(&self.file).map_err(|error| self.failed(&error.into()))?;
+        // A filesystem without a size has nothing to reserve.
+        if space.blocks() == 0 {
+            return self.set_len(end);
+        }
+        if space
+            .blocks_available()
+            .saturating_mul(space.fragment_size())
+            < end - old
+        {
+            return Err(DiskError::Full);
+        }
+        let mut zeros = AlignedBuffer::new(ZEROS_BYTES);
+        zeros.resize(ZEROS_BYTES);
+        let [from, to] = [old, end].map(|at| at.next_multiple_of(DIRECT_ALIGNMENT as u64));
+        let written = (from..to).step_by(ZEROS_BYTES).try_for_each(|offset| {
+            let left = usize::try_from(to - offset).unwrap_or(ZEROS_BYTES);
+            self.write_at(offset, &zeros.as_slice()[..left.min(ZEROS_BYTES)])
+        });
+        self.set_len(if written.is_ok() { end } else { old })?;
+        written
     }
 
     fn failed(&self, error: &io::Error) -> DiskError {
@@ -260,14 +308,17 @@ impl Disk for FileDisk {
     }
 
     fn allocate(&self, offset: u64, bytes: u64) -> Result<(), DiskError> {
-        self.fallocate(0, offset, bytes)
+        match fallocate(self.file.as_raw_fd(), 0, offset, bytes) {
+            _ if bytes == 0 => Ok(()),
+            Err(error) if is_unsupported(&error) => self.extend_with_zeros(offset + bytes),
+            done => done.map_err(|error| disk_error(&error, &self.name, offset)),
+        }
     }
 
     fn punch(&self, offset: u64, bytes: u64) -> Result<(), DiskError> {
-        let mode = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
-        match fallocate(self.file.as_raw_fd(), mode, offset, bytes) {
+        match fallocate(self.file.as_raw_fd(), PUNCH_HOLE, offset, bytes) {
             _ if bytes == 0 => Ok(()),
-            Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => Err(DiskError::Full),
+            Err(error) if is_unsupported(&error) => Err(DiskError::Full),
             done => done.map_err(|error| disk_error(&error, &self.name, offset)),
         }
     }
@@ -331,7 +382,7 @@ fn write_some_through(fd: RawFd, offset: u64, bytes: &[u8]) -> io::Result<usize>
 }
 
 #[expect(unsafe_code, reason = "the standard library has no fallocate")]
-fn fallocate(fd: RawFd, mode: libc::c_int, offset: u64, bytes: u64) -> io::Result<()> {
+pub(crate) fn fallocate(fd: RawFd, mode: libc::c_int, offset: u64, bytes: u64) -> io::Result<()> {
     let too_large = |_| io::Error::from_raw_os_error(libc::EFBIG);
     let offset = libc::off_t::try_from(offset).map_err(too_large)?;
     let bytes = libc::off_t::try_from(bytes).map_err(too_large)?;

@@ -7,17 +7,22 @@
 
 mod allocator;
 mod clock;
+mod dial;
 mod disk;
 mod errno;
 mod executor;
+mod filesystem;
 mod grid;
 mod heap;
 mod lanes;
 mod local;
 mod lock;
+mod nameservers;
 mod net;
+mod nocow;
 mod pace;
 mod precedence;
+mod resolver;
 mod runtime;
 mod sockets;
 mod tcp;
@@ -28,4 +33,5 @@ pub use executor::{Executor, executor};
 pub use heap::prepare_heap;
 pub use lock::{Lock, LockError, lock_data_dir, lock_file};
 pub use net::{SocketListener, SocketNet, SocketReceiver, SocketSender};
+pub use resolver::{slowly_resolved_names, wait_for_lookups};
 pub use runtime::TokioRuntime;

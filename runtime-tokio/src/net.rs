@@ -14,10 +14,11 @@ use polyfs_node::frame::{Decoder, Prefix};
 use polyfs_node::runtime::{
     Frame, FrameReceiver, FrameSender, Listener, Net, NetError, Shortcut, Tried,
 };
-use tokio::net::{TcpListener, TcpStream, UnixStream, lookup_host};
+use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
+use crate::dial::{Attempt, race};
 use crate::local::LocalListener;
 use crate::sockets::{ReadHalf, WriteHalf, split_local, split_tcp};
 use crate::{local, tcp};
@@ -74,6 +75,8 @@ pub struct SocketReceiver {
     ended: bool,
     /// The last frame was large: it is passed on before the next is read, or the disk would wait for all of a burst.
     yields: bool,
+    /// Set on an outgoing connection until its first frame arrives.
+    attempt: Option<Attempt>,
 }
 
 fn failed(error: &io::Error) -> NetError {
@@ -107,6 +110,7 @@ fn connection((read, write): (ReadHalf, WriteHalf)) -> Connection {
         buffer: BytesMut::new(),
         ended: false,
         yields: false,
+        attempt: None,
     };
     (sender, receiver)
 }
@@ -132,24 +136,23 @@ impl Net for SocketNet {
     }
 
     async fn dial(&self, address: &str) -> Result<Connection, NetError> {
-        let refused =
-            |error: &dyn Display| NetError::Failed(format!("can't connect to {address}: {error}"));
-        let addresses = lookup_host(address)
+        let ((sender, mut receiver), attempt) = race(address, connect)
             .await
-            .map_err(|error| refused(&error))?;
-        let mut last = refused(&"the name has no address");
-        for candidate in addresses {
-            if let Some(stream) = local::dial(candidate).await {
-                return over_local(stream);
-            }
-            match timeout(CONNECT_TIMEOUT, TcpStream::connect(candidate)).await {
-                Ok(Ok(stream)) => return over_tcp(stream),
-                Ok(Err(error)) => last = refused(&error),
-                Err(_) => last = refused(&format_args!("no answer within {CONNECT_TIMEOUT:?}")),
-            }
-        }
-        Err(last)
+            .map_err(|error| NetError::Failed(format!("can't connect to {address}: {error}")))?;
+        receiver.attempt = Some(attempt);
+        Ok((sender, receiver))
     }
+}
+
+async fn connect(address: SocketAddr) -> Result<Connection, String> {
+    let connection = match local::dial(address).await {
+        Some(stream) => over_local(stream),
+        None => match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
+            Ok(stream) => over_tcp(stream.map_err(|error| error.to_string())?),
+            Err(_) => return Err(format!("no answer within {CONNECT_TIMEOUT:?}")),
+        },
+    };
+    connection.map_err(|error| error.to_string())
 }
 
 impl Listener for SocketListener {
@@ -385,6 +388,9 @@ impl FrameReceiver for SocketReceiver {
         let result = self.next_frame().await;
         self.yields = result.as_ref().is_ok_and(is_large);
         self.ended = result.is_err();
+        if let Some(attempt) = self.attempt.take_if(|_| result.is_ok()) {
+            attempt.succeed();
+        }
         result
     }
 

@@ -100,6 +100,10 @@ pub trait Dir: Send + Sync + 'static {
     fn sync(&self) -> Result<(), DiskError>;
     /// Bytes free and bytes in all on the filesystem that holds the directory.
     fn space(&self) -> Result<Space, DiskError>;
+    /// Whether the filesystem supports [`Disk::punch`].
+    fn can_punch(&self) -> bool {
+        true
+    }
 }
 
 /// What a filesystem says of its room, in bytes.

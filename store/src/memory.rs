@@ -94,6 +94,7 @@ struct Machine {
     fail_sync_at: Option<(u64, DiskError)>,
     cached_writes: BTreeMap<u64, u64>,
     power_lost: bool,
+    cannot_punch: bool,
     seed: u64,
     /// Files and blocks that can't be read at times: how often each was, and which of these reads fail.
     worn: BTreeMap<(u64, usize), (u32, Range<u32>)>,
@@ -158,6 +159,11 @@ impl MemoryDir {
     /// Limits the sum of all files' lengths, less the holes that `set_len` made, in bytes.
     pub fn set_capacity(&self, bytes: u64) {
         self.lock().capacity = Some(bytes);
+    }
+
+    /// Until the next restart, the filesystem does not support hole punching.
+    pub fn disable_punch(&self) {
+        self.lock().cannot_punch = true;
     }
 
     /// Cuts the power, and returns the directory as the next start finds it. Old handles answer `PowerLost`.
@@ -511,6 +517,9 @@ impl Disk for MemoryDisk {
     }
 
     fn punch(&self, offset: u64, bytes: u64) -> Result<(), DiskError> {
+        if self.lock().cannot_punch {
+            return Err(DiskError::Full);
+        }
         let change = Change::Punch {
             offset: position(offset),
             bytes: position(bytes),
@@ -596,6 +605,10 @@ impl Dir for MemoryDir {
         machine.names_durable = machine.names.clone();
         machine.names_pending.clear();
         Ok(())
+    }
+
+    fn can_punch(&self) -> bool {
+        !self.lock().cannot_punch
     }
 
     fn space(&self) -> Result<Space, DiskError> {

@@ -296,7 +296,7 @@ impl<D: Dir> StateDb<D> {
             let usage = data.usage();
             // A step stays for what comes next.
             let spare = usage.free - usage.holes >= 2 * reserve.step();
-            if !spare || data.punch_free(reserve.step())? == 0 {
+            if !spare || !reserve.can_reclaim() || data.punch_free(reserve.step())? == 0 {
                 return Ok(false);
             }
         }

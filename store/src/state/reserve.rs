@@ -187,12 +187,25 @@ impl<D: Dir> Reserve<D> {
             .expect("nothing panics under this lock")
             .len()?;
         let spare = self.dir.space()?.free.saturating_add(free_in_data);
-        let normal = held >= self.bytes && spare >= self.step;
+        // Without hole punching, what data files took from the ballast never returns. Their free space then stands in for up
+        // to half of it; otherwise a disk that was full once would refuse writes for ever.
+        let missing = self.bytes.saturating_sub(held);
+        let tolerated = if self.can_reclaim() {
+            0
+        } else {
+            self.bytes / 2
+        };
+        let normal = missing <= tolerated && spare >= self.step + missing;
         Ok(if normal {
             SpaceLevel::Normal
         } else {
             SpaceLevel::Reserve
         })
+    }
+
+    /// Whether free space in data files can be moved to the ballast.
+    pub(crate) fn can_reclaim(&self) -> bool {
+        self.dir.can_punch()
     }
 
     /// Runs `grow` and, each time it finds the disk full, again with a step less of ballast, as far as the share goes.
@@ -211,5 +224,28 @@ impl<D: Dir> Reserve<D> {
                 other => return other,
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::memory::MemoryDir;
+
+    #[test]
+    fn without_hole_punching_free_space_in_data_files_ends_a_full_disk() {
+        let dir = Arc::new(MemoryDir::new(1));
+        dir.set_capacity(1 << 20);
+        let reserve = Reserve::open(Arc::clone(&dir), ReserveConfig::default()).unwrap();
+        let step = reserve.step();
+        let level = |free_in_data| reserve.space_level(free_in_data).unwrap();
+        assert!(reserve.release_step().unwrap());
+        dir.set_capacity(0);
+        assert_eq!(level(2 * step), SpaceLevel::Reserve);
+        dir.disable_punch();
+        assert_eq!(level(2 * step), SpaceLevel::Normal);
+        assert_eq!(level(2 * step - 1), SpaceLevel::Reserve);
+        while reserve.release_step().unwrap() {}
+        assert_eq!(level(1 << 30), SpaceLevel::Reserve);
     }
 }

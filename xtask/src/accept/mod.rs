@@ -18,6 +18,7 @@ mod faults;
 mod files;
 mod format;
 mod formation;
+mod hosts;
 mod idle;
 mod jepsen;
 mod links;
@@ -112,6 +113,12 @@ const TABLE: &[&Line] = &[
     &bad_usage::FLAGS,
     &bad_usage::MOUNTS,
     &bad_usage::LOSSES,
+    &hosts::VALUES,
+    &hosts::NAMES,
+    &hosts::BTRFS,
+    &hosts::FALLOCATE,
+    &hosts::MOUNTPOINT,
+    &hosts::UNIT,
     &damage::SINGLE,
     &damage::THREE,
     &links::SHORT,

@@ -1,0 +1,68 @@
+//! Acceptance tests for typed values and unusual hosts. Each runs one case of `scripts/hosts.py` in its own namespaces.
+
+use std::time::Duration;
+
+use anyhow::Result;
+
+use super::{Context, Figure, Line, Needs};
+use polyfs_processes as process;
+
+const LIMIT: Duration = Duration::from_secs(400);
+
+pub(super) const VALUES: Line = Line {
+    id: "host-values",
+    title: "default ports, units, a remembered zone, confirmations, escaped errors, and JSON without a cluster",
+    needs: Needs::Mount,
+    packages: &["iproute2", "python3"],
+    limit: LIMIT,
+    run: |context| case(context, "values"),
+};
+
+pub(super) const NAMES: Line = Line {
+    id: "host-names",
+    title: "the cluster is found although the first nameserver, address or waypoint does not respond",
+    run: |context| case(context, "names"),
+    ..VALUES
+};
+
+pub(super) const BTRFS: Line = Line {
+    id: "host-btrfs",
+    title: "new and existing data directories on btrfs become NOCOW, and the node survives a full disk",
+    packages: &["btrfs-progs", "e2fsprogs", "iproute2", "python3"],
+    run: |context| case(context, "btrfs"),
+    ..VALUES
+};
+
+pub(super) const FALLOCATE: Line = Line {
+    id: "host-fallocate",
+    title: "a node works without fallocate and hole punching, and warns about it",
+    packages: &["e2fsprogs", "iproute2", "python3"],
+    run: |context| case(context, "fallocate"),
+    ..VALUES
+};
+
+pub(super) const MOUNTPOINT: Line = Line {
+    id: "host-mountpoint",
+    title: "writes under a mount that has ended are rejected or explained",
+    run: |context| case(context, "mountpoint"),
+    ..FALLOCATE
+};
+
+pub(super) const UNIT: Line = Line {
+    id: "host-unit",
+    title: "systemd orders no boot target after the mount unit",
+    packages: &["iproute2", "python3", "systemd"],
+    run: |context| case(context, "unit"),
+    ..VALUES
+};
+
+fn case(context: &Context, name: &str) -> Result<Figure> {
+    let mut command = process::command("unshare");
+    command.args(["--net", "--pid", "--mount-proc", "--kill-child", "python3"]);
+    command.arg(context.root.join("xtask/src/accept/scripts/hosts.py"));
+    command.arg(name).args([&context.binary, &context.root]);
+    command.current_dir(context.directory("host")?);
+    let output = process::check(name, &mut command, LIMIT)?;
+    let checks = output.lines().filter(|line| line.starts_with("ok "));
+    Ok(Figure::count(checks.count(), "checks", ""))
+}

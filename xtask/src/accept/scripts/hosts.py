@@ -1,0 +1,311 @@
+"""Tests PolyFS on unusual hosts: hosts.py CASE BINARY REPOSITORY.
+
+Runs in an empty directory, as the first process of new PID, mount and network
+namespaces, so its processes and mounts end with it. Prints a line per check.
+"""
+
+import contextlib
+import errno
+import json
+import os
+import pty
+import random
+import socket
+import struct
+import subprocess
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+from sys import argv
+from typing import Any
+
+CASE, BINARY, REPOSITORY = argv[1:]
+Process = subprocess.Popen[str]
+
+
+def sh(script: str) -> str:
+    return subprocess.check_output(["bash", "-euc", script], text=True)
+
+
+def passed(check: str) -> None:
+    print("ok", check, flush=True)
+
+
+def run(words: str, code: int | None = 0) -> subprocess.CompletedProcess[str]:
+    command = [BINARY, *words.split(" ")]
+    done = subprocess.run(
+        command, input="", capture_output=True, text=True, timeout=90, check=False
+    )
+    assert code in (None, done.returncode), done
+    return done
+
+
+def start(words: str) -> Process:
+    """Starts a server and waits until it is ready. All servers share one log."""
+    with open("log", "a") as file:
+        command = [BINARY, *words.split(" ")]
+        server = Process(command, stdout=subprocess.PIPE, stderr=file, text=True)
+    assert server.stdout and server.stdout.readline(), f"{words} did not start"
+    return server
+
+
+def stop(server: Process) -> None:
+    server.terminate()
+    assert server.wait(60) == 0
+
+
+def log() -> str:
+    return Path("log").read_text()
+
+
+def until(what: str, condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + 90
+    while not condition():
+        assert time.monotonic() < deadline, f"timed out: {what}"
+        time.sleep(0.3)
+    passed(what)
+
+
+def status(waypoint: str, code: int | None = None) -> Any:
+    return json.loads(run(f"status --json --waypoint {waypoint}", code).stdout)
+
+
+def block(number: int) -> bytes:
+    return random.Random(number).randbytes(4 << 20)
+
+
+def store(number: int) -> bool:
+    """Writes and syncs a file. Returns False on ENOSPC."""
+    try:
+        with open(f"m/{number}", "wb") as file:
+            file.write(block(number))
+            file.flush()
+            os.fsync(file)
+    except OSError as error:
+        if error.errno != errno.ENOSPC:
+            raise
+        return False
+    return True
+
+
+def is_intact(number: int) -> bool:
+    return Path(f"m/{number}").read_bytes() == block(number)
+
+
+def on_terminal(words: str, typed: bytes) -> int:
+    keyboard, terminal = pty.openpty()
+    os.write(keyboard, typed)
+    command = [BINARY, *words.split(" ")]
+    return subprocess.call(command, stdin=terminal, stderr=terminal, timeout=60)
+
+
+def values() -> None:
+    absent = status("127.0.0.1", 1)
+    assert absent["health"] == "unavailable" and "127.0.0.1:7790" in absent["why"][0]
+    start("waypoint --listen 127.0.0.1")
+    words = (
+        "node --data n --listen 0.0.0.0:80 --advertise 127.0.0.1 --waypoint 127.0.0.1"
+    )
+
+    def shows(*wanted: object) -> Callable[[], bool]:
+        keys = "zone", "capacity_bytes", "address"
+        return lambda: any(
+            [line[key] for key in keys] == [*wanted, "127.0.0.1:80"]
+            for line in status("127.0.0.1")["nodes"]
+        )
+
+    for size, flag, zone in (3, " --zone a", "a"), (4, "", "a"), (5, " --no-zone", ""):
+        node = start(f"{words} --capacity 0.{size}G{flag}")
+        until(f"zone {zone!r} after{flag or ' no flag'}", shows(zone, size * 10**8))
+        if zone:
+            stop(node)
+    assert status("127.0.0.1", 0).keys() == absent.keys()
+    passed("status has the same keys with and without a cluster")
+    run("settings set move_rate --json 100Mb/s")
+    assert run("settings get move_rate").stdout == "12500kB/s\n"
+    assert "warning" not in run("settings set replicas 7").stderr
+    assert on_terminal("settings set replicas 5", b"\n") == 1
+    assert run("settings get replicas").stdout == "7\n"
+    assert on_terminal("settings set replicas 5", b"y\n") == 0
+    assert on_terminal("settings set replicas 3 --yes", b"") == 0
+    assert "from 3 to 1" in run("settings set replicas 1").stderr
+    assert "cannot be undone" in run("settings set region_size 8M").stderr
+    passed("risky settings warn, and ask only on a terminal")
+    for words in (
+        "mount",
+        "mount --daemon",
+        "status --waypoint",
+        "settings set replicas",
+    ):
+        error = run(f"{words} a\nb\x1b[2J", None).stderr
+        assert r"a\nb\x1b[2J" in error and "\x1b" not in error, error
+    passed("errors escape control characters")
+
+
+def nameserver(address: str, delay: float, records: list[str]) -> None:
+    """Serves the same A records for all names in the domain `test`."""
+    server = socket.socket(type=socket.SOCK_DGRAM)
+    server.bind((address, 53))
+
+    def serve() -> None:
+        while True:
+            query, client = server.recvfrom(512)
+            end = query.index(0, 12)
+            exists = query[:end].endswith(b"\x04test")
+            answers = records if exists and query[end + 2] == 1 else []
+            flags = 0x8180 if exists else 0x8183
+            reply = query[:2] + struct.pack("!5H", flags, 1, len(answers), 0, 0)
+            reply += query[12 : end + 5]
+            for answer in answers:
+                reply += struct.pack("!3HIH", 0xC00C, 1, 1, 0, 4)
+                reply += socket.inet_aton(answer)
+            timer = threading.Timer(delay, server.sendto, (reply, client))
+            timer.daemon = True
+            timer.start()
+
+    threading.Thread(target=serve, daemon=True).start()
+
+
+def names() -> None:
+    dropping, paused, live = "127.0.0.2", "127.0.0.3", "127.0.0.200"
+    sockets = []
+    for port in 7790, 7791, 7792:
+        # With its accept queue full, a listener drops every SYN.
+        sockets.append(socket.create_server((dropping, port), backlog=0))
+        sockets.append(socket.create_connection((dropping, port)))
+        sockets.append(socket.create_server((paused, port)))
+    nameserver("127.0.1.1", 3600, [])
+    nameserver("127.0.1.2", 0, [dropping, live])
+    nameserver("127.0.1.3", 0, [paused, live])
+    nameserver("127.0.1.4", 4.5, [live])
+    config = Path("resolv.conf")
+    config.write_text(
+        "search invalid test\nnameserver 127.0.1.1\nnameserver 127.0.1.2\n"
+    )
+    sh(
+        "echo 'hosts: dns' >nsswitch.conf; for f in *.conf; do mount -B $f /etc/$f; done"
+    )
+    start(f"waypoint --listen {live}")
+    start(f"node --data n1 --listen {live} --advertise n1 --waypoint w")
+    start(f"node --data n2 --listen {live}:7792 --advertise n2 --waypoint {paused},w")
+    mount = start(f"mount m --waypoint {dropping},w")
+    assert store(0) and len(status(f"{paused},w", 0)["nodes"]) == 2
+    stop(mount)
+    passed("silent first nameserver, address and waypoint")
+    run(f"status --node {dropping},{paused},{live}")
+    passed("silent first nodes")
+    for server, check in (3, "paused first address"), (4, "slow only nameserver"):
+        config.write_text(f"search test\nnameserver 127.0.1.{server}\n")
+        status("w", 0)
+        passed(check)
+
+
+def mount_disk(kind: str) -> None:
+    sh(f"truncate -s 900M image; mkfs.{kind} -q image; mkdir d; mount -o loop image d")
+
+
+def fill_and_empty(data: str) -> None:
+    """Fills the disk through PolyFS, then beside it; deletes must still work."""
+    node = start(f"up m --data {data}")
+    count = next(number for number in range(1, 1000) if not store(number))
+    assert count > 4
+    sh("for n in 1 2 3; do ! cat /dev/zero >>d/filler 2>/dev/null; sync -f d; done")
+    os.unlink(f"m/{count - 1}")
+    stop(node)
+    node = start(f"up m --data {data}")
+    for number in range(1, count - 1):
+        assert is_intact(number)
+        os.unlink(f"m/{number}")
+    until(f"writes resume after a full disk, {count} files", lambda: store(1))
+    assert is_intact(0)
+    run("fsck")
+    stop(node)
+
+
+def btrfs() -> None:
+    def nocow(data: str) -> set[bool]:
+        lines = sh(f"lsattr -d {data} {data}/{{log-,state.,data-}}*").splitlines()
+        return {"C" in line.split()[0] for line in lines}
+
+    mount_disk("btrfs")
+    node = start("up m --data d/new")
+    assert store(0) and nocow("d/new") == {True}
+    stop(node)
+    passed("a new data directory is NOCOW")
+    sh("rm d/new/ballast; mv d/new old; sync -f d; mv old d/old; touch d/old/.nocow")
+    assert nocow("d/old") == {False}
+    fill_and_empty("d/old")
+    assert nocow("d/old") == {True} and "cannot reserve" not in log()
+    passed("an existing data directory is converted")
+
+
+def fallocate() -> None:
+    mount_disk("ext2")
+    sh("mkdir ram; mount -t ramfs none ram")
+    for data in "ram/data", "d/data":
+        node = start(f"up m --data {data}")
+        assert store(0)
+        node.kill()
+        node.wait()
+        node = start(f"up m --data {data}")
+        assert is_intact(0)
+        stop(node)
+        passed(f"a node restarts on {data}")
+    sh("umount ram")
+    for warning in "support fallocate", "cannot punch", "cannot reserve":
+        assert warning in log()
+    fill_and_empty("d/data")
+
+
+def mountpoint() -> None:
+    mount_disk("ext4")
+    os.mkdir("d/m")
+    words = "up d/m --data d/data"
+    node = start(words)
+    sh("chattr +i d/data/log-*")
+    with contextlib.suppress(OSError):
+        os.mkdir("d/m/fails")
+    assert node.wait(90) == 1 and "polyfs umount" in log()
+    sh("chattr -i d/data/log-*; ! touch d/m/stray 2>/dev/null")
+    stop(start(words))
+    sh("rmdir d/m; mkdir d/m; touch d/m/stray")
+    passed("a failed mount rejects writes; a clean stop frees the directory")
+    assert "move the files aside" in run(words, 1).stderr
+    sh("rm d/m/stray; chattr +i d/m")
+    node = start(words)
+    sh("touch d/m/file")
+    stop(node)
+    sh("! touch d/m/stray 2>/dev/null")
+    passed("stray files are explained, and the advice works")
+
+
+def unit() -> None:
+    name = "polyfs-mount@mnt.service"
+    text = Path(REPOSITORY, "contrib/systemd/polyfs-mount@.service").read_text()
+    Path(name).write_text(text.replace("/usr/local/bin/polyfs", BINARY))
+    targets = "multi-user.target", "remote-fs.target"
+    for target in targets:
+        sh(f"mkdir {target}.wants; ln -s ../{name} {target}.wants")
+    verify = f"systemd-analyze verify --man=no ./{name} {' '.join(targets)}"
+    dump = sh(f"SYSTEMD_LOG_LEVEL=debug {verify} 2>&1")
+    assert dump.count(f"Wants: {name}") >= len(targets)
+    assert f"After: {name}" not in dump and "Before: shutdown.target" in dump
+    passed("no boot target waits for the mount")
+
+
+def main() -> None:
+    assert os.getpid() == 1, "run this in namespaces of its own"
+    os.environ.pop("POLYFS_WAYPOINT", None)
+    # This namespace's copies of other tests' mounts would keep those busy.
+    sh(
+        "umount -alci -t fuse.polyfs,fuse || true; ip link set lo up; mkdir m; touch log"
+    )
+    cases = values, names, btrfs, fallocate, mountpoint, unit
+    try:
+        {case.__name__: case for case in cases}[CASE]()
+    finally:
+        print(log()[-3000:], flush=True)
+
+
+main()
