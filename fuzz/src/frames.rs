@@ -4,6 +4,7 @@
 //! sums made right.
 
 use bytes::{Bytes, BytesMut};
+use polyfs_node::conn::Reassembler;
 use polyfs_node::frame::{self, Decoder, FrameError, PREFIX_BYTES, Prefix};
 use polyfs_node::raft::network::join_entries;
 use polyfs_node::raft::types::{join_entry, split_entry};
@@ -25,11 +26,18 @@ fn read(stream: &[u8]) {
         (frames.clone(), end),
         "frames are the same whatever the pieces they arrive in"
     );
-    let mut rest = stream;
+    let (mut rest, mut fragments) = (stream, Reassembler::default());
     for frame in frames {
         let bytes = frame::encode(&frame).expect("its lengths were within the limits");
         rest = rest.strip_prefix(&bytes[..]).expect("a frame comes back");
         if let Ok((message, payload)) = Message::of(frame) {
+            if let Message::Fragment(head) = message
+                && let Ok(Some(whole)) = fragments.push(head, payload.clone())
+                && let Ok((message, payload)) = Message::of(whole)
+            {
+                assert_eq!(payload.len(), head.payload_bytes as usize, "it is complete");
+                understand(message, payload);
+            }
             understand(message, payload);
         }
     }

@@ -67,6 +67,8 @@ pub trait Leading: Send {
     /// # Errors
     /// When the state can't be read: the replica stops.
     fn handle_input(&mut self, now: Now, state: &dyn KvRead, input: Input) -> Result<(), KvError>;
+    /// Sets the longest round trip to another replica.
+    fn set_round_trip(&mut self, _round_trip: core::time::Duration) {}
     /// Whether the group's state is no longer one that it may be given: another takes its place then.
     ///
     /// # Errors
@@ -595,6 +597,7 @@ impl<R: Runtime> Driver<R> {
             return Ok(());
         };
         let now = self.runtime.now();
+        leading.set_round_trip(self.replica.round_trip());
         let mut outputs = Vec::new();
         let goes_on = self.replica.state().read(|state| {
             if leading.is_outlived(state)? {

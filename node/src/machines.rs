@@ -75,6 +75,10 @@ impl Leading for Leader {
         Self::handle_input(self, now, state, input)
     }
 
+    fn set_round_trip(&mut self, round_trip: Duration) {
+        Self::set_round_trip(self, round_trip);
+    }
+
     fn is_outlived(&self, state: &dyn KvRead) -> Result<bool, KvError> {
         Self::is_outlived(self, state)
     }

@@ -18,7 +18,7 @@ use core::time::Duration;
 use super::operations::{Operation, Waiting};
 use super::port::{Asker, Output, Token};
 use super::queries::Query;
-use super::transaction::{Stage, Txn, is_lock, is_old, likelier, walks};
+use super::transaction::{Stage, Txn, is_lock, is_old, is_overdue, likelier, walks};
 use super::{Job, Leader};
 use crate::error::FsError;
 use crate::ids::{Renewal, SessionId};
@@ -620,7 +620,7 @@ impl Leader {
             Some(record) => match record.decision {
                 Some(decision) => TxnReply::Decided(decision),
                 None => {
-                    if abort_if_old && is_old(now, &txn) {
+                    if abort_if_old && is_overdue(now, &txn, self.round_trip) {
                         self.give_up(txn);
                     }
                     TxnReply::Undecided
@@ -664,7 +664,7 @@ impl Leader {
             Some(record) => match record.decision {
                 Some(decision) => self.finish_here(now, txn, decision),
                 None => {
-                    if is_old(now, &txn) {
+                    if is_overdue(now, &txn, self.round_trip) {
                         self.give_up(txn);
                     }
                     // Whoever waits has read before this record was.

@@ -127,6 +127,8 @@ pub struct Leader {
     /// Requests that met an intent, by the transaction in the way.
     blocked: BTreeMap<TxnId, Vec<Token>>,
     reclaim: reclaim::Reclaim,
+    /// The longest round trip to another replica.
+    round_trip: Duration,
 }
 
 impl Leader {
@@ -160,9 +162,15 @@ impl Leader {
             txns: BTreeMap::new(),
             blocked: BTreeMap::new(),
             reclaim: reclaim::Reclaim::new(now.mono),
+            round_trip: Duration::ZERO,
         };
         leader.resume_transactions(now, state)?;
         Ok(leader)
+    }
+
+    /// Sets the longest round trip to another replica, which extends the life of the transactions coordinated here.
+    pub fn set_round_trip(&mut self, round_trip: Duration) {
+        self.round_trip = round_trip;
     }
 
     /// Takes one input; `state` is the replica's applied state. Outputs are to be drained afterwards.

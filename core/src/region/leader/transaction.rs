@@ -91,6 +91,12 @@ pub(super) fn is_old(now: Now, txn: &TxnId) -> bool {
     now.wall > txn.began + INTENT_LIFE
 }
 
+/// Whether the coordinator may abort a transaction that it still runs. Each step takes a request and a commit, and moving
+/// a directory takes a step for each ancestor.
+pub(super) fn is_overdue(now: Now, txn: &TxnId, round_trip: core::time::Duration) -> bool {
+    now.wall > txn.began + (INTENT_LIFE + round_trip * 32)
+}
+
 /// The directories that an operation moves, each with its new home: nothing may move below itself.
 pub(super) fn walks(op: &MetaOp) -> Vec<(Ino, Ino)> {
     let MetaOp::Rename {
