@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
@@ -353,6 +353,25 @@ impl Client {
     /// Something outside the history has failed, after so long.
     pub(crate) fn failure(&self, took: Duration, words: String) {
         self.log.failure(self.mount, took, words);
+    }
+
+    /// Makes system calls outside the history, and records their error if they fail.
+    pub(crate) fn attempt<T>(&self, calls: impl FnOnce() -> Result<T>) -> Option<T> {
+        let started = Instant::now();
+        calls()
+            .map_err(|error| self.failure(started.elapsed(), format!("{error:#}")))
+            .ok()
+    }
+
+    /// Records that this client read wrong bytes outside the history.
+    pub(crate) fn violation(&self, what: &str) {
+        self.log
+            .violation(format!("mount {}: {what}", self.mount.0));
+    }
+
+    /// The mount that this client uses.
+    pub(crate) const fn mount(&self) -> ClientId {
+        self.mount
     }
 
     /// All that was noted so far, by all clients.

@@ -94,6 +94,8 @@ pub(crate) struct Noted {
     pub(crate) promises: Vec<(u64, String)>,
     /// What has failed outside the history: on which mount, from when to when, in which words.
     pub(crate) failures: Vec<(ClientId, Range<u64>, String)>,
+    /// Wrong bytes that clients read outside the history. No fault excuses them.
+    pub(crate) violations: Vec<String>,
 }
 
 impl Noted {
@@ -213,6 +215,11 @@ impl Log {
         let now = self.now();
         let during = now.saturating_sub(nanos(took))..now;
         self.noted.lock().failures.push((mount, during, words));
+    }
+
+    /// See [`Noted::violations`].
+    pub(crate) fn violation(&self, what: String) {
+        self.noted.lock().violations.push(what);
     }
 
     /// The names that anybody has tried to give in a directory.

@@ -59,6 +59,9 @@ enum Command {
     },
     /// List workloads and nemeses
     List,
+    /// One transaction of the `mmap` workload
+    #[command(hide = true)]
+    MmapStep { file: PathBuf, id: u64 },
 }
 
 #[derive(clap::Args)]
@@ -109,6 +112,7 @@ fn main() -> ExitCode {
     let done = match Arguments::parse().command {
         Command::Run(arguments) => all(&arguments),
         Command::Judge { history, workload } => judge(&history, &workload),
+        Command::MmapStep { file, id } => workloads::mmap::transaction(&file, id).map(|()| true),
         Command::List => {
             list();
             Ok(true)

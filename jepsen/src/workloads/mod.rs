@@ -4,15 +4,19 @@
 
 mod append;
 mod bank;
+mod buffered;
 mod exclusive;
+mod follow;
 mod ledger;
 mod locks;
 mod mix;
+pub(crate) mod mmap;
 mod registers;
 mod replace;
 mod resize;
 mod set;
 
+use polyfs_model::history::ClientId;
 use rand_chacha::ChaCha8Rng;
 
 use crate::client::Client;
@@ -64,7 +68,48 @@ pub(crate) const TABLE: &[&Workload] = &[
     &resize::RESIZE,
     &ledger::LEDGER,
     &mix::MIX,
+    &buffered::BUFFERED,
+    &follow::FOLLOW,
+    &mmap::MMAP,
 ];
+
+/// A write outside the history that a mount accepted.
+struct Accepted {
+    /// From [`Client::unique`].
+    id: u64,
+    /// Whether an fsync covered it.
+    is_synced: bool,
+}
+
+impl Accepted {
+    fn record(&self, client: &Client) {
+        let (id, mount, is_synced) = (self.id, client.mount().0, self.is_synced);
+        client.promise(serde_json::json!([id, mount, is_synced]).to_string());
+    }
+
+    /// The IDs that must exist at the end: all but the unsynced writes of killed mounts.
+    fn required(noted: &Noted) -> impl Iterator<Item = u64> {
+        noted.promises.iter().filter_map(|(_, text)| {
+            let (id, mount, is_synced): (u64, u32, bool) =
+                serde_json::from_str(text).expect("`record` wrote it");
+            (is_synced || !noted.dead.contains(&ClientId(mount))).then_some(id)
+        })
+    }
+}
+
+/// The findings common to the workloads that record [`Accepted`] writes: wrong bytes, and errors on a living mount.
+fn common_findings(noted: &Noted) -> Vec<String> {
+    let mut findings = noted.violations.clone();
+    for (mount, during, error) in &noted.failures {
+        if !noted.met_kill(*mount, during) {
+            findings.push(format!("a call failed on mount {}: {error}", mount.0));
+        }
+    }
+    if Accepted::required(noted).next().is_none() {
+        findings.push("no write was acknowledged".to_owned());
+    }
+    findings
+}
 
 /// Of one without a rule of its own: the order of all calls says everything.
 fn read_back(client: &mut Client, _: &Noted) -> Vec<String> {
