@@ -30,7 +30,7 @@ pub(crate) struct Arguments {
     /// Where everybody's data lies: on the disk that is to be measured with
     #[arg(long, default_value = "/var/tmp", value_name = "DIR")]
     disk: PathBuf,
-    /// Use this binary instead of building polyfs in release
+    /// Use this binary instead of building polyfs with the dist profile
     #[arg(long, value_name = "PATH")]
     binary: Option<PathBuf>,
     /// Where the results go (JSON); the table is printed
@@ -92,9 +92,10 @@ fn everything(arguments: &Arguments, workspace: &Workspace, harness: &Path) -> R
     let built = match &arguments.binary {
         Some(binary) => binary.clone(),
         None => {
-            let mut build = workspace.cargo(&["build", "--release", "--package", "polyfs-cli"]);
-            process::check("the release build", &mut build, Duration::from_secs(1800))?;
-            workspace.target.join("release/polyfs")
+            let mut build =
+                workspace.cargo(&["build", "--profile=dist", "--package", "polyfs-cli"]);
+            process::check("the dist build", &mut build, Duration::from_secs(1800))?;
+            workspace.target.join("dist/polyfs")
         }
     };
     let home = format!("polyfs-bench-{}", std::process::id());

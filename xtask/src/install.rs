@@ -1,6 +1,6 @@
 //! What checks need beyond cargo, rustc, git and gcc; installed once, quick when present.
 //!
-//! Owns the two cargo programs and where they live; which Debian packages are wanted is said by the acceptance lines
+//! Owns the cargo and Python tools and where they live; which Debian packages are wanted is said by the acceptance lines
 //! that want them.
 
 use std::path::{Path, PathBuf};
@@ -28,6 +28,11 @@ const TOOLS: &[Tool] = &[
     },
 ];
 
+/// Linters from PyPI, pinned for the same reason.
+const PYTHON_TOOLS: &[(&str, &str)] = &[("ruff", "0.17.8"), ("mypy", "2.5.0")];
+/// Debian packages that the linters and the acceptance runner need.
+const PACKAGES: &[&str] = &["iproute2", "python3-venv", "shellcheck"];
+
 const BUILD_LIMIT: Duration = Duration::from_secs(20 * 60);
 const APT_LIMIT: Duration = Duration::from_secs(10 * 60);
 
@@ -48,7 +53,7 @@ pub(crate) fn find(name: &str) -> Option<PathBuf> {
 
 /// Installs what is missing: `packages` from Debian, the tools from the crate registry, rustfmt and clippy.
 pub(crate) fn install(packages: &[&str]) -> Result<()> {
-    debian(packages)?;
+    debian(&[PACKAGES, packages].concat())?;
     device()?;
     for component in ["rustfmt", "clippy"] {
         toolchain(component)?;
@@ -56,6 +61,21 @@ pub(crate) fn install(packages: &[&str]) -> Result<()> {
     for tool in TOOLS {
         if find(tool.name).is_none() && !fetch_built(tool) {
             cargo_install(tool)?;
+        }
+    }
+    python_tools()
+}
+
+/// Installs [`PYTHON_TOOLS`] into a virtual environment in the cache.
+fn python_tools() -> Result<()> {
+    let script = r#"mkdir -p "$1/bin"
+        [ -x "$1/python/bin/pip" ] || python3 -m venv "$1/python"
+        "$1/python/bin/pip" install --quiet "$2==$3"
+        ln -sf "../python/bin/$2" "$1/bin/$2""#;
+    for (name, version) in PYTHON_TOOLS {
+        if !cache().join("bin").join(name).is_file() {
+            let mut command = process::bash(script, &[cache()]);
+            process::check(name, command.args([name, version]), APT_LIMIT)?;
         }
     }
     Ok(())

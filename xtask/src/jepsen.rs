@@ -9,6 +9,8 @@ use std::time::Duration;
 use anyhow::Result;
 use polyfs_processes as process;
 
+/// The environment variable that names a `polyfs-jepsen` which is already built.
+const PREBUILT: &str = "POLYFS_JEPSEN";
 const BUILD_LIMIT: Duration = Duration::from_secs(15 * 60);
 
 /// `polyfs-jepsen run`, built first: which workload under which nemesis, each a name or `all`, and for how long.
@@ -25,7 +27,11 @@ pub(crate) fn scenario(
 }
 
 /// With the whole workspace, as the tests are built: another choice of features would build all of it again.
+/// [`PREBUILT`] skips cargo, which would wait for any other build in the same target directory.
 pub(crate) fn build(root: &Path, target: &Path) -> Result<PathBuf> {
+    if let Some(path) = std::env::var_os(PREBUILT) {
+        return Ok(path.into());
+    }
     let mut build = process::command("cargo");
     build
         .args(["build", "--quiet", "--locked", "--workspace"])

@@ -17,6 +17,7 @@ mod install;
 mod jepsen;
 mod nightly;
 mod planted;
+mod scripts;
 mod sim;
 mod test_binaries;
 mod tidy;
@@ -38,14 +39,14 @@ struct Arguments {
 #[derive(Subcommand)]
 enum Task {
     /// Check everything that a change must satisfy; never writes to the tree
-    Verify,
+    Verify(verify::Arguments),
     /// Mend what can be mended by machine: formatting, and clippy's suggestions
     Fix,
     /// Check dependency directions, module headers, sizes and names
     Tidy,
     /// Install the programs that verify and accept need (as root, Debian)
     Install,
-    /// install, then verify, then accept: what CI runs
+    /// Run .ci/run: install, lint, acceptance tests and tests
     Ci,
     /// Run acceptance lines against a release build of polyfs
     Accept(accept::Arguments),
@@ -66,7 +67,7 @@ enum Task {
 
 fn main() -> ExitCode {
     let result = match Arguments::parse().task {
-        Task::Verify => verify::verify(),
+        Task::Verify(arguments) => verify::verify(&arguments),
         Task::Fix => verify::fix(),
         Task::Tidy => tidy::run(),
         Task::Install => install::install(&accept::packages()),

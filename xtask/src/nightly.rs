@@ -31,7 +31,7 @@ enum Part {
     Fuzz,
     /// Real clusters: every workload under every nemesis
     Jepsen,
-    /// The long acceptance lines: 4 GB on a changing cluster, 1,000 regions, a million files
+    /// The acceptance tests that `accept --list` marks as long
     Accept,
 }
 

@@ -1,14 +1,14 @@
 //! What every change must satisfy, in one command; and the one that mends what a machine can mend.
 //!
-//! Owns the list of steps. [`verify`] never writes to the tree; [`fix`] may. Results are counted so that
-//! [`crate::ci`] can close with them.
+//! Owns the list of steps. [`verify`] never writes to the tree; [`fix`] may.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use clap::builder::PossibleValuesParser;
 
 use crate::workspace::Workspace;
-use crate::{install, tidy};
+use crate::{install, scripts, tidy};
 use polyfs_processes::{self as process, Echo, Finished};
 
 /// How many checks held. A step that is no test run counts only when it fails.
@@ -55,6 +55,11 @@ const STEPS: &[Step] = &[
         run: |workspace| tidy::check(workspace).map(|()| Counts::default()),
     },
     Step {
+        name: "scripts",
+        hint: "fix the findings above",
+        run: |workspace| scripts::check(workspace).map(|()| Counts::default()),
+    },
+    Step {
         name: "clippy",
         hint: "cargo xtask fix mends some of it",
         run: |workspace| {
@@ -88,11 +93,22 @@ const STEPS: &[Step] = &[
     },
 ];
 
-/// Runs every step, also after a failed one, and says which failed.
-pub(crate) fn steps(workspace: &Workspace) -> Counts {
+/// `cargo xtask verify`.
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
+    /// Only these steps [default: all]
+    #[arg(value_parser = PossibleValuesParser::new(STEPS.iter().map(|step| step.name)))]
+    steps: Vec<String>,
+}
+
+/// Runs the steps in `only`, or all if it is empty. Continues after a failure and lists the failed steps.
+fn steps(workspace: &Workspace, only: &[String]) -> Counts {
     let mut counts = Counts::default();
     let mut failures = Vec::new();
     for Step { name, hint, run } in STEPS {
+        if !only.is_empty() && !only.iter().any(|wanted| wanted == name) {
+            continue;
+        }
         println!("--- {name}");
         let started = Instant::now();
         let result = run(workspace).unwrap_or_else(|error| {
@@ -116,8 +132,8 @@ pub(crate) fn steps(workspace: &Workspace) -> Counts {
 }
 
 /// `cargo xtask verify`.
-pub(crate) fn verify() -> Result<()> {
-    let counts = steps(&Workspace::load()?);
+pub(crate) fn verify(arguments: &Arguments) -> Result<()> {
+    let counts = steps(&Workspace::load()?, &arguments.steps);
     println!("{} tests passed, {} failed", counts.passed, counts.failed);
     if counts.failed != 0 {
         bail!("verify failed");

@@ -28,6 +28,7 @@ pub(crate) mod mount;
 mod powercut;
 mod runner;
 mod scale;
+mod schedule;
 mod scrub;
 mod shaper;
 mod sharing;
@@ -37,14 +38,13 @@ mod tree;
 mod up;
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 
 pub(crate) use context::{Context, Figure, is_mounted};
 pub(crate) use runner::{LineArguments, run_line};
 
-use crate::verify::Counts;
 use crate::workspace::Workspace;
 
 /// One acceptance line.
@@ -89,20 +89,16 @@ const TABLE: &[&Line] = &[
     &databases::POSTGRES,
     &suites::FSX,
     &suites::PJDFSTEST,
-    &suites::APPS,
     &formation::START,
     &formation::GROW,
     &formation::MEMBERS,
     &sharing::SHARED,
     &sharing::CONTENDED,
-    &sharing::LIMITS,
-    &sharing::TREE,
     &faults::KILL,
     &faults::PAUSE,
     &faults::QUICK,
     &faults::MAJORITY,
     &powercut::KILL,
-    &powercut::MOVE,
     &live::SQLITE,
     &live::POSTGRES,
     &bad_input::NETWORK,
@@ -124,17 +120,21 @@ const TABLE: &[&Line] = &[
     &links::SHORT,
     &scrub::SCRUB,
     &space::FULL,
-    &elastic::SMALL,
     &format::OLD,
     &idle::IDLE,
-    &controller::LARGE,
     &jepsen::KILL,
     &jepsen::HALVES,
     &jepsen::CLIENTS,
 ];
 
-/// Those that take too long for CI: `cargo xtask nightly` runs them, and `--only` with the whole id.
+/// Those that take too long for CI: `cargo xtask nightly` runs them, and so does `--only`.
 const LONG: &[&Line] = &[
+    &suites::APPS,
+    &sharing::LIMITS,
+    &sharing::TREE,
+    &powercut::MOVE,
+    &elastic::SMALL,
+    &controller::LARGE,
     &elastic::LARGE,
     &scale::REGIONS,
     &scale::MILLION,
@@ -150,7 +150,7 @@ pub(crate) struct Arguments {
     /// Only list the lines
     #[arg(long)]
     list: bool,
-    /// Only the long line of this id, or else the lines of CI whose id contains it
+    /// Only the long test with this ID, or else all tests whose ID contains it
     #[arg(long, value_name = "PATTERN")]
     only: Option<String>,
     /// Print results as JSON
@@ -162,35 +162,32 @@ pub(crate) struct Arguments {
     /// Leave the work directory in place
     #[arg(long)]
     keep: bool,
+    /// How many tests run at a time
+    #[arg(long, default_value_t = schedule::JOBS)]
+    jobs: usize,
 }
 
 /// The Debian packages that the lines use.
 pub(crate) fn packages() -> Vec<&'static str> {
-    let used = TABLE.iter().flat_map(|line| line.packages);
+    let used = TABLE.iter().chain(LONG).flat_map(|line| line.packages);
     let mut packages: Vec<&str> = used.copied().collect();
     packages.sort_unstable();
     packages.dedup();
     packages
 }
 
-/// Runs all but the long lines, for CI; those that could not begin before `deadline` fail.
-pub(crate) fn all(workspace: &Workspace, deadline: Instant) -> Result<Counts> {
-    println!("--- accept");
-    let options = runner::Options {
-        deadline: Some(deadline),
-        ..runner::Options::default()
-    };
-    let outcomes = runner::run(workspace, TABLE, &options)?;
-    runner::print_table(&outcomes);
-    Ok(runner::counts(&outcomes))
-}
-
 /// Runs the long lines.
 pub(crate) fn long() -> Result<()> {
-    let outcomes = runner::run(&Workspace::load()?, LONG, &runner::Options::default())?;
+    let workspace = Workspace::load()?;
+    let outcomes = runner::run(&workspace, LONG, &runner::Options::default())?;
     runner::print_table(&outcomes);
-    let (passed, all) = (runner::counts(&outcomes).passed, LONG.len());
-    ensure!(passed == all as u64, "{passed} of {all} long lines hold");
+    let shared = workspace.shared();
+    let available = |line: &&&Line| suites::absent(line.id, &shared).is_none();
+    let (passed, all) = (
+        runner::counts(&outcomes).passed,
+        LONG.iter().filter(available).count(),
+    );
+    ensure!(passed == all as u64, "{passed} of {all} long tests passed");
     Ok(())
 }
 
@@ -199,7 +196,11 @@ fn chosen(pattern: &str) -> Vec<&'static Line> {
     if let Some(line) = LONG.iter().find(|line| line.id == pattern) {
         return vec![line];
     }
-    let chosen = TABLE.iter().filter(|line| line.id.contains(pattern));
+    let long = LONG.iter().filter(|_| !pattern.is_empty());
+    let chosen = TABLE
+        .iter()
+        .chain(long)
+        .filter(|line| line.id.contains(pattern));
     chosen.copied().collect()
 }
 
@@ -223,7 +224,15 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         binary: arguments.binary.clone(),
         keep: arguments.keep,
         quiet: arguments.json,
-        deadline: None,
+        // Long tests measure, so each needs the machine to itself.
+        jobs: if lines
+            .iter()
+            .any(|line| LONG.iter().any(|long| long.id == line.id))
+        {
+            1
+        } else {
+            arguments.jobs
+        },
     };
     let outcomes = runner::run(&Workspace::load()?, &lines, &options)?;
     if arguments.json {

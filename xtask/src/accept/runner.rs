@@ -1,4 +1,4 @@
-//! Runs lines one after the other, each in a process of its own, and cleans up after each whatever became of it.
+//! Runs each acceptance test in a process of its own, and cleans up after it whatever its result.
 //!
 //! A mount that hangs can hang whoever touches it, so the line's process touches it and this one only waits: at the
 //! line's limit it is killed, then what it had started (by the ids it noted), then what it had mounted.
@@ -10,18 +10,16 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use serde::Serialize;
 
-use super::{Context, Figure, Line, Needs, context, find};
-use crate::install;
+use super::{Context, Figure, Line, Needs, context, find, schedule, suites};
 use crate::verify::Counts;
 use crate::workspace::Workspace;
+use crate::{install, jepsen};
 use polyfs_processes::{self as process, Echo, ledger, orphans};
 
 const RESULT: &str = "result.json";
 /// A run's work directory is called this and its process id. Short, as are the names below it: the path of a socket
 /// on a mount has room for 107 bytes, and suites make deep ones.
 const PREFIX: &str = "pfs-";
-/// How long a line that began before the deadline may go on after it.
-const LATE: Duration = Duration::from_secs(5 * 60);
 const BUILD_LIMIT: Duration = Duration::from_secs(25 * 60);
 
 /// How lines are run.
@@ -33,8 +31,8 @@ pub(super) struct Options {
     pub(super) keep: bool,
     /// Print nothing while running.
     pub(super) quiet: bool,
-    /// Lines that have not begun by then fail.
-    pub(super) deadline: Option<Instant>,
+    /// How many tests run at a time; 0 counts as 1.
+    pub(super) jobs: usize,
 }
 
 /// What became of a line.
@@ -95,7 +93,7 @@ pub(crate) fn run_line(arguments: &LineArguments) -> Result<()> {
     Ok(())
 }
 
-/// Runs `lines` in order.
+/// Runs `lines`; the outcomes are in the same order.
 pub(super) fn run(
     workspace: &Workspace,
     lines: &[&'static Line],
@@ -106,11 +104,17 @@ pub(super) fn run(
         None => build(workspace)?,
     };
     let home = tempdir()?;
-    let mut outcomes = Vec::new();
-    for (number, line) in lines.iter().enumerate() {
+    let ids: Vec<&str> = lines.iter().map(|line| line.id).collect();
+    let jobs = if schedule::can_isolate() {
+        options.jobs
+    } else {
+        1
+    };
+    let outcomes = schedule::run(&ids, jobs, |number| {
+        let line = lines[number];
         let started = Instant::now();
         let scratch = home.join(number.to_string());
-        let (result, figure, detail) = judge(line, &binary, &scratch, options);
+        let (result, figure, detail) = judge(workspace, line, &binary, &scratch);
         let outcome = Outcome {
             id: line.id,
             title: line.title,
@@ -122,9 +126,9 @@ pub(super) fn run(
         if !options.quiet {
             println!("{}", describe(&outcome));
         }
-        outcomes.push(outcome);
         clean(&scratch, options.keep);
-    }
+        outcome
+    });
     if options.keep {
         eprintln!("kept {}", home.display());
     } else {
@@ -139,9 +143,10 @@ fn describe(outcome: &Outcome) -> String {
         .as_ref()
         .map_or("", |figure| figure.text.as_str());
     let mut text = format!(
-        "{:<16} {:<8} {figure}{}",
+        "{:<16} {:<8} {:>4.0} s  {figure}{}",
         outcome.id,
         outcome.result.word(),
+        outcome.seconds,
         outcome.detail.lines().next().unwrap_or_default()
     );
     if outcome.result == Verdict::Failed {
@@ -163,10 +168,12 @@ pub(super) fn print_table(outcomes: &[Outcome]) {
         };
         println!("{:<16} {:<8} {figure}", outcome.id, outcome.result.word());
     }
-    println!();
+    let Counts { passed, failed } = counts(outcomes);
+    let result = if failed == 0 { "ok" } else { "FAILED" };
+    println!("\naccept result: {result}. {passed} passed; {failed} failed");
 }
 
-/// Skipped lines count as neither; in CI nothing is skipped.
+/// Skipped lines count as neither; CI skips only the suites that are absent.
 pub(super) fn counts(outcomes: &[Outcome]) -> Counts {
     let count = |verdict| {
         let same = outcomes.iter().filter(|outcome| outcome.result == verdict);
@@ -184,16 +191,13 @@ fn in_ci() -> bool {
 }
 
 fn judge(
+    workspace: &Workspace,
     line: &Line,
     binary: &Path,
     scratch: &Path,
-    options: &Options,
 ) -> (Verdict, Option<Figure>, String) {
-    if options
-        .deadline
-        .is_some_and(|deadline| Instant::now() > deadline)
-    {
-        return (Verdict::Failed, None, "no time was left for it".to_owned());
+    if let Some(reason) = suites::absent(line.id, &workspace.shared()) {
+        return (Verdict::Skipped, None, reason);
     }
     if let Some(missing) = unmet(line) {
         let verdict = if in_ci() {
@@ -203,13 +207,18 @@ fn judge(
         };
         return (verdict, None, missing);
     }
-    let left = options.deadline.map_or(line.limit, |deadline| {
-        deadline.saturating_duration_since(Instant::now()) + LATE
-    });
-    match attempt(line, binary, scratch, line.limit.min(left)) {
+    match prepare(workspace, line).and_then(|()| attempt(line, binary, scratch, line.limit)) {
         Ok(figure) => (Verdict::Passed, Some(figure), String::new()),
         Err(error) => (Verdict::Failed, None, format!("{error:#}")),
     }
+}
+
+/// Does what may need a package registry, which a test cannot reach from its network namespace.
+fn prepare(workspace: &Workspace, line: &Line) -> Result<()> {
+    if line.id.starts_with("jepsen-") {
+        jepsen::build(&workspace.root, &workspace.target)?;
+    }
+    suites::install(line.id, &workspace.shared())
 }
 
 fn unmet(line: &Line) -> Option<String> {
@@ -233,7 +242,7 @@ fn attempt(line: &Line, binary: &Path, scratch: &Path, limit: Duration) -> Resul
     std::fs::set_permissions(scratch, std::fs::Permissions::from_mode(0o755))?;
     // By process id: the file itself may be replaced by a build while lines run.
     let own = format!("/proc/{}/exe", std::process::id());
-    let mut command = process::command(own);
+    let mut command = schedule::command(line.id, &own);
     command
         .args(["accept-line", line.id])
         .arg("--binary")

@@ -8,7 +8,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 
 use super::cluster::Cluster;
 use super::{Context, Figure, Line, Needs, up};
@@ -17,40 +17,52 @@ use polyfs_processes as process;
 
 /// One suite, and what it must reach.
 struct Suite {
+    /// The ID of its acceptance test.
+    id: &'static str,
+    /// Its directory in `suites/`.
     name: &'static str,
-    passed_min: u32,
-    failed_max: u32,
+    /// How many cases must run rather than be skipped.
+    cases_min: u32,
+    /// The only cases that may fail.
+    known_failures: &'static [&'static str],
     limit: Duration,
 }
 
 const FSX_SUITE: Suite = Suite {
+    id: "suite-fsx",
     name: "fsx-rs",
-    passed_min: 14,
-    failed_max: 0,
+    cases_min: 14,
+    known_failures: &[],
     limit: Duration::from_secs(10 * 60),
 };
-/// ext4 passes 385, the best FUSE filesystem measured 383.
 const PJDFSTEST_SUITE: Suite = Suite {
+    id: "suite-pjdfstest",
     name: "pjdfstest-rs",
-    passed_min: 370,
-    failed_max: 15,
+    cases_min: 384,
+    // Below a long mount point their socket paths exceed the 107 bytes of unix(7), on any filesystem.
+    known_failures: &[
+        "rename::eexist_enotempty_to_non_empty::socket",
+        "unlink::update_mtime_ctime_success_folder::socket",
+    ],
     limit: Duration::from_secs(10 * 60),
 };
 const APPS_SUITE: Suite = Suite {
+    id: "suite-apps",
     name: "apps",
-    passed_min: 6,
-    failed_max: 1,
+    cases_min: 7,
+    // CPython's tests of symbolic link loops exceed the suite's time limit (docs/semantics.md).
+    known_failures: &["python"],
     limit: Duration::from_secs(12 * 60),
 };
 /// Processes of their own, as everybody runs it.
 const NODES: usize = 3;
 const INSTALL_LIMIT: Duration = Duration::from_secs(10 * 60);
-/// For a line: the suite, its installation, start and stop.
+/// For a line: the suite, start and stop.
 const LINE_LIMIT: Duration = Duration::from_secs(25 * 60);
 
 /// fsx.
 pub(super) const FSX: Line = Line {
-    id: "suite-fsx",
+    id: FSX_SUITE.id,
     title: "fsx: random reads, writes, mappings, truncations and holes against a copy",
     needs: Needs::Mount,
     packages: up::PACKAGES,
@@ -60,7 +72,7 @@ pub(super) const FSX: Line = Line {
 
 /// pjdfstest.
 pub(super) const PJDFSTEST: Line = Line {
-    id: "suite-pjdfstest",
+    id: PJDFSTEST_SUITE.id,
     title: "pjdfstest: POSIX semantics, case by case",
     needs: Needs::Mount,
     packages: up::PACKAGES,
@@ -70,7 +82,7 @@ pub(super) const PJDFSTEST: Line = Line {
 
 /// Programs people run.
 pub(super) const APPS: Line = Line {
-    id: "suite-apps",
+    id: APPS_SUITE.id,
     title: "git, tar, rsync, SQLite, RocksDB, PostgreSQL, make and Python's own file tests",
     needs: Needs::Mount,
     packages: up::PACKAGES,
@@ -78,31 +90,79 @@ pub(super) const APPS: Line = Line {
     run: |context| suite(context, &APPS_SUITE),
 };
 
-fn suite(context: &Context, suite: &Suite) -> Result<Figure> {
-    let home = context.shared.join("suites").join(suite.name);
-    if !home.join("run.sh").is_file() {
-        bail!(
-            "{} is not there; set POLYFS_SHARED to the directory that holds suites/",
-            home.join("run.sh").display()
-        );
+impl Suite {
+    fn of(id: &str) -> Option<&'static Self> {
+        [&FSX_SUITE, &PJDFSTEST_SUITE, &APPS_SUITE]
+            .into_iter()
+            .find(|suite| suite.id == id)
     }
-    let run = |script: &str, arguments: &[&Path], limit: Duration| {
+
+    fn run(
+        &self,
+        shared: &Path,
+        script: &str,
+        arguments: &[&Path],
+        limit: Duration,
+    ) -> Result<String> {
         let mut command = process::command("bash");
         command
-            .arg(home.join(script))
+            .arg(shared.join("suites").join(self.name).join(script))
             .args(arguments)
             .env("POLYFS_SUITES_DIR", install::cache().join("suites"))
             // What a suite builds has nothing to do with our flags and target directory.
             .env_remove("CARGO_TARGET_DIR")
             .env("RUNLEVEL", "1")
             .current_dir("/");
-        process::check(&format!("{}/{script}", suite.name), &mut command, limit)
-    };
-    run("install.sh", &[], INSTALL_LIMIT)?;
+        process::check(&format!("{}/{script}", self.name), &mut command, limit)
+    }
+
+    /// Passes if enough cases ran and each failed one is a known failure. `failures` has one line per case, name first.
+    fn check(&self, passed: u32, failed: u32, failures: &str) -> Result<()> {
+        let names = failures
+            .lines()
+            .filter_map(|line| line.split_whitespace().next());
+        let known = names.filter(|name| self.known_failures.contains(name));
+        ensure!(
+            u32::try_from(known.count())? == failed,
+            "{failed} cases failed, and only {:?} may:\n{failures}",
+            self.known_failures
+        );
+        let (ran, least) = (passed + failed, self.cases_min);
+        ensure!(ran >= least, "only {ran} of {least} cases ran");
+        Ok(())
+    }
+}
+
+/// The reason to skip the test `id`, if it runs a suite and `shared` has no suites.
+pub(super) fn absent(id: &str, shared: &Path) -> Option<String> {
+    let suites = shared.join("suites");
+    (Suite::of(id).is_some() && !suites.is_dir()).then(|| {
+        format!(
+            "{} does not exist; set POLYFS_SHARED to the directory that holds suites/",
+            suites.display()
+        )
+    })
+}
+
+/// Installs the suite that the test `id` runs, if it runs one.
+pub(super) fn install(id: &str, shared: &Path) -> Result<()> {
+    Suite::of(id).map_or(Ok(()), |suite| {
+        suite
+            .run(shared, "install.sh", &[], INSTALL_LIMIT)
+            .map(drop)
+    })
+}
+
+fn suite(context: &Context, suite: &Suite) -> Result<Figure> {
     let cluster = Cluster::whole(&context.binary, &context.scratch, NODES)?;
     let mount = cluster.mount("m")?;
     let results = context.directory("results")?;
-    let output = run("run.sh", &[&mount.point, &results], suite.limit)?;
+    let output = suite.run(
+        &context.shared,
+        "run.sh",
+        &[&mount.point, &results],
+        suite.limit,
+    )?;
     let (passed, failed, skipped) = totals(&output).with_context(|| {
         format!(
             "its last line counts nothing:\n{}",
@@ -110,12 +170,7 @@ fn suite(context: &Context, suite: &Suite) -> Result<Figure> {
         )
     })?;
     let failures = std::fs::read_to_string(results.join("failed.txt")).unwrap_or_default();
-    ensure!(
-        passed >= suite.passed_min && failed <= suite.failed_max,
-        "passed {passed}, failed {failed}, skipped {skipped}; it must pass {} and may fail {}:\n{failures}",
-        suite.passed_min,
-        suite.failed_max
-    );
+    suite.check(passed, failed, &failures)?;
     mount.stop()?;
     cluster.fsck()?;
     let names: Vec<&str> = failures
@@ -143,7 +198,23 @@ fn totals(output: &str) -> Option<(u32, u32, u32)> {
 
 #[cfg(test)]
 mod tests {
-    use super::totals;
+    use super::*;
+
+    #[test]
+    fn only_a_named_case_may_fail() {
+        assert!(APPS_SUITE.check(7, 0, "").is_ok());
+        assert!(APPS_SUITE.check(6, 1, "python rc=124\n").is_ok());
+        assert!(APPS_SUITE.check(6, 1, "sqlite rc=1\n").is_err());
+        assert!(APPS_SUITE.check(6, 1, "").is_err(), "an unnamed failure");
+        assert!(APPS_SUITE.check(6, 0, "").is_err(), "a skipped case");
+    }
+
+    #[test]
+    fn only_suites_are_skipped_without_the_shared_directory() {
+        let nowhere = Path::new("/nonexistent");
+        assert!(absent(FSX.id, nowhere).is_some_and(|why| why.contains("POLYFS_SHARED")));
+        assert_eq!(absent("up-start", nowhere), None);
+    }
 
     #[test]
     fn the_closing_line_is_read() {

@@ -1,0 +1,45 @@
+//! Lints the repository's Python and shell scripts: ruff and mypy for Python, shellcheck for shell.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use polyfs_processes as process;
+
+use crate::install;
+use crate::workspace::Workspace;
+
+/// Scripts that are older than these checks. The list does not grow.
+const EXEMPT: &[&str] = &[
+    "jepsen/kernel-clamp.py",
+    "xtask/fixtures/contents.sh",
+    "xtask/fixtures/make.sh",
+    "xtask/src/accept/scripts/contended.py",
+    "xtask/src/accept/scripts/limits.py",
+    "xtask/src/accept/scripts/posix-tour.sh",
+    "xtask/src/accept/scripts/signals.sh",
+    "xtask/src/accept/scripts/two-mounts.py",
+];
+
+/// Each linter, its flags, and the git pathspecs of its files.
+const LINTERS: &[(&str, &[&str], &[&str])] = &[
+    ("ruff", &["check", "--no-cache"], &["*.py"]),
+    ("mypy", &["--strict", "--cache-dir=/dev/null"], &["*.py"]),
+    ("shellcheck", &[], &["*.sh", ".ci/run"]),
+];
+
+/// Runs every linter over the tracked scripts.
+pub(crate) fn check(workspace: &Workspace) -> Result<()> {
+    for (name, flags, pathspecs) in LINTERS {
+        let tracked = workspace.git(&[&["ls-files", "--"], *pathspecs].concat())?;
+        let files = tracked.lines().filter(|file| !EXEMPT.contains(file));
+        let program = install::find(name)
+            .with_context(|| format!("{name} is missing: run `cargo xtask install`"))?;
+        let mut command = process::command(program);
+        command
+            .args(*flags)
+            .args(files)
+            .current_dir(&workspace.root);
+        process::check(name, &mut command, Duration::from_secs(600))?;
+    }
+    Ok(())
+}
