@@ -40,7 +40,7 @@ pub(crate) fn check(data: &Path, mountpoint: &Path) -> anyhow::Result<()> {
 }
 
 /// The real path of what may not be there yet: that of what is there, and the rest as it is written.
-fn real(path: &Path) -> PathBuf {
+pub(crate) fn real(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_path_buf());
     for known in path.ancestors() {
         let (Ok(found), Ok(rest)) = (known.canonicalize(), path.strip_prefix(known)) else {

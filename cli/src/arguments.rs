@@ -56,6 +56,10 @@ pub(crate) enum Command {
     Fsck(Ask),
     /// Have every node read all its copies and check their checksums; damaged ones are replaced.
     Scrub(Ask),
+    /// Rebuild a cluster that has lost its quorum for good, from the data directories of its stopped survivors.
+    Recover(crate::recover::Options),
+    /// Copy all files out of the data directories of stopped nodes, without changing them.
+    Salvage(crate::salvage::Options),
     /// Print a script that completes commands and flags in your shell.
     Completions {
         /// Which shell.

@@ -1,12 +1,15 @@
 //! `polyfs fsck`: everything a cluster holds, checked.
 //!
-//! Owns the progress bar, both presentations and the exit code: 1 when something is wrong. The checks are core's.
+//! Owns the progress bar, both presentations and the exit code: 1 when something is wrong or a region was not checked.
+//! The checks are core's.
 
 use std::process::ExitCode;
 
 use indicatif::{ProgressBar, ProgressStyle};
+use polyfs_core::escape::escaped;
+use polyfs_core::place::Ino;
 use polyfs_core::region::audit::Finding;
-use polyfs_node::fsck::{self, Progress, Report};
+use polyfs_node::fsck::{self, Coverage, Progress, Report};
 use serde_json::{Value, json};
 
 use crate::arguments::Ask;
@@ -21,21 +24,23 @@ pub(crate) fn run(options: &Ask) -> anyhow::Result<ExitCode> {
     };
     let report = cluster::block_on(async {
         let access = cluster::reach(&options.cluster).await?;
-        Ok(fsck::run(access, &|progress| show(&bar, progress)).await?)
+        Ok(fsck::run_available(access, &|progress| show(&bar, progress)).await?)
     });
     bar.finish_and_clear();
-    let report = report?;
+    let (report, coverage) = report?;
     let text = if options.json {
-        format!("{:#}", to_json(&report))
+        format!("{:#}", to_json(&report, &coverage))
     } else {
-        for_people(&report)
+        for_people(&report, &coverage)
     };
     output::print(&text)?;
-    Ok(if report.findings.is_empty() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    })
+    Ok(
+        if report.findings.is_empty() && coverage.regions.is_empty() {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
+        },
+    )
 }
 
 fn show(bar: &ProgressBar, progress: Progress) {
@@ -55,13 +60,21 @@ fn style(template: &str) -> ProgressStyle {
     ProgressStyle::with_template(template).expect("the templates are well formed")
 }
 
-fn to_json(report: &Report) -> Value {
+fn is_complete(report: &Report, coverage: &Coverage) -> bool {
+    coverage.regions.is_empty() && report.unsettled == 0
+}
+
+fn to_json(report: &Report, coverage: &Coverage) -> Value {
+    let path = |ino: &Ino| String::from_utf8_lossy(&coverage.paths.of(*ino)).into_owned();
     let finding = |found: &Finding| {
         let inodes: Vec<u64> = found.subjects().iter().map(|ino| ino.0).collect();
-        json!({ "kind": found.kind(), "what": found.to_string(), "inodes": inodes })
+        let paths: Vec<String> = found.subjects().iter().map(path).collect();
+        json!({ "kind": found.kind(), "what": found.to_string(), "inodes": inodes, "paths": paths })
     };
     json!({
-        "clean": report.findings.is_empty(),
+        "clean": report.findings.is_empty() && is_complete(report, coverage),
+        "unchecked_regions": coverage.regions.iter().map(|line| line.group.0).collect::<Vec<_>>(),
+        "unchecked_paths": coverage.inodes.iter().map(path).collect::<Vec<_>>(),
         "regions": report.regions,
         "inodes": report.inodes,
         "chunks": report.chunks,
@@ -71,12 +84,25 @@ fn to_json(report: &Report) -> Value {
     })
 }
 
-fn for_people(report: &Report) -> String {
-    let mut text: String = report
-        .findings
-        .iter()
-        .map(|found| format!("{}: {found}\n", found.kind()))
-        .collect();
+fn for_people(report: &Report, coverage: &Coverage) -> String {
+    let path = |ino: &Ino| escaped(&coverage.paths.of(*ino)).to_string();
+    let mut text = String::new();
+    for found in &report.findings {
+        let paths: Vec<String> = found.subjects().iter().map(path).collect();
+        text += &match paths.is_empty() {
+            true => format!("{}: {found}\n", found.kind()),
+            false => format!("{}: {found} ({})\n", found.kind(), paths.join(", ")),
+        };
+    }
+    for ino in &coverage.inodes {
+        text += &format!("not checked: {}\n", path(ino));
+    }
+    for line in &coverage.regions {
+        text += &format!(
+            "not checked: region {} is unavailable; see `polyfs status`\n",
+            line.group
+        );
+    }
     if report.unsettled > 0 {
         text += &format!(
             "{} things changed too fast to be judged: run it again when less is written\n",
@@ -91,6 +117,9 @@ fn for_people(report: &Report) -> String {
     } = report;
     text += &format!("read {regions} regions, {inodes} inodes, {verified} chunks: ");
     text += &match report.findings.len() {
+        count if !is_complete(report, coverage) => {
+            format!("{count} findings, but the check is incomplete")
+        }
         0 => "all is well".to_owned(),
         count => format!("{count} findings"),
     };
@@ -100,7 +129,24 @@ fn for_people(report: &Report) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use polyfs_core::place::Ino;
+
+    fn for_people(report: &Report) -> String {
+        super::for_people(report, &Coverage::default())
+    }
+
+    fn to_json(report: &Report) -> Value {
+        super::to_json(report, &Coverage::default())
+    }
+
+    #[test]
+    fn an_incomplete_check_is_not_clean() {
+        let report = Report {
+            unsettled: 1,
+            ..Report::default()
+        };
+        assert!(for_people(&report).ends_with("the check is incomplete"));
+        assert_eq!(to_json(&report)["clean"], false);
+    }
 
     #[test]
     fn findings_are_said_to_people_and_to_programs() {

@@ -17,11 +17,14 @@ mod open_files;
 mod operator;
 mod output;
 mod prompt;
+mod recover;
+mod salvage;
 mod scrub;
 mod serving;
 mod setting_change;
 mod signals;
 mod status;
+mod stopped;
 mod units;
 mod up;
 mod values;
@@ -78,6 +81,8 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         Command::Status(options) => return status::run(&options),
         Command::Fsck(options) => return fsck::run(&options),
         Command::Scrub(options) => return scrub::run(&options),
+        Command::Recover(options) => recover::run(&options)?,
+        Command::Salvage(options) => salvage::run(&options)?,
         Command::Completions { shell } => output::print(arguments::completions(shell).trim_end())?,
     }
     Ok(ExitCode::SUCCESS)

@@ -179,7 +179,7 @@ fn event_text(event: &Event) -> String {
 }
 
 /// As RFC 3339 has it, to the second (H. Hinnant's `civil_from_days`: years begin in March, and repeat after 400).
-fn utc(at: Timestamp) -> String {
+pub(crate) fn utc(at: Timestamp) -> String {
     let (days, second) = (at.seconds.div_euclid(86_400), at.seconds.rem_euclid(86_400));
     let days = days + 719_468;
     let (era, day) = (days.div_euclid(146_097), days.rem_euclid(146_097));

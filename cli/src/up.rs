@@ -123,7 +123,7 @@ fn none_is_left_out(data: &Path, nodes: u16) -> anyhow::Result<()> {
 }
 
 /// Where the data of another node than the first lie.
-fn node_directory(number: u16) -> String {
+pub(crate) fn node_directory(number: u16) -> String {
     format!("node-{}", number + 1)
 }
 

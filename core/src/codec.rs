@@ -93,6 +93,17 @@ pub fn decode_versioned<T: DeserializeOwned>(
     }
 }
 
+/// Decodes a value of any size. Only for local files whose checksum was verified.
+pub(crate) fn decode_large<T: DeserializeOwned>(
+    what: &'static str,
+    bytes: &[u8],
+) -> Result<T, DecodeError> {
+    match bincode::serde::decode_from_slice(bytes, CONFIG.with_no_limit()) {
+        Ok((value, used)) if used == bytes.len() => Ok(value),
+        _ => Err(DecodeError::Invalid(what)),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -51,6 +51,8 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<master::status::Vitals>("vitals"),
     Decoder::of::<master::status::ClusterStatus>("status"),
     Decoder::of::<master::state::Piece>("master piece"),
+    Decoder::of::<crate::recovery::Inventory>("recovery report"),
+    Decoder::of::<crate::recovery::Plan>("recovery plan"),
     Decoder::of::<region::command::Command>("command"),
     Decoder::of::<region::command::Applied>("applied"),
     Decoder::of::<region::command::Descriptor>("descriptor"),

@@ -28,6 +28,7 @@ pub mod locks;
 pub mod master;
 pub mod place;
 pub mod planted;
+pub mod recovery;
 pub mod region;
 pub mod request;
 #[cfg(test)]

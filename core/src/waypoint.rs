@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{BootNumber, ClusterId, NodeId, StoreId};
 use crate::limits::{CLAIM_LIFE, WAYPOINT_FORGET, WAYPOINT_WARM_UP};
 use crate::planted;
+use crate::recovery::supersedes;
 use crate::time::{Instant, Now};
 
 /// Members remembered of all clusters together; the longest unheard gives way.
@@ -394,6 +395,18 @@ impl Waypoint {
 
     fn register(&mut self, now: Instant, member: Member) -> Answer {
         let cluster = member.cluster;
+        // A recovered cluster replaces its predecessor, whose members stop when they learn of it.
+        let mut known = self.clusters().into_iter().chain(self.lost.clone());
+        if let Some(successor) = known.find(|other| supersedes(*other, cluster)) {
+            let address = self.addresses(successor).into_iter().next();
+            return Answer::Registered {
+                addresses: Vec::new(),
+                others: alloc::vec![(successor, address.unwrap_or_default())],
+            };
+        }
+        self.members
+            .retain(|_, heard| !supersedes(cluster, heard.member.cluster));
+        self.lost.retain(|lost| !supersedes(cluster, *lost));
         let is_old = self.members.get(&member.store).is_some_and(|heard| {
             heard.member.cluster == cluster && heard.member.boot > member.boot
         });

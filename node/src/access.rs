@@ -371,6 +371,7 @@ impl<R: Runtime> Access<R> {
             Ok(found) if found.cluster == self.cluster() => {
                 self.meet(&found.addresses).await;
             }
+            Ok(found) if self.links().fence_if_superseded(found.cluster) => {}
             Ok(found) => {
                 tracing::warn!(other = %found.cluster, "the waypoints know another cluster now");
             }

@@ -32,11 +32,11 @@ pub struct Founding {
 }
 
 /// The root directory of the first volume: the first number of a bucket that lies in the first meta region.
-const ROOT: Ino = Ino::new(Place::new(Bucket(1), 0), 1);
+pub(crate) const ROOT: Ino = Ino::new(Place::new(Bucket(1), 0), 1);
 const ROOT_MODE: u16 = 0o755;
 
 /// A founder's store says here that the founding is through: it never makes a group 0 again, whatever became of its own.
-const FOUNDED: &str = "founded";
+pub(crate) const FOUNDED: &str = "founded";
 
 /// Founds unless this store has done so before.
 ///

@@ -15,6 +15,10 @@ use crate::sealed_file;
 pub(crate) const FILE: &str = "identity";
 /// There when the cluster has refused this store as one of before.
 const DISOWNED: &str = "disowned";
+/// Present when the cluster was recovered without this node.
+const FENCED: &str = "fenced";
+/// Present while `polyfs recover` changes the directory.
+pub(crate) const RECOVERY_PLAN: &str = "recovery-plan";
 const VERSION: u8 = 1;
 
 /// What a store knows of itself.
@@ -47,6 +51,14 @@ pub enum IdentityError {
         "this data directory is a copy, or older than what the cluster has seen of it, as an earlier start was told: move it away and start with an empty one"
     )]
     Disowned,
+    /// The cluster was recovered without this node.
+    #[error(
+        "this node is fenced out: `polyfs recover` rebuilt its cluster without it. Copy any files you need with `polyfs salvage`, then start it with an empty data directory"
+    )]
+    Fenced,
+    /// A recovery was interrupted.
+    #[error("`polyfs recover` was interrupted on this data directory; run the same command again")]
+    Recovering,
 }
 
 impl From<DecodeError> for IdentityError {
@@ -66,7 +78,14 @@ pub fn start(
     dir: &impl Dir,
     draw: impl FnOnce() -> StoreId,
 ) -> Result<StoreIdentity, IdentityError> {
-    if dir.list()?.iter().any(|name| name.starts_with(DISOWNED)) {
+    let names = dir.list()?;
+    if names.iter().any(|name| name == RECOVERY_PLAN) {
+        return Err(IdentityError::Recovering);
+    }
+    if names.iter().any(|name| name == FENCED) {
+        return Err(IdentityError::Fenced);
+    }
+    if is_disowned(dir)? {
         return Err(IdentityError::Disowned);
     }
     let mut identity = match read(dir)? {
@@ -82,7 +101,25 @@ pub fn start(
     Ok(identity)
 }
 
-fn read(dir: &impl Dir) -> Result<Option<StoreIdentity>, IdentityError> {
+pub(crate) fn is_disowned(dir: &impl Dir) -> Result<bool, DiskError> {
+    Ok(dir.list()?.iter().any(|name| name.starts_with(DISOWNED)))
+}
+
+/// Records that `successor` has replaced this store's cluster, so that it does not start again.
+pub(crate) fn fence(dir: &impl Dir, successor: ClusterId) -> Result<(), DiskError> {
+    sealed_file::write(dir, FENCED, successor.to_string().as_bytes())
+}
+
+/// Lets a store start again after it took part in a recovery.
+pub(crate) fn reinstate(dir: &impl Dir) -> Result<(), DiskError> {
+    let mut marks = dir.list()?;
+    marks.retain(|name| name.starts_with(DISOWNED) || name == FENCED);
+    marks
+        .iter()
+        .try_for_each(|name| sealed_file::remove(dir, name))
+}
+
+pub(crate) fn read(dir: &impl Dir) -> Result<Option<StoreIdentity>, IdentityError> {
     let Some(bytes) = sealed_file::read(dir, FILE)? else {
         return Ok(None);
     };

@@ -340,7 +340,7 @@ impl<R: Runtime> Driver<R> {
                 } => self.ask(waypoint, ask, request),
                 Output::Peers(addresses) => introduce(&node, addresses),
                 Output::OtherCluster(cluster, address) => {
-                    if said.insert(cluster) {
+                    if !node.links().fence_if_superseded(cluster) && said.insert(cluster) {
                         other_cluster(cluster, &address);
                     }
                 }

@@ -23,6 +23,7 @@ pub mod machines;
 pub mod master;
 pub mod node;
 mod notify;
+pub mod offline;
 pub mod raft;
 pub mod retired;
 pub mod router;

@@ -56,6 +56,8 @@ struct Inner<R: Runtime> {
     stopped: AtomicBool,
     /// The highest node id that anybody of the cluster has come with, or has refused this node with.
     highest_met: AtomicU64,
+    /// The cluster that `polyfs recover` made of this one, once it is known.
+    successor: std::sync::OnceLock<ClusterId>,
 }
 
 #[derive(Default)]
@@ -110,6 +112,7 @@ impl<R: Runtime> Links<R> {
             next_number: AtomicU64::new(1),
             stopped: AtomicBool::new(false),
             highest_met: AtomicU64::new(0),
+            successor: std::sync::OnceLock::new(),
         };
         Self {
             inner: Arc::new(inner),
@@ -140,6 +143,23 @@ impl<R: Runtime> Links<R> {
     #[must_use]
     pub fn gate(&self) -> &Gate {
         &self.inner.gate
+    }
+
+    /// The recovered cluster that has fenced this process out, if any.
+    #[must_use]
+    pub fn successor(&self) -> Option<ClusterId> {
+        self.inner.successor.get().copied()
+    }
+
+    /// Closes all connections for good if `other` was recovered from this cluster; returns whether it was.
+    pub(crate) fn fence_if_superseded(&self, other: ClusterId) -> bool {
+        let is_superseded = polyfs_core::recovery::supersedes(other, self.cluster())
+            && !planted!("old_members_unfenced");
+        if is_superseded && self.inner.successor.set(other).is_ok() {
+            tracing::warn!(successor = %other, "cluster was rebuilt by `polyfs recover`; disconnecting. Mounts must be unmounted and mounted again");
+            self.stop();
+        }
+        is_superseded
     }
 
     fn is_me(&self, node: NodeId) -> bool {
@@ -355,6 +375,9 @@ impl<R: Runtime> Links<R> {
             level: level.and_then(|level| self.common_level(level)),
             round_trip: Some(self.inner.runtime.now().mono.since(sent)),
         };
+        if let Err(HelloRefusal::Cluster(other)) = identity {
+            self.fence_if_superseded(other);
+        }
         if let Err(HelloRefusal::Copy(by)) = identity {
             tracing::warn!(node = %by, "refuses this node: a later start of the same store goes by its id; if its data directory was copied, stop one of the two");
             self.inner.highest_met.fetch_max(by.0, Ordering::AcqRel);

@@ -33,6 +33,7 @@ use polyfs_store::state::StoreError;
 use polyfs_store::wal::{LogError, Pressure, Record};
 use thiserror::Error;
 
+pub(crate) use self::level::LEVEL;
 pub use self::scrub::ScrubStatus;
 use crate::full::FullNodes;
 use crate::group::{AllOf, Answerer, Group};
@@ -56,7 +57,7 @@ use crate::store::Store;
 use crate::wire::{Members, NodeIdentity, Reply};
 
 /// The name of the record that keeps what is known of the others.
-const PEERS: &str = "peers";
+pub(crate) const PEERS: &str = "peers";
 
 /// Says what the entries of a group do.
 pub type Machines = Arc<dyn Fn(GroupId) -> Arc<dyn Machine> + Send + Sync>;

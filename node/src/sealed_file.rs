@@ -8,7 +8,7 @@ use polyfs_core::codec::DecodeError;
 use polyfs_store::disk::{Dir, Disk, DiskError, OpenMode};
 use polyfs_store::state::Reserve;
 
-const SUM_BYTES: usize = 4;
+pub(crate) const SUM_BYTES: usize = 4;
 /// None of them comes near.
 const FILE_BYTES_MAX: usize = 1 << 20;
 

@@ -29,6 +29,14 @@ impl<R: Runtime> Standing<R> {
     pub(crate) async fn watch(self, tell: oneshot::Sender<JoinError>) {
         let mut announced = false;
         while !self.node.is_stopped() {
+            if let Some(successor) = self.node.links().successor() {
+                let dir = self.node.dir();
+                let mark = move || identity::fence(&*dir, successor);
+                if let Err(error) = self.node.runtime().blocking(Lane::Checkpoint, mark).await {
+                    tracing::warn!(%error, "cannot record that this node is fenced out");
+                }
+                return drop(tell.send(identity::IdentityError::Fenced.into()));
+            }
             let refusal = match announced {
                 true => None,
                 false => self.announce(&mut announced).await,

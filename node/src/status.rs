@@ -72,6 +72,7 @@ impl Headless {
         if !regions.is_empty() {
             why.push(format!("regions without a leader: {}", regions.join(", ")));
         }
+        why.push(polyfs_core::recovery::HINT.into());
         why
     }
 }

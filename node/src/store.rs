@@ -24,7 +24,7 @@ use crate::runtime::{Lane, Runtime};
 use crate::sealed_file::with_reserve;
 
 /// What the state database is called.
-const STATE_FILE: &str = "state.redb";
+pub(crate) const STATE_FILE: &str = "state.redb";
 /// What one of them is called in errors.
 const LOG_FILE: &str = "a file of the log (log-*)";
 const DATA_FILE: &str = "a data file (data-*), or the end of one,";

@@ -22,6 +22,7 @@ mod outside;
 mod poisoned;
 mod quiet;
 mod reads;
+mod recovery;
 mod refusals;
 mod room;
 mod space;

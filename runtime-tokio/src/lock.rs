@@ -72,3 +72,17 @@ fn lock(by: &Path, path: &Path) -> Result<Lock, LockError> {
         Err(TryLockError::Error(source)) => Err(failed(source)),
     }
 }
+
+/// Keeps nodes off a data directory without writing to it. `None` if it has no lock file, so that no node runs on it.
+///
+/// # Errors
+/// When a node runs on it, or the lock file can't be opened.
+pub fn lock_data_dir_shared(path: &Path) -> Result<Option<Lock>, TryLockError> {
+    let mut options = OpenOptions::new();
+    options.read(true).custom_flags(libc::O_NONBLOCK);
+    match options.open(path.join(LOCK_FILE)) {
+        Ok(file) => file.try_lock_shared().map(|()| Some(Lock { _file: file })),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(TryLockError::Error(error)),
+    }
+}

@@ -9,5 +9,6 @@ pub mod disk;
 pub mod extent_ref;
 pub mod extents;
 pub mod memory;
+pub mod overlay;
 pub mod state;
 pub mod wal;

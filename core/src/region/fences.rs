@@ -43,7 +43,12 @@ pub(super) fn draw(state: &mut dyn Kv) -> Result<Fence, KvError> {
 
 /// Every inode that there is is in doubt from now on.
 pub(super) fn doubt_all(state: &mut dyn Kv) -> Result<(), KvError> {
-    let last = Fence(last(state)?.0 + 1);
+    doubt_all_above(state, Fence(0))
+}
+
+/// The same, and all later fences are higher than `floor`.
+pub(super) fn doubt_all_above(state: &mut dyn Kv, floor: Fence) -> Result<(), KvError> {
+    let last = Fence(last(state)?.max(floor).0 + 1);
     let sure_from = last;
     super::write(state, &key::fences(), &Record { last, sure_from })
 }

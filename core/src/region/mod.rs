@@ -29,6 +29,7 @@ pub mod leader;
 pub(crate) mod lock;
 pub mod map;
 pub mod mem;
+pub mod offline;
 pub mod orphan;
 mod plan;
 pub mod query;

@@ -216,3 +216,21 @@ fn the_last_member_of_a_cluster_may_make_room_for_its_next_one() {
     assert!(matches!(answer, Answer::Registered { others, .. } if others.len() == 1));
     assert_eq!(w.lost.len(), 0, "it has a living member");
 }
+
+#[test]
+fn a_recovered_cluster_replaces_its_predecessor() {
+    let new = crate::recovery::successor(ClusterId(1), 9);
+    let old_master = Request::Register(member(1, 2, 1, Some(99)));
+    let mut running = waypoint(false, None);
+    ask(&mut running, 0, old_master.clone());
+    ask(
+        &mut running,
+        1,
+        Request::Register(member(new.0, 1, 2, None)),
+    );
+    for mut w in [running, waypoint(true, Some(new))] {
+        let answer = ask(&mut w, 2, old_master.clone());
+        assert!(matches!(answer, Answer::Registered { others, .. } if others[0].0 == new));
+        assert!(!w.clusters().contains(&ClusterId(1)));
+    }
+}

@@ -16,9 +16,12 @@ mod reader;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use polyfs_core::attr::FileKind;
+use polyfs_core::client::port::RegionLine;
 use polyfs_core::place::{Ino, Place};
 use polyfs_core::region::audit::{self, Census, Finding};
 use polyfs_core::region::key::Kind;
+use polyfs_core::region::offline::Paths;
 use polyfs_core::request::{ChunkName, ChunkState, Space};
 use thiserror::Error;
 
@@ -88,16 +91,100 @@ pub async fn run<R: Runtime>(
     access: Access<R>,
     told: &(dyn Fn(Progress) + Sync),
 ) -> Result<Report, FsckError> {
-    let reader = Reader::new(access).await?;
-    Auditor { reader, told }.run().await
+    Auditor::new(access, told, false).await?.run().await
+}
+
+/// What an audit could not check, and the paths of the inodes that it mentions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Coverage {
+    /// The regions that did not respond.
+    pub regions: Vec<RegionLine>,
+    /// The files and directories that are known to depend on them.
+    pub inodes: BTreeSet<Ino>,
+    /// The paths of those, and of the subjects of findings.
+    pub paths: Paths,
+}
+
+/// As [`run`], but it goes on past regions that do not respond, and looks up paths.
+///
+/// # Errors
+/// When the master is unavailable.
+pub async fn run_available<R: Runtime>(
+    access: Access<R>,
+    told: &(dyn Fn(Progress) + Sync),
+) -> Result<(Report, Coverage), FsckError> {
+    let mut auditor = Auditor::new(access, told, true).await?;
+    let report = auditor.run().await?;
+    let coverage = auditor.coverage(&report).await?;
+    Ok((report, coverage))
+}
+
+/// Whether one of these regions holds an inode, or entries of it.
+fn depends_on(regions: &[RegionLine], ino: Ino, kind: FileKind) -> bool {
+    let mut meta = regions.iter().filter(|line| line.space == Space::Meta);
+    meta.any(|line| match kind {
+        FileKind::Directory => line.places.overlap(ino.bucket().places()).is_some(),
+        _ => line.places.contains(ino.place()),
+    })
 }
 
 struct Auditor<'a, R: Runtime> {
     reader: Reader<R>,
     told: &'a (dyn Fn(Progress) + Sync),
+    /// Files with chunks in skipped regions.
+    unchecked: BTreeSet<Ino>,
 }
 
-impl<R: Runtime> Auditor<'_, R> {
+impl<'a, R: Runtime> Auditor<'a, R> {
+    async fn new(
+        access: Access<R>,
+        told: &'a (dyn Fn(Progress) + Sync),
+        skips: bool,
+    ) -> Result<Self, FsckError> {
+        let (reader, unchecked) = (Reader::new(access, skips).await?, BTreeSet::new());
+        Ok(Self {
+            reader,
+            told,
+            unchecked,
+        })
+    }
+
+    /// Whether a finding holds whatever the skipped regions contain.
+    fn is_certain(&self, finding: &Finding) -> bool {
+        let skipped = self.reader.skipped();
+        let lacks_names = match finding {
+            Finding::LinkCount { names, nlink, .. } => *names < u64::from(*nlink),
+            Finding::DirectoryNames { names, .. } => *names == 0,
+            _ => false,
+        };
+        let is_unread = |ino| depends_on(skipped, ino, FileKind::Directory);
+        !(lacks_names && skipped.iter().any(|line| line.space == Space::Meta)
+            || finding.subjects().into_iter().any(is_unread))
+    }
+
+    async fn coverage(mut self, report: &Report) -> Result<Coverage, FsckError> {
+        let (root, skipped) = (crate::founding::ROOT, self.reader.skipped().to_vec());
+        let (mut paths, mut inodes) = (Paths::new(vec![root]), self.unchecked.clone());
+        inodes.extend(depends_on(&skipped, root, FileKind::Directory).then_some(root));
+        let subjects: BTreeSet<Ino> = report.findings.iter().flat_map(Finding::subjects).collect();
+        if !(subjects.is_empty() && skipped.is_empty()) {
+            self.tell("looking up paths", 0, None);
+            let is_unchecked =
+                |ino, kind| self.unchecked.contains(&ino) || depends_on(&skipped, ino, kind);
+            let mut take = |(key, value): &Record| {
+                inodes.extend(paths.take(key, value, is_unchecked));
+                paths.take(key, value, |ino, _| subjects.contains(&ino));
+            };
+            self.reader.scan(Kind::Entry, &mut take).await?;
+        }
+        let regions = self.reader.skipped().to_vec();
+        Ok(Coverage {
+            regions,
+            inodes,
+            paths,
+        })
+    }
+
     fn tell(&self, stage: &'static str, done: usize, total: Option<usize>) {
         let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
         (self.told)(Progress {
@@ -107,7 +194,7 @@ impl<R: Runtime> Auditor<'_, R> {
         });
     }
 
-    async fn run(mut self) -> Result<Report, FsckError> {
+    async fn run(&mut self) -> Result<Report, FsckError> {
         self.tell("listing chunks", 0, None);
         let chunks = self.reader.chunks().await?;
         let mut census = Census::default();
@@ -117,26 +204,32 @@ impl<R: Runtime> Auditor<'_, R> {
             self.reader.scan(*kind, &mut take).await?;
         }
         let mut report = Report {
-            regions: self.reader.regions() as u64,
             inodes: census.inodes() as u64,
             chunks: chunks.len() as u64,
             ..Report::default()
         };
-        let suspects = census.judge();
+        let mut suspects = census.judge();
+        suspects.retain(|found| self.is_certain(found));
         let unclaimed = chunks.into_iter().filter(|chunk| !census.claims(chunk));
         let mut unclaimed: Vec<ChunkName> = unclaimed.collect();
+        unclaimed.retain(|chunk| self.reader.gap(Space::Meta, chunk.ino.place()).is_none());
         let mut written: Vec<ChunkName> = census.written().collect();
         drop(census);
         written.sort_by_key(|chunk| (chunk.place(), *chunk));
         unclaimed.sort_by_key(|chunk| (chunk.place(), *chunk));
-        report.verified = written.len() as u64;
         let broken = self.verify("verifying chunks", &written).await?;
+        report.verified = broken.len() as u64;
         let broken = broken.into_iter();
         let broken = broken.filter(|(_, state)| *state != ChunkState::Whole);
         let broken: Vec<ChunkName> = broken.map(|(chunk, _)| chunk).collect();
         self.settle(suspects, &mut report).await?;
         self.judge_broken(&broken, &mut report).await?;
         self.judge_unclaimed(&unclaimed, &mut report).await?;
+        report.regions = self
+            .reader
+            .regions()
+            .saturating_sub(self.reader.skipped().len()) as u64;
+        report.findings.retain(|found| self.is_certain(found));
         report.findings.sort();
         report.findings.dedup();
         Ok(report)
@@ -154,7 +247,12 @@ impl<R: Runtime> Auditor<'_, R> {
             let states = self.reader.verify(rest).await?;
             found.extend(rest.iter().copied().zip(states));
         }
-        Ok(found)
+        let skipped = found.iter().filter(|(_, state)| state.is_none());
+        self.unchecked.extend(skipped.map(|(chunk, _)| chunk.ino));
+        Ok(found
+            .into_iter()
+            .filter_map(|(chunk, state)| Some((chunk, state?)))
+            .collect())
     }
 
     /// Reads what looked wrong again until it is seen to be right, or wrong twice in readings of one moment.
@@ -246,7 +344,10 @@ impl<R: Runtime> Auditor<'_, R> {
             if !self.map_of(chunk.ino).await?.is_written(chunk) {
                 continue;
             }
-            let state = self.reader.verify(&[*chunk]).await?[0];
+            let Some(state) = self.reader.verify(&[*chunk]).await?[0] else {
+                self.unchecked.insert(chunk.ino);
+                continue;
+            };
             if state == ChunkState::Whole || !self.map_of(chunk.ino).await?.is_written(chunk) {
                 continue;
             }
@@ -268,11 +369,14 @@ impl<R: Runtime> Auditor<'_, R> {
     ) -> Result<(), FsckError> {
         for (done, chunk) in suspects.iter().enumerate() {
             self.tell("reading again", done, Some(suspects.len()));
-            let here = self.reader.verify(&[*chunk]).await?[0] != ChunkState::Absent;
+            let here = self.reader.verify(&[*chunk]).await?[0]
+                .is_some_and(|state| state != ChunkState::Absent);
             if !here || self.map_of(chunk.ino).await?.claims(chunk) {
                 continue;
             }
-            if self.reader.verify(&[*chunk]).await?[0] != ChunkState::Absent {
+            if self.reader.verify(&[*chunk]).await?[0]
+                .is_some_and(|state| state != ChunkState::Absent)
+            {
                 report
                     .findings
                     .push(Finding::ChunkUnclaimed { chunk: *chunk });

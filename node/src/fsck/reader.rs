@@ -30,6 +30,11 @@ const PAGE_DEADLINE: Duration = Duration::from_secs(5);
 /// The pause before a region is asked again.
 const PAUSE: Duration = Duration::from_millis(200);
 
+/// When unavailable regions are skipped, the first one gets this long for a failover ...
+const PATIENCE: Duration = Duration::from_secs(20);
+/// ... and each later one this long, having had that time too.
+const PATIENCE_LATER: Duration = Duration::from_secs(6);
+
 /// A record as it is stored.
 pub(super) type Record = (Vec<u8>, Vec<u8>);
 
@@ -37,13 +42,19 @@ pub(super) type Record = (Vec<u8>, Vec<u8>);
 pub(super) struct Reader<R: Runtime> {
     access: Access<R>,
     lines: Vec<RegionLine>,
+    /// The regions that did not respond; `None` if that is an error.
+    skipped: Option<Vec<RegionLine>>,
 }
 
 impl<R: Runtime> Reader<R> {
     /// Fetches the region map.
-    pub(super) async fn new(access: Access<R>) -> Result<Self, FsckError> {
+    pub(super) async fn new(access: Access<R>, skips: bool) -> Result<Self, FsckError> {
         let lines = Vec::new();
-        let mut reader = Self { access, lines };
+        let mut reader = Self {
+            access,
+            lines,
+            skipped: skips.then(Vec::new),
+        };
         reader.fetch_map().await?;
         Ok(reader)
     }
@@ -75,6 +86,38 @@ impl<R: Runtime> Reader<R> {
         self.lines.iter().position(holds)
     }
 
+    pub(super) fn skipped(&self) -> &[RegionLine] {
+        self.skipped.as_deref().unwrap_or_default()
+    }
+
+    /// The range of the skipped region that holds a place, if there is one.
+    pub(super) fn gap(&self, space: Space, place: Place) -> Option<Places> {
+        let lines = self.skipped().iter().filter(|line| line.space == space);
+        lines
+            .map(|line| line.places)
+            .find(|places| places.contains(place))
+    }
+
+    /// As [`Self::ask`], but the response is `None` if the region is skipped.
+    async fn ask_or_skip(
+        &mut self,
+        space: Space,
+        place: Place,
+        body: impl Fn(Places) -> RequestBody,
+    ) -> Result<(Option<Answer>, Places), FsckError> {
+        if let Some(places) = self.gap(space, place) {
+            return Ok((None, places));
+        }
+        let asked = self.ask(space, place, body).await;
+        match (asked, self.line(space, place), &mut self.skipped) {
+            (Err(FsckError::NoAnswer { .. } | FsckError::NoMaster), Some(at), Some(skipped)) => {
+                skipped.push(self.lines[at].clone());
+                Ok((None, self.lines[at].places))
+            }
+            (asked, ..) => asked.map(|(answer, places)| (Some(answer), places)),
+        }
+    }
+
     /// Asks the leader of the region that holds a place; what is asked may depend on what the region holds.
     async fn ask(
         &mut self,
@@ -82,7 +125,12 @@ impl<R: Runtime> Reader<R> {
         place: Place,
         body: impl Fn(Places) -> RequestBody,
     ) -> Result<(Answer, Places), FsckError> {
-        let give_up = self.access.runtime().now().mono + CALL_DEADLINE;
+        let patience = match self.skipped.as_deref() {
+            None => CALL_DEADLINE,
+            Some([]) => PATIENCE,
+            Some(_) => PATIENCE_LATER,
+        };
+        let give_up = self.access.runtime().now().mono + patience;
         let mut tries = 0;
         loop {
             if self.access.runtime().now().mono >= give_up {
@@ -185,7 +233,8 @@ impl<R: Runtime> Reader<R> {
                     keys_only,
                 })
             };
-            let (answer, places) = self.ask(Space::Meta, place, query).await?;
+            let (answer, places) = self.ask_or_skip(Space::Meta, place, query).await?;
+            let answer = answer.unwrap_or(Answer::Meta(Ok(MetaReply::Records(Vec::new()))));
             let Answer::Meta(Ok(MetaReply::Records(records))) = answer else {
                 return Err(FsckError::Unexpected(format!("{answer:?}")));
             };
@@ -244,7 +293,8 @@ impl<R: Runtime> Reader<R> {
                     limit: NAMES,
                 })
             };
-            let (answer, places) = self.ask(Space::Data, place, query).await?;
+            let (answer, places) = self.ask_or_skip(Space::Data, place, query).await?;
+            let answer = answer.unwrap_or(Answer::Data(Ok(DataReply::Chunks(Vec::new()))));
             let Answer::Data(Ok(DataReply::Chunks(names))) = answer else {
                 return Err(FsckError::Unexpected(format!("{answer:?}")));
             };
@@ -261,10 +311,11 @@ impl<R: Runtime> Reader<R> {
     }
 
     /// How the first of these chunks are: of as many as one answer covers, at least of one. They are sorted by place.
+    /// `None` for a chunk in a skipped region.
     pub(super) async fn verify(
         &mut self,
         chunks: &[ChunkName],
-    ) -> Result<Vec<ChunkState>, FsckError> {
+    ) -> Result<Vec<Option<ChunkState>>, FsckError> {
         let Some(first) = chunks.first() else {
             return Ok(Vec::new());
         };
@@ -275,9 +326,14 @@ impl<R: Runtime> Reader<R> {
                 chunks: chunks.copied().collect(),
             })
         };
-        let (answer, _) = self.ask(Space::Data, first.place(), query).await?;
+        let (answer, _) = self.ask_or_skip(Space::Data, first.place(), query).await?;
+        let Some(answer) = answer else {
+            return Ok(vec![None]);
+        };
         match answer {
-            Answer::Data(Ok(DataReply::Verified(states))) if !states.is_empty() => Ok(states),
+            Answer::Data(Ok(DataReply::Verified(states))) if !states.is_empty() => {
+                Ok(states.into_iter().map(Some).collect())
+            }
             other => Err(FsckError::Unexpected(format!("{other:?}"))),
         }
     }

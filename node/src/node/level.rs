@@ -11,7 +11,7 @@ use super::{Node, NodeError};
 use crate::runtime::Runtime;
 
 /// The name of the record. Its form is for ever: any release must be able to read it.
-const LEVEL: &str = "level";
+pub(crate) const LEVEL: &str = "level";
 
 impl<R: Runtime> Node<R> {
     pub(super) fn remember_level(&self) -> Result<(), NodeError> {

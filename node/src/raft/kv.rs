@@ -55,7 +55,7 @@ impl Told {
 }
 
 /// The state of one replica inside a batch.
-pub(super) struct BatchKv<'b, D: Dir> {
+pub(crate) struct BatchKv<'b, D: Dir> {
     told: Told,
     state: RefCell<LineageState<'b, D>>,
     holding: Holding,
@@ -66,7 +66,7 @@ pub(super) struct BatchKv<'b, D: Dir> {
 }
 
 impl<'b, D: Dir> BatchKv<'b, D> {
-    pub(super) fn new(state: LineageState<'b, D>, holding: Holding) -> Self {
+    pub(crate) fn new(state: LineageState<'b, D>, holding: Holding) -> Self {
         Self {
             holding,
             told: Told::default(),

@@ -52,7 +52,7 @@ impl<R: Runtime> Debug for GroupLog<R> {
     }
 }
 
-fn encode_id(id: LogId) -> Bytes {
+pub(crate) fn encode_id(id: LogId) -> Bytes {
     codec::encode_versioned(1, &(id.committed_leader_id().term, id.index())).into()
 }
 

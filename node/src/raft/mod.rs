@@ -17,7 +17,7 @@ mod followers;
 mod hold;
 pub mod holding;
 mod inodes;
-mod kv;
+pub(crate) mod kv;
 pub mod log;
 pub mod log_driver;
 pub mod network;

@@ -13,6 +13,7 @@ mod gone;
 mod holes;
 mod reads;
 mod record;
+mod replay;
 mod sweep;
 
 use std::collections::BTreeMap;
@@ -59,6 +60,7 @@ pub(crate) use gone::Gone;
 pub(crate) use holes::Spare;
 pub(crate) use reads::ChunkPart;
 pub use record::ReplicaRecord;
+pub(crate) use replay::{replay, unused_lineage};
 
 /// Entries applied in one commit at most ...
 const BATCH_ENTRIES_MAX: usize = 256;

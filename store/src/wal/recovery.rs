@@ -426,8 +426,9 @@ impl<D: Dir> Recovery<D> {
         })
     }
 
-    #[cfg(test)]
-    pub(crate) fn parts(&self) -> (&LogIndex, LogReader<D>) {
+    /// The index and a reader, to read the log without starting it.
+    #[must_use]
+    pub fn parts(&self) -> (&LogIndex, LogReader<D>) {
         let reader = LogReader {
             files: Arc::clone(&self.files),
             poison: self.poison.clone(),

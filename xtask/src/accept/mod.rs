@@ -26,6 +26,7 @@ mod live;
 mod load;
 pub(crate) mod mount;
 mod powercut;
+mod recovery;
 mod runner;
 mod scale;
 mod schedule;
@@ -118,6 +119,7 @@ const TABLE: &[&Line] = &[
     &damage::SINGLE,
     &damage::THREE,
     &links::SHORT,
+    &recovery::ONE_SURVIVOR,
     &scrub::SCRUB,
     &space::FULL,
     &format::OLD,
@@ -142,6 +144,7 @@ const LONG: &[&Line] = &[
     &links::SLOW_FAR,
     &links::FAST_NEAR,
     &links::FAST_FAR,
+    &recovery::TWO_SURVIVORS,
 ];
 
 /// `cargo xtask accept`.

@@ -129,6 +129,7 @@ impl Survey<'_> {
             all_heard = false;
         }
         let verdict = if unavailable > 0 {
+            why.push(crate::recovery::HINT.into());
             Verdict::Unavailable
         } else if under_replicated > 0 || !all_heard {
             Verdict::Degraded

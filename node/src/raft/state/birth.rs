@@ -75,6 +75,38 @@ pub(super) struct Due {
 }
 
 impl Due {
+    /// Writes the first state of the child replica; see [`GroupState::give_birth`].
+    pub(super) fn create<D: polyfs_store::disk::Dir>(
+        &self,
+        batch: &mut StateBatch<'_, D>,
+        parent: &ReplicaRecord,
+        draw_lineage: impl FnOnce() -> Lineage,
+    ) -> Result<bool, StoreError> {
+        let (group, places) = (self.newborn.birth.group, self.newborn.places);
+        let Some(replica) = self.seat_of(parent.replica.0) else {
+            return Ok(false);
+        };
+        let is_late = batch.get_group(group)?.is_some()
+            || Gone::decode(batch.get_node(Gone::NAME)?)?.has(group, replica);
+        if is_late && !planted!("late_birth_overwrites") {
+            return Ok(false);
+        }
+        let own = draw_lineage();
+        let mut state = batch.lineage(own)?;
+        for (key, value) in &self.newborn.records {
+            state.put(key, value)?;
+        }
+        let record = ReplicaRecord {
+            replica,
+            lineage: parent.lineage,
+            applied: Some(log_id(0, INHERITED)),
+            membership: self.membership(),
+            share: Some(Share { places, own }),
+        };
+        batch.set_group(group, INHERITED, &record.encode())?;
+        Ok(true)
+    }
+
     fn seat_of(&self, old: u64) -> Option<ReplicaId> {
         let mut seats = self.newborn.birth.seats.iter();
         seats.find(|seat| seat.old.0 == old).map(|seat| seat.new)
@@ -99,29 +131,7 @@ impl<R: Runtime> GroupState<R> {
         parent: &ReplicaRecord,
         due: &Due,
     ) -> Result<bool, StoreError> {
-        let (group, places) = (due.newborn.birth.group, due.newborn.places);
-        let Some(replica) = due.seat_of(parent.replica.0) else {
-            return Ok(false);
-        };
-        let is_late = batch.get_group(group)?.is_some()
-            || Gone::decode(batch.get_node(Gone::NAME)?)?.has(group, replica);
-        if is_late && !planted!("late_birth_overwrites") {
-            return Ok(false);
-        }
-        let own = Lineage(self.log.runtime().random());
-        let mut state = batch.lineage(own)?;
-        for (key, value) in &due.newborn.records {
-            state.put(key, value)?;
-        }
-        let record = ReplicaRecord {
-            replica,
-            lineage: parent.lineage,
-            applied: Some(log_id(0, INHERITED)),
-            membership: due.membership(),
-            share: Some(Share { places, own }),
-        };
-        batch.set_group(group, INHERITED, &record.encode())?;
-        Ok(true)
+        due.create(batch, parent, || Lineage(self.log.runtime().random()))
     }
 
     /// The commit of a split is made, by who has the turn: with a new replica, or without.

@@ -51,7 +51,7 @@ impl ReplicaRecord {
         }
     }
 
-    pub(in crate::raft) fn decode(record: &GroupRecord) -> Result<Self, StoreError> {
+    pub(crate) fn decode(record: &GroupRecord) -> Result<Self, StoreError> {
         if record.bytes.first() == Some(&1) {
             let (replica, lineage, applied, membership) =
                 codec::decode_versioned("replica record", 1, &record.bytes)?;
@@ -67,7 +67,7 @@ impl ReplicaRecord {
         Ok(decoded?)
     }
 
-    pub(in crate::raft) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         if self.share.is_none() {
             return codec::encode_versioned(
                 1,

@@ -1,0 +1,107 @@
+//! Plans for hand-made inventories.
+
+use alloc::vec;
+
+use super::*;
+use crate::ids::Epoch;
+use crate::master::state::MasterState;
+use crate::place::{Bucket, Ino, PLACES, Place, Places};
+use crate::request::Space;
+
+const ROOT: Ino = Ino::new(Place::new(Bucket(1), 0), 1);
+
+/// A node with one replica of data region 7, which has five voters.
+fn survivor(node: u64, epoch: u64, end: u32, last: (u64, u64)) -> Inventory {
+    let places = Places { start: 0, end };
+    let summary = ReplicaSummary {
+        group: GroupId(7),
+        replica: ReplicaId(node),
+        region: Some(Descriptor {
+            space: Space::Data,
+            places,
+            epoch: Epoch(epoch),
+        }),
+        last,
+        voters: vec![(1..=5).map(ReplicaId).collect()],
+        split_pending: false,
+        defect: None,
+    };
+    Inventory {
+        cluster: ClusterId(u128::MAX),
+        node: NodeId(node),
+        store: StoreId(node.into()),
+        boot: BootNumber(1),
+        level: Level::SPLITS,
+        addresses: BTreeMap::new(),
+        highest: (GroupId(90), ReplicaId(900)),
+        replicas: vec![(summary, Extract::default())],
+        master: Vec::new(),
+    }
+}
+
+#[test]
+fn the_highest_term_wins_in_any_order_of_survivors() {
+    let mut all = [
+        survivor(1, 1, PLACES, (2, 50)),
+        survivor(2, 1, PLACES, (3, 40)),
+    ];
+    let (first, _) = plan(&all, ROOT).unwrap();
+    let group = first.rebuilt.last().unwrap();
+    assert_eq!(group.voter.node, NodeId(2), "a stale replica was chosen");
+    assert_eq!(group.learners[0].node, NodeId(1));
+    assert!(group.start.0 > 3 && group.start.1 > 50 && group.voter.replica > ReplicaId(900));
+    all.reverse();
+    assert_eq!(plan(&all, ROOT).unwrap().0, first);
+    assert_ne!(plan(&all[..1], ROOT).unwrap().0.cluster, first.cluster);
+}
+
+#[test]
+fn a_replica_that_missed_a_split_stands_in_for_the_lost_half() {
+    let all = [survivor(1, 1, PLACES, (1, 5)), survivor(2, 2, 1000, (1, 9))];
+    let (plan, _) = plan(&all, ROOT).unwrap();
+    let [.., left, right] = &plan.rebuilt[..] else {
+        panic!("{plan:?}")
+    };
+    assert_eq!((left.group, left.voter.node), (GroupId(7), NodeId(2)));
+    assert_eq!(right.source, Some((GroupId(7), (1, 5))));
+    assert!(right.group > GroupId(90));
+    MasterState::from_pieces(plan.master)
+        .unwrap()
+        .check_invariants();
+}
+
+#[test]
+fn copies_and_other_clusters_are_refused() {
+    let mut all = [
+        survivor(1, 1, PLACES, (1, 1)),
+        survivor(1, 1, PLACES, (1, 2)),
+    ];
+    assert_eq!(plan(&all, ROOT), Err(PlanError::Duplicate(NodeId(1))));
+    all[1].cluster = ClusterId(4);
+    assert!(matches!(plan(&all, ROOT), Err(PlanError::OtherCluster(..))));
+    assert_eq!(plan(&[], ROOT), Err(PlanError::NothingLeft));
+}
+
+#[test]
+fn only_descendants_supersede_a_cluster() {
+    for old in [ClusterId(1), ClusterId(u128::MAX)] {
+        let new = successor(old, 7);
+        assert!(supersedes(new, old) && supersedes(successor(new, 8), old));
+        assert!(!supersedes(old, new) && !supersedes(old, old));
+        assert!(!supersedes(successor(old, 8), new));
+        assert!(!supersedes(ClusterId(new.0 ^ (1 << 100)), old));
+    }
+}
+
+#[test]
+fn files_may_be_large_and_damage_is_detected() {
+    let large = "x".repeat(2 * crate::limits::FRAME_HEADER_BYTES_MAX);
+    assert!(from_file::<String>("report", &to_file(&large)) == Ok(large));
+    let bytes = to_file(&survivor(1, 1, PLACES, (1, 1)));
+    for at in 0..bytes.len() {
+        let mut flipped = bytes.clone();
+        flipped[at] ^= 1;
+        assert!(from_file::<Inventory>("report", &flipped).is_err());
+        assert!(from_file::<Inventory>("report", &bytes[..at]).is_err());
+    }
+}

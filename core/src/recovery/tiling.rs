@@ -1,0 +1,46 @@
+//! Selects the freshest replica for every place. Survivors may disagree about ranges, because some missed a split.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+
+use super::ReplicaSummary;
+use crate::place::{PLACES, Places};
+use crate::planted;
+use crate::request::Space;
+
+/// A range of places, and the replicas that cover it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Tile {
+    /// The range.
+    pub places: Places,
+    /// Indexes of the replicas, freshest first; empty if none survived.
+    pub sources: Vec<usize>,
+}
+
+/// Divides all places of a space into tiles, in order.
+#[must_use]
+pub fn tiles(space: Space, replicas: &[&ReplicaSummary]) -> Vec<Tile> {
+    let mut ranked = Vec::new();
+    let mut edges = BTreeSet::from([PLACES]);
+    for (index, replica) in replicas.iter().enumerate() {
+        if let Some(region) = replica.region.as_ref().filter(|it| it.space == space) {
+            // Both halves of a split have a higher epoch than their parent had.
+            let rank = (region.epoch, replica.last, replica.defect.is_none());
+            ranked.push((Reverse(rank), index, region.places));
+            edges.extend([region.places.start, region.places.end]);
+        }
+    }
+    if !planted!("recovery_takes_any_replica") {
+        ranked.sort_unstable();
+    }
+    let mut start = 0;
+    let tile = |end: &u32| {
+        let places = Places { start, end: *end };
+        start = *end;
+        let covering = ranked.iter().filter(|(_, _, held)| held.covers(places));
+        let sources = covering.map(|(_, index, _)| *index).collect();
+        Tile { places, sources }
+    };
+    edges.range(1..=PLACES).map(tile).collect()
+}

@@ -1,0 +1,140 @@
+//! Region state in memory: an extract of a replica's records, and edits on top of read-only state.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::region::key::{self, Kind};
+use crate::region::kv::{Kv, KvError, KvRead, Pair};
+use crate::request::ChunkName;
+
+/// New values by key; `None` deletes the key.
+pub type Edits = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+
+/// A replica's records in key order, without file content, xattr values and cached responses.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Extract(Vec<Pair>);
+
+impl Extract {
+    /// Reads the extract of a region.
+    ///
+    /// # Errors
+    /// As [`KvError`].
+    pub fn of(state: &dyn KvRead) -> Result<Self, KvError> {
+        let (mut from, mut pairs) = (key::descriptor(), Vec::new());
+        loop {
+            let page = state.scan(&from, &[u8::MAX], super::PAGE)?;
+            let Some((last, _)) = page.last() else {
+                return Ok(Self(pairs));
+            };
+            from = [&last[..], &[0]].concat();
+            for (key, value) in page {
+                let is = |kind: Kind| key.first() == Some(&(kind as u8));
+                if is(Kind::Xattr) {
+                    pairs.push((key, Vec::new()));
+                } else if !is(Kind::Inline) && !is(Kind::Slot) {
+                    pairs.push((key, value));
+                }
+            }
+        }
+    }
+
+    fn starting_at(&self, from: &[u8]) -> &[Pair] {
+        &self.0[self.0.partition_point(|(key, _)| &key[..] < from)..]
+    }
+}
+
+fn no_content<T>() -> Result<T, KvError> {
+    Err(KvError::Failed(
+        "chunk content is not available during a repair".into(),
+    ))
+}
+
+impl KvRead for Extract {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
+        let found = self.starting_at(key).first().filter(|pair| pair.0 == key);
+        Ok(found.map(|(_, value)| value.clone()))
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Pair>, KvError> {
+        let rest = self.starting_at(from).iter().take(limit);
+        Ok(rest.take_while(|(key, _)| &key[..] < to).cloned().collect())
+    }
+
+    fn read_chunk(&self, _: &ChunkName, _: u32, _: u32) -> Result<Option<Bytes>, KvError> {
+        no_content()
+    }
+}
+
+/// Writable records over read-only state.
+pub struct Patch<'a> {
+    pub(super) base: &'a dyn KvRead,
+    pub(super) edits: Edits,
+}
+
+impl<'a> Patch<'a> {
+    /// Starts without edits.
+    #[must_use]
+    pub fn new(base: &'a dyn KvRead) -> Self {
+        let edits = Edits::new();
+        Self { base, edits }
+    }
+}
+
+impl KvRead for Patch<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
+        let edited = self.edits.get(key).cloned();
+        edited.map_or_else(|| self.base.get(key), Ok)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Pair>, KvError> {
+        if from >= to {
+            return Ok(Vec::new());
+        }
+        let edits = self.edits.range(from.to_vec()..to.to_vec());
+        // Each edit hides at most one record of the base.
+        let mut pairs = self
+            .base
+            .scan(from, to, limit.saturating_add(edits.clone().count()))?;
+        pairs.retain(|(key, _)| !self.edits.contains_key(key));
+        pairs.extend(edits.filter_map(|(key, value)| Some((key.clone(), value.clone()?))));
+        pairs.sort();
+        pairs.truncate(limit);
+        Ok(pairs)
+    }
+
+    fn read_chunk(
+        &self,
+        chunk: &ChunkName,
+        offset: u32,
+        len: u32,
+    ) -> Result<Option<Bytes>, KvError> {
+        self.base.read_chunk(chunk, offset, len)
+    }
+}
+
+impl Kv for Patch<'_> {
+    fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), KvError> {
+        self.edits.insert(key.to_vec(), Some(value.to_vec()));
+        Ok(())
+    }
+
+    fn delete(&mut self, key: &[u8]) -> Result<(), KvError> {
+        self.edits.insert(key.to_vec(), None);
+        Ok(())
+    }
+
+    fn write_chunk(&mut self, _: &ChunkName, _: u32, _: &Bytes) -> Result<(), KvError> {
+        no_content()
+    }
+
+    fn zero_chunk(&mut self, _: &ChunkName, _: u32, _: u32) -> Result<(), KvError> {
+        no_content()
+    }
+
+    fn delete_chunk(&mut self, _: &ChunkName) -> Result<(), KvError> {
+        no_content()
+    }
+}

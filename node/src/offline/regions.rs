@@ -1,0 +1,186 @@
+//! Reads records and chunks from the replicas of stopped nodes: the freshest first, another where that one is damaged.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+use polyfs_core::ids::Lineage;
+use polyfs_core::limits::PAGE_BYTES;
+use polyfs_core::place::{Place, Places};
+use polyfs_core::recovery::{self, ReplicaSummary, Tile};
+use polyfs_core::region::key::{self, Kind};
+use polyfs_core::region::kv::{KvError, KvRead};
+use polyfs_core::region::offline::{self, Patch};
+use polyfs_core::request::{ChunkName, Space};
+use polyfs_store::disk::Disk;
+
+use super::Image;
+
+/// One replica.
+pub(super) struct Source<'a, K: Disk> {
+    pub(super) image: &'a Image<K>,
+    pub(super) summary: &'a ReplicaSummary,
+    pub(super) lineage: Lineage,
+    pub(super) state: Patch<'a>,
+    pub(super) is_set_aside: bool,
+}
+
+impl<K: Disk> Source<'_, K> {
+    fn pages(&self, chunk: &[u8], pages: &Range<u16>) -> Option<Bytes> {
+        let view = &self.image.view;
+        view.read_chunk(
+            self.lineage,
+            chunk,
+            offset_of(pages.start),
+            pages.len() * PAGE_BYTES,
+        )
+        .ok()
+    }
+
+    /// Reads a page if it has this checksum: a stale replica may hold older bytes there.
+    fn same_page(&self, chunk: &[u8], page: u16, crc: [u8; 4]) -> Option<Bytes> {
+        let map = self.image.view.chunk_map(self.lineage, chunk).ok()??;
+        let is_same = map.parts(page..page + 1).next()?.crcs == [crc];
+        is_same.then(|| self.pages(chunk, &(page..page + 1)))?
+    }
+}
+
+fn offset_of(page: u16) -> u64 {
+    u64::from(page) * PAGE_BYTES as u64
+}
+
+/// The written ranges of a chunk by offset; `None` is one page that is damaged in every replica.
+type ChunkParts = Vec<(u64, Option<Bytes>)>;
+
+/// All regions.
+pub(super) struct Regions<'a, K: Disk> {
+    sources: Vec<Source<'a, K>>,
+    tiles: BTreeMap<Space, Vec<Tile>>,
+    /// Damage that may affect any path.
+    pub(super) problems: Vec<String>,
+}
+
+impl<'a, K: Disk> Regions<'a, K> {
+    /// Ranks the replicas, and finishes the transactions that were in progress.
+    pub(super) fn new(mut sources: Vec<Source<'a, K>>) -> Self {
+        // Among equally fresh replicas the first wins.
+        sources.sort_by_key(|it| !it.image.damage.is_empty());
+        let summaries: Vec<_> = sources.iter().map(|it| it.summary).collect();
+        let mut tiles = BTreeMap::from(
+            [Space::Meta, Space::Data].map(|space| (space, recovery::tiles(space, &summaries))),
+        );
+        let (mut problems, mut decided) = (Vec::new(), BTreeMap::new());
+        for tile in tiles.values_mut().flatten() {
+            tile.sources
+                .sort_by_key(|index| !sources[*index].is_set_aside);
+            let Some(best) = tile.sources.first().map(|index| &sources[*index]) else {
+                continue;
+            };
+            let group = best.summary.group;
+            let damage = best.image.damage.iter().chain(&best.summary.defect);
+            problems
+                .extend(damage.map(|what| format!("changes to {group} may be missing: {what}")));
+            let mut copies = tile.sources.iter().map(|index| &sources[*index].state);
+            match copies.find_map(|state| offline::decisions(state, tile.places).ok()) {
+                Some(found) => decided.extend(found),
+                None => problems.push(format!("the transactions of {group} are unreadable")),
+            }
+        }
+        for source in sources.iter_mut().filter(|it| it.summary.region.is_some()) {
+            if let Err(error) = offline::finish_transactions(&mut source.state, &decided) {
+                problems.push(format!(
+                    "cannot finish the transactions of {}: {error}",
+                    source.summary.group
+                ));
+            }
+        }
+        Self {
+            sources,
+            tiles,
+            problems,
+        }
+    }
+
+    fn tiles_from(&self, space: Space, place: u32) -> &[Tile] {
+        let tiles = &self.tiles[&space];
+        &tiles[tiles.partition_point(|tile| tile.places.end <= place)..]
+    }
+
+    /// The parts of `places` that different metadata regions hold.
+    pub(super) fn parts(&self, places: Places) -> Vec<Places> {
+        let tiles = self.tiles_from(Space::Meta, places.start).iter();
+        tiles
+            .map_while(|tile| tile.places.overlap(places))
+            .collect()
+    }
+
+    fn replicas(&self, space: Space, place: Place) -> impl Iterator<Item = &Source<'a, K>> {
+        let tile = self.tiles_from(space, place.0).first();
+        tile.into_iter()
+            .flat_map(|tile| &tile.sources)
+            .map(|index| &self.sources[*index])
+    }
+
+    /// Whether any replica holds a place of the metadata space.
+    pub(super) fn covers(&self, place: Place) -> bool {
+        self.replicas(Space::Meta, place).next().is_some()
+    }
+
+    /// The first successful read, and whether it came from a replica that lags behind the freshest.
+    fn first<T>(
+        &self,
+        space: Space,
+        place: Place,
+        read: impl Fn(&Source<'a, K>) -> Result<T, KvError>,
+    ) -> Result<(T, bool), String> {
+        let (mut failure, mut freshest) = (None, None);
+        for source in self.replicas(space, place) {
+            let position = (source.summary.group, source.summary.last);
+            let is_stale = *freshest.get_or_insert(position) != position;
+            match read(source) {
+                Ok(value) => return Ok((value, is_stale)),
+                Err(error) => failure = Some(error.to_string()),
+            }
+        }
+        Err(failure
+            .unwrap_or_else(|| "no replica of its region is in these data directories".into()))
+    }
+
+    /// Reads metadata; also returns whether the result may be stale.
+    pub(super) fn meta<T>(
+        &self,
+        place: Place,
+        read: impl Fn(&dyn KvRead) -> Result<T, KvError>,
+    ) -> Result<(T, bool), String> {
+        self.first(Space::Meta, place, |source| read(&source.state))
+    }
+
+    /// Reads a chunk, or `None` if its region does not have it; also returns whether the result may be stale.
+    pub(super) fn chunk(&self, name: &ChunkName) -> Result<(Option<ChunkParts>, bool), String> {
+        let key = key::chunk(Kind::Chunk, name);
+        self.first(Space::Data, name.place(), |source| {
+            if !offline::has_chunk(&source.state, name)? {
+                return Ok(None);
+            }
+            let map = source.image.view.chunk_map(source.lineage, &key);
+            let Some(map) = map.map_err(|error| KvError::Corrupt(error.to_string()))? else {
+                return Ok(None);
+            };
+            let mut parts = Vec::new();
+            for piece in map.pieces() {
+                if let Some(bytes) = source.pages(&key, &piece.pages()) {
+                    parts.push((offset_of(piece.pages().start), Some(bytes)));
+                    continue;
+                }
+                for (page, crc) in piece.pages().zip(piece.crcs) {
+                    let mut copies = self.replicas(Space::Data, name.place());
+                    parts.push((
+                        offset_of(page),
+                        copies.find_map(|it| it.same_page(&key, page, crc)),
+                    ));
+                }
+            }
+            Ok(Some(parts))
+        })
+    }
+}

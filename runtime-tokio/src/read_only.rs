@@ -1,0 +1,103 @@
+//! A data directory whose files are opened `O_RDONLY`, so that it cannot be changed and may be on a read-only filesystem.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use polyfs_store::disk::{Dir, Disk, DiskError, OpenMode, Space};
+
+use crate::errno::disk_error;
+
+/// See the module.
+#[derive(Clone, Debug)]
+pub struct ReadOnlyDir(PathBuf);
+
+/// A file of a [`ReadOnlyDir`].
+#[derive(Debug)]
+pub struct ReadOnlyFile {
+    file: File,
+    name: String,
+}
+
+fn refuse<T>() -> Result<T, DiskError> {
+    Err(DiskError::Failed(
+        "the data directory is opened read-only".into(),
+    ))
+}
+
+impl ReadOnlyDir {
+    /// The directory at `path`.
+    #[must_use]
+    pub fn new(path: &Path) -> Self {
+        Self(path.to_owned())
+    }
+}
+
+impl Dir for ReadOnlyDir {
+    type Disk = ReadOnlyFile;
+
+    fn open(&self, name: &str, _: OpenMode) -> Result<ReadOnlyFile, DiskError> {
+        let file = File::open(self.0.join(name)).map_err(|error| disk_error(&error, name, 0))?;
+        let name = name.to_owned();
+        Ok(ReadOnlyFile { file, name })
+    }
+
+    fn list(&self) -> Result<Vec<String>, DiskError> {
+        let failed = |error| disk_error(&error, &self.0.display().to_string(), 0);
+        let mut names = Vec::new();
+        for entry in fs::read_dir(&self.0).map_err(failed)? {
+            names.extend(entry.map_err(failed)?.file_name().into_string());
+        }
+        names.retain(|name| !name.starts_with('.') && self.0.join(name).is_file());
+        names.sort_unstable();
+        Ok(names)
+    }
+
+    fn rename(&self, _: &str, _: &str) -> Result<(), DiskError> {
+        refuse()
+    }
+
+    fn remove(&self, _: &str) -> Result<(), DiskError> {
+        refuse()
+    }
+
+    fn sync(&self) -> Result<(), DiskError> {
+        refuse()
+    }
+
+    fn space(&self) -> Result<Space, DiskError> {
+        refuse()
+    }
+}
+
+impl Disk for ReadOnlyFile {
+    fn len(&self) -> Result<u64, DiskError> {
+        let len = self.file.metadata().map(|metadata| metadata.len());
+        len.map_err(|error| disk_error(&error, &self.name, 0))
+    }
+
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<(), DiskError> {
+        let read = self.file.read_exact_at(buffer, offset);
+        read.map_err(|error| disk_error(&error, &self.name, offset))
+    }
+
+    fn write_at(&self, _: u64, _: &[u8]) -> Result<(), DiskError> {
+        refuse()
+    }
+
+    fn sync_data(&self) -> Result<(), DiskError> {
+        refuse()
+    }
+
+    fn set_len(&self, _: u64) -> Result<(), DiskError> {
+        refuse()
+    }
+
+    fn allocate(&self, _: u64, _: u64) -> Result<(), DiskError> {
+        refuse()
+    }
+
+    fn punch(&self, _: u64, _: u64) -> Result<(), DiskError> {
+        refuse()
+    }
+}
