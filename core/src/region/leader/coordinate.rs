@@ -305,6 +305,9 @@ impl Leader {
         }
         if stage == Stage::Lock && running.failure.is_none() {
             self.walk_on(now, txn);
+        } else if let Some((next, step)) = running.confirm_not_empty(stage, self.descriptor.places)
+        {
+            self.ask_participants(txn, next, alloc::vec![step]);
         } else {
             self.decide(now, txn);
         }

@@ -1,6 +1,7 @@
 //! What a leader owes to others, step by step.
 
 mod ended;
+mod rename;
 
 use alloc::collections::BTreeSet;
 use alloc::vec;

@@ -1,13 +1,15 @@
 //! What a coordinator remembers of a transaction, and what can be told from that alone (P7).
 //!
-//! Owns no order: which phase follows which is `coordinate`'s.
+//! Owns the extra rounds that confirm a rename's ENOTEMPTY. The order of all other phases is `coordinate`'s.
 
 use alloc::vec::Vec;
 
 use super::port::Asker;
 use crate::attr::FileKind;
+use crate::error::FsError;
 use crate::limits::INTENT_LIFE;
-use crate::place::Ino;
+use crate::place::{Ino, Places};
+use crate::planted;
 use crate::region::command::TxnFailure;
 use crate::request::{Header, MetaOp};
 use crate::time::{Instant, Now};
@@ -44,6 +46,10 @@ pub(super) enum Stage {
     Lock,
     Walk,
     Prepare,
+    /// A rename found its target directory not empty: an intent is put on the target's name ...
+    HoldTarget,
+    /// ... and the directory is checked again while both names are held.
+    RecheckTarget,
     Decide,
     Finish,
     Forget,
@@ -65,6 +71,32 @@ impl Txn {
             resume_at: None,
         }
     }
+
+    /// The next round, if any, that must confirm a rename's ENOTEMPTY after `stage` is over. The directory may have had
+    /// entries only while it was not the target, so the error counts only if it is found while the target's name is held.
+    /// A name in the coordinator's `own` places has been held from the start. An attempt that gets here never commits.
+    pub(super) fn confirm_not_empty(&mut self, stage: Stage, own: Places) -> Option<(Stage, Step)> {
+        let (hold, check) = target_steps(self.op.as_ref()?)?;
+        let (next, step) = match (stage, &self.failure) {
+            (Stage::Prepare, Some(TxnFailure::Error(FsError::NotEmpty)))
+                if !own.covers(hold.places()) && !planted!("not_empty_unconfirmed") =>
+            {
+                (Stage::HoldTarget, hold)
+            }
+            (Stage::HoldTarget, None) => (Stage::RecheckTarget, check),
+            (Stage::RecheckTarget, None) => {
+                // It is empty now. The recorded steps may be those of a refusal, so a new attempt plans again.
+                self.failure = Some(TxnFailure::Conflict);
+                return None;
+            }
+            _ => return None,
+        };
+        self.failure = None;
+        if !own.covers(step.places()) {
+            self.remote.push(step.clone());
+        }
+        Some((next, step))
+    }
 }
 
 /// Of two failures the one that tells more about the others: an error that one participant found counts only when no
@@ -81,6 +113,30 @@ pub(super) fn likelier(one: Option<TxnFailure>, other: Option<TxnFailure>) -> Op
     } else {
         one
     }
+}
+
+/// For a rename that replaces a directory: the step that holds the target's name, and the one that checks it is empty.
+fn target_steps(op: &MetaOp) -> Option<(Step, Step)> {
+    let MetaOp::Rename {
+        source,
+        to_dir,
+        to_salt,
+        to_name,
+        target: Some(target),
+        ..
+    } = op
+    else {
+        return None;
+    };
+    let hold = Step::Replace {
+        dir: *to_dir,
+        salt: *to_salt,
+        name: to_name.clone(),
+        old: target.ino,
+        child: source.ino,
+        kind: source.kind,
+    };
+    Some((hold, Step::Kill { dir: target.ino }))
 }
 
 pub(super) fn is_lock(step: &Step) -> bool {
