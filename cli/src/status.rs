@@ -127,12 +127,18 @@ fn move_json(line: &MoveLine) -> Value {
     })
 }
 
+/// Whether every node supports a higher level. The master names the mounts that do not among its reasons.
+fn waits_for_mounts(level: &LevelStatus) -> bool {
+    level.current < level.newest && level.held_back_by.is_empty()
+}
+
 fn level_json(level: &LevelStatus) -> Value {
     let held_back_by: Vec<u64> = level.held_back_by.iter().map(|node| node.0).collect();
     json!({
         "current": level.current.0,
         "newest": level.newest.0,
         "held_back_by": held_back_by,
+        "waiting_for_mounts": waits_for_mounts(level),
     })
 }
 
@@ -300,6 +306,7 @@ fn level_text(level: &LevelStatus) -> String {
     let (current, newest) = (level.current, level.newest);
     let nodes: Vec<String> = level.held_back_by.iter().map(ToString::to_string).collect();
     match nodes.is_empty() {
+        true if waits_for_mounts(level) => format!("{current} of {newest}, waiting for mounts"),
         true => current.to_string(),
         false => format!("{current} of {newest}, held back by {}", nodes.join(", ")),
     }
@@ -366,6 +373,12 @@ mod tests {
         };
         assert_eq!(level_text(&level), "1 of 2, held back by n2, n3");
         assert_eq!(level_json(&level)["held_back_by"], json!([2, 3]));
+        let level = LevelStatus {
+            held_back_by: Vec::new(),
+            ..level
+        };
+        assert_eq!(level_text(&level), "1 of 2, waiting for mounts");
+        assert_eq!(level_json(&level)["waiting_for_mounts"], json!(true));
     }
 
     #[test]

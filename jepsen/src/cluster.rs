@@ -39,10 +39,16 @@ const CAPACITY: &str = "4GiB";
 pub(crate) struct Status {
     health: String,
     master: Option<u64>,
+    mrg: MasterGroup,
     nodes: Vec<Listed>,
     regions: Regions,
     #[serde(default)]
     moves: Vec<Move>,
+}
+
+#[derive(Debug, Deserialize)]
+struct MasterGroup {
+    members: Vec<u64>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -54,6 +60,7 @@ struct Move {
 struct Regions {
     meta: u64,
     data: u64,
+    under_replicated: u64,
     unavailable: u64,
 }
 

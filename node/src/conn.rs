@@ -8,8 +8,8 @@ mod fragment;
 mod outbox;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +20,7 @@ use polyfs_core::codec::DecodeError;
 use polyfs_core::congestion::Window;
 use polyfs_core::level::Level;
 use polyfs_core::limits::{BULK_BYTES_MIN, CLIENT_RETRY, ROUND_TRIP_MAX, SILENCE_MAX};
+use polyfs_core::master::controller::MountInfo;
 use polyfs_core::time::Instant;
 
 pub use self::fragment::Reassembler;
@@ -114,6 +115,7 @@ impl Out {
 /// A living or dead connection.
 pub struct Conn {
     peer: Peer,
+    mount_info: OnceLock<MountInfo>,
     number: u64,
     out: Mutex<Option<Out>>,
     /// What was queued when the connection closed; the sending task still tries to deliver it.
@@ -179,6 +181,7 @@ impl Conn {
         };
         let conn = Arc::new(Self {
             peer,
+            mount_info: OnceLock::new(),
             number,
             out: Mutex::new(Some(out)),
             unsent: Mutex::new(None),
@@ -205,6 +208,11 @@ impl Conn {
     #[must_use]
     pub fn peer(&self) -> Peer {
         self.peer
+    }
+
+    /// The peer's feature level and address; set by the side that accepted the connection.
+    pub(crate) fn mount_info(&self) -> &OnceLock<MountInfo> {
+        &self.mount_info
     }
 
     /// The connection's name in this process.

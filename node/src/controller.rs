@@ -9,8 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyfs_core::ids::{Epoch, GroupId, NodeId, SessionId};
-
-use polyfs_core::master::controller::{Controller, Directive, Input, Liveness, Output};
+use polyfs_core::level::Level;
+use polyfs_core::master::controller::{
+    Controller, Directive, Input, Liveness, Output, ReplicaTerms,
+};
 use polyfs_core::master::entry::{Entry, Reply as Applied};
 use polyfs_core::master::operator::{Answer, Order};
 use polyfs_core::master::state::MasterState;
@@ -89,13 +91,18 @@ fn peers_of(state: &MasterState) -> Peers {
 
 impl<R: Runtime> Master<R> {
     /// A node's heartbeat; `None` when this node does not lead group 0.
-    pub(crate) fn hear(&self, heartbeat: Heartbeat) -> Option<Heard> {
+    pub(crate) fn hear(&self, heartbeat: Heartbeat, terms: Option<ReplicaTerms>) -> Option<Heard> {
         let state = self.state()?;
         let me = self.node.identity().node;
         let node = heartbeat.report.node;
         self.steering(|steering, now| {
             let vitals = Input::Vitals(node, heartbeat.vitals);
             steering.controller.handle_input(now, &state, vitals);
+            if let Some(terms) = terms {
+                steering
+                    .controller
+                    .handle_input(now, &state, Input::Terms(node, terms));
+            }
             let input = Input::Report(heartbeat.report);
             steering.controller.handle_input(now, &state, input);
         })?;
@@ -108,6 +115,18 @@ impl<R: Runtime> Master<R> {
             is_removed: state.removed.contains_key(&node),
             level: Some(state.level),
         })
+    }
+
+    /// Passes an input to the controller; `None` when this node does not lead.
+    pub(crate) fn notify_controller(&self, input: Input) -> Option<()> {
+        let state = self.state()?;
+        self.steering(|steering, now| steering.controller.handle_input(now, &state, input))
+    }
+
+    /// Whether every mount, as of now, supports `level`.
+    fn mounts_support(&self, level: Level) -> Option<bool> {
+        let state = self.state()?;
+        self.steering(|steering, _| steering.controller.mounts_support(&state, level))
     }
 
     /// The node that leads a group, by heartbeats.
@@ -215,10 +234,18 @@ impl<R: Runtime> Master<R> {
     }
 
     /// As one entry, and no more before these are through: without a majority they wait for one.
-    fn propose_all(self: &Arc<Self>, entries: Vec<Entry>) {
+    fn propose_all(self: &Arc<Self>, mut entries: Vec<Entry>) {
         if !self.begin_proposing() {
             return;
         }
+        entries.retain(|entry| {
+            let Entry::Raise { to, .. } = entry else {
+                return true;
+            };
+            // In this order: a session that the check misses finds the raise announced.
+            self.announce_raise(*to);
+            self.mounts_support(*to) == Some(true)
+        });
         let master = Arc::clone(self);
         self.node.runtime().spawn(async move {
             tracing::info!(?entries, "proposing");

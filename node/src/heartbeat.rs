@@ -17,7 +17,7 @@ use polyfs_core::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_core::level::Level;
 use polyfs_core::limits::REQUEST_DEADLINE;
 use polyfs_core::master::controller::{
-    Directive, LeaderReport, MemberReport, NodeReport, ReplicaReport, Weight,
+    Directive, LeaderReport, MemberReport, NodeReport, ReplicaReport, ReplicaTerms, Weight,
 };
 use polyfs_core::master::entry::Role;
 use polyfs_core::master::status::Vitals;
@@ -202,6 +202,19 @@ impl<R: Runtime> Node<R> {
         }
     }
 
+    /// The terms by which the master recognizes deposed leaders; `None` while a master may be too old to decode them.
+    fn replica_terms(&self) -> Option<ReplicaTerms> {
+        let term = |group: &Group<R>| {
+            let replica = group.replica();
+            (
+                replica.id(),
+                replica.metrics().borrow_watched().current_term,
+            )
+        };
+        let is_understood = self.links().gate().level() >= Some(Level::RESILIENCE);
+        is_understood.then(|| self.groups().iter().map(term).collect())
+    }
+
     fn report_of(&self, group: &Group<R>) -> ReplicaReport {
         let (replica, state) = (group.replica(), group.replica().state());
         let region = state.descriptor();
@@ -293,11 +306,11 @@ impl<R: Runtime> Node<R> {
     }
 
     /// Takes in another node's heartbeat, or says who does.
-    pub(crate) fn hear(&self, heartbeat: Heartbeat) -> Heard {
+    pub(crate) fn hear(&self, heartbeat: Heartbeat, terms: Option<ReplicaTerms>) -> Heard {
         let knows = heartbeat.knows;
         if let Some(heard) = self
             .master_service()
-            .and_then(|master| master.hear(heartbeat))
+            .and_then(|master| master.hear(heartbeat, terms))
         {
             return heard;
         }
@@ -335,9 +348,13 @@ impl<R: Runtime> Node<R> {
             };
             let (heartbeat, told) = (self.heartbeat(), self.runtime().now().mono);
             let heard = if node == me {
-                Some(self.hear(heartbeat))
+                Some(self.hear(heartbeat, self.replica_terms()))
             } else {
-                match self.ask_node(node, Call::Heartbeat(heartbeat)).await {
+                let call = match self.replica_terms() {
+                    Some(terms) => Call::HeartbeatWithTerms(heartbeat, terms),
+                    None => Call::Heartbeat(heartbeat),
+                };
+                match self.ask_node(node, call).await {
                     Some(Reply::Heard(heard)) => Some(heard),
                     _ => None,
                 }

@@ -17,6 +17,7 @@ use polyfs_core::codec;
 use polyfs_core::ids::{ClusterId, GroupId, NodeId, ReplicaId};
 use polyfs_core::level::{Level, Levels, UnknownLevel};
 use polyfs_core::limits::{GREETING_BYTES_MAX, GREETINGS_MAX, REQUEST_DEADLINE};
+use polyfs_core::master::controller::MountInfo;
 use polyfs_core::planted;
 use polyfs_core::time::Instant;
 
@@ -421,7 +422,7 @@ impl<R: Runtime> Links<R> {
                         let (links, waiting) = (links.clone(), Arc::clone(&waiting));
                         let runtime = links.inner.runtime.clone();
                         runtime.spawn(async move {
-                            let greeted = links.greet(sender, receiver);
+                            let greeted = links.greet(sender, receiver, &from);
                             match R::Async::timeout(GREETING, greeted).await {
                                 Ok(Ok(())) => {}
                                 Ok(Err(error)) => {
@@ -445,6 +446,7 @@ impl<R: Runtime> Links<R> {
         &self,
         mut sender: impl FrameSender,
         mut receiver: impl FrameReceiver,
+        from: &str,
     ) -> Result<(), NetError> {
         receiver.expect_small(GREETING_BYTES_MAX);
         let hello = match Message::of(receiver.receive().await?) {
@@ -468,6 +470,9 @@ impl<R: Runtime> Links<R> {
         match judged {
             Ok(peer) => {
                 if let Some(conn) = self.begin((sender, receiver), peer, negotiated) {
+                    let (newest, address) = (hello.levels.newest, from.to_owned());
+                    conn.mount_info()
+                        .get_or_init(|| MountInfo { newest, address });
                     self.gate().watch(&conn, hello.levels);
                 }
             }

@@ -13,6 +13,8 @@ use parking_lot::Mutex;
 use polyfs_core::client::port::{Joiner, MasterReply, MasterRequest, RegionLine};
 use polyfs_core::codec;
 use polyfs_core::ids::{GroupId, Renewal, SessionId};
+use polyfs_core::level::{Level, Levels};
+use polyfs_core::master::controller::{Input as ControllerInput, MountInfo};
 use polyfs_core::master::entry::{Entry, Reply as Applied};
 use polyfs_core::master::operator::{Answer, Request};
 use polyfs_core::master::sessions::{Input, Output, Sessions};
@@ -56,6 +58,8 @@ pub struct Master<R: Runtime> {
     /// The state as of some applied entry: decoding it for each heartbeat would be a waste.
     decoded: Mutex<Option<(LogId, Arc<MasterState>)>>,
     proposing: AtomicBool,
+    /// The feature level that the controller's outstanding proposal may raise the cluster to.
+    raising: Mutex<Option<Level>>,
 }
 
 impl<R: Runtime> Master<R> {
@@ -67,6 +71,7 @@ impl<R: Runtime> Master<R> {
             term: Mutex::new(None),
             decoded: Mutex::new(None),
             proposing: AtomicBool::new(false),
+            raising: Mutex::new(None),
         });
         node.runtime().spawn(Arc::clone(&master).watch_lives());
         node.runtime().spawn(Arc::clone(&master).steer());
@@ -75,9 +80,21 @@ impl<R: Runtime> Master<R> {
 
     /// Answers a request, or says who leads.
     pub fn request(self: &Arc<Self>, request: MasterRequest, answer: Answerer) {
+        // A mount inside a node's process needs no limit of its own: the node holds the level back.
+        let (newest, address) = (Levels::BUILD.newest, String::new());
+        self.request_from(MountInfo { newest, address }, request, answer);
+    }
+
+    /// As [`Self::request`], from a process that is not a node.
+    pub(crate) fn request_from(
+        self: &Arc<Self>,
+        mount: MountInfo,
+        request: MasterRequest,
+        answer: Answerer,
+    ) {
         let master = Arc::clone(self);
         self.node.runtime().spawn(async move {
-            let reply = match master.reply(request).await {
+            let reply = match master.reply(mount, request).await {
                 Some(reply) => Reply::Master(reply),
                 None => Reply::NotMaster {
                     leader: master.node.master_node(),
@@ -92,7 +109,11 @@ impl<R: Runtime> Master<R> {
     }
 
     /// `None` when this node does not lead.
-    async fn reply(self: &Arc<Self>, request: MasterRequest) -> Option<MasterReply> {
+    async fn reply(
+        self: &Arc<Self>,
+        mount: MountInfo,
+        request: MasterRequest,
+    ) -> Option<MasterReply> {
         match request {
             MasterRequest::OpenSession {
                 volume,
@@ -109,7 +130,7 @@ impl<R: Runtime> Master<R> {
                         self.lives(|sessions, now, _| {
                             sessions.handle_input(now, Input::Created(session));
                         })?;
-                        let renewal = self.renew(session).await??;
+                        let renewal = self.admit(session, mount).await?;
                         Some(MasterReply::Opened {
                             session,
                             renewal,
@@ -123,16 +144,20 @@ impl<R: Runtime> Master<R> {
                     }
                 }
             }
-            MasterRequest::Renew { session, .. } => Some(match self.renew(session).await? {
-                Some(renewal) => MasterReply::Renewed {
-                    renewal,
-                    map: self.state()?.header.map_version,
-                    low_on_space: self.is_low_on_space()?,
-                },
-                None => MasterReply::SessionOver,
-            }),
+            MasterRequest::Renew { session, .. } => {
+                self.notify_controller(ControllerInput::Mount(session, mount))?;
+                Some(match self.renew(session).await? {
+                    Some(renewal) => MasterReply::Renewed {
+                        renewal,
+                        map: self.state()?.header.map_version,
+                        low_on_space: self.is_low_on_space()?,
+                    },
+                    None => MasterReply::SessionOver,
+                })
+            }
             MasterRequest::CloseSession { session } => {
                 self.end(session).await?;
+                self.notify_controller(ControllerInput::Unmounted(session));
                 Some(MasterReply::Closed)
             }
             MasterRequest::Map => {
@@ -154,6 +179,18 @@ impl<R: Runtime> Master<R> {
                 self.operate(request).await.map(MasterReply::Operator)
             }
         }
+    }
+
+    /// The first renewal of a new session. A mount that a concurrent raise leaves behind gets none, so it never has unsaved
+    /// writes: it retries, and the next handshake tells it to upgrade. Later raises see the session and wait for it.
+    async fn admit(self: &Arc<Self>, session: SessionId, mount: MountInfo) -> Option<Renewal> {
+        let newest = mount.newest;
+        self.notify_controller(ControllerInput::Mount(session, mount))?;
+        let announced = *self.raising.lock();
+        // Its read index also covers a raise that has finished, or that an earlier master proposed.
+        let renewal = self.renew(session).await??;
+        let is_supported = announced <= Some(newest) && self.state()?.level <= newest;
+        (is_supported || planted!("session_opened_during_raise")).then_some(renewal)
     }
 
     async fn operate(&self, request: Request) -> Option<Answer> {
@@ -219,7 +256,13 @@ impl<R: Runtime> Master<R> {
         !self.proposing.swap(true, Ordering::AcqRel)
     }
 
+    /// Until [`Self::end_proposing`], mounts that do not support `level` get no session.
+    pub(crate) fn announce_raise(&self, level: Level) {
+        *self.raising.lock() = Some(level);
+    }
+
     pub(crate) fn end_proposing(&self) {
+        *self.raising.lock() = None;
         self.proposing.store(false, Ordering::Release);
     }
 

@@ -117,16 +117,15 @@ impl<R: Runtime> Server<R> {
                     from.reply(id, reply, Bytes::new());
                 });
             }
-            Call::Master(request) => {
-                let from = Arc::clone(from);
-                let answer = move |reply, payload| from.reply(id, reply, payload);
-                self.node.master(request, Box::new(answer));
-            }
+            Call::Master(request) => self.master_call(from, id, request),
             Call::Scrub { begin } => {
                 from.reply(id, Reply::Scrub(self.node.scrub(begin)), Bytes::new())
             }
             Call::Members => from.reply(id, Reply::Members(self.node.members()), Bytes::new()),
-            Call::Heartbeat(_) | Call::Direct(_) | Call::EndSessions { .. } => {
+            Call::Heartbeat(_)
+            | Call::HeartbeatWithTerms(..)
+            | Call::Direct(_)
+            | Call::EndSessions { .. } => {
                 self.cluster_call(from, id, body);
             }
         }
@@ -141,6 +140,19 @@ impl<R: Runtime> Server<R> {
             && !planted!("copy_asks_itself")
     }
 
+    /// Passes a request to the master, with the feature level of the mount that sent it.
+    fn master_call(&self, from: &Arc<Conn>, id: u64, request: MasterRequest) {
+        let conn = Arc::clone(from);
+        let answer = Box::new(move |reply, payload| conn.reply(id, reply, payload));
+        if from.peer() != Peer::Mount {
+            return self.node.master(request, answer);
+        }
+        match self.node.master_service().zip(from.mount_info().get()) {
+            Some((master, mount)) => master.request_from(mount.clone(), request, answer),
+            None => answer(Reply::NotMaster { leader: None }, Bytes::new()),
+        }
+    }
+
     /// What only nodes say to each other.
     fn cluster_call(&self, from: &Arc<Conn>, id: u64, body: Call) {
         let Peer::Node(peer) = from.peer() else {
@@ -148,7 +160,10 @@ impl<R: Runtime> Server<R> {
         };
         let reply = match body {
             Call::Heartbeat(heartbeat) if heartbeat.report.node == peer.node => {
-                Reply::Heard(self.node.hear(heartbeat))
+                Reply::Heard(self.node.hear(heartbeat, None))
+            }
+            Call::HeartbeatWithTerms(heartbeat, terms) if heartbeat.report.node == peer.node => {
+                Reply::Heard(self.node.hear(heartbeat, Some(terms)))
             }
             Call::Direct(directives) => {
                 self.node.told_by_master(directives);

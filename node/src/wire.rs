@@ -14,7 +14,7 @@ use polyfs_core::ids::{
     BootNumber, ClusterId, Epoch, GroupId, NodeId, ReplicaId, SessionId, StoreId,
 };
 use polyfs_core::level::{Level, Levels, UnknownLevel};
-use polyfs_core::master::controller::Directive;
+use polyfs_core::master::controller::{Directive, ReplicaTerms};
 use polyfs_core::place::Ino;
 use polyfs_core::request::{Answer, Recall, Renewed, Request};
 use polyfs_core::waypoint;
@@ -259,6 +259,8 @@ pub enum Call {
         /// A pass is to begin now.
         begin: bool,
     },
+    /// A node to the master, from feature level 3 on: a heartbeat and the Raft term of each replica.
+    HeartbeatWithTerms(Heartbeat, ReplicaTerms),
 }
 
 /// What a node knows of its cluster without asking anybody.

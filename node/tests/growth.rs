@@ -7,6 +7,7 @@ use polyfs_core::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_core::master::controller::Directive;
 use polyfs_core::master::controller::health::Verdict;
 use polyfs_core::master::entry::Entry;
+use polyfs_core::master::status::ClusterStatus;
 use polyfs_core::master::status::NodeState;
 use polyfs_store::disk::Dir;
 use polyfs_store::memory::MemoryDir;
@@ -79,6 +80,8 @@ fn two_nodes_say_that_one_disk_holds_the_only_vote() {
             })
             .await;
         assert_eq!(status.health, Verdict::Degraded);
+        let names = |why: &String| why.contains("depend on the disk of node n1 at m1:7000");
+        assert!(status.why.iter().any(names), "{:?}", status.why);
         let mut copies = 0;
         for _ in 0..600 {
             copies = cluster.nodes[&2].groups().len();
@@ -91,6 +94,30 @@ fn two_nodes_say_that_one_disk_holds_the_only_vote() {
         for group in cluster.groups() {
             assert_eq!(cluster.assert_same(group).await, 2, "{group}");
         }
+    });
+}
+
+#[test]
+fn any_two_of_three_nodes_serve_after_one_was_dead() {
+    once(async {
+        let mut cluster = Cluster::found(9).await;
+        cluster.join().await;
+        cluster.join().await;
+        cluster.until_ok(3).await;
+        let (name, value) = ("dead_after".into(), "5s".into());
+        cluster.propose(Entry::Set { name, value }).await;
+        cluster.kill(3).await;
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        assert!(cluster.state(1).dead.contains(&NodeId(3)));
+        let master = cluster.leader(GroupId::MASTER).expect("there is one");
+        let mount = cluster.mount(master).await;
+        mount.write(mount.root, "file", &content(3)).await;
+        cluster.kill(master).await;
+        cluster.start(3).await;
+        let is_served = |status: &ClusterStatus| status.health == Verdict::Degraded;
+        cluster.until("two of three serve", is_served).await;
+        let mount = cluster.mount(3).await;
+        assert!(mount.read(mount.root, "file").await == content(3));
     });
 }
 

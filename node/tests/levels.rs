@@ -1,14 +1,20 @@
 //! Two releases side by side: a node that knows only the first feature level stands for the older one.
 
-use polyfs_core::ids::NodeId;
+use std::time::Duration;
+
+use polyfs_core::client::ClientConfig;
+use polyfs_core::client::port::{MasterReply, MasterRequest};
+use polyfs_core::ids::{GroupId, NodeId};
 use polyfs_core::level::{Level, Levels, UnknownLevel};
 use polyfs_core::master::entry::Entry;
 use polyfs_core::master::status::ClusterStatus;
 use polyfs_node::access::Access;
+use polyfs_node::client;
 use polyfs_node::find::{FindError, Finder};
 use polyfs_node::node::NodeError;
 
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, Mount};
+use crate::support::world::name;
 use crate::support::{Machine as Host, once};
 
 const NEW: Levels = Levels::BUILD;
@@ -101,5 +107,86 @@ fn a_mixed_cluster_serves_is_raised_after_its_last_upgrade_and_refuses_the_old()
         assert!(is_refused, "{refused:?}");
         let mount = cluster.mount(1).await;
         assert_eq!(mount.read(mount.root, "file 7").await, vec![7; 100_000]);
+    });
+}
+
+#[test]
+fn an_old_mount_holds_the_level_back_through_failover_and_disconnection() {
+    once(async {
+        let old = NEW.up_to(Level::SPLITS);
+        let mut cluster = Cluster::found_knowing(71, old).await;
+        cluster.join().await;
+        cluster.join().await;
+        cluster.until_ok(3).await;
+        let access = outsider(&cluster, "laptop", old)
+            .await
+            .expect("it knows the level");
+        let config = ClientConfig {
+            volume: "default".into(),
+            read_only: false,
+            write_back_bytes_max: 1 << 20,
+        };
+        let (client, root) = client::open_through(access, config)
+            .await
+            .expect("it mounts");
+        let mount = Mount { client, root };
+        for node in 1..=3 {
+            restart(&mut cluster, node, NEW).await;
+            cluster.until_ok(3).await;
+        }
+        let is_named = |status: &ClusterStatus| {
+            assert_eq!(status.level.current, Level::SPLITS);
+            status.why.iter().any(|why| why.contains("from laptop"))
+        };
+        cluster.until("the mount is named", is_named).await;
+        // Shorter and longer than a session lives, each time under a new master.
+        for seconds in [4, 20] {
+            (1..=3).for_each(|node| cluster.fabric.cut(&name(node), "laptop", true));
+            let master = cluster.leader(GroupId::MASTER).expect("there is one");
+            restart(&mut cluster, master, NEW).await;
+            tokio::time::sleep(Duration::from_secs(seconds)).await;
+            (1..=3).for_each(|node| cluster.fabric.heal(&name(node), "laptop"));
+            cluster.until("the mount is back", is_named).await;
+            mount
+                .write(root, &format!("after {seconds}"), b"saved")
+                .await;
+        }
+        mount.client.unmount(Box::new(|| {}));
+        let is_raised = |status: &ClusterStatus| status.level.current == NEW.newest;
+        cluster.until("the level is raised", is_raised).await;
+        assert_eq!(
+            cluster.mount(1).await.read(root, "after 20").await,
+            b"saved"[..]
+        );
+    });
+}
+
+/// A stalled disk holds the raise in the master's log while the old mount's session is appended behind it.
+#[test]
+fn an_old_mount_gets_no_session_while_the_level_is_being_raised() {
+    once(async {
+        let mut cluster = Cluster::found_knowing(72, OLD).await;
+        restart(&mut cluster, 1, NEW).await;
+        let access = outsider(&cluster, "laptop", OLD)
+            .await
+            .expect("it knows the level");
+        cluster.until("the master leads", |_| true).await;
+        cluster.fabric.stop_disk(&name(1));
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        assert_eq!(cluster.state(1).level, Level::FIRST);
+        let open = MasterRequest::OpenSession {
+            volume: "default".into(),
+            read_only: false,
+            nonce: 1,
+        };
+        let resume = async {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            cluster.fabric.let_disk_go_on(&name(1));
+        };
+        let (reply, ()) = futures::future::join(access.ask_master(open), resume).await;
+        let state = cluster.state(1);
+        assert_eq!((state.level, state.sessions.len()), (NEW.newest, 1));
+        let is_opened = matches!(reply, Some(MasterReply::Opened { .. }));
+        assert!(!is_opened, "the mount would accept writes and lose them");
     });
 }

@@ -16,22 +16,27 @@ pub mod health;
 mod leaders;
 mod level;
 mod members;
+mod mounts;
 mod moves;
 mod orders;
 #[cfg(test)]
 mod sim_tests;
 mod splits;
 mod survey;
+mod transfers;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::format;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
+pub use self::mounts::MountInfo;
 use super::entry::{Entry, Role};
 use super::state::MasterState;
 use super::status::Vitals;
-use crate::ids::{Epoch, GroupId, NodeId, ReplicaId};
+use crate::ids::{Epoch, GroupId, NodeId, ReplicaId, SessionId};
 use crate::limits::DEAD_AFTER;
 use crate::place::Places;
 use crate::planted;
@@ -48,6 +53,8 @@ pub const CATCH_UP_ENTRIES: u64 = 64;
 /// A member that its own node, which is heard, does not report for this long is lost: retired (P1). One that it reports
 /// as suspect for this long counts as lost where the others can do without it (P10).
 pub const LOST_AFTER: Duration = Duration::from_secs(30);
+/// Groups, nodes or mounts that one message lists.
+const NAMED_MAX: usize = 8;
 
 /// A member of a group, as its leader sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -155,6 +162,9 @@ pub struct NodeReport {
     pub replicas: Vec<ReplicaReport>,
 }
 
+/// The current Raft term of each replica on a node.
+pub type ReplicaTerms = BTreeMap<ReplicaId, u64>;
+
 /// What a node is told to do. Each is idempotent; one that no longer fits is ignored.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Directive {
@@ -241,6 +251,12 @@ pub enum Input {
     Report(NodeReport),
     /// Some mount has missed a renewal; said again and again until its session is over.
     MountOverdue,
+    /// The terms of a node's replicas; before its report. Nodes send them from feature level 3 on.
+    Terms(NodeId, ReplicaTerms),
+    /// A mount has opened or renewed a session.
+    Mount(SessionId, MountInfo),
+    /// A mount has closed its session and will not open another.
+    Unmounted(SessionId),
 }
 
 /// What the controller wants. Either may be lost; it comes again while it is still needed.
@@ -266,6 +282,10 @@ pub struct Controller {
     claims: BTreeSet<(GroupId, NodeId)>,
     /// The highest in which each group was said to be led.
     terms: BTreeMap<GroupId, u64>,
+    /// From each node's last heartbeat.
+    replica_terms: BTreeMap<NodeId, ReplicaTerms>,
+    transfers: transfers::TransferAttempts,
+    mounts: mounts::Mounts,
     /// The last that was heard of each region's size: a new leader takes a while to weigh it.
     weights: BTreeMap<GroupId, Weight>,
     /// Reported since the last look, and not in the state.
@@ -304,7 +324,7 @@ pub enum Liveness {
     Alive,
     /// Not heard lately, or not since this master leads.
     Silent,
-    /// Unheard for `dead_after`, or removed: its replicas are placed elsewhere.
+    /// Unheard for `dead_after`, or removed: its replicas are replaced as far as other nodes can take them.
     Dead,
 }
 
@@ -321,6 +341,9 @@ impl Controller {
             vitals: BTreeMap::new(),
             claims: BTreeSet::new(),
             terms: BTreeMap::new(),
+            replica_terms: BTreeMap::new(),
+            transfers: transfers::TransferAttempts::NONE,
+            mounts: mounts::Mounts::NONE,
             weights: BTreeMap::new(),
             splits: BTreeMap::new(),
             filling: BTreeMap::new(),
@@ -341,6 +364,9 @@ impl Controller {
             Input::Tick => {}
             Input::MountOverdue => self.mourning.go_on(now.mono),
             Input::Vitals(node, vitals) => drop(self.vitals.insert(node, vitals)),
+            Input::Terms(node, terms) => drop(self.replica_terms.insert(node, terms)),
+            Input::Mount(session, info) => self.mounts.record(now.mono, session, info),
+            Input::Unmounted(session) => self.mounts.unmounted(session),
             Input::Report(report) => {
                 if state.nodes.contains_key(&report.node) {
                     self.hear(now.mono, state, report);
@@ -401,6 +427,7 @@ impl Controller {
                 continue;
             };
             self.newly_led.insert(held.group, now);
+            self.transfers.leader_changed(held.group, node);
             let heir = self.handed.get(&held.group).map(|(_, heir)| *heir);
             // The first term is that of a birth.
             if heir != Some(node) && leader.term > 1 {
@@ -422,6 +449,10 @@ impl Controller {
         let unheard = unheard.map(|node| (*node, now - self.silence(now, *node)));
         self.unheard = unheard.collect();
         self.vitals.retain(|node, _| state.nodes.contains_key(node));
+        self.replica_terms
+            .retain(|node, _| state.nodes.contains_key(node));
+        self.transfers.expire(now);
+        self.mounts.refresh(now, state);
         self.handed
             .retain(|_, (at, _)| now.since(*at) < leaders::COOL_DOWN);
         self.newly_led
@@ -430,8 +461,12 @@ impl Controller {
         let (ailing, filling) = (survey.ailing(), survey.filling());
         let (outputs, handed) = decide::Plan::new(&survey).decide();
         (self.ailing, self.filling, self.outputs) = (ailing, filling, outputs.into());
-        self.handed
-            .extend(handed.into_iter().map(|(group, to)| (group, (now, to))));
+        for (group, target) in handed {
+            self.handed.insert(group, (now, target));
+            if let Some((leader, ..)) = self.leader(now, group) {
+                self.transfers.record(now, group, leader, target);
+            }
+        }
         self.splits.clear();
         self.outputs.extend(self.raise(now, state));
     }
@@ -492,6 +527,19 @@ impl Controller {
         let last = fresh.max_by_key(|(_, _, leader)| leader.term)?;
         let is_deposed = self.terms.get(&group) > Some(&last.2.term);
         (!is_deposed || planted!("deposed_leader_believed")).then_some(last)
+    }
+}
+
+/// The first few of `items` for a message, and the number of the rest.
+fn abridged(items: &[impl ToString]) -> String {
+    let named: Vec<String> = items
+        .iter()
+        .take(NAMED_MAX)
+        .map(ToString::to_string)
+        .collect();
+    match items.len() - named.len() {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
     }
 }
 

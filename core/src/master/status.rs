@@ -30,7 +30,7 @@ pub struct ClusterStatus {
     pub cluster_id: ClusterId,
     /// In one word.
     pub health: Verdict,
-    /// Why it is not ok, in sentences; empty when it is.
+    /// Why it is not ok, in sentences. Single voters and mounts that hold the level back are named also when it is ok.
     pub why: Vec<String>,
     /// The node that answers.
     pub master: NodeId,
@@ -226,6 +226,8 @@ impl ClusterStatus {
                     .into(),
             );
         }
+        let level = controller.level_status(now, state);
+        health.why.extend(controller.old_mounts(state, &level));
         let mut regions = RegionCounts {
             under_replicated: health.under_replicated,
             unavailable: health.unavailable,
@@ -275,7 +277,7 @@ impl ClusterStatus {
             nodes: state.nodes.iter().map(line).collect(),
             regions,
             moves: overview.moves,
-            level: controller.level_status(now, state),
+            level,
         }
     }
 }

@@ -19,6 +19,17 @@ impl Status {
         let is_empty = |line: &Listed| line.state == state && line.replicas == 0;
         self.health == "ok" && self.node(id).is_some_and(is_empty)
     }
+
+    /// Whether all that a dead node still holds is a voter of the master group, which no node is free to replace.
+    fn keeps_only_master_voter(&self, id: u64) -> bool {
+        let holds_one = |line: &Listed| line.state == "dead" && line.replicas == 1;
+        self.node(id).is_some_and(holds_one)
+            && self
+                .nodes
+                .iter()
+                .all(|line| self.mrg.members.contains(&line.id))
+            && (self.regions.under_replicated, self.regions.unavailable) == (1, 0)
+    }
 }
 
 impl Cluster {
@@ -92,10 +103,10 @@ impl Cluster {
         self.order(&["node", "undrain", &id.to_string()])
     }
 
-    /// Waits until it is given up, and others have all that it held.
+    /// Waits until it is given up, and others have all that they can take over.
     pub(crate) fn await_repair(&self, id: u64) -> Result<()> {
         self.until(&format!("n{id} is dead and replaced"), |status| {
-            status.has_emptied(id, "dead").then_some(())
+            (status.has_emptied(id, "dead") || status.keeps_only_master_voter(id)).then_some(())
         })
     }
 

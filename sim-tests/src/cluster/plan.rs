@@ -130,7 +130,7 @@ impl Plan {
         let below = |bound: u64| usize::try_from(world.random() % bound).expect("few");
         self.nodes = [3, 4, 4, 4, 5, 5, 6, 7][below(8)];
         self.mount_inside = self.mount_inside.map(|number| number % self.nodes);
-        // Without a node to spare the votes of every group would end up on one disk (P2).
+        // Without a node to spare a lost one is never replaced (P2).
         let fits = |fault: &Fault| {
             (self.nodes > 3 || *fault != Fault::Loss) && (!self.singly || fault.is_of_one_machine())
         };

@@ -530,10 +530,10 @@ mod frames {
         Ok(question)
     }
 
-    /// A mount's greeting to any node of a cluster, whose id is given as it is encoded. It knows feature levels 1 and 2, and not
+    /// A mount's greeting to any node of a cluster, whose id is given as it is encoded. It knows feature levels 1 to 100, and not
     /// yet the cluster's.
     fn hello(version: u8, cluster: &[u8]) -> Result<Vec<u8>> {
-        frame(&[&[0, version], cluster, &[0, 1], &[1, 2, 0]].concat())
+        frame(&[&[0, version], cluster, &[0, 1], &[1, 100, 0]].concat())
     }
 
     /// What comes for `bytes` and an end, until the other side ends too.

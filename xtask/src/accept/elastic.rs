@@ -196,11 +196,16 @@ fn lose(cluster: &mut Cluster) -> Result<(u64, Duration)> {
     let (id, index) = master(cluster)?;
     let started = Instant::now();
     cluster.kill(index)?;
+    // Four nodes remain, so the master group keeps its fifth voter until the node is removed.
     cluster.reach(&format!("n{id} is replaced"), STEP_LIMIT, |status| {
-        let is_past = |line: &NodeLine| line.state == "dead" && line.replicas == 0;
-        status.health == "ok"
+        let is_past = |line: &NodeLine| line.state == "dead" && line.replicas == 1;
+        status.regions.under_replicated == 1
             && status.node(id).is_some_and(is_past)
-            && !status.mrg.members.contains(&id)
+            && status.mrg.members.contains(&id)
+    })?;
+    cluster.order("remove", id)?;
+    cluster.reach(&format!("n{id} is forgotten"), STEP_LIMIT, |status| {
+        status.health == "ok" && !status.mrg.members.contains(&id)
     })?;
     Ok((id, started.elapsed()))
 }

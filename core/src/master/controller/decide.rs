@@ -99,8 +99,10 @@ impl<'s, 'a> Plan<'s, 'a> {
                 };
                 let seen = &survey.groups[index];
                 let is_placed = seen.group.replicas.contains_key(&replica);
+                // During a joint change the old voters alone may have elected a successor, with other members.
                 let is_member = seen.leader.is_none_or(|leader| {
-                    leader.report.members.iter().any(|m| m.replica == replica)
+                    leader.report.joint
+                        || leader.report.members.iter().any(|m| m.replica == replica)
                 });
                 if !is_placed && !is_member && replica <= survey.state.header.last_replica {
                     self.direct(node.id, Directive::DestroyReplica { group, replica });

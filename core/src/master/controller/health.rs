@@ -13,8 +13,9 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use super::survey::{Held, Survey};
-use super::{Ailment, Controller, Liveness, MasterState};
+use super::{Ailment, Controller, Liveness, MasterState, NAMED_MAX, abridged};
 use crate::ids::NodeId;
+use crate::master::entry::Role;
 use crate::master::status::MoveLine;
 use crate::time::Instant;
 
@@ -34,7 +35,7 @@ pub enum Verdict {
 pub struct Health {
     /// In one word.
     pub verdict: Verdict,
-    /// In sentences; empty when it is ok.
+    /// In sentences. When it is ok, only the disks that hold a single voter.
     pub why: Vec<String>,
     /// Groups with fewer living copies than they should have.
     pub under_replicated: usize,
@@ -71,6 +72,47 @@ impl Controller {
 }
 
 impl Survey<'_> {
+    /// Names each node that holds the only voter of some group, unless it is the only node.
+    fn single_voter_disks(&self) -> Vec<String> {
+        let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
+        for seen in self.groups.iter().filter(|_| self.state.nodes.len() > 1) {
+            let mut voters = seen.held.iter().filter(|held| match seen.leader {
+                Some(leader) => held.votes() && leader.voter_count() == 1,
+                None => held.role == Role::Voter,
+            });
+            if let (Some(only), None) = (voters.next(), voters.next()) {
+                *counts.entry(only.node).or_default() += 1;
+            }
+        }
+        let named = counts.iter().take(NAMED_MAX).filter_map(|(id, count)| {
+            let (address, all) = (&self.state.nodes.get(id)?.address, self.groups.len());
+            Some(format!(
+                "{count} of {all} groups depend on the disk of node {id} at {address}, their only voter"
+            ))
+        });
+        let more = counts.len().saturating_sub(NAMED_MAX);
+        let more =
+            (more > 0).then(|| format!("{more} more nodes each hold the only voter of a group"));
+        named.chain(more).collect()
+    }
+
+    /// Explains why voters stay on dead or draining nodes, if groups have more voters than there are usable nodes.
+    pub(super) fn awaited_replacements(&self) -> Option<String> {
+        let waiting = self.groups.iter().filter(|seen| seen.seats > self.usable);
+        let waiting: Vec<_> = waiting.map(|seen| seen.id).collect();
+        let dead = self
+            .nodes
+            .iter()
+            .filter(|node| node.is_enrolled && !node.is_usable);
+        let dead: Vec<_> = dead.map(|node| node.id).collect();
+        (!waiting.is_empty() && !dead.is_empty()).then(|| {
+            let (waiting, dead) = (abridged(&waiting), abridged(&dead));
+            format!(
+                "no node is free to replace the dead or draining voters of {waiting}: add a node, restart {dead}, or accept fewer voters with `polyfs node remove`"
+            )
+        })
+    }
+
     pub(super) fn health(&self) -> Health {
         let state = self.state;
         let (mut under_replicated, mut unavailable, mut single_vote, mut suspect) = (0, 0, 0, 0);
@@ -118,6 +160,8 @@ impl Survey<'_> {
                 "one disk holds the only vote of {single_vote} groups"
             ));
         }
+        why.extend(self.single_voter_disks());
+        why.extend(self.awaited_replacements());
         let mut all_heard = true;
         for seen in &self.nodes {
             let is_past = seen.liveness == Liveness::Dead && seen.placed == 0;

@@ -105,7 +105,7 @@ impl Plan<'_, '_> {
             };
             let is_slower =
                 |one: usize, other: usize| survey.nodes[one].is_slow_beside(&survey.nodes[other]);
-            let heirs = seen.heirs().filter(is_fit);
+            let heirs = self.transfer_targets(seen).filter(is_fit);
             let rank = |heir: &&Held<'_>| {
                 let (from, to) = (leader.site, heir.site);
                 let doubts = self.doubts(seen, heir);
@@ -152,15 +152,24 @@ impl Plan<'_, '_> {
         }
     }
 
-    /// What speaks against an heir, the gravest first. One that was named last time in vain its leader may not reach, though the
-    /// master does.
-    pub(super) fn doubts(&self, seen: &Seen<'_>, heir: &Held<'_>) -> [bool; 3] {
-        let last = self.survey.controller.handed.get(&seen.id);
-        [
+    /// The voters that can take over, except those that have repeatedly failed to.
+    pub(super) fn transfer_targets<'g, 'r>(
+        &self,
+        seen: &'g Seen<'r>,
+    ) -> impl Iterator<Item = &'g Held<'r>> {
+        let (transfers, now) = (&self.survey.controller.transfers, self.survey.now);
+        seen.heirs()
+            .filter(move |target| !transfers.is_backing_off(now, seen.id, target.node))
+    }
+
+    /// What speaks against a transfer target, the gravest first. Targets that did not take over are tried in turn.
+    pub(super) fn doubts(&self, seen: &Seen<'_>, heir: &Held<'_>) -> (bool, Option<Instant>, bool) {
+        let transfers = &self.survey.controller.transfers;
+        (
             self.survey.nodes[heir.site].is_stalled(),
-            last.is_some_and(|(_, node)| *node == heir.node),
+            transfers.recent(self.survey.now, seen.id, heir.node),
             self.layout.is_full(heir.site),
-        ]
+        )
     }
 
     /// Regions that each node leads, or is about to.

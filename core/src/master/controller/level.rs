@@ -1,13 +1,14 @@
-//! When the cluster's feature level is raised: as soon as every node is heard to know a higher one.
+//! When the cluster's feature level is raised: as soon as every node and every mount is known to support a higher one.
 //!
-//! Owns who holds it back. A node that is not heard does, also a dead one: it may return as whatever it was. Deliberately
-//! asks no mount: one that is left behind is refused.
+//! Owns what holds it back. An unreachable node does, also a dead one: it may return with the release it had.
 
 use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
 
-use super::{Controller, Liveness, Output};
+use super::{Controller, Liveness, Output, abridged};
 use crate::ids::NodeId;
-use crate::level::Levels;
+use crate::level::{Level, Levels};
 use crate::master::entry::Entry;
 use crate::master::state::MasterState;
 use crate::master::status::{LevelStatus, Vitals};
@@ -33,9 +34,41 @@ impl Controller {
             true => newest.max()?,
             false => newest.min()?,
         };
+        let to = self
+            .mounts
+            .ceiling(state)
+            .map_or(to, |ceiling| ceiling.min(to));
         let starts = reports.iter().map(|(node, vitals)| (*node, vitals.boot));
         let known_by = starts.collect();
         (to > state.level).then_some(Output::Propose(Entry::Raise { to, known_by }))
+    }
+
+    /// Whether every mount supports `level`. Check this again just before proposing a raise: sessions may have been opened
+    /// since it was decided, and the entry itself cannot name them.
+    #[must_use]
+    pub fn mounts_support(&self, state: &MasterState, level: Level) -> bool {
+        self.mounts
+            .ceiling(state)
+            .is_none_or(|ceiling| ceiling >= level)
+    }
+
+    /// A sentence for status, when only mounts hold the level back.
+    pub(in crate::master) fn old_mounts(
+        &self,
+        state: &MasterState,
+        level: &LevelStatus,
+    ) -> Option<String> {
+        if level.newest <= level.current || !level.held_back_by.is_empty() {
+            return None;
+        }
+        let mounts = self.mounts.holding_back(state);
+        (!mounts.is_empty()).then(|| {
+            format!(
+                "feature level {} is held back until these mounts are upgraded or unmounted: {}",
+                level.newest,
+                abridged(&mounts)
+            )
+        })
     }
 
     pub(in crate::master) fn level_status(&self, now: Instant, state: &MasterState) -> LevelStatus {

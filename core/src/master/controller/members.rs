@@ -58,7 +58,10 @@ impl Plan<'_, '_> {
     fn replace_the_lost(&mut self, seen: &Seen<'_>, leader: Leader<'_>) {
         let lost: Vec<&Held<'_>> = seen.held.iter().filter(|held| self.is_lost(held)).collect();
         if let Some(stray) = lost.iter().find(|held| held.member.is_none()) {
-            return self.unplace(seen, stray.replica);
+            if !leader.report.joint {
+                self.unplace(seen, stray.replica);
+            }
+            return;
         }
         if seen.has_unplaced_member() {
             return;
@@ -70,7 +73,7 @@ impl Plan<'_, '_> {
             return;
         };
         let rank = |heir: &&Held<'_>| (heir.ailment.is_some(), self.doubts(seen, heir));
-        let heir = seen.heirs().min_by_key(rank);
+        let heir = self.transfer_targets(seen).min_by_key(rank);
         // A successor is filled from the leader: one that meets its own damage then would be the second vote to go.
         let is_bad_source = seen
             .find(leader.replica)
@@ -94,7 +97,7 @@ impl Plan<'_, '_> {
         });
     }
 
-    /// Who should vote: caught-up, living replicas that stay, as many as there are seats; else as it is. What is neither
+    /// Who should vote: caught-up, living replicas that stay, as many as there are seats; else [`partly_replaced`]. What is neither
     /// silent nor suspect comes first; then the leader before others, voters before learners, new zones before known ones.
     fn wanted_voters(&self, seen: &Seen<'_>, leader: Leader<'_>) -> BTreeSet<ReplicaId> {
         let (current, seats) = (leader.report.voters(), seen.seats);
@@ -137,7 +140,7 @@ impl Plan<'_, '_> {
                 )
             });
             let Some((best, _)) = best else {
-                return current;
+                return partly_replaced(seen, current);
             };
             chosen.push(fit.swap_remove(best));
         }
@@ -152,7 +155,9 @@ impl Plan<'_, '_> {
         if !planted!("voters_even") {
             assert!(voters.len() % 2 == 1, "the number of voters is odd");
         }
-        let heirs = seen.heirs().filter(|heir| voters.contains(&heir.replica));
+        let heirs = self
+            .transfer_targets(seen)
+            .filter(|heir| voters.contains(&heir.replica));
         let heir = heirs.min_by_key(|heir| self.doubts(seen, heir));
         match heir.filter(|_| !voters.contains(&leader.replica)) {
             Some(heir) => self.direct_transfer(seen, leader, heir),
@@ -257,6 +262,30 @@ impl<'a> Seen<'a> {
     pub(super) fn has_unplaced_member(&self) -> bool {
         let mut members = self.leader.iter().flat_map(|leader| &leader.report.members);
         members.any(|member| !self.group.replicas.contains_key(&member.replica))
+    }
+}
+
+/// The voters after each caught-up learner has replaced one that is leaving. The others keep their votes, so a voter that
+/// has no replacement does not hold up the repair of another.
+fn partly_replaced(seen: &Seen<'_>, current: BTreeSet<ReplicaId>) -> BTreeSet<ReplicaId> {
+    let is_sound = |held: &Held<'_>| held.serves() && held.is_near;
+    let is_leaving = |voter: &ReplicaId| seen.find(*voter).is_none_or(|held| !held.stays);
+    let mut leaving: Vec<ReplicaId> = current.iter().copied().filter(is_leaving).collect();
+    // Lost voters first, since their replacements may be on the same nodes; those that still serve last.
+    leaving.sort_by_key(|voter| seen.find(*voter).map(is_sound));
+    let is_ready =
+        |held: &&Held<'_>| held.stays && !held.votes() && held.ailment.is_none() && is_sound(held);
+    let mut voters = current.clone();
+    for (old, new) in leaving.iter().zip(seen.held.iter().filter(is_ready)) {
+        voters.remove(old);
+        voters.insert(new.replica);
+    }
+    let sound = voters
+        .iter()
+        .filter(|voter| seen.find(**voter).is_some_and(is_sound));
+    match voters.len() > 1 && voters.len() % 2 == 1 && sound.count() * 2 > voters.len() {
+        true => voters,
+        false => current,
     }
 }
 

@@ -4,20 +4,17 @@
 //! which entry it takes.
 
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::survey::{Held, Seen, Survey};
-use super::{Controller, Liveness};
+use super::survey::{Held, Seen, Survey, seats};
+use super::{Controller, Liveness, abridged};
 use crate::ids::{GroupId, NodeId};
 use crate::master::entry::{Entry, Role};
 use crate::master::operator::Order;
 use crate::master::settings;
 use crate::master::state::MasterState;
 use crate::time::Instant;
-
-/// Groups that are named in one sentence.
-const NAMED_MAX: usize = 8;
 
 impl Controller {
     /// The entry for an order, and what is lost by it if it is forced.
@@ -110,8 +107,9 @@ impl Survey<'_> {
         if !homeless.is_empty() {
             losses.push(format!(
                 "no living node in a fitting zone has room for {}: {node} can't be emptied until one has",
-                name(&homeless)
+                abridged(&homeless)
             ));
+            losses.extend(self.awaited_replacements());
         }
         Ok(losses)
     }
@@ -143,10 +141,14 @@ impl Survey<'_> {
                 there.len()
             ));
         }
-        // One that is dead or draining is done without already.
+        // A draining node is written off already. A dead one counts if groups lose voters by its removal.
+        let shrinks = |seen: &Seen<'_>| seen.seats > seats(self.goal(seen.id), self.enrolled - 1);
         let is_counted = self
             .site(node)
-            .is_some_and(|site| self.nodes[site].is_usable);
+            .map(|site| &self.nodes[site])
+            .is_some_and(|seen| {
+                seen.is_usable || seen.is_enrolled && self.groups.iter().any(shrinks)
+            });
         losses.extend(self.too_few_without(node).filter(|_| is_counted));
         let needy = there.iter().filter(|seen| seen.needs(node));
         let needy: Vec<GroupId> = needy.map(|seen| seen.id).collect();
@@ -157,7 +159,7 @@ impl Survey<'_> {
             };
             losses.push(format!(
                 "without {node} there is no living majority of {}: {what} lost unless other nodes that hold them return, for a removed node never does",
-                name(&needy)
+                abridged(&needy)
             ));
         }
         Ok(losses)
@@ -177,17 +179,5 @@ impl Seen<'_> {
             .map_or(voters().count(), |leader| leader.voter_count());
         let others = voters().filter(|held| held.node != node && held.serves());
         voters().any(|held| held.node == node) && others.count() * 2 <= all
-    }
-}
-
-fn name(groups: &[GroupId]) -> String {
-    let named: Vec<String> = groups
-        .iter()
-        .take(NAMED_MAX)
-        .map(ToString::to_string)
-        .collect();
-    match groups.len() - named.len() {
-        0 => named.join(", "),
-        more => format!("{} and {more} more", named.join(", ")),
     }
 }

@@ -1,8 +1,9 @@
 //! The controller, simulated: nodes join, drain, fall silent and die; masters change; proposals, directives and
-//! reports are lost and late.
+//! reports are lost and late; deposed leaders go on reporting.
 //!
 //! Laws: voters are odd, nobody votes who has not caught up, a change leaves a living majority, replicas of a group are
-//! on distinct nodes (the state's own law), and after the faults everything has its goal.
+//! on distinct nodes (the state's own law), and after the faults everything has its goal. Only an admin command
+//! lowers the number of voters, and no healthy voter is unplaced on the report of a deposed leader.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -11,7 +12,9 @@
 
 mod elastic;
 mod large;
+mod leaders;
 mod orders;
+mod voters;
 mod world;
 
 use self::world::{CALM, END, World};
@@ -223,6 +226,8 @@ fn a_deposed_leader_is_not_believed_when_its_successor_is_silent() {
     let mut other = || others.next().map(|(id, at)| (*id, at.1)).expect("three");
     let (deposed, newcomer) = (other(), other());
     old.term -= 1;
+    // As below feature level 3.
+    world.controller.replica_terms.clear();
     let seat = old.members.iter_mut().find(|it| it.replica == newcomer.0);
     seat.expect("it is a member").replica = ReplicaId(0);
     world.state.apply(Entry::SetDraining {

@@ -45,6 +45,8 @@ pub(super) struct NodeSeen<'a> {
     pub(super) liveness: Liveness,
     /// Neither dead nor draining.
     pub(super) is_usable: bool,
+    /// Neither removed nor draining: only an admin command changes this, never a failure.
+    pub(super) is_enrolled: bool,
     /// The same number for all nodes of a zone.
     pub(super) zone: usize,
     pub(super) vitals: Option<&'a Vitals>,
@@ -201,6 +203,8 @@ pub(super) struct Survey<'a> {
     pub(super) groups: Vec<Seen<'a>>,
     /// How many nodes are neither dead nor draining.
     pub(super) usable: usize,
+    /// How many are neither removed nor draining.
+    pub(super) enrolled: usize,
 }
 
 impl<'a> Survey<'a> {
@@ -223,6 +227,7 @@ impl<'a> Survey<'a> {
                 id: *id,
                 liveness,
                 is_usable: liveness != Liveness::Dead && !is_draining,
+                is_enrolled: known.is_some() && !is_draining,
                 zone: zone.map_or(index, |zone| *zones.entry(zone).or_insert(index)),
                 vitals: controller.vitals.get(id),
                 reports: controller.heard.get(id).map(|(_, reports)| &reports[..]),
@@ -239,6 +244,7 @@ impl<'a> Survey<'a> {
             state,
             settings: state.chosen(),
             usable: nodes.iter().filter(|node| node.is_usable).count(),
+            enrolled: nodes.iter().filter(|node| node.is_enrolled).count(),
             nodes,
             groups: Vec::new(),
         };
@@ -249,6 +255,8 @@ impl<'a> Survey<'a> {
 
     fn see(&mut self, id: GroupId, group: &'a Group) -> Seen<'a> {
         let leader = self.controller.leader(self.now, id);
+        let leader =
+            leader.filter(|(_, replica, report)| self.is_confirmed(id, group, *replica, report));
         let leader = leader.and_then(|(node, replica, report)| {
             let site = self.site(node)?;
             self.nodes[site].leads += usize::from(id != GroupId::MASTER);
@@ -294,6 +302,9 @@ impl<'a> Survey<'a> {
                 stays: node.is_usable && moving.is_none_or(|moving| moving.from != *replica),
             });
         }
+        let recorded = || held.iter().filter(|held| held.role == Role::Voter).count();
+        let voters = leader.map_or_else(recorded, |leader| leader.voter_count());
+        let seats = self.target_voters(id, voters);
         Seen {
             id,
             group,
@@ -301,9 +312,57 @@ impl<'a> Survey<'a> {
             leader,
             moving,
             weight: self.controller.weights.get(&id),
-            seats: seats(self.goal(id), self.usable),
-            copies: copies(self.goal(id), self.usable),
+            seats,
+            copies: copies(self.goal(id), self.usable).max(seats),
         }
+    }
+
+    /// P2: a group grows with the usable nodes, but shrinks only with the settings and the enrolled nodes. A dead voter
+    /// that cannot be replaced keeps its vote: without it, fewer disks would acknowledge each write.
+    fn target_voters(&self, group: GroupId, current: usize) -> usize {
+        let goal = self.goal(group);
+        let kept = match planted!("dead_voter_dropped") {
+            true => 1,
+            false => (current | 1).min(seats(goal, self.enrolled)),
+        };
+        seats(goal, self.usable).max(kept)
+    }
+
+    /// P2: whether a quorum of a leader's voters has reported to this master, with no later term than the leader's. A
+    /// successor elected under an earlier master needed the vote of one of them, which now has a later term or is gone.
+    fn is_confirmed(
+        &self,
+        id: GroupId,
+        group: &Group,
+        leader: ReplicaId,
+        report: &LeaderReport,
+    ) -> bool {
+        let Controller {
+            heard,
+            replica_terms,
+            ..
+        } = self.controller;
+        let confirms_on = |node: &NodeId, voter: ReplicaId| match replica_terms.get(node) {
+            Some(terms) => terms.get(&voter).is_some_and(|term| *term <= report.term),
+            // Below feature level 3 a heartbeat shows only that the replica exists.
+            None => heard.get(node).is_some_and(|(_, replicas)| {
+                of_group(replicas, id)
+                    .iter()
+                    .any(|held| held.replica == voter)
+            }),
+        };
+        let confirms = |voter: &ReplicaId| match group.replicas.get(voter) {
+            _ if *voter == leader => true,
+            Some(placed) => confirms_on(&placed.node, *voter),
+            None => heard.keys().any(|node| confirms_on(node, *voter)),
+        };
+        let voters = report
+            .members
+            .iter()
+            .filter(|member| member.role == Role::Voter);
+        let voters = voters.map(|member| member.replica);
+        let half = voters.clone().count() / 2;
+        voters.filter(confirms).nth(half).is_some() || planted!("unconfirmed_leader_believed")
     }
 
     /// A node's place in [`Self::nodes`].

@@ -2,6 +2,7 @@
 
 use polyfs_core::ids::{GroupId, NodeId};
 use polyfs_core::master::operator::{Answer, Order as Wish};
+use polyfs_core::master::status::{NodeLine, NodeState};
 
 use super::Course;
 use crate::cluster::operator::DEAD_AFTER;
@@ -17,12 +18,21 @@ impl Course {
         Some(self.shared.nodes.lock().get(&number)?.identity().node)
     }
 
-    /// Whether a node holds nothing any more within so many seconds. If not, that breaks a law.
+    /// Whether a node holds nothing any more within so many seconds, except a voter of the master group that no node is free
+    /// to replace. If not, that breaks a law.
     async fn is_emptied(&self, node: NodeId, seconds: u64) -> bool {
         let holds_nothing = || {
             let status = self.shared.status.lock();
-            let mut lines = status.1.iter().flat_map(|status| &status.nodes);
-            lines.any(|line| line.id == node && line.replicas == 0)
+            status.1.as_ref().is_some_and(|status| {
+                let is_voter = |line: &NodeLine| status.mrg.members.contains(&line.id);
+                let is_dead = |line: &NodeLine| line.state == NodeState::Dead;
+                let lines = || status.nodes.iter();
+                let none_is_free =
+                    lines().any(is_dead) && lines().all(|line| is_voter(line) || is_dead(line));
+                lines().any(|line| {
+                    line.id == node && line.replicas == usize::from(none_is_free && is_voter(line))
+                })
+            })
         };
         self.shared.status.lock().1 = None;
         let is_emptied = self.soon(seconds, holds_nothing).await;

@@ -3,9 +3,10 @@
 use std::string::{String, ToString};
 use std::vec::Vec;
 
-use super::super::{ALIVE_WITHIN, Input, LOOK_EVERY, NodeReport};
+use super::super::mounts::RECONNECT_GRACE;
+use super::super::{ALIVE_WITHIN, Input, LOOK_EVERY, MountInfo, NodeReport};
 use super::*;
-use crate::ids::{BootNumber, ClusterId, StoreId};
+use crate::ids::{BootNumber, ClusterId, SessionId, StoreId};
 use crate::level::Level;
 use crate::master::entry::Reply;
 use crate::master::state::{Founder, Piece};
@@ -88,8 +89,27 @@ impl Mixed {
     }
 
     fn all_know_it(&mut self) -> Entry {
+        self.with_new_nodes().expect("all know it")
+    }
+
+    fn with_new_nodes(&mut self) -> Option<Entry> {
         (1..=3).for_each(|node| self.report(node, 1, NEW));
-        self.look().expect("all know it")
+        self.look()
+    }
+
+    fn open_session(&mut self) -> SessionId {
+        self.state.apply(Entry::CreateSession {
+            volume: "default".into(),
+            read_only: false,
+            nonce: self.state.header.last_session.0,
+        });
+        self.state.header.last_session
+    }
+
+    fn renew(&mut self, session: SessionId, newest: Level) {
+        let address = format!("host-{newest}");
+        let input = Input::Mount(session, MountInfo { newest, address });
+        self.controller.handle_input(self.now, &self.state, input);
     }
 }
 
@@ -155,4 +175,61 @@ fn the_level_is_never_lowered() {
     let known_by = (1..=3).map(|node| (NodeId(node), BootNumber(1))).collect();
     mixed.state.apply(Entry::Raise { to: OLD, known_by });
     assert_eq!(mixed.state.level, NEW);
+}
+
+#[test]
+fn an_old_mount_limits_the_level_and_is_named_until_it_unmounts() {
+    let mut mixed = Mixed::new();
+    let (session, new) = (mixed.open_session(), mixed.open_session());
+    mixed.renew(session, Level::SPLITS);
+    mixed.renew(new, NEW);
+    let raise = mixed.all_know_it();
+    mixed.state.apply(raise);
+    assert_eq!(mixed.state.level, Level::SPLITS);
+    assert_eq!(mixed.with_new_nodes(), None);
+    let level = mixed.controller.level_status(mixed.now.mono, &mixed.state);
+    let text = mixed.controller.old_mounts(&mixed.state, &level);
+    let text = text.expect("status names it");
+    assert!(
+        text.ends_with(&format!(": session {session} from host-2")),
+        "{text}"
+    );
+    mixed.state.apply(Entry::EndSession { session });
+    let unmounted = Input::Unmounted(session);
+    mixed
+        .controller
+        .handle_input(mixed.now, &mixed.state, unmounted);
+    assert!(mixed.with_new_nodes().is_some());
+}
+
+#[test]
+fn a_new_master_waits_for_every_live_session() {
+    let mut mixed = Mixed::new();
+    let session = mixed.open_session();
+    mixed.renew(session, NEW);
+    mixed.controller = Controller::new(mixed.now);
+    assert_eq!(mixed.with_new_nodes(), None, "the mount may be old");
+    mixed.renew(session, NEW);
+    assert!(mixed.with_new_nodes().is_some());
+}
+
+#[test]
+fn an_old_mount_whose_session_expired_gets_time_to_reconnect() {
+    let mut mixed = Mixed::new();
+    let session = mixed.open_session();
+    mixed.renew(session, OLD);
+    mixed.state.apply(Entry::EndSession { session });
+    mixed.state.apply(Entry::ForgetSession { session });
+    assert_eq!(mixed.with_new_nodes(), None);
+    mixed.now.mono = mixed.now.mono + RECONNECT_GRACE;
+    assert!(mixed.with_new_nodes().is_some());
+}
+
+#[test]
+fn a_session_opened_after_the_decision_fails_the_second_check() {
+    let mut mixed = Mixed::new();
+    mixed.all_know_it();
+    assert!(mixed.controller.mounts_support(&mixed.state, NEW));
+    mixed.open_session();
+    assert!(!mixed.controller.mounts_support(&mixed.state, NEW));
 }

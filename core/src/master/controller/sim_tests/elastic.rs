@@ -346,6 +346,9 @@ impl World {
             let is_divisible = content.weight().is_some_and(|weight| weight.is_divisible);
             if (known.region, known.epoch) != (content.region, content.epoch) {
                 return Err(format!("a split of {id} is not known"));
+            } else if self.awaits_replacement(*id, &usable) {
+                // It is neither split nor moved before it is repaired.
+                continue;
             } else if is_divisible && content.bytes > limit
                 || u64::from(content.load) > settings.split_load
             {

@@ -37,14 +37,14 @@ impl World {
         Ok(losses.concat())
     }
 
-    fn drain(&mut self, node: u64, force: bool) -> Result<String, String> {
+    pub(super) fn drain(&mut self, node: u64, force: bool) -> Result<String, String> {
         self.order(Order::Drain {
             node: NodeId(node),
             force,
         })
     }
 
-    fn remove(&mut self, node: u64, force: bool) -> Result<String, String> {
+    pub(super) fn remove(&mut self, node: u64, force: bool) -> Result<String, String> {
         self.order(Order::Remove {
             node: NodeId(node),
             force,

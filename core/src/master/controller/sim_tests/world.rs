@@ -53,6 +53,10 @@ pub(super) struct World {
     pub(super) lost: BTreeSet<ReplicaId>,
     /// A sync failed under these: they serve, and are replaced (P10).
     pub(super) suspect: BTreeSet<ReplicaId>,
+    /// Former leaders that are partitioned from their groups until this step, and the stale report they keep sending.
+    deposed: BTreeMap<ReplicaId, (u64, LeaderReport)>,
+    /// The last term that each replica has seen.
+    terms: ReplicaTerms,
     /// Down until this step.
     pub(super) down: BTreeMap<NodeId, u64>,
     pub(super) late: BTreeMap<(u64, u64), Output>,
@@ -97,6 +101,8 @@ impl World {
             created,
             lost: BTreeSet::new(),
             suspect: BTreeSet::new(),
+            deposed: BTreeMap::new(),
+            terms: BTreeMap::new(),
             down: BTreeMap::new(),
             late: BTreeMap::new(),
             numbers: 0,
@@ -115,6 +121,7 @@ impl World {
         self.created
             .get(&replica)
             .is_some_and(|(_, node)| !self.down.contains_key(node))
+            && !self.deposed.contains_key(&replica)
     }
 
     pub(super) fn has_majority(&self, voters: &BTreeSet<ReplicaId>) -> bool {
@@ -186,7 +193,70 @@ impl World {
             }
             // The disk under a node fails a sync; however many have.
             14..=16 => self.poison(pick),
+            17..=19 => {
+                let nth = usize::try_from(self.draw.below(self.groups.len() as u64));
+                let group = self.groups.keys().nth(nth.expect("small")).copied();
+                let until = self.step + self.draw.below(120);
+                self.depose(group.expect("below the length"), until);
+            }
             8..=10 => self.controller = Controller::new(self.now()),
+            _ => {}
+        }
+    }
+
+    /// Partitions a group's leader from its followers, but not from the master.
+    pub(super) fn depose(&mut self, id: GroupId, until: u64) {
+        let group = &self.groups[&id];
+        if let Some(leader) = group.leader.filter(|_| self.voters(id).len() > 1) {
+            self.deposed.insert(leader, (until, group.report()));
+        }
+    }
+
+    #[track_caller]
+    pub(super) fn run(&mut self, steps: u64) {
+        for _ in 0..steps {
+            self.step();
+            assert_eq!(self.broken, None);
+        }
+    }
+
+    fn goal(&self, group: GroupId) -> usize {
+        match group == GroupId::MASTER {
+            true => self.state.chosen().master_replicas,
+            false => self.state.chosen().replicas,
+        }
+    }
+
+    /// Whether the settings, drains and removals leave room for so many voters. Failures play no part.
+    fn admin_allows(&self, group: GroupId, voters: usize) -> bool {
+        let nodes = self.state.nodes.values().filter(|node| !node.draining);
+        voters <= self.goal(group).min(nodes.count())
+    }
+
+    fn check_voters_are_kept(&mut self, output: &Output) {
+        match output {
+            Output::Direct(
+                _,
+                Directive::ChangeVoters {
+                    group,
+                    from,
+                    voters,
+                },
+            ) if voters.len() < from.len() && self.admin_allows(*group, voters.len() + 2) => {
+                self.broken = Some(format!("{group} drops a voter without a replacement"));
+            }
+            Output::Propose(Entry::Unplace { group, replica, .. }) => {
+                let leader = self.controller.leader(self.now().mono, *group);
+                let is_misled = leader.is_some_and(|(_, leader, report)| {
+                    let mut members = report.members.iter();
+                    self.deposed.contains_key(&leader) && members.all(|it| it.replica != *replica)
+                });
+                if is_misled && self.voters(*group).contains(replica) {
+                    self.broken = Some(format!(
+                        "{group}: a deposed leader's report unplaces voter {replica}"
+                    ));
+                }
+            }
             _ => {}
         }
     }
@@ -200,6 +270,7 @@ impl World {
         }
         let step = self.step;
         self.down.retain(|_, until| *until > step);
+        self.deposed.retain(|_, (until, _)| *until > step);
         self.consensus();
         self.report();
         while let Some(entry) = self.late.first_entry().filter(|e| e.key().0 <= step) {
@@ -226,6 +297,7 @@ impl World {
                 group.term += 1;
             }
             if group.leader.is_some() {
+                self.terms.extend(ups.iter().map(|id| (*id, group.term)));
                 group.last_log += grown;
                 let last = group.last_log;
                 let follows = |id: &ReplicaId| ups.contains(id) && !self.elastic.stuck.contains(id);
@@ -244,10 +316,12 @@ impl World {
                 continue;
             }
             let here = self.created.iter().filter(|(_, (_, at))| *at == node);
-            let replicas = here
+            let replicas: Vec<_> = here
                 .map(|(replica, (group, _))| {
                     let known = &self.groups[group];
                     let leader = (known.leader == Some(*replica)).then(|| known.report());
+                    let stale = self.deposed.get(replica).map(|(_, report)| report.clone());
+                    let leader = stale.or(leader);
                     ReplicaReport {
                         group: *group,
                         replica: *replica,
@@ -258,12 +332,16 @@ impl World {
                     }
                 })
                 .collect();
+            let term = |id| (id, self.terms.get(&id).copied().unwrap_or(0));
+            let terms = replicas.iter().map(|held| term(held.replica)).collect();
+            self.controller.replica_terms.insert(node, terms);
             let input = Input::Report(NodeReport { node, replicas });
             let now = self.now();
             self.controller.vitals.insert(node, self.vitals(node));
             self.controller.handle_input(now, &self.state, input);
             while let Some(output) = self.controller.poll_output() {
                 self.check_decision(&output);
+                self.check_voters_are_kept(&output);
                 if self.draw.below(10) > 0 {
                     self.numbers += 1;
                     let at = self.step + self.draw.below(4) + self.straggles();
@@ -378,7 +456,8 @@ impl World {
         };
         self.created.remove(&old);
         let voters = self.voters(group);
-        if self.down.is_empty() && !self.has_majority(&voters) {
+        let is_partitioned = voters.iter().any(|voter| self.deposed.contains_key(voter));
+        if self.down.is_empty() && !is_partitioned && !self.has_majority(&voters) {
             self.broken = Some(format!("{group}: {old} went and was needed"));
         }
     }
@@ -410,17 +489,39 @@ impl World {
         }
     }
 
+    /// Whether a group must keep more voters than there are usable nodes.
+    pub(super) fn awaits_replacement(&self, id: GroupId, usable: &BTreeSet<NodeId>) -> bool {
+        self.voters(id).len() > usable.len() && self.admin_allows(id, (usable.len() + 1) | 1)
+    }
+
+    /// The goal of such a group: a voter on every usable node, and no suspect one there that it could do without.
+    fn uses_every_node(&self, id: GroupId, usable: &BTreeSet<NodeId>) -> Result<(), String> {
+        let (voters, placed) = (self.voters(id), &self.state.groups[&id].replicas);
+        let running = voters.iter().filter(|voter| self.up(**voter)).count();
+        // Repairs go one at a time, and one on an unusable node cannot finish.
+        let can_repair =
+            running > voters.len() / 2 + 1 && voters.iter().all(|voter| placed.contains_key(voter));
+        let good = voters
+            .iter()
+            .filter(|voter| !(can_repair && self.suspect.contains(voter)));
+        let nodes = good.filter_map(|voter| Some(self.created.get(voter)?.1));
+        match usable.is_subset(&nodes.collect()) {
+            true => Ok(()),
+            false => Err(format!("{id} waits: {voters:?} {placed:?} {usable:?}")),
+        }
+    }
+
     pub(super) fn at_goal(&self) -> Result<(), String> {
         let usable = self.usable();
         for id in self.groups.keys() {
             let voters = self.voters(*id);
             let known = self.state.groups.get(id);
             let placed = &known.ok_or(format!("{id} is not known"))?.replicas;
-            let settings = self.state.chosen();
-            let goal = match *id == GroupId::MASTER {
-                true => settings.master_replicas,
-                false => settings.replicas,
-            };
+            if self.awaits_replacement(*id, &usable) {
+                self.uses_every_node(*id, &usable)?;
+                continue;
+            }
+            let goal = self.goal(*id);
             let on_usable = placed.values().all(|placed| usable.contains(&placed.node));
             let (seats, copies) = (seats(goal, usable.len()), copies(goal, usable.len()));
             let recorded: BTreeSet<ReplicaId> = placed
