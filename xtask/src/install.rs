@@ -162,7 +162,8 @@ pub(crate) fn missing<'a>(packages: &[&'a str]) -> Vec<&'a str> {
         .collect()
 }
 
-fn debian(packages: &[&str]) -> Result<()> {
+/// Installs the Debian packages that are missing.
+pub(crate) fn debian(packages: &[&str]) -> Result<()> {
     let wanted = missing(packages);
     if wanted.is_empty() {
         return Ok(());

@@ -15,6 +15,7 @@ mod ci;
 mod fuzz;
 mod install;
 mod jepsen;
+mod kernels;
 mod nightly;
 mod planted;
 mod scripts;

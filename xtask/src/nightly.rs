@@ -10,7 +10,7 @@ use polyfs_processes::{self as process, Echo};
 
 use crate::sim::{self, Floor};
 use crate::workspace::Workspace;
-use crate::{accept, fuzz, jepsen, planted};
+use crate::{accept, fuzz, jepsen, kernels, planted};
 
 /// The parts, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -31,6 +31,8 @@ enum Part {
     Fuzz,
     /// Real clusters: every workload under every nemesis
     Jepsen,
+    /// The mount tests on Debian's Linux 6.1 and 5.10, under QEMU
+    Kernels,
     /// The acceptance tests that `accept --list` marks as long
     Accept,
 }
@@ -41,6 +43,8 @@ pub(crate) struct Arguments {
     /// Only these [default: all]
     #[arg(value_enum)]
     parts: Vec<Part>,
+    #[command(flatten)]
+    kernels: kernels::Options,
 }
 
 /// One past the last sequence of three operations. Numbers beyond the last one cost nothing.
@@ -52,7 +56,7 @@ const JEPSEN_SECONDS: u64 = 20;
 const JEPSEN_LIMIT: Duration = Duration::from_secs(6 * 3600);
 
 impl Part {
-    fn run(self) -> Result<()> {
+    fn run(self, arguments: &Arguments) -> Result<()> {
         let swarm = |floor, depth, seeds| sim::run(&sim::Arguments::many(floor, depth, seeds));
         match self {
             Self::Machines => swarm(Floor::Machine, None, 0..4_000),
@@ -63,6 +67,7 @@ impl Part {
             Self::Planted => planted::run(&planted::Arguments::ALL),
             Self::Fuzz => fuzz::run(&fuzz::Arguments::each(FUZZ_SECONDS)),
             Self::Jepsen => real_clusters(),
+            Self::Kernels => kernels::run(&arguments.kernels),
             Self::Accept => accept::long(),
         }
     }
@@ -74,7 +79,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let is_wanted = |part: &&Part| arguments.parts.is_empty() || arguments.parts.contains(part);
     for part in Part::value_variants().iter().filter(is_wanted) {
         let started = Instant::now();
-        let result = part.run();
+        let result = part.run(arguments);
         let word = if result.is_ok() { "ok" } else { "FAILED" };
         println!("--- {part:?}: {word} ({} s)", started.elapsed().as_secs());
         failed.extend(result.err().map(|error| format!("{error:#}")));

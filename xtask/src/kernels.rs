@@ -1,0 +1,140 @@
+//! `cargo xtask nightly kernels`: the mount tests on old Debian kernels, under QEMU.
+//!
+//! Owns the list of kernels and the verdict. The scripts in `kernels/` fetch a kernel, boot it and run the tests.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use polyfs_processes::{self as process, Echo};
+
+use crate::install;
+use crate::workspace::Workspace;
+
+struct Kernel {
+    version: &'static str,
+    suite: &'static str,
+    /// Mirrors drop old suites, so a failed download skips this kernel.
+    optional: bool,
+}
+
+/// Newest first.
+const KERNELS: [Kernel; 2] = [
+    Kernel {
+        version: "6.1",
+        suite: "bookworm",
+        optional: false,
+    },
+    Kernel {
+        version: "5.10",
+        suite: "bullseye",
+        optional: true,
+    },
+];
+
+const PACKAGES: &[&str] = &[
+    "binutils",
+    "busybox-static",
+    "debian-archive-keyring",
+    "fuse3",
+    "python3",
+    "qemu-system-x86",
+];
+const STEP_LIMIT: Duration = Duration::from_secs(3600);
+/// The exit code of fetch.sh when the mirror lacks the kernel.
+const UNAVAILABLE: i32 = 3;
+
+/// Options of the `kernels` part.
+#[derive(clap::Args)]
+#[command(next_help_heading = "Options of kernels")]
+pub(crate) struct Options {
+    /// Use this binary instead of building polyfs in release
+    #[arg(long, value_name = "PATH")]
+    binary: Option<PathBuf>,
+    /// Boot only this kernel
+    #[arg(long, value_name = "VERSION", value_parser = KERNELS.map(|kernel| kernel.version))]
+    kernel: Option<String>,
+    /// Run only these test scripts, such as page-cache
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    tests: Vec<String>,
+}
+
+/// Tests every selected kernel, also after a failure.
+pub(crate) fn run(options: &Options) -> Result<()> {
+    ensure!(
+        cfg!(target_arch = "x86_64"),
+        "the guests run the host's programs, so they need an x86-64 host"
+    );
+    let workspace = Workspace::load()?;
+    let binary = match &options.binary {
+        Some(path) => path
+            .canonicalize()
+            .with_context(|| format!("cannot use the binary {}", path.display()))?,
+        None => build(&workspace)?,
+    };
+    install::debian(PACKAGES)?;
+    let scripts = workspace.root.join("xtask/src/kernels");
+    let (mut oldest, mut failed) = (None, Vec::new());
+    for kernel in &KERNELS {
+        if options
+            .kernel
+            .as_ref()
+            .is_some_and(|only| only != kernel.version)
+        {
+            continue;
+        }
+        match fetch(&scripts, kernel)? {
+            None => println!(
+                "skipped Linux {}: cannot get {} from the configured Debian mirror",
+                kernel.version, kernel.suite
+            ),
+            Some(root) if boot(&scripts, &root, &binary, &options.tests)? => {
+                oldest = Some(kernel.version)
+            }
+            Some(_) => failed.push(kernel.version),
+        }
+    }
+    println!("oldest kernel that passed: {}", oldest.unwrap_or("none"));
+    ensure!(
+        failed.is_empty(),
+        "mount tests failed on Linux {}",
+        failed.join(" and ")
+    );
+    Ok(())
+}
+
+fn build(workspace: &Workspace) -> Result<PathBuf> {
+    let mut build = workspace.cargo(&["build", "--release", "--locked", "--package", "polyfs-cli"]);
+    process::check("cargo build", &mut build, STEP_LIMIT)?;
+    Ok(workspace.target.join("release/polyfs"))
+}
+
+/// The unpacked kernel's directory, or `None` if an optional kernel is unavailable.
+fn fetch(scripts: &Path, kernel: &Kernel) -> Result<Option<PathBuf>> {
+    let directory = std::path::absolute(install::cache().join("kernels").join(kernel.suite))?;
+    let mut command = process::command("bash");
+    command
+        .arg(scripts.join("fetch.sh"))
+        .arg(kernel.suite)
+        .arg(&directory);
+    let finished = process::run(&mut command, STEP_LIMIT, Echo::Show)?;
+    if kernel.optional && finished.status.and_then(|status| status.code()) == Some(UNAVAILABLE) {
+        return Ok(None);
+    }
+    ensure!(finished.success(), "cannot fetch Linux {}", kernel.version);
+    Ok(Some(directory.join("root")))
+}
+
+/// Whether all tests passed.
+fn boot(scripts: &Path, root: &Path, binary: &Path, tests: &[String]) -> Result<bool> {
+    let work = root.with_file_name(format!("boot-{}", std::process::id()));
+    std::fs::create_dir(&work)?;
+    let mut command = process::command("bash");
+    command
+        .arg(scripts.join("boot.sh"))
+        .args([root, binary, &work])
+        .args(tests);
+    let finished = process::run(&mut command, STEP_LIMIT, Echo::Show);
+    std::fs::remove_dir_all(&work)?;
+    Ok(finished?.text.contains("all guest tests passed"))
+}

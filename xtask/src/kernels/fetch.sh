@@ -1,0 +1,26 @@
+#!/bin/bash
+# Usage: fetch.sh SUITE DIRECTORY
+# Unpacks a Debian suite's kernel and FUSE, virtio and 9p modules into DIRECTORY/root. Uses the host's Debian mirror
+# and leaves the host's package lists alone. Exits with 3 if the mirror does not have the kernel.
+set -euo pipefail
+suite=$1
+[ -d "$2/root" ] && exit 0
+mkdir -p "$2/apt/lists/partial"
+cd "$2/apt"
+trap 'rm -rf ../apt' EXIT
+
+apt=(-qq -o "Dir::Etc::SourceList=$PWD/sources.list" -o Dir::Etc::SourceParts=- -o "Dir::State::Lists=$PWD/lists"
+  -o "Dir::Cache=$PWD" -o Dir::State::status=/dev/null -o Acquire::Languages=none)
+debian_mirror() {
+  apt-get indextargets --format "\$(REPO_URI)" 'Label: Debian' | sed -n 1p
+}
+[ -n "$(debian_mirror)" ] || apt-get -qq update || true
+echo "deb [arch=amd64 signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $(debian_mirror) $suite main" >sources.list
+apt-get "${apt[@]}" update || exit 3
+package=$(apt-cache "${apt[@]}" depends linux-image-amd64 | awk '/Depends: linux-image/ { print $2 }') || exit 3
+apt-get "${apt[@]}" download "$package" || exit 3
+
+mkdir root
+dpkg-deb --fsys-tarfile ./*.deb |
+  tar -x -C root --wildcards './boot/vmlinuz-*' '*/drivers/virtio/*' '*/net/9p/*' '*/kernel/fs/[9fn]*'
+mv root ..

@@ -1,0 +1,18 @@
+#!/busybox sh
+# shellcheck shell=sh
+# The guest's first process: mounts filesystems, runs the tests and powers off.
+/busybox mount -t proc proc /proc
+/busybox mount -t sysfs sysfs /sys
+/busybox mount -t devtmpfs devtmpfs /dev
+/busybox mount -t tmpfs -o size=8g tmpfs /tmp
+/busybox mkdir /dev/shm
+/busybox ln -s /proc/self/fd /dev/fd
+/busybox ip link set lo up
+# The dependency between virtio and virtio_ring differs by kernel, and not every kernel has every module.
+for module in virtio_ring virtio virtio_ring virtio_pci_modern_dev virtio_pci_legacy_dev virtio_pci \
+  netfs fscache 9pnet 9pnet_virtio 9p fuse; do
+  /busybox insmod "/modules/$module.ko" 2>/dev/null
+done
+/busybox mount -t 9p -o trans=virtio,ro,cache=loose,msize=512000 usr /usr
+PATH=/usr/bin:/usr/sbin /usr/bin/bash /guest.sh "$@"
+/busybox poweroff -nf
