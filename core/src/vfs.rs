@@ -277,6 +277,16 @@ pub enum Call {
     },
 }
 
+impl Call {
+    /// syncfs(2), written as a sync of inode 0, which no file has. Waits until every earlier write through this mount is
+    /// durable or lost; [`crate::client::Client::write_losses`] tells which.
+    pub const SYNC_MOUNT: Self = Self::Sync {
+        ino: Ino(0),
+        handle: None,
+        data_only: false,
+    };
+}
+
 /// One directory entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirEntry {

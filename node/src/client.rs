@@ -45,6 +45,9 @@ trait Calls: Send + Sync {
     fn call(&self, call: Call, done: Done) -> CallId;
     fn feed(&self, input: Input);
     fn keeps_pages(&self, handle: Handle) -> bool;
+    fn cached_size(&self, ino: Ino) -> Option<u64>;
+    fn write_losses(&self) -> u64;
+    fn set_sync_on_close(&self, enabled: bool);
     fn keep_attr(&self, attr: &Attr) -> Duration;
     fn on_drop_attr(&self, told: Box<dyn Fn(Ino) + Send + Sync>);
     fn on_invalidate(&self, told: Box<dyn Fn(Ino) + Send + Sync>);
@@ -67,6 +70,23 @@ impl ClientHandle {
     #[must_use]
     pub fn keeps_pages(&self, handle: Handle) -> bool {
         self.0.keeps_pages(handle)
+    }
+
+    /// The size of a file in use as this mount last knew it, buffered writes included.
+    #[must_use]
+    pub fn cached_size(&self, ino: Ino) -> Option<u64> {
+        self.0.cached_size(ino)
+    }
+
+    /// How often this mount has had to discard buffered writes.
+    #[must_use]
+    pub fn write_losses(&self) -> u64 {
+        self.0.write_losses()
+    }
+
+    /// Makes close(2) of every descriptor that writes wait until its file is durable.
+    pub fn set_sync_on_close(&self, enabled: bool) {
+        self.0.set_sync_on_close(enabled);
     }
 
     /// How long the kernel may keep these attributes, if it is told them now.
@@ -422,6 +442,18 @@ impl<R: Runtime> Calls for Arc<Driver<R>> {
     fn keeps_pages(&self, handle: Handle) -> bool {
         let now = self.access.runtime().now();
         self.inner.lock().client.keeps_pages(now, handle)
+    }
+
+    fn cached_size(&self, ino: Ino) -> Option<u64> {
+        self.inner.lock().client.cached_size(ino)
+    }
+
+    fn write_losses(&self) -> u64 {
+        self.inner.lock().client.write_losses()
+    }
+
+    fn set_sync_on_close(&self, enabled: bool) {
+        self.inner.lock().client.set_sync_on_close(enabled);
     }
 
     fn keep_attr(&self, attr: &Attr) -> Duration {

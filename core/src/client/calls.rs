@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use super::Client;
 use super::content::{ContentCall, Opening, lease_for};
-use super::ops::{Link, LockCall, Lookup, Make, ReadDir, Rename, Single, Stats, Then};
+use super::ops::{Link, LockCall, Lookup, Make, ReadDir, Rename, Single, Stats, SyncMount, Then};
 use super::port::CallId;
 use crate::attr::Name;
 use crate::error::FsError;
@@ -267,6 +267,9 @@ impl Client {
                 if !self.has_open(ino) {
                     self.last_closed(ino);
                 }
+            }
+            Call::Sync { .. } if call == Call::SYNC_MOUNT => {
+                self.start_call(id, SyncMount(self.used_files()))
             }
             Call::Sync {
                 ino,

@@ -158,6 +158,7 @@ impl Client {
             self.wake(wake);
         }
         self.dispatch_ready();
+        self.drive_barriers();
         self.drive_unmount();
         self.dispatch_ready();
     }

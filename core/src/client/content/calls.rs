@@ -48,6 +48,9 @@ impl Client {
         };
         match self.allowed(handle, ino, true) {
             Err(error) => {
+                if mapped {
+                    self.files.barriers.record_loss(ino);
+                }
                 // What was stored through a mapping is in the kernel's pages, for others to read.
                 self.pages_outdated(ino);
                 self.reply(id, Err(error));

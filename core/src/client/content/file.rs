@@ -292,6 +292,8 @@ pub(super) struct FileState {
     pub(super) opens: u32,
     /// How many of them may write.
     pub(super) writers: u32,
+    /// Its content was truncated away, and its writers have not all closed it yet.
+    pub(super) rewritten: bool,
     pub(super) lease: LeaseState,
     pub(super) content: Content,
     pub(super) pages: Pages,
@@ -318,6 +320,7 @@ impl FileState {
         self.writers = self.writers.saturating_sub(u32::from(flags.write));
         if self.writers == 0 {
             self.unmapped();
+            self.rewritten &= !flags.write;
         }
     }
 

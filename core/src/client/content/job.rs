@@ -315,7 +315,15 @@ impl Client {
                 self.written_back(ino, upto, None);
                 self.abandon_failed(ino);
             }
-            Finish::Call(ContentCall::SetSize { id, set, reply, .. }) => {
+            Finish::Call(ContentCall::SetSize {
+                id,
+                size,
+                set,
+                reply,
+            }) => {
+                if size == 0 {
+                    self.files.barriers.take_loss(ino);
+                }
                 let attr = self.file(ino).content.attr.clone();
                 match (reply, attr) {
                     (Some(reply), _) => self.reply(id, Ok(reply)),

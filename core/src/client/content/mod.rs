@@ -3,6 +3,7 @@
 //! Owns the state of each file in use, open handles, and the calls that wait for a lease. How a job changes content is
 //! [`plan`]'s, when things may go on is [`pump`]'s, leases are [`lease`]'s.
 
+mod barrier;
 mod calls;
 mod dirty;
 mod file;
@@ -67,6 +68,9 @@ pub(super) struct Files {
     handles: BTreeMap<Handle, Opened>,
     reads: BTreeMap<u64, Reading>,
     leaders: leaders::Leaders,
+    barriers: barrier::Barriers,
+    /// close(2) of a descriptor that writes waits for write-back.
+    sync_on_close: bool,
     /// Files with writers that wait for memory.
     stalled: BTreeSet<Ino>,
     /// Files of which written bytes were lost, and nobody was told yet who asked by fsync(2): whoever opens them next is.
@@ -113,6 +117,7 @@ impl Files {
 
     /// Bytes of a file are lost: all who have it open are to hear of it, and if none of them asks, whoever opens it next.
     fn lost_bytes(&mut self, ino: Ino, error: FsError) {
+        self.barriers.record_loss(ino);
         for opened in self.handles.values_mut() {
             if opened.ino == ino {
                 opened.error.get_or_insert(error);

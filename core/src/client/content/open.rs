@@ -240,6 +240,7 @@ impl Client {
         }
         if error.is_some() {
             self.files.untold.remove(&ino);
+            self.files.barriers.take_loss(ino);
         }
         error
     }
@@ -259,8 +260,13 @@ impl Client {
         }
     }
 
-    /// close(2): write-back is started, and awaited only where there may be no room for it; none then. Many programs look at
-    /// no later answer than this one.
+    /// Makes close(2) of every descriptor that writes wait until its file is durable.
+    pub const fn set_sync_on_close(&mut self, enabled: bool) {
+        self.files.sync_on_close = enabled;
+    }
+
+    /// close(2) starts write-back. It waits for it, and returns `None`, when space is low (many programs check no later
+    /// result), when the file's old content was truncated away, and with sync-on-close.
     pub(in super::super) fn flush_handle(
         &mut self,
         id: CallId,
@@ -273,10 +279,14 @@ impl Client {
         if let Some(error) = error {
             return Some(Err(error));
         }
+        let writes = self.allowed(handle, ino, true).is_ok();
         let file = self.files.by_ino.get_mut(&ino);
         let unsaved = file.filter(|file| file.back.committed < file.back.brought);
         match unsaved {
-            Some(file) if self.session.is_low_on_space() => {
+            Some(file)
+                if self.session.is_low_on_space()
+                    || (writes && (file.rewritten || self.files.sync_on_close)) =>
+            {
                 file.back.syncs.push(SyncWaiter {
                     id,
                     target: file.back.brought,

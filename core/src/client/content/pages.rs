@@ -134,6 +134,19 @@ impl Client {
         self.pages_outdated(ino);
     }
 
+    /// The size of a file in use as this mount last knew it, buffered writes included.
+    #[must_use]
+    pub fn cached_size(&self, ino: Ino) -> Option<u64> {
+        Some(self.files.by_ino.get(&ino)?.content.size)
+    }
+
+    pub(super) fn is_dropping_pages(&self, ino: Ino) -> bool {
+        self.files
+            .by_ino
+            .get(&ino)
+            .is_some_and(|file| file.pages.dropping > 0)
+    }
+
     /// Makes the kernel drop its pages.
     pub(super) fn drop_pages(&mut self, ino: Ino) {
         let since = self.now.mono;

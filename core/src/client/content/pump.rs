@@ -200,7 +200,10 @@ impl Client {
         }
         let content = &mut file.content;
         let plan = match call {
-            ContentCall::SetSize { size, .. } => plan::set_size(content, *size),
+            ContentCall::SetSize { size, .. } => {
+                file.rewritten |= *size == 0 && content.size > 0;
+                plan::set_size(content, *size)
+            }
             ContentCall::Allocate {
                 offset, len, mode, ..
             } => {
@@ -258,6 +261,7 @@ impl Client {
         let file = self.file(ino);
         if *mapped && file.pages.overtaken {
             // It may be older than what others wrote beside it: lost, as msync(2) says, until the file is opened anew.
+            self.files.barriers.record_loss(ino);
             self.out.push_back(Output::Lost { ino });
             self.reply(*id, Err(FsError::Io));
             return Started::Yes;

@@ -8,6 +8,9 @@ mod locks;
 mod rename;
 mod run;
 mod single;
+mod sync_mount;
+
+use alloc::vec::Vec;
 
 use crate::attr::Attr;
 use crate::error::FsError;
@@ -26,6 +29,7 @@ pub(super) use locks::LockCall;
 pub(super) use rename::Rename;
 pub(super) use run::{Tasks, Then};
 pub(super) use single::{Link, Lookup, Single, Stats};
+pub(super) use sync_mount::SyncMount;
 
 /// A running machine's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,6 +59,8 @@ pub(super) enum Next {
     AskAt(Place, RequestBody),
     /// Learn a directory's salt, then start again.
     Salt(Ino),
+    /// Wait until earlier writes to these files are durable or lost. `Got::Meta` brings the result.
+    Barrier { files: Vec<Ino>, fail_on_loss: bool },
     /// Wait that long.
     Sleep(core::time::Duration),
     /// Go on when the file's locks are back in their region, or a wish for them is over.

@@ -2,12 +2,14 @@
 //!
 //! Owns the looking; the region of the source's name decides.
 
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::{Got, Next, Op, View};
 use crate::attr::Name;
 use crate::error::FsError;
 use crate::place::{Ino, Salt};
+use crate::planted;
 use crate::request::{MetaOp, MetaQuery, MetaReply, RequestBody, Seen};
 use crate::vfs::{RenameMode, Reply};
 
@@ -18,6 +20,7 @@ const LOOKS_MAX: u32 = 64;
 enum Stage {
     Source,
     Target,
+    WriteBack,
     Rename,
 }
 
@@ -30,6 +33,8 @@ pub(in super::super) struct Rename {
     victim: Option<Ino>,
     stage: Stage,
     looks: u32,
+    /// The inodes whose write-back it has waited for.
+    saved: Vec<Ino>,
     /// Source and target were said to be one file in the question.
     is_one_file: bool,
 }
@@ -48,6 +53,7 @@ impl Rename {
             victim,
             stage: Stage::Source,
             looks: 0,
+            saved: Vec::new(),
             is_one_file: false,
         }
     }
@@ -83,6 +89,9 @@ impl Rename {
             }
             (Some(Some(source)), Some(target)) => {
                 self.is_one_file = target == Some(source);
+                if let Some(barrier) = self.barrier(source, target) {
+                    return barrier;
+                }
                 let op = MetaOp::Rename {
                     dir: self.from.0,
                     salt,
@@ -102,6 +111,27 @@ impl Rename {
         next
     }
 
+    /// Content must be durable before its new name is, and incomplete content must not replace a file.
+    fn barrier(&mut self, source: Seen, target: Option<Seen>) -> Option<Next> {
+        let exchanged = target.filter(|_| self.mode == RenameMode::Exchange);
+        let files: Vec<Ino> = exchanged
+            .into_iter()
+            .chain([source])
+            .map(|seen| seen.ino)
+            .collect();
+        if files == self.saved || planted!("rename_before_write_back") {
+            return None;
+        }
+        self.saved.clone_from(&files);
+        self.stage = Stage::WriteBack;
+        let fail_on_loss =
+            target.is_some() && !self.is_one_file && self.mode != RenameMode::NoReplace;
+        Some(Next::Barrier {
+            files,
+            fail_on_loss,
+        })
+    }
+
     fn forget(&self, view: &mut View<'_>) {
         view.caches.forget_name(self.from.0, &self.from.1);
         view.caches.forget_name(self.to.0, &self.to.1);
@@ -115,7 +145,9 @@ impl Rename {
             }
             Stage::Source => view.caches.note_name(self.from.0, &self.from.1, seen),
             Stage::Target => view.caches.note_name(self.to.0, &self.to.1, seen),
-            Stage::Rename => unreachable!("a rename is not answered with an inode's name"),
+            Stage::WriteBack | Stage::Rename => {
+                unreachable!("a rename is not answered with an inode's name")
+            }
         }
         self.ask(view)
     }
@@ -148,6 +180,7 @@ impl Op for Rename {
         match got {
             Got::Start | Got::Woken => self.ask(view),
             Got::Changed => self.again(view),
+            Got::Meta(Ok(_)) if self.stage == Stage::WriteBack => self.ask(view),
             Got::Meta(result) if self.stage == Stage::Rename => {
                 self.ended(view, result.map(|_| ()))
             }

@@ -242,6 +242,10 @@ impl Client {
                 self.await_locks(id, ino);
                 self.refuse_locks(ino, grant);
             }
+            Next::Barrier {
+                files,
+                fail_on_loss,
+            } => self.start_barrier(id, files, fail_on_loss),
             Next::Stats => self.ask_stats(id),
             Next::Done(Ok(Reply::Attr(attr))) if self.is_partial(&attr) => self.gather(id, attr),
             Next::Done(outcome) => self.task_done(id, outcome),

@@ -6,6 +6,7 @@
     reason = "a failed test panics, and the cluster is a toy"
 )]
 
+mod barriers;
 mod cluster;
 mod content;
 mod cut;
