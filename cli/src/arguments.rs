@@ -45,6 +45,11 @@ pub(crate) enum Command {
     Mount(Mount),
     /// Unmount a filesystem. If `polyfs up` mounted it, that ends too, with its node and its waypoint.
     Umount(Umount),
+    /// Wait until everything written through a mount is durable; fail if any of it was lost or cannot be saved.
+    Sync {
+        /// The mount point, or any path below it.
+        mountpoint: PathBuf,
+    },
     /// Say how a cluster is doing, and why.
     Status(Status),
     /// Say what the master has done lately, and why.

@@ -32,6 +32,7 @@ mod waypoint;
 
 use std::process::ExitCode;
 
+use anyhow::Context as _;
 use arguments::{Command, Invocation, Node};
 
 #[global_allocator]
@@ -78,6 +79,8 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         Command::Waypoint(options) => waypoint::run(&options)?,
         Command::Mount(options) => mount::run(&options)?,
         Command::Umount(options) => farewell::unmount(&options.mountpoint, options.lazy)?,
+        Command::Sync { mountpoint } => polyfs_fuse::sync(&mountpoint)
+            .with_context(|| format!("cannot sync {}", mountpoint.display()))?,
         Command::Status(options) => return status::run(&options),
         Command::Fsck(options) => return fsck::run(&options),
         Command::Scrub(options) => return scrub::run(&options),

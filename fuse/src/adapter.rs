@@ -13,9 +13,10 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use fuser::{
     BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
-    KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen,
-    ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
+    IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
+    ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock,
+    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow,
+    WriteFlags,
 };
 use polyfs_core::attr::{FileKind, NewInode, SetAttr};
 use polyfs_core::error::FsError;
@@ -28,11 +29,13 @@ use crate::calls::{
 };
 use crate::convert;
 use crate::errno::errno;
+use crate::syncfs::IOCTL_SYNC;
+use crate::writes::Write;
 
 /// The kernel writes at most this much in one request.
 const WRITE_BYTES_MAX: u32 = 1 << 20;
 /// Requests the kernel may have in the background (read-ahead, asynchronous I/O).
-const BACKGROUND_MAX: u16 = 64;
+pub(crate) const BACKGROUND_MAX: u16 = 64;
 
 impl Filesystem for Adapter {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
@@ -264,12 +267,16 @@ impl Filesystem for Adapter {
         _kill_suid_gid: bool,
         reply: ReplyOpen,
     ) {
-        let flags = convert::open_flags(flags.0);
-        let ino = self.numbers.ino(ino);
-        let call = Call::Open { ino, flags };
+        let (raw_flags, flags) = (flags, convert::open_flags(flags.0));
+        let call = Call::Open {
+            ino: self.numbers.ino(ino),
+            flags,
+        };
         let (client, way) = (self.client.clone(), self.way_of(flags));
-        self.call(request, call, move |outcome| match outcome {
+        let (pages, mode) = (Arc::clone(&self.pages), self.open_mode(flags));
+        self.open_call(request, raw_flags, call, move |outcome| match outcome {
             Ok(Reply::Opened(opened)) => {
+                pages.opened(ino, FileHandle(opened.0), mode);
                 let keep = if client.keeps_pages(opened) {
                     FopenFlags::FOPEN_KEEP_CACHE
                 } else {
@@ -306,9 +313,11 @@ impl Filesystem for Adapter {
             flags,
         };
         let way = self.way_of(flags);
+        let (pages, mode) = (Arc::clone(&self.pages), self.open_mode(flags));
         self.call(request, call, move |outcome| match outcome {
             Ok(Reply::Created(attr, Handle(fh))) => {
                 let (attr, fh) = (numbers.attr(&attr), FileHandle(fh));
+                pages.opened(attr.ino, fh, mode);
                 reply.created(&KEEP, &attr, Generation(0), fh, way);
             }
             other => reply.error(failure(other)),
@@ -323,20 +332,29 @@ impl Filesystem for Adapter {
         offset: u64,
         size: u32,
         _flags: OpenFlags,
-        _lock_owner: Option<LockOwner>,
+        lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let ino = self.numbers.ino(ino);
-        self.data(
-            request,
-            Call::Read {
-                ino,
-                handle: handle(fh),
-                offset,
-                size,
-            },
-            reply,
-        );
+        let call = Call::Read {
+            ino: self.numbers.ino(ino),
+            handle: handle(fh),
+            offset,
+            size,
+        };
+        // Only a direct read names a lock owner.
+        if lock_owner.is_some() {
+            return self.data(request, call, reply);
+        }
+        let pages = Arc::clone(&self.pages);
+        pages.note_reader(ino, request.pid());
+        let read = pages.start_read(ino, fh, offset + u64::from(size));
+        self.call(request, call, move |outcome| {
+            pages.finish_read(ino, read);
+            match outcome {
+                Ok(Reply::Data(bytes)) => reply.data(&bytes),
+                other => reply.error(failure(other)),
+            }
+        });
     }
 
     fn write(
@@ -351,21 +369,34 @@ impl Filesystem for Adapter {
         _lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let (ino, data) = (self.numbers.ino(ino), Bytes::copy_from_slice(data));
-        // What comes from the page cache has its place, whoever's descriptor the kernel names with it.
-        let mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
-        let appends = !mapped && convert::open_flags(flags.0).append;
-        let call = Call::Write {
+        let write = Write {
+            caller: request.into(),
             ino,
-            handle: handle(fh),
-            offset: (!appends).then_some(offset),
-            data,
-            mapped,
+            fh,
+            offset,
+            data: Bytes::copy_from_slice(data),
+            origin: write_flags,
+            flags: convert::open_flags(flags.0),
         };
-        self.call(request, call, move |outcome| match outcome {
-            Ok(Reply::Written(bytes)) => reply.written(bytes),
-            other => reply.error(failure(other)),
-        });
+        Arc::clone(&self.writes).write(write, self.maps_past_cache, reply);
+    }
+
+    fn ioctl(
+        &self,
+        request: &Request,
+        _ino: INodeNo,
+        _fh: FileHandle,
+        _flags: IoctlFlags,
+        cmd: u32,
+        _in_data: &[u8],
+        _out_size: u32,
+        reply: ReplyIoctl,
+    ) {
+        if cmd == u32::from(IOCTL_SYNC) {
+            self.mount_sync.ioctl(request, reply);
+        } else {
+            reply.error(Errno::ENOTTY);
+        }
     }
 
     fn flush(
@@ -400,6 +431,7 @@ impl Filesystem for Adapter {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
+        self.pages.released(ino, fh);
         self.locks
             .release(request.into(), (ino, fh), lock_owner, reply);
     }
@@ -434,9 +466,10 @@ impl Filesystem for Adapter {
         self.fsync(request, ino, fh, datasync, reply);
     }
 
-    fn opendir(&self, request: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
-        self.call(
+    fn opendir(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+        self.open_call(
             request,
+            flags,
             Call::OpenDir {
                 ino: self.numbers.ino(ino),
             },

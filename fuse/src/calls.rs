@@ -25,14 +25,18 @@ use polyfs_node::client::ClientHandle;
 
 use crate::convert::{self, Numbers};
 use crate::errno::errno;
+use crate::invalidator::Invalidator;
 use crate::known::Known;
 use crate::listings::{Batch, Listings};
 use crate::locks::Locks;
 use crate::old_names::OldNames;
+use crate::page_cache::{OpenMode, PageCache};
 use crate::requests::Requests;
 use crate::session::Stale;
+use crate::syncfs::{self, MountSync};
 use crate::unshown::{self, Unshown};
 use crate::whereabouts::{Place, Whereabouts};
+use crate::writes::Writes;
 
 /// How long the kernel may keep entries, and most attributes: not at all. To forget an entry it would wait for the lock of
 /// a directory, which a create in flight holds (P11).
@@ -48,6 +52,9 @@ pub(crate) struct Adapter {
     /// What LOOKUP has found, but for directories. FORGET takes nothing away: it may come after a later LOOKUP.
     pub(crate) files: Arc<Known>,
     pub(crate) listings: Arc<Listings>,
+    pub(crate) pages: Arc<PageCache>,
+    pub(crate) writes: Arc<Writes>,
+    pub(crate) mount_sync: MountSync,
     pub(crate) whereabouts: Arc<Whereabouts>,
     old_names: Arc<OldNames>,
     pub(crate) unshown: Arc<Unshown>,
@@ -66,14 +73,33 @@ impl Adapter {
         convert::past_the_cache(flags, self.maps_past_cache)
     }
 
+    pub(crate) fn open_mode(&self, flags: OpenFlags) -> OpenMode {
+        OpenMode {
+            direct: self.way_of(flags).contains(FopenFlags::FOPEN_DIRECT_IO),
+            readable: flags.read,
+            synchronous: flags.sync || flags.direct,
+        }
+    }
+
     pub(crate) fn new(
         client: ClientHandle,
         numbers: Numbers,
         known: Arc<Known>,
         (requests, locks): (Arc<Requests>, Arc<Locks>),
         drops: mpsc::Sender<Stale>,
+        invalidator: Invalidator,
     ) -> Self {
+        let pages = Arc::<PageCache>::default();
         Self {
+            writes: Arc::new(Writes {
+                client: client.clone(),
+                requests: Arc::clone(&requests),
+                numbers,
+                pages: Arc::clone(&pages),
+                invalidator,
+            }),
+            mount_sync: MountSync::new(client.clone(), Arc::clone(&requests)),
+            pages,
             client,
             numbers,
             known,
@@ -106,6 +132,21 @@ impl Adapter {
             (outcome, _) => done(outcome),
         };
         self.requests.call(request.into(), call, done);
+    }
+
+    /// OPEN and OPENDIR.
+    pub(crate) fn open_call(
+        &self,
+        request: &Request,
+        flags: fuser::OpenFlags,
+        call: Call,
+        done: impl FnOnce(Outcome) + Send + 'static,
+    ) {
+        if syncfs::precedes_syncfs(request.pid(), flags.0) {
+            self.mount_sync.before(request, call, done);
+        } else {
+            self.call(request, call, done);
+        }
     }
 
     pub(crate) fn make(
@@ -222,6 +263,7 @@ impl Adapter {
         let (whereabouts, drops) = (Arc::clone(&self.whereabouts), self.drops.clone());
         let (files, here) = (Arc::clone(&self.files), name.to_owned());
         let old_names = Arc::clone(&self.old_names);
+        let pages = Arc::clone(&self.pages);
         let call = Call::Lookup {
             dir: numbers.ino(dir),
             name: name.as_bytes().to_vec(),
@@ -244,6 +286,12 @@ impl Adapter {
                         let answer = move || enter(Ok(Reply::Attr(attr)), numbers, reply);
                         return old_names.after(directory, answer);
                     }
+                }
+                let number = numbers.number(attr.ino);
+                if pages.is_mixed(number) {
+                    return pages.when_size_is_safe(number, attr.size, move || {
+                        enter(Ok(Reply::Attr(attr)), numbers, reply)
+                    });
                 }
                 // What the kernel may not know yet it could not be told to drop.
                 let keep = if known.contains(numbers.number(attr.ino)) {
@@ -271,6 +319,7 @@ impl Adapter {
         let numbers = self.numbers;
         self.known.named(ino);
         let client = self.client.clone();
+        let (pages, number, reader) = (Arc::clone(&self.pages), ino, fh.map(|_| request.pid()));
         let ino = numbers.ino(ino);
         let call = match fh {
             None => Call::GetAttr { ino },
@@ -280,6 +329,15 @@ impl Adapter {
             },
         };
         self.call(request, call, move |outcome| match outcome {
+            // Not cached, so that every read(2) of such a file announces its thread.
+            Ok(Reply::Attr(attr)) if pages.is_mixed(number) => {
+                Arc::clone(&pages).when_size_is_safe(number, attr.size, move || {
+                    if let Some(tid) = reader {
+                        pages.note_reader(number, tid);
+                    }
+                    reply.attr(&KEEP, &numbers.attr(&attr));
+                });
+            }
             Ok(Reply::Attr(attr)) => reply.attr(&client.keep_attr(&attr), &numbers.attr(&attr)),
             other => reply.error(failure(other)),
         });
@@ -456,8 +514,15 @@ impl Adapter {
             limit: ENTRIES_PER_READ,
             plus,
         };
+        let (pages, numbers) = (Arc::clone(&self.pages), self.numbers);
         self.call(request, call, move |outcome| match outcome {
-            Ok(Reply::Entries(entries)) => {
+            Ok(Reply::Entries(mut entries)) => {
+                for entry in &mut entries {
+                    // A listing must not reveal the size of an unfinished direct write.
+                    entry
+                        .attr
+                        .take_if(|attr| pages.is_mixed(numbers.number(attr.ino)));
+                }
                 let ends = u32::try_from(entries.len()).is_ok_and(|len| len < ENTRIES_PER_READ);
                 let entries = entries.into();
                 done(Ok(listed(Batch { entries, ends })));

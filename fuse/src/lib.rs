@@ -3,10 +3,12 @@
 //! Owns everything about FUSE: mounting and unmounting, the table of error numbers, conversions, invalidations of the
 //! kernel's caches. The only crate that knows fuser and errno (P11). Deliberately knows no region, lease or network.
 
+mod abort_on_exit;
 mod adapter;
 mod calls;
 mod convert;
 mod errno;
+mod invalidator;
 mod known;
 mod listings;
 mod lockers;
@@ -14,14 +16,19 @@ mod locks;
 mod mount_table;
 mod mountpoint;
 mod old_names;
+mod page_cache;
+mod preempted;
 mod probe;
 mod requests;
 mod session;
+mod syncfs;
 mod unshown;
 mod users;
 mod whereabouts;
+mod writes;
 
 pub use mount_table::polyfs_around;
 pub use mountpoint::{MountError, check, device, unmount};
 pub use session::{Mounted, Options};
+pub use syncfs::{SyncError, sync};
 pub use users::mounts_of;

@@ -14,8 +14,10 @@ use parking_lot::Mutex;
 use polyfs_core::place::Ino;
 use polyfs_node::client::ClientHandle;
 
+use crate::abort_on_exit::AbortOnExit;
 use crate::calls::Adapter;
 use crate::convert::Numbers;
+use crate::invalidator::Invalidator;
 use crate::known::Known;
 use crate::locks::Locks;
 use crate::mountpoint::{self, MountError};
@@ -49,6 +51,7 @@ pub struct Mounted {
     device: Option<String>,
     /// See [`Self::stay_attached`].
     stays_attached: bool,
+    _abort_on_exit: Option<AbortOnExit>,
     client: ClientHandle,
 }
 
@@ -70,6 +73,7 @@ impl Mounted {
         let locks = Locks::new(Arc::clone(&requests), numbers);
         let known = Arc::new(Known::default());
         let (door, drops) = mpsc::channel();
+        let invalidator = Invalidator::new();
         let adapter = || {
             Adapter::new(
                 client.clone(),
@@ -77,19 +81,23 @@ impl Mounted {
                 Arc::clone(&known),
                 (Arc::clone(&requests), Arc::clone(&locks)),
                 door.clone(),
+                invalidator.clone(),
             )
         };
         let (session, ended) = mount(adapter, &path, options)?;
         let session = ManuallyDrop::new(session.spawn().map_err(failed)?);
+        let device = mountpoint::mounted_device(&path);
         let mounted = Self {
             session,
             ended,
-            device: mountpoint::mounted_device(&path),
             stays_attached: false,
+            _abort_on_exit: device.as_deref().and_then(AbortOnExit::start),
+            device,
             path: path.clone(),
             client: client.clone(),
         };
         let session = &mounted.session;
+        invalidator.start(&session.notifier()).map_err(failed)?;
         start_droppers(drops, &session.notifier(), numbers, &client).map_err(failed)?;
         // The threads end with the mount; what they are told afterwards concerns nobody.
         client.on_invalidate(Box::new(move |ino| drop(door.send(Stale::Pages(ino)))));

@@ -21,6 +21,7 @@ mod formation;
 mod hosts;
 mod idle;
 mod jepsen;
+mod kernel;
 mod links;
 mod live;
 mod load;
@@ -95,6 +96,8 @@ const TABLE: &[&Line] = &[
     &formation::MEMBERS,
     &sharing::SHARED,
     &sharing::CONTENDED,
+    &kernel::PAGE_CACHE,
+    &kernel::MOUNT_CRASH,
     &faults::KILL,
     &faults::PAUSE,
     &faults::QUICK,

@@ -1,0 +1,42 @@
+//! Waits for reader threads that were preempted inside read(2).
+//!
+//! The kernel takes a page, then loads the file size, then copies, all without a lock (`filemap_read`). A thread that
+//! loses its CPU after the first step keeps its page through an invalidation. If the file grows before the thread runs
+//! again, it copies that page's zero padding. FUSE has no event for the end of a read, so this module asks procfs.
+
+use std::fs;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_micros(100);
+/// A starved reader delays a writer by this many intervals at most.
+const POLLS_MAX: u32 = 2000;
+
+/// Returns once each thread has slept or used the CPU. Skips threads that procfs does not show.
+pub(crate) fn wait_for(tids: &[u32]) {
+    let runnable = tids
+        .iter()
+        .filter_map(|&tid| Some((tid, runtime_if_runnable(tid)?)));
+    let mut waiting: Vec<_> = runnable.collect();
+    for _ in 0..POLLS_MAX {
+        if waiting.is_empty() {
+            return;
+        }
+        std::thread::sleep(POLL_INTERVAL);
+        waiting.retain(|&(tid, before)| runtime_if_runnable(tid) == Some(before));
+    }
+}
+
+/// CPU time in nanoseconds. Reads `status` because `stat` takes a lock that execve(2) holds during file I/O.
+fn runtime_if_runnable(tid: u32) -> Option<u64> {
+    let status = fs::read(format!("/proc/{tid}/status")).ok()?;
+    status
+        .split(|byte| *byte == b'\n')
+        .find(|line| line.starts_with(b"State:\tR"))?;
+    let times = fs::read_to_string(format!("/proc/{tid}/schedstat")).ok()?;
+    times
+        .split(' ')
+        .next()?
+        .parse()
+        .ok()
+        .filter(|nanos| *nanos > 0)
+}

@@ -1,0 +1,217 @@
+//! WRITE requests: per-write sync flags, and page cache coherence for writes that bypass the cache.
+//!
+//! A direct write (O_DIRECT, and O_APPEND: see [`crate::convert::past_the_cache`]) does not update cached pages. Before
+//! Linux 6.6 the kernel does not drop them either; later kernels do, but a reader can refill them before the write arrives.
+//! The old last page is padded with zeros, which become visible, and are written back through a mapping, once the kernel's
+//! file size grows. So the order is: apply the write, drop the pages, and only then let the kernel learn the new size.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use fuser::{FileHandle, INodeNo, Notifier, ReplyWrite, WriteFlags};
+use polyfs_core::vfs::{Call, OpenFlags, Outcome, Reply};
+use polyfs_node::client::ClientHandle;
+
+use crate::adapter::BACKGROUND_MAX;
+use crate::calls::{failure, handle};
+use crate::convert::Numbers;
+use crate::invalidator::Invalidator;
+use crate::page_cache::{PageCache, WriteRange};
+use crate::preempted;
+use crate::requests::{Caller, Requests};
+
+/// Asynchronous writes share the kernel's background slots with the read-ahead and write-back that an invalidation waits
+/// for. If they all waited for invalidations, the mount would deadlock.
+const WAITING_WRITES_MAX: usize = BACKGROUND_MAX as usize * 3 / 4;
+
+/// One WRITE request.
+pub(crate) struct Write {
+    pub(crate) caller: Caller,
+    pub(crate) ino: INodeNo,
+    pub(crate) fh: FileHandle,
+    pub(crate) offset: u64,
+    pub(crate) data: Bytes,
+    pub(crate) origin: WriteFlags,
+    /// The descriptor's current flags, plus this write's `RWF_SYNC` or `RWF_DSYNC`.
+    pub(crate) flags: OpenFlags,
+}
+
+impl Write {
+    fn is_mapped(&self) -> bool {
+        self.origin.contains(WriteFlags::FUSE_WRITE_CACHE)
+    }
+
+    /// Only `fuse_direct_io` names a lock owner.
+    fn is_direct(&self) -> bool {
+        self.origin.contains(WriteFlags::FUSE_WRITE_LOCKOWNER)
+    }
+
+    /// The kernel follows a buffered synchronous write with FSYNC, but not a direct one.
+    fn must_be_durable(&self) -> bool {
+        !self.is_mapped() && (self.flags.direct || (self.flags.sync && self.is_direct()))
+    }
+
+    fn range(&self) -> WriteRange {
+        WriteRange {
+            offset: self.offset,
+            end: self.offset + self.data.len() as u64,
+            // A dirty page has its offset, whichever descriptor the kernel names with it.
+            append: self.flags.append && !self.is_mapped(),
+        }
+    }
+}
+
+/// Serves WRITE requests.
+pub(crate) struct Writes {
+    pub(crate) client: ClientHandle,
+    pub(crate) requests: Arc<Requests>,
+    pub(crate) numbers: Numbers,
+    pub(crate) pages: Arc<PageCache>,
+    pub(crate) invalidator: Invalidator,
+}
+
+impl Writes {
+    /// `kernel_flushes`: the kernel writes dirty pages back before a direct write (Linux 6.6).
+    pub(crate) fn write(self: Arc<Self>, write: Write, kernel_flushes: bool, reply: ReplyWrite) {
+        if !write.is_direct() {
+            return self.write_buffered(write, reply);
+        }
+        // A dirty page written back later would undo an overwrite. An append is safe: write-back stops at the old size.
+        if kernel_flushes
+            || write.range().append
+            || !self.pages.may_cache(write.ino, write.offset)
+            || !self.may_wait()
+        {
+            return self.write_direct(write, reply);
+        }
+        self.invalidator.clone().run(move |kernel| {
+            drop_pages(kernel, write.ino, write.offset, write.data.len() as u64);
+            self.write_direct(write, reply);
+        });
+    }
+
+    fn may_wait(&self) -> bool {
+        self.invalidator.backlog() < WAITING_WRITES_MAX
+    }
+
+    fn apply(
+        self: Arc<Self>,
+        write: Write,
+        then: impl FnOnce(Arc<Self>, Write, Outcome) + Send + 'static,
+    ) {
+        let call = Call::Write {
+            ino: self.numbers.ino(write.ino),
+            handle: handle(write.fh),
+            offset: (!write.range().append).then_some(write.offset),
+            data: write.data.clone(),
+            mapped: write.is_mapped(),
+        };
+        Arc::clone(&self.requests).call(write.caller, call, move |outcome| {
+            then(self, write, outcome)
+        });
+    }
+
+    /// Whether the file now ends where the kernel expects this write to end.
+    fn ends_file(&self, write: &Write) -> bool {
+        self.client.cached_size(self.numbers.ino(write.ino)) == Some(write.range().end)
+    }
+
+    fn write_buffered(self: Arc<Self>, write: Write, reply: ReplyWrite) {
+        if !write.is_mapped() {
+            self.pages.filled(write.ino, write.range().end);
+        }
+        self.apply(write, |this, write, outcome| {
+            let (ino, offset) = (write.ino, write.offset);
+            let misplaced = write.range().append && !this.ends_file(&write);
+            this.finish(&write, outcome, reply);
+            if misplaced {
+                // The kernel cached the bytes at an outdated end of file. It may keep a page locked until the reply.
+                this.invalidator
+                    .run(move |kernel| drop_pages(kernel, ino, offset, 0));
+            }
+        });
+    }
+
+    fn write_direct(self: Arc<Self>, write: Write, reply: ReplyWrite) {
+        let id = self.pages.start_write(write.ino, write.range());
+        self.apply(write, move |this, write, outcome| {
+            let is_stale = this.pages.may_cache(write.ino, write.offset)
+                || (this.pages.is_mixed(write.ino)
+                    && (write.range().append || this.ends_file(&write)));
+            if is_stale && outcome.is_ok() && this.may_wait() {
+                return this.invalidator.clone().run(move |kernel| {
+                    this.update_kernel(kernel, &write);
+                    this.pages.finish_write(write.ino, id);
+                    this.finish(&write, outcome, reply);
+                });
+            }
+            let (ino, offset) = (write.ino, write.offset);
+            if is_stale {
+                this.invalidator
+                    .run(move |kernel| drop_pages(kernel, ino, offset, 0));
+            }
+            this.pages.finish_write(ino, id);
+            this.finish(&write, outcome, reply);
+        });
+    }
+
+    /// Drops the pages that an applied write made stale, then publishes the new size.
+    fn update_kernel(&self, kernel: &Notifier, write: &Write) {
+        let (ino, range, ends_file) = (write.ino, write.range(), self.ends_file(write));
+        // Dropping everything spares the following random writes an invalidation each.
+        let from = if ends_file { range.offset } else { 0 };
+        if self.pages.may_cache(ino, from) {
+            let readers = self
+                .pages
+                .invalidate(ino, from, |from| drop_pages(kernel, ino, from, 0));
+            if ends_file || range.append {
+                preempted::wait_for(&readers);
+            }
+        }
+        if ends_file
+            && self.pages.is_mixed(ino)
+            && let Some(&last) = write.data.last()
+        {
+            // A thread that learns a new size from attributes zeroes the rest of the last page, without a lock and possibly
+            // after the next write (`truncate_pagecache`). STORE raises the size first. No lease covers its page, so drop it.
+            log_failure(ino, kernel.store(ino, range.end - 1, &[last]));
+            drop_pages(kernel, ino, range.end - 1, 1);
+        }
+    }
+
+    fn finish(&self, write: &Write, outcome: Outcome, reply: ReplyWrite) {
+        let Ok(Reply::Written(bytes)) = outcome else {
+            return reply.error(failure(outcome));
+        };
+        if !write.must_be_durable() || self.pages.is_synchronous(write.ino, write.fh) {
+            return reply.written(bytes);
+        }
+        let sync = Call::Sync {
+            ino: self.numbers.ino(write.ino),
+            handle: Some(handle(write.fh)),
+            data_only: false,
+        };
+        self.requests
+            .call(write.caller, sync, move |outcome| match outcome {
+                Ok(_) => reply.written(bytes),
+                // After EINTR the program would repeat a write that has been applied.
+                Err(polyfs_core::error::FsError::Interrupted) => reply.error(fuser::Errno::EIO),
+                Err(_) => reply.error(failure(outcome)),
+            });
+    }
+}
+
+/// Writes dirty pages back and drops them. A `len` of 0 extends to the end of the file.
+fn drop_pages(kernel: &Notifier, ino: INodeNo, offset: u64, len: u64) {
+    log_failure(
+        ino,
+        kernel.inval_inode(ino, offset.cast_signed(), len.cast_signed()),
+    );
+}
+
+fn log_failure(ino: INodeNo, result: io::Result<()>) {
+    if let Err(error) = result {
+        tracing::info!(?ino, %error, "cannot update the page cache");
+    }
+}

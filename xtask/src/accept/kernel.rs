@@ -1,0 +1,63 @@
+//! Acceptance tests of the kernel boundary: page cache coherence, and what survives the crash of a mount.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+
+use super::cluster::Cluster;
+use super::{Context, Figure, Line, Needs};
+
+const PACKAGES: &[&str] = &["fuse3", "python3"];
+const SCRIPT_LIMIT: Duration = Duration::from_secs(240);
+
+pub(super) const PAGE_CACHE: Line = Line {
+    id: "kernel-page-cache",
+    title: "readers and mappings stay coherent with O_APPEND and O_DIRECT writers",
+    needs: Needs::Mount,
+    packages: PACKAGES,
+    limit: Duration::from_secs(300),
+    run: page_cache,
+};
+
+pub(super) const MOUNT_CRASH: Line = Line {
+    id: "kernel-mount-crash",
+    title: "per-write sync flags, replaced files, polyfs sync and --sync-on-close survive a killed mount",
+    needs: Needs::Mount,
+    packages: PACKAGES,
+    limit: Duration::from_secs(300),
+    run: mount_crash,
+};
+
+fn page_cache(context: &Context) -> Result<Figure> {
+    let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
+    let (one, two) = (cluster.mount("m1")?, cluster.mount("m2")?);
+    let script = include_str!("scripts/page-cache.py");
+    let figure = run_script(context, script, &[&one.point, &two.point])?;
+    one.stop()?;
+    two.stop()?;
+    Ok(figure)
+}
+
+fn mount_crash(context: &Context) -> Result<Figure> {
+    let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
+    let (waypoint, mounts) = (Path::new(&cluster.waypoint), context.directory("mounts")?);
+    let script = include_str!("scripts/mount-crash.py");
+    run_script(context, script, &[&context.binary, waypoint, &mounts])
+}
+
+fn run_script(context: &Context, script: &str, arguments: &[&Path]) -> Result<Figure> {
+    std::fs::write(context.scratch.join("script.py"), script)?;
+    let output = context.bash(
+        "script",
+        r#"python3 script.py "$@""#,
+        arguments,
+        SCRIPT_LIMIT,
+    )?;
+    ensure!(
+        output.contains("all done"),
+        "the script ended early:\n{output}"
+    );
+    let passed = output.lines().filter(|line| line.starts_with("ok "));
+    Ok(Figure::count(passed.count(), "tests", ""))
+}
