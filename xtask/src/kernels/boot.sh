@@ -1,17 +1,26 @@
 #!/bin/bash
 # Usage: boot.sh KERNEL_ROOT BINARY WORK_DIRECTORY [TEST...]
-# Boots the kernel under QEMU, without a network, and runs guest.sh. The guest uses the host's /usr, read-only.
+# Starts a node, boots the kernel under QEMU and runs guest.sh. The guest uses the host's /usr, read-only.
 set -euo pipefail
-kernel=$1 binary=$2 initramfs=$3/initramfs
+# Namespaces keep the guest off the real network, and end the node with this script.
+[ $$ = 1 ] || exec unshare --net --pid --mount-proc --kill-child bash "$0" "$@"
+kernel=$1 binary=$2 data=$3/data initramfs=$3/initramfs
 shift 3
 here=$(dirname "$0")
+
+# Only mounts depend on the kernel, and an emulated node would be too slow.
+host=192.0.2.1
+busybox ip link set lo up
+busybox ip address add "$host/32" dev lo
+"$binary" waypoint --listen "$host:7790" &
+"$binary" node --data "$data" --listen "$host:7791" --waypoint "$host:7790" &
 
 mkdir -p "$initramfs"/{dev,etc,modules,proc,sys,tmp,usr}
 cp -r "$here/../accept/scripts" "$here/guest.sh" /bin/busybox "$initramfs"
 install -m 755 "$here/init.sh" "$initramfs/init"
 strip -o "$initramfs/polyfs" "$binary"
 cp -a /etc/alternatives /etc/ld.so.cache "$initramfs/etc"
-find "$kernel" \( -name 'virtio*.ko' -o -name '9p*.ko' -o -name netfs.ko -o -name fscache.ko -o -name fuse.ko \) \
+find "$kernel" -regextype egrep -regex '.*/(virtio[^/]*|9p[^/]*|(net_)?failover|netfs|fscache|fuse)\.ko' \
   -exec cp -t "$initramfs/modules" {} +
 cd "$initramfs"
 ln -s usr/{bin,lib,lib64,sbin} .
@@ -19,8 +28,8 @@ find . | ./busybox cpio -o -H newc >../initramfs.cpio
 
 accelerator=tcg
 [ -w /dev/kvm ] && accelerator=kvm
-exec qemu-system-x86_64 -accel "$accelerator" -cpu Westmere -smp 2 -m 3072 \
-  -nodefaults -nic none -display none -serial stdio -no-reboot \
+qemu-system-x86_64 -accel "$accelerator" -cpu Westmere -smp 2 -m 1536 \
+  -nodefaults -nic user,model=virtio-net-pci,ipv6=off -display none -serial stdio -no-reboot \
   -kernel "$kernel"/boot/vmlinuz-* -initrd ../initramfs.cpio \
-  -append "console=ttyS0 quiet panic=-1 no_timer_check mitigations=off cryptomgr.notests -- $*" \
+  -append "console=ttyS0 quiet panic=-1 no_timer_check mitigations=off cryptomgr.notests -- $host:7790 $*" \
   -virtfs local,path=/usr,mount_tag=usr,security_model=none,readonly=on </dev/null

@@ -22,5 +22,6 @@ apt-get "${apt[@]}" download "$package" || exit 3
 
 mkdir root
 dpkg-deb --fsys-tarfile ./*.deb |
-  tar -x -C root --wildcards './boot/vmlinuz-*' '*/drivers/virtio/*' '*/net/9p/*' '*/kernel/fs/[9fn]*'
+  tar -x -C root --wildcards './boot/vmlinuz-*' '*/drivers/virtio/*' '*/net/9p/*' '*/kernel/fs/[9fn]*' \
+    '*/virtio_net.ko' '*failover.ko'
 mv root ..

@@ -1,19 +1,9 @@
 #!/bin/bash
-# Usage: guest.sh [TEST...]
-# Runs in the guest: starts one node and two mounts, then runs the mount tests.
+# Usage: guest.sh WAYPOINT [TEST...]
+# Runs in the guest: starts two mounts, then runs the mount tests.
 set -euo pipefail
-waypoint=127.0.0.1:7790
-
-start() { # start WORD ARGUMENT...: runs polyfs in the background and waits until it prints WORD
-  local word=$1 log
-  shift
-  log=$(mktemp)
-  /polyfs "$@" >"$log" &
-  until grep -q "^$word" "$log"; do
-    kill -0 $!
-    sleep 1
-  done
-}
+waypoint=$1
+shift
 
 run() {
   case $1 in
@@ -24,11 +14,10 @@ run() {
 }
 
 echo "Linux $(uname -r)"
-mkdir /tmp/a /tmp/b
-/polyfs waypoint --listen "$waypoint" &
-start ready node --data /tmp/data --listen 127.0.0.1:7791 --waypoint "$waypoint"
-start mounted mount /tmp/a --waypoint "$waypoint" --wait 60
-start mounted mount /tmp/b --waypoint "$waypoint" --wait 60
+for point in /tmp/a /tmp/b; do
+  mkdir "$point"
+  /polyfs mount "$point" --waypoint "$waypoint" --wait 120 --daemon --log-file /tmp/mounts.log
+done
 
 [ $# -gt 0 ] || set -- page-cache mount-crash posix-tour two-mounts
 failed=0
@@ -38,6 +27,7 @@ for test; do
     echo "passed: $test ($SECONDS s)"
   else
     echo "FAILED: $test ($SECONDS s)"
+    tail /tmp/mounts.log
     failed=1
   fi
 done
