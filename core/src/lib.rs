@@ -24,6 +24,7 @@ pub mod ids;
 pub mod join;
 pub mod level;
 pub mod limits;
+pub mod lock_layout;
 pub mod locks;
 pub mod master;
 pub mod place;

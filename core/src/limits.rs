@@ -79,6 +79,12 @@ pub const LOCKS_DELEGATED_MAX: usize = 64;
 pub const LOCKS_CONTENDED: Duration = Duration::from_secs(10);
 /// A request that waits for locks to be given back is put off after this: it comes again, and so does the recall.
 pub const LOCKS_AWAITED: Duration = Duration::from_millis(400);
+/// No signal ends a call that has waited less than this, unless it waits for a lock's holder.
+pub const INTERRUPT_AFTER: Duration = Duration::from_secs(1);
+/// How long an outage lasts before a handled request to terminate ends a call; longer than a usual failover.
+pub const INTERRUPT_OUTAGE_TERMINATE: Duration = Duration::from_secs(3);
+/// How long a call waits in an outage before another handled signal, such as a timer, ends it.
+pub const INTERRUPT_OUTAGE_HANDLED: Duration = Duration::from_secs(5);
 
 /// A file's content is cut into chunks of this many bytes.
 pub const CHUNK_BYTES: u64 = 1 << 20;

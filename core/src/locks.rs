@@ -1,4 +1,4 @@
-//! Locks on ranges of a file: fcntl's, and flock's as locks of the whole file (POSIX fcntl, F_SETLK).
+//! Locks on ranges of a file: fcntl's (POSIX F_SETLK), and flock's as [`crate::lock_layout`] maps them.
 //!
 //! Owns splitting and merging of an owner's ranges, and who is in whose way: the same for a region, whose owners are of many
 //! sessions, and for a mount to which a file's locks are delegated. Deliberately knows no state, session or time.

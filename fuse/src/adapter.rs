@@ -667,6 +667,21 @@ impl Filesystem for Adapter {
             .set(request.into(), (ino, fh), lock_owner, lock, sleep, reply);
     }
 
+    fn flock(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        owner: LockOwner,
+        typ: i32,
+        pid: u32,
+        sleep: bool,
+        reply: ReplyEmpty,
+    ) {
+        self.locks
+            .flock(request.into(), (ino, fh), owner, (typ, pid), sleep, reply);
+    }
+
     fn fallocate(
         &self,
         request: &Request,

@@ -31,6 +31,15 @@ impl Lockers {
         }
     }
 
+    /// Whether an owner has locked through this open file and not closed it since.
+    pub(crate) fn has_locked(&self, (ino, file): (INodeNo, FileHandle)) -> bool {
+        let owners = (file.0, 0)..=(file.0, u64::MAX);
+        self.0
+            .lock()
+            .get(&ino.0)
+            .is_some_and(|lockers| lockers.range(owners).next().is_some())
+    }
+
     /// An open file is gone, which the kernel may have `named` as an owner. `release` is told whose locks go with it, and
     /// hands that on before anybody can ask for another lock under that name.
     pub(crate) fn released(

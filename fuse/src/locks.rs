@@ -1,13 +1,18 @@
-//! Lock requests: GETLK, SETLK, and the locks that end with FLUSH and RELEASE.
+//! Lock requests: fcntl(2), flock(2), and the locks that end with FLUSH and RELEASE.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fuser::{Errno, FileHandle, INodeNo, LockOwner, ReplyEmpty, ReplyLock};
+use parking_lot::Mutex;
 use polyfs_core::error::FsError;
-use polyfs_core::vfs::{Call, Reply};
+use polyfs_core::lock_layout::{LAST_BYTE, LockLayout};
+use polyfs_core::vfs::{self, Call, Handle, LockRange, Outcome, Reply};
+use polyfs_node::client::ClientHandle;
 
 use crate::calls::{failure, handle, owner};
 use crate::convert::{self, Numbers};
+use crate::lock_conflicts::{Conflicts, Wanted};
 use crate::lockers::Lockers;
 use crate::requests::{Caller, Requests};
 
@@ -17,20 +22,46 @@ pub(crate) type OpenFile = (INodeNo, FileHandle);
 /// The fields of a `struct flock`: first byte, last byte, type and process.
 type Fields = (u64, u64, i32, u32);
 
+/// The flock(2) state of an open file.
+#[derive(Clone, Copy, Debug)]
+struct Flock {
+    /// Fixed by the first call, so that a lock is converted and freed where it was taken.
+    layout: LockLayout,
+    /// Whether the last call may have left a lock.
+    held: bool,
+}
+
 /// The lock requests of one mount.
 pub(crate) struct Locks {
+    client: ClientHandle,
     requests: Arc<Requests>,
+    conflicts: Arc<Conflicts>,
     numbers: Numbers,
     lockers: Lockers,
+    flocks: Mutex<BTreeMap<Handle, Flock>>,
+}
+
+/// The owner of an independent flock. The kernel's is also that of the file's OFD locks, and is reused after close. Its IDs
+/// are encrypted 64-bit values, so they do not collide with a counter in practice.
+const fn flock_owner(file: OpenFile) -> LockOwner {
+    LockOwner(file.1.0)
 }
 
 impl Locks {
-    pub(crate) fn new(requests: Arc<Requests>, numbers: Numbers) -> Arc<Self> {
-        Arc::new(Self {
+    pub(crate) fn start(
+        client: ClientHandle,
+        requests: Arc<Requests>,
+        numbers: Numbers,
+    ) -> std::io::Result<Arc<Self>> {
+        let conflicts = Conflicts::start(client.clone(), Arc::clone(&requests))?;
+        Ok(Arc::new(Self {
+            client,
             requests,
+            conflicts,
             numbers,
             lockers: Lockers::default(),
-        })
+            flocks: Mutex::default(),
+        }))
     }
 
     /// F_GETLK.
@@ -45,21 +76,21 @@ impl Locks {
         let Some(lock) = convert::lock_range(start, end, typ, pid) else {
             return reply.error(Errno::EINVAL);
         };
-        let (ino, owner) = (self.numbers.ino(file.0), owner(by));
-        self.requests.call(
-            caller,
-            Call::TestLock { ino, owner, lock },
-            move |outcome| match outcome {
-                Ok(Reply::Lock(None)) => reply.locked(start, end, libc::F_UNLCK, 0),
-                Ok(Reply::Lock(Some(held))) => reply.locked(
+        let layout = self.layout();
+        let wanted = self.wanted(caller, file, by, layout.fcntl(lock));
+        self.conflicts.test(wanted, move |outcome| match outcome {
+            Ok(Reply::Lock(None)) => reply.locked(start, end, libc::F_UNLCK, 0),
+            Ok(Reply::Lock(Some(held))) => {
+                let held = layout.reported(held);
+                reply.locked(
                     held.start,
                     held.end,
                     convert::lock_type(held.kind),
                     held.pid,
-                ),
-                other => reply.error(failure(other)),
-            },
-        );
+                );
+            }
+            other => reply.error(failure(other)),
+        });
     }
 
     /// F_SETLK and F_SETLKW.
@@ -73,33 +104,93 @@ impl Locks {
         reply: ReplyEmpty,
     ) {
         self.lockers.locks(file, by);
-        let (ino, owner) = (self.numbers.ino(file.0), owner(by));
-        let call = match convert::lock_range(start, end, typ, pid) {
-            None => Call::Unlock {
-                ino,
-                owner,
-                start,
-                end,
-            },
-            Some(lock) => Call::SetLock {
-                ino,
-                owner,
-                lock,
-                wait,
-            },
+        let (layout, done) = (self.layout(), |outcome| respond(outcome, reply));
+        let Some(lock) = convert::lock_range(start, end, typ, pid) else {
+            let unlock = self.unlock(file, by, layout.fcntl_unlock(start, end));
+            return self.requests.call(caller, unlock, done);
         };
+        let wanted = self.wanted(caller, file, by, layout.fcntl(lock));
+        self.conflicts.acquire(wanted, wait, done);
+    }
+
+    /// flock(2).
+    pub(crate) fn flock(
+        self: &Arc<Self>,
+        caller: Caller,
+        file: OpenFile,
+        by: LockOwner,
+        (typ, pid): (i32, u32),
+        wait: bool,
+        reply: ReplyEmpty,
+    ) {
+        let before = self.note_flock(file, false);
+        let by = match before.layout {
+            LockLayout::Independent => flock_owner(file),
+            LockLayout::Combined => {
+                self.lockers.locks(file, by);
+                by
+            }
+        };
+        let unlock = self.unlock(file, by, (0, LAST_BYTE));
+        let Some(lock) = convert::lock_range(0, LAST_BYTE, typ, pid) else {
+            return self
+                .requests
+                .call(caller, unlock, |outcome| respond(outcome, reply));
+        };
+        let wanted = self.wanted(caller, file, by, before.layout.flock(lock.kind, pid));
+        let this = Arc::clone(self);
+        let done = move |outcome: Outcome| {
+            if outcome != Err(FsError::WouldBlock) {
+                this.note_flock(file, true);
+            }
+            respond(outcome, reply);
+        };
+        if before.held {
+            self.convert_flock(wanted, unlock, wait, done);
+        } else {
+            self.conflicts.acquire(wanted, wait, done);
+        }
+    }
+
+    /// As in Linux, a conversion is atomic unless it conflicts. Then it drops the old lock first, so two upgraders cannot deadlock.
+    fn convert_flock(
+        &self,
+        wanted: Wanted,
+        unlock: Call,
+        wait: bool,
+        done: impl FnOnce(Outcome) + Send + 'static,
+    ) {
+        let (requests, conflicts) = (Arc::clone(&self.requests), Arc::clone(&self.conflicts));
         self.requests
-            .call(caller, call, move |outcome| match outcome {
-                Ok(_) => reply.ok(),
-                // The lock table is full (fcntl(2)).
-                Err(FsError::NoSpace) => reply.error(Errno::ENOLCK),
-                other => reply.error(failure(other)),
+            .call(wanted.caller, wanted.set(false), move |outcome| {
+                if outcome != Err(FsError::WouldBlock) {
+                    return done(outcome);
+                }
+                requests.call(wanted.caller, unlock, move |outcome| match outcome {
+                    Ok(_) => conflicts.acquire(wanted, wait, done),
+                    Err(_) => done(outcome),
+                });
             });
+    }
+
+    /// Records whether an open file may hold a flock; returns its previous state.
+    fn note_flock(&self, file: OpenFile, held: bool) -> Flock {
+        let first = Flock {
+            layout: self.layout(),
+            held: false,
+        };
+        let mut flocks = self.flocks.lock();
+        let flock = flocks.entry(handle(file.1)).or_insert(first);
+        std::mem::replace(flock, Flock { held, ..*flock })
     }
 
     /// FLUSH: a process closed one descriptor.
     pub(crate) fn flushed(&self, file: OpenFile, by: LockOwner) {
         self.lockers.flushed(file, by);
+        if self.may_own_locks(file) {
+            self.conflicts
+                .flushed((self.numbers.ino(file.0), handle(file.1)));
+        }
     }
 
     /// RELEASE: closes the handle and frees the locks of the open file description.
@@ -110,13 +201,72 @@ impl Locks {
         named: Option<LockOwner>,
         reply: ReplyEmpty,
     ) {
-        self.lockers.released(file, named, |freed| {
-            let call = Call::Release {
-                ino: self.numbers.ino(file.0),
-                handle: handle(file.1),
-                owner: freed.map(owner),
-            };
-            self.requests.call(caller, call, |_| reply.ok());
-        });
+        let (ino, handle) = (self.numbers.ino(file.0), handle(file.1));
+        if self.may_own_locks(file) {
+            self.conflicts.releasing((ino, handle));
+        }
+        let flock = self.flocks.lock().remove(&handle);
+        let has_flock_owner = flock.is_some_and(|flock| flock.layout == LockLayout::Independent);
+        let release = move |owner: Option<vfs::LockOwner>| Call::Release { ino, handle, owner };
+        let (requests, conflicts) = (Arc::clone(&self.requests), Arc::clone(&self.conflicts));
+        let done = move |_| {
+            conflicts.released((ino, handle));
+            reply.ok();
+        };
+        self.lockers
+            .released(file, named.filter(|_| !has_flock_owner), |freed| {
+                // A call frees the locks of one owner. Releasing a handle twice is harmless.
+                let mut owners = freed
+                    .into_iter()
+                    .chain(has_flock_owner.then_some(flock_owner(file)))
+                    .map(owner);
+                let (first, second) = (owners.next(), owners.next());
+                self.requests
+                    .call(caller, release(first), move |outcome| match second {
+                        Some(_) => requests.call(caller, release(second), done),
+                        None => done(outcome),
+                    });
+            });
+    }
+
+    fn may_own_locks(&self, file: OpenFile) -> bool {
+        self.lockers.has_locked(file)
+            || self
+                .flocks
+                .lock()
+                .get(&handle(file.1))
+                .is_some_and(|flock| flock.held)
+    }
+
+    fn layout(&self) -> LockLayout {
+        LockLayout::at(self.client.level())
+    }
+
+    fn wanted(&self, caller: Caller, file: OpenFile, by: LockOwner, lock: LockRange) -> Wanted {
+        Wanted {
+            caller,
+            ino: self.numbers.ino(file.0),
+            handle: handle(file.1),
+            owner: owner(by),
+            lock,
+        }
+    }
+
+    fn unlock(&self, file: OpenFile, by: LockOwner, (start, end): (u64, u64)) -> Call {
+        Call::Unlock {
+            ino: self.numbers.ino(file.0),
+            owner: owner(by),
+            start,
+            end,
+        }
+    }
+}
+
+fn respond(outcome: Outcome, reply: ReplyEmpty) {
+    match outcome {
+        Ok(_) => reply.ok(),
+        // The lock table is full (fcntl(2)).
+        Err(FsError::NoSpace) => reply.error(Errno::ENOLCK),
+        other => reply.error(failure(other)),
     }
 }

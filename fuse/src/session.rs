@@ -69,8 +69,8 @@ impl Mounted {
         let path = mountpoint::prepare(path)?;
         let failed = |error: io::Error| MountError::failed(&path, error);
         let numbers = Numbers { root };
-        let requests = Requests::new(client.clone());
-        let locks = Locks::new(Arc::clone(&requests), numbers);
+        let requests = Requests::start(client.clone()).map_err(failed)?;
+        let locks = Locks::start(client.clone(), Arc::clone(&requests), numbers).map_err(failed)?;
         let known = Arc::new(Known::default());
         let (door, drops) = mpsc::channel();
         let invalidator = Invalidator::new();

@@ -14,10 +14,10 @@ use nix::errno::Errno;
 use polyfs_core::attr::{FileKind, Name, NewInode, SetAttr};
 use polyfs_core::error::FsError;
 use polyfs_core::place::{Cookie, Ino};
-use polyfs_core::vfs::{Call, DirEntry, Handle, LockKind, LockOwner, OpenFlags, Outcome, Reply};
+use polyfs_core::vfs::{Call, DirEntry, Handle, LockOwner, OpenFlags, Outcome, Reply};
 use polyfs_model::history::{ClientId, Kind};
 
-use crate::descriptors::{self, Descriptors};
+use crate::descriptors::{Descriptors, LockCall};
 use crate::log::{Log, Noted};
 
 /// Handles of different clients of one mount must differ: each has so many of its own.
@@ -266,8 +266,8 @@ impl Client {
     }
 
     /// Locks all of a file for itself, if it is free. Waiting would keep the run from ending.
-    pub(crate) fn lock(&mut self, Open { ino, handle }: Open) -> bool {
-        let (owner, lock) = (LockOwner(handle.0), descriptors::whole(LockKind::Exclusive));
+    pub(crate) fn lock(&mut self, Open { ino, handle }: Open, by: LockCall) -> bool {
+        let (owner, lock) = (LockOwner(handle.0), by.range());
         let locked = self.call(Call::SetLock {
             ino,
             owner,
@@ -277,14 +277,9 @@ impl Client {
         matches!(locked, Some(Ok(_)))
     }
 
-    /// From now on that is a lock of flock(2), not of fcntl(2): here each excludes the other (docs/semantics.md).
-    pub(crate) fn use_flock(&mut self) {
-        self.descriptors.uses_flock = true;
-    }
-
     /// Frees that lock.
-    pub(crate) fn unlock(&mut self, Open { ino, handle }: Open) {
-        let (owner, start, end) = (LockOwner(handle.0), 0, u64::MAX);
+    pub(crate) fn unlock(&mut self, Open { ino, handle }: Open, by: LockCall) {
+        let (owner, start, end) = (LockOwner(handle.0), by.range().start, by.range().end);
         self.call(Call::Unlock {
             ino,
             owner,

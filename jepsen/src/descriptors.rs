@@ -21,6 +21,7 @@ use nix::sys::stat::{FchmodatFlags, FileStat, Mode, SFlag};
 use nix::unistd::{UnlinkatFlags, Whence};
 use polyfs_core::attr::{Attr, FileKind, Name, NewInode};
 use polyfs_core::ids::{Fence, VolumeId};
+use polyfs_core::lock_layout::LockLayout;
 use polyfs_core::place::{Cookie, Ino, Salt};
 use polyfs_core::time::Timestamp;
 use polyfs_core::vfs::{
@@ -33,8 +34,6 @@ pub(crate) struct Descriptors {
     inodes: BTreeMap<Ino, OwnedFd>,
     open: BTreeMap<Handle, File>,
     next: u64,
-    /// Whole files are locked with flock(2).
-    pub(crate) uses_flock: bool,
     /// Of the system calls of the last listing the slowest.
     pub(crate) slowest: Option<Range<Instant>>,
 }
@@ -80,7 +79,6 @@ impl Descriptors {
             inodes: [(attr.ino, root)].into(),
             open: BTreeMap::new(),
             next: first,
-            uses_flock: false,
             slowest: None,
         };
         Ok((descriptors, attr))
@@ -361,10 +359,14 @@ impl Descriptors {
     }
 
     fn lock(&self, handle: Handle, kind: i32, (start, end): (u64, u64), wait: bool) -> Ended {
-        if self.uses_flock && (start, end) == (0, u64::MAX) && !wait {
+        if start == LockCall::Flock.range().start && !wait {
             return flock(self.file(handle)?, kind);
         }
-        let len = if end == u64::MAX { 0 } else { end - start + 1 };
+        let len = if end >= LockCall::Fcntl.range().end {
+            0
+        } else {
+            end - start + 1
+        };
         let kind = i16::try_from(kind).map_err(|_| Errno::EINVAL)?;
         let whence = i16::try_from(libc::SEEK_SET).map_err(|_| Errno::EINVAL)?;
         let lock = libc::flock {
@@ -388,6 +390,24 @@ impl Descriptors {
         let file = self.open.remove(&handle).ok_or(Errno::EBADF)?;
         nix::unistd::close(file)?;
         Ok(Reply::Done)
+    }
+}
+
+/// The system call by which a whole file is locked.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum LockCall {
+    Flock,
+    Fcntl,
+}
+
+impl LockCall {
+    /// The range that the history records. The two are disjoint, so the model expects the kinds to be independent.
+    pub(crate) fn range(self) -> LockRange {
+        let whole = whole(LockKind::Exclusive);
+        match self {
+            Self::Flock => LockLayout::Independent.flock(whole.kind, whole.pid),
+            Self::Fcntl => LockLayout::Independent.fcntl(whole),
+        }
     }
 }
 

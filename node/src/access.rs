@@ -302,7 +302,13 @@ impl<R: Runtime> Access<R> {
         let members = match self.here(node) {
             Some(here) => Some(here.members()),
             None => match self.call(node, Call::Members, vec![], CLIENT_RETRY).await {
-                Some((Reply::Members(members), _)) => Some(members),
+                Some((Reply::Members(members), level)) => {
+                    // A node learns the level from the master, and records it.
+                    if matches!(self.inner.stand, Stand::Outside(_)) {
+                        self.links().gate().learn(&level);
+                    }
+                    Some(members)
+                }
                 _ => None,
             },
         };

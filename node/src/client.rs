@@ -15,9 +15,12 @@ use openraft_rt::AsyncRuntime;
 use openraft_rt::Select2;
 use parking_lot::Mutex;
 use polyfs_core::attr::{Attr, Name};
-use polyfs_core::client::port::{CallId, Input, LeaseFrame, MasterRequest, MessageId, Output};
+use polyfs_core::client::port::{
+    CallId, Input, LeaseFrame, MasterRequest, MessageId, Output, Signal,
+};
 use polyfs_core::client::{Client, ClientConfig};
 use polyfs_core::ids::{NodeId, SessionId};
+use polyfs_core::level::Level;
 use polyfs_core::place::Ino;
 use polyfs_core::request::Request;
 use polyfs_core::time::Instant;
@@ -44,6 +47,9 @@ pub struct ClientHandle(Arc<dyn Calls>);
 trait Calls: Send + Sync {
     fn call(&self, call: Call, done: Done) -> CallId;
     fn feed(&self, input: Input);
+    fn interrupt(&self, call: CallId, signal: Signal);
+    fn level(&self) -> Level;
+    fn now(&self) -> Instant;
     fn keeps_pages(&self, handle: Handle) -> bool;
     fn cached_size(&self, ino: Ino) -> Option<u64>;
     fn write_losses(&self) -> u64;
@@ -64,6 +70,24 @@ impl ClientHandle {
     /// The caller of a waiting call has died or was interrupted.
     pub fn cancel(&self, call: CallId) {
         self.0.feed(Input::Cancel { id: call });
+    }
+
+    /// Reports that a waiting call's caller has a signal pending. Repeat it while the call waits: most calls end only
+    /// once they have been stuck for a while.
+    pub fn interrupt(&self, call: CallId, signal: Signal) {
+        self.0.interrupt(call, signal);
+    }
+
+    /// The runtime's monotonic clock.
+    #[must_use]
+    pub fn now(&self) -> Instant {
+        self.0.now()
+    }
+
+    /// The feature level that the cluster is known to have reached.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        self.0.level()
     }
 
     /// Whether the kernel may keep what it caches of the file that was just opened by this handle.
@@ -437,6 +461,22 @@ impl<R: Runtime> Calls for Arc<Driver<R>> {
 
     fn feed(&self, input: Input) {
         self.drive(|_| input);
+    }
+
+    fn interrupt(&self, call: CallId, signal: Signal) {
+        let now = self.access.runtime().now();
+        self.drive(|inner| {
+            inner.client.interrupt(now, call, signal);
+            Input::Tick
+        });
+    }
+
+    fn now(&self) -> Instant {
+        self.access.runtime().now().mono
+    }
+
+    fn level(&self) -> Level {
+        self.access.links().gate().level().unwrap_or(Level::FIRST)
     }
 
     fn keeps_pages(&self, handle: Handle) -> bool {

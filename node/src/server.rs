@@ -121,7 +121,10 @@ impl<R: Runtime> Server<R> {
             Call::Scrub { begin } => {
                 from.reply(id, Reply::Scrub(self.node.scrub(begin)), Bytes::new())
             }
-            Call::Members => from.reply(id, Reply::Members(self.node.members()), Bytes::new()),
+            Call::Members => {
+                let level = self.node.links().gate().announcement();
+                from.reply(id, Reply::Members(self.node.members()), level);
+            }
             Call::Heartbeat(_)
             | Call::HeartbeatWithTerms(..)
             | Call::Direct(_)

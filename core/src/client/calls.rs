@@ -92,6 +92,9 @@ fn names(call: &Call) -> Vec<&Name> {
 
 impl Client {
     pub(super) fn call(&mut self, id: CallId, call: Call) {
+        let Some(call) = self.interrupts.admit(self.now.mono, id, call) else {
+            return;
+        };
         if names(&call).iter().any(|name| name.len() > NAME_BYTES_MAX) {
             return self.reply(id, Err(FsError::NameTooLong));
         }
@@ -370,6 +373,9 @@ impl Client {
                 self.locking.insert(id, (ino, owner, lock));
                 self.count_lock_call(ino);
                 self.start_call(id, LockCall::set(ino, owner, lock, wait));
+                if self.unmount != super::unmount::Unmount::No {
+                    self.stop_lock_wait(id, FsError::Io);
+                }
             }
             Call::Unlock {
                 ino,
@@ -420,8 +426,16 @@ impl Client {
         }
     }
 
-    fn unlock_all(&mut self, call: Option<(CallId, Outcome)>, ino: Ino, owner: LockOwner) {
+    pub(super) fn unlock_all(
+        &mut self,
+        call: Option<(CallId, Outcome)>,
+        ino: Ino,
+        owner: LockOwner,
+    ) {
         self.freeing.entry((ino, owner)).or_default();
+        if self.interrupts.needs_locks(ino, owner) {
+            return self.interrupts.free_locks_later(call, ino, owner);
+        }
         if let Some((id, _)) = &call {
             // What was written has been saved by now, however long that took.
             self.deadlines.goes_on(self.now.mono, *id);

@@ -12,7 +12,7 @@ use crate::error::FsError;
 use crate::locks::Locks;
 use crate::place::Ino;
 use crate::planted;
-use crate::vfs::{LockOwner, Outcome};
+use crate::vfs::{LockOwner, LockRange, Outcome};
 
 /// What an owner was told of its locks on a file.
 #[derive(Debug)]
@@ -46,6 +46,33 @@ impl Client {
 
     pub(super) fn has_lost_locks(&self, ino: Ino, owner: LockOwner) -> bool {
         matches!(self.locks.get(&(ino, owner)), Some(Told::Lost))
+    }
+
+    /// The owners that hold locks.
+    pub(super) fn lock_holders(&self) -> Vec<(Ino, LockOwner)> {
+        let held = self.locks.iter().filter(|(_, told)| told.has_some());
+        held.map(|(holder, _)| *holder).collect()
+    }
+
+    /// Whether a lock call's owner already holds part of the range, or is asking for it in another thread.
+    pub(super) fn converts_lock(&self, id: CallId) -> bool {
+        let Some(&(ino, owner, lock)) = self.locking.get(&id) else {
+            return false;
+        };
+        let overlaps = |other: LockRange| other.start <= lock.end && lock.start <= other.end;
+        let holds = matches!(self.locks.get(&(ino, owner)), Some(Told::Has(locks)) if locks.iter().any(|held| overlaps(held.range)));
+        holds
+            || self.locking.iter().any(|(call, &(file, by, range))| {
+                *call != id && (file, by) == (ino, owner) && overlaps(range)
+            })
+    }
+
+    /// At unmount: no call waits for a lock's holder any longer.
+    pub(super) fn fail_lock_waits(&mut self) {
+        let calls: Vec<CallId> = self.locking.keys().copied().collect();
+        for id in calls {
+            self.stop_lock_wait(id, FsError::Io);
+        }
     }
 
     /// A call ends. If it wanted a lock its owner has that now, or learns that all are lost.

@@ -10,6 +10,7 @@ mod deadlines;
 mod delegations;
 mod foresight;
 mod held;
+mod interrupts;
 mod ops;
 pub mod port;
 mod questions;
@@ -79,6 +80,7 @@ pub struct Client {
     /// Who may hold locks, freed at close, and what each was told of them.
     locks: BTreeMap<(Ino, LockOwner), Told>,
     delegations: Delegations,
+    interrupts: interrupts::Interrupts,
     /// Owners whose locks are being freed, and what they want to lock anew: an owner's name is used again at once.
     freeing: BTreeMap<(Ino, LockOwner), Vec<(CallId, Call)>>,
     /// Lookups of `security.capability` on the way.
@@ -115,6 +117,7 @@ impl Client {
             files: Files::default(),
             locks: BTreeMap::new(),
             delegations: Delegations::new(),
+            interrupts: interrupts::Interrupts::default(),
             freeing: BTreeMap::new(),
             capabilities: BTreeMap::new(),
             locking: BTreeMap::new(),
@@ -159,6 +162,7 @@ impl Client {
         }
         self.dispatch_ready();
         self.drive_barriers();
+        self.clean_up_abandoned();
         self.drive_unmount();
         self.dispatch_ready();
     }

@@ -313,3 +313,18 @@ pub enum Output {
     /// After `Input::Unmount`: nothing is left to do.
     Gone,
 }
+
+/// The signal that the caller of a waiting call has pending.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Signal {
+    /// Part of normal operation (SIGCHLD, SIGURG, job control). It ends only a wait for a lock's holder.
+    Routine,
+    /// Handled, and possibly a timeout (SIGALRM). In an outage it ends calls that are safe to repeat.
+    Handled,
+    /// The caller cannot be inspected. As `Handled`, but it ends any call, because the caller may have been killed.
+    Unknown,
+    /// A handled request to stop (SIGINT, SIGTERM). In an outage it ends any call.
+    Terminate,
+    /// The caller dies when the call returns. It ends any call.
+    Fatal,
+}

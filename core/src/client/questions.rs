@@ -4,6 +4,7 @@
 //! nothing of what is asked. An operation whose outcome is unknown is repeated only under its slot and sequence (P6).
 
 mod redirect;
+mod stalls;
 mod turns;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -89,6 +90,8 @@ struct Flight {
 
 #[derive(Debug)]
 struct Question {
+    /// When the request was created.
+    asked: Instant,
     owner: Owner,
     space: Space,
     place: Place,
@@ -348,6 +351,7 @@ impl Client {
         let call_ends = self.call_ends(owner);
         let question = Question {
             owner,
+            asked: self.now.mono,
             space,
             place,
             body,

@@ -34,6 +34,7 @@ impl Client {
             self.timers.set(deadline, Wake::Session);
             self.unmount = Unmount::Draining(deadline, self.files_saved());
             self.sync_everything();
+            self.fail_lock_waits();
         }
     }
 

@@ -7,6 +7,7 @@ use rand_chacha::ChaCha8Rng;
 
 use super::{Order, Work, Workload};
 use crate::client::{Client, UPDATE};
+use crate::descriptors::LockCall;
 use crate::log::{Noted, Reach};
 use crate::verdict::{counter, gaps};
 
@@ -21,13 +22,17 @@ pub(super) const LOCKS: Workload = Workload {
 };
 
 const LOCK: &str = "lock";
-const COUNTER: &str = "counter";
+/// flock and fcntl locks of one file are independent, so each kind guards its own counter.
+const COUNTERS: [(&str, LockCall); 2] = [
+    ("counter", LockCall::Fcntl),
+    ("flock-counter", LockCall::Flock),
+];
 const BYTES: u32 = 8;
 
 struct Locks;
 
 fn prepare(client: &mut Client) {
-    for name in [LOCK, COUNTER] {
+    for name in [LOCK, COUNTERS[0].0, COUNTERS[1].0] {
         if let Some(Ok(file)) = client.create(client.root, name) {
             client.write(file, Some(0), vec![0; BYTES as usize]);
             client.close(file);
@@ -38,21 +43,27 @@ fn prepare(client: &mut Client) {
 /// No two clients raised the counter to the same number, and no lock has outlived its mount.
 fn finish(client: &mut Client, noted: &Noted) -> Vec<String> {
     client.read_back(client.root);
-    let counter = client.find(client.root, COUNTER);
-    let mut wrong = counter.map_or_else(Vec::new, |ino| counter::raised_twice(noted, ino));
+    let mut wrong = Vec::new();
     let most = gaps::bound(Reach::Mount);
-    if !comes_free(client, most) {
-        wrong.push(format!("the lock is still held {most:?} after all is over"));
+    for (name, by) in COUNTERS {
+        if let Some(ino) = client.find(client.root, name) {
+            wrong.extend(counter::raised_twice(noted, ino));
+        }
+        if !comes_free(client, by, most) {
+            wrong.push(format!(
+                "the lock is still held {most:?} after all is over ({by:?})"
+            ));
+        }
     }
     wrong
 }
 
-fn comes_free(client: &mut Client, within: Duration) -> bool {
+fn comes_free(client: &mut Client, by: LockCall, within: Duration) -> bool {
     let began = Instant::now();
     while began.elapsed() < within {
         if client
             .file(LOCK, UPDATE)
-            .is_some_and(|lock| client.lock(lock))
+            .is_some_and(|lock| client.lock(lock, by))
         {
             return true;
         }
@@ -63,14 +74,12 @@ fn comes_free(client: &mut Client, within: Duration) -> bool {
 
 impl Work for Locks {
     fn step(&mut self, client: &mut Client, random: &mut ChaCha8Rng) {
-        let (Some(lock), Some(counter)) = (client.file(LOCK, UPDATE), client.file(COUNTER, UPDATE))
+        let (name, by) = COUNTERS[random.random_range(0..COUNTERS.len())];
+        let (Some(lock), Some(counter)) = (client.file(LOCK, UPDATE), client.file(name, UPDATE))
         else {
             return;
         };
-        if client.number % 2 == 1 {
-            client.use_flock();
-        }
-        if !client.lock(lock) {
+        if !client.lock(lock, by) {
             // Lost locks shut a descriptor out for good (docs/semantics.md): a new one can lock again.
             if random.random_ratio(1, 50) {
                 client.leave(LOCK);
@@ -84,10 +93,10 @@ impl Work for Locks {
             let next = (number + 1).to_le_bytes();
             client.write(counter, Some(0), next.to_vec()) && client.sync(counter)
         });
-        client.unlock(lock);
+        client.unlock(lock, by);
         if !raised {
             client.leave(LOCK);
-            client.leave(COUNTER);
+            client.leave(name);
         }
     }
 }

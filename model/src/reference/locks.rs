@@ -1,6 +1,7 @@
 //! Locks of files: who is in whose way.
 //!
-//! Owns what locks do to each other. Deliberately knows nothing of waiting for one.
+//! Owns what locks do to each other. Deliberately knows nothing of waiting for one. A history records flock and fcntl locks
+//! as the disjoint ranges of [`polyfs_core::lock_layout`], which makes them independent here.
 
 use polyfs_core::error::FsError;
 use polyfs_core::place::Ino;

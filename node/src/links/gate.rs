@@ -5,6 +5,7 @@
 
 use std::sync::{Arc, Weak};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use polyfs_core::level::{Level, Levels, UnknownLevel};
 
@@ -82,6 +83,21 @@ impl Gate {
         }
         self.close_outgrown();
         true
+    }
+
+    /// The payload of a `Members` response, from which a mount without a node learns the level. Empty below level 3.
+    pub(crate) fn announcement(&self) -> Bytes {
+        let level = self.level().filter(|level| *level >= Level::RESILIENCE);
+        level.map_or_else(Bytes::new, |level| {
+            Bytes::copy_from_slice(&level.0.to_le_bytes())
+        })
+    }
+
+    /// Takes a node's [`Self::announcement`].
+    pub(crate) fn learn(&self, announcement: &[u8]) {
+        if let Some(bytes) = announcement.first_chunk() {
+            self.raise(Level(u16::from_le_bytes(*bytes)).min(self.known.newest));
+        }
     }
 
     fn close_outgrown(&self) {

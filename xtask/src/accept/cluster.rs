@@ -191,6 +191,12 @@ impl Cluster {
         daemon.context("the node is not running")?.signal(signal)
     }
 
+    /// The process ID of a running node.
+    pub(super) fn process_id(&self, index: usize) -> Result<u32> {
+        let daemon = self.nodes[index].daemon.as_ref();
+        daemon.map(Daemon::id).context("the node is not running")
+    }
+
     /// kill -9 of one node.
     pub(super) fn kill(&mut self, index: usize) -> Result<()> {
         let daemon = self.nodes[index].daemon.take();

@@ -25,6 +25,7 @@ mod kernel;
 mod links;
 mod live;
 mod load;
+mod locks;
 pub(crate) mod mount;
 mod powercut;
 mod recovery;
@@ -95,6 +96,8 @@ const TABLE: &[&Line] = &[
     &formation::GROW,
     &formation::MEMBERS,
     &sharing::SHARED,
+    &locks::LOCKS,
+    &locks::OUTAGE,
     &sharing::CONTENDED,
     &kernel::PAGE_CACHE,
     &kernel::MOUNT_CRASH,

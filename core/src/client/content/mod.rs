@@ -17,6 +17,7 @@ mod pages;
 mod plan;
 mod pump;
 mod read;
+mod withdraw;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 

@@ -113,7 +113,7 @@ impl Client {
             self.install_if_better(ino, grant, &route);
         }
         let handle = self.give_handle(ino, flags, false);
-        let cuts = flags.truncate && created != Some(true);
+        let cuts = flags.truncate && created != Some(true) && !self.interrupts.is_abandoned(call);
         let size = if cuts { 0 } else { attr.size };
         let reply = match created {
             None => Reply::Opened(handle),

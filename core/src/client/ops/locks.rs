@@ -33,6 +33,10 @@ pub(in super::super) struct LockCall {
     owner: LockOwner,
     want: Want,
     pause: Duration,
+    /// It is pausing after a conflict.
+    blocked: bool,
+    /// The next conflict ends the wait with this error; a grant still counts.
+    stop: Option<FsError>,
     cancelled: bool,
     /// What was taken for a caller that has gone is given up.
     undoing: bool,
@@ -45,6 +49,8 @@ impl LockCall {
             owner,
             want,
             pause: PAUSE_MIN,
+            blocked: false,
+            stop: None,
             cancelled: false,
             undoing: false,
         }
@@ -124,6 +130,10 @@ impl LockCall {
             (Ok(()), _) => Next::Done(Ok(Reply::Done)),
             (Err(FsError::WouldBlock), _) if self.cancelled => Next::fail(FsError::Interrupted),
             (Err(FsError::WouldBlock), Want::Set { wait: true, .. }) => {
+                if let Some(error) = self.stop {
+                    return Next::fail(error);
+                }
+                self.blocked = true;
                 let pause = self.pause;
                 self.pause = (self.pause * 3 / 2).min(PAUSE_MAX);
                 Next::Sleep(pause)
@@ -157,11 +167,17 @@ impl LockCall {
 
 impl Op for LockCall {
     fn next(&mut self, view: &mut View<'_>, got: Got) -> Next {
+        self.blocked = false;
         match got {
             Got::Start | Got::Changed | Got::Woken => self.begin(view),
             Got::Meta(reply) => self.answered(view, reply),
             Got::Stats(_) => Next::fail(FsError::Io),
         }
+    }
+
+    fn stop_lock_wait(&mut self, error: FsError) -> Option<Next> {
+        self.stop = Some(error);
+        self.blocked.then(|| Next::fail(error))
     }
 
     fn cancel(&mut self, waiting: bool) -> Option<Next> {

@@ -111,6 +111,10 @@ pub(super) trait Op: core::fmt::Debug + Send {
     fn cancel(&mut self, _waiting: bool) -> Option<Next> {
         None
     }
+    /// A lock call fails with this error instead of waiting for the lock's holder. `Some` if it is doing so now.
+    fn stop_lock_wait(&mut self, _error: FsError) -> Option<Next> {
+        None
+    }
 }
 
 /// Turns an answer into what came.

@@ -90,6 +90,11 @@ impl Tasks {
         }
     }
 
+    /// Whether a task is running for this call.
+    pub(in super::super) fn serves(&self, call: CallId) -> bool {
+        self.running.keys().any(|id| self.call(*id) == Some(call))
+    }
+
     /// The last task so far.
     pub(in super::super) const fn last(&self) -> u64 {
         self.last
@@ -197,6 +202,17 @@ impl Client {
         };
         let id = *id;
         if let Some(next) = task.op.cancel(task.sleeping) {
+            self.take_next(id, next, None);
+        }
+    }
+
+    /// Makes a lock call fail with `error` rather than wait for the lock's holder.
+    pub(in super::super) fn stop_lock_wait(&mut self, call: CallId, error: FsError) {
+        let mut tasks = self.tasks.running.iter_mut();
+        let found = tasks.find(|(_, task)| matches!(task.then, Then::Reply(id) if id == call));
+        if let Some((&id, task)) = found
+            && let Some(next) = task.op.stop_lock_wait(error)
+        {
             self.take_next(id, next, None);
         }
     }
@@ -387,6 +403,9 @@ impl Client {
             self.note_capability(ino, outcome == Err(FsError::NoData));
         }
         let outcome = self.told_of_lock(id, outcome);
+        let Some(outcome) = self.interrupts.finish(id, outcome) else {
+            return;
+        };
         let outcome = outcome.map(|reply| match reply {
             Reply::Attr(attr) => {
                 self.note_shown(&attr);

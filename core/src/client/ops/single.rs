@@ -262,6 +262,10 @@ pub(in super::super) struct Stats {
 }
 
 impl Op for Stats {
+    fn cancel(&mut self, _waiting: bool) -> Option<Next> {
+        Some(Next::fail(FsError::Interrupted))
+    }
+
     fn next(&mut self, view: &mut View<'_>, got: Got) -> Next {
         match got {
             Got::Start | Got::Woken | Got::Changed => {

@@ -15,6 +15,7 @@ mod foresight;
 mod handles;
 mod harness;
 mod held;
+mod interrupts;
 mod locks;
 mod lost;
 mod names;
