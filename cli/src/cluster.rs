@@ -8,7 +8,7 @@ use polyfs_core::waypoint::Request;
 use polyfs_node::access::Access;
 use polyfs_node::find::{FindError, Finder};
 use polyfs_node::waypoint;
-use polyfs_runtime_tokio::{TokioRuntime, slowly_resolved_names, wait_for_lookups};
+use polyfs_runtime_tokio::{TokioRuntime, avoidable_delays, wait_for_lookups};
 
 use crate::arguments::Cluster;
 use crate::open_files;
@@ -33,7 +33,7 @@ pub(crate) async fn reach(named: &Cluster) -> Result<Reached, FindError> {
         Finder::waypoints(runtime.clone(), named.waypoint.clone())
     };
     loop {
-        let resolved = slowly_resolved_names();
+        let known = avoidable_delays();
         let error = match Access::outside(runtime.clone(), finder.clone()).await {
             Err(
                 error @ (FindError::NoWaypoint(_)
@@ -42,9 +42,9 @@ pub(crate) async fn reach(named: &Cluster) -> Result<Reached, FindError> {
             ) => error,
             result => return result,
         };
-        // A slow lookup may have used up the search's time. Each retry needs a new name, so the loop ends.
+        // A slow lookup or a dead address may have used up the search's time. Each retry needs a new one, so the loop ends.
         wait_for_lookups(LOOKUP_TIMEOUT).await;
-        if slowly_resolved_names() <= resolved {
+        if avoidable_delays() <= known {
             return Err(error);
         }
     }

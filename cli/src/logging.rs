@@ -27,6 +27,7 @@ pub(crate) fn start(filter: Option<&str>, file: Option<&Path>) -> anyhow::Result
     // would end the process.
     let lines = tracing_subscriber::fmt()
         .fmt_fields(escaping::EscapedFields)
+        .with_ansi(false)
         .with_env_filter(filter)
         .log_internal_errors(false);
     let format = Sparing::new(tracing_subscriber::fmt::format());
@@ -40,7 +41,6 @@ pub(crate) fn start(filter: Option<&str>, file: Option<&Path>) -> anyhow::Result
             let opened = opened
                 .with_context(|| format!("the log file {} can't be opened", path.display()))?;
             lines
-                .with_ansi(false)
                 .event_format(format)
                 .with_writer(Mutex::new(opened))
                 .init();

@@ -36,6 +36,6 @@ pub use heap::prepare_heap;
 pub use lock::{Lock, LockError, lock_data_dir, lock_data_dir_shared, lock_file};
 pub use net::{SocketListener, SocketNet, SocketReceiver, SocketSender};
 pub use read_only::{ReadOnlyDir, ReadOnlyFile};
-pub use resolver::{slowly_resolved_names, wait_for_lookups};
+pub use resolver::{avoidable_delays, wait_for_lookups};
 pub use runtime::TokioRuntime;
 pub use xattr::set_xattr_at;

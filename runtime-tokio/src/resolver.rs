@@ -164,14 +164,18 @@ impl Host {
     }
 }
 
-/// The number of names that have an address and whose last lookup was slow.
+/// Counts the delays that the next connections will avoid: slow lookups with a known result, and unresponsive addresses with an
+/// alternative. An operation that timed out while this number rose is worth retrying.
 #[must_use]
-pub fn slowly_resolved_names() -> usize {
-    let is_resolved = |host: &&Arc<Host>| {
+pub fn avoidable_delays() -> usize {
+    let delays = |host: &Arc<Host>| {
         let state = host.state.borrow();
-        state.is_slow && !state.addresses.is_empty()
+        match state.unresponsive.len() {
+            skipped if skipped < state.addresses.len() => skipped + usize::from(state.is_slow),
+            _ => 0,
+        }
     };
-    HOSTS.lock().values().filter(is_resolved).count()
+    HOSTS.lock().values().map(delays).sum()
 }
 
 /// Waits at most `limit` for the slow lookups of names without a known address, or until one of them succeeds.
