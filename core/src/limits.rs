@@ -28,7 +28,7 @@ pub const FOUNDING_ROUNDS: u32 = 3;
 pub const CLIENT_RETRY: Duration = Duration::from_millis(500);
 /// One request between machines is given up after this.
 pub const REQUEST_DEADLINE: Duration = Duration::from_secs(1);
-/// A system call on a mount fails with EIO after this.
+/// By default, a system call on a mount fails with EIO after this long without progress.
 pub const CALL_DEADLINE: Duration = Duration::from_secs(30);
 /// A lease allows caching for this long after the renewal that confirmed it was sent.
 pub const LEASE_TERM: Duration = Duration::from_secs(2);
@@ -68,6 +68,9 @@ pub const WRITE_BACK_AGE: Duration = Duration::from_secs(1);
 pub const TIMES_BEHIND: Duration = Duration::from_millis(10);
 /// ... and by this while nobody has seen the committed time: who has seen none can't miss a change.
 pub const TIMES_BEHIND_UNSEEN: Duration = Duration::from_millis(100);
+
+/// Flush rounds count from 1. A lease holder names this round to report that it is still working on a recall.
+pub const PROGRESS_ROUND: u64 = 0;
 
 /// Ranges locked on one inode at most.
 pub const LOCKS_MAX: usize = 4096;

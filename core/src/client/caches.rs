@@ -7,6 +7,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::foresight::Foresight;
+use super::paths::Paths;
 use crate::attr::{Attr, FileKind, Name};
 use crate::place::{Ino, Salt};
 use crate::request::{MetaReply, Seen};
@@ -22,6 +23,7 @@ pub(super) struct Caches {
     kinds: BTreeMap<Ino, FileKind>,
     names: BTreeMap<(Ino, Name), Option<Seen>>,
     pub(super) foresight: Foresight,
+    pub(super) paths: Paths,
     /// Reserved numbers for directories to be made.
     pub(super) homes: Vec<Ino>,
     /// The highest file time this mount has seen.
@@ -89,6 +91,9 @@ impl Caches {
 
     /// Notes what is under a name.
     pub(super) fn note_name(&mut self, dir: Ino, name: &Name, seen: Option<Seen>) {
+        if let Some(seen) = seen {
+            self.paths.record(seen.ino, dir, name);
+        }
         bound(&mut self.names);
         self.names.insert((dir, name.clone()), seen);
     }

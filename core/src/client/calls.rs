@@ -220,7 +220,10 @@ impl Client {
                 self.release_handle(handle);
                 self.reply(id, Ok(Reply::Done));
             }
-            Call::StatFs => self.start_call(id, Stats::default()),
+            Call::StatFs => {
+                let until = self.now.mono + self.deadlines.timeout();
+                self.start_call(id, Stats { until });
+            }
             _ => unreachable!("the caller tells these apart"),
         }
     }
@@ -370,6 +373,7 @@ impl Client {
                     return waiting.push((id, call));
                 }
                 self.locks.entry((ino, owner)).or_default();
+                self.note_lock_use(ino);
                 self.locking.insert(id, (ino, owner, lock));
                 self.count_lock_call(ino);
                 self.start_call(id, LockCall::set(ino, owner, lock, wait));

@@ -11,7 +11,10 @@ mod delegations;
 mod foresight;
 mod held;
 mod interrupts;
+mod links;
+mod notices;
 mod ops;
+mod paths;
 pub mod port;
 mod questions;
 mod regions;
@@ -28,6 +31,7 @@ mod tests;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use crate::place::Ino;
 use crate::request::Answer;
@@ -39,6 +43,9 @@ use content::Files;
 use deadlines::Deadlines;
 use delegations::Delegations;
 use held::Told;
+use links::LinkEstimates;
+pub use links::LinkSample;
+pub use notices::{LossCause, Notice};
 use ops::Tasks;
 use port::{CallId, Input, Output};
 use questions::{Owner, Questions, Route};
@@ -67,6 +74,8 @@ pub struct Client {
     now: Now,
     rng: Rng,
     out: VecDeque<Output>,
+    notices: VecDeque<Notice>,
+    links: LinkEstimates,
     timers: Timers,
     session: Session,
     regions: RegionMap,
@@ -105,6 +114,8 @@ impl Client {
             now,
             rng,
             out: VecDeque::new(),
+            notices: VecDeque::new(),
+            links: LinkEstimates::default(),
             timers: Timers::default(),
             session: Session::new(nonce),
             regions: RegionMap::default(),
@@ -127,6 +138,28 @@ impl Client {
         };
         client.drive_session();
         client
+    }
+
+    /// Sets how long later calls, and an unmount, may go without progress before they fail. `None` waits forever.
+    pub fn set_timeout(&mut self, timeout: Option<Duration>) {
+        self.deadlines.set_timeout(timeout.unwrap_or(Duration::MAX));
+    }
+
+    /// See [`Self::set_timeout`].
+    #[must_use]
+    pub fn timeout(&self) -> Option<Duration> {
+        Some(self.deadlines.timeout()).filter(|timeout| *timeout < Duration::MAX)
+    }
+
+    /// Declares that the driver loses no message silently: each [`Output::Send`] ends in an answer or in
+    /// [`Input::Undelivered`]. The client then never repeats a read or write of file data on a live connection.
+    pub const fn use_reliable_transport(&mut self) {
+        self.questions.is_reliable = true;
+    }
+
+    /// Takes a measurement of a connection. A driver reports several per second.
+    pub fn observe_link(&mut self, now: Now, sample: LinkSample) {
+        self.links.observe(now.mono, sample);
     }
 
     /// Takes one input.
@@ -165,6 +198,10 @@ impl Client {
         self.clean_up_abandoned();
         self.drive_unmount();
         self.dispatch_ready();
+        if self.caches.paths.needs_pruning() {
+            let in_use = self.used_files();
+            self.caches.paths.prune(in_use);
+        }
     }
 
     /// What it wants done next; `None` when there is nothing more.
@@ -184,6 +221,7 @@ impl Client {
             Wake::Session => self.drive_session(),
             Wake::Leases => self.drive_leases(),
             Wake::Question(id) => self.wake_question(id),
+            Wake::Probe(group) => self.drive_probes(group),
             Wake::Task(id) => self.wake_task(id),
             Wake::File(ino) => self.pump(ino),
         }
@@ -197,7 +235,8 @@ impl Client {
             Owner::Part(id, cells) => self.part_answer(id, cells, &answer, route.as_ref()),
             Owner::Acquire(ino) => self.acquired(ino, answer, route),
             Owner::Map(ino) => self.mapped(ino, answer),
-            Owner::Job(ino) => self.job_answer(ino, answer),
+            Owner::Job(ino) => self.job_answer(ino, None, answer),
+            Owner::Batch(ino, batch) => self.job_answer(ino, Some(batch), answer),
             Owner::Read(id, part) => self.read_answer(id, part, answer, route),
             Owner::Nobody => {}
         }

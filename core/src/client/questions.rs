@@ -3,15 +3,21 @@
 //! Owns each question from when it is asked until it is answered or given up, however many messages that takes. Knows
 //! nothing of what is asked. An operation whose outcome is unknown is repeated only under its slot and sequence (P6).
 
+mod probes;
+mod progress;
 mod redirect;
 mod stalls;
+mod target;
+mod transfers;
 mod turns;
+mod window;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::time::Duration;
 
+use self::target::target;
 use super::Client;
 use super::ops::TaskId;
 use super::port::{MessageId, Output};
@@ -19,13 +25,12 @@ use super::regions::RegionMap;
 use super::timers::Wake;
 use super::views::What;
 use crate::error::FsError;
-use crate::ids::{Epoch, GroupId, NodeId};
-use crate::limits::{CALL_DEADLINE, CLIENT_RETRY, REQUEST_DEADLINE};
+use crate::ids::{Epoch, GroupId, NodeId, Renewal};
+use crate::limits::{CLIENT_RETRY, REQUEST_DEADLINE};
 use crate::place::{Ino, Place, Places};
 use crate::planted;
 use crate::request::{
-    self, Answer, DataOp, DataQuery, Header, MetaOp, MetaQuery, Refusal, Request, RequestBody,
-    SlotUse, Space,
+    self, Answer, Header, MetaOp, MetaQuery, Refusal, Request, RequestBody, SlotUse, Space,
 };
 use crate::time::Instant;
 
@@ -41,6 +46,9 @@ const NO_ROOM_PATIENCE: Duration = Duration::from_secs(3);
 /// A node is not asked for the same listing again within this. The answer is a thousand times as large as the question: over a
 /// slow line each copy would make all others later, and so bring more copies.
 const LISTING_PATIENCE: Duration = Duration::from_secs(2);
+
+/// A request that is retried through a long outage forgets its finished messages beyond this many.
+const MESSAGES_KEPT: usize = 64;
 
 /// A question's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,6 +67,8 @@ pub(super) enum Owner {
     Map(Ino),
     /// The job that changes a file's content.
     Job(Ino),
+    /// A data write of one batch in that job's pipeline.
+    Batch(Ino, u64),
     /// A part of a read.
     Read(u64, usize),
     /// Nobody: a report that only must arrive.
@@ -86,6 +96,7 @@ struct Flight {
     epoch: Epoch,
     places: Places,
     sent: Instant,
+    renewal: Renewal,
 }
 
 #[derive(Debug)]
@@ -100,8 +111,6 @@ struct Question {
     /// It is an operation: asked only once it has a slot.
     slotted: bool,
     slot: Option<SlotUse>,
-    /// When the call that needs it must have ended.
-    call_ends: Option<Instant>,
     /// Of a change: what of this mount's views it makes unknown.
     aside: Vec<What>,
     tries: Tries,
@@ -120,6 +129,12 @@ struct Tries {
     wake: Instant,
     /// Since when there has been no room for it.
     no_room_since: Option<Instant>,
+    /// Flow control has not admitted it yet.
+    awaits_window: bool,
+    /// It waits for news of this region's leader.
+    held: Option<GroupId>,
+    /// The last progress marker of the lease holder that it waits for, and when that arrived.
+    holder_progress: (Bytes, Instant),
 }
 
 /// All questions.
@@ -130,6 +145,11 @@ pub(super) struct Questions {
     in_flight: BTreeMap<GroupId, u32>,
     crowded: BTreeMap<GroupId, VecDeque<QuestionId>>,
     turns: turns::Turns,
+    reads: window::Window,
+    writes: window::Window,
+    probes: probes::Probes,
+    /// The driver reports every lost message.
+    pub(super) is_reliable: bool,
     parked: BTreeSet<QuestionId>,
     ready: VecDeque<QuestionId>,
     last: u64,
@@ -208,54 +228,6 @@ impl Questions {
         if let Some(next) = self.crowded.get_mut(&group).and_then(VecDeque::pop_front) {
             self.ready.push_back(next);
         }
-    }
-}
-
-fn target(body: &RequestBody) -> (Space, Place) {
-    match body {
-        RequestBody::MetaQuery(query) => (Space::Meta, meta_query_place(query)),
-        RequestBody::MetaOp(op) => (Space::Meta, op.first_place()),
-        RequestBody::DataQuery(query) => (Space::Data, data_query_place(query)),
-        RequestBody::DataOp(op) => (Space::Data, data_op_place(op)),
-        RequestBody::LeaseDone(done) => (Space::Meta, done.ino().place()),
-        RequestBody::Txn(_) => unreachable!("a mount takes no part in transactions"),
-    }
-}
-
-fn meta_query_place(query: &MetaQuery) -> Place {
-    match query {
-        MetaQuery::Lookup {
-            dir, salt, name, ..
-        } => crate::place::NameHash::of(*salt, name).place(*dir),
-        MetaQuery::GetAttr { ino }
-        | MetaQuery::Open { ino, .. }
-        | MetaQuery::Map { ino, .. }
-        | MetaQuery::ReadLink { ino }
-        | MetaQuery::GetXattr { ino, .. }
-        | MetaQuery::ListXattr { ino }
-        | MetaQuery::TestLock { ino, .. } => ino.place(),
-        MetaQuery::Part { dir } => dir.place(),
-        MetaQuery::ReadDir { dir, cookie, .. } => cookie.place(*dir),
-        MetaQuery::Named { chunks } => chunks.first().map_or(Place(0), |name| name.ino.place()),
-        MetaQuery::Audit { .. } => Place(0),
-    }
-}
-
-fn data_query_place(query: &DataQuery) -> Place {
-    match query {
-        DataQuery::Read { chunk, .. } => chunk.place(),
-        DataQuery::List { after, .. } => after.as_ref().map_or(Place(0), |(place, _)| *place),
-        DataQuery::Verify { chunks } => chunks.first().map_or(Place(0), |name| name.place()),
-    }
-}
-
-fn data_op_place(op: &DataOp) -> Place {
-    match op {
-        DataOp::Write { chunk, .. }
-        | DataOp::Scatter { chunk, .. }
-        | DataOp::Zero { chunk, .. }
-        | DataOp::RaiseFence { chunk, .. } => chunk.place(),
-        DataOp::Delete { chunks } => chunks.first().map_or(Place(0), |name| name.place()),
     }
 }
 
@@ -338,7 +310,6 @@ impl Client {
             | RequestBody::LeaseDone(_)
             | RequestBody::Txn(_) => false,
         };
-        let gives_back = body.gives_back();
         let aside = match &body {
             RequestBody::MetaOp(op) => self.concerns(op),
             RequestBody::MetaQuery(_)
@@ -348,7 +319,10 @@ impl Client {
             | RequestBody::Txn(_) => Vec::new(),
         };
         self.views.set_aside(&aside);
-        let call_ends = self.call_ends(owner);
+        let deadline = self.request_deadline(owner);
+        if let Some(deadline) = deadline {
+            self.timers.set(deadline, Wake::Question(id));
+        }
         let question = Question {
             owner,
             asked: self.now.mono,
@@ -358,15 +332,29 @@ impl Client {
             payload,
             slotted,
             slot: None,
-            call_ends,
             aside,
             tries: Tries {
-                deadline: call_ends,
+                deadline,
+                awaits_window: true,
                 ..Tries::default()
             },
         };
+        let bulk_bytes = question.bulk_bytes();
         self.questions.open.insert(id, question);
-        if slotted {
+        match bulk_bytes {
+            Some(bytes) => self.questions.window(slotted).enqueue(id, bytes),
+            None => self.begin_question(id),
+        }
+    }
+
+    /// Flow control has admitted a request.
+    fn begin_question(&mut self, id: QuestionId) {
+        let Some(question) = self.questions.open.get_mut(&id) else {
+            return;
+        };
+        question.tries.awaits_window = false;
+        if question.slotted {
+            let gives_back = question.body.gives_back();
             self.await_slot(id, gives_back);
         } else {
             self.questions.ready.push_back(id);
@@ -376,12 +364,17 @@ impl Client {
     /// Sends what can be sent.
     pub(super) fn dispatch_ready(&mut self) {
         self.give_slots();
+        self.admit_transfers();
         while let Some(id) = self.questions.ready.pop_front() {
             self.dispatch(id);
+            self.admit_transfers();
         }
     }
 
     fn dispatch(&mut self, id: QuestionId) {
+        if self.expire(id) {
+            return;
+        }
         self.questions.uncount(id);
         self.questions.parked.remove(&id);
         let now = self.now.mono;
@@ -389,11 +382,7 @@ impl Client {
         let Some(question) = self.questions.open.get_mut(&id) else {
             return;
         };
-        let deadline = *question.tries.deadline.get_or_insert(now + CALL_DEADLINE);
-        self.timers.set(deadline, Wake::Question(id));
-        if now >= deadline {
-            return self.give_up(id);
-        }
+        question.tries.held = None;
         let live = self.session.live();
         let Some(live) = live.filter(|_| !doubts_locks || !is_unfenced(&question.body)) else {
             self.questions.parked.insert(id);
@@ -403,7 +392,7 @@ impl Client {
         let node = line
             .as_ref()
             .and_then(|line| RegionMap::node_for(line, question.tries.failed));
-        let (Some(line), Some(node)) = (line, node) else {
+        let (Some(line), Some(mut node)) = (line, node) else {
             self.want_map();
             return self.pause(id);
         };
@@ -411,6 +400,14 @@ impl Client {
             question.tries.failed = Some(node);
             return self.pause(id);
         }
+        if self.questions.is_reliable && question.space == Space::Data {
+            match self.transfer_target(id, &line) {
+                Some(leader) => node = leader,
+                None => return self.hold(id, &line),
+            }
+        }
+        let renewal = self.questions.renewal_for(id, line.group, live.renewal);
+        let question = self.questions.open.get_mut(&id).expect("found above");
         let count = self.questions.in_flight.entry(line.group).or_insert(0);
         // Others may wait for what a mount gives back, and this mount for them.
         if *count >= IN_FLIGHT_PER_REGION && !question.body.gives_back() {
@@ -424,8 +421,15 @@ impl Client {
         let wait = if is_patient(&question.body) {
             REQUEST_DEADLINE
         } else {
-            CLIENT_RETRY
+            self.links.timeout(node, CLIENT_RETRY)
         };
+        if question.tries.messages.len() > MESSAGES_KEPT {
+            let (first, flights) = (question.tries.messages[0], &self.questions.flights);
+            question
+                .tries
+                .messages
+                .retain(|it| *it == first || flights.contains_key(it));
+        }
         question.tries.counted = Some(line.group);
         question.tries.messages.push(message);
         question.tries.wake = now + wait;
@@ -434,7 +438,7 @@ impl Client {
             group: line.group,
             epoch: line.epoch,
             session: live.id,
-            renewal: live.renewal,
+            renewal,
             slot: question.slot,
             seen: self.caches.seen,
             aside: self.views.aside(&question.aside),
@@ -451,6 +455,7 @@ impl Client {
             epoch: line.epoch,
             places: line.places,
             sent: now,
+            renewal,
         };
         self.questions.flights.insert(message, flight);
         self.out.push_back(Output::Send {
@@ -478,22 +483,15 @@ impl Client {
 
     /// A question's time has come: its message got no answer, or its pause is over, or its deadline is reached.
     pub(super) fn wake_question(&mut self, id: QuestionId) {
+        if self.expire(id) {
+            return;
+        }
         let now = self.now.mono;
         let Some(question) = self.questions.open.get_mut(&id) else {
             return;
         };
-        if question
-            .tries
-            .deadline
-            .is_some_and(|deadline| now >= deadline)
-        {
-            return if question.awaits_slot() {
-                self.waited_for_slot(id)
-            } else {
-                self.give_up(id)
-            };
-        }
         let waits = question.awaits_slot()
+            || question.tries.awaits_window
             || self.questions.parked.contains(&id)
             || self
                 .questions
@@ -503,7 +501,8 @@ impl Client {
         if now < question.tries.wake || waits {
             return;
         }
-        if question.tries.counted.is_some() {
+        let is_probed = self.questions.is_reliable && question.space == Space::Data;
+        if question.tries.counted.is_some() && !is_probed {
             let last = question.tries.messages.last();
             let node = last.and_then(|message| self.questions.flights.get(message));
             question.tries.failed = node.map(|flight| flight.node);
@@ -526,13 +525,14 @@ impl Client {
     }
 
     pub(super) fn undelivered(&mut self, message: MessageId) {
-        if self.frame_undelivered(message) {
+        if self.frame_undelivered(message) || self.probe_ended(message, None) {
             return;
         }
         let Some(flight) = self.questions.flights.remove(&message) else {
             return;
         };
         let id = flight.question;
+        self.questions.probes.refute(flight.group, flight.node);
         if let Some(question) = self.questions.open.get_mut(&id)
             && question.tries.messages.last() == Some(&message)
         {
@@ -545,6 +545,9 @@ impl Client {
     }
 
     pub(super) fn answered(&mut self, message: MessageId, answer: Answer, payload: Bytes) {
+        if self.probe_ended(message, Some(&answer)) {
+            return;
+        }
         let Some(flight) = self.questions.flights.remove(&message) else {
             return;
         };
@@ -553,7 +556,13 @@ impl Client {
             return;
         }
         let (answer, views) = answer.and_its_views();
+        if self.questions.open[&id].space == Space::Data {
+            let replica = (flight.group, flight.node);
+            self.questions
+                .learn_leader(self.now.mono, replica, Some(&answer));
+        }
         if let Answer::Refused(refusal) = answer {
+            self.note_holder_progress(id, payload);
             let latest = self.questions.open[&id].tries.messages.last() == Some(&message);
             return self.refused(id, message, flight, refusal, latest);
         }
@@ -664,7 +673,7 @@ impl Client {
     /// What a file's job still asks for is not wanted any more: the job ends.
     pub(super) fn give_up_job(&mut self, ino: Ino) {
         let asked = self.questions.open.iter();
-        let asked = asked.filter(|(_, question)| question.owner == Owner::Job(ino));
+        let asked = asked.filter(|(_, question)| matches!(question.owner, Owner::Job(of) | Owner::Batch(of, _) if of == ino));
         let asked: Vec<QuestionId> = asked.map(|(id, _)| *id).collect();
         for id in asked {
             self.give_up(id);
@@ -696,6 +705,15 @@ impl Client {
             return;
         };
         let route = self.settle_views(&question, &answer, came);
+        if let Some(bytes) = question.bulk_bytes() {
+            let window = self.questions.window(question.slotted);
+            window.release(id);
+            if question.tries.awaits_window {
+                window.cancel(id);
+            } else if let (Some(route), Answer::Data(Ok(_))) = (&route, &answer) {
+                window.completed(self.now.mono, route.sent, bytes);
+            }
+        }
         self.timers.unset(question.tries.wake, Wake::Question(id));
         if let Some(deadline) = question.tries.deadline {
             self.timers.unset(deadline, Wake::Question(id));

@@ -112,11 +112,12 @@ impl Client {
     /// Asks the master whatever is due.
     pub(super) fn drive_session(&mut self) {
         let now = self.now.mono;
+        let timeout = self.links.longest_timeout(REQUEST_DEADLINE);
         let lost: alloc::vec::Vec<MessageId> = self
             .session
             .asked
             .iter()
-            .filter(|(_, (_, sent))| now.since(*sent) >= REQUEST_DEADLINE)
+            .filter(|(_, (_, sent))| now.since(*sent) >= timeout)
             .map(|(message, _)| *message)
             .collect();
         for message in lost {
@@ -173,7 +174,8 @@ impl Client {
         let message = self.questions.fresh_message();
         let now = self.now.mono;
         self.session.asked.insert(message, (matter, now));
-        self.timers.set(now + REQUEST_DEADLINE, Wake::Session);
+        let timeout = self.links.longest_timeout(REQUEST_DEADLINE);
+        self.timers.set(now + timeout, Wake::Session);
         self.out.push_back(Output::SendMaster { message, request });
     }
 
@@ -300,11 +302,12 @@ impl Client {
         self.introduce_session();
         if !self.mounted {
             self.mounted = true;
+            self.caches.paths.root = Some(live.root);
             self.out.push_back(Output::Mounted { root: live.root });
         }
     }
 
-    /// Everything this session had is gone: operations in slots fail, dirty data is lost, a new session is opened.
+    /// Everything this session had is gone: operations in slots fail, and a new session is opened. Dirty data is kept.
     pub(super) fn session_over(&mut self) {
         if !matches!(self.session.stage, Stage::Open(_)) {
             return;
@@ -317,6 +320,7 @@ impl Client {
         let asked = &mut self.session.asked;
         asked.retain(|_, (matter, _)| *matter != Matter::Renew || planted!("old_session_answered"));
         let waiting = self.lose_delegations();
+        self.strand_dirty_files();
         self.leave_session();
         self.lose_locks();
         self.views.forget_session(self.questions.last_message());

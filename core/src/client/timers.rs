@@ -7,6 +7,7 @@ use alloc::collections::BTreeSet;
 
 use super::ops::TaskId;
 use super::questions::QuestionId;
+use crate::ids::GroupId;
 use crate::place::Ino;
 use crate::time::Instant;
 
@@ -16,6 +17,7 @@ pub(super) enum Wake {
     Session,
     Leases,
     Question(QuestionId),
+    Probe(GroupId),
     Task(TaskId),
     File(Ino),
 }
@@ -26,6 +28,7 @@ impl Wake {
             Self::Session => "session",
             Self::Leases => "leases",
             Self::Question(_) => "request",
+            Self::Probe(_) => "leader probe",
             Self::Task(_) => "pause",
             Self::File(_) => "write-back",
         }

@@ -6,21 +6,24 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::Client;
-use crate::limits::CALL_DEADLINE;
+use crate::limits::{CALL_DEADLINE, LEASE_TERM};
 use crate::place::Ino;
 use crate::time::Instant;
 
 use super::timers::Wake;
 
-/// An unmount that takes longer than a call may goes on while something is saved in each span of this.
-const SAVES_WITHIN: Duration = Duration::from_secs(10);
+/// How often a draining unmount checks for a timeout.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How far it has got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unmount {
     No,
-    /// Calls end and dirty data is written back: until then, and longer if by then more was saved than so much.
-    Draining(Instant, Instant),
+    /// Calls end and dirty data is written back.
+    Draining {
+        since: Instant,
+        check_at: Instant,
+    },
     /// Leases are on their way back.
     Releasing(Instant),
     /// The session is being closed.
@@ -30,34 +33,44 @@ pub(super) enum Unmount {
 impl Client {
     pub(super) fn start_unmount(&mut self) {
         if self.unmount == Unmount::No {
-            let deadline = self.now.mono + CALL_DEADLINE;
-            self.timers.set(deadline, Wake::Session);
-            self.unmount = Unmount::Draining(deadline, self.files_saved());
+            let since = self.now.mono;
+            self.unmount = Unmount::Draining {
+                since,
+                check_at: since,
+            };
             self.sync_everything();
             self.fail_lock_waits();
         }
     }
 
     /// Whether what is under way must be given up; not while any of it still gets anywhere.
-    fn gives_up(&mut self, deadline: Instant, before: Instant) -> bool {
-        let (now, saved) = (self.now.mono, self.files_saved());
-        if now < deadline {
-            return false;
+    fn gives_up(&mut self, since: Instant) -> bool {
+        let now = self.now.mono;
+        let check_at = now + CHECK_INTERVAL;
+        self.timers.set(check_at, Wake::Session);
+        self.unmount = Unmount::Draining { since, check_at };
+        self.refresh_progress();
+        match self.owed_progress() {
+            Some(progress) => now >= since.max(progress) + self.deadlines.timeout(),
+            None => now >= self.cleanup_deadline(since),
         }
-        if saved == before || !self.owes() {
-            return true;
-        }
-        let deadline = now + SAVES_WITHIN;
-        self.timers.set(deadline, Wake::Session);
-        self.unmount = Unmount::Draining(deadline, saved);
-        false
+    }
+
+    /// Only unsaved data is worth a longer wait.
+    fn cleanup_deadline(&self, since: Instant) -> Instant {
+        since + self.deadlines.timeout().min(CALL_DEADLINE)
     }
 
     pub(super) fn drive_unmount(&mut self) {
-        if let Unmount::Draining(deadline, saved) = self.unmount
-            && ((self.tasks.is_idle() && self.files_are_quiet()) || self.gives_up(deadline, saved))
+        if let Unmount::Draining { since, check_at } = self.unmount
+            && ((self.tasks.is_idle() && self.files_are_quiet())
+                || (self.now.mono >= check_at && self.gives_up(since)))
         {
             self.say_lost();
+            let deadline = self
+                .cleanup_deadline(since)
+                .max(self.files_saved() + LEASE_TERM);
+            self.timers.set(deadline, Wake::Session);
             self.unmount = Unmount::Releasing(deadline);
             self.return_all_locks();
             self.forget_views();

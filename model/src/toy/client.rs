@@ -281,6 +281,12 @@ impl World {
     fn drain_client(&mut self, id: ClientId) {
         loop {
             let mount = self.clients.get_mut(&id).expect("a known client");
+            while let Some(notice) = mount.client.poll_notice() {
+                // Other mounts may have read the file without writes that are saved late.
+                if notice.loss.is_none() {
+                    self.history.lost(id, notice.ino);
+                }
+            }
             let Some(output) = mount.client.poll_output() else {
                 if let Some((at, _)) = mount.client.poll_timeout() {
                     self.schedule.arm(Timer::Client(id), at.0);

@@ -52,7 +52,8 @@ impl Dirty {
         }
     }
 
-    fn clear(&mut self, from: u64, to: u64) {
+    /// Removes the bytes between two offsets.
+    pub(super) fn clear(&mut self, from: u64, to: u64) {
         let first = self
             .pieces
             .range(..from)

@@ -11,6 +11,7 @@ use super::dirty::Dirty;
 use super::habit::Habit;
 use super::job::Job;
 use super::map::ChunkMap;
+use super::outage::Stranded;
 use super::pages::Pages;
 use crate::attr::{Attr, SetAttr};
 use crate::ids::{GroupId, NodeId};
@@ -161,6 +162,10 @@ pub(super) struct LeaseState {
     pub(super) failed: bool,
     /// Grants up to this one are given back already.
     pub(super) revoked: LeaseSerial,
+    /// Requests of an ended session may still arrive: nothing is written until a new fence shuts them out.
+    pub(super) stranded: Option<Stranded>,
+    /// Progress up to this time needs no report to the leader that is recalling the lease.
+    pub(super) progress_reported: Instant,
 }
 
 /// What the lease says of the content, and what this mount did to it since.
@@ -186,6 +191,9 @@ pub(super) struct Content {
     pub(super) led: BTreeMap<GroupId, u64>,
     /// The inode has no `security.capability`.
     pub(super) no_capability: bool,
+    /// This mount has not raised the content number under this fence. Its next write must: that is how a mount that was
+    /// fenced out with dirty data detects the conflict.
+    pub(super) fence_is_new: bool,
 }
 
 impl Content {
@@ -304,8 +312,10 @@ pub(super) struct FileState {
     /// A call whose job was carried out in part and waits to be carried out again, under a new lease.
     pub(super) half_done: Option<CallId>,
     pub(super) idle_since: Instant,
-    /// When a region has last carried out something for a job.
+    /// When a request for the file last made progress.
     pub(super) saved: Instant,
+    /// A program on this mount has locked the file.
+    pub(super) uses_locks: bool,
 }
 
 impl FileState {
@@ -359,7 +369,7 @@ impl FileState {
         let failed = self.lease.failed;
         let under_way = self.job.is_some() || self.reads > 0 || self.is_dirty() || failed;
         let held = self.lease.held.or(self.lease.lapsed);
-        if held.is_none() && !under_way {
+        if held.is_none() && (!under_way || self.lease.stranded.is_some()) {
             return None;
         }
         let claim = Claim {

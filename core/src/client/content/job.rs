@@ -6,14 +6,16 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::time::Duration;
 
 use super::file::{Content, ContentCall, FileState, Held, write_back_due};
 use super::map::chunks_of;
-use super::plan::{Piece, PieceWhat, Plan, Step, join};
+use super::pipeline::{Pipeline, Watermark};
+use super::plan::{Piece, PieceWhat, Plan, Step, cut_up, join};
 use crate::attr::{Attr, SetAttr};
 use crate::client::Client;
+use crate::client::notices::LossCause;
 use crate::client::ops::{Single, Then};
-use crate::client::port::Output;
 use crate::client::questions::Owner;
 use crate::client::timers::Wake;
 use crate::error::FsError;
@@ -22,13 +24,17 @@ use crate::limits::{CHUNK_BYTES, INLINE_BYTES_MAX};
 use crate::place::Ino;
 use crate::planted;
 use crate::request::{
-    Answer, ChunkName, ContentOp, DataOp, MetaOp, MetaReply, Refusal, RequestBody, Run,
+    Answer, ChunkName, ContentOp, DataOp, LeaseKind, MetaOp, MetaReply, Refusal, RequestBody, Run,
 };
 use crate::time::Timestamp;
 use crate::vfs::Reply;
 
 /// Data requests of one job in flight.
 const PIECES_IN_FLIGHT: u32 = 16;
+/// Beyond this round trip it takes twice as many to fill the path.
+const LONG_ROUND_TRIP: Duration = Duration::from_millis(20);
+/// With less unsaved data, writes wait for the running job and then share one commit.
+const PIPELINE_BYTES_MIN: usize = 256 << 10;
 
 /// What a job is for.
 #[derive(Clone, Debug)]
@@ -43,6 +49,9 @@ pub(super) enum Finish {
 #[derive(Debug)]
 pub(super) struct Job {
     plan: Plan,
+    /// Runs after the plan.
+    pipeline: Pipeline,
+    is_pipelining: bool,
     pieces: VecDeque<Piece>,
     op: Option<ContentOp>,
     outstanding: u32,
@@ -100,6 +109,7 @@ impl Content {
         self.forget_set_time();
         self.mtime = self.mtime.max(attr.mtime);
         self.number = attr.change;
+        self.fence_is_new = false;
         self.attr = Some(attr);
     }
 
@@ -188,15 +198,21 @@ fn data_op(content: &Content, fence: Fence, piece: Piece) -> Option<(DataOp, Byt
 
 impl Client {
     /// Starts a job; the caller has seen that none is under way.
-    pub(super) fn start_job(&mut self, ino: Ino, plan: Plan, finish: Finish) {
+    pub(super) fn start_job(&mut self, ino: Ino, mut plan: Plan, finish: Finish) {
         let file = self.file(ino);
         assert!(file.job.is_none(), "a file has one job at a time");
         // What it writes may reach a successor of whoever has answered so far.
         if !planted!("led_over_writes") {
             file.content.led.clear();
         }
+        let pipeline = match finish {
+            Finish::WriteBack(writes) => Pipeline::from_tail(&mut plan, writes),
+            Finish::Call(_) => Pipeline::default(),
+        };
         file.job = Some(Job {
             plan,
+            pipeline,
+            is_pipelining: false,
             pieces: VecDeque::new(),
             op: None,
             outstanding: 0,
@@ -207,7 +223,41 @@ impl Client {
         self.drive_job(ino);
     }
 
+    /// Adds the dirty data to the running write-back, if it is due and only appends.
+    pub(super) fn extend_write_back(&mut self, ino: Ino) {
+        let now = self.now.mono;
+        let file = self.file(ino);
+        let may_write =
+            file.allows(LeaseKind::Exclusive, now) && file.reads == 0 && !file.lease.failed;
+        let back = &mut file.back;
+        let Some(job) = file.job.as_mut().filter(|_| may_write) else {
+            return;
+        };
+        let start = back.dirty.pieces().next().map(|(offset, _)| offset);
+        let follows = |end: Watermark| back.wanted > end.writes && start >= Some(end.size);
+        if !job.pipeline.open_end().is_some_and(follows)
+            || back.flying.len() + back.dirty.len() < PIPELINE_BYTES_MIN
+        {
+            return;
+        }
+        let appended = back.dirty.take().within(0, u64::MAX);
+        let mark = Watermark {
+            writes: back.writes,
+            size: file.content.size,
+            mtime: file.content.mtime,
+        };
+        job.pipeline.push(mark, cut_up(&appended));
+        job.finish = Finish::WriteBack(back.writes);
+        back.since = None;
+        for (offset, bytes) in appended {
+            back.flying.put(offset, bytes);
+        }
+        self.drive_job(ino);
+    }
+
     fn drive_job(&mut self, ino: Ino) {
+        let is_distant = self.links.longest_round_trip() > LONG_ROUND_TRIP;
+        let pieces_max = PIECES_IN_FLIGHT * if is_distant { 2 } else { 1 };
         loop {
             let Some(file) = self.files.by_ino.get_mut(&ino) else {
                 return;
@@ -217,23 +267,32 @@ impl Client {
                 return;
             };
             let fence = content.attr.as_ref().map_or(Fence(0), |attr| attr.fence);
-            if running.outstanding < PIECES_IN_FLIGHT
-                && let Some(piece) = running.pieces.pop_front()
+            if running.outstanding < pieces_max
+                && let Some((owner, piece)) = running.next_piece(ino, content)
             {
                 match data_op(content, fence, piece) {
                     None => running.fail(Failed::Error(FsError::Io)),
                     Some((op, payload)) => {
                         running.outstanding += 1;
-                        self.ask(Owner::Job(ino), RequestBody::DataOp(op), payload);
+                        self.ask(owner, RequestBody::DataOp(op), payload);
                     }
                 }
                 continue;
+            }
+            if running.is_pipelining
+                && running.op.is_none()
+                && let Some(change) = running.pipeline.next_change(content)
+            {
+                return self.ask_change(ino, fence, change);
             }
             if running.outstanding > 0 {
                 return;
             }
             match running.plan.pop_front() {
-                None => return self.job_over(ino),
+                None if running.pipeline.is_empty() => return self.job_over(ino),
+                // A batch has a chunk that the region did not allocate.
+                None if running.is_pipelining => running.fail(Failed::Error(FsError::Io)),
+                None => running.is_pipelining = true,
                 Some(Step::Data(pieces)) => running.pieces = pieces,
                 Some(Step::Overwrite(pieces, change)) => {
                     running.pieces = pieces;
@@ -255,7 +314,7 @@ impl Client {
     }
 
     /// A region answered one of a job's questions.
-    pub(in super::super) fn job_answer(&mut self, ino: Ino, answer: Answer) {
+    pub(in super::super) fn job_answer(&mut self, ino: Ino, batch: Option<u64>, answer: Answer) {
         let now = self.now.mono;
         let Some(file) = self.files.by_ino.get_mut(&ino) else {
             return;
@@ -278,14 +337,24 @@ impl Client {
                 self.deadlines.goes_on(now, call.id());
             }
         }
+        let mut committed = None;
         match answer {
             Answer::Meta(Ok(MetaReply::Content { attr, runs })) => {
                 if let Some(op) = running.op.take() {
                     content.applied(&op, attr, &runs);
                     self.files.writes += 1;
+                    // The last commit ends the job instead.
+                    committed = running
+                        .pipeline
+                        .change_applied()
+                        .filter(|_| !running.pipeline.is_empty());
                 }
             }
-            Answer::Data(Ok(_)) => {}
+            Answer::Data(Ok(_)) => {
+                if let Some(batch) = batch {
+                    running.pipeline.acknowledged(batch);
+                }
+            }
             Answer::Meta(Ok(_)) | Answer::Txn(_) => running.fail(Failed::Error(FsError::Io)),
             Answer::Meta(Err(error)) | Answer::Data(Err(error)) => {
                 running.fail(Failed::Error(error));
@@ -295,7 +364,23 @@ impl Client {
                 running.fail(Failed::Error(FsError::Io));
             }
         }
+        if let Some(mark) = committed {
+            self.batch_committed(ino, mark);
+        }
         self.drive_job(ino);
+    }
+
+    /// The front of the pipeline is durable, and its memory is free.
+    fn batch_committed(&mut self, ino: Ino, mark: Watermark) {
+        let back = &mut self.file(ino).back;
+        let before = back.flying.len();
+        back.flying.clear(0, mark.size);
+        back.committed = back.committed.max(mark.writes);
+        let freed = before - back.flying.len();
+        self.files.dirty_bytes -= freed;
+        self.answer_syncs(ino, None);
+        self.wake_stalled(ino);
+        self.pump(ino);
     }
 
     fn job_over(&mut self, ino: Ino) {
@@ -371,7 +456,7 @@ impl Client {
             return;
         };
         if let Some(call) = file.queue.pop_front_if(|call| call.id() == id) {
-            self.out.push_back(Output::Lost { ino });
+            self.report_loss(ino, LossCause::IncompleteCall);
             self.fail_waiting(&call, FsError::Io);
         }
     }
@@ -381,7 +466,11 @@ impl Client {
         let held = self.file(ino).lease.held.take();
         self.file(ino).lease.failed = held.is_some();
         self.pages_outdated(ino);
-        self.out.push_back(Output::Lost { ino });
+        let cause = match finish {
+            Finish::WriteBack(_) => LossCause::of(error),
+            Finish::Call(_) => LossCause::IncompleteCall,
+        };
+        self.report_loss(ino, cause);
         match finish {
             Finish::WriteBack(upto) => self.written_back(ino, upto, Some(error)),
             Finish::Call(call) => self.fail_waiting(&call, error),
@@ -449,9 +538,27 @@ impl Client {
 }
 
 impl Job {
+    fn next_piece(&mut self, ino: Ino, content: &Content) -> Option<(Owner, Piece)> {
+        if !self.is_pipelining {
+            return Some((Owner::Job(ino), self.pieces.pop_front()?));
+        }
+        let (batch, piece) = self.pipeline.next_piece(content)?;
+        Some((Owner::Batch(ino, batch), piece))
+    }
+
+    /// Stops a write-back so that its data becomes dirty again. Returns the metadata operation in flight.
+    pub(super) fn interrupt_write_back(&mut self) -> Option<ContentOp> {
+        if matches!(self.finish, Finish::Call(_)) {
+            return None;
+        }
+        self.fail(Failed::Lost);
+        self.op.clone()
+    }
+
     fn fail(&mut self, failed: Failed) {
         self.failed.get_or_insert(failed);
         self.pieces.clear();
         self.plan.clear();
+        self.pipeline = Pipeline::default();
     }
 }

@@ -33,8 +33,12 @@ use crate::time::Instant;
 
 /// A frame unanswered for this long is forgotten.
 const FRAME_LIFE: Duration = LEASE_TERM;
+/// However distant a leader is, it is doubted before its frame is forgotten.
+const SILENCE_MAX: Duration = FRAME_LIFE.saturating_sub(LEASE_RENEWAL.saturating_mul(2));
 /// While a region is in doubt its replicas are asked this often.
 const PROBE_PAUSE: Duration = Duration::from_millis(100);
+/// Grants that arrive within this time share one early renewal.
+const EARLY_RENEWAL: Duration = Duration::from_millis(20);
 /// With more leases in a region a frame would be too big. A mount lets those go that it does not use; with more in use it
 /// asserts nothing, and the new leader waits its term.
 const HOLDS_MAX: usize = 10_000;
@@ -249,6 +253,17 @@ impl Client {
         }
     }
 
+    /// A grant has arrived. If that used up much of its term, the regular renewal could come too late.
+    pub(super) fn renew_grant(&mut self, route: &Route) {
+        let now = self.now.mono;
+        let is_old = now.since(route.sent) >= LEASE_RENEWAL;
+        if is_old && self.files.leaders.frames_at > Some(now + EARLY_RENEWAL) {
+            self.files.leaders.frames_at = Some(now + EARLY_RENEWAL);
+            self.timers.set(now + EARLY_RENEWAL, Wake::Leases);
+        }
+        self.drive_leases();
+    }
+
     fn send_frames_soon(&mut self) {
         self.files.leaders.frames_at = None;
         self.timers.set(self.now.mono, Wake::Leases);
@@ -305,7 +320,11 @@ impl Client {
                 let unheard = led.node == frame.node && led.heard <= frame.sent;
                 if unheard
                     && frame.regions.contains(group)
-                    && now.since(frame.sent) >= LEASE_RENEWAL
+                    && now.since(frame.sent)
+                        >= self
+                            .links
+                            .timeout(frame.node, LEASE_RENEWAL)
+                            .min(SILENCE_MAX)
                 {
                     silent.push((*group, led.node));
                 }

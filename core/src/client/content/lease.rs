@@ -40,6 +40,11 @@ impl Client {
         // A new leader that was told of less than is held would let others in beside it.
         let stronger = held.filter(|held| now < held.until || file.may_have_unsaved());
         let kind = stronger.map_or(kind, |held| kind.max(held.kind));
+        let kind = if file.has_bytes() {
+            LeaseKind::Exclusive
+        } else {
+            kind
+        };
         file.lease.acquiring = Some(kind);
         let fence = file.content.attr.as_ref().map(|attr| attr.fence);
         let held = held
@@ -65,7 +70,7 @@ impl Client {
     pub(in super::super) fn acquired(&mut self, ino: Ino, answer: Answer, route: Option<Route>) {
         self.file(ino).lease.acquiring = None;
         if route.is_none() {
-            return self.not_acquired(ino, FsError::Io);
+            return self.not_acquired(ino);
         }
         match answer {
             Answer::Meta(Ok(
@@ -99,13 +104,12 @@ impl Client {
         for call in core::mem::take(&mut self.file(ino).queue) {
             self.fail_waiting(&call, error);
         }
-        self.not_acquired(ino, error);
+        self.lose_dirty(ino, error);
+        self.not_acquired(ino);
     }
 
-    /// No lease has come: what was written under the last one is not waited for any longer. Each call that waits has a time
-    /// of its own.
-    fn not_acquired(&mut self, ino: Ino, error: FsError) {
-        self.lose_dirty(ino, error);
+    /// No lease has come. Dirty data requests it again, and each waiting call has its own deadline.
+    fn not_acquired(&mut self, ino: Ino) {
         let recall = &mut self.file(ino).lease.recall;
         if let Some(recall) = recall
             && recall.stage == RecallStage::Regaining
@@ -127,6 +131,17 @@ impl Client {
         if grant.serial <= file.lease.revoked || grant.serial < old {
             return;
         }
+        let is_fenced = file.content.attr.as_ref().map(|attr| attr.fence) != Some(grant.attr.fence);
+        let is_stranded = file.lease.stranded.is_some();
+        if file.has_bytes() && grant.kind == LeaseKind::Shared && (is_fenced || is_stranded) {
+            // Under a shared lease the data could not be written back when it is recalled.
+            return;
+        }
+        if is_stranded && !is_fenced && file.is_dirty() && !planted!("stranded_unfenced") {
+            // Abandoning the lease raises the fence.
+            file.lease.revoked = grant.serial;
+            return self.gives_back(ino, grant.serial);
+        }
         let before = file.lease.lapsed.take();
         file.lease.held = file.lease.held.or(before);
         if file.lease.held.is_some_and(|held| now < held.until) {
@@ -136,23 +151,18 @@ impl Client {
         // A job holds on to the content it was planned for, and its end will ask again. Until then the grant is held and
         // not used: given back now, it would go to somebody else while the job's requests are still on their way.
         // So it is with a grant that was on its way while this mount changed content itself.
-        if file.job.is_some() || grant.content < file.content.number {
+        if file.job.is_some() || (grant.content < file.content.number && !is_stranded) {
             return self.hold_unused(ino, &grant, route);
         }
-        // A fence was raised for somebody who has seen the file without what was written here.
-        let fence = file.content.attr.as_ref().map(|attr| attr.fence);
-        let changed = grant.content != file.content.number || fence != Some(grant.attr.fence);
-        if file.is_dirty() && changed && !planted!("change_unchecked") {
-            self.lose_dirty(ino, FsError::Io);
-        }
-        if fence != Some(grant.attr.fence) {
-            self.file(ino).lease.failed = false;
-        }
-        if changed {
+        let changed_elsewhere = file.changed_elsewhere(&grant);
+        file.lease.stranded = None;
+        file.lease.failed &= !is_fenced;
+        if changed_elsewhere || is_fenced {
+            self.resolve_takeover(ino, changed_elsewhere);
             // A fence alone changes no content: what comes back from the kernel is only late.
-            match grant.content == self.file(ino).content.number {
-                true => self.pages_outdated(ino),
-                false => self.pages_overtaken(ino),
+            match changed_elsewhere {
+                false => self.pages_outdated(ino),
+                true => self.pages_overtaken(ino),
             }
             if !planted!("half_done_again") {
                 self.give_up_half_done(ino);
@@ -186,13 +196,14 @@ impl Client {
             seen: mtime,
             led: BTreeMap::new(),
             no_capability: false,
+            fence_is_new: is_fenced || file.content.fence_is_new,
         };
         file.lease.mapping = !grant.map_complete;
         self.overtake_recall(ino, grant.serial);
         if !grant.map_complete {
             self.ask_map(ino);
         }
-        self.drive_leases();
+        self.renew_grant(route);
     }
 
     /// A lease that is held was granted once more.
@@ -219,6 +230,7 @@ impl Client {
         file.content.seen = file.content.seen.max(grant.attr.mtime);
         // Who shared the lease has been shut out meanwhile: names beyond the end are gone, a cut is noted.
         let raised = fence < Some(grant.attr.fence);
+        file.content.fence_is_new |= raised;
         if raised
             && file.job.is_some()
             && let (Some(attr), Some(fence)) = (&mut file.content.attr, fence)
@@ -236,7 +248,7 @@ impl Client {
         if others && !grant.map_complete {
             self.ask_map(ino);
         }
-        self.drive_leases();
+        self.renew_grant(route);
     }
 
     /// A lease that is held for its leader's eyes only: it is recalled and given back as any other.
@@ -308,7 +320,9 @@ impl Client {
     pub(super) fn gives_back(&mut self, ino: Ino, serial: LeaseSerial) {
         // It has failed until a higher fence comes: the word may be lost, with the leader that it was told.
         let file = self.files.by_ino.get(&ino);
-        self.lease_done(if file.is_some_and(|file| file.lease.failed) {
+        let needs_fence =
+            file.is_some_and(|file| file.lease.failed || file.lease.stranded.is_some());
+        self.lease_done(if needs_fence {
             LeaseDone::Abandoned(ino, serial)
         } else {
             LeaseDone::Released(ino, serial)
@@ -341,7 +355,9 @@ impl Client {
         // The leader counts the lease as held, whatever became of it here: what is dirty is written back under it.
         let counted = file.is_some_and(|file| {
             let lapsed = file.lease.lapsed.is_some() && file.may_have_unsaved();
-            file.lease.held.is_none() && (file.is_dirty() || lapsed)
+            file.lease.held.is_none()
+                && file.lease.stranded.is_none()
+                && (file.is_dirty() || lapsed)
         });
         let held = held.or(counted.then_some(Held {
             kind: LeaseKind::Exclusive,
@@ -353,6 +369,10 @@ impl Client {
         let Some(held) = held else {
             return self.recalled_unheld(recall);
         };
+        match self.file(ino).lease.recall {
+            Some(_) => self.report_recall_progress(ino, serial),
+            None => self.file(ino).lease.progress_reported = now,
+        }
         let file = self.file(ino);
         // A later grant than ours may be on the way, its question repeated: what is asked of that one holds for ours. A
         // flush leaves it to come: a recall of it may follow before it does.
@@ -568,7 +588,7 @@ impl Client {
         }
     }
 
-    /// The session is over: no lease is left, and nothing dirty can be saved.
+    /// The session is over: no lease is left. Dirty bytes wait for the next one.
     pub(in super::super) fn lose_all_leases(&mut self) {
         self.files.leaders = Leaders::default();
         let inos: Vec<Ino> = self.files.by_ino.keys().copied().collect();
@@ -577,7 +597,11 @@ impl Client {
             file.lease.held = None;
             file.lease.lapsed = None;
             file.lease.recall = None;
-            if file.job.is_none() {
+            if file.job.is_some() && file.lease.stranded.is_some() {
+                self.give_up_job(ino);
+            }
+            let file = self.file(ino);
+            if file.job.is_none() && !file.has_bytes() {
                 self.lose_dirty(ino, FsError::Io);
             }
             self.pump(ino);

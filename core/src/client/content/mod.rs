@@ -13,10 +13,13 @@ mod leaders;
 mod lease;
 mod map;
 mod open;
+mod outage;
 mod pages;
+mod pipeline;
 mod plan;
 mod pump;
 mod read;
+mod timeouts;
 mod withdraw;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -83,6 +86,8 @@ pub(super) struct Files {
     writes: u64,
     /// When a region has last said that it has some of it.
     saved: Instant,
+    /// When the open requests were last scanned for progress.
+    refreshed: Instant,
     last: u64,
 }
 
@@ -114,6 +119,20 @@ impl Files {
     /// The call that a read is for.
     pub(super) fn call_of_read(&self, id: u64) -> Option<CallId> {
         Some(self.reads.get(&id)?.call.id())
+    }
+
+    pub(super) fn file_of_read(&self, id: u64) -> Option<Ino> {
+        Some(self.reads.get(&id)?.ino)
+    }
+
+    /// A request for the file made progress at that time.
+    pub(super) fn note_progress(&mut self, ino: Ino, at: Instant) {
+        if let Some(file) = self.by_ino.get_mut(&ino) {
+            file.saved = file.saved.max(at);
+            if file.is_dirty() {
+                self.saved = self.saved.max(at);
+            }
+        }
     }
 
     /// Bytes of a file are lost: all who have it open are to hear of it, and if none of them asks, whoever opens it next.

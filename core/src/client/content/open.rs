@@ -6,8 +6,9 @@ use super::file::{ContentCall, FileState, SyncWaiter};
 use super::{Opened, Opening};
 use crate::attr::{Attr, FileKind, SetAttr, without_set_id};
 use crate::client::Client;
+use crate::client::notices::LossCause;
 use crate::client::ops::{Single, Then};
-use crate::client::port::{CallId, Output};
+use crate::client::port::CallId;
 use crate::client::questions::Route;
 use crate::error::FsError;
 use crate::place::Ino;
@@ -223,7 +224,7 @@ impl Client {
         let lease = &mut self.file(ino).lease;
         (lease.held, lease.lapsed, lease.recall) = (None, None, None);
         self.give_up_job(ino);
-        self.lose_dirty(ino, FsError::Io);
+        self.discard_dirty(ino, FsError::Io, LossCause::Locks);
         self.pages_outdated(ino);
         for call in self.take_calls(ino) {
             self.fail_waiting(&call, FsError::Io);
@@ -295,6 +296,7 @@ impl Client {
                     by: Some(handle),
                     closes: Some(owner),
                 });
+                self.end_overdue(ino);
                 None
             }
             Some(_) | None => Some(Ok(Reply::Done)),
@@ -360,9 +362,10 @@ impl Client {
     /// The file, if this mount knows of later changes of its content than these attributes show.
     fn changed_here(&self, attr: &Attr) -> Option<&FileState> {
         let file = self.files.by_ino.get(&attr.ino)?;
-        // What was written under a lease that was taken over is in these attributes already, or never will be (P8).
+        // What was written under a lease that was taken over is saved only if the file has not changed since (P8).
         let known = file.content.attr.as_ref();
-        let is_fenced = known.is_some_and(|known| known.fence < attr.fence)
+        let is_fenced = known
+            .is_some_and(|known| known.fence < attr.fence && known.change < attr.change)
             && !file.allows(LeaseKind::Shared, self.now.mono)
             && !planted!("fenced_bytes_shown");
         (file.is_dirty() && !is_fenced || file.content.number > attr.change).then_some(file)
@@ -395,10 +398,11 @@ impl Client {
         self.files.by_ino.keys().copied().collect()
     }
 
-    /// Whether something that was written before the unmount is not saved yet.
-    pub(in super::super) fn owes(&self) -> bool {
-        let mut files = self.files.by_ino.values();
-        files.any(|file| file.back.committed < file.back.owed)
+    /// The last progress of files with unsaved writes from before the unmount, if there are any.
+    pub(in super::super) fn owed_progress(&self) -> Option<Instant> {
+        let files = self.files.by_ino.values();
+        let owing = files.filter(|file| file.back.committed < file.back.owed);
+        owing.map(|file| file.saved).max()
     }
 
     /// When a region has last said that something is saved.
@@ -408,13 +412,14 @@ impl Client {
 
     /// What is dirty now never will be saved.
     pub(in super::super) fn say_lost(&mut self) {
-        let lost = self
-            .files
-            .by_ino
-            .iter()
-            .filter(|(_, file)| file.has_bytes());
-        let lost = lost.map(|(ino, _)| Output::Lost { ino: *ino });
-        self.out.extend(lost);
+        for ino in self.used_files() {
+            let file = self.file(ino);
+            if file.has_bytes() {
+                // Part of it may still arrive, and has to be fenced out.
+                file.lease.failed = true;
+                self.report_loss(ino, LossCause::Unmounted);
+            }
+        }
     }
 
     pub(in super::super) fn files_are_quiet(&self) -> bool {

@@ -155,7 +155,7 @@ pub(super) fn join(parts: &[Bytes]) -> Bytes {
 }
 
 /// Cuts and joins pieces so that each lies in one chunk and neighbours go together.
-fn cut_up(over: &[(u64, Bytes)]) -> VecDeque<Piece> {
+pub(super) fn cut_up(over: &[(u64, Bytes)]) -> VecDeque<Piece> {
     let mut pieces: VecDeque<Piece> = VecDeque::new();
     let mut joined: Vec<Bytes> = Vec::new();
     let (mut start, mut end) = (0_u64, 0_u64);
@@ -198,7 +198,7 @@ fn cut_up(over: &[(u64, Bytes)]) -> VecDeque<Piece> {
 }
 
 /// Which chunks pieces touch, as (first, count).
-fn chunks_touched(pieces: &VecDeque<Piece>) -> Vec<(u64, u64)> {
+pub(super) fn chunks_touched(pieces: &VecDeque<Piece>) -> Vec<(u64, u64)> {
     let mut runs: Vec<(u64, u64)> = Vec::new();
     for piece in pieces {
         match runs.last_mut() {
@@ -249,7 +249,7 @@ pub(super) fn write_back(file: &FileState) -> Plan {
     let written = chunks_touched(&pieces);
     allocate(content, &written, &mut plan);
     // What stays behind is the time alone: an entry saved for each of many overwrites that are synced one by one.
-    let behind = file.times_within(file.times_behind());
+    let behind = file.times_within(file.times_behind()) && !content.fence_is_new;
     let overwrites = plan.is_empty() && only_overwrites(content, &written);
     if behind && overwrites {
         plan.push_back(Step::Data(pieces));
@@ -273,7 +273,7 @@ pub(super) fn write_back(file: &FileState) -> Plan {
     plan
 }
 
-fn allocate(content: &Content, written: &[(u64, u64)], plan: &mut Plan) {
+pub(super) fn allocate(content: &Content, written: &[(u64, u64)], plan: &mut Plan) {
     let end_of_map = content.map.end();
     // Chunk 0 is named by `to_chunks` when there is inline content.
     let copied = u64::from(!content.inline_bytes().is_empty());

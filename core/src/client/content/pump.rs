@@ -9,15 +9,15 @@ use super::file::{ContentCall, FileState, RecallStage, SyncWaiter, write_back_du
 use super::job::Finish;
 use super::plan;
 use crate::client::Client;
+use crate::client::notices::LossCause;
 use crate::client::ops::{Single, Then};
-use crate::client::port::{CallId, Output};
+use crate::client::port::CallId;
 use crate::client::timers::Wake;
 use crate::error::FsError;
 use crate::limits::{CALL_DEADLINE, FILE_BYTES_MAX};
 use crate::place::Ino;
 use crate::planted;
 use crate::request::{LeaseKind, LeaseSerial, MetaOp, RecallKind};
-use crate::time::Instant;
 use crate::vfs::{Handle, Reply};
 
 /// A lease nobody used for this long is given back.
@@ -25,9 +25,6 @@ const IDLE_MAX: Duration = Duration::from_secs(10);
 
 /// A file with so many bytes to be written back is: whoever writes much need not wait for memory then.
 const WRITE_BACK_SOON: usize = 8 << 20;
-
-/// Calls that wait for one file fail together when their time ends in the same second: one wake-up for many.
-const OVERDUE_GRID: u64 = 1_000_000_000;
 
 /// What became of a waiting call.
 enum Started {
@@ -83,46 +80,6 @@ impl Client {
             self.acquire(ino, kind);
         }
         self.forget_idle(ino);
-    }
-
-    /// Ends the calls that have waited for too long; whether there were any.
-    fn end_overdue(&mut self, ino: Ino) -> bool {
-        let mut any = false;
-        loop {
-            let queue = self.files.by_ino[&ino].queue.iter().map(ContentCall::id);
-            let waiting = queue.map(|id| self.waits_until(ino, id)).enumerate();
-            let Some((index, until)) = waiting.min_by_key(|(_, until)| *until) else {
-                return any;
-            };
-            if self.now.mono < until {
-                self.timers.set(until, Wake::File(ino));
-                return any;
-            }
-            any = true;
-            let file = self.file(ino);
-            let call = file.queue.remove(index).expect("looked at just now");
-            if file.half_done.take_if(|id| *id == call.id()).is_some() {
-                self.out.push_back(Output::Lost { ino });
-            }
-            self.fail_waiting(&call, FsError::Io);
-        }
-    }
-
-    /// A call in a file's queue waits as long as one may take, and on while what it waits behind is being saved.
-    fn waits_until(&self, ino: Ino, id: CallId) -> Instant {
-        let until = Some(self.last_saved(ino) + CALL_DEADLINE);
-        let until = self.deadlines.of(id).max(until);
-        let until = until.expect("one of them is known");
-        Instant(until.0 / OVERDUE_GRID * OVERDUE_GRID)
-    }
-
-    /// When something was saved last that a file's calls may wait behind: calls before them, or whatever fills the memory.
-    fn last_saved(&self, ino: Ino) -> Instant {
-        if self.files.stalled.contains(&ino) {
-            self.files.saved
-        } else {
-            self.files.by_ino[&ino].saved
-        }
     }
 
     /// Starts what the lease allows; says what lease the rest waits for.
@@ -251,9 +208,7 @@ impl Client {
             .map(|opened| opened.flags)
             .unwrap_or_default();
         let (now, wall) = (self.now.mono, self.now.wall.or_seen(self.caches.seen));
-        if self.files.dirty_bytes > 0
-            && self.files.dirty_bytes + data.len() > self.config.write_back_bytes_max
-        {
+        if !self.has_buffer_space(ino, data.len(), *mapped) {
             self.files.stalled.insert(ino);
             self.write_back_all(ino);
             return Started::Waits;
@@ -262,7 +217,7 @@ impl Client {
         if *mapped && file.pages.overtaken {
             // It may be older than what others wrote beside it: lost, as msync(2) says, until the file is opened anew.
             self.files.barriers.record_loss(ino);
-            self.out.push_back(Output::Lost { ino });
+            self.report_loss(ino, LossCause::Conflict);
             self.reply(*id, Err(FsError::Io));
             return Started::Yes;
         }
@@ -278,6 +233,7 @@ impl Client {
             return Started::Yes;
         }
         self.files.writes += 1;
+        let batch_bytes = WRITE_BACK_SOON.min(self.questions.buffer_limit() / 4);
         let file = self.file(ino);
         // The kernel may keep the page that it fills.
         file.has_pages();
@@ -288,7 +244,7 @@ impl Client {
         file.back.brought = file.back.writes;
         file.content.size = file.content.size.max(end);
         file.content.touched(wall);
-        if after >= WRITE_BACK_SOON {
+        if after >= batch_bytes {
             file.back.wanted = file.back.writes;
         }
         if let Some(sync) = file.back.habit.wrote() {
@@ -322,6 +278,22 @@ impl Client {
         Started::Yes
     }
 
+    /// Backpressure: whether a write may be buffered now.
+    fn has_buffer_space(&self, ino: Ino, bytes: usize, mapped: bool) -> bool {
+        let mut limit = self.config.write_back_bytes_max;
+        // Data that is stuck in an unavailable region must not stop other files. Mapped pages are dirty already.
+        let has_backlog = self.files.by_ino[&ino].has_bytes() || self.questions.is_congested();
+        if has_backlog && !mapped {
+            limit = limit.min(self.questions.buffer_limit());
+        }
+        self.files.dirty_bytes == 0 || self.files.dirty_bytes + bytes <= limit
+    }
+
+    /// Takes mapped pages from the kernel during an outage, if that is possible. The next grant decides their fate.
+    pub(super) fn buffer_without_lease(&mut self, ino: Ino, call: &ContentCall) -> bool {
+        self.file(ino).owns_mapped_pages() && matches!(self.try_start(ino, call), Started::Yes)
+    }
+
     /// Memory is full: everything dirty is written back.
     fn write_back_all(&mut self, but: Ino) {
         let dirty: Vec<Ino> = self
@@ -353,8 +325,12 @@ impl Client {
             file.back.want_all();
         }
         let due = file.is_dirty() && (old || file.back.wanted > file.back.committed);
+        if due && file.job.is_some() {
+            self.extend_write_back(ino);
+            return false;
+        }
         // Half a map would show holes where there are none.
-        if !due || file.job.is_some() || file.lease.mapping {
+        if !due || file.lease.mapping {
             return false;
         }
         // The leader that recalls a lease still counts it as held.
@@ -442,7 +418,7 @@ impl Client {
         }
     }
 
-    fn fail_sync(&mut self, ino: Ino, waiter: &SyncWaiter, error: FsError) {
+    pub(super) fn fail_sync(&mut self, ino: Ino, waiter: &SyncWaiter, error: FsError) {
         if let Some(owner) = waiter.closes {
             waiter.by.and_then(|by| self.take_error_at_close(by));
             return self.free_locks(waiter.id, ino, Some(owner), Err(error));
@@ -463,6 +439,11 @@ impl Client {
 
     /// What was written here can't be saved any more: everybody who has the file open hears it once (P8).
     pub(in super::super) fn lose_dirty(&mut self, ino: Ino, error: FsError) {
+        self.discard_dirty(ino, error, LossCause::of(error));
+    }
+
+    /// As [`Self::lose_dirty`], with the cause to report.
+    pub(super) fn discard_dirty(&mut self, ino: Ino, error: FsError, cause: LossCause) {
         let file = self.file(ino);
         if !file.has_bytes() {
             // Times at most: who syncs them hears of nothing that is lost.
@@ -477,7 +458,7 @@ impl Client {
         file.back.after_reads = false;
         self.files.dirty_bytes -= lost;
         self.pages_outdated(ino);
-        self.out.push_back(Output::Lost { ino });
+        self.report_loss(ino, cause);
         self.files.lost_bytes(ino, error);
         self.answer_syncs(ino, Some(error));
         self.wake_stalled(ino);

@@ -22,7 +22,7 @@ use crate::vfs::{Reply, SeekWhat};
 /// A read whose bytes are on the way.
 #[derive(Debug)]
 pub(super) struct Reading {
-    ino: Ino,
+    pub(super) ino: Ino,
     pub(super) call: ContentCall,
     serial: LeaseSerial,
     offset: u64,
@@ -265,6 +265,10 @@ impl Client {
         if lost {
             file.queue.push_front(reading.call);
             return;
+        }
+        if file.job.is_none() && !reading.parts.is_empty() {
+            // Write-back, truncation and recalls wait for reads.
+            file.saved = now;
         }
         if reading.alone {
             file.content.led.extend(reading.led.iter().copied());

@@ -154,6 +154,14 @@ impl Rename {
 
     /// Of two names of one file nothing changes, and that is a success (rename(2)); two regions say so by failing.
     fn ended(&self, view: &mut View<'_>, result: Result<(), FsError>) -> Next {
+        if result.is_ok() {
+            let back = (self.mode == RenameMode::Exchange).then_some((&self.to, &self.from));
+            for (from, to) in [(&self.from, &self.to)].into_iter().chain(back) {
+                if let Some(Some(moved)) = view.caches.name(from.0, &from.1) {
+                    view.caches.paths.record(moved.ino, to.0, &to.1);
+                }
+            }
+        }
         self.forget(view);
         let is_needless = self.is_one_file && self.mode != RenameMode::NoReplace;
         match result {

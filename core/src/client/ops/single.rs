@@ -8,7 +8,6 @@ use alloc::boxed::Box;
 use super::{Got, Next, Op, View};
 use crate::attr::{Attr, FileKind, Name};
 use crate::error::FsError;
-use crate::limits::CALL_DEADLINE;
 use crate::place::{Ino, Salt};
 use crate::planted;
 use crate::request::{LeaseKind, MetaOp, MetaQuery, MetaReply, RequestBody, Seen};
@@ -255,10 +254,10 @@ impl Lookup {
 }
 
 /// statfs(2).
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(in super::super) struct Stats {
     /// The master is asked until then.
-    until: Option<Instant>,
+    pub(in super::super) until: Instant,
 }
 
 impl Op for Stats {
@@ -269,8 +268,7 @@ impl Op for Stats {
     fn next(&mut self, view: &mut View<'_>, got: Got) -> Next {
         match got {
             Got::Start | Got::Woken | Got::Changed => {
-                let until = *self.until.get_or_insert(view.now + CALL_DEADLINE);
-                if view.now < until {
+                if view.now < self.until {
                     Next::Stats
                 } else {
                     Next::fail(FsError::Io)

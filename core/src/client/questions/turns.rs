@@ -8,9 +8,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use super::{QuestionId, is_unfenced};
 use crate::client::Client;
 use crate::client::slots::Full;
-use crate::client::timers::Wake;
 use crate::ids::GroupId;
-use crate::limits::CALL_DEADLINE;
 use crate::time::Instant;
 
 /// All that wait. Who has given up is found out when its turn comes.
@@ -30,6 +28,11 @@ impl Turns {
         self.next.push_back(id);
     }
 
+    /// When the region last completed an operation of this mount.
+    pub(super) fn last_commit(&self, group: GroupId) -> Instant {
+        self.heard.get(&group).copied().unwrap_or_default()
+    }
+
     /// Places may be in other regions than they were.
     pub(super) fn map_changed(&mut self) {
         for waiting in core::mem::take(&mut self.by_region).into_values() {
@@ -47,13 +50,6 @@ impl Client {
             self.questions.turns.next.push_back(id);
         }
         self.give_slots();
-        if let Some(question) = self.questions.open.get_mut(&id)
-            && question.slot.is_none()
-        {
-            let latest = self.now.mono + CALL_DEADLINE;
-            let deadline = *question.tries.deadline.get_or_insert(latest);
-            self.timers.set(deadline, Wake::Question(id));
-        }
     }
 
     /// Gives free slots to those whose turn it is.
@@ -63,22 +59,17 @@ impl Client {
             let Some(question) = self.questions.open.get_mut(&id) else {
                 continue;
             };
-            if doubts_locks && is_unfenced(&question.body) {
+            let line = self.regions.find(question.space, question.place);
+            let group = line.map(|line| line.group);
+            let is_unavailable = |group| self.questions.probes.is_unavailable(self.now.mono, group);
+            if (doubts_locks && is_unfenced(&question.body)) || group.is_some_and(is_unavailable) {
                 // It would keep others from a slot that it can't use.
                 self.questions.parked.insert(id);
                 continue;
             }
-            let line = self.regions.find(question.space, question.place);
-            let group = line.map(|line| line.group);
             match self.slots.take(group, question.body.gives_back()) {
                 Ok(slot) => {
                     question.slot = Some(slot);
-                    // A call has waited for a part of its time. What is written back has all of it: it would be lost.
-                    if question.call_ends.is_none()
-                        && let Some(deadline) = question.tries.deadline.take()
-                    {
-                        self.timers.unset(deadline, Wake::Question(id));
-                    }
                     self.questions.ready.push_back(id);
                 }
                 Err(Full::Share(group)) => {
@@ -104,23 +95,5 @@ impl Client {
             turns.next.extend(waiting.find(|id| open.contains_key(id)));
         }
         self.give_slots();
-    }
-
-    /// An operation has waited for a slot for as long as a call may take. What is to be written back waits on while its
-    /// region carries out others.
-    pub(super) fn waited_for_slot(&mut self, id: QuestionId) {
-        let question = &self.questions.open[&id];
-        let line = self.regions.find(question.space, question.place);
-        let heard = line.and_then(|line| self.questions.turns.heard.get(&line.group));
-        let until = heard.map(|heard| *heard + CALL_DEADLINE);
-        let is_call = question.call_ends.is_some();
-        match until.filter(|until| !is_call && self.now.mono < *until) {
-            Some(until) => {
-                let question = self.questions.open.get_mut(&id);
-                question.expect("looked at just now").tries.deadline = Some(until);
-                self.timers.set(until, Wake::Question(id));
-            }
-            None => self.give_up(id),
-        }
     }
 }

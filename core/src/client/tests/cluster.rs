@@ -282,6 +282,9 @@ impl Cluster {
             RequestBody::MetaOp(_) | RequestBody::DataOp(_) => {
                 Some(self.slotted(header, &request.body, payload))
             }
+            RequestBody::DataQuery(DataQuery::Verify { .. }) => {
+                Some(Answer::Data(Ok(DataReply::Verified(Vec::new()))))
+            }
             RequestBody::DataQuery(query) => {
                 let (answer, read) = self.data_query(query);
                 bytes = Some(read);

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use core::time::Duration;
 
 use super::cluster::{Cluster, Sent};
+use super::slow_links::Bottleneck;
 use crate::client::port::{CallId, Input, MessageId, Output};
 use crate::client::rng::Rng;
 use crate::client::{Client, ClientConfig};
@@ -28,6 +29,7 @@ pub(super) struct Net {
     pub cluster: Cluster,
     pub loss_percent: u64,
     pub cut_off: bool,
+    pub bottleneck: Bottleneck,
     /// No request reaches any node; the master is heard.
     pub silent: bool,
     /// The master answers nothing.
@@ -59,6 +61,7 @@ impl Net {
             cluster: Cluster::new(),
             loss_percent: 0,
             cut_off: false,
+            bottleneck: Bottleneck::default(),
             silent: false,
             master_silent: false,
             dead: None,
@@ -148,6 +151,7 @@ impl Net {
                     request,
                     payload,
                 } => {
+                    let delay = delay + self.bottleneck.carry(self.now, &payload);
                     self.sent_to_the_dead += usize::from(self.dead == Some(node));
                     if !self.lost() && !self.silent && self.dead != Some(node) {
                         let event = Event::Arrive(client, message, node, request, payload);
@@ -165,6 +169,7 @@ impl Net {
                 }
                 Output::RenewLeases { message, node, .. } => {
                     if !self.cut_off {
+                        let delay = delay + self.bottleneck.round_trip * 2;
                         let by = self.cluster.renewed();
                         self.at(
                             delay,
@@ -207,6 +212,7 @@ impl Net {
                 Sent::Answer(to, answer) => {
                     let (client, message) = self.asked[&to];
                     let payload = read.clone().unwrap_or_default();
+                    let delay = delay + self.bottleneck.carry(self.now, &payload);
                     let input = Input::Answer {
                         message,
                         answer,

@@ -19,6 +19,8 @@ mod interrupts;
 mod locks;
 mod lost;
 mod names;
+mod outages;
 mod pages;
 mod real;
+mod slow_links;
 mod times;

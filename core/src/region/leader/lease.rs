@@ -53,6 +53,8 @@ struct File {
     /// Those who wait for the exclusive holder to commit what it has, each in a round of its own.
     flushes: Vec<(u64, Ticket)>,
     round: u64,
+    /// How often a recalled holder has reported progress.
+    progress_reports: u64,
 }
 
 /// All leases of one region.
@@ -384,6 +386,17 @@ impl LeaseTable {
             .partition::<Vec<_>, _>(|(asked, _)| *asked <= round);
         file.flushes = rest;
         over.into_iter().map(|(_, ticket)| ticket).collect()
+    }
+
+    /// A recalled holder is making progress.
+    pub(super) fn note_progress(&mut self, ino: Ino) {
+        if let Some(file) = self.files.get_mut(&ino) {
+            file.progress_reports += 1;
+        }
+    }
+
+    pub(super) fn progress_reports(&self, ino: Ino) -> u64 {
+        self.files.get(&ino).map_or(0, |file| file.progress_reports)
     }
 
     /// Holders that are recalled and whose term is over `by` the time that counts for them: to be shut out by a takeover.

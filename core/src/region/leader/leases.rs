@@ -15,7 +15,7 @@ use super::port::{Asker, Output};
 use super::queries::Query;
 use super::{Job, Leader};
 use crate::ids::{Fence, SessionId};
-use crate::limits::{LEASE_RENEWAL, LEASE_TERM, RAFT_HEARTBEAT};
+use crate::limits::{LEASE_RENEWAL, LEASE_TERM, PROGRESS_ROUND, RAFT_HEARTBEAT};
 use crate::place::Ino;
 use crate::planted;
 use crate::region::command::{Applied, CommandBody};
@@ -275,7 +275,7 @@ impl Leader {
         let (recalls, former) = self.leases.table.wait(ino, session, kind, ticket);
         self.send_recalls(recalls);
         if let Some((_, former)) = former.and_then(|former| self.leases.waiting.remove(&former)) {
-            self.refuse(former.asker, Refusal::Busy);
+            self.refuse_duplicate(ino, former.asker);
         }
         self.clear_views(now, ino);
         Ok(Wish::Waits)
@@ -302,13 +302,19 @@ impl Leader {
     }
 
     /// Waits until the exclusive holder of `ino`, if it is somebody else, has committed what it has.
-    pub(super) fn flush_first(&mut self, ino: Ino, query: Query) -> Option<Query> {
+    pub(super) fn flush_first(&mut self, now: Now, ino: Ino, mut query: Query) -> Option<Query> {
         let session = query.request.header.session;
         if !self.leases.table.dirty_elsewhere(ino, session) {
             return Some(query);
         }
+        let is_retry = self.repeats_slow_flush(now.mono, ino, &query);
+        query.flush_since = Some(now.mono);
         let ticket = self.leases.ticket(ino, query);
+        // A retry still repeats the recall, which may have been lost.
         let recall = self.leases.table.wait_flush(ino, ticket);
+        if is_retry && let Some((_, retry)) = self.leases.waiting.remove(&ticket) {
+            self.refuse_duplicate(ino, retry.asker);
+        }
         self.send_recalls(recall.into_iter().collect());
         None
     }
@@ -410,6 +416,7 @@ impl Leader {
             }
             LeaseDone::Released(..) => self.gave_back(now, ino, session, None),
             LeaseDone::Downgraded(..) => self.gave_back(now, ino, session, Some(LeaseKind::Shared)),
+            LeaseDone::Flushed(_, _, PROGRESS_ROUND) => self.leases.table.note_progress(ino),
             LeaseDone::Flushed(_, _, round) => self.flushed(ino, session, round),
             LeaseDone::Forgot(..) | LeaseDone::ForgotAll(..) => {}
         }

@@ -28,6 +28,7 @@ mod show;
 mod tests;
 mod transaction;
 mod views;
+mod waiters;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;

@@ -18,7 +18,7 @@ use crate::request::{
     Answer, DataOp, DataQuery, DataReply, LeaseKind, MetaQuery, MetaReply, Refusal, Request,
     RequestBody,
 };
-use crate::time::Now;
+use crate::time::{Instant, Now};
 use crate::txn::{TxnId, TxnRequest};
 
 /// A query under way.
@@ -30,6 +30,8 @@ pub(super) struct Query {
     unsure: Option<Unsure>,
     /// Inodes whose exclusive holder was asked to commit what it had since this query arrived, each as it looked then.
     flushed: BTreeMap<Ino, Attr>,
+    /// When it last began to wait for a flush.
+    pub(super) flush_since: Option<Instant>,
 }
 
 /// What a query has read past intents. It held at that moment if none of their transactions was decided by then: so each
@@ -47,6 +49,7 @@ impl Query {
             request,
             unsure: None,
             flushed: BTreeMap::new(),
+            flush_since: None,
         }
     }
 }
@@ -190,7 +193,7 @@ impl Leader {
         let Some(query) = self.settle_shown(now, &inos, query) else {
             return Ok(());
         };
-        let Some(query) = self.flush_shown(query, &reply) else {
+        let Some(query) = self.flush_shown(now, query, &reply) else {
             return Ok(());
         };
         let views = if current {
@@ -204,7 +207,7 @@ impl Leader {
 
     /// Attributes that are shown must be those the exclusive holder has: it is asked to commit first (P8, flush recall).
     /// If a link or a chmod came since it was asked, it is asked once more: it may have written before that.
-    fn flush_shown(&mut self, mut query: Query, reply: &MetaReply) -> Option<Query> {
+    fn flush_shown(&mut self, now: Now, mut query: Query, reply: &MetaReply) -> Option<Query> {
         let session = query.request.header.session;
         let dirty = shown(reply).find(|attr| {
             let asked = query.flushed.get(&attr.ino);
@@ -216,7 +219,7 @@ impl Leader {
         };
         let ino = attr.ino;
         query.flushed.insert(ino, attr.clone());
-        self.flush_first(ino, query)
+        self.flush_first(now, ino, query)
     }
 
     fn run_data(
