@@ -86,6 +86,8 @@ pub(crate) struct Up {
     /// How many nodes to run, all in this process.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     pub(crate) nodes: u16,
+    #[command(flatten)]
+    pub(crate) timeout: crate::timeout::TimeoutOption,
     /// Let other machines join: run the waypoint at this address and the nodes at the ports after it [default: only
     /// this process].
     #[arg(long, value_name = "ADDR", value_parser = values::listening_here)]
@@ -220,6 +222,8 @@ pub(crate) struct NodeOptions {
     /// Also mount the filesystem here.
     #[arg(long, value_name = "MOUNTPOINT")]
     pub(crate) mount: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) timeout: crate::timeout::TimeoutOption,
 }
 
 /// `polyfs waypoint`.
@@ -288,6 +292,8 @@ pub(crate) struct Mount {
     /// Return as soon as it is mounted, and go on in the background.
     #[arg(long)]
     pub(crate) daemon: bool,
+    #[command(flatten)]
+    pub(crate) timeout: crate::timeout::TimeoutOption,
     /// Try for so long until the cluster answers: machines that start together do so in any order.
     #[arg(long, value_name = "DURATION", default_value = "0", allow_hyphen_values = true, value_parser = values::duration)]
     pub(crate) wait: std::time::Duration,

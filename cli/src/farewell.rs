@@ -1,8 +1,8 @@
 //! How `polyfs umount` waits until the mount has saved everything.
 //!
 //! The kernel lets go of a FUSE filesystem without waiting for its process. So whoever serves a mount listens at a socket named
-//! after the mount's device, says one byte there when it begins to save the rest, and closes it when all is saved. Who finds
-//! nobody listening does not wait: the mount's process is gone, or in a container's network of its own.
+//! after the mount's device, says one byte there when it begins to save the rest, and closes it when all is saved, or after an
+//! error message. Who finds nobody listening does not wait: the mount's process is gone, or in a container's network of its own.
 
 use std::io::{ErrorKind, Read as _};
 use std::os::linux::net::SocketAddrExt as _;
@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::unistd::geteuid;
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::{UnixListener, UnixStream};
 
 /// Who waits longer is told for what.
@@ -73,6 +74,17 @@ impl Door {
         !self.waiting.is_empty()
     }
 
+    /// Saving has failed: `polyfs umount` fails with the same message.
+    pub(crate) async fn say_failed(&mut self, message: &str) {
+        for stream in &mut self.waiting {
+            // Anybody can connect, and the message names files.
+            let peer = stream.peer_cred().map(|peer| peer.uid());
+            if peer.is_ok_and(|uid| uid == 0 || uid == geteuid().as_raw()) {
+                let _ = tokio::time::timeout(SOON, stream.write_all(message.as_bytes())).await;
+            }
+        }
+    }
+
     /// Nobody uses the mount any more: what follows is saving.
     pub(crate) async fn say_saving(&self) {
         for stream in &self.waiting {
@@ -101,18 +113,20 @@ pub(crate) fn unmount(mountpoint: &Path, lazy: bool) -> anyhow::Result<()> {
 /// Waits until the mount's process closes the stream.
 fn wait(mut stream: StdStream, device: &str) -> anyhow::Result<()> {
     stream.set_read_timeout(Some(SOON))?;
-    let mut is_saving = false;
+    let mut received = Vec::new();
     loop {
-        match stream.read(&mut [0]) {
-            Ok(1..) => is_saving = true,
+        match stream.read_to_end(&mut received) {
             Err(error)
                 if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) =>
             {
-                tracing::warn!("{}", awaited(is_saving, device));
+                tracing::warn!("{}", awaited(!received.is_empty(), device));
             }
-            Ok(0) | Err(_) => return Ok(()),
+            Ok(_) | Err(_) => break,
         }
     }
+    let failure = String::from_utf8_lossy(received.get(1..).unwrap_or_default());
+    anyhow::ensure!(failure.is_empty(), "{failure}");
+    Ok(())
 }
 
 /// What is waited for.

@@ -25,6 +25,7 @@ mod setting_change;
 mod signals;
 mod status;
 mod stopped;
+mod timeout;
 mod units;
 mod up;
 mod values;

@@ -2,8 +2,6 @@
 //!
 //! Owns the order of a node's life, with a mount in the same process if one is wanted.
 
-use std::path::Path;
-
 use polyfs_core::level::Level;
 use polyfs_node::join::JoinConfig;
 use polyfs_runtime_tokio::TokioRuntime;
@@ -57,7 +55,7 @@ async fn serve(options: &NodeOptions) -> anyhow::Result<()> {
         serving = ground.serve(config) => serving?,
     };
     signals::say("ready", &serving.node.address())?;
-    let result = until_end(&mut serving, options.mount.as_deref(), &mut end).await;
+    let result = until_end(&mut serving, options, &mut end).await;
     serving.stop().await;
     result
 }
@@ -65,13 +63,16 @@ async fn serve(options: &NodeOptions) -> anyhow::Result<()> {
 /// The cluster needs this node, whoever unmounts what it mounts besides.
 async fn until_end(
     serving: &mut Serving,
-    mountpoint: Option<&Path>,
+    options: &NodeOptions,
     end: &mut signals::End,
 ) -> anyhow::Result<()> {
-    if let Some(mountpoint) = mountpoint {
+    if let Some(mountpoint) = &options.mount {
         let node = serving.node.clone();
-        if up::mount_and_serve(node, serving.over(), mountpoint, end).await? == Ended::Told {
-            return Ok(());
+        match up::mount_and_serve(node, serving.over(), mountpoint, options.timeout, end).await {
+            Ok(Ended::Told) => return Ok(()),
+            Ok(Ended::Unmounted) => {}
+            Err(error) if error.is::<up::UnmountedWithLoss>() => tracing::error!("{error}"),
+            Err(error) => return Err(error),
         }
         tracing::warn!("unmounted; the node goes on");
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use polyfs_core::client::ClientConfig;
-use polyfs_core::limits::{CALL_DEADLINE, WRITE_BACK_BYTES_MAX};
+use polyfs_core::limits::WRITE_BACK_BYTES_MAX;
 use polyfs_fuse::Mounted;
 use polyfs_node::client::{self, ClientHandle};
 use polyfs_node::join::{JoinConfig, JoinError};
@@ -24,6 +24,7 @@ use crate::farewell::Door;
 use crate::output::usage;
 use crate::serving::{Ground, Serving, warn_if_open};
 use crate::signals::End;
+use crate::timeout::{self, TimeoutOption};
 use crate::{apart, cluster, signals};
 
 /// The volume that every cluster is founded with.
@@ -34,8 +35,6 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 const LOOK_SOON: Duration = Duration::from_millis(20);
 /// Who waits for a cluster says so this often.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// An unmount that takes longer is not silent about it.
-const SOON: Duration = Duration::from_secs(2);
 
 /// Runs until told to stop.
 pub(crate) fn run(options: &Up) -> anyhow::Result<()> {
@@ -64,7 +63,7 @@ async fn up(options: &Up, addresses: &Addresses, data: &Path) -> anyhow::Result<
     };
     let first = nodes.first_mut().context("there is at least one node")?;
     let (node, over) = (first.node.clone(), first.over());
-    let result = mount_and_serve(node, over, &options.mountpoint, &mut end).await;
+    let result = mount_and_serve(node, over, &options.mountpoint, options.timeout, &mut end).await;
     if options.listen.is_some() && matches!(result, Ok(Ended::Unmounted)) {
         tracing::warn!(
             "unmounted: this node and its waypoint end too; run polyfs up again if other nodes count on them"
@@ -85,11 +84,22 @@ pub(crate) enum Ended {
     Unmounted,
 }
 
+/// An unmount from outside could not save everything. A node in the same process keeps running.
+#[derive(Debug)]
+pub(crate) struct UnmountedWithLoss(anyhow::Error);
+
+impl std::fmt::Display for UnmountedWithLoss {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
 /// Mounts a cluster by a node of this process, until the end of either.
 pub(crate) async fn mount_and_serve(
     node: Node<TokioRuntime>,
     over: impl Future<Output = anyhow::Error>,
     mountpoint: &Path,
+    timeout: TimeoutOption,
     end: &mut End,
 ) -> anyhow::Result<Ended> {
     let mut over = std::pin::pin!(over);
@@ -105,6 +115,7 @@ pub(crate) async fn mount_and_serve(
             ),
         }
     };
+    timeout.apply(&client);
     let mounted = mount(client, root, mountpoint, false).await?;
     serve(mounted, over, end).await
 }
@@ -294,19 +305,14 @@ pub(crate) async fn serve(
         }
         door.say_saving().await;
     }
-    let mut unmounting = std::pin::pin!(spawn_blocking(move || mounted.unmount()));
-    let unmounted = tokio::select! {
-        unmounted = &mut unmounting => unmounted?,
-        () = tokio::time::sleep(SOON) => {
-            tracing::warn!(
-                "still writing back and giving back; if the cluster does not answer, this ends {CALL_DEADLINE:?} after it began"
-            );
-            unmounting.await?
-        }
-    };
-    let end = end?;
-    unmounted?;
-    Ok(end)
+    let unmounted = timeout::unmount(mounted, told).await;
+    if let (Some(door), Err(error)) = (&mut door, &unmounted) {
+        door.say_failed(&error.to_string()).await;
+    }
+    match (end?, unmounted) {
+        (Ended::Unmounted, Err(error)) => Err(anyhow::Error::msg(UnmountedWithLoss(error))),
+        (end, unmounted) => unmounted.map(|()| end),
+    }
 }
 
 /// Where data is kept: as asked, else the system's place for root and the user's own for others (XDG).

@@ -69,6 +69,7 @@ impl Mounted {
         let path = mountpoint::prepare(path)?;
         let failed = |error: io::Error| MountError::failed(&path, error);
         let numbers = Numbers { root };
+        client.set_mount_point(path.as_os_str().as_encoded_bytes());
         let requests = Requests::start(client.clone()).map_err(failed)?;
         let locks = Locks::start(client.clone(), Arc::clone(&requests), numbers).map_err(failed)?;
         let known = Arc::new(Known::default());
@@ -112,6 +113,12 @@ impl Mounted {
         &self.path
     }
 
+    /// The client that serves it.
+    #[must_use]
+    pub fn client(&self) -> &ClientHandle {
+        &self.client
+    }
+
     /// Its device (`major:minor`), if the mount table had it.
     #[must_use]
     pub fn device(&self) -> Option<&str> {
@@ -145,7 +152,7 @@ impl Mounted {
         self.client.unmount(Box::new(move || {
             let _ = done.send(());
         }));
-        // A client always ends: calls that can't be carried out fail at their deadline.
+        // The client ends once everything is saved, or at its timeout.
         let _ = wait.recv();
         if !detached && self.is_there() {
             mountpoint::release(&self.path, true)?;

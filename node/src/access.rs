@@ -15,9 +15,10 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use openraft_rt::{AsyncRuntime, Select2};
 use parking_lot::Mutex;
+use polyfs_core::client::LinkSample;
 use polyfs_core::client::port::{LeaseFrame, MasterReply, MasterRequest};
 use polyfs_core::ids::{ClusterId, NodeId};
-use polyfs_core::limits::{CALL_DEADLINE, CLIENT_RETRY, REQUEST_DEADLINE};
+use polyfs_core::limits::{CLIENT_RETRY, REQUEST_DEADLINE};
 use polyfs_core::request::Request;
 use polyfs_core::time::Instant;
 
@@ -158,6 +159,28 @@ impl<R: Runtime> Access<R> {
         }
     }
 
+    /// Measurements of the live connections. For the node of this process, those to its peers count.
+    pub(crate) fn link_samples(&self) -> Vec<LinkSample> {
+        let links = self.links();
+        let sample = |node| {
+            let stats = links.stats(node)?;
+            Some(LinkSample {
+                node,
+                round_trip: stats.round_trip,
+                transferred: stats.transferred,
+            })
+        };
+        let mut samples: Vec<_> = links.addresses().into_keys().filter_map(sample).collect();
+        if let Stand::Inside(here) = &self.inner.stand {
+            samples.push(LinkSample {
+                node: here.identity().node,
+                round_trip: links.round_trip(),
+                transferred: links.transferred(),
+            });
+        }
+        samples
+    }
+
     /// Puts a request to a node; `answer` is called once, with a refusal when the node can't be reached.
     pub fn request(&self, node: NodeId, request: Request, payload: Bytes, answer: Answerer) {
         match self.here(node) {
@@ -180,12 +203,11 @@ impl<R: Runtime> Access<R> {
         }
         let access = self.clone();
         self.inner.runtime.spawn(async move {
-            // Whoever asks tries again long before; this only ends what nobody waits for any more.
-            let (reply, payload) = access
-                .call(node, call, payload, CALL_DEADLINE)
-                .await
-                .unwrap_or((Reply::Refused(Refused::Stopping), Bytes::new()));
-            answer(reply, payload);
+            // No deadline: a large transfer takes as long as it takes, and a dead connection closes itself.
+            match access.links().reach(node).await {
+                Some(conn) => conn.ask(call, payload, answer),
+                None => answer(Reply::Refused(Refused::Stopping), Bytes::new()),
+            }
         });
     }
 
@@ -220,7 +242,7 @@ impl<R: Runtime> Access<R> {
     /// Asks the master, wherever it is: who was it last, whom others name, then everybody (P, preamble: another replica
     /// after 500 ms). `None` when none answers within a request's time; the question may have been carried out.
     pub async fn ask_master(&self, request: MasterRequest) -> Option<MasterReply> {
-        let give_up = self.inner.runtime.now().mono + REQUEST_DEADLINE;
+        let give_up = self.inner.runtime.now().mono + self.links().deadline(REQUEST_DEADLINE);
         let mut others = self.everybody();
         let mut next = *self.inner.master.lock();
         loop {
@@ -268,7 +290,7 @@ impl<R: Runtime> Access<R> {
         request: &MasterRequest,
         left: Duration,
     ) -> Option<Reply> {
-        let within = CLIENT_RETRY.min(left);
+        let within = self.links().deadline(CLIENT_RETRY).min(left);
         let Some(here) = self.here(node) else {
             let call = Call::Master(request.clone());
             return Some(self.call(node, call, vec![], within).await?.0);
@@ -299,9 +321,10 @@ impl<R: Runtime> Access<R> {
 
     /// What a node knows of the others.
     pub async fn members_of(&self, node: NodeId) -> Option<Members> {
+        let within = self.links().deadline(CLIENT_RETRY);
         let members = match self.here(node) {
             Some(here) => Some(here.members()),
-            None => match self.call(node, Call::Members, vec![], CLIENT_RETRY).await {
+            None => match self.call(node, Call::Members, vec![], within).await {
                 Some((Reply::Members(members), level)) => {
                     // A node learns the level from the master, and records it.
                     if matches!(self.inner.stand, Stand::Outside(_)) {

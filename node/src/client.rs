@@ -4,6 +4,8 @@
 //! what the machine wants sent leaves through [`Access`]: to the node of this process, or over connections. No lock is
 //! held while anything is answered or sent. Deliberately knows no rule of the protocol.
 
+mod losses;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,7 +20,7 @@ use polyfs_core::attr::{Attr, Name};
 use polyfs_core::client::port::{
     CallId, Input, LeaseFrame, MasterRequest, MessageId, Output, Signal,
 };
-use polyfs_core::client::{Client, ClientConfig};
+use polyfs_core::client::{Client, ClientConfig, Notice};
 use polyfs_core::ids::{NodeId, SessionId};
 use polyfs_core::level::Level;
 use polyfs_core::place::Ino;
@@ -27,6 +29,8 @@ use polyfs_core::time::Instant;
 use polyfs_core::vfs::{Call, Handle, Outcome};
 use thiserror::Error;
 
+pub use self::losses::LOSS_LOG_TARGET;
+use self::losses::Losses;
 use crate::access::{Access, way_to};
 use crate::node::Node;
 use crate::notify::Bell;
@@ -35,6 +39,8 @@ use crate::wire::{Message, Reply};
 
 /// A machine that wants nothing is asked again after this.
 const IDLE: Duration = Duration::from_secs(1);
+/// The client receives measurements of the connections at most this often.
+const LINK_SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Takes the outcome of a call.
 pub type Done = Box<dyn FnOnce(Outcome) + Send>;
@@ -47,6 +53,8 @@ pub struct ClientHandle(Arc<dyn Calls>);
 trait Calls: Send + Sync {
     fn call(&self, call: Call, done: Done) -> CallId;
     fn feed(&self, input: Input);
+    fn inner(&self) -> &Mutex<Inner>;
+    fn losses(&self) -> &Losses;
     fn interrupt(&self, call: CallId, signal: Signal);
     fn level(&self) -> Level;
     fn now(&self) -> Instant;
@@ -88,6 +96,39 @@ impl ClientHandle {
     #[must_use]
     pub fn level(&self) -> Level {
         self.0.level()
+    }
+
+    /// Sets how long calls and the unmount may go without progress. `None` waits forever.
+    pub fn set_timeout(&self, timeout: Option<Duration>) {
+        self.0.inner().lock().client.set_timeout(timeout);
+    }
+
+    /// See [`Self::set_timeout`].
+    #[must_use]
+    pub fn timeout(&self) -> Option<Duration> {
+        self.0.inner().lock().client.timeout()
+    }
+
+    /// Sets the prefix of the paths in log messages.
+    pub fn set_mount_point(&self, path: &[u8]) {
+        *self.0.losses().mount_point.lock() = path.to_vec();
+    }
+
+    /// The paths of files with buffered writes, relative to the mount point.
+    #[must_use]
+    pub fn unsaved_paths(&self) -> Vec<Vec<u8>> {
+        self.0.inner().lock().client.unsaved_paths()
+    }
+
+    /// The paths of files that have lost writes since [`Self::unmount`] was called, relative to the mount point.
+    #[must_use]
+    pub fn lost_at_unmount(&self) -> Vec<Vec<u8>> {
+        self.0.losses().at_unmount()
+    }
+
+    /// Sets a callback for files whose buffered writes are saved after other mounts may have read them. It must not block.
+    pub fn on_late(&self, callback: Box<dyn Fn(Ino) + Send + Sync>) {
+        *self.0.losses().on_late.lock() = Some(Arc::from(callback));
     }
 
     /// Whether the kernel may keep what it caches of the file that was just opened by this handle.
@@ -179,8 +220,10 @@ pub async fn open_through<R: Runtime>(
     let volume = config.volume.clone();
     let (mounted, wait) = oneshot::channel();
     let (seed, now) = (access.runtime().random(), access.runtime().now());
+    let mut client = Client::new(config, seed, now);
+    client.use_reliable_transport();
     let inner = Inner {
-        client: Client::new(config, seed, now),
+        client,
         waiting: BTreeMap::new(),
         next_call: 0,
         armed: None,
@@ -194,6 +237,7 @@ pub async fn open_through<R: Runtime>(
         inner: Mutex::new(inner),
         invalidate: Mutex::new(None),
         lost: Mutex::new(None),
+        losses: Losses::default(),
         bell: Bell::default(),
         session: AtomicU64::new(SessionId::CLUSTER.0),
     });
@@ -226,6 +270,7 @@ struct Driver<R: Runtime> {
     inner: Mutex<Inner>,
     invalidate: Mutex<Option<Told>>,
     lost: Mutex<Option<Told>>,
+    losses: Losses,
     bell: Bell,
     /// The session that nodes know this mount by.
     session: AtomicU64,
@@ -236,6 +281,7 @@ enum Deed {
     Finish(Done, Outcome),
     Mounted(oneshot::Sender<Result<Ino, Name>>, Result<Ino, Name>),
     Gone(Vec<Box<dyn FnOnce() + Send>>),
+    Report(Notice),
     Do(Output),
 }
 
@@ -248,7 +294,11 @@ impl<R: Runtime> Driver<R> {
             let input = give(&mut inner);
             tracing::trace!(?input, "client");
             inner.client.handle_input(now, input);
-            let deeds = inner.drain();
+            let mut deeds = inner.drain();
+            // Notices go first: the process may exit as soon as it learns that the unmount is over.
+            let notices = std::iter::from_fn(|| inner.client.poll_notice());
+            let notices = notices.inspect(|notice| self.losses.record(notice));
+            deeds.splice(..0, notices.map(Deed::Report));
             let wants = inner.client.poll_timeout().map(|(at, _)| at);
             if wants.is_some_and(|at| inner.armed.is_none_or(|armed| at < armed)) {
                 inner.armed = wants;
@@ -275,6 +325,7 @@ impl<R: Runtime> Driver<R> {
                 self.access.sessions().forget(session);
                 gone.into_iter().for_each(|gone| gone());
             }
+            Deed::Report(notice) => self.losses.report(&notice),
             Deed::Do(output) => self.carry_out(output),
         }
     }
@@ -304,7 +355,6 @@ impl<R: Runtime> Driver<R> {
                 }
             }
             Output::Lost { ino } => {
-                tracing::error!(?ino, "writes could not be saved; their writers are told");
                 let told = self.lost.lock().clone();
                 if let Some(told) = told {
                     told(ino);
@@ -347,7 +397,10 @@ impl<R: Runtime> Driver<R> {
     }
 
     fn send(self: &Arc<Self>, message: MessageId, node: NodeId, request: Request, payload: Bytes) {
-        self.listen_as(request.header.session);
+        // Leader probes belong to no session.
+        if request.header.session != SessionId::CLUSTER {
+            self.listen_as(request.header.session);
+        }
         let mount = Arc::clone(self);
         let answer = move |reply, payload| mount.answered(message, reply, payload);
         self.access
@@ -386,10 +439,22 @@ impl<R: Runtime> Driver<R> {
         self.access.renew_leases(node, frame, Box::new(confirmed));
     }
 
+    fn sample_links(&self) {
+        let now = self.access.runtime().now();
+        for sample in self.access.link_samples() {
+            self.inner.lock().client.observe_link(now, sample);
+        }
+    }
+
     /// Ticks the machine when it wants to be.
     async fn keep_time(self: Arc<Self>) {
+        let mut sample_at = Instant::default();
         loop {
             let now = self.access.runtime().now().mono;
+            if now >= sample_at {
+                sample_at = now + LINK_SAMPLE_INTERVAL;
+                self.sample_links();
+            }
             let pause = {
                 let mut inner = self.inner.lock();
                 if inner.over {
@@ -463,6 +528,14 @@ impl<R: Runtime> Calls for Arc<Driver<R>> {
         self.drive(|_| input);
     }
 
+    fn inner(&self) -> &Mutex<Inner> {
+        &self.inner
+    }
+
+    fn losses(&self) -> &Losses {
+        &self.losses
+    }
+
     fn interrupt(&self, call: CallId, signal: Signal) {
         let now = self.access.runtime().now();
         self.drive(|inner| {
@@ -518,6 +591,7 @@ impl<R: Runtime> Calls for Arc<Driver<R>> {
     }
 
     fn unmount(&self, done: Box<dyn FnOnce() + Send>) {
+        self.losses.begin_unmount();
         let mut done = Some(done);
         let over = {
             let mut inner = self.inner.lock();

@@ -65,7 +65,13 @@ pub const MARKS: &Table = &[
             "unborn replica refused",
         ],
     ),
-    ("P8", &["writes lost, and their writers told"]),
+    (
+        "P8",
+        &[
+            "writes lost, and their writers told",
+            "writes saved after a takeover",
+        ],
+    ),
     (
         "P10",
         &[
@@ -113,6 +119,10 @@ const SAID: &[(&str, &str)] = &[
     (
         "writes could not be saved",
         "writes lost, and their writers told",
+    ),
+    (
+        "saving buffered writes late",
+        "writes saved after a takeover",
     ),
     ("the disk is full", "disk full"),
     ("the disk keeps a group waiting", "heartbeats without disk"),

@@ -282,6 +282,9 @@ impl<R: Runtime> User<R> {
         let id = notes.mount(seat);
         let of_lost = notes.clone();
         client.on_lost(Box::new(move |ino| of_lost.lost(id, ino)));
+        // Other mounts may have read the file with only a part of the writes that are saved late.
+        let of_late = notes.clone();
+        client.on_late(Box::new(move |ino| of_late.lost(id, ino)));
         Self {
             runtime,
             client,

@@ -133,8 +133,10 @@ struct Tries {
     awaits_window: bool,
     /// It waits for news of this region's leader.
     held: Option<GroupId>,
-    /// The last progress marker of the lease holder that it waits for, and when that arrived.
-    holder_progress: (Bytes, Instant),
+    /// The last progress marker of the lease holder that it waits for.
+    holder_marker: Bytes,
+    /// When that changed, or flow control admitted the request after a completed one.
+    progress: Instant,
 }
 
 /// All questions.

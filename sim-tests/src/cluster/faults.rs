@@ -7,6 +7,7 @@
 mod disks;
 mod groups;
 mod members;
+mod outages;
 mod power;
 mod ways;
 
@@ -100,6 +101,8 @@ pub enum Fault {
     SplitMissed,
     /// A node hears only the master while a region splits: it applies that when the new regions have long gone on.
     SplitLagged,
+    /// A mount with buffered writes has no cluster for longer than any timeout.
+    LongOutage,
 }
 
 /// What goes wrong beside these where the master splits and moves.
@@ -195,6 +198,7 @@ impl Fault {
             Self::Handover | Self::Unborn => Scope::Groups,
             Self::VoterCrash
             | Self::Blackout
+            | Self::LongOutage
             | Self::Moved
             | Self::Halves
             | Self::SetBack
@@ -372,6 +376,7 @@ impl Course {
                 mount.restart();
             }
             Fault::MountLost => self.lose_mount().await,
+            Fault::LongOutage => self.long_outage().await,
             Fault::Stall => self.stall(number).await,
             Fault::SyncFails => drop(self.fail_sync(number).await),
             Fault::Full => self.fill(number).await,

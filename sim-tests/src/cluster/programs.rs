@@ -323,6 +323,10 @@ async fn work(
     let mut random = ChaCha8Rng::seed_from_u64(runtime.random());
     let user = User::new(runtime.clone(), client.clone(), seat, &shared.notes);
     *shared.mounted.lock() += 1;
+    if seat == Seat(0) && plan.mix.contains(&super::Fault::LongOutage) {
+        let (promises, aside) = (shared.promises.clone(), user.aside(root).await);
+        runtime.spawn(promises.write_unsynced(runtime.clone(), client.clone(), aside));
+    }
     if plan.bulk {
         let aside = user.aside(root).await;
         runtime.spawn(

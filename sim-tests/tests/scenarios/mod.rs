@@ -32,6 +32,15 @@ fn of_the_master_and_its_copy_one_ends() {
 }
 
 #[test]
+fn buffered_writes_outlast_long_outages() {
+    let plan = Plan {
+        rounds: 4,
+        ..Plan::of(Fault::LongOutage)
+    };
+    holds(&plan, 0..1, "writes saved after a takeover");
+}
+
+#[test]
 fn full_disks_are_emptied() {
     let plan = Plan {
         fills: true,

@@ -27,6 +27,7 @@ mod live;
 mod load;
 mod locks;
 pub(crate) mod mount;
+mod outage;
 mod powercut;
 mod recovery;
 mod runner;
@@ -105,6 +106,8 @@ const TABLE: &[&Line] = &[
     &faults::PAUSE,
     &faults::QUICK,
     &faults::MAJORITY,
+    &outage::QUORUM,
+    &outage::PAUSED,
     &powercut::KILL,
     &live::SQLITE,
     &live::POSTGRES,
@@ -143,6 +146,7 @@ const LONG: &[&Line] = &[
     &powercut::MOVE,
     &elastic::SMALL,
     &controller::LARGE,
+    &outage::QUORUM_LONG,
     &elastic::LARGE,
     &scale::REGIONS,
     &scale::MILLION,

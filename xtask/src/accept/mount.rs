@@ -82,7 +82,8 @@ impl Mount {
         Ok(mount)
     }
 
-    fn daemon(&mut self) -> Result<&mut Daemon> {
+    /// The process that serves it.
+    pub(super) fn daemon(&mut self) -> Result<&mut Daemon> {
         self.daemon.as_mut().context("it was stopped before")
     }
 

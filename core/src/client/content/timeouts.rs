@@ -69,6 +69,10 @@ impl Client {
         let file = self.file(ino);
         if let Some(index) = file.back.syncs.iter().position(|sync| sync.id == id) {
             let waiter = file.back.syncs.remove(index);
+            if !waiter.of_all {
+                // The kernel sees the write fail, but its data stays.
+                self.pages_outdated(ino);
+            }
             return self.fail_sync(ino, &waiter, FsError::Io);
         }
         let index = file.queue.iter().position(|call| call.id() == id);

@@ -16,7 +16,7 @@ impl Client {
     /// When the request, or the traffic that it is queued behind, last advanced.
     pub(super) fn last_progress(&self, question: &Question) -> Instant {
         let questions = &self.questions;
-        let mut last = question.tries.holder_progress.1;
+        let mut last = question.tries.progress;
         let Some(line) = self.regions.find(question.space, question.place) else {
             return last;
         };
@@ -90,9 +90,9 @@ impl Client {
         let now = self.now.mono;
         if let Some(question) = self.questions.open.get_mut(&id)
             && !marker.is_empty()
-            && marker != question.tries.holder_progress.0
+            && marker != question.tries.holder_marker
         {
-            question.tries.holder_progress = (marker, now);
+            (question.tries.holder_marker, question.tries.progress) = (marker, now);
             let owner = question.owner;
             if let Owner::Acquire(ino) = owner {
                 self.files.note_progress(ino, now);

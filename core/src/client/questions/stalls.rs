@@ -11,7 +11,8 @@ impl Client {
     /// Whether the session has lapsed, or some request has made no progress for `span`.
     pub(in super::super) fn is_in_outage(&self, span: Duration) -> bool {
         let now = self.now.mono;
-        let is_stalled = |request: &Question| now.since(request.asked) >= span;
+        let is_stalled =
+            |request: &Question| now.since(request.asked.max(self.last_progress(request))) >= span;
         !self.session.is_good(now) || self.questions.open.values().any(is_stalled)
     }
 

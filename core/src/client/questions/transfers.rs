@@ -95,6 +95,10 @@ impl Client {
     pub(super) fn admit_transfers(&mut self) {
         for is_write in [false, true] {
             while let Some(id) = self.questions.window(is_write).admit() {
+                let progress = self.questions.window(is_write).last_completion();
+                if let Some(question) = self.questions.open.get_mut(&id) {
+                    question.tries.progress = progress;
+                }
                 self.begin_question(id);
             }
         }

@@ -6,12 +6,13 @@ use core::time::Duration;
 
 use super::content::{create, start_sync};
 use super::harness::Net;
+use super::real::Real;
 use crate::client::LinkSample;
 use crate::client::port::{CallId, Input};
 use crate::ids::NodeId;
 use crate::limits::{CALL_DEADLINE, PROGRESS_ROUND, WRITE_BACK_BYTES_MAX};
 use crate::place::Ino;
-use crate::request::Space;
+use crate::request::{Answer, Refusal, Space};
 use crate::time::Instant;
 use crate::vfs::{Call, Handle, Reply};
 
@@ -185,6 +186,7 @@ fn a_write_follows_a_silent_leaders_successor() {
     {
         line.leader = new;
     }
+    net.cluster.map_for_clients = net.cluster.lines.clone();
     copy(&mut net, file, 1);
     fsync(&mut net, file.0);
     net.dead = old;
@@ -224,4 +226,32 @@ fn a_slow_unmount_reports_progress_to_a_recall_and_saves_everything() {
     assert_eq!(net.cluster.flushed, [PROGRESS_ROUND; 2]);
     assert!(net.run_until(100 * SECOND, |net| net.gone == [0]));
     assert_eq!(net.cluster.inodes[&file.0].attr.size, 16 * MIB);
+}
+
+#[test]
+fn a_call_waits_for_as_long_as_the_lease_holder_makes_progress() {
+    let mut real = Real::new();
+    real.held_back = Some(vec![]);
+    let call = real.start(Call::GetAttr {
+        ino: super::real::ROOT,
+    });
+    for second in 1..=100_u8 {
+        for response in real.held_back.replace(vec![]).unwrap() {
+            if let Input::Answer { message, .. } = response {
+                let (answer, payload) =
+                    (Answer::Refused(Refusal::Busy), vec![second.min(60)].into());
+                real.input(Input::Answer {
+                    message,
+                    answer,
+                    payload,
+                });
+            }
+        }
+        assert_eq!(
+            real.client.deadlines.of(call).is_some(),
+            second < 90,
+            "at {second} s"
+        );
+        real.pass(SECOND);
+    }
 }

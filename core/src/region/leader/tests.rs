@@ -2,6 +2,7 @@
 
 mod ended;
 mod rename;
+mod waiters;
 
 use alloc::collections::BTreeSet;
 use alloc::vec;

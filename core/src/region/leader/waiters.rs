@@ -39,8 +39,6 @@ impl Leader {
                 && other.request.header.session == query.request.header.session
                 && other.request.body == query.request.body
         };
-        self.leases.table.progress_reports(ino) > 0
-            && query.flush_since.is_none()
-            && self.leases.waiting.values().any(is_original)
+        self.leases.table.progress_reports(ino) > 0 && self.leases.waiting.values().any(is_original)
     }
 }

@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::channel::oneshot;
 use parking_lot::Mutex;
 use polyfs_core::error::FsError;
 use polyfs_core::limits::PAGE_BYTES;
@@ -39,6 +40,8 @@ struct Known {
     files: BTreeMap<u64, Promise>,
     broken: Vec<String>,
     errors: Vec<(Seat, FsError)>,
+    /// A fault waits for an unsynced file.
+    unsynced_wanted: Option<oneshot::Sender<()>>,
 }
 
 #[derive(Clone, Default)]
@@ -100,6 +103,38 @@ impl Promises {
                 self.0.lock().errors.push((seat, error));
                 runtime.sleep(Duration::from_millis(PAUSE)).await;
             }
+        }
+    }
+
+    /// Asks for a file that is written and closed but not synced.
+    pub(in crate::cluster) fn request_unsynced(&self, written: oneshot::Sender<()>) {
+        self.0.lock().unsynced_wanted = Some(written);
+    }
+
+    /// Serves those requests. The mount lives on and no other writes the file, so it must survive like a synced one (P8).
+    pub(in crate::cluster) async fn write_unsynced(
+        self,
+        runtime: SimRuntime,
+        client: ClientHandle,
+        dir: Ino,
+    ) {
+        loop {
+            runtime.sleep(Duration::from_millis(PAUSE)).await;
+            let Some(written) = self.0.lock().unsynced_wanted.take() else {
+                continue;
+            };
+            let name = runtime.random();
+            let pages: Vec<_> = (0..FILE_PAGES)
+                .map(|number| page(name, number, 1))
+                .collect();
+            let write = async {
+                let file = File::open(&client, dir, &name.to_string()).await?;
+                file.write(0, pages.concat()).await?;
+                file.close().await
+            };
+            write.await.expect("the outage has not begun yet");
+            self.0.lock().files.entry(name).or_default().synced = vec![1; FILE_PAGES];
+            let _ = written.send(());
         }
     }
 

@@ -1,0 +1,123 @@
+//! `--timeout`: how long a mount waits for an unavailable cluster, in system calls and when it unmounts.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::bail;
+use polyfs_core::escape::escaped;
+use polyfs_core::limits::CALL_DEADLINE;
+use polyfs_fuse::Mounted;
+use polyfs_node::client::ClientHandle;
+use tokio::task::spawn_blocking;
+
+use crate::signals::End;
+use crate::values;
+
+const TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// An unmount that takes longer logs what it is waiting for.
+const QUIET_UNMOUNT: Duration = Duration::from_secs(2);
+/// One message lists this many files.
+const LISTED_MAX: usize = 100;
+
+/// The flag, shared by all commands that mount.
+#[derive(clap::Args, Clone, Copy, Debug)]
+pub(crate) struct TimeoutOption {
+    /// Fail a system call on the mount with EIO after this long without progress, such as 5min, or `never`. Buffered
+    /// writes are kept either way.
+    #[arg(long, value_name = "DURATION|never", default_value = "30s", value_parser = parse)]
+    timeout: Timeout,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Timeout(Option<Duration>);
+
+fn parse(text: &str) -> Result<Timeout, String> {
+    match values::duration_or_never(text)? {
+        Some(timeout) if timeout < TIMEOUT_MIN => {
+            Err("the timeout must be at least 1s; use `never` to wait forever".into())
+        }
+        timeout => Ok(Timeout(timeout)),
+    }
+}
+
+impl TimeoutOption {
+    pub(crate) fn apply(self, client: &ClientHandle) {
+        client.set_timeout(self.timeout.0);
+    }
+}
+
+/// Unmounts and saves all buffered writes. The error names the files that could not be saved.
+pub(crate) async fn unmount(mounted: Mounted, signals: &mut End) -> anyhow::Result<()> {
+    let (client, point) = (mounted.client().clone(), mounted.path().to_owned());
+    let mut unmounting = spawn_blocking(move || mounted.unmount());
+    let mut is_quiet = true;
+    let unmounted = loop {
+        tokio::select! {
+            biased;
+            unmounted = &mut unmounting => break unmounted?,
+            () = tokio::time::sleep(QUIET_UNMOUNT), if is_quiet => {
+                is_quiet = false;
+                warn_waiting(&client, &point);
+            }
+            () = signals.wait(), if waits_long(&client) => client.set_timeout(Some(CALL_DEADLINE)),
+        }
+    };
+    let lost = client.lost_at_unmount();
+    if !lost.is_empty() {
+        bail!(
+            "unmounted without saving all writes; write these files again: {}",
+            list(&point, &lost)
+        );
+    }
+    Ok(unmounted?)
+}
+
+fn waits_long(client: &ClientHandle) -> bool {
+    client
+        .timeout()
+        .is_none_or(|timeout| timeout > CALL_DEADLINE)
+}
+
+fn warn_waiting(client: &ClientHandle, point: &Path) {
+    let unsaved = client.unsaved_paths();
+    if unsaved.is_empty() {
+        return tracing::warn!(
+            "all writes are saved; waiting for the cluster to close the session"
+        );
+    }
+    let files = list(point, &unsaved);
+    match client.timeout().filter(|_| !waits_long(client)) {
+        Some(timeout) => {
+            tracing::warn!(%files, "still writing back; giving up after {timeout:?} without progress")
+        }
+        None => {
+            tracing::warn!(%files, "still writing back; send SIGTERM to give up after {CALL_DEADLINE:?} without progress")
+        }
+    }
+}
+
+fn list(point: &Path, paths: &[Vec<u8>]) -> String {
+    let point = escaped(point.as_os_str().as_encoded_bytes());
+    let listed = paths.iter().take(LISTED_MAX);
+    let mut listed: Vec<_> = listed
+        .map(|path| format!("{point}/{}", escaped(path)))
+        .collect();
+    if paths.len() > LISTED_MAX {
+        listed.push(format!("and {} more", paths.len() - LISTED_MAX));
+    }
+    listed.join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timeout_is_a_duration_of_a_second_or_more_or_never() {
+        assert_eq!(parse("30s"), Ok(Timeout(Some(CALL_DEADLINE))));
+        assert_eq!(parse("never"), Ok(Timeout(None)));
+        for bad in ["0", "999ms", "-1", "soon", ""] {
+            assert!(parse(bad).is_err(), "{bad}");
+        }
+    }
+}
