@@ -118,9 +118,21 @@ impl Client {
             file.is_none_or(|file| !file.has_bytes() || file.back.committed >= *target)
         };
         while barrier.targets.pop_if(is_saved).is_some() {}
-        self.deadlines.goes_on(self.files.saved, call);
+        if self.deadlines.of(call) <= Some(self.now.mono) {
+            // Only its own files count: write-back to an unavailable region never ends.
+            self.refresh_progress();
+            let awaited = barrier
+                .targets
+                .iter()
+                .map(|(ino, _)| ino)
+                .chain(&barrier.mapped);
+            let awaited = awaited.filter(|ino| self.files.by_ino.contains_key(ino));
+            let progress = awaited.map(|ino| self.last_saved(*ino)).max();
+            self.deadlines.goes_on(progress.unwrap_or_default(), call);
+        }
         let (now, deadline) = (self.now.mono, self.deadlines.of(call));
         let failed = if barrier.mapped.is_empty() && barrier.targets.is_empty() {
+            self.deadlines.goes_on(self.files.saved, call);
             let mut files = barrier.must_be_complete.into_iter();
             files.any(|ino| self.files.barriers.take_loss(ino))
         } else if let Some(deadline) = deadline.filter(|deadline| now < *deadline) {

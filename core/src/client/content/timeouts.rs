@@ -90,6 +90,7 @@ impl Client {
             if self.buffer_without_lease(ino, &call) {
                 return;
             }
+            self.files.barriers.record_loss(ino);
             self.report_loss(ino, LossCause::Rejected(FsError::Io));
         }
         self.fail_waiting(&call, FsError::Io);
