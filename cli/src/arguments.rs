@@ -87,7 +87,7 @@ pub(crate) struct Up {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     pub(crate) nodes: u16,
     #[command(flatten)]
-    pub(crate) timeout: crate::timeout::TimeoutOption,
+    pub(crate) mounting: crate::mount_options::MountOptions,
     /// Let other machines join: run the waypoint at this address and the nodes at the ports after it [default: only
     /// this process].
     #[arg(long, value_name = "ADDR", value_parser = values::listening_here)]
@@ -223,7 +223,7 @@ pub(crate) struct NodeOptions {
     #[arg(long, value_name = "MOUNTPOINT")]
     pub(crate) mount: Option<PathBuf>,
     #[command(flatten)]
-    pub(crate) timeout: crate::timeout::TimeoutOption,
+    pub(crate) mounting: crate::mount_options::MountOptions,
 }
 
 /// `polyfs waypoint`.
@@ -293,7 +293,7 @@ pub(crate) struct Mount {
     #[arg(long)]
     pub(crate) daemon: bool,
     #[command(flatten)]
-    pub(crate) timeout: crate::timeout::TimeoutOption,
+    pub(crate) mounting: crate::mount_options::MountOptions,
     /// Try for so long until the cluster answers: machines that start together do so in any order.
     #[arg(long, value_name = "DURATION", default_value = "0", allow_hyphen_values = true, value_parser = values::duration)]
     pub(crate) wait: std::time::Duration,

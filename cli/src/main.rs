@@ -12,6 +12,7 @@ mod farewell;
 mod fsck;
 mod logging;
 mod mount;
+mod mount_options;
 mod node;
 mod open_files;
 mod operator;

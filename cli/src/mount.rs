@@ -44,7 +44,7 @@ async fn mount(options: &Mount) -> anyhow::Result<()> {
         () = end.wait() => return Ok(()),
         opened = open(options) => opened?,
     };
-    options.timeout.apply(&client);
+    options.mounting.apply(&client);
     let mounted = up::mount(client, root, &options.mountpoint, options.read_only).await?;
     if background::is_child() {
         background::let_go()?;

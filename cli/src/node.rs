@@ -68,7 +68,7 @@ async fn until_end(
 ) -> anyhow::Result<()> {
     if let Some(mountpoint) = &options.mount {
         let node = serving.node.clone();
-        match up::mount_and_serve(node, serving.over(), mountpoint, options.timeout, end).await {
+        match up::mount_and_serve(node, serving.over(), mountpoint, options.mounting, end).await {
             Ok(Ended::Told) => return Ok(()),
             Ok(Ended::Unmounted) => {}
             Err(error) if error.is::<up::UnmountedWithLoss>() => tracing::error!("{error}"),

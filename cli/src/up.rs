@@ -21,10 +21,11 @@ use tokio::task::spawn_blocking;
 
 use crate::arguments::{NODES_MAX, Up};
 use crate::farewell::Door;
+use crate::mount_options::MountOptions;
 use crate::output::usage;
 use crate::serving::{Ground, Serving, warn_if_open};
 use crate::signals::End;
-use crate::timeout::{self, TimeoutOption};
+use crate::timeout;
 use crate::{apart, cluster, signals};
 
 /// The volume that every cluster is founded with.
@@ -63,7 +64,7 @@ async fn up(options: &Up, addresses: &Addresses, data: &Path) -> anyhow::Result<
     };
     let first = nodes.first_mut().context("there is at least one node")?;
     let (node, over) = (first.node.clone(), first.over());
-    let result = mount_and_serve(node, over, &options.mountpoint, options.timeout, &mut end).await;
+    let result = mount_and_serve(node, over, &options.mountpoint, options.mounting, &mut end).await;
     if options.listen.is_some() && matches!(result, Ok(Ended::Unmounted)) {
         tracing::warn!(
             "unmounted: this node and its waypoint end too; run polyfs up again if other nodes count on them"
@@ -99,7 +100,7 @@ pub(crate) async fn mount_and_serve(
     node: Node<TokioRuntime>,
     over: impl Future<Output = anyhow::Error>,
     mountpoint: &Path,
-    timeout: TimeoutOption,
+    options: MountOptions,
     end: &mut End,
 ) -> anyhow::Result<Ended> {
     let mut over = std::pin::pin!(over);
@@ -115,7 +116,7 @@ pub(crate) async fn mount_and_serve(
             ),
         }
     };
-    timeout.apply(&client);
+    options.apply(&client);
     let mounted = mount(client, root, mountpoint, false).await?;
     serve(mounted, over, end).await
 }

@@ -195,8 +195,6 @@ impl Writes {
         self.requests
             .call(write.caller, sync, move |outcome| match outcome {
                 Ok(_) => reply.written(bytes),
-                // After EINTR the program would repeat a write that has been applied.
-                Err(polyfs_core::error::FsError::Interrupted) => reply.error(fuser::Errno::EIO),
                 Err(_) => reply.error(failure(outcome)),
             });
     }

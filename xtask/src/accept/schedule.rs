@@ -20,6 +20,7 @@ pub(super) const BUSY: &[&str] = &[
     "suite-fsx",
     "suite-pjdfstest",
     "cluster-contended",
+    "kernel-page-cache",
     "live-sqlite",
     "live-postgres",
     "cluster-full",

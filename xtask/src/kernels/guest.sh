@@ -19,7 +19,7 @@ for point in /tmp/a /tmp/b; do
   /polyfs mount "$point" --waypoint "$waypoint" --wait 120 --daemon --log-file /tmp/mounts.log
 done
 
-[ $# -gt 0 ] || set -- page-cache mount-crash posix-tour two-mounts
+[ $# -gt 0 ] || set -- page-cache mount-crash locks timestamps posix-tour two-mounts
 failed=0
 for test; do
   SECONDS=0
