@@ -11,14 +11,16 @@ use crate::planted;
 use crate::time::Instant;
 
 /// The window of a new or long idle connection.
-const INITIAL_BYTES: usize = 64 << 10;
+const INITIAL_BYTES: usize = 32 << 10;
 /// The smallest window. It is also added to every estimate, so that connections sharing a link converge on equal shares.
-const MIN_BYTES: usize = 8 << 10;
+const MIN_BYTES: usize = 4 << 10;
 const MAX_BYTES: usize = 64 << 20;
 const FRAGMENT_BYTES_MIN: usize = 4 << 10;
 /// The queueing delay aimed at grows with the round trip, between these bounds.
 const TARGET_MIN: Duration = Duration::from_millis(30);
 const TARGET_MAX: Duration = Duration::from_millis(75);
+/// After a round with a full queue, the window grows only slowly for so many rounds.
+const CAUTIOUS_ROUNDS: u32 = 3;
 /// A connection in use measures its round trip this often.
 const MEASURE_EVERY: Duration = Duration::from_secs(2);
 /// An idle window halves after this plus two round trips, because TCP's own window shrinks too.
@@ -49,6 +51,9 @@ struct Round {
 #[derive(Debug)]
 pub struct Window {
     limit: usize,
+    /// The largest limit since a measurement last agreed with the round trip.
+    highest: usize,
+    cautious_rounds: u32,
     in_flight: usize,
     flights: VecDeque<Flight>,
     /// The latest round trips with nothing in flight ahead, newest first.
@@ -74,6 +79,8 @@ impl Window {
     pub fn new(now: Instant, handshake: Option<Duration>) -> Self {
         Self {
             limit: INITIAL_BYTES,
+            highest: 0,
+            cautious_rounds: 0,
             in_flight: 0,
             flights: VecDeque::new(),
             unloaded: [handshake, None, None],
@@ -110,7 +117,21 @@ impl Window {
     }
 
     fn is_unsure(&self) -> bool {
-        self.unloaded[2].is_none() || self.unloaded[0] > Some(self.round_trip() * 2 + TARGET_MAX)
+        self.unloaded[2].is_none() || self.unloaded[0] > Some(self.round_trip() + self.target())
+    }
+
+    /// A longer route looks like a queue, and only an empty window tells them apart. This is done on suspicion only:
+    /// connections that share a link would otherwise keep mistaking each other's queues for distance.
+    fn must_drain(&self, now: Instant) -> bool {
+        let pause = if self.limit * 4 <= self.highest {
+            MEASURE_EVERY / 4
+        } else if self.unloaded[0] > Some(self.round_trip() + self.target()) {
+            MEASURE_EVERY
+        } else {
+            return false;
+        };
+        now.since(self.measured) >= pause.max(self.round_trip() * 4)
+            && self.flights.front().is_some_and(|first| first.ahead > 0)
     }
 
     /// How large the next fragment may be, or `None` until an acknowledgement arrives.
@@ -124,10 +145,7 @@ impl Window {
             self.limit = (self.limit >> halvings).max(self.limit.min(INITIAL_BYTES));
             self.last_data = now;
         }
-        // A longer route looks like a queue. Draining now and then tells them apart, and costs one round trip in 64.
-        let drains = now.since(self.measured) >= MEASURE_EVERY.max(base * 64)
-            && self.flights.front().is_some_and(|first| first.ahead > 0);
-        (self.in_flight < self.limit && !drains)
+        (self.in_flight < self.limit && !self.must_drain(now))
             .then(|| scaled(self.limit, target / 3, base + target).max(FRAGMENT_BYTES_MIN))
     }
 
@@ -150,6 +168,9 @@ impl Window {
         if flight.ahead == 0 || took < self.round_trip() {
             self.unloaded = [Some(took), self.unloaded[0], self.unloaded[1]];
             self.measured = now;
+            if took <= self.round_trip() + self.target() {
+                self.highest = self.limit;
+            }
         }
         let delay = self.outbound_delay(took, i128::from(arrived.0) - i128::from(flight.sent.0));
         if flight.bytes > 0 {
@@ -185,13 +206,18 @@ impl Window {
             false => scaled(delivered, wanted, took) + MIN_BYTES,
         };
         round.justified = round.justified.max(justified);
-        if round.has_room {
+        if round.has_room && self.cautious_rounds == 0 {
             let by_rate = scaled(round.peak.max(self.previous_peak), wanted, target);
             let grown = (self.limit + flight.bytes).min(by_rate + MIN_BYTES);
             self.limit = self.limit.max(grown.min(MAX_BYTES));
         }
+        self.highest = self.highest.max(self.limit);
         if flight.sent > round.began && now.since(round.began) >= target {
             self.limit = round.justified.min(self.limit + MIN_BYTES).min(MAX_BYTES);
+            self.cautious_rounds = match round.has_room {
+                true => self.cautious_rounds.saturating_sub(1),
+                false => CAUTIOUS_ROUNDS,
+            };
             self.previous_peak = round.peak;
             *round = Round {
                 began: now,
