@@ -132,6 +132,8 @@ fn an_old_mount_holds_the_level_back_through_failover_and_disconnection() {
         let mount = Mount { client, root };
         for node in 1..=3 {
             restart(&mut cluster, node, NEW).await;
+            // A kill resets only the connections between nodes.
+            cluster.fabric.cut(&name(node), "laptop", false);
             cluster.until_ok(3).await;
         }
         let is_named = |status: &ClusterStatus| {
