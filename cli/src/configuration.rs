@@ -29,9 +29,13 @@ pub(crate) fn flags_of_text(
     command: &clap::Command,
     typed: &[OsString],
 ) -> anyhow::Result<Vec<OsString>> {
-    let table: toml::Table = text
-        .parse()
-        .with_context(|| format!("the configuration file {} is not TOML (text and values with units need quotes: capacity = \"10G\")", file.display()))?;
+    let table: toml::Table = text.parse().with_context(|| {
+        let hint = syntax_hint(text);
+        format!(
+            "the configuration file {} is not TOML ({hint})",
+            file.display()
+        )
+    })?;
     let chosen = chosen(command, typed);
     let mut flags = Vec::new();
     for (key, value) in &table {
@@ -54,6 +58,15 @@ pub(crate) fn flags_of_text(
         }
     }
     Ok(flags)
+}
+
+/// The likely cause of a syntax error. A no-break space, as copied from a web page, is invisible in the parser's message.
+fn syntax_hint(text: &str) -> String {
+    let is_special = |c: char| c.is_whitespace() && !c.is_ascii();
+    match text.lines().position(|line| line.contains(is_special)) {
+        Some(index) => format!("line {} has a non-ASCII space; retype it", index + 1),
+        None => "text and values with units need quotes: capacity = \"10G\"".into(),
+    }
 }
 
 /// The command that the words choose: a word may choose one below the last.
@@ -177,6 +190,8 @@ mod tests {
             ("config = \"other\"", "config"),
             ("[node]\ndata = \"x\"", "node"),
             ("data", "TOML"),
+            ("capacity = 10G", "need quotes"),
+            ("expect =\u{a0}3", "line 1 has a non-ASCII space"),
             // A flag of another command is looked at all the same.
             ("daemon = \"no\"", "daemon"),
         ] {
