@@ -59,7 +59,7 @@ pub(crate) enum Command {
     Settings(SettingsCommand),
     /// Read everything a cluster holds and check it.
     Fsck(Ask),
-    /// Have every node read all its copies and check their checksums; damaged ones are replaced.
+    /// Verify the checksums of all replicas and compare them with each other; bad ones are replaced.
     Scrub(Ask),
     /// Rebuild a cluster that has lost its quorum for good, from the data directories of its stopped survivors.
     Recover(crate::recover::Options),
@@ -134,6 +134,14 @@ pub(crate) enum NodeCommand {
     Undrain(OfNode),
     /// Forget a node for good: one that is drained, or gone. Its data directory can never join again.
     Remove(Forcible),
+    /// Delete the diverged replicas that a node has set aside, and free their space.
+    Release(Forcible),
+    /// Let a stopped node start although the end of its log is lost. The lost writes stay lost.
+    AcceptLogLoss {
+        /// The node's data directory.
+        #[arg(long, value_name = "DIR")]
+        data: PathBuf,
+    },
 }
 
 /// An order about a node.

@@ -19,6 +19,7 @@ mod operator;
 mod output;
 mod prompt;
 mod recover;
+mod rollback;
 mod salvage;
 mod scrub;
 mod serving;

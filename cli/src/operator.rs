@@ -28,6 +28,8 @@ pub(crate) fn node(command: &NodeCommand) -> anyhow::Result<()> {
             );
             order(&of.ask, Order::Drain { node, force }, &done)
         }
+        NodeCommand::Release(options) => crate::rollback::release(options),
+        NodeCommand::AcceptLogLoss { data } => crate::rollback::accept_log_loss(data),
         NodeCommand::Undrain(of) => {
             let done = format!("{} takes replicas again", of.id);
             order(&of.ask, Order::Undrain { node: of.id }, &done)

@@ -1,12 +1,13 @@
-//! `polyfs scrub`: every node reads all that it holds, and holds it against its checksums.
+//! `polyfs scrub`: every node verifies its checksums, then the replicas of each group are compared.
 //!
-//! Owns the progress bar, both presentations and the exit code: 1 when something is damaged, or was not read.
+//! Owns the progress bar, both presentations and the exit code: 1 when something is damaged, has diverged, or was not checked.
 
 use std::process::ExitCode;
 
 use anyhow::bail;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
-use polyfs_node::scrub::{self, Scrubs};
+use polyfs_core::ids::{GroupId, NodeId};
+use polyfs_node::scrub::{self, Comparison, Divergence, Scrubs};
 use polyfs_node::status::{self, Known};
 use serde_json::{Value, json};
 
@@ -29,17 +30,19 @@ pub(crate) fn run(options: &Ask) -> anyhow::Result<ExitCode> {
         };
         let holders = cluster.nodes.iter().filter(|node| node.replicas > 0);
         let nodes: Vec<_> = holders.map(|node| node.id).collect();
-        Ok(scrub::run(&access, &nodes, &|scrubs| show(&bar, scrubs)).await)
+        let scrubs = scrub::run(&access, &nodes, &|scrubs| show(&bar, scrubs)).await;
+        bar.set_message("comparing replicas");
+        Ok((scrubs, scrub::compare(&access, &cluster).await))
     });
     bar.finish_and_clear();
-    let scrubs = scrubs?;
+    let (scrubs, comparison) = scrubs?;
     let text = if options.json {
-        format!("{:#}", to_json(&scrubs))
+        format!("{:#}", report_json(&scrubs, &comparison))
     } else {
-        for_people(&scrubs)
+        report_text(&scrubs, &comparison)
     };
     output::print(&text)?;
-    Ok(if is_clean(&scrubs) {
+    Ok(if is_clean(&scrubs) && comparison.is_clean() {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
@@ -82,7 +85,56 @@ fn to_json(scrubs: &Scrubs) -> Value {
     json!({ "clean": is_clean(scrubs), "bytes": bytes(scrubs), "damaged": damaged, "unread_nodes": unread })
 }
 
-fn for_people(scrubs: &Scrubs) -> String {
+fn report_json(scrubs: &Scrubs, comparison: &Comparison) -> Value {
+    let ids = |nodes: &Vec<NodeId>| nodes.iter().map(|node| node.0).collect::<Value>();
+    let diverged = comparison.diverged.iter().map(|(group, it)| {
+let sides: Value = it.sides.iter().map(ids).collect();
+        json!({ "group": group.0, "index": it.index, "sides": sides, "set_aside": ids(&it.set_aside) })
+});
+    let mut report = to_json(scrubs);
+    report["clean"] = json!(is_clean(scrubs) && comparison.is_clean());
+    report["equal_groups"] = json!(comparison.equal.len());
+    report["diverged"] = diverged.collect();
+    report["not_compared"] = json!(comparison.unchecked);
+    report
+}
+
+fn report_text(scrubs: &Scrubs, comparison: &Comparison) -> String {
+    if comparison.is_clean() {
+        return for_people(scrubs);
+    }
+    let mut text = node_findings(scrubs);
+    for (group, divergence) in &comparison.diverged {
+        text += &divergence_text(*group, divergence);
+    }
+    for why in &comparison.unchecked {
+        text += &format!("not compared: {why}\n");
+    }
+    let end = match comparison.diverged.is_empty() {
+        true => "the check is incomplete; see `polyfs status`, then run it again",
+        false => "replicas have diverged; see `polyfs status`",
+    };
+    text + &format!("read {}: {end}", HumanBytes(bytes(scrubs)))
+}
+
+fn divergence_text(group: GroupId, divergence: &Divergence) -> String {
+    let names = |nodes: &Vec<NodeId>| {
+        nodes
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
+    let sides: Vec<String> = divergence.sides.iter().map(names).collect();
+    let (index, sides) = (divergence.index, sides.join(" versus "));
+    let action = match divergence.set_aside.is_empty() {
+        true => "none was set aside, which takes a quorum of equal replicas".to_owned(),
+        false => format!("set aside on {}", names(&divergence.set_aside)),
+    };
+    format!("the replicas of {group} differ at index {index} ({sides}): {action}\n")
+}
+
+fn node_findings(scrubs: &Scrubs) -> String {
     let mut text = String::new();
     for (node, status) in scrubs {
         let Some(status) = status else {
@@ -93,6 +145,11 @@ fn for_people(scrubs: &Scrubs) -> String {
             text += &format!("the replica of {group} on node {node} is damaged: {what}\n");
         }
     }
+    text
+}
+
+fn for_people(scrubs: &Scrubs) -> String {
+    let text = node_findings(scrubs);
     let is_damaged = scrubs
         .values()
         .flatten()
@@ -109,10 +166,33 @@ fn for_people(scrubs: &Scrubs) -> String {
 
 #[cfg(test)]
 mod tests {
-    use polyfs_core::ids::{GroupId, NodeId};
     use polyfs_node::node::ScrubStatus;
 
     use super::*;
+
+    #[test]
+    fn replicas_that_differ_or_were_not_compared_are_not_clean() {
+        let scrubs = Scrubs::from([(NodeId(1), Some(ScrubStatus::default()))]);
+        let (mut unchecked, mut diverged) = (Comparison::default(), Comparison::default());
+        unchecked.unchecked.push("g2: no leader can commit".into());
+        let divergence = Divergence {
+            index: 9,
+            sides: vec![vec![NodeId(1), NodeId(2)], vec![NodeId(3)]],
+            set_aside: vec![NodeId(3)],
+        };
+        diverged.diverged.insert(GroupId(2), divergence);
+        for (comparison, says) in [
+            (unchecked, "not compared: g2"),
+            (diverged, "n1, n2 versus n3"),
+        ] {
+            let text = report_text(&scrubs, &comparison);
+            assert!(
+                text.contains(says) && !text.contains("all is well"),
+                "{text}"
+            );
+            assert_eq!(report_json(&scrubs, &comparison)["clean"], false);
+        }
+    }
 
     #[test]
     fn what_was_not_read_is_not_called_well() {

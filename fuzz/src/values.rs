@@ -12,9 +12,11 @@ use polyfs_core::time::Timestamp;
 use polyfs_node::heartbeat::{Heard, Heartbeat};
 use polyfs_node::identity::StoreIdentity;
 use polyfs_node::node::Peers;
-use polyfs_node::raft::state::ReplicaRecord;
+use polyfs_node::raft::history::History;
+use polyfs_node::raft::state::{ReplicaRecord, SetAside};
 use polyfs_node::raft::types::{Membership, SnapshotMeta, Vote};
 use polyfs_node::retired::Marked;
+use polyfs_node::rollback::Ledger;
 use polyfs_node::wire::{Call, Message, RaftCall, RaftReply, Reply, SnapshotPiece};
 use polyfs_store::extents::PageMap;
 
@@ -33,6 +35,9 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<ClusterId>("waypoint's state"),
     Decoder::of::<Marked>("marked replicas"),
     Decoder::of::<Peers>("peers"),
+    Decoder::of::<(ReplicaId, History)>("history"),
+    Decoder::of::<Ledger>("rollback ledger"),
+    Decoder::of::<Vec<SetAside>>("set-aside replicas"),
     Decoder::of::<(BTreeMap<GroupId, ReplicaId>, BTreeSet<Lineage>)>("gone replicas"),
     Decoder::of::<ReplicaRecord>("replica record"),
     Decoder::of::<(Timestamp, GroupId)>("scrub's bookmark"),

@@ -154,6 +154,7 @@ impl<R: Runtime> Master<R> {
         self.steering(|steering, now| {
             ClusterStatus::new(me, &state, &steering.controller, commits, now.mono)
         })
+        .map(|status| self.node.rollback().annotate(&self.node, status))
     }
 
     /// Carries out an operator's order, or says why not. `None` also while this master is too new to judge it.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use polyfs_core::ids::{GroupId, ReplicaId};
+use polyfs_core::time::Instant;
 use polyfs_store::disk::DiskError;
 use polyfs_store::state::StoreError;
 use polyfs_store::wal::LogError;
@@ -69,6 +70,8 @@ struct State {
     damage: BTreeMap<(GroupId, Option<ReplicaId>), String>,
     /// What was met by nobody who needs these very bytes from this replica.
     flaws: BTreeMap<GroupId, String>,
+    diverged: BTreeMap<(GroupId, Option<ReplicaId>), String>,
+    leader_refused: Option<Instant>,
     end: Option<NodeEnd>,
     silent: bool,
 }
@@ -95,7 +98,31 @@ impl Health {
         self.damaged((group, Some(replica)), what);
     }
 
-    fn damaged(&self, who: (GroupId, Option<ReplicaId>), what: String) {
+    /// A replica has diverged from its group and is to be set aside; `None` means the group's current replica.
+    pub(crate) fn diverged(&self, group: GroupId, replica: Option<ReplicaId>, reason: String) {
+        self.inner
+            .state
+            .lock()
+            .diverged
+            .insert((group, replica), reason);
+        self.inner.news.ring();
+    }
+
+    pub(crate) fn take_diverged(&self) -> BTreeMap<(GroupId, Option<ReplicaId>), String> {
+        std::mem::take(&mut self.inner.state.lock().diverged)
+    }
+
+    /// A replica has refused a leader whose log conflicts with its own.
+    pub(crate) fn leader_refused(&self, now: Instant) {
+        self.inner.state.lock().leader_refused = Some(now);
+    }
+
+    pub(crate) fn last_leader_refusal(&self) -> Option<Instant> {
+        self.inner.state.lock().leader_refused
+    }
+
+    /// A replica is to be retired.
+    pub(crate) fn damaged(&self, who: (GroupId, Option<ReplicaId>), what: String) {
         let mut state = self.inner.state.lock();
         state.damage.entry(who).or_insert(what);
         drop(state);

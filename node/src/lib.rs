@@ -26,6 +26,7 @@ mod notify;
 pub mod offline;
 pub mod raft;
 pub mod retired;
+pub mod rollback;
 pub mod router;
 pub mod runtime;
 pub mod scrub;

@@ -46,9 +46,12 @@ use crate::raft::network::Backlogs;
 use crate::raft::pace::Pace;
 use crate::raft::quiet::Lull;
 use crate::raft::replica::{Ground, OpenError, Replica};
-use crate::raft::state::{CheckpointError, CreateError, Machine, ReplicaRecord, SharedState};
+use crate::raft::state::{
+    CheckpointError, CreateError, Machine, ReplicaRecord, SetAside, SharedState,
+};
 use crate::raft::witness::Witness;
 use crate::retired::Marked;
+use crate::rollback::Monitor;
 use crate::router::Router;
 use crate::runtime::{Net, NetError, Runtime};
 use crate::server::Server;
@@ -103,6 +106,7 @@ struct Inner<R: Runtime> {
     /// Replicas under which a sync failed: they serve until they are replaced (P10).
     suspect: Mutex<Marked>,
     scrub: scrub::Scrub,
+    rollback: Monitor<R>,
     dir: Arc<R::Dir>,
     stopped: AtomicBool,
 }
@@ -274,6 +278,7 @@ impl<R: Runtime> Node<R> {
             remains: Mutex::default(),
             suspect: Mutex::new(store.found.suspect.clone()),
             scrub: scrub::Scrub::default(),
+            rollback: Monitor::new(store.watermark, store.recovered),
             dir: Arc::clone(&store.dir),
             stopped: AtomicBool::new(false),
         };
@@ -421,6 +426,22 @@ impl<R: Runtime> Node<R> {
 
     pub(crate) fn pace(&self) -> &Pace {
         &self.inner.ground.pace
+    }
+
+    pub(crate) fn rollback(&self) -> &Monitor<R> {
+        &self.inner.rollback
+    }
+
+    pub(crate) fn replica_context(&self) -> &Ground<R> {
+        &self.inner.ground
+    }
+
+    /// The diverged replicas that it keeps.
+    ///
+    /// # Errors
+    /// When the state cannot be read.
+    pub fn set_aside(&self) -> Result<Vec<SetAside>, NodeError> {
+        Ok(SetAside::all(&self.inner.ground.state)?)
     }
 
     pub(crate) fn known(&self) -> &Known {

@@ -2,6 +2,9 @@
 //!
 //! Owns the asking and the waiting. What a node reads, and what it does about damage, is the node's.
 
+mod compare;
+pub mod service;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -9,6 +12,7 @@ use futures::future::join_all;
 use polyfs_core::ids::NodeId;
 use polyfs_core::limits::REQUEST_DEADLINE;
 
+pub use self::compare::{Comparison, Divergence, compare};
 use crate::access::Access;
 use crate::node::ScrubStatus;
 use crate::runtime::Runtime;

@@ -15,15 +15,19 @@ use crate::conn::{Conn, Incoming, Peer};
 use crate::node::Node;
 use crate::raft::network::append_request;
 use crate::raft::replica::{AppendSender, Replica};
+use crate::rollback::quarantine;
 use crate::runtime::Runtime;
+use crate::scrub;
 use crate::sessions::Way;
 use crate::wire::{AppendHead, AppendStop, Call, Ends, Message, Refused, Reply};
+
+type AppendStream<R> = (AppendSender<R>, Replica<R>);
 
 /// Takes what arrives at a node.
 pub struct Server<R: Runtime> {
     node: Node<R>,
     /// Open append streams, by connection and stream.
-    streams: Mutex<BTreeMap<(u64, u64), AppendSender<R>>>,
+    streams: Mutex<BTreeMap<(u64, u64), AppendStream<R>>>,
 }
 
 impl<R: Runtime> Server<R> {
@@ -62,22 +66,38 @@ impl<R: Runtime> Server<R> {
         head: AppendHead,
         payload: Bytes,
     ) -> Result<(), Refused> {
+        let mut streams = self.streams.lock();
+        let (sender, replica) = match streams.entry((from.number(), stream)) {
+            std::collections::btree_map::Entry::Occupied(open) => open.into_mut(),
+            std::collections::btree_map::Entry::Vacant(free) => {
+                let replica = self.replica(from, &ends)?;
+                free.insert((replica.open_stream(Arc::clone(from), stream), replica))
+            }
+        };
+        if !replica.fork_guard().admits_append(replica, &head) {
+            return Err(Refused::Stopping);
+        }
         let acknowledged = head.acknowledged;
         let request = append_request(head, payload).map_err(|error| {
             tracing::warn!(%error, "a peer's append is damaged");
             Refused::NotYours
         })?;
-        let mut streams = self.streams.lock();
-        let sender = match streams.entry((from.number(), stream)) {
-            std::collections::btree_map::Entry::Occupied(open) => open.into_mut(),
-            std::collections::btree_map::Entry::Vacant(free) => {
-                let replica = self.replica(from, &ends)?;
-                free.insert(replica.open_stream(Arc::clone(from), stream))
-            }
-        };
         sender
             .unbounded_send((request, acknowledged))
             .map_err(|_| Refused::Stopping)
+    }
+
+    /// Sends the reply when it is ready.
+    fn reply_later(
+        &self,
+        to: &Arc<Conn>,
+        id: u64,
+        reply: impl Future<Output = Reply> + Send + 'static,
+    ) {
+        let to = Arc::clone(to);
+        self.node
+            .runtime()
+            .spawn(async move { to.reply(id, reply.await, Bytes::new()) });
     }
 
     fn call(&self, from: &Arc<Conn>, id: u64, body: Call, payload: Bytes) {
@@ -121,6 +141,26 @@ impl<R: Runtime> Server<R> {
             Call::Scrub { begin } => {
                 from.reply(id, Reply::Scrub(self.node.scrub(begin)), Bytes::new())
             }
+            Call::Fork { ends, request } => match self.replica(from, &ends) {
+                Ok(replica) => self.reply_later(from, id, async move {
+                    Reply::Fork(replica.fork_guard().respond(&replica, request).await)
+                }),
+                Err(refused) => from.reply(id, Reply::Refused(refused), Bytes::new()),
+            },
+            Call::Compare(request) => {
+                let node = self.node.clone();
+                self.reply_later(from, id, async move {
+                    Reply::Compare(scrub::service::respond(&node, request).await)
+                });
+            }
+            Call::ReleaseSetAside => {
+                let node = self.node.clone();
+                self.reply_later(from, id, async move {
+                    let released = quarantine::release_here(&node).await;
+                    Reply::Released(released.map_err(|error| error.to_string()))
+                });
+            }
+            Call::CheckPosition(_) => self.cluster_call(from, id, body),
             Call::Members => {
                 let level = self.node.links().gate().announcement();
                 from.reply(id, Reply::Members(self.node.members()), level);
@@ -168,6 +208,9 @@ impl<R: Runtime> Server<R> {
             Call::HeartbeatWithTerms(heartbeat, terms) if heartbeat.report.node == peer.node => {
                 Reply::Heard(self.node.hear(heartbeat, Some(terms)))
             }
+            Call::CheckPosition(seen) => {
+                Reply::Position(self.node.rollback().check(&self.node, peer.node, seen))
+            }
             Call::Direct(directives) => {
                 self.node.told_by_master(directives);
                 Reply::Directed
@@ -210,6 +253,19 @@ impl<R: Runtime> Incoming for Server<R> {
             Message::Pulse(pulse) => {
                 if let Peer::Node(peer) = from.peer() {
                     self.node.hear_pulse(peer.node, pulse);
+                }
+            }
+            Message::History { ends, announcement } => {
+                if let Ok(replica) = self.replica(from, &ends) {
+                    replica
+                        .fork_guard()
+                        .receive(&replica, ends.from, &announcement);
+                }
+            }
+            Message::Alerts(alerts) => {
+                if let Peer::Node(peer) = from.peer() {
+                    let now = self.node.runtime().now().mono;
+                    self.node.rollback().receive_alerts(peer.node, alerts, now);
                 }
             }
             Message::Full => {

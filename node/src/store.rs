@@ -10,16 +10,20 @@ use polyfs_core::ids::{GroupId, Lineage, StoreId};
 use polyfs_core::level::Levels;
 use polyfs_core::planted;
 use polyfs_core::time::Instant;
-use polyfs_store::disk::{Dir, DiskError};
+use polyfs_store::disk::{Dir, Disk as _, DiskError, OpenMode};
 use polyfs_store::extents::Pin;
 use polyfs_store::state::{
     Reserve, StateConfig, StateDb, StoreError, cache_is_true, check_database,
 };
-use polyfs_store::wal::{self, Affected, Log, LogConfig, LogError, Recovered, Verdict};
+use polyfs_store::wal::{
+    self, Affected, Log, LogConfig, LogError, Recovered, SyncedBatch, Verdict, Watermark,
+};
 use thiserror::Error;
 
 use crate::identity::{self, IdentityError, StoreIdentity};
+use crate::raft::state::ReplicaRecord;
 use crate::retired::{self, MarkError, Marked};
+use crate::rollback::WATERMARK;
 use crate::runtime::{Lane, Runtime};
 use crate::sealed_file::with_reserve;
 
@@ -53,6 +57,9 @@ pub struct Store<R: Runtime> {
     /// The last batch was cut, now or shortly before an earlier end: what it held may have been acknowledged (P10).
     pub(crate) torn: bool,
     pub(crate) found: Found,
+    pub(crate) watermark: Arc<Watermark<R::Dir>>,
+    /// The last batch that recovery found in the log.
+    pub(crate) recovered: u64,
     /// When opening began: the directory was this process's alone by then.
     pub(crate) taken: Instant,
 }
@@ -70,6 +77,8 @@ pub(crate) struct Found {
     pub(crate) lineages: BTreeMap<Lineage, String>,
     /// A sync failed before this start. What is here was verified all the same, past the page cache.
     pub(crate) poisoned: Option<String>,
+    /// The log ends before a batch that was synced.
+    pub(crate) lost_tail: bool,
 }
 
 /// Why a store does not open.
@@ -111,6 +120,24 @@ pub enum StoreOpenError {
         /// Which file.
         file: String,
     },
+    /// The end of the log is gone, and this node is the only voter of a group.
+    #[error(
+        "the log (log-*) is damaged: it ends at batch {found}, but batch {synced} was synced. Acknowledged writes may be lost, and no other voter has them. Check the disk and restore the directory from a backup; or, to continue without those writes, copy the directory and run `polyfs node accept-log-loss --data DIR`"
+    )]
+    LogTailLost {
+        /// The last batch in the log.
+        found: u64,
+        /// The last batch known to have been synced.
+        synced: u64,
+    },
+    /// A file of the log is too short.
+    #[error(
+        "the log (log-*) is damaged: {file} is truncated, and acknowledged writes may be lost. Keep the directory, and start this node with an empty one to be filled by the others. If there are none, restore a backup; or, to continue without those writes, copy the directory and run `polyfs node accept-log-loss --data DIR`"
+    )]
+    LogTruncated {
+        /// The file's name.
+        file: String,
+    },
 }
 
 impl<R: Runtime> Store<R> {
@@ -123,12 +150,37 @@ impl<R: Runtime> Store<R> {
         dir: Arc<R::Dir>,
         config: StoreConfig,
     ) -> Result<Self, StoreOpenError> {
+        Self::open_with(runtime, dir, config, false).await
+    }
+
+    /// Makes a store that fails with [`StoreOpenError::LogTailLost`] or [`StoreOpenError::LogTruncated`] open again; returns
+    /// whether synced batches were lost.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub async fn accept_log_loss(
+        runtime: &R,
+        dir: Arc<R::Dir>,
+        config: StoreConfig,
+    ) -> Result<bool, StoreOpenError> {
+        Ok(Self::open_with(runtime, dir, config, true)
+            .await?
+            .found
+            .lost_tail)
+    }
+
+    async fn open_with(
+        runtime: &R,
+        dir: Arc<R::Dir>,
+        config: StoreConfig,
+        accept_loss: bool,
+    ) -> Result<Self, StoreOpenError> {
         let draw = u128::from(runtime.random()) << 64 | u128::from(runtime.random());
         let taken = runtime.now().mono;
         let life = runtime.random().max(1);
         runtime
             .blocking(Lane::Checkpoint, move || {
-                Self::open_now(dir, &config, StoreId(draw), life, taken)
+                Self::open_now(dir, &config, StoreId(draw), life, taken, accept_loss)
             })
             .await
     }
@@ -139,6 +191,7 @@ impl<R: Runtime> Store<R> {
         draw: StoreId,
         life: u64,
         taken: Instant,
+        accept_loss: bool,
     ) -> Result<Self, StoreOpenError> {
         let names = dir.list()?;
         let holds = |name: &String| name == STATE_FILE || name.starts_with("log-");
@@ -170,6 +223,9 @@ impl<R: Runtime> Store<R> {
             return Err(StoreOpenError::Missing { file: STATE_FILE });
         }
         let sums = check_database(&*dir, config.state.cache_bytes)?;
+        if accept_loss {
+            extend_truncated_segments(&*dir)?;
+        }
         let recovery = match wal::recover(&*dir, &config.log)? {
             Some(recovery) => recovery,
             None if member => {
@@ -201,19 +257,24 @@ impl<R: Runtime> Store<R> {
         if found.poisoned.is_some() {
             found.lineages.extend(opened.db.view()?.verify()?);
         }
+        found.lost_tail =
+            member && has_lost_tail(&*dir, &opened.db, &recovery.report, accept_loss)?;
+        let (torn, recovered) = (torn || found.lost_tail, recovery.report.next_sequence - 1);
         if torn {
             // Nothing else tells the next start, once the tail is cut.
             with_reserve(opened.db.reserve(), || retired::write_torn(&*dir))
                 .map_err(|error| tell_next_start(&*dir, error))?;
         }
         let log = recovery.start(&*dir, identity.boot.0);
-        let log = log.map_err(|error| match error {
+        let mut log = log.map_err(|error| match error {
             LogError::Disk(error) => tell_next_start(&*dir, error).into(),
             error => StoreOpenError::from(error),
         })?;
         Ok(Self {
             identity,
             levels: Levels::BUILD,
+            watermark: log.writer.keep_watermark(&*dir),
+            recovered,
             dir,
             log,
             db: opened.db,
@@ -225,6 +286,56 @@ impl<R: Runtime> Store<R> {
     }
 }
 
+/// Makes a truncated end a zeroed one. Recovery still refuses a log with batches after the gap.
+fn extend_truncated_segments(dir: &impl Dir) -> Result<(), LogError> {
+    for (name, bytes) in wal::truncated_segments(dir)? {
+        let mode = OpenMode {
+            create: false,
+            direct: false,
+        };
+        let file = dir.open(&name, mode)?;
+        file.allocate(0, bytes)?;
+        file.sync_data()?;
+    }
+    Ok(())
+}
+
+/// Whether the log ends before its watermark. That is an error if no other voter can supply what is lost.
+fn has_lost_tail<D: Dir>(
+    dir: &D,
+    db: &StateDb<D>,
+    log: &Recovered,
+    accept_loss: bool,
+) -> Result<bool, StoreOpenError> {
+    let view = db.view()?;
+    let checkpointed = view
+        .get_node(WATERMARK)?
+        .and_then(|bytes| SyncedBatch::decode(&bytes));
+    let watermark = SyncedBatch::read(dir).max(checkpointed);
+    let Some(lost) =
+        watermark.filter(|it| it.is_missing_from(log) && !planted!("watermark_ignored"))
+    else {
+        return Ok(false);
+    };
+    let (found, synced) = (log.next_sequence - 1, lost.sequence);
+    for (group, record) in view.groups()? {
+        let record = ReplicaRecord::decode(&record)?;
+        // Only the node that bootstraps a cluster has master state before it has applied an entry.
+        let is_bootstrap = group == GroupId::MASTER
+            && record.applied.is_none()
+            && !view.keys(record.lineage, &[], None, 1)?.is_empty();
+        if !accept_loss && (is_bootstrap || record.membership.voter_ids().eq([record.replica.0])) {
+            return Err(StoreOpenError::LogTailLost { found, synced });
+        }
+    }
+    tracing::warn!(
+        found,
+        synced,
+        "the log ends before the last batch that was synced; check the disk"
+    );
+    Ok(true)
+}
+
 /// Whether the log may have lost its tail, now or shortly before an earlier end. Notes which groups lost records before it.
 fn is_torn(dir: &impl Dir, report: &Recovered, found: &mut Found) -> Result<bool, StoreOpenError> {
     let before = !planted!("torn_tail_forgotten") && retired::is_torn(dir)?;
@@ -234,6 +345,9 @@ fn is_torn(dir: &impl Dir, report: &Recovered, found: &mut Found) -> Result<bool
     let Affected::Groups(groups) = affected else {
         if misses_a_file(&dir.list()?) {
             return Err(StoreOpenError::Missing { file: LOG_FILE });
+        }
+        if let Some((file, _)) = wal::truncated_segments(dir)?.pop() {
+            return Err(StoreOpenError::LogTruncated { file });
         }
         return Err(StoreOpenError::LogBroken(*sequence));
     };

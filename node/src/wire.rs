@@ -23,9 +23,13 @@ use thiserror::Error;
 
 use crate::heartbeat::{Heard, Heartbeat};
 use crate::node::ScrubStatus;
+use crate::raft::fork_guard::{ForkRequest, ForkResponse};
+use crate::raft::history::Announcement;
 use crate::raft::quiet::Pulse;
 use crate::raft::types::{LogId, SnapshotMeta, Vote};
+use crate::rollback::{Alerts, LogPosition, PositionReport};
 use crate::runtime::Frame;
+use crate::scrub::service::{CompareRequest, CompareResponse};
 
 /// The version of this format. Another one is refused at the first frame, so it stays as it is from release to release:
 /// what is new is a variant at the end of its enum, said only at a [`Level`] that allows it. Greetings never change.
@@ -111,6 +115,15 @@ pub enum Message {
         /// When it arrived, in nanoseconds of the receiver's monotonic clock.
         arrived: u64,
     },
+    /// The sender's history, ahead of its Raft messages. Level 3.
+    History {
+        /// The sending and receiving replicas.
+        ends: Ends,
+        /// What the receiver compares with its own history.
+        announcement: Announcement,
+    },
+    /// The sender's rollback alerts, repeated while there are any. Level 3.
+    Alerts(Alerts),
 }
 
 /// Identifies the frame that a fragment belongs to. Its fragments carry its header and then its payload, in order.
@@ -261,6 +274,19 @@ pub enum Call {
     },
     /// A node to the master, from feature level 3 on: a heartbeat and the Raft term of each replica.
     HeartbeatWithTerms(Heartbeat, ReplicaTerms),
+    /// A follower to a leader that it may have diverged from. Level 3.
+    Fork {
+        /// The follower and the leader.
+        ends: Ends,
+        /// What to check.
+        request: ForkRequest,
+    },
+    /// Between nodes: the last log position that the receiver reported to the sender. Level 3.
+    CheckPosition(Option<LogPosition>),
+    /// To any node: a step in comparing replicas. Level 3.
+    Compare(CompareRequest),
+    /// To any node: delete the replicas that are set aside. Level 3.
+    ReleaseSetAside,
 }
 
 /// What a node knows of its cluster without asking anybody.
@@ -302,6 +328,14 @@ pub enum Reply {
     Refused(Refused),
     /// How far a scrub is.
     Scrub(ScrubStatus),
+    /// The response to [`Call::Fork`].
+    Fork(ForkResponse),
+    /// The response to [`Call::CheckPosition`].
+    Position(PositionReport),
+    /// The response to [`Call::Compare`]; `None` if no replica here can take that step.
+    Compare(Option<CompareResponse>),
+    /// How many set-aside replicas were released, or the error.
+    Released(Result<usize, String>),
 }
 
 /// Why nobody here can answer.

@@ -21,6 +21,7 @@ use crate::raft::replica::{OpenError, Replica};
 use crate::raft::state::ReplicaRecord;
 use crate::raft::types::Membership;
 use crate::retired::{self, Mark, Marked};
+use crate::rollback::quarantine;
 use crate::runtime::{Lane, Runtime};
 use crate::sealed_file;
 use crate::store::Found;
@@ -255,6 +256,10 @@ impl<R: Runtime> Node<R> {
     pub(super) async fn watch_health(self) {
         while !self.is_stopped() {
             self.health().news().await;
+            for ((group, id), reason) in self.health().take_diverged() {
+                self.runtime()
+                    .spawn(quarantine::set_aside(self.clone(), group, id, reason));
+            }
             for damage in self.health().take_damage() {
                 self.lose(damage).await;
             }

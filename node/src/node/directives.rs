@@ -20,6 +20,7 @@ use crate::heartbeat::leader_report;
 use crate::links::Links;
 use crate::raft::replica::Replica;
 use crate::raft::state::{Gone, ReplicaRecord};
+use crate::rollback::quarantine;
 use crate::runtime::Runtime;
 use crate::store::Found;
 
@@ -267,6 +268,7 @@ impl<R: Runtime> Node<R> {
         held.replica().state().end();
         held.replica().close().await;
         held.replica().drop_staged().await;
+        quarantine::keep_if_unverified(self, held.replica()).await?;
         self.erase(group, &held.replica().state().record()).await
     }
 

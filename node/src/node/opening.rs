@@ -10,6 +10,7 @@ use super::{Node, NodeError};
 use crate::health::NodeEnd;
 use crate::raft::replica::Replica;
 use crate::retired;
+use crate::rollback::quarantine;
 use crate::runtime::{Lane, Runtime};
 use crate::store::Found;
 
@@ -21,11 +22,15 @@ const SUSPECT_SILENCE: Duration = Duration::from_secs(60);
 impl<R: Runtime> Node<R> {
     pub(super) async fn open_store(&self, torn: bool, found: &Found) -> Result<(), NodeError> {
         self.inner.ground.state.recall_holes().await?;
+        // A crash may have come between setting a replica aside and retiring it.
+        let set_aside = quarantine::load(self)?;
+        self.inner.retired.lock().extend(set_aside);
         self.open_replicas(torn, found).await?;
         if torn {
             self.runtime().spawn(self.clone().forget_torn_tail());
         }
-        self.clear_away(found)
+        self.clear_away(found)?;
+        self.rollback().start(self, found.lost_tail)
     }
 
     /// No replica is held back for it any more: nor need the next start's be.
@@ -83,10 +88,12 @@ impl<R: Runtime> Node<R> {
     /// P10: a replica that may have lost what it acknowledged grants no vote and starts no election for a while.
     fn hold_back(&self, replica: &Replica<R>, silence: Duration) {
         replica.hold_back();
-        let (replica, runtime) = (replica.clone(), self.runtime().clone());
+        let (replica, node) = (replica.clone(), self.clone());
         self.runtime().spawn(async move {
-            runtime.sleep(silence).await;
-            replica.let_go();
+            node.runtime().sleep(silence).await;
+            if !node.rollback().holds(&replica) {
+                replica.let_go();
+            }
         });
     }
 }

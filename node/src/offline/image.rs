@@ -22,7 +22,7 @@ use super::OfflineError;
 use crate::identity::{self, IdentityError, StoreIdentity};
 use crate::node::{PEERS, Peers};
 use crate::raft::kv::ViewKv;
-use crate::raft::state::{Gone, ReplicaRecord, Waiting, replay};
+use crate::raft::state::{Gone, ReplicaRecord, SetAside, Waiting, replay};
 use crate::store::{STATE_FILE, StoreConfig};
 use crate::{machines, retired};
 
@@ -62,7 +62,8 @@ pub(super) fn last_applied(record: &ReplicaRecord) -> (u64, u64) {
 pub(super) fn set_aside<D: Dir>(
     view: &StateView<D>,
 ) -> Result<Vec<(GroupId, ReplicaRecord)>, StoreError> {
-    view.get_node("set aside").map(|_| Vec::new())
+    let all = SetAside::list(view)?.into_iter();
+    Ok(all.map(|it| (it.group, it.record)).collect())
 }
 
 impl<K: Disk> Image<K> {

@@ -11,13 +11,14 @@ use bytes::Bytes;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use polyfs_core::codec;
-use polyfs_core::ids::GroupId;
+use polyfs_core::ids::{GroupId, ReplicaId};
 use polyfs_core::planted;
 use polyfs_store::disk::DiskError;
 use polyfs_store::extent_ref::ExtentRef;
 use polyfs_store::state::StoreError;
 use polyfs_store::wal::{Found, GroupState, LogEntry, LogError, PayloadRef, Record, Standing};
 
+use super::history::term_of;
 use super::log_driver::{SharedLog, StagedEntry, Waiter};
 use super::types::{
     Entry, LogId, Membership, StoredMembership, TypeConfig, Vote, join_entry, log_id, split_entry,
@@ -95,6 +96,70 @@ impl<R: Runtime> GroupLog<R> {
             .index
             .group(self.group)
             .unwrap_or_default()
+    }
+
+    /// The term of the saved vote; 0 without one.
+    pub(super) fn term(&self) -> u64 {
+        let decode = |bytes: Bytes| codec::decode_versioned::<Vote>("vote", 1, &bytes).ok();
+        self.state()
+            .vote
+            .and_then(decode)
+            .map_or(0, |vote| vote.leader_id.term)
+    }
+
+    /// Raises the vote to the term of the applied state. It is lower only if the end of the log was lost.
+    pub(super) async fn restore_term(
+        &mut self,
+        id: ReplicaId,
+        applied: Option<LogId>,
+    ) -> io::Result<()> {
+        match applied.map(term_of).filter(|term| *term > self.term()) {
+            Some(term) => self.save_vote(&Vote::new(term, id.0)).await,
+            None => Ok(()),
+        }
+    }
+
+    fn purged_id(&self) -> Option<LogId> {
+        decode_id(&self.state().purged?.1).ok()
+    }
+
+    /// The last entry, durable or not.
+    pub(super) fn last_id(&self) -> Option<LogId> {
+        let books = self.shared.books();
+        let staged = books
+            .staged_entries
+            .get(&self.group)
+            .and_then(|all| all.values().next_back());
+        let last = staged
+            .map(|it| (it.term, it.index))
+            .or_else(|| books.index.last_before_term(self.group, u64::MAX));
+        drop(books);
+        last.map(|(term, index)| log_id(term, index))
+            .max(self.purged_id())
+    }
+
+    /// The entry that a leader's own entries follow; `None` if it is purged, or `term` is over.
+    pub(super) fn last_before_term(&self, term: u64) -> Option<LogId> {
+        // None of an earlier term is staged: saving the vote waited for those.
+        let last = self.shared.books().index.last_before_term(self.group, term);
+        let last = last
+            .map(|(term, index)| log_id(term, index))
+            .or_else(|| self.purged_id());
+        last.filter(|id| term_of(*id) < term && self.term() == term)
+    }
+
+    /// The checksum of an entry's head; `None` unless the log has a readable entry with that id.
+    pub(super) async fn head_checksum(&self, id: LogId) -> Option<u32> {
+        let (found, ..) = self
+            .look(id.index()..id.index().checked_add(1)?, READ_BYTES_MAX)
+            .ok()?;
+        let reader = self.shared.reader().clone();
+        let loaded = self
+            .shared
+            .runtime()
+            .blocking(Lane::Read, move || reader.load(found));
+        let entry = loaded.await.ok()?.pop()?;
+        (log_id(entry.term, entry.index) == id).then(|| crc_fast::crc32_iscsi(&entry.head))
     }
 
     /// Entries of a range that the log has, in order; `bytes_max` ends it early, after at least one.
@@ -431,6 +496,18 @@ impl<R: Runtime> RaftLogStorage<TypeConfig<R>> for GroupLog<R> {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let from_index = last.map_or(0, |id| id.index() + 1);
+        let committed = self
+            .state()
+            .committed
+            .map(|bytes| decode_id(&bytes))
+            .transpose()?;
+        if committed.is_some_and(|id| id.index() >= from_index) {
+            let reason = format!("a leader tried to overwrite committed entry {from_index}");
+            self.shared
+                .health()
+                .diverged(self.group, None, reason.clone());
+            return Err(io::Error::other(reason));
+        }
         let indexed = {
             let mut books = self.shared.books();
             books.unstage(self.group, from_index);

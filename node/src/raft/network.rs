@@ -34,6 +34,7 @@ use self::pipe::Pipe;
 use super::ballot::Ballot;
 use super::confirmations::Confirmations;
 use super::followers::{Followers, PipeId};
+use super::fork_guard::ForkGuard;
 use super::hold::Hold;
 use super::log_driver::SharedLog;
 use super::pace::Pace;
@@ -67,19 +68,20 @@ pub struct Networks<R: Runtime> {
     pace: Pace,
     ballot: Arc<Ballot>,
     hold: Arc<Hold>,
+    fork_guard: Arc<ForkGuard<R>>,
     turn: Arc<Turn<R>>,
     vacancy: Arc<Vacancy>,
     confirmations: Arc<Confirmations>,
 }
 
 impl<R: Runtime> Networks<R> {
-    /// For the replica `me` of `group`, which stands on `ground` and whose state is `state`. `hold` says whether it is held
+    /// For the replica `me`, which stands on `ground` and whose state is `state`. `hold` says whether it is held
     /// back, `turn` whether it is to leave campaigns to another; `vacancy` is told of votes and of what it says as a leader.
     #[must_use]
     pub(super) fn new(
         ground: &Ground<R>,
         state: &GroupState<R>,
-        group: GroupId,
+        fork_guard: &Arc<ForkGuard<R>>,
         me: ReplicaId,
         hold: &Arc<Hold>,
         turn: &Arc<Turn<R>>,
@@ -92,7 +94,8 @@ impl<R: Runtime> Networks<R> {
             backlogs: ground.backlogs.clone(),
             pace: ground.pace.clone(),
             state: state.clone(),
-            group,
+            group: state.group,
+            fork_guard: Arc::clone(fork_guard),
             me,
             followers: Arc::default(),
             ballot: Arc::default(),
@@ -118,6 +121,7 @@ impl<R: Runtime> Networks<R> {
             pace: self.pace.clone(),
             ballot: Arc::clone(&self.ballot),
             hold: Arc::clone(&self.hold),
+            fork_guard: Arc::clone(&self.fork_guard),
             turn: Arc::clone(&self.turn),
             vacancy: Arc::clone(&self.vacancy),
             confirmations: Arc::clone(&self.confirmations),
@@ -150,6 +154,7 @@ pub struct Network<R: Runtime> {
     pub(super) pace: Pace,
     pub(super) ballot: Arc<Ballot>,
     pub(super) hold: Arc<Hold>,
+    fork_guard: Arc<ForkGuard<R>>,
     turn: Arc<Turn<R>>,
     vacancy: Arc<Vacancy>,
     confirmations: Arc<Confirmations>,
@@ -206,6 +211,7 @@ impl<R: Runtime> Network<R> {
         deadline: Duration,
     ) -> Result<RaftReply, String> {
         let conn = self.conn()?;
+        self.fork_guard.before_call(&conn, self.ends, &body);
         if let Some(vote) = body.confirms() {
             let now = self.log.runtime().now().mono;
             self.vacancy.speaks(vote.leader_id.term, now);

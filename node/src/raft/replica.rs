@@ -29,6 +29,7 @@ use thiserror::Error;
 
 use super::confirmations::Confirmations;
 use super::consensus::{Consensus, Metrics, Parts, Raft};
+use super::fork_guard::ForkGuard;
 use super::hold::Hold;
 use super::log::GroupLog;
 use super::log_driver::SharedLog;
@@ -103,6 +104,7 @@ pub struct Replica<R: Runtime> {
     /// Before this no vote is granted (P2).
     no_votes_before: Instant,
     hold: Arc<Hold>,
+    fork_guard: Arc<ForkGuard<R>>,
     pub(super) turn: Arc<Turn<R>>,
     pub(super) quiet: Arc<Quiet>,
     pub(super) vacancy: Arc<Vacancy>,
@@ -125,6 +127,7 @@ impl<R: Runtime> Clone for Replica<R> {
             runtime: self.runtime.clone(),
             no_votes_before: self.no_votes_before,
             hold: Arc::clone(&self.hold),
+            fork_guard: Arc::clone(&self.fork_guard),
             turn: Arc::clone(&self.turn),
             quiet: Arc::clone(&self.quiet),
             vacancy: Arc::clone(&self.vacancy),
@@ -173,7 +176,15 @@ impl<R: Runtime> Replica<R> {
             machine,
             record,
         );
-        let log = GroupLog::new(ground.log.clone(), group);
+        let refused = |why| OpenError::Refused {
+            group,
+            replica: id,
+            why,
+        };
+        let mut log = GroupLog::new(ground.log.clone(), group);
+        let restored = log.restore_term(id, state.record().applied).await;
+        restored.map_err(|error| refused(error.to_string()))?;
+        let fork_guard = ForkGuard::open(&ground.links, &state, id);
         let hold = Arc::new(Hold::default());
         let turn = Arc::new(Turn::default());
         // What the process before has promised runs out while the store is read.
@@ -189,7 +200,8 @@ impl<R: Runtime> Replica<R> {
             let (ground, state) = (ground.clone(), state.clone());
             let (hold, turn, vacancy) =
                 (Arc::clone(&hold), Arc::clone(&turn), Arc::clone(&vacancy));
-            move || Networks::new(&ground, &state, group, id, &hold, &turn, &vacancy, &acks)
+            let guard = Arc::clone(&fork_guard);
+            move || Networks::new(&ground, &state, &guard, id, &hold, &turn, &vacancy, &acks)
         };
         let parts = Parts {
             id,
@@ -199,11 +211,7 @@ impl<R: Runtime> Replica<R> {
         };
         let consensus = Consensus::open(parts)
             .await
-            .map_err(|error| OpenError::Refused {
-                group,
-                replica: id,
-                why: error.to_string(),
-            })?;
+            .map_err(|error| refused(error.to_string()))?;
         state.begin();
         // From the log: the state may be as old as its last checkpoint.
         let raft = consensus.raft();
@@ -226,6 +234,7 @@ impl<R: Runtime> Replica<R> {
             runtime,
             no_votes_before,
             hold,
+            fork_guard,
             turn,
             vacancy,
             confirmations,
@@ -338,6 +347,10 @@ impl<R: Runtime> Replica<R> {
         self.vacancy.before(term, now)
     }
 
+    pub(crate) fn fork_guard(&self) -> &Arc<ForkGuard<R>> {
+        &self.fork_guard
+    }
+
     /// Its applied state.
     #[must_use]
     pub fn state(&self) -> &GroupState<R> {
@@ -386,7 +399,7 @@ impl<R: Runtime> Replica<R> {
 
     /// Answers another replica.
     pub async fn answer(&self, call: RaftCall, payload: Bytes) -> Reply {
-        if self.is_broken() {
+        if self.is_broken() || !self.fork_guard.admits_call(self, &call) {
             return Reply::Refused(Refused::Stopping);
         }
         if !matches!(call, RaftCall::PreVote(_)) {

@@ -14,6 +14,7 @@ mod holes;
 mod reads;
 mod record;
 mod replay;
+mod set_aside;
 mod sweep;
 
 use std::collections::BTreeMap;
@@ -24,7 +25,7 @@ use std::time::Duration;
 
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
-use openraft::{OptionalSend, RaftSnapshotBuilder};
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 
 use polyfs_core::ids::{GroupId, ReplicaId};
@@ -38,6 +39,7 @@ use polyfs_store::wal::{LogError, Pressure};
 
 use thiserror::Error;
 
+use super::digest::Digests;
 use super::holding::Holding;
 use super::inodes::Inodes;
 use super::kv::BatchKv;
@@ -61,6 +63,7 @@ pub(crate) use holes::Spare;
 pub(crate) use reads::ChunkPart;
 pub use record::ReplicaRecord;
 pub(crate) use replay::{replay, unused_lineage};
+pub use set_aside::SetAside;
 
 /// Entries applied in one commit at most ...
 const BATCH_ENTRIES_MAX: usize = 256;
@@ -446,6 +449,7 @@ pub struct GroupState<R: Runtime> {
     record: Arc<Mutex<ReplicaRecord>>,
     pub(super) inodes: Arc<Inodes>,
     pub(super) scale: Arc<Scale>,
+    pub(crate) digests: Arc<Digests<R>>,
     shape: Arc<reads::KnownShape>,
     waiting: Arc<Waiting>,
     in_use: Arc<AtomicBool>,
@@ -463,6 +467,7 @@ impl<R: Runtime> Clone for GroupState<R> {
             record: Arc::clone(&self.record),
             inodes: Arc::clone(&self.inodes),
             scale: Arc::clone(&self.scale),
+            digests: Arc::clone(&self.digests),
             shape: Arc::clone(&self.shape),
             waiting: Arc::clone(&self.waiting),
             in_use: Arc::clone(&self.in_use),
@@ -490,6 +495,7 @@ impl<R: Runtime> GroupState<R> {
             record: Arc::new(Mutex::new(record)),
             inodes: Arc::default(),
             scale: Arc::default(),
+            digests: Arc::new(Digests::new()),
             shape: Arc::default(),
             waiting: Arc::default(),
             in_use: Arc::default(),
@@ -592,16 +598,22 @@ impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for GroupState<R> {
         while let Some(first) = entries.next().await {
             let mut batch = vec![first?];
             let mut bytes = entry_bytes(&batch[0].0);
-            while batch.len() < BATCH_ENTRIES_MAX && bytes < BATCH_BYTES_MAX {
+            // A blank entry ends its batch: replicas are compared at exactly that index.
+            let mut is_blank = matches!(batch[0].0.payload, EntryPayload::Blank);
+            while !is_blank && batch.len() < BATCH_ENTRIES_MAX && bytes < BATCH_BYTES_MAX {
                 let Some(Some(next)) = entries.next().now_or_never() else {
                     break;
                 };
                 let next = next?;
                 bytes += entry_bytes(&next.0);
+                is_blank = matches!(next.0.payload, EntryPayload::Blank);
                 batch.push(next);
             }
             let applied = self.apply_batch(batch).await;
             self.not_ended().and(applied)?;
+            if is_blank {
+                self.digests.blank_applied(self);
+            }
         }
         // openraft's worker outlives its shutdown and goes on with what it was told, until something fails: but the log of
         // a replica that has ended is gone, or its successor's.

@@ -103,6 +103,8 @@ pub enum Fault {
     SplitLagged,
     /// A mount with buffered writes has no cluster for longer than any timeout.
     LongOutage,
+    /// One of three nodes is restored from a snapshot taken while it ran, and starts beside a node that lags.
+    LiveRollback,
 }
 
 /// What goes wrong beside these where the master splits and moves.
@@ -201,6 +203,7 @@ impl Fault {
             | Self::LongOutage
             | Self::Moved
             | Self::Halves
+            | Self::LiveRollback
             | Self::SetBack
             | Self::Copied
             | Self::AllSyncsFail
@@ -232,6 +235,7 @@ impl Fault {
             Self::Full
                 | Self::Rot
                 | Self::SetBack
+                | Self::LiveRollback
                 | Self::Copied
                 | Self::SnapshotCut
                 | Self::Drain
@@ -382,6 +386,7 @@ impl Course {
             Fault::Full => self.fill(number).await,
             Fault::Rot => self.rot(number).await,
             Fault::SetBack => self.set_back(number).await,
+            Fault::LiveRollback => self.roll_back_live(number).await,
             Fault::Copied => self.copy(number).await,
             Fault::AllSyncsFail => self.fail_all_syncs().await,
             Fault::Handover => self.hand_over(number).await,

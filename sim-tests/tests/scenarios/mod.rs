@@ -41,6 +41,15 @@ fn buffered_writes_outlast_long_outages() {
 }
 
 #[test]
+fn a_live_snapshot_rollback_that_a_peer_can_detect_loses_nothing() {
+    holds(
+        &Plan::of(Fault::LiveRollback),
+        0..2,
+        "live snapshot restored",
+    );
+}
+
+#[test]
 fn full_disks_are_emptied() {
     let plan = Plan {
         fills: true,

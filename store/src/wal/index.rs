@@ -518,6 +518,14 @@ impl LogIndex {
         }
     }
 
+    /// Term and index of a group's last unpurged entry of a term below `term`.
+    #[must_use]
+    pub fn last_before_term(&self, group: GroupId, term: u64) -> Option<(u64, u64)> {
+        let mut slots = self.groups.get(&group)?.slots.iter();
+        let (index, slot) = slots.rfind(|(_, slot)| slot.term < term)?;
+        Some((slot.term, *index))
+    }
+
     /// Whether something waits that [`Self::take_batch`] would give.
     #[must_use]
     pub fn has_work(&self) -> bool {

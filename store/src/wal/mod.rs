@@ -28,6 +28,7 @@ mod scan;
 mod segment;
 #[cfg(test)]
 mod tests;
+mod watermark;
 mod writer;
 
 pub use carry::CarryPlan;
@@ -39,7 +40,8 @@ pub use index::{
 pub use reader::LogReader;
 pub use record::{LogEntry, PayloadRef, Record, SyncedExtent};
 pub use recovery::{Affected, Recovered, Recovery, Verdict, begin, create, recover};
-pub use segment::{Position, SegmentId};
+pub use segment::{Position, SegmentId, truncated_segments};
+pub use watermark::{SyncedBatch, Watermark};
 pub use writer::{LogWriter, MadeSegment, NewSegment};
 
 use crate::aligned::BLOCK_BYTES;

@@ -164,6 +164,31 @@ impl<K: Disk> Found<K> {
     }
 }
 
+/// The segment files that are shorter than their headers say, with their proper lengths in bytes.
+///
+/// # Errors
+/// `Newer`; failures of the disk.
+pub fn truncated_segments<D: Dir>(dir: &D) -> Result<Vec<(String, u64)>, LogError> {
+    let mut truncated = Vec::new();
+    let mut block = AlignedBuffer::new(BLOCK_BYTES);
+    block.resize(BLOCK_BYTES);
+    for id in dir.list()?.iter().filter_map(|name| SegmentId::parse(name)) {
+        let mode = OpenMode {
+            create: false,
+            direct: true,
+        };
+        let disk = dir.open(&id.to_string(), mode)?;
+        let length = disk.len()?;
+        if length >= FIRST_BATCH {
+            disk.read_at(0, block.as_mut_slice())?;
+            let shape =
+                Shape::decode_header(block.as_slice(), id)?.filter(|it| it.segment_bytes > length);
+            truncated.extend(shape.map(|it| (id.to_string(), it.segment_bytes)));
+        }
+    }
+    Ok(truncated)
+}
+
 /// Opens all segments in `dir`; None when there is no log.
 pub(crate) fn open_all<D: Dir>(dir: &D) -> Result<Option<Found<D::Disk>>, LogError> {
     let names = dir.list()?;

@@ -13,8 +13,9 @@ use super::LogConfig;
 use super::batch::{BATCH_HEADER_BYTES, BatchHeader};
 use super::error::{LogError, Poison};
 use super::index::{Batch, Layout, Written};
-use super::record;
+use super::record::{self, Record};
 use super::segment::{self, FIRST_BATCH, Files, Position, SegmentId, Shape};
+use super::watermark::Watermark;
 use crate::aligned::{AlignedBuffer, BLOCK_BYTES};
 use crate::disk::{Dir, Disk, DiskError};
 use polyfs_core::planted;
@@ -46,6 +47,7 @@ pub struct LogWriter<D: Dir> {
     in_use: VecDeque<Use>,
     free: VecDeque<SegmentId>,
     buffer: AlignedBuffer,
+    watermark: Option<Arc<Watermark<D>>>,
 }
 
 impl<D: Dir> LogWriter<D> {
@@ -69,7 +71,16 @@ impl<D: Dir> LogWriter<D> {
             in_use,
             free,
             buffer,
+            watermark: None,
         }
+    }
+
+    /// From now on, records in `dir` how far entries and votes are synced.
+    pub fn keep_watermark(&mut self, dir: &D) -> Arc<Watermark<D>> {
+        Arc::clone(
+            self.watermark
+                .insert(Arc::new(Watermark::open(dir, self.boot))),
+        )
     }
 
     /// Writes and syncs one batch. Afterwards everything in it is durable.
@@ -94,6 +105,12 @@ impl<D: Dir> LogWriter<D> {
         }
         self.free.extend(dead);
         let positions = self.advance(crc, &spans);
+        let mut records = batch.items.iter().map(|item| &item.record);
+        if let Some(watermark) = &self.watermark
+            && records.any(|it| matches!(it, Record::Entry { .. } | Record::Vote { .. }))
+        {
+            watermark.raise(self.tail.sequence);
+        }
         Ok(Written {
             positions,
             layout: self.layout(),

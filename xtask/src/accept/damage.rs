@@ -54,8 +54,8 @@ struct Kind {
     says: &'static [&'static str],
 }
 
-/// All there are in use. Nobody reads what the ballast holds, so there is nothing to say of it.
-const KINDS: [Kind; 5] = [
+/// All there are in use. Nobody reads what the ballast holds, so there is nothing to say of it; a damaged watermark is ignored.
+const KINDS: [Kind; 6] = [
     Kind {
         file: "data-0000",
         says: &["corrupt", "data file 0"],
@@ -74,6 +74,10 @@ const KINDS: [Kind; 5] = [
     },
     Kind {
         file: "ballast",
+        says: &[],
+    },
+    Kind {
+        file: "watermark",
         says: &[],
     },
 ];

@@ -30,6 +30,7 @@ pub(crate) mod mount;
 mod outage;
 mod powercut;
 mod recovery;
+mod rollback;
 mod runner;
 mod scale;
 mod schedule;
@@ -155,6 +156,7 @@ const LONG: &[&Line] = &[
     &links::FAST_NEAR,
     &links::FAST_FAR,
     &recovery::TWO_SURVIVORS,
+    &rollback::FORK,
 ];
 
 /// `cargo xtask accept`.

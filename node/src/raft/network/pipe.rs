@@ -180,6 +180,9 @@ where
         input: S,
     ) -> Result<Self, RPCError<Config<R>>> {
         let conn = network.conn().map_err(unreachable_rpc)?;
+        network
+            .fork_guard
+            .before_append(&conn, network.ends, first.vote);
         let opened = conn.open_stream();
         let (stream, results) = opened.map_err(|why| unreachable_rpc(&why.to_string()))?;
         let mut pipe = Self {

@@ -10,7 +10,7 @@ use polyfs_core::ids::Lineage;
 use polyfs_core::planted;
 use polyfs_store::state::StoreError;
 
-use super::SharedState;
+use super::{SetAside, SharedState};
 use crate::raft::holding::{Holding, Span, run_from};
 use crate::runtime::Runtime;
 
@@ -58,7 +58,13 @@ impl<R: Runtime> SharedState<R> {
 
     fn holdings(&self) -> Result<Vec<Holding>, StoreError> {
         let records = self.records()?.into_iter();
-        Ok(records.map(|(_, record)| record.holding()).collect())
+        let kept = SetAside::all(self)?
+            .into_iter()
+            .filter(|_| !planted!("set_aside_swept"));
+        let records = records
+            .map(|(_, record)| record)
+            .chain(kept.map(|it| it.record));
+        Ok(records.map(|record| record.holding()).collect())
     }
 
     /// Deletes what no replica holds of a lineage, a little at a time; false when that failed.

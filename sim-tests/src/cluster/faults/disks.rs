@@ -192,4 +192,24 @@ impl Course {
         }
         self.shared.seen.mark("data directory of before refused");
     }
+
+    /// The boot number shows nothing. The lagging node remembers how far the restored one was, so the two must wait for the third.
+    pub(super) async fn roll_back_live(&self, number: usize) {
+        let nodes = &self.machines.nodes;
+        let (lagging, complete) = ((number + 1) % nodes.len(), (number + 2) % nodes.len());
+        let image = nodes[number].disk().moment().cut(Survivors::Everything);
+        self.a_while(4_000, 6_000).await;
+        self.power_off(lagging);
+        self.a_while(3_000, 4_000).await;
+        self.power_off(complete);
+        self.power_off(number);
+        nodes[number].disk().insert(&image);
+        self.shared.rotten.lock().insert(number);
+        nodes[number].restart();
+        nodes[lagging].restart();
+        self.a_while(3_000, 4_000).await;
+        nodes[complete].restart();
+        self.a_while(5_000, 6_000).await;
+        self.shared.seen.mark("live snapshot restored");
+    }
 }

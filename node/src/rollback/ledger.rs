@@ -1,0 +1,113 @@
+//! What a node remembers of its own past and of its peers' progress, and the rule that detects a rollback. No I/O.
+//!
+//! A plain counter would not do: a restored node counts up again, and passes the old value. So a position names its *run*, the
+//! batches written by one process, and the node remembers where each of its runs ended.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use polyfs_core::ids::{GroupId, NodeId, ReplicaId};
+use polyfs_core::planted;
+use serde::{Deserialize, Serialize};
+
+const RUNS_MAX: usize = 64;
+
+/// A batch of a node's log that was synced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogPosition {
+    boot: u64,
+    /// Random, because a restored node reuses boot numbers.
+    run: u64,
+    sequence: u64,
+}
+
+/// The stored record.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ledger {
+    /// Where this node's runs began, oldest first. Each ends where the next begins.
+    runs: VecDeque<LogPosition>,
+    /// Runs already known to be lost, wholly or in part.
+    lost_runs: VecDeque<u64>,
+    /// Replicas that have not caught up since the last rollback.
+    pub(super) held: BTreeSet<(GroupId, ReplicaId)>,
+    /// The latest position that each peer has reported.
+    pub(super) peers: BTreeMap<NodeId, LogPosition>,
+}
+
+fn push_bounded<T>(list: &mut VecDeque<T>, item: T) {
+    list.push_back(item);
+    if list.len() > RUNS_MAX {
+        list.pop_front();
+    }
+}
+
+impl Ledger {
+    /// Begins a run after batch `sequence`.
+    pub(super) fn begin_run(&mut self, boot: u64, run: u64, sequence: u64) {
+        push_bounded(
+            &mut self.runs,
+            LogPosition {
+                boot,
+                run,
+                sequence,
+            },
+        );
+    }
+
+    /// The position of batch `sequence` in the current run.
+    pub(super) fn position(&self, sequence: u64) -> Option<LogPosition> {
+        self.runs.back().map(|run| LogPosition { sequence, ..*run })
+    }
+
+    /// Whether this node, whose log ends at `sequence`, has lost a position that it once reported.
+    pub(super) fn has_lost(&self, seen: LogPosition, sequence: u64) -> bool {
+        if planted!("rollback_unnoticed") {
+            return false;
+        }
+        match self.runs.iter().position(|it| it.run == seen.run) {
+            Some(at) => {
+                seen.sequence > self.runs.get(at + 1).map_or(sequence, |next| next.sequence)
+            }
+            None => self.runs.len() < RUNS_MAX || seen.boot > self.runs[0].boot,
+        }
+    }
+
+    /// Records a loss; returns false if another peer has reported it before.
+    pub(super) fn record_loss(&mut self, seen: LogPosition) -> bool {
+        let is_new = !self.lost_runs.contains(&seen.run);
+        if is_new {
+            push_bounded(&mut self.lost_runs, seen.run);
+        }
+        is_new
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restored_node_cannot_outrun_the_evidence() {
+        let mut ledger = Ledger::default();
+        ledger.begin_run(1, 11, 0);
+        let mut restored = ledger.clone();
+        let [before, after] = [50, 51].map(|sequence| ledger.position(sequence).unwrap());
+        ledger.begin_run(2, 22, 60);
+        assert!(restored.has_lost(after, 50), "restored with its memory");
+        restored.begin_run(2, 33, 50);
+        assert!(!restored.has_lost(before, 9000));
+        assert!(restored.has_lost(after, 9000));
+        assert!(restored.has_lost(ledger.position(60).unwrap(), 9000));
+        assert!(restored.record_loss(after) && !restored.record_loss(after));
+    }
+
+    #[test]
+    fn any_number_of_restarts_is_no_rollback() {
+        let (mut ledger, mut reported) = (Ledger::default(), Vec::new());
+        for boot in 1..200 {
+            ledger.begin_run(boot, boot * 7, boot * 10);
+            let end = boot * 10 + 10;
+            reported.extend(ledger.position(end));
+            assert!(reported.iter().all(|seen| !ledger.has_lost(*seen, end)));
+        }
+    }
+}

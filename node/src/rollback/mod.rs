@@ -1,0 +1,16 @@
+//! Detects a data directory that went back in time, and limits the damage (P1).
+//!
+//! * Peers remember how far a node's log was synced ([`Ledger`]). A node that is behind its own past holds its votes back.
+//! * If no such peer was reachable, replicas may have diverged ([`crate::raft::history`]). The minority is set aside.
+//! * Status reports both ([`Alerts`]).
+
+mod alerts;
+mod ledger;
+mod monitor;
+pub(crate) mod quarantine;
+
+pub use alerts::Alerts;
+pub use ledger::{Ledger, LogPosition};
+pub use monitor::PositionReport;
+pub(crate) use monitor::{Monitor, WATERMARK};
+pub use quarantine::release;

@@ -1,0 +1,333 @@
+//! A node is restored from a snapshot that was taken while it ran (P1).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use polyfs_core::ids::{GroupId, NodeId};
+use polyfs_core::level::{Level, Levels};
+use polyfs_core::master::controller::health::Verdict;
+use polyfs_core::master::status::ClusterStatus;
+use polyfs_node::raft::state::SetAside;
+use polyfs_node::rollback;
+use polyfs_store::disk::Dir as _;
+use polyfs_store::memory::MemoryDir;
+use polyfs_store::state::StateDb;
+
+use crate::digests::{compare, operator};
+use crate::support::cluster::Cluster;
+use crate::support::world::store_config;
+use crate::support::{disk, each, once};
+
+pub(crate) async fn wait(seconds: u64) {
+    tokio::time::sleep(Duration::from_secs(seconds)).await;
+}
+
+pub(crate) async fn three_nodes(seed: u64, levels: Levels) -> Cluster {
+    let mut cluster = Cluster::found_knowing(seed, levels).await;
+    cluster.join().await;
+    cluster.join().await;
+    cluster.until_ok(3).await;
+    wait(5).await;
+    cluster
+}
+
+pub(crate) fn snapshot(dir: &MemoryDir) -> MemoryDir {
+    let copy = disk(1);
+    for name in dir.list().expect("the disk works") {
+        copy.put_image(&name, dir.image(&name));
+    }
+    copy
+}
+
+pub(crate) async fn write(cluster: &Cluster, node: u64, stem: &str, count: usize) {
+    let mount = cluster.mount(node).await;
+    for name in (0..count).map(|number| format!("{stem}{number}")) {
+        mount
+            .write(mount.root, &name, name.repeat(5000).as_bytes())
+            .await;
+    }
+}
+
+pub(crate) async fn check(cluster: &Cluster, node: u64, stem: &str, count: usize) {
+    let mount = cluster.mount(node).await;
+    for name in (0..count).map(|number| format!("{stem}{number}")) {
+        assert!(
+            mount.read(mount.root, &name).await == name.repeat(5000),
+            "{name}"
+        );
+    }
+}
+
+async fn lead_all(cluster: &Cluster, node: u64) {
+    for group in cluster.groups() {
+        let replica = |node| {
+            cluster.nodes[&node]
+                .replica(group)
+                .expect("every node has one")
+        };
+        if let Some(leader) = cluster.leader(group).filter(|it| *it != node) {
+            let raft = replica(leader).raft();
+            raft.trigger()
+                .transfer_leader(replica(node).id().0)
+                .await
+                .expect("it runs");
+        }
+    }
+    wait(1).await;
+}
+
+async fn purge_logs(cluster: &Cluster) {
+    for node in cluster.nodes.values() {
+        node.checkpoint().await.expect("the disk works");
+        for group in node.groups() {
+            let raft = group.replica().raft();
+            raft.trigger().snapshot().await.expect("it runs");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            raft.trigger()
+                .purge_log(u64::MAX - 1)
+                .await
+                .expect("it runs");
+        }
+    }
+    wait(1).await;
+}
+
+/// Stops nodes 1 and 2, and restores node 2.
+async fn restore(cluster: &mut Cluster, image: MemoryDir) {
+    wait(3).await;
+    cluster.kill(1).await;
+    cluster.kill(2).await;
+    cluster.dirs.insert(2, image);
+}
+
+/// Whether the set-aside replicas in a directory hold a file name.
+fn keeps(dir: &MemoryDir, name: &str) -> bool {
+    let opened = StateDb::open(Arc::new(snapshot(dir)), store_config().state, &[]);
+    let view = opened.expect("it opens").db.view().expect("it is readable");
+    let has_name = |bytes: &[u8]| bytes.windows(name.len()).any(|it| it == name.as_bytes());
+    SetAside::list(&view)
+        .expect("it is readable")
+        .iter()
+        .any(|it| {
+            let rows = view
+                .scan(it.record.lineage, &[], None, usize::MAX)
+                .expect("it is readable");
+            rows.iter()
+                .any(|(key, value)| has_name(key) || has_name(value))
+        })
+}
+
+#[derive(Clone, Copy, Default)]
+struct Fork {
+    /// The nodes that lead in turn before the rollback, and after it. Each change raises the term.
+    lost_leaders: &'static [u64],
+    new_leaders: &'static [u64],
+    new_files: usize,
+    purges: bool,
+}
+
+impl Fork {
+    /// Nodes 1 and 2 write; node 2 is restored and continues with node 3; node 1 returns and is repaired.
+    async fn run(self, seed: u64, levels: Levels) -> Cluster {
+        let mut cluster = three_nodes(seed, levels).await;
+        lead_all(&cluster, 1 + seed % 3).await;
+        cluster.kill(3).await;
+        let image = snapshot(&cluster.dirs[&2]);
+        wait(4).await;
+        for node in self.lost_leaders {
+            lead_all(&cluster, *node).await;
+        }
+        write(&cluster, 1, "lost", 4).await;
+        if self.purges {
+            purge_logs(&cluster).await;
+        }
+        restore(&mut cluster, image).await;
+        cluster.start(2).await;
+        cluster.start(3).await;
+        wait(8).await;
+        for node in self.new_leaders {
+            lead_all(&cluster, *node).await;
+        }
+        write(&cluster, 3, "new", self.new_files).await;
+        if self.purges {
+            purge_logs(&cluster).await;
+        }
+        cluster.start(1).await;
+        wait(15).await;
+        let aside = cluster.nodes[&1].set_aside().expect("it is readable");
+        assert!(
+            aside.iter().any(|it| it.group == GroupId::MASTER),
+            "not set aside: {aside:?}"
+        );
+        let is_whole =
+            |it: &ClusterStatus| it.regions.under_replicated + it.regions.unavailable == 0;
+        cluster.until("repaired", is_whole).await;
+        for group in cluster.groups() {
+            assert_eq!(cluster.assert_same(group).await, 3);
+        }
+        for node in [2, 3] {
+            assert_eq!(
+                cluster.nodes[&node].set_aside().expect("it is readable"),
+                []
+            );
+        }
+        lead_all(&cluster, 1).await;
+        check(&cluster, 1, "new", self.new_files).await;
+        assert!(
+            keeps(&cluster.dirs[&1], "lost3"),
+            "the lost writes were deleted"
+        );
+        cluster
+    }
+}
+
+#[test]
+fn a_diverged_replica_is_kept_until_it_is_released() {
+    once(async {
+        let mut cluster = Fork::default().run(3, Levels::BUILD).await;
+        wait(65).await;
+        cluster.kill(1).await;
+        cluster.start(1).await;
+        wait(5).await;
+        assert!(
+            keeps(&cluster.dirs[&1], "lost3"),
+            "the lost writes were deleted"
+        );
+        let status = cluster.status().await.unwrap();
+        assert_eq!(status.health, Verdict::Degraded);
+        assert!(
+            status.why.concat().contains("polyfs node release n1"),
+            "{status:?}"
+        );
+        let access = operator(&cluster).await;
+        assert!(rollback::release(&access, NodeId(1)).await.unwrap() >= 2);
+        assert_eq!(rollback::release(&access, NodeId(1)).await, Ok(0));
+        cluster.until_ok(3).await;
+        wait(2).await;
+        assert!(cluster.nodes[&1].unused_lineages().unwrap().is_empty());
+        assert!(compare(&cluster).await.is_clean());
+    });
+}
+
+#[test]
+fn a_lost_branch_with_a_higher_term_does_not_take_over() {
+    each(1..3, async |seed| {
+        let fork = Fork {
+            lost_leaders: &[1, 2, 1, 2, 1],
+            new_files: 2,
+            ..Fork::default()
+        };
+        fork.run(seed, Levels::BUILD).await;
+    });
+}
+
+#[test]
+fn a_fork_behind_purged_logs_is_found() {
+    each(2..4, async |seed| {
+        let fork = Fork {
+            new_leaders: &[2, 3, 2],
+            new_files: 12,
+            purges: true,
+            ..Fork::default()
+        };
+        fork.run(seed, Levels::BUILD).await;
+    });
+}
+
+#[test]
+fn a_fork_is_found_among_peers_that_send_no_history() {
+    once(async {
+        let fork = Fork {
+            new_leaders: &[2, 3, 2],
+            new_files: 1,
+            ..Fork::default()
+        };
+        fork.run(3, Levels::BUILD.up_to(Level::SPLITS)).await;
+    });
+}
+
+/// The only voter restarts twice from the same state. Below level 3 its learner gets no nonce, so only the entries differ.
+#[test]
+fn a_term_that_one_leader_uses_twice_is_found() {
+    for (level, reason) in [
+        (Level::RESILIENCE, "two leaders"),
+        (Level::SPLITS, "different entries"),
+    ] {
+        once(async {
+            let mut cluster = Cluster::found_knowing(1, Levels::BUILD.up_to(level)).await;
+            cluster.join().await;
+            wait(15).await;
+            let image = snapshot(&cluster.dirs[&1]);
+            cluster.kill(1).await;
+            cluster.start(1).await;
+            write(&cluster, 1, "lost", 4).await;
+            wait(3).await;
+            cluster.kill(1).await;
+            cluster.kill(2).await;
+            cluster.dirs.insert(1, image);
+            cluster.levels = Levels::BUILD;
+            cluster.start(1).await;
+            write(&cluster, 1, "new", 8).await;
+            cluster.start(2).await;
+            wait(10).await;
+            let aside = cluster.nodes[&2].set_aside().unwrap();
+            assert!(
+                aside.iter().all(|it| it.reason.contains(reason)),
+                "{aside:?}"
+            );
+            assert!(
+                keeps(&cluster.dirs[&2], "lost3"),
+                "not set aside: {aside:?}"
+            );
+        });
+    }
+}
+
+#[test]
+fn a_peer_that_saw_the_lost_writes_prevents_the_fork() {
+    once(async {
+        let mut cluster = three_nodes(1, Levels::BUILD).await;
+        let image = snapshot(&cluster.dirs[&2]);
+        write(&cluster, 1, "seen", 1).await;
+        wait(3).await;
+        cluster.kill(3).await;
+        write(&cluster, 1, "unseen", 3).await;
+        restore(&mut cluster, image).await;
+        cluster.start(3).await;
+        for _ in 0..2 {
+            cluster.start(2).await;
+            wait(15).await;
+            for group in cluster.groups() {
+                assert_eq!(
+                    cluster.leader(group),
+                    None,
+                    "elected without the lost writes"
+                );
+            }
+            cluster.kill(2).await;
+        }
+        cluster.start(2).await;
+        cluster.start(1).await;
+        cluster.until_ok(3).await;
+        cluster.kill(1).await;
+        wait(5).await;
+        check(&cluster, 2, "unseen", 3).await;
+    });
+}
+
+#[test]
+fn nothing_is_lost_when_all_nodes_start_together() {
+    each(0..3, async |seed| {
+        let mut cluster = three_nodes(seed, Levels::BUILD).await;
+        cluster.kill(3).await;
+        let image = snapshot(&cluster.dirs[&2]);
+        wait(4).await;
+        write(&cluster, 1, "unseen", 3).await;
+        restore(&mut cluster, image).await;
+        for node in [2, 3, 1] {
+            cluster.start(node).await;
+        }
+        cluster.until_ok(3).await;
+        check(&cluster, 2, "unseen", 3).await;
+    });
+}
