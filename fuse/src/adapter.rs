@@ -104,6 +104,34 @@ impl Filesystem for Adapter {
         self.look(request, ino, fh, reply);
     }
 
+    /// The kernel then uses GETATTR. fuser's default does the same, but logs a warning.
+    fn statx(
+        &self,
+        _request: &Request,
+        _ino: INodeNo,
+        _fh: Option<FileHandle>,
+        _flags: u32,
+        _mask: fuser::StatxMask,
+        reply: fuser::ReplyStatx,
+    ) {
+        reply.error(Errno::ENOSYS);
+    }
+
+    /// The program gets EOPNOTSUPP; as with `statx`, without a warning.
+    fn tmpfile(
+        &self,
+        _request: &Request,
+        _parent: INodeNo,
+        _mode: u32,
+        _umask: u32,
+        _flags: i32,
+        _kill_suid_gid: bool,
+        _creator: Owner,
+        reply: ReplyCreate,
+    ) {
+        reply.error(Errno::ENOSYS);
+    }
+
     fn setattr(
         &self,
         request: &Request,

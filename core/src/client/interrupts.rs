@@ -190,6 +190,13 @@ impl Client {
         if self.cancel_waiting_lock(id) || self.withdraw_content_call(id) {
             return;
         }
+        if call.kind == Kind::Mutation {
+            // Ends a rename that is still waiting for write-back.
+            self.cancel_call(id);
+            if !self.interrupts.pending.contains_key(&id) {
+                return;
+            }
+        }
         match call.kind {
             Kind::Query => self.abandon_query(id),
             Kind::TruncatingOpen if self.tasks.serves(id) => self.abandon_query(id),

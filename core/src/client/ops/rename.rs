@@ -184,6 +184,10 @@ impl Rename {
 }
 
 impl Op for Rename {
+    fn cancel(&mut self, _waiting: bool) -> Option<Next> {
+        (self.stage == Stage::WriteBack).then(|| Next::fail(FsError::Interrupted))
+    }
+
     fn next(&mut self, view: &mut View<'_>, got: Got) -> Next {
         match got {
             Got::Start | Got::Woken => self.ask(view),

@@ -13,7 +13,7 @@ use crate::client::port::{CallId, Input, Signal};
 use crate::error::FsError;
 use crate::limits::INTERRUPT_OUTAGE_HANDLED;
 use crate::place::Ino;
-use crate::vfs::{Call, LockKind, LockRange, OpenFlags, Outcome, Reply};
+use crate::vfs::{Call, LockKind, LockRange, OpenFlags, Outcome, RenameMode, Reply};
 
 const SECOND: Duration = Duration::from_secs(1);
 const DONE: Outcome = Ok(Reply::Done);
@@ -247,4 +247,26 @@ fn lock_waiters_do_not_delay_an_unmount() {
     let late = net.start(0, wait_for(ino, LockKind::Shared));
     assert!(net.run_until(SECOND, |net| net.gone == [0]));
     assert_eq!([outcome(&net, early), outcome(&net, late)], [EIO, EIO]);
+}
+
+#[test]
+fn a_rename_that_waits_for_write_back_is_withdrawn() {
+    let mut net = Net::new(1, 1);
+    let file = create(&mut net, 0);
+    write(&mut net, 0, file, 0, b"new");
+    let rename = Call::Rename {
+        dir: ROOT,
+        name: b"f".to_vec(),
+        to_dir: ROOT,
+        to_name: b"g".to_vec(),
+        mode: RenameMode::Replace,
+        victim: None,
+    };
+    assert_eq!(net.call(0, lookup(b"g")), Err(FsError::NotFound));
+    assert!(net.call(0, lookup(b"f")).is_ok());
+    let id = stuck(&mut net, rename.clone());
+    assert_eq!(signal(&mut net, id, Signal::Handled), EINTR);
+    recover(&mut net);
+    assert_eq!(net.call(0, rename), DONE);
+    assert_eq!(net.cluster.inodes[&file.0].attr.size, 3);
 }

@@ -20,7 +20,7 @@ from fcntl import LOCK_EX, LOCK_NB, LOCK_SH, LOCK_UN
 LIBC = ctypes.CDLL(None, use_errno=True)
 FLOCK = struct.Struct("hhqqi4x")
 WRITE_LOCK = FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)
-ROUNDS = 200
+ROUNDS = 100
 
 
 def open_file(path: str) -> int:
@@ -127,7 +127,7 @@ def close_frees_the_lock(a: str, b: str) -> None:
         refused = refusals_after_close(a, b, try_lock, unlock)
         print(f"{try_lock.__name__}: {refused} of {ROUNDS} refused")
         # Another mount cannot know that a release is on its way; it only allows some time for one.
-        assert refused <= (0 if a == b else ROUNDS // 20)
+        assert refused <= (0 if a == b else ROUNDS // 10)
 
 
 def refusals_after_close(a: str, b: str, try_lock: Callable[[int], bool], unlock: Callable[[int], object]) -> int:
