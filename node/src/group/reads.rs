@@ -5,7 +5,8 @@
 
 use core::time::Duration;
 
-use polyfs_core::limits::{CONFIRMED_FOR, RAFT_HEARTBEAT};
+use futures::channel::oneshot;
+use polyfs_core::limits::{CONFIRMED_FOR, DISTANT, RAFT_HEARTBEAT};
 use polyfs_core::planted;
 use polyfs_core::region::leader::port::{Input, Token};
 use polyfs_core::time::Instant;
@@ -14,12 +15,17 @@ use super::{Driver, Event};
 use crate::raft::read_index::read_index;
 use crate::runtime::Runtime;
 
+/// Rounds in flight in a group with distant replicas.
+const ROUNDS_MAX: u32 = 64;
+
 /// The queries of one leadership that have yet to be confirmed.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     pub(super) waiting: Vec<Token>,
-    /// Earlier ones are being confirmed.
-    is_busy: bool,
+    /// Rounds in flight.
+    rounds: u32,
+    /// Completes when the latest round has reported, so that rounds end in order.
+    latest: Option<oneshot::Receiver<()>>,
     /// When the last round began that took no earlier answer, unless one has failed since.
     thorough: Option<Instant>,
 }
@@ -28,11 +34,11 @@ impl Reads {
     /// How old an answer may be for the round that begins now. openraft's clock stands still while the machine is suspended,
     /// and `now` does not: by that a thorough round must be recent too.
     fn begin(&mut self, now: Instant) -> Duration {
-        self.is_busy = true;
+        self.rounds += 1;
         if planted!("old_answers_confirm") {
             return Duration::MAX;
         }
-        if self.thorough.is_some_and(|at| now < at + RAFT_HEARTBEAT) {
+        if self.rounds == 1 && self.thorough.is_some_and(|at| now < at + RAFT_HEARTBEAT) {
             return CONFIRMED_FOR;
         }
         self.thorough = Some(now);
@@ -41,7 +47,7 @@ impl Reads {
 
     /// The round of these has ended: what the leader's machine is told.
     pub(super) fn end(&mut self, tokens: Vec<Token>, good: bool) -> impl Iterator<Item = Input> {
-        self.is_busy = false;
+        self.rounds = self.rounds.saturating_sub(1);
         self.thorough = self.thorough.filter(|_| good);
         tokens.into_iter().map(move |token| match good {
             true => Input::ReadReady { token },
@@ -51,9 +57,11 @@ impl Reads {
 }
 
 impl<R: Runtime> Driver<R> {
-    /// One round serves every read that waits; those that come meanwhile share the next.
+    /// One round serves every read that waits; those that come meanwhile share the next. At a distance rounds overlap:
+    /// a grant and its first renewal must both fit into one lease term.
     pub(super) fn read_round(&mut self, now: Instant) {
-        if self.reads.is_busy || self.reads.waiting.is_empty() {
+        let overlaps = || self.reads.rounds < ROUNDS_MAX && self.replica.round_trip() >= DISTANT;
+        if self.reads.waiting.is_empty() || (self.reads.rounds > 0 && !overlaps()) {
             return;
         }
         // Who is left as the only voter stands by nobody: it elects itself as soon as it knows that.
@@ -65,13 +73,19 @@ impl<R: Runtime> Driver<R> {
         let tokens = std::mem::take(&mut self.reads.waiting);
         let (replica, inbox) = (self.replica.clone(), self.inbox.clone());
         let leadership = self.leadership;
+        let (reported, latest) = oneshot::channel();
+        let previous = self.reads.latest.replace(latest);
         self.runtime.spawn(async move {
             let good = read_index(&replica, max_age).await.is_some();
+            if let Some(previous) = previous {
+                let _ = previous.await;
+            }
             let _ = inbox.unbounded_send(Event::ReadRound {
                 leadership,
                 tokens,
                 good,
             });
+            drop(reported);
         });
     }
 }

@@ -44,7 +44,7 @@ async fn copy(cluster: ShapedCluster, shape: Shape, mib: usize, percent: f64) {
     );
     assert_eq!(cluster.terms(), terms, "no election");
     assert!(mount < 1.1 && nodes < 2.2, "nothing is resent");
-    assert!(lookup < Duration::from_millis(3 * shape.round_trip_ms + 300));
+    assert!(lookup < Duration::from_millis(3 * shape.round_trip_ms + 200));
     assert!(used >= percent);
 }
 
