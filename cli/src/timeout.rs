@@ -55,9 +55,11 @@ pub(crate) async fn unmount(mounted: Mounted, signals: &mut End) -> anyhow::Resu
         tokio::select! {
             biased;
             unmounted = &mut unmounting => break unmounted?,
-            () = tokio::time::sleep(QUIET_UNMOUNT), if is_quiet => {
-                is_quiet = false;
-                warn_waiting(&client, &point);
+            () = tokio::time::sleep(QUIET_UNMOUNT) => {
+                if std::mem::take(&mut is_quiet) {
+                    warn_waiting(&client, &point);
+                }
+                extend_stop_timeout(&client);
             }
             () = signals.wait(), if waits_long(&client) => client.set_timeout(Some(CALL_DEADLINE)),
         }
@@ -70,6 +72,14 @@ pub(crate) async fn unmount(mounted: Mounted, signals: &mut End) -> anyhow::Resu
         );
     }
     Ok(unmounted?)
+}
+
+/// Keeps systemd from killing a slow write-back. With a long timeout that could block a shutdown, so its limit applies.
+fn extend_stop_timeout(client: &ClientHandle) {
+    const EXTENSION_MICROS: u32 = 15_000_000;
+    if !waits_long(client) && !client.unsaved_paths().is_empty() {
+        let _ = sd_notify::notify(&[sd_notify::NotifyState::ExtendTimeoutUsec(EXTENSION_MICROS)]);
+    }
 }
 
 fn waits_long(client: &ClientHandle) -> bool {
