@@ -16,7 +16,7 @@ use polyfs_store::disk::{Dir, Disk, OpenMode};
 use polyfs_store::extent_ref::ExtentRef;
 use polyfs_store::overlay::OverlayDir;
 use polyfs_store::state::{Opened, StateDb, StateView, StoreError, check_database};
-use polyfs_store::wal::{self, Affected, LogError, Recovery, Verdict};
+use polyfs_store::wal::{self, Affected, LogError, Recovery, SyncedBatch, Verdict};
 
 use super::OfflineError;
 use crate::identity::{self, IdentityError, StoreIdentity};
@@ -93,6 +93,18 @@ impl<K: Disk> Image<K> {
         };
         Levels::BUILD.check(level)?;
         let (durable, diverged) = (records(&before)?, set_aside(&before)?);
+        let checkpointed = before.get_node(crate::rollback::WATERMARK)?;
+        let synced =
+            SyncedBatch::read(&*dir).max(checkpointed.and_then(|it| SyncedBatch::decode(&it)));
+        if let (Some(synced), Some(log)) = (synced, &log)
+            && synced.is_missing_from(&log.report)
+        {
+            defects.extend(
+                durable
+                    .keys()
+                    .map(|group| (*group, "the end of the log is lost".to_owned())),
+            );
+        }
         drop(before);
         let is_live =
             |record: &ReplicaRecord| diverged.iter().all(|(_, it)| it.replica != record.replica);
@@ -234,6 +246,14 @@ fn open_log<D: Dir>(
     damage: &mut Vec<String>,
     defects: &mut BTreeMap<GroupId, String>,
 ) -> Result<Option<Recovery<D>>, OfflineError> {
+    for (name, bytes) in wal::truncated_segments(dir).unwrap_or_default() {
+        let mode = OpenMode {
+            create: false,
+            direct: false,
+        };
+        dir.open(&name, mode)?.allocate(0, bytes)?;
+        damage.push(format!("{name} is truncated"));
+    }
     let log = match wal::recover(dir, &config.log) {
         Err(newer @ LogError::Newer { .. }) => return Err(newer.into()),
         read => read.unwrap_or(None).filter(|log| log.report.boot > 0),

@@ -13,6 +13,7 @@ use polyfs_core::region::kv::{KvError, KvRead};
 use polyfs_core::region::offline::{self, Patch};
 use polyfs_core::request::{ChunkName, Space};
 use polyfs_store::disk::Disk;
+use polyfs_store::extents::page_checksum;
 
 use super::Image;
 
@@ -35,13 +36,6 @@ impl<K: Disk> Source<'_, K> {
             pages.len() * PAGE_BYTES,
         )
         .ok()
-    }
-
-    /// Reads a page if it has this checksum: a stale replica may hold older bytes there.
-    fn same_page(&self, chunk: &[u8], page: u16, crc: [u8; 4]) -> Option<Bytes> {
-        let map = self.image.view.chunk_map(self.lineage, chunk).ok()??;
-        let is_same = map.parts(page..page + 1).next()?.crcs == [crc];
-        is_same.then(|| self.pages(chunk, &(page..page + 1)))?
     }
 }
 
@@ -173,10 +167,13 @@ impl<'a, K: Disk> Regions<'a, K> {
                     continue;
                 }
                 for (page, crc) in piece.pages().zip(piece.crcs) {
-                    let mut copies = self.replicas(Space::Data, name.place());
+                    // A stale replica may hold older bytes there, so the freshest one's checksum decides.
+                    let mut copies = self
+                        .replicas(Space::Data, name.place())
+                        .filter_map(|it| it.pages(&key, &(page..page + 1)));
                     parts.push((
                         offset_of(page),
-                        copies.find_map(|it| it.same_page(&key, page, crc)),
+                        copies.find(|it| page_checksum(source.lineage, &key, page, it) == crc),
                     ));
                 }
             }

@@ -23,7 +23,7 @@ mod run;
 pub use chunk::{ChunkPages, PageMaps, PageMapsMut};
 pub use files::{DataConfig, DataFiles, ExtentsSynced, Pin, Usage, Written};
 pub use log_pins::LogPins;
-pub use page_map::{PAGES_PER_CHUNK, PageMap, Piece};
+pub use page_map::{PAGES_PER_CHUNK, PageMap, Piece, page_checksum};
 pub use run::BlockRun;
 
 pub(crate) use allocator::Changes;

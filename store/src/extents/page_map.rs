@@ -268,6 +268,12 @@ impl PageSum {
     }
 }
 
+/// The checksum that the page map of chunk `key` in `lineage` holds for a page with these bytes.
+#[must_use]
+pub fn page_checksum(lineage: Lineage, key: &[u8], page: u16, bytes: &[u8]) -> [u8; 4] {
+    PageSum::new(lineage, key).of(page, bytes)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
