@@ -45,8 +45,17 @@ def follow(path: Path, read: Reader, fd: int) -> None:
         offset += len(data)
 
 
+def write_slowly(fd: int, source: int) -> None:
+    """The fault on an uncached buffer gives readers time to refill pages before WRITE is sent."""
+    os.posix_fadvise(source, 0, 0, os.POSIX_FADV_DONTNEED)
+    with mmap.mmap(source, 0, prot=mmap.PROT_READ) as buffer:
+        os.write(fd, buffer)
+
+
 def write_with_followers(path: Path, open_flags: int, later_flags: int = 0) -> None:
     path.write_bytes(RECORD)
+    source = os.open(path.with_suffix(".source"), os.O_RDWR | os.O_CREAT)
+    os.write(source, RECORD)
     followers = [
         FORK.Process(target=follow, args=(path, read, os.open(path, os.O_RDONLY)), daemon=True)
         for read in (by_read, by_read, by_listing_and_read, by_mapping)
@@ -58,9 +67,9 @@ def write_with_followers(path: Path, open_flags: int, later_flags: int = 0) -> N
     os.lseek(fd, 0, os.SEEK_END)
     records, end = 1, time.monotonic() + SECONDS
     while records < RECORDS_MIN or time.monotonic() < end:
+        write_slowly(fd, source)
         os.write(fd, RECORD)
-        records += 1
-        time.sleep(0.0002)
+        records += 2
     os.write(fd, b"$")
     os.close(fd)
     for follower in followers:
