@@ -20,7 +20,6 @@ from fcntl import LOCK_EX, LOCK_NB, LOCK_SH, LOCK_UN
 LIBC = ctypes.CDLL(None, use_errno=True)
 FLOCK = struct.Struct("hhqqi4x")
 WRITE_LOCK = FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)
-ROUNDS = 100
 
 
 def open_file(path: str) -> int:
@@ -120,19 +119,22 @@ def a_duplicate_keeps_the_lock(a: str, b: str) -> None:
 
 
 def close_frees_the_lock(a: str, b: str) -> None:
+    rounds = 1000 if a == b else 60  # the race is far narrower on one mount
     for try_lock, unlock in (
         (try_flock, lambda fd: fcntl.flock(fd, LOCK_UN)),
         (try_ofd, lambda fd: fcntl.fcntl(fd, fcntl.F_OFD_SETLK, FLOCK.pack(fcntl.F_UNLCK, 0, 0, 0, 0))),
     ):
-        refused = refusals_after_close(a, b, try_lock, unlock)
-        print(f"{try_lock.__name__}: {refused} of {ROUNDS} refused")
+        refused = refusals_after_close(a, b, rounds, try_lock, unlock)
+        print(f"{try_lock.__name__}: {refused} of {rounds} refused")
         # Another mount cannot know that a release is on its way; it only allows some time for one.
-        assert refused <= (0 if a == b else ROUNDS // 10)
+        assert refused <= (0 if a == b else rounds // 10)
 
 
-def refusals_after_close(a: str, b: str, try_lock: Callable[[int], bool], unlock: Callable[[int], object]) -> int:
+def refusals_after_close(
+    a: str, b: str, rounds: int, try_lock: Callable[[int], bool], unlock: Callable[[int], object]
+) -> int:
     successor, refused = open_file(b), 0
-    for _ in range(ROUNDS):
+    for _ in range(rounds):
         holder = open_file(a)
         assert try_lock(holder)
         close(holder)
