@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures::future::{join_all, select_ok};
+use futures::future::{BoxFuture, join_all, select_ok};
 use openraft_rt::AsyncRuntime;
 use polyfs_core::ids::ClusterId;
 use polyfs_core::level::{Levels, UnknownLevel};
@@ -217,15 +217,7 @@ impl<R: Runtime> Finder<R> {
         }
         if !self.nodes.is_empty() {
             // All at once, so that unreachable nodes cannot use up the time.
-            let requests = (0..self.nodes.len()).map(|index| {
-                Box::pin(async move {
-                    let cluster = cluster_at(&self.runtime, &self.nodes[index]).await;
-                    cluster.map(|cluster| (cluster, index))
-                })
-            });
-            if let Ok(Ok(((cluster, index), _))) =
-                R::Async::timeout(left, select_ok(requests)).await
-            {
+            if let Some((cluster, index)) = self.first_responder(left).await {
                 let mut addresses = self.nodes.clone();
                 addresses.rotate_left(index);
                 return Ok(Found { cluster, addresses });
@@ -240,6 +232,21 @@ impl<R: Runtime> Finder<R> {
             (waypoint, answer)
         });
         judge(join_all(asked).await)
+    }
+
+    /// The cluster and index of the first node that responds. Boxed, because rustc cannot otherwise prove callers `Send`.
+    fn first_responder(&self, within: Duration) -> BoxFuture<'static, Option<(ClusterId, usize)>> {
+        let mut requests: Vec<BoxFuture<'static, Result<_, ()>>> = Vec::new();
+        for (index, address) in self.nodes.iter().cloned().enumerate() {
+            let runtime = self.runtime.clone();
+            requests.push(Box::pin(async move {
+                let cluster = R::Async::timeout(within, cluster_at(&runtime, &address)).await;
+                Ok((cluster.map_err(drop)?.map_err(drop)?, index))
+            }));
+        }
+        Box::pin(futures::FutureExt::map(select_ok(requests), |first| {
+            first.ok().map(|(found, _)| found)
+        }))
     }
 
     async fn ask(&self, waypoint: &str) -> Result<Answer, String> {
