@@ -13,7 +13,7 @@ use polyfs_core::time::Instant;
 use polyfs_store::disk::{Dir, Disk as _, DiskError, OpenMode};
 use polyfs_store::extents::Pin;
 use polyfs_store::state::{
-    Reserve, StateConfig, StateDb, StoreError, cache_is_true, check_database,
+    Reserve, StateConfig, StateDb, StateView, StoreError, cache_is_true, check_database,
 };
 use polyfs_store::wal::{
     self, Affected, Log, LogConfig, LogError, Recovered, SyncedBatch, Verdict, Watermark,
@@ -223,9 +223,7 @@ impl<R: Runtime> Store<R> {
             return Err(StoreOpenError::Missing { file: STATE_FILE });
         }
         let sums = check_database(&*dir, config.state.cache_bytes)?;
-        if accept_loss {
-            extend_truncated_segments(&*dir)?;
-        }
+        check_segment_lengths(&*dir, accept_loss)?;
         let recovery = match wal::recover(&*dir, &config.log)? {
             Some(recovery) => recovery,
             None if member => {
@@ -286,9 +284,13 @@ impl<R: Runtime> Store<R> {
     }
 }
 
-/// Makes a truncated end a zeroed one. Recovery still refuses a log with batches after the gap.
-fn extend_truncated_segments(dir: &impl Dir) -> Result<(), LogError> {
+/// Refuses a truncated log or, if the loss is accepted, extends it with zeros.
+/// Recovery still refuses a log with batches after the gap.
+fn check_segment_lengths(dir: &impl Dir, accept_loss: bool) -> Result<(), StoreOpenError> {
     for (name, bytes) in wal::truncated_segments(dir)? {
+        if !accept_loss {
+            return Err(StoreOpenError::LogTruncated { file: name });
+        }
         let mode = OpenMode {
             create: false,
             direct: false,
@@ -300,6 +302,19 @@ fn extend_truncated_segments(dir: &impl Dir) -> Result<(), LogError> {
     Ok(())
 }
 
+/// The last batch known to have been synced, if the log ends before it.
+pub(crate) fn lost_batch<D: Dir>(
+    dir: &D,
+    view: &StateView<D>,
+    log: &Recovered,
+) -> Result<Option<SyncedBatch>, StoreError> {
+    let checkpointed = view
+        .get_node(WATERMARK)?
+        .and_then(|bytes| SyncedBatch::decode(&bytes));
+    let watermark = SyncedBatch::read(dir).max(checkpointed);
+    Ok(watermark.filter(|it| it.is_missing_from(log) && !planted!("watermark_ignored")))
+}
+
 /// Whether the log ends before its watermark. That is an error if no other voter can supply what is lost.
 fn has_lost_tail<D: Dir>(
     dir: &D,
@@ -308,13 +323,7 @@ fn has_lost_tail<D: Dir>(
     accept_loss: bool,
 ) -> Result<bool, StoreOpenError> {
     let view = db.view()?;
-    let checkpointed = view
-        .get_node(WATERMARK)?
-        .and_then(|bytes| SyncedBatch::decode(&bytes));
-    let watermark = SyncedBatch::read(dir).max(checkpointed);
-    let Some(lost) =
-        watermark.filter(|it| it.is_missing_from(log) && !planted!("watermark_ignored"))
-    else {
+    let Some(lost) = lost_batch(dir, &view, log)? else {
         return Ok(false);
     };
     let (found, synced) = (log.next_sequence - 1, lost.sequence);
@@ -345,9 +354,6 @@ fn is_torn(dir: &impl Dir, report: &Recovered, found: &mut Found) -> Result<bool
     let Affected::Groups(groups) = affected else {
         if misses_a_file(&dir.list()?) {
             return Err(StoreOpenError::Missing { file: LOG_FILE });
-        }
-        if let Some((file, _)) = wal::truncated_segments(dir)?.pop() {
-            return Err(StoreOpenError::LogTruncated { file });
         }
         return Err(StoreOpenError::LogBroken(*sequence));
     };

@@ -16,14 +16,14 @@ use polyfs_store::disk::{Dir, Disk, OpenMode};
 use polyfs_store::extent_ref::ExtentRef;
 use polyfs_store::overlay::OverlayDir;
 use polyfs_store::state::{Opened, StateDb, StateView, StoreError, check_database};
-use polyfs_store::wal::{self, Affected, LogError, Recovery, SyncedBatch, Verdict};
+use polyfs_store::wal::{self, Affected, LogError, Recovery, Verdict};
 
 use super::OfflineError;
 use crate::identity::{self, IdentityError, StoreIdentity};
 use crate::node::{PEERS, Peers};
 use crate::raft::kv::ViewKv;
 use crate::raft::state::{Gone, ReplicaRecord, SetAside, Waiting, replay};
-use crate::store::{STATE_FILE, StoreConfig};
+use crate::store::{STATE_FILE, StoreConfig, lost_batch};
 use crate::{machines, retired};
 
 /// Missing data files are padded up to about this file number.
@@ -93,11 +93,8 @@ impl<K: Disk> Image<K> {
         };
         Levels::BUILD.check(level)?;
         let (durable, diverged) = (records(&before)?, set_aside(&before)?);
-        let checkpointed = before.get_node(crate::rollback::WATERMARK)?;
-        let synced =
-            SyncedBatch::read(&*dir).max(checkpointed.and_then(|it| SyncedBatch::decode(&it)));
-        if let (Some(synced), Some(log)) = (synced, &log)
-            && synced.is_missing_from(&log.report)
+        if let Some(log) = &log
+            && lost_batch(&*dir, &before, &log.report)?.is_some()
         {
             defects.extend(
                 durable
