@@ -119,6 +119,9 @@ impl Client {
         for id in wanted {
             self.cancel_call(id);
         }
+        if !lost.is_empty() {
+            self.fail_barriers();
+        }
         for ino in lost {
             self.out.push_back(Output::LocksLost { ino });
             self.shut_out(ino);

@@ -99,6 +99,13 @@ impl Client {
         Some((ino, target))
     }
 
+    /// Locks were lost. A rename that they guarded must not go ahead later and replace the next holder's file.
+    pub(in super::super) fn fail_barriers(&mut self) {
+        for task in core::mem::take(&mut self.files.barriers.waiting).into_keys() {
+            self.step_task(task, Got::Meta(Err(FsError::Io)), None);
+        }
+    }
+
     /// Resumes the tasks whose barriers have completed or timed out.
     pub(in super::super) fn drive_barriers(&mut self) {
         for (task, barrier) in core::mem::take(&mut self.files.barriers.waiting) {

@@ -5,6 +5,8 @@ use bytes::Bytes;
 use super::cluster::{ROOT, kind_of};
 use super::content::{BOTH, create, open, sync, write};
 use super::harness::Net;
+use super::held::end_session;
+use super::locks::{A, set};
 use super::names::attr;
 use crate::attr::FileKind;
 use crate::error::FsError;
@@ -74,6 +76,21 @@ fn a_file_that_lost_writes_does_not_silently_replace_another() {
     };
     assert_ne!(attr(net.call(0, lookup)).ino, ino);
     assert_eq!(net.call(0, call), Ok(Reply::Done), "reported once");
+}
+
+#[test]
+fn a_waiting_rename_fails_when_locks_are_lost() {
+    let (mut net, _) = unsaved_file();
+    let [_, old] = ["f", "old"].map(|name| {
+        let name = name.into();
+        attr(net.call(0, Call::Lookup { dir: ROOT, name })).ino
+    });
+    open(&mut net, 0, old, BOTH);
+    net.call(0, set(old, A, 0)).unwrap();
+    net.silent = true;
+    let id = net.start(0, rename("f", "old", RenameMode::Replace));
+    end_session(&mut net);
+    assert_eq!(net.outcomes.get(&(0, id)), Some(&Err(FsError::Io)));
 }
 
 #[test]

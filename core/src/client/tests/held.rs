@@ -17,7 +17,7 @@ use crate::place::{Ino, PLACES, Place};
 use crate::vfs::{Call, Handle, LockKind, LockOwner, LockRange, Reply};
 
 /// The first mount's session ends, and it hears so.
-fn end_session(net: &mut Net) {
+pub(super) fn end_session(net: &mut Net) {
     net.cluster.drop_leases();
     net.cluster.end_session(SessionId(1));
     net.pass(SESSION_RENEWAL + Duration::from_millis(500));
