@@ -121,11 +121,11 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 /// The node could not read the files that another user creates in its directory.
-fn check_owner(path: &Path) -> anyhow::Result<()> {
+pub(crate) fn check_owner(path: &Path) -> anyhow::Result<()> {
     let owner = path.join("state.redb").metadata()?.uid();
     ensure!(
         owner == nix::unistd::geteuid().as_raw(),
-        "the data in {} belongs to user {owner}; run this command as that user: sudo -u '#{owner}' polyfs recover ...",
+        "the data in {} belongs to user {owner}; run this command as that user: sudo -u '#{owner}' polyfs ...",
         path.display()
     );
     Ok(())

@@ -44,6 +44,7 @@ pub(crate) fn accept_log_loss(data: &Path) -> anyhow::Result<()> {
         data.join("identity").is_file(),
         "{shown} is not a node's data directory: it has no file named identity"
     );
+    crate::recover::check_owner(data)?;
     let _lock = lock_data_dir(data)?;
     let accepted = cluster::block_on(async {
         let (runtime, dir) = (TokioRuntime::new(), Arc::new(TokioDir::open(data)?));

@@ -23,6 +23,7 @@ use crate::identity::{self, IdentityError, StoreIdentity};
 use crate::node::{PEERS, Peers};
 use crate::raft::kv::ViewKv;
 use crate::raft::state::{Gone, ReplicaRecord, SetAside, Waiting, replay};
+use crate::rollback::Ledger;
 use crate::store::{STATE_FILE, StoreConfig, lost_batch};
 use crate::{machines, retired};
 
@@ -101,6 +102,13 @@ impl<K: Disk> Image<K> {
                     .keys()
                     .map(|group| (*group, "the end of the log is lost".to_owned())),
             );
+        }
+        if let Some(bytes) = before.get_node(Ledger::NAME)? {
+            for (group, id) in Ledger::decode(&bytes)?.held {
+                if durable.get(&group).is_some_and(|it| it.replica == id) {
+                    defects.insert(group, "its node was rolled back".to_owned());
+                }
+            }
         }
         drop(before);
         let is_live =

@@ -105,9 +105,14 @@ impl<R: Runtime> ForkGuard<R> {
         })
     }
 
-    /// Whether this process has seen the replica lead, or agree with a leader.
+    /// Whether the replica has won an election or agreed with a leader, since the start and since the last known rollback.
     pub(crate) fn is_verified(&self) -> bool {
         self.known.lock().is_verified
+    }
+
+    /// A peer was rolled back, so the group may have forked since the replica was verified.
+    pub(crate) fn reset_verification(&self) {
+        self.known.lock().is_verified = false;
     }
 
     fn save(self: &Arc<Self>) {
@@ -142,8 +147,8 @@ impl<R: Runtime> ForkGuard<R> {
     pub(super) fn before_append(self: &Arc<Self>, conn: &Conn, ends: Ends, vote: Vote) {
         let term = vote.leader_id.term;
         let mut known = self.known.lock();
-        known.is_verified = true;
         if !known.history.has(term) {
+            known.is_verified = true;
             let start = TermStart {
                 nonce: self.state.log.runtime().random(),
                 follows: self.log.last_before_term(term),
@@ -196,7 +201,6 @@ impl<R: Runtime> ForkGuard<R> {
             return;
         }
         let mut known = self.known.lock();
-        known.is_verified = true;
         if known.history.adopt(&peer.history) {
             self.save();
         }
@@ -286,6 +290,7 @@ impl<R: Runtime> ForkGuard<R> {
         if let Some(conflict) = conflict {
             self.resolve(leader, commit, conflict);
         }
+        self.known.lock().is_verified = conflict.is_none();
         conflict.is_none()
     }
 

@@ -26,6 +26,7 @@ impl Hold {
 
     /// Begins it.
     pub(super) fn begin(&self) {
+        *self.committed.lock() = None;
         self.on.store(true, Ordering::Release);
     }
 

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use polyfs_core::codec::{self, DecodeError};
 use polyfs_core::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_core::planted;
 use serde::{Deserialize, Serialize};
@@ -28,7 +29,7 @@ pub struct Ledger {
     /// Runs already known to be lost, wholly or in part.
     lost_runs: VecDeque<u64>,
     /// Replicas that have not caught up since the last rollback.
-    pub(super) held: BTreeSet<(GroupId, ReplicaId)>,
+    pub(crate) held: BTreeSet<(GroupId, ReplicaId)>,
     /// The latest position that each peer has reported.
     pub(super) peers: BTreeMap<NodeId, LogPosition>,
 }
@@ -41,6 +42,13 @@ fn push_bounded<T>(list: &mut VecDeque<T>, item: T) {
 }
 
 impl Ledger {
+    /// The name of the node record.
+    pub(crate) const NAME: &str = "rollback ledger";
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        codec::decode_versioned(Self::NAME, 1, bytes)
+    }
+
     /// Begins a run after batch `sequence`.
     pub(super) fn begin_run(&mut self, boot: u64, run: u64, sequence: u64) {
         push_bounded(

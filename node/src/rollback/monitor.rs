@@ -29,7 +29,6 @@ use crate::wire::{Call, Message, Reply};
 
 /// The node record with a copy of the log's watermark. Unlike the file, it is synced, by each checkpoint.
 pub(crate) const WATERMARK: &str = "watermark";
-const LEDGER: &str = "rollback ledger";
 const SAVE_EVERY: Duration = Duration::from_millis(500);
 /// An alert that is not repeated expires after this.
 const ALERT_LASTS: Duration = Duration::from_secs(5);
@@ -79,8 +78,8 @@ impl<R: Runtime> Monitor<R> {
     /// To be called when the replicas are open, before the node talks to peers.
     pub(crate) fn start(&self, node: &Node<R>, lost_tail: bool) -> Result<(), NodeError> {
         let mut state = self.state.lock();
-        if let Some(bytes) = node.note(LEDGER)? {
-            state.ledger = codec::decode_versioned(LEDGER, 1, &bytes).map_err(StoreError::from)?;
+        if let Some(bytes) = node.note(Ledger::NAME)? {
+            state.ledger = Ledger::decode(&bytes).map_err(StoreError::from)?;
         }
         self.begin_run(node, &mut state, lost_tail);
         let (saver, poller) = (node.clone(), node.clone());
@@ -166,7 +165,7 @@ impl<R: Runtime> Monitor<R> {
 
     async fn save(&self, node: &Node<R>) -> Result<(), NodeError> {
         let ledger = self.state.lock().ledger.clone();
-        node.set_note(LEDGER, &codec::encode_versioned(1, &ledger))
+        node.set_note(Ledger::NAME, &codec::encode_versioned(1, &ledger))
             .await?;
         if let Some(batch) = self.watermark.get() {
             node.set_note(WATERMARK, &batch.encode()).await?;
@@ -233,6 +232,9 @@ impl<R: Runtime> Monitor<R> {
             if report.was_rolled_back {
                 tracing::warn!(%peer, "a peer was rolled back and has lost writes that it acknowledged");
                 state.saw_rollback = true;
+                for group in asker.groups() {
+                    group.replica().fork_guard().reset_verification();
+                }
             }
             if let Some(position) = report.position {
                 state.ledger.peers.insert(peer, position);
