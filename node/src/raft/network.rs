@@ -252,22 +252,22 @@ impl<R: Runtime> Network<R> {
         let (now, round_trip) = (self.log.runtime().now().mono, self.round_trip());
         let (term, lately) = (
             request.vote.leader_id.term,
-            now - (round_trip + RAFT_HEARTBEAT * 3),
+            now - (RAFT_ELECTION_MIN + round_trip * 2),
         );
         if round_trip < DISTANT || !self.confirmations.is_following(self.ends.to, term, lately) {
-            return self.await_heartbeat(&request).await;
+            return self.await_heartbeat(&request, RAFT_HEARTBEAT * 2).await;
         }
         self.confirmations.note_provisional(now);
         let (network, matching) = (self.clone(), request.prev_log_id);
         self.log
             .runtime()
-            .spawn(async move { drop(network.await_heartbeat(&request).await) });
+            .spawn(async move { drop(network.await_heartbeat(&request, RAFT_ELECTION_MIN).await) });
         Ok(Ok(matching))
     }
 
-    async fn await_heartbeat(&self, request: &Request<R>) -> AppendItem<R> {
+    async fn await_heartbeat(&self, request: &Request<R>, deadline: Duration) -> AppendItem<R> {
         let sent = self.confirmations.stamp(self.log.runtime().now().mono);
-        let item = self.append_alone(request, RAFT_HEARTBEAT * 2).await;
+        let item = self.append_alone(request, deadline).await;
         match item {
             Ok(Ok(_)) => {
                 self.confirmations
