@@ -106,11 +106,16 @@ fn print(options: &Ask, json: &Value, text: &str) -> anyhow::Result<()> {
 }
 
 fn order(options: &Ask, order: Order, done: &str) -> anyhow::Result<()> {
+    let is_forced = matches!(
+        order,
+        Order::Drain { force: true, .. } | Order::Remove { force: true, .. }
+    );
+    let label = if is_forced { "forced" } else { "warning" };
     match ask(options, &Request::Order(order))? {
         Answer::Done { losses } => {
             let lost: String = losses
                 .iter()
-                .map(|loss| format!("\nforced: {loss}"))
+                .map(|loss| format!("\n{label}: {loss}"))
                 .collect();
             let json = json!({ "done": true, "losses": losses });
             print(options, &json, &format!("{done}{lost}"))

@@ -61,7 +61,7 @@ pub enum Answer {
     Events(Vec<Event>),
     /// The order holds.
     Done {
-        /// What is lost because it was forced, in sentences.
+        /// What is lost because it was forced, and warnings, in sentences.
         losses: Vec<String>,
     },
     /// Nothing was changed, for this reason.

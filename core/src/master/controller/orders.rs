@@ -7,7 +7,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::survey::{Held, Seen, Survey, seats};
+use super::survey::{Held, Seen, Survey, copies, seats};
 use super::{Controller, Liveness, abridged};
 use crate::ids::{GroupId, NodeId};
 use crate::master::entry::{Entry, Role};
@@ -17,7 +17,7 @@ use crate::master::state::MasterState;
 use crate::time::Instant;
 
 impl Controller {
-    /// The entry for an order, and what is lost by it if it is forced.
+    /// The entry for an order, what is lost by it if it is forced, and warnings.
     ///
     /// # Errors
     /// Why it is refused, in words.
@@ -31,7 +31,8 @@ impl Controller {
             let known = state.nodes.get(node);
             known.ok_or_else(|| format!("there is no node {node}; polyfs status lists them"))
         };
-        let (entry, losses, force) = match order {
+        let mut warning = None;
+        let (entry, mut losses, force) = match order {
             Order::Set { name, value } => {
                 let (name, value) = (name.clone(), settings::check(name, value)?);
                 (Entry::Set { name, value }, Vec::new(), false)
@@ -46,6 +47,7 @@ impl Controller {
             }
             Order::Drain { node, force } => {
                 let survey = Survey::new(self, now, state, Some(*node));
+                warning = survey.awaited_replacements();
                 let others_min = if *force { 1 } else { survey.settings.replicas };
                 let (node, others_min) = (*node, u8::try_from(others_min).expect("a few"));
                 (
@@ -59,11 +61,14 @@ impl Controller {
             }
             Order::Remove { node, force } => {
                 known(node)?;
-                let losses = Survey::new(self, now, state, None).lost_by_removal(*node)?;
+                let survey = Survey::new(self, now, state, None);
+                let losses = survey.lost_by_removal(*node)?;
+                warning = survey.shrinks_without_dead(*node);
                 (Entry::Remove { node: *node }, losses, *force)
             }
         };
         if force || losses.is_empty() {
+            losses.extend(warning);
             return Ok((entry, losses));
         }
         Err(format!(
@@ -97,7 +102,9 @@ impl Survey<'_> {
         let mut homeless = Vec::new();
         for (load, seen) in self.groups.iter().enumerate() {
             let is_there = seen.held.iter().any(|held| held.node == node);
-            if is_there && seen.leader.is_some() && seen.staying() < seen.copies {
+            // A voter that waits for a dead node only causes a warning.
+            let placeable = copies(self.goal(seen.id), self.usable);
+            if is_there && seen.leader.is_some() && seen.staying() < placeable {
                 match layout.pick(load, None) {
                     Some(to) => layout.add(load, to),
                     None => homeless.push(seen.id),
@@ -109,7 +116,6 @@ impl Survey<'_> {
                 "no living node in a fitting zone has room for {}: {node} can't be emptied until one has",
                 abridged(&homeless)
             ));
-            losses.extend(self.awaited_replacements());
         }
         Ok(losses)
     }
@@ -128,6 +134,14 @@ impl Survey<'_> {
         })
     }
 
+    /// A warning if removing a dead node leaves groups with fewer voters than the setting `replicas`.
+    fn shrinks_without_dead(&self, node: NodeId) -> Option<String> {
+        let removed = &self.nodes[self.site(node)?];
+        let shrinks = |seen: &Seen<'_>| seen.seats > seats(self.goal(seen.id), self.enrolled - 1);
+        let warns = removed.is_enrolled && !removed.is_usable && self.groups.iter().any(shrinks);
+        self.too_few_without(node).filter(|_| warns)
+    }
+
     fn lost_by_removal(&self, node: NodeId) -> Result<Vec<String>, String> {
         if self.state.nodes.len() == 1 {
             return Err(format!("{node} is the only node"));
@@ -141,14 +155,10 @@ impl Survey<'_> {
                 there.len()
             ));
         }
-        // A draining node is written off already. A dead one counts if groups lose voters by its removal.
-        let shrinks = |seen: &Seen<'_>| seen.seats > seats(self.goal(seen.id), self.enrolled - 1);
+        // One that is dead or draining is done without already.
         let is_counted = self
             .site(node)
-            .map(|site| &self.nodes[site])
-            .is_some_and(|seen| {
-                seen.is_usable || seen.is_enrolled && self.groups.iter().any(shrinks)
-            });
+            .is_some_and(|site| self.nodes[site].is_usable);
         losses.extend(self.too_few_without(node).filter(|_| is_counted));
         let needy = there.iter().filter(|seen| seen.needs(node));
         let needy: Vec<GroupId> = needy.map(|seen| seen.id).collect();

@@ -91,18 +91,28 @@ fn a_drain_waits_when_its_replacement_dies() {
     world.run(200);
     assert_voters(&world, 3, 3);
     assert_status(&mut world, "no node is free to replace");
-    assert!(
-        world.remove(4, false).is_err(),
-        "that would leave one voter"
-    );
+    let warning = world.remove(4, false).expect("it is dead");
+    assert!(warning.contains("only 2 usable nodes"), "{warning}");
 }
 
 #[test]
-fn removing_a_dead_one_of_three_needs_force_and_status_names_the_last_voter() {
+fn a_drain_that_must_wait_for_a_dead_node_is_accepted_with_a_warning() {
+    let mut world = calm(1, 6);
+    world.set("dead_after", "30s");
+    world.down.insert(NodeId(2), u64::MAX);
+    world.run(200);
+    let warning = world.drain(3, false).expect("four nodes remain");
+    assert!(warning.contains("restart n2"), "{warning}");
+    assert!(world.remove(2, false).is_ok());
+    assert_eq!(world.settle(), Ok(()));
+    assert_voters(&world, 3, 3);
+}
+
+#[test]
+fn removing_a_dead_one_of_three_warns_and_status_names_the_last_voter() {
     let mut world = with_dead(3, &[3]);
-    let refusal = world.remove(3, false).expect_err("one voter would remain");
-    assert!(refusal.contains("only 2 usable nodes"), "{refusal}");
-    assert!(world.remove(3, true).is_ok());
+    let warning = world.remove(3, false).expect("it is dead");
+    assert!(warning.contains("only 2 usable nodes"), "{warning}");
     assert_eq!(world.settle(), Ok(()));
     assert_voters(&world, 1, 1);
     let voter = world.voters(GroupId(1)).pop_first().expect("one");
