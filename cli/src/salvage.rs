@@ -74,7 +74,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     ))?;
     if !salvage.has_quorums() {
         output::print(
-            "note: these directories are not a quorum, so the other nodes may have had newer changes",
+            "note: these directories are not a quorum, so the other nodes may have had newer changes. Recently written files may hold older bytes or zeros",
         )?;
     }
     let problems = totals.missing + paths.len() - images.len();

@@ -62,7 +62,7 @@ pub(super) fn text(survivors: &[Inventory], loss: &Loss) -> String {
             utc(repairs.last_change)
         );
     }
-    text + "Changes that reached only the missing nodes may be lost, even if they were fsynced; they cannot be listed.\n"
+    text + "Changes that reached only the missing nodes may be lost, even if they were fsynced; they cannot be listed.\nRecently written files may hold older bytes or zeros.\n"
 }
 
 fn group(lost: &LostGroup) -> String {

@@ -217,6 +217,13 @@ impl Sink for Destination {
         // The copy matters more than its report, and the exit code still shows the problem.
         let _ = output::print(&format!("missing: {}{separator}{what}", escaped(path)));
     }
+
+    fn uncertain_tail(&mut self, path: &[u8], bytes: std::ops::Range<u64>) {
+        let _ = output::print(&format!(
+            "check: {}: bytes {bytes:?} read as zeros: a hole, or an append that only other nodes had",
+            escaped(path)
+        ));
+    }
 }
 
 #[cfg(test)]

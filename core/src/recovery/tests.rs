@@ -71,6 +71,25 @@ fn a_replica_that_missed_a_split_stands_in_for_the_lost_half() {
 }
 
 #[test]
+fn a_split_that_a_later_leader_overwrote_is_ignored() {
+    let mut left = survivor(1, 2, 1000, (5, 9)).replicas.remove(0).0;
+    left.split_pending = true;
+    let mut right = left.clone();
+    right.group = GroupId(8);
+    right.region.as_mut().unwrap().places = Places {
+        start: 1000,
+        end: PLACES,
+    };
+    let freshest = |last| {
+        let whole = survivor(2, 1, PLACES, last).replicas.remove(0).0;
+        let tiles = tiles(Space::Data, &[&left, &right, &whole]);
+        Vec::from_iter(tiles.iter().map(|tile| tile.sources[0]))
+    };
+    assert_eq!(freshest((6, 20)), [2]);
+    assert_eq!(freshest((5, 8)), [0, 1], "this split may be committed");
+}
+
+#[test]
 fn copies_and_other_clusters_are_refused() {
     let mut all = [
         survivor(1, 1, PLACES, (1, 1)),

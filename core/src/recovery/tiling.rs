@@ -4,7 +4,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-use super::ReplicaSummary;
+use super::{Descriptor, ReplicaSummary};
 use crate::place::{PLACES, Places};
 use crate::planted;
 use crate::request::Space;
@@ -18,13 +18,32 @@ pub struct Tile {
     pub sources: Vec<usize>,
 }
 
+/// The ranges of the groups in which a later leader overwrote a split that some survivor still has in its log.
+fn abandoned_splits<'a>(space: Space, replicas: &[&'a ReplicaSummary]) -> Vec<&'a Descriptor> {
+    let pending = replicas.iter().filter(|it| it.split_pending);
+    let unsplit = pending.filter_map(|stale| {
+        let group = replicas.iter().filter(|it| it.group == stale.group);
+        let freshest: &'a ReplicaSummary = group.max_by_key(|it| it.last)?;
+        let region = freshest.region.as_ref()?;
+        (region.space == space && region.epoch < stale.region.as_ref()?.epoch).then_some(region)
+    });
+    unsplit.collect()
+}
+
 /// Divides all places of a space into tiles, in order.
 #[must_use]
 pub fn tiles(space: Space, replicas: &[&ReplicaSummary]) -> Vec<Tile> {
+    let unsplit = abandoned_splits(space, replicas);
     let mut ranked = Vec::new();
     let mut edges = BTreeSet::from([PLACES]);
     for (index, replica) in replicas.iter().enumerate() {
         if let Some(region) = replica.region.as_ref().filter(|it| it.space == space) {
+            let is_part_of = |whole: &&Descriptor| {
+                whole.epoch < region.epoch && whole.places.covers(region.places)
+            };
+            if replica.split_pending && unsplit.iter().any(is_part_of) {
+                continue;
+            }
             // Both halves of a split have a higher epoch than their parent had.
             let rank = (region.epoch, replica.last, replica.defect.is_none());
             ranked.push((Reverse(rank), index, region.places));

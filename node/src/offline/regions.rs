@@ -120,6 +120,15 @@ impl<'a, K: Disk> Regions<'a, K> {
         self.replicas(Space::Meta, place).next().is_some()
     }
 
+    /// Whether a quorum of the chunk's region is here, and so every acknowledged write to it.
+    pub(super) fn has_quorum_for(&self, name: &ChunkName) -> bool {
+        let all = || {
+            self.replicas(Space::Data, name.place())
+                .map(|it| it.summary)
+        };
+        all().next().is_some_and(|it| it.has_quorum(all()))
+    }
+
     /// The first successful read, and whether it came from a replica that lags behind the freshest.
     fn first<T>(
         &self,

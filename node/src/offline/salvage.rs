@@ -41,6 +41,8 @@ pub trait Sink {
     fn finish(&mut self, name: &[u8], inode: &InodeRecord) -> io::Result<()>;
     /// Reports that something at `path` is missing. An empty path stands for the whole copy.
     fn missing(&mut self, path: &[u8], what: &str);
+    /// Reports that the end of the file at `path` is either a hole or an append that these replicas missed.
+    fn uncertain_tail(&mut self, _path: &[u8], _bytes: Range<u64>) {}
 }
 
 /// The replicas to copy from.
@@ -340,6 +342,13 @@ impl<K: Disk> Walk<'_, K> {
         let whole = start..size.min(start + CHUNK_BYTES);
         match self.regions.chunk(chunk) {
             Ok((Some(parts), is_stale)) => {
+                let stored_end = parts.last().map_or(start, |(offset, bytes)| {
+                    start + offset + bytes.as_ref().map_or(PAGE_BYTES, |it| it.len()) as u64
+                });
+                if whole.end == size && stored_end < size && !self.regions.has_quorum_for(chunk) {
+                    self.sink
+                        .uncertain_tail(&self.path.join(&b'/'), stored_end..size);
+                }
                 if is_stale {
                     gaps.add(whole, STALE);
                 }
