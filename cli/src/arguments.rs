@@ -11,7 +11,8 @@ use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches, Parser, Subcom
 use clap_complete::Shell;
 use polyfs_core::ids::NodeId;
 
-use super::{configuration, values};
+use super::mount_options::MountOptions;
+use super::{configuration, recovery_options, values};
 
 /// What was asked for.
 #[derive(Parser, Debug)]
@@ -62,9 +63,9 @@ pub(crate) enum Command {
     /// Verify the checksums of all replicas and compare them with each other; bad ones are replaced.
     Scrub(Ask),
     /// Rebuild a cluster that has lost its quorum for good, from the data directories of its stopped survivors.
-    Recover(crate::recover::Options),
+    Recover(recovery_options::Recover),
     /// Copy all files out of the data directories of stopped nodes, without changing them.
-    Salvage(crate::salvage::Options),
+    Salvage(recovery_options::Salvage),
     /// Print a script that completes commands and flags in your shell.
     Completions {
         /// Which shell.
@@ -87,7 +88,7 @@ pub(crate) struct Up {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     pub(crate) nodes: u16,
     #[command(flatten)]
-    pub(crate) mounting: crate::mount_options::MountOptions,
+    pub(crate) mounting: MountOptions,
     /// Let other machines join: run the waypoint at this address and the nodes at the ports after it [default: only
     /// this process].
     #[arg(long, value_name = "ADDR", value_parser = values::listening_here)]
@@ -231,7 +232,7 @@ pub(crate) struct NodeOptions {
     #[arg(long, value_name = "MOUNTPOINT")]
     pub(crate) mount: Option<PathBuf>,
     #[command(flatten)]
-    pub(crate) mounting: crate::mount_options::MountOptions,
+    pub(crate) mounting: MountOptions,
 }
 
 /// `polyfs waypoint`.
@@ -301,7 +302,7 @@ pub(crate) struct Mount {
     #[arg(long)]
     pub(crate) daemon: bool,
     #[command(flatten)]
-    pub(crate) mounting: crate::mount_options::MountOptions,
+    pub(crate) mounting: MountOptions,
     /// Try for so long until the cluster answers: machines that start together do so in any order.
     #[arg(long, value_name = "DURATION", default_value = "0", allow_hyphen_values = true, value_parser = values::duration)]
     pub(crate) wait: std::time::Duration,

@@ -19,6 +19,7 @@ mod operator;
 mod output;
 mod prompt;
 mod recover;
+mod recovery_options;
 mod rollback;
 mod salvage;
 mod scrub;

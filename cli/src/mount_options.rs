@@ -1,14 +1,20 @@
 //! The flags shared by all commands that mount.
 
+use std::time::Duration;
+
 use polyfs_node::client::ClientHandle;
 
-use crate::timeout::TimeoutOption;
+use super::values;
+
+const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 /// How a mount behaves.
 #[derive(clap::Args, Clone, Copy, Debug)]
 pub(crate) struct MountOptions {
-    #[command(flatten)]
-    timeout: TimeoutOption,
+    /// Fail a system call on the mount with EIO after this long without progress, such as 5min, or `never`. Buffered
+    /// writes are kept either way.
+    #[arg(long, value_name = "DURATION|never", default_value = "30s", value_parser = parse)]
+    timeout: Timeout,
     /// Make close() wait until the file is durable. Safer for programs that never call fsync, slower for small files.
     #[arg(long)]
     sync_on_close: bool,
@@ -16,7 +22,35 @@ pub(crate) struct MountOptions {
 
 impl MountOptions {
     pub(crate) fn apply(self, client: &ClientHandle) {
-        self.timeout.apply(client);
+        client.set_timeout(self.timeout.0);
         client.set_sync_on_close(self.sync_on_close);
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Timeout(Option<Duration>);
+
+fn parse(text: &str) -> Result<Timeout, String> {
+    match values::duration_or_never(text)? {
+        Some(timeout) if timeout < TIMEOUT_MIN => {
+            Err("the timeout must be at least 1s; use `never` to wait forever".into())
+        }
+        timeout => Ok(Timeout(timeout)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use polyfs_core::limits::CALL_DEADLINE;
+
+    use super::*;
+
+    #[test]
+    fn a_timeout_is_a_duration_of_a_second_or_more_or_never() {
+        assert_eq!(parse("30s"), Ok(Timeout(Some(CALL_DEADLINE))));
+        assert_eq!(parse("never"), Ok(Timeout(None)));
+        for bad in ["0", "999ms", "-1", "soon", ""] {
+            assert!(parse(bad).is_err(), "{bad}");
+        }
     }
 }

@@ -10,26 +10,8 @@ use anyhow::{Context as _, bail, ensure};
 use polyfs_node::offline::salvage::Salvage;
 
 use self::destination::Destination;
+use crate::recovery_options::Salvage as Options;
 use crate::{apart, output, stopped};
-
-#[derive(clap::Args, Debug)]
-#[command(
-    after_help = "Each volume is copied to OUT/VOLUME/ (today OUT/default/), from the freshest replica of each region.
-Whatever is missing is listed by path, and the exit code is then 1. Run it as root to keep owners.
-
-Example:  polyfs salvage --data /disk1/polyfs /disk2/polyfs --to /backup/rescued"
-)]
-pub(crate) struct Options {
-    /// The data directories of stopped nodes of one cluster; name all that are left. They are only read.
-    #[arg(long, value_name = "DIR", required = true, num_args = 1..)]
-    data: Vec<PathBuf>,
-    /// Where to copy to: a new or empty directory.
-    #[arg(long, value_name = "OUT")]
-    to: PathBuf,
-    /// Prefer the replicas that were set aside after a rollback.
-    #[arg(long)]
-    set_aside: bool,
-}
 
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let (paths, to) = (

@@ -1,4 +1,4 @@
-//! `--timeout`: how long a mount waits for an unavailable cluster, in system calls and when it unmounts.
+//! Unmounts within the mount's `--timeout`, and names the files that could not be saved.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,40 +11,11 @@ use polyfs_node::client::ClientHandle;
 use tokio::task::spawn_blocking;
 
 use crate::signals::End;
-use crate::values;
 
-const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// An unmount that takes longer logs what it is waiting for.
 const QUIET_UNMOUNT: Duration = Duration::from_secs(2);
 /// One message lists this many files.
 const LISTED_MAX: usize = 100;
-
-/// The flag, shared by all commands that mount.
-#[derive(clap::Args, Clone, Copy, Debug)]
-pub(crate) struct TimeoutOption {
-    /// Fail a system call on the mount with EIO after this long without progress, such as 5min, or `never`. Buffered
-    /// writes are kept either way.
-    #[arg(long, value_name = "DURATION|never", default_value = "30s", value_parser = parse)]
-    timeout: Timeout,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Timeout(Option<Duration>);
-
-fn parse(text: &str) -> Result<Timeout, String> {
-    match values::duration_or_never(text)? {
-        Some(timeout) if timeout < TIMEOUT_MIN => {
-            Err("the timeout must be at least 1s; use `never` to wait forever".into())
-        }
-        timeout => Ok(Timeout(timeout)),
-    }
-}
-
-impl TimeoutOption {
-    pub(crate) fn apply(self, client: &ClientHandle) {
-        client.set_timeout(self.timeout.0);
-    }
-}
 
 /// Unmounts and saves all buffered writes. The error names the files that could not be saved.
 pub(crate) async fn unmount(mounted: Mounted, signals: &mut End) -> anyhow::Result<()> {
@@ -116,18 +87,4 @@ fn list(point: &Path, paths: &[Vec<u8>]) -> String {
         listed.push(format!("and {} more", paths.len() - LISTED_MAX));
     }
     listed.join(", ")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_timeout_is_a_duration_of_a_second_or_more_or_never() {
-        assert_eq!(parse("30s"), Ok(Timeout(Some(CALL_DEADLINE))));
-        assert_eq!(parse("never"), Ok(Timeout(None)));
-        for bad in ["0", "999ms", "-1", "soon", ""] {
-            assert!(parse(bad).is_err(), "{bad}");
-        }
-    }
 }

@@ -15,6 +15,11 @@ use arguments::Invocation;
 mod arguments;
 #[path = "../../cli/src/configuration.rs"]
 mod configuration;
+#[path = "../../cli/src/mount_options.rs"]
+#[expect(dead_code, reason = "only the binary applies them")]
+mod mount_options;
+#[path = "../../cli/src/recovery_options.rs"]
+mod recovery_options;
 #[path = "../../cli/src/units.rs"]
 mod units;
 #[path = "../../cli/src/values.rs"]
