@@ -42,7 +42,7 @@ pub(crate) fn run(options: &Ask) -> anyhow::Result<ExitCode> {
         report_text(&scrubs, &comparison)
     };
     output::print(&text)?;
-    Ok(if is_clean(&scrubs) && comparison.is_clean() {
+    Ok(if passes(&scrubs, &comparison) {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
@@ -57,6 +57,11 @@ fn is_clean(scrubs: &Scrubs) -> bool {
     scrubs
         .values()
         .all(|node| node.as_ref().is_some_and(|node| node.damaged.is_empty()))
+}
+
+/// A cluster whose feature level allows no comparison passes on its checksums alone.
+fn passes(scrubs: &Scrubs, comparison: &Comparison) -> bool {
+    is_clean(scrubs) && (comparison.is_clean() || comparison.is_unsupported)
 }
 
 fn show(bar: &ProgressBar, scrubs: &Scrubs) {
@@ -92,7 +97,7 @@ let sides: Value = it.sides.iter().map(ids).collect();
         json!({ "group": group.0, "index": it.index, "sides": sides, "set_aside": ids(&it.set_aside) })
 });
     let mut report = to_json(scrubs);
-    report["clean"] = json!(is_clean(scrubs) && comparison.is_clean());
+    report["clean"] = json!(passes(scrubs, comparison));
     report["equal_groups"] = json!(comparison.equal.len());
     report["diverged"] = diverged.collect();
     report["not_compared"] = json!(comparison.unchecked);
@@ -111,6 +116,7 @@ fn report_text(scrubs: &Scrubs, comparison: &Comparison) -> String {
         text += &format!("not compared: {why}\n");
     }
     let end = match comparison.diverged.is_empty() {
+        true if passes(scrubs, comparison) => "all checksums match; replicas were not compared",
         true => "the check is incomplete; see `polyfs status`, then run it again",
         false => "replicas have diverged; see `polyfs status`",
     };

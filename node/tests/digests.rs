@@ -112,6 +112,7 @@ fn replicas_that_were_not_compared_are_reported() {
             cluster.kill(3).await;
             wait(8).await;
             let found = compare(&cluster).await;
+            assert_eq!(found.is_unsupported, level < Level::RESILIENCE);
             assert!(!found.is_clean() && found.equal.is_empty());
             assert!(found.unchecked.concat().contains(why), "{found:?}");
         });

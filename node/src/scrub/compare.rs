@@ -37,6 +37,8 @@ pub struct Comparison {
     pub diverged: BTreeMap<GroupId, Divergence>,
     /// What was not compared, and why, in sentences.
     pub unchecked: Vec<String>,
+    /// The only thing in `unchecked` is that the feature level allows no comparison.
+    pub is_unsupported: bool,
 }
 
 /// How the replicas of a group differ.
@@ -69,6 +71,7 @@ pub async fn compare<R: Runtime>(access: &Access<R>, status: &ClusterStatus) -> 
     }
     if status.level.current < Level::RESILIENCE {
         if status.nodes.iter().filter(|node| node.replicas > 0).count() > 1 {
+            result.is_unsupported = result.unchecked.is_empty();
             result.unchecked.push(format!(
                 "comparing replicas needs feature level {}, and the cluster is at {}: upgrade all nodes",
                 Level::RESILIENCE,
