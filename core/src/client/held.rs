@@ -122,9 +122,12 @@ impl Client {
         if !lost.is_empty() {
             self.fail_barriers();
         }
-        for ino in lost {
+        for &ino in &lost {
             self.out.push_back(Output::LocksLost { ino });
             self.shut_out(ino);
+        }
+        if !lost.is_empty() {
+            self.withhold_acknowledgements();
         }
     }
 }

@@ -369,10 +369,7 @@ impl Client {
         let Some(held) = held else {
             return self.recalled_unheld(recall);
         };
-        match self.file(ino).lease.recall {
-            Some(_) => self.report_recall_progress(ino, serial),
-            None => self.file(ino).lease.progress_reported = now,
-        }
+        self.report_recall_progress(ino, serial);
         let file = self.file(ino);
         // A later grant than ours may be on the way, its question repeated: what is asked of that one holds for ours. A
         // flush leaves it to come: a recall of it may follow before it does.

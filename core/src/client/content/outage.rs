@@ -54,6 +54,12 @@ impl FileState {
             && !unknown.is_some_and(|op| self.content.is_followed_by(op, grant))
     }
 
+    /// Whether the file is closed and its dirty data replaces no byte that another mount can have read.
+    fn is_finished_append(&self) -> bool {
+        let start = self.back.dirty.pieces().next().map(|(offset, _)| offset);
+        self.opens == 0 && start >= self.content.attr.as_ref().map(|attr| attr.size)
+    }
+
     /// Whether pages that the kernel writes back were dirtied under a lease that this mount never returned.
     pub(super) fn owns_mapped_pages(&self) -> bool {
         let last = self.lease.held.or(self.lease.lapsed);
@@ -86,11 +92,31 @@ impl Client {
         }
         if changed_elsewhere || !file.has_bytes() || planted!("takeover_discards") {
             self.discard_dirty(ino, FsError::Io, LossCause::Conflict);
-        } else if file.uses_locks {
+        } else if file.uses_locks && !file.is_finished_append() {
             // A reader may hold the lock now, and be about to write on the basis of what it read.
             self.discard_dirty(ino, FsError::Io, LossCause::Locks);
         } else {
             self.report_late(ino);
+        }
+    }
+
+    /// Locks were lost, and any of them may have guarded any file. Dirty data stays, but its writers' next fsync fails: the
+    /// lock's next holder may have read the file without it.
+    pub(in super::super) fn withhold_acknowledgements(&mut self) {
+        let files = &mut self.files;
+        for opened in files.handles.values_mut() {
+            if files
+                .by_ino
+                .get(&opened.ino)
+                .is_some_and(FileState::has_bytes)
+            {
+                opened.error.get_or_insert(FsError::Io);
+            }
+        }
+        for ino in self.used_files() {
+            for waiter in core::mem::take(&mut self.file(ino).back.syncs) {
+                self.fail_sync(ino, &waiter, FsError::Io);
+            }
         }
     }
 

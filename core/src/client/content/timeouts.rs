@@ -115,8 +115,14 @@ impl Client {
         }
     }
 
-    /// A recall was repeated. Reports progress to the leader, so that the waiting mounts do not time out.
+    /// A recall has arrived. If it repeats one, reports progress to the leader, so that the waiting mounts do not time out.
     pub(super) fn report_recall_progress(&mut self, ino: Ino, serial: LeaseSerial) {
+        let now = self.now.mono;
+        let lease = &mut self.file(ino).lease;
+        if lease.recall.is_none() {
+            lease.progress_reported = now;
+            return;
+        }
         self.refresh_progress();
         let file = self.file(ino);
         if file.saved > file.lease.progress_reported + REFRESH_INTERVAL {

@@ -120,14 +120,12 @@ fn the_next_session_writes_under_a_new_fence() {
     assert!(net.cluster.inodes[&file.0].attr.fence > fence);
 }
 
-#[test]
-fn writes_made_under_a_lock_are_not_saved_after_a_takeover() {
-    let mut net = Net::new(1, 3);
-    let file = create(&mut net, 0);
-    let (ino, owner, start, last) = (file.0, LockOwner(1), 0, 9);
+const OWNER: LockOwner = LockOwner(1);
+
+fn lock(net: &mut Net, ino: Ino) {
     let lock = LockRange {
-        start,
-        end: last,
+        start: 0,
+        end: 9,
         kind: LockKind::Exclusive,
         pid: 1,
     };
@@ -135,26 +133,44 @@ fn writes_made_under_a_lock_are_not_saved_after_a_takeover() {
         0,
         Call::SetLock {
             ino,
-            owner,
+            owner: OWNER,
             lock,
             wait: false,
         },
     )
     .unwrap();
-    write(&mut net, 0, file, 0, b"locked");
-    net.call(
-        0,
-        Call::Unlock {
-            ino,
-            owner,
-            start,
-            end: last,
-        },
-    )
-    .unwrap();
-    expire_session(&mut net, ino);
-    net.pass(5 * SECOND);
-    assert_eq!(losses(&mut net), [(b"f".to_vec(), LossCause::Locks)]);
+}
+
+#[test]
+fn writes_made_under_a_lock_survive_a_takeover_only_if_they_append() {
+    for (offset, expected) in [(0, &b"old"[..]), (3, &b"oldnew"[..])] {
+        let mut net = Net::new(1, 3);
+        let (ino, handle) = create(&mut net, 0);
+        write(&mut net, 0, (ino, handle), 0, b"old");
+        sync(&mut net, 0, ino);
+        lock(&mut net, ino);
+        write(&mut net, 0, (ino, handle), offset, b"new");
+        expire_session(&mut net, ino);
+        let owner = Some(OWNER);
+        net.start(0, Call::Release { ino, handle, owner });
+        net.pass(5 * SECOND);
+        assert_eq!(net.cluster.inodes[&ino].inline.as_deref(), Some(expected));
+        let loss = (offset == 0).then(|| (b"f".to_vec(), LossCause::Locks));
+        assert_eq!(losses(&mut net).pop(), loss);
+    }
+}
+
+#[test]
+fn fsync_fails_once_when_a_lock_on_another_file_is_lost() {
+    let mut net = Net::new(1, 3);
+    let file = create(&mut net, 0);
+    lock(&mut net, ROOT);
+    write(&mut net, 0, file, 0, b"guarded");
+    expire_session(&mut net, file.0);
+    let fsync = start_sync(&mut net, file.0);
+    assert_eq!(end(&mut net, fsync), Err(FsError::Io));
+    sync(&mut net, 0, file.0);
+    assert_eq!(net.cluster.inodes[&file.0].attr.size, 7);
 }
 
 #[test]
