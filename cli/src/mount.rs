@@ -58,10 +58,14 @@ async fn open(options: &Mount) -> anyhow::Result<(ClientHandle, Ino)> {
     let access = reach(&options.cluster, end).await?;
     let config = up::client_config(options.read_only);
     let deadline = access.links().deadline(MASTER_DEADLINE);
-    let opened = client::open_through(access, config);
+    let opened = client::open_through(access.clone(), config);
     let left = end.saturating_duration_since(Instant::now());
     match tokio::time::timeout(deadline.max(left), opened).await {
-        Ok(opened) => Ok(opened?),
+        Ok(opened) => {
+            let opened = opened?;
+            access.await_level().await;
+            Ok(opened)
+        }
         Err(_) => bail!(
             "the cluster has no master that answers; polyfs status says why, and it may help to try again"
         ),

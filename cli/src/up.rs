@@ -12,6 +12,7 @@ use anyhow::Context as _;
 use polyfs_core::client::ClientConfig;
 use polyfs_core::limits::WRITE_BACK_BYTES_MAX;
 use polyfs_fuse::Mounted;
+use polyfs_node::access::Access;
 use polyfs_node::client::{self, ClientHandle};
 use polyfs_node::join::{JoinConfig, JoinError};
 use polyfs_node::node::Node;
@@ -104,7 +105,12 @@ pub(crate) async fn mount_and_serve(
     end: &mut End,
 ) -> anyhow::Result<Ended> {
     let mut over = std::pin::pin!(over);
-    let mut opening = std::pin::pin!(client::open(node, client_config(false)));
+    let access = Access::inside(node);
+    let mut opening = std::pin::pin!(async {
+        let opened = client::open_through(access.clone(), client_config(false)).await;
+        access.await_level().await;
+        opened
+    });
     let (client, root) = loop {
         tokio::select! {
             biased;

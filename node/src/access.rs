@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use polyfs_core::client::LinkSample;
 use polyfs_core::client::port::{LeaseFrame, MasterReply, MasterRequest};
 use polyfs_core::ids::{ClusterId, NodeId};
+use polyfs_core::level::Level;
 use polyfs_core::limits::{CLIENT_RETRY, REQUEST_DEADLINE};
 use polyfs_core::request::Request;
 use polyfs_core::time::Instant;
@@ -37,6 +38,8 @@ const RENEW_EVERY: Duration = Duration::from_secs(3);
 const RENEW_SOON: Duration = Duration::from_millis(500);
 /// The pause before a node that knows no master is asked again.
 const PAUSE: Duration = Duration::from_millis(50);
+/// How long a new mount waits to learn the feature level: several heartbeats.
+const LEVEL_WAIT: Duration = Duration::from_secs(3);
 
 /// One process's way to the cluster. Cheap to clone.
 pub struct Access<R: Runtime> {
@@ -339,6 +342,32 @@ impl<R: Runtime> Access<R> {
             self.learn(members);
         }
         members
+    }
+
+    /// Waits briefly until the cluster's feature level is known, so that a mount's first locks already follow it. A new node
+    /// learns the level only with its first heartbeat.
+    pub async fn await_level(&self) {
+        let learnt = async {
+            while self.links().gate().level().is_none() {
+                match &self.inner.stand {
+                    Stand::Inside(node) => node.known().hurry(),
+                    Stand::Outside(_) => {
+                        let mut conns = self
+                            .everybody()
+                            .into_iter()
+                            .filter_map(|node| self.links().to(node));
+                        // An older node announces no level, and keeps the cluster below 3.
+                        if conns.any(|conn| !conn.peer_knows(Level::RESILIENCE)) {
+                            return;
+                        }
+                        self.renew_soon();
+                    }
+                }
+                self.inner.runtime.sleep(PAUSE).await;
+            }
+        };
+        // Until then the mount uses the lock layout of older levels, which is safe.
+        let _ = R::Async::timeout(LEVEL_WAIT, learnt).await;
     }
 
     fn learn(&self, members: &Members) {

@@ -162,7 +162,7 @@ impl<R: Runtime> Server<R> {
             }
             Call::CheckPosition(_) => self.cluster_call(from, id, body),
             Call::Members => {
-                let level = self.node.links().gate().announcement();
+                let level = self.node.links().gate().announcement(from);
                 from.reply(id, Reply::Members(self.node.members()), level);
             }
             Call::Heartbeat(_)

@@ -85,9 +85,9 @@ impl Gate {
         true
     }
 
-    /// The payload of a `Members` response, from which a mount without a node learns the level. Empty below level 3.
-    pub(crate) fn announcement(&self) -> Bytes {
-        let level = self.level().filter(|level| *level >= Level::RESILIENCE);
+    /// The payload of a `Members` response, from which a mount without a node learns the level. Empty while it is unknown.
+    pub(crate) fn announcement(&self, to: &Conn) -> Bytes {
+        let level = self.level().filter(|_| to.peer_knows(Level::RESILIENCE));
         level.map_or_else(Bytes::new, |level| {
             Bytes::copy_from_slice(&level.0.to_le_bytes())
         })
