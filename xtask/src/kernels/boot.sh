@@ -28,7 +28,7 @@ find . | ./busybox cpio -o -H newc >../initramfs.cpio
 
 accelerator=tcg
 [ -w /dev/kvm ] && accelerator=kvm
-qemu-system-x86_64 -accel "$accelerator" -cpu Westmere -smp 2 -m 1536 \
+qemu-system-x86_64 -accel "$accelerator" -cpu Westmere -smp $(($(nproc) > 2 ? 2 : 1)) -m 1536 \
   -nodefaults -nic user,model=virtio-net-pci,ipv6=off -display none -serial stdio -no-reboot \
   -kernel "$kernel"/boot/vmlinuz-* -initrd ../initramfs.cpio \
   -append "console=ttyS0 quiet panic=-1 no_timer_check mitigations=off cryptomgr.notests -- $host:7790 $*" \
