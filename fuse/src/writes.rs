@@ -121,15 +121,10 @@ impl Writes {
         if !write.is_mapped() {
             self.pages.filled(write.ino, write.range().end);
         }
+        // An append may be cached at an outdated end of file. The next GETATTR corrects the size and drops those pages; an
+        // invalidation from here could make the kernel ignore that reply.
         self.apply(write, |this, write, outcome| {
-            let (ino, offset) = (write.ino, write.offset);
-            let misplaced = write.range().append && !this.ends_file(&write);
             this.finish(&write, outcome, reply);
-            if misplaced {
-                // The kernel cached the bytes at an outdated end of file. It may keep a page locked until the reply.
-                this.invalidator
-                    .run(move |kernel| drop_pages(kernel, ino, offset, 0));
-            }
         });
     }
 
