@@ -27,6 +27,7 @@ pub const MARKS: &Table = &[
             "lost node replaced",
             "frame for an absent replica refused",
             "replica replaced",
+            "rollback detected by a peer",
         ],
     ),
     (
@@ -95,6 +96,7 @@ const SAID: &[(&str, &str)] = &[
     ("a shelved leader goes on", "shelved leader went on"),
     ("a split has given birth", "replica born of a split"),
     ("a split was passed over", "split passed over"),
+    ("this node was rolled back", "rollback detected by a peer"),
     ("quiet groups wake", "quiet group forsaken"),
     (
         "the leader changed while a snapshot",

@@ -45,7 +45,7 @@ fn a_live_snapshot_rollback_that_a_peer_can_detect_loses_nothing() {
     holds(
         &Plan::of(Fault::LiveRollback),
         0..2,
-        "live snapshot restored",
+        "rollback detected by a peer",
     );
 }
 

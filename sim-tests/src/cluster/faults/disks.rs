@@ -210,6 +210,5 @@ impl Course {
         self.a_while(3_000, 4_000).await;
         nodes[complete].restart();
         self.a_while(5_000, 6_000).await;
-        self.shared.seen.mark("live snapshot restored");
     }
 }
