@@ -463,7 +463,8 @@ impl<R: Runtime> Links<R> {
             level: self.common_level(hello.levels.newest),
             round_trip: None,
         };
-        let level = negotiated.level.map(|level| codec::encode(&level).into());
+        let level = negotiated.level.filter(|_| judged.is_ok());
+        let level = level.map(|level| codec::encode(&level).into());
         sender
             .send(vec![welcome.frame(Vec::from_iter(level))])
             .await?;
