@@ -454,16 +454,19 @@ fn seeds_in_calm_weather_0() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_in_calm_weather_1() {
     part_passes(1, Weather::Calm);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_in_calm_weather_2() {
     part_passes(2, Weather::Calm);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_in_calm_weather_3() {
     part_passes(3, Weather::Calm);
 }
@@ -474,16 +477,19 @@ fn seeds_in_crowded_weather_0() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_in_crowded_weather_1() {
     part_passes(1, Weather::Crowded);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_in_crowded_weather_2() {
     part_passes(2, Weather::Crowded);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_in_crowded_weather_3() {
     part_passes(3, Weather::Crowded);
 }
@@ -494,16 +500,19 @@ fn seeds_in_rough_weather_0() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_in_rough_weather_1() {
     part_passes(1, Weather::Rough);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_in_rough_weather_2() {
     part_passes(2, Weather::Rough);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_in_rough_weather_3() {
     part_passes(3, Weather::Rough);
 }
@@ -514,16 +523,19 @@ fn seeds_in_stormy_weather_0() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_in_stormy_weather_1() {
     part_passes(1, Weather::Stormy);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_in_stormy_weather_2() {
     part_passes(2, Weather::Stormy);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_in_stormy_weather_3() {
     part_passes(3, Weather::Stormy);
 }
@@ -534,16 +546,19 @@ fn seeds_in_regrown_regions_0() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_in_regrown_regions_1() {
     part_passes(1, Weather::Regrown);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_in_regrown_regions_2() {
     part_passes(2, Weather::Regrown);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_in_regrown_regions_3() {
     part_passes(3, Weather::Regrown);
 }
@@ -554,16 +569,19 @@ fn seeds_in_growing_regions_0() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_in_growing_regions_1() {
     part_passes(1, Weather::Growing);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_in_growing_regions_2() {
     part_passes(2, Weather::Growing);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_in_growing_regions_3() {
     part_passes(3, Weather::Growing);
 }

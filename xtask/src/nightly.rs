@@ -15,6 +15,8 @@ use crate::{accept, fuzz, jepsen, kernels, planted};
 /// The parts, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Part {
+    /// The tests that `cargo test` ignores because they are long
+    Tests,
     /// 4,000 seeds of core's machines in each of six weathers
     Machines,
     /// 5,000 seeds of the master's controller
@@ -53,12 +55,14 @@ const SEQUENCES_END: u64 = 40_000;
 /// How long each target of the fuzzer, and each workload under each fault.
 const FUZZ_SECONDS: u64 = 60;
 const JEPSEN_SECONDS: u64 = 20;
+const TESTS_LIMIT: Duration = Duration::from_secs(3 * 3600);
 const JEPSEN_LIMIT: Duration = Duration::from_secs(6 * 3600);
 
 impl Part {
     fn run(self, arguments: &Arguments) -> Result<()> {
         let swarm = |floor, depth, seeds| sim::run(&sim::Arguments::many(floor, depth, seeds));
         match self {
+            Self::Tests => ignored_tests(),
             Self::Machines => swarm(Floor::Machine, None, 0..4_000),
             Self::Controller => swarm(Floor::Controller, None, 0..5_000),
             Self::Nodes => swarm(Floor::Node, None, 1..201),
@@ -85,6 +89,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         failed.extend(result.err().map(|error| format!("{error:#}")));
     }
     ensure!(failed.is_empty(), "{}", failed.join("; "));
+    Ok(())
+}
+
+fn ignored_tests() -> Result<()> {
+    let mut command = Workspace::load()?.cargo(&["test", "--locked", "--workspace", "--tests"]);
+    command.args(["--no-fail-fast", "--", "--ignored"]);
+    let finished = process::run(&mut command, TESTS_LIMIT, Echo::Show)?;
+    ensure!(finished.success(), "not all long tests passed");
     Ok(())
 }
 

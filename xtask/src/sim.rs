@@ -405,7 +405,7 @@ impl Finder {
     fn attempt(&self, seeds: &Range<u64>, echo: Echo) -> Result<Finished> {
         let mut command = process::command(&self.binary);
         command.args(tests_of(self.floor, self.weather));
-        command.args(["--nocapture", "--test-threads", "1"]);
+        command.args(["--include-ignored", "--nocapture", "--test-threads", "1"]);
         // Simulated machines come and go: glibc would give their memory back to the kernel each time.
         command.envs(
             [

@@ -105,16 +105,19 @@ fn seeds_0() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_1() {
     part(1);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_2() {
     part(2);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_3() {
     part(3);
 }

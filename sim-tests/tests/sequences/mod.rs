@@ -51,36 +51,43 @@ fn seeds_0() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_1() {
     part(1);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_2() {
     part(2);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_3() {
     part(3);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_4() {
     part(4);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_5() {
     part(5);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_6() {
     part(6);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn seeds_7() {
     part(7);
 }

@@ -79,7 +79,6 @@ pub(crate) enum Needs {
 
 /// The lines of every day, in the order they run. This table decides what CI holds us to.
 const TABLE: &[&Line] = &[
-    &build::CLEAN,
     &build::VERSION,
     &build::WRONG_ARGUMENT,
     &up::START,
@@ -88,7 +87,6 @@ const TABLE: &[&Line] = &[
     &up::SIGNALS,
     &up::POSIX,
     &up::OTHER_USER,
-    &tree::COPY,
     &durability::KILL,
     &databases::SQLITE,
     &databases::POSTGRES,
@@ -104,13 +102,10 @@ const TABLE: &[&Line] = &[
     &kernel::PAGE_CACHE,
     &kernel::MOUNT_CRASH,
     &faults::KILL,
-    &faults::PAUSE,
     &faults::QUICK,
     &faults::MAJORITY,
     &outage::QUORUM,
     &outage::PAUSED,
-    &powercut::KILL,
-    &live::SQLITE,
     &live::POSTGRES,
     &bad_input::NETWORK,
     &bad_input::STRANGER,
@@ -127,11 +122,9 @@ const TABLE: &[&Line] = &[
     &hosts::MOUNTPOINT,
     &hosts::UNIT,
     &damage::SINGLE,
-    &damage::THREE,
     &links::SHORT,
     &recovery::ONE_SURVIVOR,
     &scrub::SCRUB,
-    &space::FULL,
     &format::OLD,
     &idle::IDLE,
     &jepsen::KILL,
@@ -141,6 +134,13 @@ const TABLE: &[&Line] = &[
 
 /// Those that take too long for CI: `cargo xtask nightly` runs them, and so does `--only`.
 const LONG: &[&Line] = &[
+    &build::CLEAN,
+    &tree::COPY,
+    &faults::PAUSE,
+    &powercut::KILL,
+    &live::SQLITE,
+    &damage::THREE,
+    &space::FULL,
     &suites::APPS,
     &sharing::LIMITS,
     &sharing::TREE,

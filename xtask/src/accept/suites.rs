@@ -23,7 +23,7 @@ struct Suite {
     name: &'static str,
     /// How many cases must run rather than be skipped.
     cases_min: u32,
-    /// The only cases that may fail.
+    /// The only failures allowed: the first words of their lines in `failed.txt`.
     known_failures: &'static [&'static str],
     limit: Duration,
 }
@@ -51,7 +51,7 @@ const APPS_SUITE: Suite = Suite {
     name: "apps",
     cases_min: 7,
     // CPython's tests of symbolic link loops exceed the suite's time limit (docs/semantics.md).
-    known_failures: &["python"],
+    known_failures: &["python rc=124"],
     limit: Duration::from_secs(12 * 60),
 };
 /// Processes of their own, as everybody runs it.
@@ -118,10 +118,14 @@ impl Suite {
 
     /// Passes if enough cases ran and each failed one is a known failure. `failures` has one line per case, name first.
     fn check(&self, passed: u32, failed: u32, failures: &str) -> Result<()> {
-        let names = failures
-            .lines()
-            .filter_map(|line| line.split_whitespace().next());
-        let known = names.filter(|name| self.known_failures.contains(name));
+        let is_known = |line: &&str| {
+            let mut rests = self
+                .known_failures
+                .iter()
+                .filter_map(|known| line.strip_prefix(known));
+            rests.any(|rest| rest.is_empty() || rest.starts_with(' '))
+        };
+        let known = failures.lines().filter(is_known);
         ensure!(
             u32::try_from(known.count())? == failed,
             "{failed} cases failed, and only {:?} may:\n{failures}",
@@ -204,7 +208,8 @@ mod tests {
     fn only_a_named_case_may_fail() {
         assert!(APPS_SUITE.check(7, 0, "").is_ok());
         assert!(APPS_SUITE.check(6, 1, "python rc=124\n").is_ok());
-        assert!(APPS_SUITE.check(6, 1, "sqlite rc=1\n").is_err());
+        assert!(APPS_SUITE.check(6, 1, "sqlite rc=124\n").is_err());
+        assert!(APPS_SUITE.check(6, 1, "python rc=1\n").is_err());
         assert!(APPS_SUITE.check(6, 1, "").is_err(), "an unnamed failure");
         assert!(APPS_SUITE.check(6, 0, "").is_err(), "a skipped case");
     }

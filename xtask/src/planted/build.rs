@@ -39,7 +39,7 @@ impl Broken {
     pub(super) fn finder(&self, workspace: &Workspace, bug: &Planted) -> Result<Command> {
         let mut command =
             polyfs_processes::command(self.0.find(workspace, &bug.package, bug.target())?);
-        command.args(["--nocapture", &bug.test]);
+        command.args(["--include-ignored", "--nocapture", &bug.test]);
         command.envs(&bug.env).env("POLYFS_PLANTED", &bug.name);
         Ok(command)
     }
