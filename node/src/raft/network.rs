@@ -26,7 +26,7 @@ use openraft_rt::{AsyncRuntime, BoxFuture, BoxStream};
 use parking_lot::Mutex;
 use polyfs_core::codec::DecodeError;
 use polyfs_core::ids::{GroupId, ReplicaId};
-use polyfs_core::limits::{DISTANT, RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
+use polyfs_core::limits::{DISTANT, RAFT_ELECTION_MIN, RAFT_HEARTBEAT, REQUEST_DEADLINE};
 use polyfs_core::planted;
 
 pub use self::backlog::Backlogs;
@@ -42,7 +42,7 @@ use super::replica::Ground;
 use super::snapshot::{Snapshot, SnapshotOf};
 use super::state::GroupState;
 use super::turn::Turn;
-use super::types::{Entry, LogId, TypeConfig, Vote, join_entry, log_id, split_entry};
+use super::types::{Entry, LogId, TypeConfig, Vote, entry_bytes, join_entry, log_id, split_entry};
 use super::vacancy::Vacancy;
 use crate::conn::{Appended, Channel, Conn};
 use crate::links::Links;
@@ -55,6 +55,9 @@ use crate::wire::{
 type Config<R> = TypeConfig<R>;
 type Request<R> = AppendEntriesRequest<Config<R>>;
 type AppendItem<R> = Result<StreamAppendResult<Config<R>>, RPCError<Config<R>>>;
+
+/// An append this large may cost more than asking whether the follower needs it.
+const WORTH_ASKING_BYTES: usize = 256 << 10;
 
 /// Makes a [`Network`] for each other replica of a group.
 pub struct Networks<R: Runtime> {
@@ -127,6 +130,7 @@ impl<R: Runtime> Networks<R> {
             confirmations: Arc::clone(&self.confirmations),
             ends,
             heartbeat,
+            applied_at_start: self.state.record().applied,
         }
     }
 }
@@ -160,6 +164,8 @@ pub struct Network<R: Runtime> {
     confirmations: Arc<Confirmations>,
     pub(super) ends: Ends,
     heartbeat: bool,
+    /// The last applied entry when replication began, so part of this leader's log. `None` once the follower was asked for it.
+    applied_at_start: Option<LogId>,
 }
 
 /// Why a node whose disk stands still says nothing.
@@ -285,6 +291,55 @@ impl<R: Runtime> Network<R> {
             && self
                 .vacancy
                 .had_contact_since(now - (RAFT_ELECTION_MIN + round_trip * 3))
+    }
+
+    /// The last entry of `request`, if the follower has it durably and need not be sent it.
+    ///
+    /// A new leader's openraft finds the end of a follower's log by sending real entries, one request at a time, and commits
+    /// nothing meanwhile. An empty append shows as much, and usually covers the whole search.
+    async fn already_replicated(
+        &mut self,
+        request: &Request<R>,
+    ) -> Result<Option<LogId>, RPCError<Config<R>>> {
+        let Some(last) = request.entries.last().map(|entry| entry.log_id) else {
+            return Ok(None);
+        };
+        let is_inherited = last.committed_leader_id().term < request.vote.leader_id.term;
+        let is_large = request.entries.iter().map(entry_bytes).sum::<usize>() >= WORTH_ASKING_BYTES;
+        if !is_inherited || (!is_large && self.round_trip() < DISTANT) {
+            return Ok(None);
+        }
+        if self.applied_at_start.is_some() {
+            self.probe(request, self.applied_at_start).await?;
+            self.applied_at_start = None;
+        }
+        if is_large {
+            self.probe(request, Some(last)).await?;
+        }
+        Ok((self.acknowledged(request.vote) >= Some(last)).then_some(last))
+    }
+
+    fn acknowledged(&self, vote: Vote) -> Option<LogId> {
+        self.followers.lock().acknowledged.by(self.ends.to, vote)
+    }
+
+    /// Asks the follower to acknowledge the log up to `end`, unless it has done so.
+    async fn probe(
+        &self,
+        request: &Request<R>,
+        end: Option<LogId>,
+    ) -> Result<(), RPCError<Config<R>>> {
+        if self.acknowledged(request.vote) < end {
+            let empty = Request::<R> {
+                vote: request.vote,
+                prev_log_id: end,
+                entries: Vec::new(),
+                leader_commit: request.leader_commit,
+            };
+            // After a conflict or a higher vote the real request is sent, and openraft gets its response.
+            let _ = self.append_alone(&empty, REQUEST_DEADLINE).await?;
+        }
+        Ok(())
     }
 
     /// One question and one answer.
@@ -478,6 +533,12 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
             if self.heartbeat {
                 // A stream would be set up and torn down for it.
                 let item = self.send_heartbeat(request).await;
+                return Ok(Box::pin(futures::stream::iter([item])) as BoxStream<'s, _>);
+            }
+            if let Some(last) = self.already_replicated(&request).await? {
+                self.confirmations
+                    .note_provisional(self.log.runtime().now().mono);
+                let item: AppendItem<R> = Ok(Ok(Some(last)));
                 return Ok(Box::pin(futures::stream::iter([item])) as BoxStream<'s, _>);
             }
             let pipe = Pipe::open(self, &request, input)?;

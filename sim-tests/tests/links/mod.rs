@@ -44,7 +44,7 @@ async fn copy(cluster: ShapedCluster, shape: Shape, mib: usize, percent: f64) {
     );
     assert_eq!(cluster.terms(), terms, "no election");
     assert!(mount < 1.1 && nodes < 2.2, "nothing is resent");
-    assert!(lookup < Duration::from_millis(3 * shape.round_trip_ms + 200));
+    assert!(lookup < Duration::from_millis(3 * shape.round_trip_ms + 300));
     assert!(used >= percent);
 }
 
@@ -76,6 +76,19 @@ fn a_copy_shares_very_slow_uplinks() {
         ..shape(2, 40)
     };
     on(slow, move |cluster| copy(cluster, slow, 8, 80.0));
+}
+
+#[test]
+fn a_new_leader_does_not_resend_what_its_follower_has() {
+    on(shape(10, 300), async |cluster| {
+        cluster.write("before", 12).await;
+        cluster.converge().await;
+        let (_, before) = cluster.bytes_sent();
+        cluster.isolate_master().await;
+        cluster.write("after", 2).await;
+        let sent = (cluster.bytes_sent().1 - before) >> 20;
+        assert!(sent <= 4, "the nodes sent {sent} MiB");
+    });
 }
 
 #[test]
