@@ -83,8 +83,11 @@ impl Runtime for TokioRuntime {
     {
         let (done, result) = oneshot::channel();
         let job = Box::new(move || {
+            // If the work panics, unwinding must not wake the waiter before the lane aborts the process.
+            let done = std::mem::ManuallyDrop::new(done);
+            let output = work();
             // Nobody may be waiting any more; the work counts all the same.
-            let _ = done.send(work());
+            let _ = std::mem::ManuallyDrop::into_inner(done).send(output);
         });
         if self.lanes.push(lane, job) {
             let lanes = Arc::clone(&self.lanes);
