@@ -59,13 +59,13 @@ pub(crate) fn risk(current: &[SettingLine], name: &str, value: &str) -> Option<S
     let effect = match to {
         1 => "the loss of a single disk then loses data".to_owned(),
         _ => format!(
-            "the number of failed nodes tolerated drops from {} to {}",
+            "with {from} or more nodes, the number of failures tolerated drops from {} to {}",
             from / 2,
             to / 2
         ),
     };
     Some(format!(
-        "lowering {name} from {from} to {to} deletes the extra replicas at once; {effect}"
+        "lowering {name} from {from} to {to} deletes any extra replicas at once; {effect}"
     ))
 }
 

@@ -52,11 +52,18 @@ pub enum SyncError {
 /// If `path` is not on PolyFS, write-back times out, or writes were lost since the previous sync.
 #[expect(unsafe_code, reason = "ioctl(2) has no safe wrapper in std")]
 pub fn sync(path: &Path) -> Result<(), SyncError> {
-    let root = polyfs_around(&path.canonicalize()?).ok_or(SyncError::NotPolyfs)?;
+    // During an outage, already the lookup of the mount point times out.
+    let classify = |error: io::Error| match error.raw_os_error() {
+        Some(libc::EIO) => SyncError::Unsaved(error),
+        _ => error.into(),
+    };
+    let root =
+        polyfs_around(&path.canonicalize().map_err(classify)?).ok_or(SyncError::NotPolyfs)?;
     let root = File::options()
         .read(true)
         .custom_flags(libc::O_NONBLOCK)
-        .open(root)?;
+        .open(root)
+        .map_err(classify)?;
     // SAFETY: the descriptor is open, and this request has no argument.
     match unsafe { libc::ioctl(root.as_raw_fd(), IOCTL_SYNC.into(), 0) } {
         0 => Ok(()),
