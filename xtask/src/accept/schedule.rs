@@ -17,7 +17,6 @@ pub(super) const EXCLUSIVE: &[&str] =
 /// Tests that keep a core or the disk busy. One runs at a time, and two once no waiting test is left to start.
 pub(super) const BUSY: &[&str] = &[
     "db-postgres",
-    "suite-fsx",
     "suite-pjdfstest",
     "cluster-contended",
     "kernel-page-cache",
