@@ -19,6 +19,8 @@ impl Level {
     pub const SPLITS: Self = Self(2);
     /// The messages and records for slow links, rollback detection and recovery; flock and fcntl locks are independent.
     pub const RESILIENCE: Self = Self(3);
+    /// Request and command headers, ACLs and the other new file operations, volumes and tokens.
+    pub const VOLUMES: Self = Self(4);
 }
 
 impl fmt::Display for Level {
@@ -40,7 +42,7 @@ impl Levels {
     /// Those of this build.
     pub const BUILD: Self = Self {
         oldest: Level::FIRST,
-        newest: Level::RESILIENCE,
+        newest: Level::VOLUMES,
     };
 
     /// These without what comes after `newest`; the oldest stays.

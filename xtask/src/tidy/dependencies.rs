@@ -18,7 +18,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("polyfs-docker", &["node", "core"]),
     (
         "polyfs-cli",
-        &["core", "store", "node", "runtime-tokio", "fuse"],
+        &["core", "store", "node", "runtime-tokio", "fuse", "docker"],
     ),
     (
         "polyfs-sim-tests",
@@ -35,7 +35,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
 const AT_HOME: &[(&str, &[&str], &str)] = &[
     (
         "tokio",
-        &["runtime-tokio", "runtime-sim", "cli"],
+        &["runtime-tokio", "runtime-sim", "cli", "docker"],
         "node is generic over Runtime; async code takes what it needs from there",
     ),
     (

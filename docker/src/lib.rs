@@ -1,0 +1,1 @@
+//! The Docker volume plugin and the agent that installs it.
