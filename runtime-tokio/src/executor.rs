@@ -14,7 +14,7 @@ use openraft_rt_tokio::{TokioInstant, TokioRuntime as Tokio};
 use crate::{grid, heap};
 
 /// Ticks come at multiples of this: openraft's own period is 40 ms (13/64 of a heartbeat). A heartbeat is due every second
-/// one, and an election begins at most this much after its time-out (docs/decisions/2026-12-20-waking-together.md).
+/// one, and an election begins at most this much after its time-out (docs/design/replication.md).
 const TICK: Duration = grid::SLOT.saturating_mul(2);
 
 /// openraft's executor.

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// On a disk that takes less than this for a write with its sync, waking a thread for it and being woken by that thread cost
-/// a tenth of a commit or more (docs/decisions/2026-12-24-quick-logs.md).
+/// a tenth of a commit or more (docs/design/storage.md).
 const QUICK: Duration = Duration::from_micros(400);
 /// The last so many writes count, more or less: one of a second keeps a disk from being quick for some 250 more.
 const MEMORY: u64 = 64;

@@ -1,4 +1,4 @@
-//! Groups that have nothing to do stop their clocks: no ticks, no heartbeats, no elections (FACTS.md, quiescence).
+//! Groups that have nothing to do stop their clocks: no ticks, no heartbeats, no elections (docs/design/replication.md).
 //!
 //! Owns who is quiet on this node, and whom each relies on. A leader's node says in one frame for all of them, a *pulse*,
 //! that it still leads; when that stays away its followers wake and elect. Nothing but speed rests on it: a quiet leader

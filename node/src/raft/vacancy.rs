@@ -2,7 +2,7 @@
 //!
 //! Owns when this replica last had to do with any leader, and what its voters say of that. Whoever confirmed a lease did so with a
 //! majority, and one of that majority has voted for this leader. Only spans travel, never times of day.
-//! (docs/decisions/2026-12-25-leases-run-out-during-elections.md)
+//! (docs/design/caching.md)
 
 use std::time::Duration;
 

@@ -43,7 +43,7 @@ pub struct StateConfig {
 impl Default for StateConfig {
     fn default() -> Self {
         Self {
-            // Each MiB here was three and more resident with a million files: docs/decisions/2026-12-26-large-databases.md.
+            // Each MiB here was three and more resident with a million files: docs/design/storage.md.
             cache_bytes: 32 << 20,
             data: DataConfig::default(),
             reserve: ReserveConfig::default(),

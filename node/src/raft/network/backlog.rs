@@ -2,7 +2,7 @@
 //!
 //! Owns for how long, and how much. All copies leave through the leader's one link: a burst that goes to a majority first is
 //! committed in half the time, and the others get it in the pause behind it
-//! (docs/decisions/2026-12-25-a-majority-first.md). Deliberately sends nothing, and does not know who is spare.
+//! (docs/design/replication.md). Deliberately sends nothing, and does not know who is spare.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
