@@ -17,7 +17,7 @@ use openraft_rt::{AsyncRuntime, Select2};
 use polyfs_core::client::port::{Joiner, MasterReply, MasterRequest};
 use polyfs_core::codec::{self, DecodeError};
 use polyfs_core::ids::{ClusterId, GroupId, NodeId};
-use polyfs_core::join::{Config, Input, Join, JoinAnswer, Output, Record};
+use polyfs_core::join::{Config, Input, Join, JoinAnswer, Output, Record, Waiting};
 use polyfs_core::level::{Levels, UnknownLevel};
 use polyfs_core::waypoint::Claim;
 use polyfs_store::disk::{Dir, DiskError};
@@ -27,6 +27,7 @@ use crate::access::Access;
 use crate::find::{FindError, Finder};
 use crate::heartbeat::leader_report;
 use crate::identity::{self, IdentityError, StoreIdentity};
+use crate::log_event::LogEvent;
 use crate::node::Node;
 use crate::runtime::{Lane, Runtime};
 use crate::sealed_file;
@@ -280,7 +281,7 @@ impl<R: Runtime> Driver<R> {
                     }
                     return Ok((cluster, node, peers));
                 }
-                Output::Waiting(why) => tracing::warn!("waiting: {why}"),
+                Output::Waiting(why) => log_waiting(&why),
                 Output::Peers(_) => {}
                 Output::OtherCluster(cluster, address) => other_cluster(cluster, &address),
             }
@@ -360,6 +361,14 @@ fn other_cluster(cluster: ClusterId, address: &str) {
     );
 }
 
+fn log_waiting(why: &Waiting) {
+    if matches!(why, Waiting::Refused(_)) {
+        tracing::warn!(name: LogEvent::BootstrapRefused.name(), "waiting: {why}");
+    } else {
+        tracing::warn!(name: LogEvent::JoinWaiting.name(), "waiting: {why}");
+    }
+}
+
 /// Who listens where is not known until they say so: members are dialled. What is known may be old: they may have exchanged
 /// their addresses.
 fn introduce<R: Runtime>(node: &Node<R>, addresses: Vec<String>) {
@@ -391,7 +400,8 @@ async fn join_at<R: Runtime>(
         Err(FindError::Level(unknown)) => return JoinAnswer::Refused(unknown.to_string()),
         Err(error) => {
             tracing::warn!(
-                "waiting: the member at {address}, which should let us in, can't be reached ({error}): does a firewall stand between, or does it advertise an address of its own machine only?"
+                name: LogEvent::JoinWaiting.name(),
+                "waiting: cannot reach the cluster member at {address} ({error}); check the firewall and its --advertise address"
             );
             return JoinAnswer::Failed;
         }
@@ -407,7 +417,8 @@ async fn join_at<R: Runtime>(
         }
         _ => {
             tracing::warn!(
-                "waiting: the cluster of the member at {address} has no master that answers: are most of its nodes up?"
+                name: LogEvent::JoinWaiting.name(),
+                "waiting: the member at {address} cannot reach a master; check that a quorum of nodes is running"
             );
             JoinAnswer::Failed
         }

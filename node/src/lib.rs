@@ -19,6 +19,7 @@ pub mod heartbeat;
 pub mod identity;
 pub mod join;
 pub mod links;
+pub mod log_event;
 pub mod machines;
 pub mod master;
 pub mod node;

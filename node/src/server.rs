@@ -12,6 +12,7 @@ use polyfs_core::client::port::{Joiner, MasterRequest};
 use polyfs_core::planted;
 
 use crate::conn::{Conn, Incoming, Peer};
+use crate::log_event::LogEvent;
 use crate::node::Node;
 use crate::raft::network::append_request;
 use crate::raft::replica::{AppendSender, Replica};
@@ -53,7 +54,7 @@ impl<R: Runtime> Server<R> {
         let is_meant =
             |replica: &Replica<R>| replica.id() == ends.to || planted!("any_replica_answers");
         replica.filter(is_meant).ok_or_else(|| {
-            tracing::debug!(?ends, "a frame for a replica that is not here is refused");
+            tracing::debug!(name: LogEvent::UnknownReplica.name(), ?ends, "refused a message for an unknown replica");
             Refused::NoReplica
         })
     }

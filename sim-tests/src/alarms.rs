@@ -4,15 +4,27 @@
 
 use std::collections::BTreeSet;
 
-/// What was logged at the level ERROR, each line once: who said it, a colon, and the words.
+use polyfs_node::log_event::LogEvent;
+
+/// The distinct events logged at level ERROR: their type, and `target: message`.
 #[derive(Clone, Debug, Default)]
-pub struct Alarms(pub(crate) BTreeSet<String>);
+pub struct Alarms(pub(crate) BTreeSet<(Option<LogEvent>, String)>);
 
 impl Alarms {
-    /// Whether each line has some of these words.
+    /// Drops the events of an expected type.
+    pub(crate) fn without(mut self, expected: LogEvent) -> Self {
+        self.0.retain(|(kind, _)| *kind != Some(expected));
+        self
+    }
+
+    /// Fails unless each line contains an expected text. This is for openraft, whose events have no type.
     pub(crate) fn judge(&self, expected: &[&str]) -> Result<(), String> {
         let is_expected = |line: &str| expected.iter().any(|words| line.contains(words));
-        let others: Vec<_> = self.0.iter().filter(|line| !is_expected(line)).collect();
+        let others: Vec<_> = self
+            .0
+            .iter()
+            .filter(|(_, line)| !is_expected(line))
+            .collect();
         match others.is_empty() {
             true => Ok(()),
             false => Err(format!("errors were logged without a cause: {others:#?}")),

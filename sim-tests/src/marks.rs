@@ -1,13 +1,13 @@
-//! Marks: what a run has exercised.
+//! Coverage marks: the rare situations that a run has exercised.
 //!
-//! Owns the names, and the ear for what the product says in its log: so the product carries no trace of being watched.
-//! Deliberately judges nothing.
+//! Owns their table, and the subscriber that counts the product's typed log events.
 
 use std::fmt::Debug;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use polyfs_model::marks::{Marks, Table};
+use polyfs_node::log_event::LogEvent;
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::{DefaultGuard, Interest};
@@ -89,51 +89,29 @@ pub const MARKS: &Table = &[
     ),
 ];
 
-/// How a line of the log begins, and what it shows to have happened.
-const SAID: &[(&str, &str)] = &[
-    ("a group goes quiet", "group gone quiet"),
-    ("a shelved follower goes on", "shelved follower went on"),
-    ("a shelved leader goes on", "shelved leader went on"),
-    ("a split has given birth", "replica born of a split"),
-    ("a split was passed over", "split passed over"),
-    ("this node was rolled back", "rollback detected by a peer"),
-    ("quiet groups wake", "quiet group forsaken"),
-    (
-        "the leader changed while a snapshot",
-        "leader changed during a snapshot",
-    ),
-    (
-        "a frame for a replica that is not here",
-        "frame for an absent replica refused",
-    ),
-    (
-        "waiting: a waypoint refused our claim",
-        "founding conflict resolved",
-    ),
-    (
-        "a snapshot's way broke",
-        "snapshot interrupted and gone on with",
-    ),
-    (
-        "a sync failed before this start: this replica",
-        "replica suspected after a failed sync",
-    ),
-    (
-        "writes could not be saved",
-        "writes lost, and their writers told",
-    ),
-    (
-        "saving buffered writes late",
-        "writes saved after a takeover",
-    ),
-    ("the disk is full", "disk full"),
-    ("the disk keeps a group waiting", "heartbeats without disk"),
-    ("waiting: ", "founding or joining waits"),
-    (
-        "stored bytes of a replica are damaged",
-        "damaged replica retired",
-    ),
-];
+/// The mark that a log event counts towards.
+const fn mark_of(event: LogEvent) -> &'static str {
+    match event {
+        LogEvent::GroupQuiesced => "group gone quiet",
+        LogEvent::QuiescentGroupsWoken => "quiet group forsaken",
+        LogEvent::LeaderResumed => "shelved leader went on",
+        LogEvent::FollowerResumed => "shelved follower went on",
+        LogEvent::ChildReplicaCreated => "replica born of a split",
+        LogEvent::SplitMissed => "split passed over",
+        LogEvent::RollbackDetected => "rollback detected by a peer",
+        LogEvent::SnapshotSenderChanged => "leader changed during a snapshot",
+        LogEvent::SnapshotResumed => "snapshot interrupted and gone on with",
+        LogEvent::UnknownReplica => "frame for an absent replica refused",
+        LogEvent::ReplicaSuspected => "replica suspected after a failed sync",
+        LogEvent::ReplicaRetired => "damaged replica retired",
+        LogEvent::WritesLost => "writes lost, and their writers told",
+        LogEvent::WritesSavedLate => "writes saved after a takeover",
+        LogEvent::DiskFull => "disk full",
+        LogEvent::JoinWaiting => "founding or joining waits",
+        LogEvent::DiskStalled => "heartbeats without disk",
+        LogEvent::BootstrapRefused => "founding conflict resolved",
+    }
+}
 
 /// What was seen so far. Clones are the same.
 #[derive(Clone)]
@@ -165,14 +143,16 @@ impl Seen {
     }
 
     fn hear(&self, event: &Event<'_>) {
-        let (mut words, metadata) = (Words::default(), event.metadata());
-        event.record(&mut words);
-        if let Some((_, mark)) = SAID.iter().find(|(begin, _)| words.0.starts_with(begin)) {
-            self.mark(mark);
+        let metadata = event.metadata();
+        let kind = LogEvent::of(metadata);
+        if let Some(kind) = kind {
+            self.mark(mark_of(kind));
         }
         if *metadata.level() == Level::ERROR {
+            let mut words = Words::default();
+            event.record(&mut words);
             let line = format!("{}: {}", metadata.target(), words.0);
-            self.alarms.lock().0.insert(line);
+            self.alarms.lock().0.insert((kind, line));
         }
     }
 
@@ -259,5 +239,36 @@ impl Visit for Words {
         if field.name() == "message" {
             self.0 = format!("{value:?}");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_log_event_has_its_own_mark_in_the_table() {
+        let mut marks = Marks::of(MARKS);
+        for event in LogEvent::ALL {
+            marks.note(mark_of(*event));
+            assert_eq!(marks.times(mark_of(*event)), 1, "{event:?}");
+        }
+    }
+
+    #[test]
+    fn an_event_is_recognised_by_its_type_and_not_by_its_text() {
+        let seen = Seen::default();
+        let _listening = seen.listen();
+        tracing::warn!("disk is full");
+        assert_eq!(seen.marks().times("disk full"), 0);
+        tracing::error!(name: LogEvent::DiskFull.name(), "any text");
+        assert_eq!(seen.marks().times("disk full"), 1);
+        assert!(
+            seen.alarms()
+                .without(LogEvent::WritesLost)
+                .judge(&[])
+                .is_err()
+        );
+        assert_eq!(seen.alarms().without(LogEvent::DiskFull).judge(&[]), Ok(()));
     }
 }

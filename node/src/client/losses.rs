@@ -8,6 +8,7 @@ use polyfs_core::client::{LossCause, Notice};
 use polyfs_core::escape::escaped;
 
 use super::Told;
+use crate::log_event::LogEvent;
 
 /// The log target of these messages. Each names a different file, so a rate limiter must let all of them through.
 pub const LOSS_LOG_TARGET: &str = module_path!();
@@ -49,11 +50,13 @@ impl Losses {
         let is_repeated = self.last.lock().replace(notice.clone()).as_ref() == Some(notice);
         match notice.loss {
             Some(cause) if is_repeated => {
-                tracing::error!(target: "polyfs_node::client", %path, ino, "more writes could not be saved: {cause}");
+                tracing::error!(name: LogEvent::WritesLost.name(), target: "polyfs_node::client", %path, ino, "more writes could not be saved: {cause}");
             }
-            Some(cause) => tracing::error!(%path, ino, "writes could not be saved: {cause}"),
+            Some(cause) => {
+                tracing::error!(name: LogEvent::WritesLost.name(), %path, ino, "writes could not be saved: {cause}")
+            }
             None => {
-                tracing::warn!(%path, ino, "saving buffered writes late; other mounts may have read the file without them");
+                tracing::warn!(name: LogEvent::WritesSavedLate.name(), %path, ino, "saving buffered writes late; other mounts may have read the file without them");
                 let on_late = self.on_late.lock().as_ref().map(Arc::clone);
                 if let Some(on_late) = on_late {
                     on_late(notice.ino);

@@ -16,6 +16,7 @@ use polyfs_store::disk::DiskError;
 
 use super::{Node, NodeError};
 use crate::health::{Damage, NodeEnd};
+use crate::log_event::LogEvent;
 use crate::raft::log::GroupLog;
 use crate::raft::replica::{OpenError, Replica};
 use crate::raft::state::ReplicaRecord;
@@ -123,7 +124,7 @@ impl<R: Runtime> Node<R> {
 
     /// Writes down, for good, that a replica never speaks again.
     async fn retire(&self, group: GroupId, id: ReplicaId, what: &str) -> Result<(), NodeError> {
-        tracing::warn!(%group, replica = %id, what, "stored bytes of a replica are damaged: it is retired, its bytes are kept; the group's other replicas serve, and another has to be placed");
+        tracing::warn!(name: LogEvent::ReplicaRetired.name(), %group, replica = %id, what, "replica is damaged and was retired; its data is kept, and the other replicas serve until it is replaced");
         let who = (group, id);
         self.inner.retired.lock().insert(who, what.to_owned());
         self.write_retired().await
@@ -148,7 +149,7 @@ impl<R: Runtime> Node<R> {
         if let Some(why) = &found.poisoned
             && !planted!("poison_forgotten")
         {
-            tracing::warn!(%group, %replica, why, "a sync failed before this start: this replica was verified, and serves until it is replaced");
+            tracing::warn!(name: LogEvent::ReplicaSuspected.name(), %group, %replica, why, "a sync failed before this start; the replica passed verification and serves until it is replaced");
             suspect.insert((group, replica), why.clone());
         }
         suspect.contains_key(&(group, replica))

@@ -11,6 +11,7 @@ use polyfs_core::limits::{RAFT_ELECTION_MAX, RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
 use polyfs_core::planted;
 
 use super::Node;
+use crate::log_event::LogEvent;
 use crate::raft::quiet::Pulse;
 use crate::raft::replica::Replica;
 use crate::runtime::Runtime;
@@ -50,7 +51,7 @@ impl<R: Runtime> Node<R> {
         }
         let forsaken = ground.lull.forsaken(now);
         if !forsaken.is_empty() && !planted!("quiet_group_never_wakes") {
-            tracing::debug!("quiet groups wake: their leaders' node is silent");
+            tracing::debug!(name: LogEvent::QuiescentGroupsWoken.name(), "waking quiescent groups: their leader's node is unreachable");
             self.wake(forsaken, Duration::ZERO);
         }
     }

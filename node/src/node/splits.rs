@@ -19,6 +19,7 @@ use polyfs_core::region::split::{Birth, Split};
 use polyfs_core::request::Space;
 
 use super::{Node, NodeError, Peers};
+use crate::log_event::LogEvent;
 use crate::raft::replica::Replica;
 use crate::raft::state::{Born, ReplicaRecord};
 use crate::raft::types::GroupCommand;
@@ -79,7 +80,7 @@ impl<R: Runtime> Node<R> {
         if is_covered && !planted!("late_birth_overwrites") || has_been {
             return Ok(());
         }
-        tracing::info!(%group, %replica, "a split was passed over: its replica begins blank");
+        tracing::info!(name: LogEvent::SplitMissed.name(), %group, %replica, "missed a split; creating an empty child replica");
         self.create_blank(group, replica).await
     }
 
@@ -162,7 +163,7 @@ impl<R: Runtime> Node<R> {
             replica.close().await;
             return Ok(());
         }
-        tracing::info!(%group, parent = %born.parent, "a split has given birth to a replica");
+        tracing::info!(name: LogEvent::ChildReplicaCreated.name(), %group, parent = %born.parent, "split created a child replica");
         self.take_in(replica.clone(), machine);
         if self
             .replica(born.parent)

@@ -13,6 +13,7 @@ use polyfs_core::planted;
 
 use super::{Node, shorten};
 use crate::health::NodeEnd;
+use crate::log_event::LogEvent;
 use crate::raft::state::Spare;
 use crate::runtime::Runtime;
 use crate::wire::Message;
@@ -93,7 +94,11 @@ impl<R: Runtime> Node<R> {
                 silent.insert(who)
             };
             if changed {
-                tracing::warn!(group = %who.0, beat, "the disk keeps a group waiting, or does no longer: heartbeats follow");
+                if beat {
+                    tracing::warn!(group = %who.0, "disk recovered; resuming heartbeats");
+                } else {
+                    tracing::warn!(name: LogEvent::DiskStalled.name(), group = %who.0, "disk stalled; suspending heartbeats");
+                }
                 replica.beat(beat);
             }
         }

@@ -24,6 +24,7 @@ use super::log::GroupLog;
 use super::network::Networks;
 use super::state::GroupState;
 use super::types::TypeConfig;
+use crate::log_event::LogEvent;
 use crate::runtime::Runtime;
 
 /// openraft, as a group uses it.
@@ -165,8 +166,12 @@ impl<R: Runtime> Consensus<R> {
                 raft.runtime_config().heartbeat(beats);
                 present.raft = Arc::new(raft);
                 match led {
-                    true => tracing::debug!(log = ?self.parts.log, "a shelved leader goes on"),
-                    false => tracing::debug!(log = ?self.parts.log, "a shelved follower goes on"),
+                    true => {
+                        tracing::debug!(name: LogEvent::LeaderResumed.name(), log = ?self.parts.log, "hibernated leader resumed")
+                    }
+                    false => {
+                        tracing::debug!(name: LogEvent::FollowerResumed.name(), log = ?self.parts.log, "hibernated follower resumed")
+                    }
                 }
             }
             Err(error) => tracing::warn!(log = ?self.parts.log, %error, "a replica does not wake"),

@@ -44,6 +44,7 @@ use self::standstill::For;
 use super::types::TypeConfig;
 use crate::alarm::Alarm;
 use crate::health::{Health, NodeEnd};
+use crate::log_event::LogEvent;
 use crate::notify::Bell;
 use crate::runtime::{Lane, Runtime};
 
@@ -745,7 +746,7 @@ impl<R: Runtime> Inner<R> {
             books.no_room = true;
             books.refuse_barriers();
         }
-        tracing::warn!(?groups, "the disk is full: payloads wait for room");
+        tracing::warn!(name: LogEvent::DiskFull.name(), ?groups, "disk is full; writes are waiting for free space");
         self.tight.ring();
         self.runtime.sleep(DISK_FULL_PAUSE).await;
     }

@@ -27,6 +27,7 @@ use polyfs_core::time::Instant;
 use super::consensus::Raft;
 use super::replica::Replica;
 use super::types::{LogId, TypeConfig};
+use crate::log_event::LogEvent;
 use crate::notify::Bell;
 use crate::runtime::Runtime;
 
@@ -176,7 +177,7 @@ impl<R: Runtime> Replica<R> {
                 .or_default()
                 .insert(self.group(), last);
         }
-        tracing::debug!(group = %self.group(), "a group goes quiet");
+        tracing::debug!(name: LogEvent::GroupQuiesced.name(), group = %self.group(), "group is quiescent");
         self.stop_clock();
     }
 

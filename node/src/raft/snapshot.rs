@@ -29,6 +29,7 @@ use super::network::{Network, unreachable_because};
 use super::state::{ReplicaRecord, SharedState};
 use super::types::{LeaderTerm, LogId, SnapshotMeta, TypeConfig, Vote};
 use crate::health::Health;
+use crate::log_event::LogEvent;
 use crate::runtime::{Lane, Runtime};
 use crate::wire::{RaftCall, RaftReply, SnapshotPiece};
 
@@ -146,7 +147,7 @@ async fn carry<R: Runtime>(
         match send_pieces(network, vote, meta, view, holding, there).await {
             Ok(vote) => return Ok(vote),
             Err(Broken::Way(why)) => {
-                tracing::info!(why, "a snapshot's way broke; it goes on where it was");
+                tracing::info!(name: LogEvent::SnapshotResumed.name(), why, "snapshot transfer interrupted; resuming");
             }
             Err(Broken::Source(error)) => {
                 // Trying again would read the same bytes: another has to lead, and be the source.
@@ -435,7 +436,7 @@ impl<R: Runtime> Stage<R> {
             return None;
         }
         if staging.as_ref().is_some_and(|staging| staging.from != from) {
-            tracing::info!("the leader changed while a snapshot was on its way here");
+            tracing::info!(name: LogEvent::SnapshotSenderChanged.name(), "leader changed during a snapshot transfer");
         }
         if let Some(old) = staging.take_if(|staging| staging.last != meta.last_log_id) {
             self.received.store(0, Ordering::Relaxed);

@@ -50,6 +50,7 @@ use super::types::{
     GroupApplied, GroupCommand, LogId, SnapshotMeta, StoredMembership, TypeConfig, entry_bytes,
 };
 use crate::group::Leading;
+use crate::log_event::{LogEvent, REPLICA_DESTROYED};
 use crate::node::Room;
 use crate::notify::Bell;
 use crate::runtime::{Lane, Runtime};
@@ -275,11 +276,10 @@ impl<R: Runtime> SharedState<R> {
             (level == SpaceLevel::Reserve || self.room().free == 0) && !planted!("reserve_ignored");
         self.inner.reserve_only.store(full, Ordering::Release);
         self.inner.stays_full.store(full, Ordering::Release);
-        if was_full != full {
-            tracing::warn!(
-                full,
-                "the disk is full but for the reserve, or has room again"
-            );
+        if full && !was_full {
+            tracing::warn!(name: LogEvent::DiskFull.name(), "disk is full; only the reserve is left");
+        } else if was_full && !full {
+            tracing::warn!("disk has free space again");
         }
         Ok(())
     }
@@ -570,7 +570,7 @@ impl<R: Runtime> GroupState<R> {
     /// To be asked while one has the turn that the record's deletion takes too.
     fn not_ended(&self) -> io::Result<()> {
         if self.ended.load(Ordering::Acquire) {
-            return Err(io::Error::other("this replica was destroyed"));
+            return Err(io::Error::other(REPLICA_DESTROYED));
         }
         Ok(())
     }

@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Alerts, Ledger, LogPosition};
 use crate::conn::Conn;
+use crate::log_event::LogEvent;
 use crate::node::{Node, NodeError};
 use crate::raft::replica::Replica;
 use crate::runtime::Runtime;
@@ -139,7 +140,7 @@ impl<R: Runtime> Monitor<R> {
         let mut state = self.state.lock();
         let lost = seen.filter(|seen| state.ledger.has_lost(*seen, self.sequence()));
         if lost.is_some_and(|seen| state.ledger.record_loss(seen)) {
-            tracing::warn!(%peer, "this node was rolled back: a peer saw it acknowledge writes that it no longer has. Until its replicas catch up, elections need every voter: start all other nodes, or if one is lost, stop this node and run `polyfs recover`");
+            tracing::warn!(name: LogEvent::RollbackDetected.name(), %peer, "this node was rolled back: a peer saw it acknowledge writes that it no longer has. Until its replicas catch up, elections need every voter: start all other nodes, or if one is lost, stop this node and run `polyfs recover`");
             self.begin_run(node, &mut state, true);
         }
         let position = state.ledger.position(self.sequence());

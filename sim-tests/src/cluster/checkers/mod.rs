@@ -14,6 +14,10 @@ mod one_cluster;
 pub(super) mod orphans;
 pub(super) mod replicas;
 
+use std::sync::LazyLock;
+
+use polyfs_node::log_event::{LogEvent, REPLICA_DESTROYED};
+
 use super::Run;
 use crate::verdict;
 
@@ -29,17 +33,20 @@ impl Run {
         }
         failures::check(self)?;
         verdict::judge(&self.history, self.root)?;
-        self.alarms.judge(&self.expected_alarms())
+        let mut alarms = self.alarms.clone();
+        if self.plan.nodes < 3 || self.plan.fills || !self.disturbed.is_empty() {
+            alarms = alarms.without(LogEvent::WritesLost);
+        }
+        alarms.judge(&self.expected_alarms())
     }
 
     fn expected_alarms(&self) -> Vec<&'static str> {
+        static DESTROYED: LazyLock<String> =
+            LazyLock::new(|| format!("{REPLICA_DESTROYED} while execute state machine command"));
         let alarms = self.struck.iter().flat_map(|fault| fault.alarms());
         let mut expected: Vec<_> = alarms.copied().collect();
         // That is how openraft's worker is stopped, when a replica is moved away.
-        expected.push("this replica was destroyed while execute state machine command");
-        if self.plan.nodes < 3 || self.plan.fills || !self.disturbed.is_empty() {
-            expected.push("writes could not be saved");
-        }
+        expected.push(DESTROYED.as_str());
         if !self.struck.is_empty() {
             // A leader was deposed in either step of a change of voters; its successor is told anew, or finishes it.
             expected.push("step error: has to forward request");
