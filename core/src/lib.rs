@@ -37,4 +37,5 @@ mod seeds;
 pub mod time;
 pub mod txn;
 pub mod vfs;
+pub mod volume;
 pub mod waypoint;

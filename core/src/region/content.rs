@@ -166,7 +166,7 @@ fn allocate(
     count: u64,
 ) -> Result<Vec<Run>, KvError> {
     let (from, to) = (first, first.saturating_add(count));
-    let version = inode.change;
+    let version = crate::volume::chunk_version(inode.volume, inode.change);
     let before = runs::rewrite(state, ino, from, to, |piece| match piece {
         Piece::Hole => Some((version, false)),
         Piece::Named(run) => Some((run.version, run.written)),

@@ -42,6 +42,7 @@ pub mod split;
 mod step;
 mod touch;
 pub mod txn;
+mod volume;
 mod xattr;
 
 pub use apply::apply;
@@ -49,6 +50,7 @@ pub use lock::delegated_to;
 #[cfg(feature = "testing")]
 pub(crate) use records::RECORDS;
 pub use session::is_over;
+pub use volume::volume_of;
 
 use alloc::string::ToString as _;
 

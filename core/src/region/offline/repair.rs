@@ -111,7 +111,7 @@ fn retire_chunk_names(meta: &mut [Draft<'_>], data: &[Draft<'_>]) -> Result<u64,
                     (ino_in(&key)?, number_in(&key, 1)?, number_in(&key, 2)?);
                 let home = &mut at(meta, ino.place())?.state;
                 if !planted!("recovery_reuses_chunk_names") {
-                    retire_version(home, ino, version)?;
+                    retire_version(home, ino, crate::volume::change_number(version))?;
                 }
                 if kind == Kind::Tombstone {
                     continue;

@@ -1,0 +1,77 @@
+//! How a volume's ID appears in the names of its chunks and in the number of its root.
+//!
+//! In `default`, a chunk's version is the file's change number. In other volumes it is
+//! `1 | volume (23 bits) | change number (40 bits)`, so a data region can tell the volume from the name alone.
+
+use crate::ids::VolumeId;
+use crate::place::{Bucket, Ino, Place};
+use crate::planted;
+use crate::request::ChunkName;
+
+const TAGGED: u64 = 1 << 63;
+const CHANGE_BITS: u32 = 40;
+const CHANGE_MASK: u64 = (1 << CHANGE_BITS) - 1;
+/// Odd, so multiplication permutes the buckets; near 2^23 over the golden ratio, so consecutive IDs spread evenly.
+const ROOT_STRIDE: u32 = 5_184_445;
+
+impl VolumeId {
+    /// The volume `default`, which every cluster has.
+    pub const DEFAULT: Self = Self(1);
+    /// The highest ID. IDs are never reused.
+    pub const MAX: Self = Self((1 << 23) - 1);
+
+    /// The root directory of a volume other than `default`. Regions never allocate number 0, so it needs no reservation.
+    #[must_use]
+    pub const fn root(self) -> Ino {
+        let bucket = Bucket(self.0.wrapping_mul(ROOT_STRIDE) & Self::MAX.0);
+        Ino::new(Place::new(bucket, 0), 0)
+    }
+}
+
+impl ChunkName {
+    /// The volume that the chunk belongs to.
+    #[must_use]
+    pub const fn volume(&self) -> VolumeId {
+        match self.version & TAGGED {
+            0 => VolumeId::DEFAULT,
+            _ => VolumeId((self.version >> CHANGE_BITS) as u32 & VolumeId::MAX.0),
+        }
+    }
+}
+
+/// The version of the chunks that a file allocates at a change number.
+pub(crate) fn chunk_version(volume: VolumeId, change: u64) -> u64 {
+    if volume == VolumeId::DEFAULT || planted!("chunk_volume_untagged") {
+        return change;
+    }
+    TAGGED | u64::from(volume.0) << CHANGE_BITS | change & CHANGE_MASK
+}
+
+/// The change number in a chunk's version.
+pub(crate) const fn change_number(version: u64) -> u64 {
+    match version & TAGGED {
+        0 => version,
+        _ => version & CHANGE_MASK,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_chunk_name_holds_its_volume() {
+        assert_eq!(chunk_version(VolumeId::DEFAULT, 1 << 50), 1 << 50);
+        for volume in [VolumeId::DEFAULT, VolumeId(2), VolumeId::MAX] {
+            for change in [1, CHANGE_MASK, CHANGE_MASK + 2] {
+                let chunk = ChunkName {
+                    ino: Ino(7),
+                    version: chunk_version(volume, change),
+                    number: 0,
+                };
+                assert_eq!(chunk.volume(), volume);
+            }
+            assert_eq!(change_number(chunk_version(volume, 9)), 9);
+        }
+    }
+}
