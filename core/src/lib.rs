@@ -20,6 +20,7 @@ pub mod congestion;
 pub mod decoders;
 pub mod error;
 pub mod escape;
+pub mod footprint;
 pub mod ids;
 pub mod join;
 pub mod level;

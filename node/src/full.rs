@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use polyfs_core::ids::NodeId;
-use polyfs_core::request::{ContentOp, DataOp, MetaOp, RequestBody};
+use polyfs_core::request::{DataOp, RequestBody};
 use polyfs_core::time::Instant;
 
 /// Who has not said again for so long that its disk is full has room, or is gone.
@@ -42,42 +42,10 @@ pub fn is_taken(body: &RequestBody) -> bool {
         | RequestBody::DataQuery(_)
         | RequestBody::LeaseDone(_)
         | RequestBody::Txn(_) => true,
-        RequestBody::MetaOp(op) => meta(op),
+        RequestBody::MetaOp(op) => !op.footprint().needs_space,
         RequestBody::DataOp(op) => match op {
             DataOp::Write { .. } | DataOp::Scatter { .. } => false,
             DataOp::Zero { .. } | DataOp::RaiseFence { .. } | DataOp::Delete { .. } => true,
         },
-    }
-}
-
-fn meta(op: &MetaOp) -> bool {
-    match op {
-        MetaOp::Reserve { .. }
-        | MetaOp::Make { .. }
-        | MetaOp::Rename { .. }
-        | MetaOp::Link { .. }
-        | MetaOp::SetXattr { .. } => false,
-        MetaOp::Content { change, .. } => match change {
-            ContentOp::Allocate { .. } | ContentOp::WriteInline { .. } | ContentOp::ToChunks => {
-                false
-            }
-            ContentOp::Commit { .. }
-            | ContentOp::Times { .. }
-            | ContentOp::Truncate { .. }
-            | ContentOp::CutDone { .. }
-            | ContentOp::Free { .. } => true,
-        },
-        MetaOp::Unlink { .. }
-        | MetaOp::RemoveDir { .. }
-        | MetaOp::SetAttr { .. }
-        | MetaOp::RemoveXattr { .. }
-        | MetaOp::SetLock { .. }
-        | MetaOp::Unlock { .. }
-        | MetaOp::ReturnLocks { .. }
-        | MetaOp::NotOpen { .. }
-        | MetaOp::Reclaimed { .. }
-        | MetaOp::Takeover { .. }
-        | MetaOp::AdmitSession { .. }
-        | MetaOp::EndSession { .. } => true,
     }
 }

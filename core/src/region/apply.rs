@@ -136,26 +136,8 @@ fn not_for_here(descriptor: &Descriptor, command: &Command) -> Option<Refusal> {
 /// Whether the keys that the entry names first live here.
 fn is_here(places: Places, body: &CommandBody) -> bool {
     match body {
-        CommandBody::Meta(op) => match op {
-            MetaOp::AdmitSession { .. } | MetaOp::EndSession { .. } => true,
-            // Of those that name several keys, what a split has taken away is left out: it is asked for anew.
-            MetaOp::Reserve { .. }
-            | MetaOp::NotOpen { .. }
-            | MetaOp::Reclaimed { .. }
-            | MetaOp::Make { .. }
-            | MetaOp::Unlink { .. }
-            | MetaOp::RemoveDir { .. }
-            | MetaOp::Rename { .. }
-            | MetaOp::Link { .. }
-            | MetaOp::SetAttr { .. }
-            | MetaOp::SetXattr { .. }
-            | MetaOp::RemoveXattr { .. }
-            | MetaOp::SetLock { .. }
-            | MetaOp::Unlock { .. }
-            | MetaOp::ReturnLocks { .. }
-            | MetaOp::Content { .. }
-            | MetaOp::Takeover { .. } => places.contains(op.first_place()),
-        },
+        // Further keys that a split has taken away are skipped: the sender asks for them again.
+        CommandBody::Meta(op) => op.footprint().place.is_none_or(|it| places.contains(it)),
         CommandBody::Data(op) => match op {
             DataOp::Write { chunk, .. }
             | DataOp::Scatter { chunk, .. }

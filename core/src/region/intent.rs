@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead, Pair};
 use crate::attr::FileKind;
+use crate::footprint::{EntryKey, StepKey};
 use crate::place::{Bucket, Ino, NameHash, Places, Salt};
 use crate::planted;
 use crate::request::{MetaOp, MetaReply};
@@ -24,32 +25,17 @@ pub(super) struct Intent {
 
 /// The key that a step's intent guards, in a region that holds `places`.
 fn guarded(step: &Step, places: Places, txn: &TxnId) -> Vec<u8> {
-    match step {
-        Step::Insert {
-            dir, salt, name, ..
-        }
-        | Step::Remove {
-            dir, salt, name, ..
-        }
-        | Step::Replace {
-            dir, salt, name, ..
-        }
-        | Step::Refuse {
-            dir, salt, name, ..
-        } => name_key(*dir, *salt, name),
-        Step::Create { ino, .. }
-        | Step::AddLink { ino }
-        | Step::DropLink { ino }
-        | Step::Moved { ino, .. } => key::of_inode(Kind::Inode, *ino),
-        Step::DropDir { dir } | Step::SetAttr { dir, .. } => key::of_inode(Kind::Inode, *dir),
-        Step::Kill { dir } | Step::Inherit { dir, .. } => key::fragment(*dir, places),
-        Step::RenameLock { volume } => {
-            let place = crate::txn::rename_lock_place(*volume);
+    match step.key() {
+        StepKey::Entry(at) => name_key(at.dir, at.salt, at.name),
+        StepKey::Inode(ino) | StepKey::NewInode(ino) => key::of_inode(Kind::Inode, ino),
+        StepKey::Fragments(dir) => key::fragment(dir, places),
+        StepKey::RenameLock(volume) => {
+            let place = crate::txn::rename_lock_place(volume);
             key::of_inode(Kind::Locks, Ino::new(place, 0))
         }
         // Counting goes together with counting: each slot has an intent of its own.
-        Step::Subdirs { dir, .. } => {
-            let mut guarded = key::of_inode(Kind::Inode, *dir);
+        StepKey::Subdirs(dir) => {
+            let mut guarded = key::of_inode(Kind::Inode, dir);
             guarded.extend_from_slice(&txn.session.0.to_be_bytes());
             guarded.push(txn.slot.slot);
             guarded
@@ -175,37 +161,20 @@ pub(super) fn blocks_fragment(
 
 /// Whose intent is in the way of answering an operation on names that changes nothing, because of what its names say:
 /// they may be committed to say something else already (P7).
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "a broken law, whatever else it is"
-)]
 pub(super) fn blocks_answer(
     state: &dyn KvRead,
     op: &MetaOp,
     reply: &MetaReply,
 ) -> Result<Option<TxnId>, KvError> {
-    let found = match op {
-        MetaOp::Make {
-            dir, salt, name, ..
-        } => blocks_name(state, *dir, *salt, name, &[])?,
-        MetaOp::Rename {
-            dir,
-            salt,
-            name,
-            to_dir,
-            to_salt,
-            to_name,
-            ..
-        } => match blocks_name(state, *dir, *salt, name, &[])? {
-            None => blocks_name(state, *to_dir, *to_salt, to_name, &[])?,
-            found @ Some(_) => found,
-        },
-        other => panic!("only a make or a rename has nothing to do, not {other:?}"),
-    };
-    match (found, reply) {
-        (None, MetaReply::Made { attr, .. }) => blocks_inode(state, attr.ino, &[]),
-        (found, _) => Ok(found),
+    for at in op.footprint().entries {
+        if let Some(txn) = blocks_name(state, at.dir, at.salt, at.name, &[])? {
+            return Ok(Some(txn));
+        }
     }
+    let MetaReply::Made { attr, .. } = reply else {
+        return Ok(None);
+    };
+    blocks_inode(state, attr.ino, &[])
 }
 
 /// Whose intent is in the way of saying that an operation on names fails: what it found missing or there may be
@@ -215,27 +184,7 @@ pub(super) fn blocks_failure(
     places: Places,
     op: &MetaOp,
 ) -> Result<Option<TxnId>, KvError> {
-    let dirs = match op {
-        MetaOp::Rename { dir, to_dir, .. } => [Some(*dir), Some(*to_dir)],
-        MetaOp::Make { dir, .. }
-        | MetaOp::Unlink { dir, .. }
-        | MetaOp::RemoveDir { dir, .. }
-        | MetaOp::Link { dir, .. } => [Some(*dir), None],
-        MetaOp::Reserve { .. }
-        | MetaOp::SetAttr { .. }
-        | MetaOp::SetXattr { .. }
-        | MetaOp::RemoveXattr { .. }
-        | MetaOp::SetLock { .. }
-        | MetaOp::Unlock { .. }
-        | MetaOp::ReturnLocks { .. }
-        | MetaOp::Content { .. }
-        | MetaOp::NotOpen { .. }
-        | MetaOp::Reclaimed { .. }
-        | MetaOp::Takeover { .. }
-        | MetaOp::AdmitSession { .. }
-        | MetaOp::EndSession { .. } => [None, None],
-    };
-    for dir in dirs.into_iter().flatten() {
+    for dir in op.footprint().dirs() {
         if places.overlap(dir.bucket().places()).is_none() {
             continue;
         }
@@ -260,31 +209,20 @@ pub(super) fn blocks_step(
 ) -> Result<Option<TxnId>, KvError> {
     let foreign = |intent: &Intent| Some(&intent.txn) != own;
     let mut found: Vec<Intent> = Vec::new();
-    match step {
-        Step::Insert {
-            dir, salt, name, ..
-        }
-        | Step::Remove {
-            dir, salt, name, ..
-        }
-        | Step::Replace {
-            dir, salt, name, ..
-        }
-        | Step::Refuse {
-            dir, salt, name, ..
-        } => {
-            found.extend(exactly(state, &name_key(*dir, *salt, name))?);
+    match step.key() {
+        StepKey::Entry(EntryKey { dir, salt, name }) => {
+            found.extend(exactly(state, &name_key(dir, salt, name))?);
             // A directory that is about to die, or to pass another group on, takes no part in anything new.
-            found.extend(exactly(state, &key::fragment(*dir, places))?);
-            found.extend(making(state, *dir)?);
+            found.extend(exactly(state, &key::fragment(dir, places))?);
+            found.extend(making(state, dir)?);
         }
-        Step::Kill { dir } | Step::Inherit { dir, .. } => {
-            found.extend(exactly(state, &key::fragment(*dir, places))?);
-            found.extend(making(state, *dir)?);
-            found.extend(on_names(state, places, *dir)?);
+        StepKey::Fragments(dir) => {
+            found.extend(exactly(state, &key::fragment(dir, places))?);
+            found.extend(making(state, dir)?);
+            found.extend(on_names(state, places, dir)?);
         }
-        Step::Subdirs { dir, .. } => {
-            let all = on_inode(state, *dir)?;
+        StepKey::Subdirs(dir) => {
+            let all = on_inode(state, dir)?;
             found.extend(
                 all.into_iter()
                     .filter(|held| !matches!(held.step, Step::Subdirs { .. })),
@@ -294,20 +232,15 @@ pub(super) fn blocks_step(
                 found.extend(exactly(state, &guarded(step, places, own))?);
             }
         }
-        Step::Create { ino, .. }
-        | Step::AddLink { ino }
-        | Step::DropLink { ino }
-        | Step::Moved { ino, .. }
-        | Step::SetAttr { dir: ino, .. }
-        | Step::DropDir { dir: ino } => {
-            let all = on_inode(state, *ino)?;
+        StepKey::Inode(ino) | StepKey::NewInode(ino) => {
+            let all = on_inode(state, ino)?;
             let counting = |held: &Intent| {
                 matches!(held.step, Step::Subdirs { .. }) && matches!(step, Step::Moved { .. })
             };
             found.extend(all.into_iter().filter(|held| !counting(held)));
         }
-        Step::RenameLock { .. } if planted!("rename_lock_shared") => {}
-        Step::RenameLock { .. } => {
+        StepKey::RenameLock(_) if planted!("rename_lock_shared") => {}
+        StepKey::RenameLock(_) => {
             let anybody = TxnId::nobody();
             found.extend(exactly(state, &guarded(step, places, &anybody))?);
         }

@@ -47,6 +47,7 @@ fn steps(steps: Vec<Step>, reply: MetaReply) -> Result<Plan, KvError> {
 }
 
 /// Plans an operation on names; `time` is what its answer shows as the time of what it makes.
+#[expect(clippy::wildcard_enum_match_arm, reason = "`apply` dispatches")]
 pub(super) fn plan(
     state: &dyn KvRead,
     places: Places,
@@ -115,18 +116,7 @@ pub(super) fn plan(
         ),
         MetaOp::Rename { .. } => Rename::of(op).expect("a rename").plan(state, places),
         MetaOp::SetAttr { ino, set } => set_attr(state, places, *ino, set),
-        MetaOp::Reserve { .. }
-        | MetaOp::SetXattr { .. }
-        | MetaOp::RemoveXattr { .. }
-        | MetaOp::SetLock { .. }
-        | MetaOp::Unlock { .. }
-        | MetaOp::ReturnLocks { .. }
-        | MetaOp::Content { .. }
-        | MetaOp::NotOpen { .. }
-        | MetaOp::Reclaimed { .. }
-        | MetaOp::Takeover { .. }
-        | MetaOp::AdmitSession { .. }
-        | MetaOp::EndSession { .. } => panic!("only what may span regions is planned"),
+        _ => panic!("only what may span regions is planned"),
     }
 }
 

@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 
 use super::entry;
 use super::kv::{KvError, KvRead};
+use crate::footprint::StepKey;
 use crate::place::Ino;
 use crate::request::MetaOp;
 use crate::txn::Step;
@@ -18,45 +19,12 @@ use crate::txn::Step;
 /// # Errors
 /// As [`KvError`].
 pub(super) fn by_op(state: &dyn KvRead, op: &MetaOp) -> Result<Vec<Ino>, KvError> {
-    let mut inos = match op {
-        // Of what is made nobody knows yet.
-        MetaOp::Make { dir, .. } => alloc::vec![*dir],
-        MetaOp::Unlink { dir, salt, name }
-        | MetaOp::RemoveDir {
-            dir, salt, name, ..
-        } => {
-            let found = entry::find(state, *dir, *salt, name)?;
-            let child = found.map(|(_, entry)| entry.child);
-            child.into_iter().chain([*dir]).collect()
-        }
-        MetaOp::Rename {
-            dir,
-            source,
-            to_dir,
-            target,
-            ..
-        } => {
-            let target = target.map(|seen| seen.ino);
-            target
-                .into_iter()
-                .chain([*dir, *to_dir, source.ino])
-                .collect()
-        }
-        MetaOp::Link { dir, target, .. } => alloc::vec![*dir, target.ino],
-        MetaOp::SetAttr { ino, .. }
-        | MetaOp::SetXattr { ino, .. }
-        | MetaOp::RemoveXattr { ino, .. }
-        | MetaOp::Content { ino, .. }
-        | MetaOp::Takeover { ino, .. } => alloc::vec![*ino],
-        // Nobody has a view of an inode without names, so none is concerned when one is freed.
-        MetaOp::NotOpen { .. } | MetaOp::EndSession { .. } => Vec::new(),
-        MetaOp::Reserve { .. }
-        | MetaOp::SetLock { .. }
-        | MetaOp::Unlock { .. }
-        | MetaOp::ReturnLocks { .. }
-        | MetaOp::Reclaimed { .. }
-        | MetaOp::AdmitSession { .. } => Vec::new(),
-    };
+    let footprint = op.footprint();
+    let mut inos: Vec<Ino> = footprint.recalls().collect();
+    for at in footprint.entries.iter().filter(|_| footprint.unlinks) {
+        let found = entry::find(state, at.dir, at.salt, at.name)?;
+        inos.extend(found.map(|(_, entry)| entry.child));
+    }
     inos.sort_unstable();
     inos.dedup();
     Ok(inos)
@@ -64,19 +32,13 @@ pub(super) fn by_op(state: &dyn KvRead, op: &MetaOp) -> Result<Vec<Ino>, KvError
 
 /// The inodes that steps change; of those they make nobody knows yet.
 pub(super) fn by_steps(steps: &[Step]) -> Vec<Ino> {
-    let of = |step: &Step| match step {
-        Step::Insert { dir, .. } | Step::Remove { dir, .. } | Step::Replace { dir, .. } => {
-            Some(*dir)
-        }
-        Step::Create { .. } | Step::RenameLock { .. } | Step::Refuse { .. } => None,
-        Step::AddLink { ino } | Step::DropLink { ino } | Step::Moved { ino, .. } => Some(*ino),
-        Step::Subdirs { dir, .. }
-        | Step::Kill { dir }
-        | Step::DropDir { dir }
-        | Step::SetAttr { dir, .. }
-        | Step::Inherit { dir, .. } => Some(*dir),
-    };
-    let mut inos: Vec<Ino> = steps.iter().filter_map(of).collect();
+    let mut inos: Vec<Ino> = steps
+        .iter()
+        .filter(|step| !matches!(step, Step::Refuse { .. }))
+        .map(Step::key)
+        .filter(|key| !matches!(key, StepKey::NewInode(_)))
+        .filter_map(StepKey::ino)
+        .collect();
     inos.sort_unstable();
     inos.dedup();
     inos

@@ -442,6 +442,7 @@ fn holds(run: &Run, chunk: &ChunkName) -> bool {
 }
 
 /// The inodes that a step concerns.
+#[expect(clippy::wildcard_enum_match_arm, reason = "others name only their key")]
 fn concerned(step: &Step) -> Vec<Ino> {
     match step {
         Step::Insert { dir, child, .. } | Step::Remove { dir, child, .. } => {
@@ -451,16 +452,7 @@ fn concerned(step: &Step) -> Vec<Ino> {
             dir, child, old, ..
         } => alloc::vec![*dir, *child, *old],
         Step::Create { ino, parent, .. } => alloc::vec![*ino, *parent],
-        Step::AddLink { ino } | Step::DropLink { ino } | Step::Moved { ino, .. } => {
-            alloc::vec![*ino]
-        }
-        Step::Subdirs { dir, .. }
-        | Step::Kill { dir }
-        | Step::DropDir { dir }
-        | Step::SetAttr { dir, .. }
-        | Step::Inherit { dir, .. } => {
-            alloc::vec![*dir]
-        }
-        Step::RenameLock { .. } | Step::Refuse { .. } => Vec::new(),
+        Step::Refuse { .. } => Vec::new(),
+        _ => step.key().ino().into_iter().collect(),
     }
 }

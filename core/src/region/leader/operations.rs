@@ -42,6 +42,13 @@ pub(super) enum Waiting {
     Query(queries::Query),
 }
 
+fn wanted_lease(body: &CommandBody) -> Option<LeaseKind> {
+    let CommandBody::Meta(op) = body else {
+        return None;
+    };
+    op.footprint().wants_lease
+}
+
 impl Leader {
     pub(super) fn start_operation(
         &mut self,
@@ -72,7 +79,7 @@ impl Leader {
             }
         }
         // What an earlier leadership made may have been given to somebody since.
-        let grants = matches!(body, CommandBody::Meta(MetaOp::Make { lease: Some(_), .. }));
+        let grants = wanted_lease(&body).is_some();
         let joined = grants && slot::earlier(state, header.session, header.slot)?.is_some();
         let operation = Operation {
             waiting: Waiting::Client(asker),
@@ -166,11 +173,12 @@ impl Leader {
 
     /// The file whose content this changes without its exclusive lease. The fence says so again when applied.
     fn lacks_lease(&self, session: SessionId, body: &CommandBody) -> Option<Ino> {
-        let CommandBody::Meta(MetaOp::Content { ino, .. }) = body else {
+        let CommandBody::Meta(op) = body else {
             return None;
         };
-        let holds = self.leases.table.holds(*ino, session, LeaseKind::Exclusive);
-        (!holds).then_some(*ino)
+        op.footprint()
+            .needs_lease
+            .filter(|ino| !self.leases.table.holds(*ino, session, LeaseKind::Exclusive))
     }
 
     /// Joins an operation that is under way: its former asker, who is given back, has given up.
@@ -203,14 +211,12 @@ impl Leader {
     ) -> Result<(), KvError> {
         match (applied, operation.waiting) {
             (Applied::Answer(answer), Waiting::Client(asker)) => {
-                let (mut header, mut body) = (operation.header, operation.body);
+                let (mut header, body) = (operation.header, operation.body);
                 if operation.joined {
                     header.aside = Aside::default();
-                    if let CommandBody::Meta(MetaOp::Make { lease, .. }) = &mut body {
-                        *lease = None;
-                    }
                 }
-                self.operation_done(now, state, asker, &header, &body, answer)
+                let lease = wanted_lease(&body).filter(|_| !operation.joined);
+                self.operation_done(now, state, asker, &header, &body, lease, answer)
             }
             (Applied::Seen(inos), waiting) => {
                 let again = Operation {
@@ -277,11 +283,10 @@ impl Leader {
         asker: Asker,
         header: &Header,
         body: &CommandBody,
+        lease: Option<LeaseKind>,
         mut answer: Answer,
     ) -> Result<(), KvError> {
-        if let CommandBody::Meta(MetaOp::Make {
-            lease: Some(kind), ..
-        }) = body
+        if let Some(kind) = lease
             && let Answer::Meta(Ok(MetaReply::Made {
                 attr,
                 existed,
@@ -291,7 +296,7 @@ impl Leader {
             if !*existed {
                 self.leases.all_known(attr.ino);
             }
-            *grant = self.grant_if_free(now, state, attr.ino, header.session, *kind)?;
+            *grant = self.grant_if_free(now, state, attr.ino, header.session, kind)?;
         }
         let views = match (body, &answer) {
             (CommandBody::Meta(op), Answer::Meta(Ok(_))) => {

@@ -10,6 +10,7 @@ use super::port::Asker;
 use super::views::Party;
 use crate::attr::{Attr, DirPart, FileKind, Name};
 use crate::error::FsError;
+use crate::footprint::EntryKey;
 use crate::ids::SessionId;
 use crate::limits::LEASE_TERM;
 use crate::place::{Ino, NameHash, Salt};
@@ -90,9 +91,9 @@ impl Leader {
             return Ok(None);
         }
         let mut found = Found::default();
-        for name in names_of(op) {
-            self.look(state, header.session, name, &mut found)?;
-            let dir = name.0;
+        let footprint = op.footprint();
+        for &EntryKey { dir, salt, name } in &footprint.entries {
+            self.look(state, header.session, (dir, salt, name), &mut found)?;
             if !self.descriptor.places.covers(dir.bucket().places())
                 && let Ok(MetaReply::Part(part)) =
                     query::meta(state, &MetaQuery::Part { dir }, &[], header.session)?
@@ -100,7 +101,7 @@ impl Leader {
                 found.parts.push(part);
             }
         }
-        for ino in inos_of(op) {
+        for ino in footprint.dirs().chain(footprint.changes.iter().copied()) {
             let known = found.attrs.iter().any(|attr: &Attr| attr.ino == ino);
             let query = MetaQuery::GetAttr { ino };
             if !known
@@ -237,68 +238,5 @@ fn listed(dir: Ino, entry: &DirEntry) -> NameView {
         dir,
         name: entry.name.clone(),
         seen: Some(seen),
-    }
-}
-
-/// The names that an operation changes.
-fn names_of(op: &MetaOp) -> Vec<(Ino, Salt, &Name)> {
-    match op {
-        MetaOp::Make {
-            dir, salt, name, ..
-        }
-        | MetaOp::Unlink { dir, salt, name }
-        | MetaOp::RemoveDir {
-            dir, salt, name, ..
-        }
-        | MetaOp::Link {
-            dir, salt, name, ..
-        } => alloc::vec![(*dir, *salt, name)],
-        MetaOp::Rename {
-            dir,
-            salt,
-            name,
-            to_dir,
-            to_salt,
-            to_name,
-            ..
-        } => alloc::vec![(*dir, *salt, name), (*to_dir, *to_salt, to_name)],
-        MetaOp::Reserve { .. }
-        | MetaOp::SetAttr { .. }
-        | MetaOp::SetXattr { .. }
-        | MetaOp::RemoveXattr { .. }
-        | MetaOp::SetLock { .. }
-        | MetaOp::Unlock { .. }
-        | MetaOp::ReturnLocks { .. }
-        | MetaOp::Content { .. }
-        | MetaOp::NotOpen { .. }
-        | MetaOp::Reclaimed { .. }
-        | MetaOp::Takeover { .. }
-        | MetaOp::AdmitSession { .. }
-        | MetaOp::EndSession { .. } => Vec::new(),
-    }
-}
-
-/// The inodes that an operation changes and still has names for.
-fn inos_of(op: &MetaOp) -> Vec<Ino> {
-    match op {
-        MetaOp::Make { dir, .. } | MetaOp::Unlink { dir, .. } | MetaOp::RemoveDir { dir, .. } => {
-            alloc::vec![*dir]
-        }
-        MetaOp::Rename { dir, to_dir, .. } if dir == to_dir => alloc::vec![*dir],
-        MetaOp::Rename { dir, to_dir, .. } => alloc::vec![*dir, *to_dir],
-        MetaOp::Link { dir, target, .. } => alloc::vec![*dir, target.ino],
-        MetaOp::SetAttr { ino, .. }
-        | MetaOp::SetXattr { ino, .. }
-        | MetaOp::RemoveXattr { ino, .. }
-        | MetaOp::Content { ino, .. } => alloc::vec![*ino],
-        MetaOp::Reserve { .. }
-        | MetaOp::SetLock { .. }
-        | MetaOp::Unlock { .. }
-        | MetaOp::ReturnLocks { .. }
-        | MetaOp::NotOpen { .. }
-        | MetaOp::Reclaimed { .. }
-        | MetaOp::Takeover { .. }
-        | MetaOp::AdmitSession { .. }
-        | MetaOp::EndSession { .. } => Vec::new(),
     }
 }
