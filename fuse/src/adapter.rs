@@ -12,63 +12,26 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use fuser::{
-    BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
-    IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
-    ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock,
-    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow,
-    WriteFlags,
+    BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, IoctlFlags,
+    KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
+    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek,
+    ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
 };
 use polyfs_core::attr::{FileKind, NewInode, SetAttr};
 use polyfs_core::error::FsError;
 use polyfs_core::limits::NAME_BYTES_MAX;
-use polyfs_core::place::Cookie;
-use polyfs_core::vfs::{AllocateMode, Call, DirEntry, Handle, Reply, SeekWhat};
+use polyfs_core::vfs::{AllocateMode, Call, Handle, Reply, SeekWhat};
 
-use crate::calls::{
-    Adapter, KEEP, add_plus, check_xattr, failure, handle, is_shown, new_inode, owner, too_long,
-};
+use crate::calls::{Adapter, KEEP, failure, handle, new_inode, owner, too_long};
 use crate::convert;
 use crate::errno::errno;
 use crate::syncfs::IOCTL_SYNC;
 use crate::writes::Write;
-
-/// The kernel writes at most this much in one request.
-const WRITE_BYTES_MAX: u32 = 1 << 20;
-/// Requests the kernel may have in the background (read-ahead, asynchronous I/O).
-pub(crate) const BACKGROUND_MAX: u16 = 64;
+use crate::{capabilities, directories, xattrs};
 
 impl Filesystem for Adapter {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
-        let wanted = [
-            InitFlags::FUSE_ASYNC_READ,
-            InitFlags::FUSE_BIG_WRITES,
-            InitFlags::FUSE_MAX_PAGES,
-            InitFlags::FUSE_PARALLEL_DIROPS,
-            InitFlags::FUSE_DO_READDIRPLUS,
-            InitFlags::FUSE_READDIRPLUS_AUTO,
-            InitFlags::FUSE_ATOMIC_O_TRUNC,
-            InitFlags::FUSE_AUTO_INVAL_DATA,
-            InitFlags::FUSE_ASYNC_DIO,
-            InitFlags::FUSE_POSIX_LOCKS,
-            InitFlags::FUSE_FLOCK_LOCKS,
-            InitFlags::FUSE_CACHE_SYMLINKS,
-            // Regions drop privileges with every change of content or owner; without it each write asks for an xattr.
-            InitFlags::FUSE_HANDLE_KILLPRIV_V2,
-        ];
-        for flag in wanted {
-            if config.add_capabilities(flag).is_err() {
-                tracing::info!(?flag, "this kernel does not offer a capability");
-            }
-        }
-        let maps = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
-        self.maps_past_cache = maps.is_ok();
-        // What the kernel refuses it replaces by the nearest it accepts.
-        if let Err(nearest) = config.set_max_write(WRITE_BYTES_MAX) {
-            let _ = config.set_max_write(nearest);
-        }
-        if let Err(nearest) = config.set_max_background(BACKGROUND_MAX) {
-            let _ = config.set_max_background(nearest);
-        }
+        self.maps_past_cache = capabilities::negotiate(config);
         Ok(())
     }
 
@@ -514,25 +477,9 @@ impl Filesystem for Adapter {
         ino: INodeNo,
         fh: FileHandle,
         offset: u64,
-        mut reply: ReplyDirectory,
+        reply: ReplyDirectory,
     ) {
-        let numbers = self.numbers;
-        let place = (ino, fh, offset);
-        let add = move |reply: &mut ReplyDirectory, entry: &DirEntry| {
-            reply.add(
-                numbers.number(entry.ino),
-                entry.cookie.0,
-                convert::file_type(entry.kind),
-                OsStr::from_bytes(&entry.name),
-            )
-        };
-        self.list(request, place, false, move |listed| match listed {
-            Ok(listed) => {
-                listed.into(|entry| add(&mut reply, entry));
-                reply.ok();
-            }
-            Err(error) => reply.error(error),
-        });
+        directories::read(self, request, ino, fh, offset, reply);
     }
 
     fn readdirplus(
@@ -541,33 +488,9 @@ impl Filesystem for Adapter {
         ino: INodeNo,
         fh: FileHandle,
         offset: u64,
-        mut reply: ReplyDirectoryPlus,
+        reply: ReplyDirectoryPlus,
     ) {
-        let (numbers, whereabouts) = (self.numbers, Arc::clone(&self.whereabouts));
-        let unshown = Arc::clone(&self.unshown);
-        self.list(
-            request,
-            (ino, fh, offset),
-            true,
-            move |listed| match listed {
-                Ok(listed) => {
-                    listed.into(|entry| {
-                        let full = add_plus(&mut reply, numbers, entry);
-                        if !full && entry.attr.is_none() && entry.cookie > Cookie::DOT_DOT {
-                            unshown.listed(numbers.number(entry.ino));
-                        }
-                        if !full && is_shown(entry) && entry.kind == FileKind::Directory {
-                            // The kernel moves what it has elsewhere: nothing that it does here keeps it from that.
-                            let name = OsStr::from_bytes(&entry.name);
-                            whereabouts.found(numbers.number(entry.ino), ino, name);
-                        }
-                        full
-                    });
-                    reply.ok();
-                }
-                Err(error) => reply.error(error),
-            },
-        );
+        directories::read_plus(self, request, ino, fh, offset, reply);
     }
 
     fn releasedir(
@@ -613,23 +536,7 @@ impl Filesystem for Adapter {
         _position: u32,
         reply: ReplyEmpty,
     ) {
-        let Some(mode) = convert::xattr_mode(flags) else {
-            return reply.error(Errno::EINVAL);
-        };
-        if let Err(error) = check_xattr(name) {
-            return reply.error(error);
-        }
-        let (ino, name) = (self.numbers.ino(ino), name.as_bytes().to_vec());
-        self.empty(
-            request,
-            Call::SetXattr {
-                ino,
-                name,
-                value: Bytes::copy_from_slice(value),
-                mode,
-            },
-            reply,
-        );
+        xattrs::set(self, request, ino, name, value, flags, reply);
     }
 
     fn getxattr(
@@ -640,11 +547,7 @@ impl Filesystem for Adapter {
         size: u32,
         reply: ReplyXattr,
     ) {
-        if let Err(error) = check_xattr(name) {
-            return reply.error(error);
-        }
-        let (ino, name) = (self.numbers.ino(ino), name.as_bytes().to_vec());
-        self.xattr(request, Call::GetXattr { ino, name }, size, reply);
+        xattrs::get(self, request, ino, name, size, reply);
     }
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
@@ -653,11 +556,7 @@ impl Filesystem for Adapter {
     }
 
     fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        if let Err(error) = check_xattr(name) {
-            return reply.error(error);
-        }
-        let (ino, name) = (self.numbers.ino(ino), name.as_bytes().to_vec());
-        self.empty(request, Call::RemoveXattr { ino, name }, reply);
+        xattrs::remove(self, request, ino, name, reply);
     }
 
     fn getlk(

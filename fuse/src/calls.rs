@@ -558,21 +558,6 @@ pub(crate) fn new_inode(Owner { uid, gid }: Owner, kind: FileKind, mode: u16) ->
     }
 }
 
-/// Whether an extended attribute can have this name (xattr(7)). Nobody checks who may change those of `system.`, and POSIX ACLs,
-/// which are among them, would look as if they protected something.
-pub(crate) fn check_xattr(name: &OsStr) -> Result<(), Errno> {
-    let name = name.as_bytes();
-    let within = |space: &&[u8]| name.strip_prefix(*space);
-    match [&b"user."[..], b"trusted.", b"security."]
-        .iter()
-        .find_map(within)
-    {
-        None => Err(errno(FsError::Unsupported)),
-        Some([]) => Err(Errno::EINVAL),
-        Some(_) => Ok(()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,7 +6,9 @@
 mod abort_on_exit;
 mod adapter;
 mod calls;
+mod capabilities;
 mod convert;
+mod directories;
 mod errno;
 mod invalidator;
 mod known;
@@ -28,6 +30,7 @@ mod unshown;
 mod users;
 mod whereabouts;
 mod writes;
+mod xattrs;
 
 pub use mount_table::polyfs_around;
 pub use mountpoint::{MountError, check, device, unmount};

@@ -13,8 +13,8 @@ use fuser::{FileHandle, INodeNo, Notifier, ReplyWrite, WriteFlags};
 use polyfs_core::vfs::{Call, OpenFlags, Outcome, Reply};
 use polyfs_node::client::ClientHandle;
 
-use crate::adapter::BACKGROUND_MAX;
 use crate::calls::{failure, handle};
+use crate::capabilities::BACKGROUND_MAX;
 use crate::convert::Numbers;
 use crate::invalidator::Invalidator;
 use crate::page_cache::{PageCache, WriteRange};

@@ -1,0 +1,42 @@
+//! The capabilities and limits that INIT negotiates with the kernel.
+
+use fuser::{InitFlags, KernelConfig};
+
+/// The kernel writes at most this much in one request.
+const WRITE_BYTES_MAX: u32 = 1 << 20;
+/// Requests the kernel may have in the background (read-ahead, asynchronous I/O).
+pub(crate) const BACKGROUND_MAX: u16 = 64;
+
+/// Returns whether a file that bypasses the page cache can still be mapped.
+pub(crate) fn negotiate(config: &mut KernelConfig) -> bool {
+    let wanted = [
+        InitFlags::FUSE_ASYNC_READ,
+        InitFlags::FUSE_BIG_WRITES,
+        InitFlags::FUSE_MAX_PAGES,
+        InitFlags::FUSE_PARALLEL_DIROPS,
+        InitFlags::FUSE_DO_READDIRPLUS,
+        InitFlags::FUSE_READDIRPLUS_AUTO,
+        InitFlags::FUSE_ATOMIC_O_TRUNC,
+        InitFlags::FUSE_AUTO_INVAL_DATA,
+        InitFlags::FUSE_ASYNC_DIO,
+        InitFlags::FUSE_POSIX_LOCKS,
+        InitFlags::FUSE_FLOCK_LOCKS,
+        InitFlags::FUSE_CACHE_SYMLINKS,
+        // Regions drop privileges with every change of content or owner; without it each write asks for an xattr.
+        InitFlags::FUSE_HANDLE_KILLPRIV_V2,
+    ];
+    for flag in wanted {
+        if config.add_capabilities(flag).is_err() {
+            tracing::info!(?flag, "this kernel does not offer a capability");
+        }
+    }
+    let maps = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
+    // What the kernel refuses it replaces by the nearest it accepts.
+    if let Err(nearest) = config.set_max_write(WRITE_BYTES_MAX) {
+        let _ = config.set_max_write(nearest);
+    }
+    if let Err(nearest) = config.set_max_background(BACKGROUND_MAX) {
+        let _ = config.set_max_background(nearest);
+    }
+    maps.is_ok()
+}
