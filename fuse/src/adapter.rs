@@ -25,6 +25,7 @@ use polyfs_core::vfs::{AllocateMode, Call, Handle, Reply, SeekWhat};
 use crate::calls::{Adapter, KEEP, failure, handle, new_inode, owner, too_long};
 use crate::convert;
 use crate::errno::errno;
+use crate::export::HandleLookup;
 use crate::syncfs::IOCTL_SYNC;
 use crate::writes::Write;
 use crate::{capabilities, directories, xattrs};
@@ -50,7 +51,11 @@ impl Filesystem for Adapter {
         if too_long(name) {
             return reply.error(Errno::ENAMETOOLONG);
         }
-        self.find(request, parent, name, reply);
+        match name.as_bytes() {
+            b"." => HandleLookup::new(self, request, reply).inode(parent),
+            b".." => HandleLookup::new(self, request, reply).parent(parent),
+            _ => self.find(request, parent, name, reply),
+        }
     }
 
     fn forget(&self, _request: &Request, ino: INodeNo, _nlookup: u64) {

@@ -25,6 +25,7 @@ use polyfs_node::client::ClientHandle;
 
 use crate::convert::{self, Numbers};
 use crate::errno::errno;
+use crate::export;
 use crate::invalidator::Invalidator;
 use crate::known::Known;
 use crate::listings::{Batch, Listings};
@@ -321,6 +322,7 @@ impl Adapter {
         let client = self.client.clone();
         let (pages, number, reader) = (Arc::clone(&self.pages), ino, fh.map(|_| request.pid()));
         let ino = numbers.ino(ino);
+        let tid = request.pid();
         let call = match fh {
             None => Call::GetAttr { ino },
             Some(fh) => Call::Revalidate {
@@ -329,6 +331,7 @@ impl Adapter {
             },
         };
         self.call(request, call, move |outcome| match outcome {
+            _ if export::opens_deleted(&outcome, &pages, number, tid) => reply.error(Errno::ESTALE),
             // Not cached, so that every read(2) of such a file announces its thread.
             Ok(Reply::Attr(attr)) if pages.is_mixed(number) => {
                 Arc::clone(&pages).when_size_is_safe(number, attr.size, move || {

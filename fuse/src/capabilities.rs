@@ -22,6 +22,7 @@ pub(crate) fn negotiate(config: &mut KernelConfig) -> bool {
         InitFlags::FUSE_POSIX_LOCKS,
         InitFlags::FUSE_FLOCK_LOCKS,
         InitFlags::FUSE_CACHE_SYMLINKS,
+        InitFlags::FUSE_EXPORT_SUPPORT,
         // Regions drop privileges with every change of content or owner; without it each write asks for an xattr.
         InitFlags::FUSE_HANDLE_KILLPRIV_V2,
     ];

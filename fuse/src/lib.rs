@@ -10,6 +10,7 @@ mod capabilities;
 mod convert;
 mod directories;
 mod errno;
+mod export;
 mod invalidator;
 mod known;
 mod listings;

@@ -113,6 +113,10 @@ impl PageCache {
         }
     }
 
+    pub(crate) fn is_open(&self, ino: INodeNo) -> bool {
+        self.files.lock().contains_key(&ino)
+    }
+
     /// Whether the handle was opened for synchronous writes.
     pub(crate) fn is_synchronous(&self, ino: INodeNo, fh: FileHandle) -> bool {
         self.with(ino, |file| file.handles.get(&fh) == Some(&true))

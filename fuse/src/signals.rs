@@ -69,7 +69,8 @@ pub(crate) fn is_syncing(tid: u32) -> bool {
     )
 }
 
-fn is_in(tid: u32, system_calls: &[libc::c_long]) -> bool {
+/// Whether a thread is known to be in one of these system calls.
+pub(crate) fn is_in(tid: u32, system_calls: &[libc::c_long]) -> bool {
     let number = read(tid, "syscall").and_then(|line| line.split(' ').next()?.parse().ok());
     number.is_some_and(|number| system_calls.contains(&number))
 }
