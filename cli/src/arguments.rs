@@ -12,6 +12,7 @@ use clap_complete::Shell;
 use polyfs_core::ids::NodeId;
 
 use super::mount_options::MountOptions;
+use super::security_options::{CredentialOptions, SecretCommand};
 use super::{configuration, recovery_options, values};
 
 /// What was asked for.
@@ -30,6 +31,8 @@ pub(crate) struct Invocation {
     /// trace mean info.
     #[arg(long, global = true, value_name = "FILTER", env = "POLYFS_LOG", value_parser = values::log_filter)]
     pub(crate) log: Option<String>,
+    #[command(flatten)]
+    pub(crate) credentials: CredentialOptions,
     #[command(subcommand)]
     pub(crate) command: Command,
 }
@@ -55,6 +58,9 @@ pub(crate) enum Command {
     Status(Status),
     /// Say what the master has done lately, and why.
     Events(Ask),
+    /// Create the secret that authenticates and encrypts a cluster's traffic.
+    #[command(subcommand)]
+    Secret(SecretCommand),
     /// Show or change what holds for a whole cluster.
     #[command(subcommand)]
     Settings(SettingsCommand),

@@ -7,7 +7,8 @@ use std::time::Duration;
 use polyfs_core::waypoint::Request;
 use polyfs_node::access::Access;
 use polyfs_node::find::{FindError, Finder};
-use polyfs_node::waypoint;
+use polyfs_node::runtime::NetError;
+use polyfs_node::waypoint::{self, AskError};
 use polyfs_runtime_tokio::{TokioRuntime, avoidable_delays, wait_for_lookups};
 
 use crate::arguments::Cluster;
@@ -52,7 +53,7 @@ pub(crate) async fn reach(named: &Cluster) -> Result<Reached, FindError> {
 
 async fn is_up(runtime: &TokioRuntime) -> bool {
     let asked = waypoint::ask(runtime, HERE, Request::Where);
-    asked.await.is_ok()
+    matches!(asked.await, Ok(_) | Err(AskError::Net(NetError::Denied(_))))
 }
 
 /// Runs `work` on an executor of one thread.

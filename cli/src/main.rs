@@ -8,6 +8,7 @@ mod arguments;
 mod background;
 mod cluster;
 mod configuration;
+mod credentials;
 mod farewell;
 mod fsck;
 mod logging;
@@ -23,6 +24,7 @@ mod recovery_options;
 mod rollback;
 mod salvage;
 mod scrub;
+mod security_options;
 mod serving;
 mod setting_change;
 mod signals;
@@ -74,11 +76,15 @@ fn abort_on_panic() {
 }
 
 fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
+    credentials::install(&invocation)?;
     match invocation.command {
         Command::Up(options) => up::run(&options)?,
         Command::Node(Node::Run(options)) => node::run(&options)?,
         Command::Node(Node::Order(command)) => operator::node(&command)?,
         Command::Settings(command) => operator::settings(&command)?,
+        Command::Secret(security_options::SecretCommand::New) => {
+            credentials::print_private(&polyfs_runtime_tokio::new_secret())?;
+        }
         Command::Events(options) => operator::events(&options)?,
         Command::Waypoint(options) => waypoint::run(&options)?,
         Command::Mount(options) => mount::run(&options)?,

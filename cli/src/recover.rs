@@ -178,6 +178,11 @@ async fn check_unreachable(plan: &Plan, loss: &Loss) -> anyhow::Result<()> {
         probes.spawn(async move { (cluster_at(&runtime, &address).await, node, address) });
     }
     for (response, node, address) in probes.join_all().await {
+        if let Err(polyfs_node::runtime::NetError::Denied(reason)) = response {
+            anyhow::bail!(
+                "cannot check whether {node} is still running at {address}: {reason}. Nothing was changed"
+            );
+        }
         ensure!(
             !response.is_ok_and(
                 |other| other != plan.cluster && recovery::is_related(other, plan.cluster)

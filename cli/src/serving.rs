@@ -9,14 +9,17 @@ use std::sync::Arc;
 use anyhow::{Context as _, anyhow, bail};
 use polyfs_core::ids::{ClusterId, NodeId};
 use polyfs_core::level::Level;
+use polyfs_core::security::TlsMode;
 use polyfs_node::founding::{self, Founding};
 use polyfs_node::join::{Broken, JoinConfig, Joined, join};
 use polyfs_node::node::Node;
 use polyfs_node::runtime::{Listener as _, Net};
 use polyfs_node::store::{Store, StoreConfig};
 use polyfs_node::{Runtime as _, identity, machines};
-use polyfs_runtime_tokio::{Lock, TokioDir, TokioRuntime, lock_data_dir};
+use polyfs_runtime_tokio::{Lock, SocketNet, TokioDir, TokioRuntime, lock_data_dir};
 use polyfs_store::disk::Dir as _;
+
+use crate::credentials;
 
 /// What a new node writes at once: the log's first files and the reserve, bytes.
 const ROOM_MIN: u64 = 768 << 20;
@@ -82,6 +85,7 @@ impl Ground {
         let store = Store::open(runtime, Arc::clone(&dir), StoreConfig::default())
             .await
             .with_context(|| what_of(data))?;
+        credentials::persist_mode_in(&data.join(credentials::MARKER))?;
         Ok(Self {
             runtime: runtime.clone(),
             data: data.to_path_buf(),
@@ -122,8 +126,12 @@ impl Ground {
     pub(crate) async fn serve(mut self, config: JoinConfig) -> anyhow::Result<Serving> {
         let zone = config.zone.clone();
         let capacity = config.capacity;
-        let joined: Joined<TokioRuntime> =
-            join(&self.runtime, &mut self.store, config, self.process).await?;
+        let rejected = credentials::rejected_by(self.runtime.clone(), config.waypoints.clone());
+        let joined: Joined<TokioRuntime> = tokio::select! {
+            biased;
+            joined = join(&self.runtime, &mut self.store, config, self.process) => joined?,
+            denied = rejected => return Err(denied.into()),
+        };
         let machines = Arc::new(machines::of_group);
         let at = (self.listener, self.address);
         let node = Node::start_on(self.runtime, self.store, at, machines).await?;
@@ -206,9 +214,9 @@ pub(crate) fn warn_if_open(listen: &str) {
     let parsed = listen.parse::<std::net::SocketAddr>();
     let is_local =
         parsed.is_ok_and(|address| address.ip().is_loopback()) || listen.starts_with("localhost:");
-    if !is_local {
+    if !is_local && SocketNet.tls_mode() == TlsMode::Off {
         tracing::warn!(
-            "listening at {listen}: traffic is not yet authenticated or encrypted; let only machines you trust reach it"
+            "listening at {listen}: traffic is not authenticated or encrypted; pass --secret-file (see `polyfs secret new`)"
         );
     }
 }

@@ -13,7 +13,7 @@ use polyfs_runtime_tokio::{Lock, TokioDir, TokioRuntime, lock_file};
 use crate::arguments::{Forget, WaypointCommand, WaypointOptions};
 use crate::output::{self, usage};
 use crate::serving::warn_if_open;
-use crate::{cluster, signals};
+use crate::{cluster, credentials, signals};
 
 /// Serves until told to stop, or forgets.
 pub(crate) fn run(options: &WaypointOptions) -> anyhow::Result<()> {
@@ -58,6 +58,7 @@ fn state_file(path: &Path) -> anyhow::Result<((Arc<TokioDir>, String), Lock)> {
         .with_context(|| format!("{} can't be made", parent.display()))?;
     let dir = TokioDir::open(parent).with_context(|| parent.display().to_string())?;
     let lock = lock_file(path)?;
+    credentials::persist_mode_in(&path.with_added_extension(credentials::MARKER))?;
     Ok(((Arc::new(dir), name.to_owned()), lock))
 }
 

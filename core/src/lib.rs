@@ -33,6 +33,7 @@ pub mod planted;
 pub mod recovery;
 pub mod region;
 pub mod request;
+pub mod security;
 #[cfg(test)]
 mod seeds;
 pub mod time;

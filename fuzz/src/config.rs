@@ -20,6 +20,8 @@ mod configuration;
 mod mount_options;
 #[path = "../../cli/src/recovery_options.rs"]
 mod recovery_options;
+#[path = "../../cli/src/security_options.rs"]
+mod security_options;
 #[path = "../../cli/src/units.rs"]
 mod units;
 #[path = "../../cli/src/values.rs"]

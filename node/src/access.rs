@@ -101,7 +101,7 @@ impl<R: Runtime> Access<R> {
         let sessions: Arc<Sessions> = Arc::default();
         links.set_incoming(Arc::new(Mailbox(Arc::clone(&sessions))));
         let access = Self::with(runtime, links, sessions, Stand::Outside(finder));
-        let is_met = access.meet(&found.addresses).await;
+        let is_met = access.meet(&found.addresses).await?;
         if let Some(unknown) = access.links().gate().left_out() {
             return Err(FindError::Level(unknown));
         }
@@ -381,19 +381,23 @@ impl<R: Runtime> Access<R> {
         *master = master.or(members.master);
     }
 
-    /// Dials addresses until one answers and says who the others are.
-    async fn meet(&self, addresses: &[String]) -> bool {
+    /// Dials addresses until one answers and says who the others are. Fails if none does and one rejects the credentials.
+    async fn meet(&self, addresses: &[String]) -> Result<bool, FindError> {
+        let mut denied = None;
         for address in addresses {
             match self.inner.links.introduce(address).await {
                 Ok(node) => {
                     if self.members_of(node).await.is_some() {
-                        return true;
+                        return Ok(true);
                     }
                 }
-                Err(error) => tracing::info!(address, %error, "a member is not there"),
+                Err(error) => {
+                    tracing::info!(address, %error, "a member is not there");
+                    denied = denied.or(FindError::denied(address, &error));
+                }
             }
         }
-        false
+        denied.map_or(Ok(false), Err)
     }
 
     /// The members are asked for within [`RENEW_SOON`].
@@ -427,7 +431,9 @@ impl<R: Runtime> Access<R> {
         };
         match finder.find().await {
             Ok(found) if found.cluster == self.cluster() => {
-                self.meet(&found.addresses).await;
+                if let Err(denied) = self.meet(&found.addresses).await {
+                    tracing::warn!("{denied}");
+                }
             }
             Ok(found) if self.links().fence_if_superseded(found.cluster) => {}
             Ok(found) => {

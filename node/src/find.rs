@@ -13,8 +13,8 @@ use polyfs_core::waypoint::{Answer, Request};
 use thiserror::Error;
 
 use crate::links::cluster_at;
-use crate::runtime::Runtime;
-use crate::waypoint::ask;
+use crate::runtime::{NetError, Runtime, with_handshake};
+use crate::waypoint::{AskError, ask};
 
 /// A cluster that is not found by then is not found.
 pub const FIND_DEADLINE: Duration = Duration::from_secs(4);
@@ -78,6 +78,28 @@ pub enum FindError {
         /// Where its members should be.
         addresses: Vec<String>,
     },
+    /// The waypoints or nodes reject this process's credentials.
+    #[error("authentication with {address} failed: {reason}")]
+    Denied {
+        /// One of them.
+        address: String,
+        /// The cause and the fix.
+        reason: &'static str,
+    },
+}
+
+impl FindError {
+    pub(crate) fn denied(address: &str, error: &NetError) -> Option<Self> {
+        let NetError::Denied(reason) = *error else {
+            return None;
+        };
+        let address = address.to_owned();
+        Some(Self::Denied { address, reason })
+    }
+}
+
+fn timed_out() -> NetError {
+    NetError::Failed("no answer in time".into())
 }
 
 fn list(failures: &[(String, String)]) -> String {
@@ -200,7 +222,9 @@ impl<R: Runtime> Finder<R> {
             let left = give_up.since(self.runtime.now().mono);
             let error = match self.round(left).await {
                 Ok(found) => return Ok(found),
-                Err(error @ FindError::NobodyToAsk) => return Err(error),
+                Err(error @ (FindError::NobodyToAsk | FindError::Denied { .. })) => {
+                    return Err(error);
+                }
                 Err(error) => error,
             };
             if self.runtime.now().mono + PAUSE >= give_up {
@@ -217,7 +241,7 @@ impl<R: Runtime> Finder<R> {
         }
         if !self.nodes.is_empty() {
             // All at once, so that unreachable nodes cannot use up the time.
-            if let Some((cluster, index)) = self.first_responder(left).await {
+            if let Some((cluster, index)) = self.first_responder(left).await? {
                 let mut addresses = self.nodes.clone();
                 addresses.rotate_left(index);
                 return Ok(Found { cluster, addresses });
@@ -226,32 +250,50 @@ impl<R: Runtime> Finder<R> {
         if self.waypoints.is_empty() {
             return Err(FindError::NoNode(self.nodes.join(", ")));
         }
+        let within = with_handshake(self.runtime.net(), ASK_DEADLINE).min(left);
         let asked = self.in_some_order().into_iter().map(|waypoint| async move {
-            let answer = R::Async::timeout(ASK_DEADLINE.min(left), self.ask(&waypoint));
-            let answer = answer.await.unwrap_or(Err("no answer in time".into()));
-            (waypoint, answer)
+            let reply = R::Async::timeout(within, ask(&self.runtime, &waypoint, Request::Where));
+            let reply = reply.await.unwrap_or_else(|_| Err(timed_out().into()));
+            (waypoint, reply)
         });
-        judge(join_all(asked).await)
+        let (mut said, mut denials) = (Vec::new(), Vec::new());
+        for (waypoint, reply) in join_all(asked).await {
+            if let Err(AskError::Net(error)) = &reply {
+                denials.extend(FindError::denied(&waypoint, error));
+            }
+            let answer = reply.map(|reply| reply.answer);
+            said.push((waypoint, answer.map_err(|error| error.to_string())));
+        }
+        match denials.len() == said.len() {
+            true => Err(denials.swap_remove(0)),
+            false => judge(said),
+        }
     }
 
     /// The cluster and index of the first node that responds. Boxed, because rustc cannot otherwise prove callers `Send`.
-    fn first_responder(&self, within: Duration) -> BoxFuture<'static, Option<(ClusterId, usize)>> {
-        let mut requests: Vec<BoxFuture<'static, Result<_, ()>>> = Vec::new();
+    fn first_responder(
+        &self,
+        within: Duration,
+    ) -> BoxFuture<'static, Result<Option<(ClusterId, usize)>, FindError>> {
+        let mut requests: Vec<BoxFuture<'static, Result<_, Option<FindError>>>> = Vec::new();
         for (index, address) in self.nodes.iter().cloned().enumerate() {
             let runtime = self.runtime.clone();
             requests.push(Box::pin(async move {
                 let cluster = R::Async::timeout(within, cluster_at(&runtime, &address)).await;
-                Ok((cluster.map_err(drop)?.map_err(drop)?, index))
+                match cluster.unwrap_or_else(|_| Err(timed_out())) {
+                    Ok(cluster) => Ok((cluster, index)),
+                    Err(error) => Err(FindError::denied(&address, &error)),
+                }
             }));
         }
-        Box::pin(futures::FutureExt::map(select_ok(requests), |first| {
-            first.ok().map(|(found, _)| found)
-        }))
-    }
-
-    async fn ask(&self, waypoint: &str) -> Result<Answer, String> {
-        let reply = ask(&self.runtime, waypoint, Request::Where).await;
-        Ok(reply.map_err(|error| error.to_string())?.answer)
+        // If all fail, the last failure decides.
+        Box::pin(futures::FutureExt::map(
+            select_ok(requests),
+            |first| match first {
+                Ok((found, _)) => Ok(Some(found)),
+                Err(denied) => denied.map_or(Ok(None), Err),
+            },
+        ))
     }
 
     fn in_some_order(&self) -> Vec<String> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime;
+use polyfs_core::security::{Principal, PublicKey, TlsMode};
 use polyfs_core::time::Now;
 use polyfs_store::disk::Dir;
 use thiserror::Error;
@@ -83,6 +84,29 @@ pub trait Net: Clone + Send + Sync + 'static {
         &self,
         address: &str,
     ) -> impl Future<Output = Result<(Self::Sender, Self::Receiver), NetError>> + Send;
+
+    /// Whether connections use TLS.
+    fn tls_mode(&self) -> TlsMode {
+        TlsMode::Off
+    }
+
+    /// The cluster keys that this process accepts. Its outgoing connections use the first.
+    fn cluster_keys(&self) -> Vec<PublicKey> {
+        Vec::new()
+    }
+
+    /// Switches to [`TlsMode::Enforced`] durably, unless TLS is off. Blocks on the disk.
+    ///
+    /// # Errors
+    /// When that cannot be recorded; plaintext is then refused only until a restart.
+    fn enforce_tls(&self) -> Result<(), NetError> {
+        Ok(())
+    }
+
+    /// The name of this machine, which peers show in diagnostics.
+    fn host_name(&self) -> Option<String> {
+        None
+    }
 }
 
 /// A listener that hands out connections.
@@ -156,6 +180,11 @@ pub trait FrameReceiver: Send + 'static {
     fn expect_small(&mut self, bytes: usize) {
         let _ = bytes;
     }
+
+    /// The authenticated peer. Valid once a frame has been received.
+    fn principal(&self) -> Principal {
+        Principal::Plaintext
+    }
 }
 
 /// Why a connection could not be made or has ended.
@@ -170,4 +199,17 @@ pub enum NetError {
     /// In the host's words: refused, unreachable, in use, no such name.
     #[error("{0}")]
     Failed(String),
+    /// The two ends have different credentials, or only one has any. Retrying will not help.
+    #[error("{0}")]
+    Denied(&'static str),
+}
+
+/// A timeout for connecting and one request, extended by the round trip of a TLS handshake.
+pub(crate) fn with_handshake(net: &impl Net, timeout: Duration) -> Duration {
+    match net.tls_mode() {
+        TlsMode::Off => timeout,
+        // A failed handshake is followed by a second connection.
+        TlsMode::Optional => timeout * 2,
+        TlsMode::Required | TlsMode::Enforced => timeout * 3 / 2,
+    }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use polyfs_node::runtime::NetError;
 
 use crate::resolver::Host;
 
@@ -37,12 +38,12 @@ impl Drop for Attempt {
 }
 
 /// The first connection that `connect` makes to an address of `name`, or the last error.
-pub(crate) async fn race<T, F: Future<Output = Result<T, String>>>(
+pub(crate) async fn race<T, F: Future<Output = Result<T, NetError>>>(
     name: &str,
     connect: impl Fn(SocketAddr) -> F,
-) -> Result<(T, Attempt), String> {
+) -> Result<(T, Attempt), NetError> {
     let host = Host::named(name);
-    let mut waiting = host.resolve().await?.into_iter();
+    let mut waiting = host.resolve().await.map_err(NetError::Failed)?.into_iter();
     let delay = SPREAD / u32::try_from(waiting.len()).unwrap_or(u32::MAX);
     let mut running = FuturesUnordered::new();
     loop {

@@ -27,6 +27,7 @@ mod resolver;
 mod runtime;
 mod sockets;
 mod tcp;
+mod tls;
 mod xattr;
 
 pub use allocator::Allocator;
@@ -38,4 +39,5 @@ pub use net::{SocketListener, SocketNet, SocketReceiver, SocketSender};
 pub use read_only::{ReadOnlyDir, ReadOnlyFile};
 pub use resolver::{avoidable_delays, wait_for_lookups};
 pub use runtime::TokioRuntime;
+pub use tls::{Credentials, CredentialsError, Token, new_secret};
 pub use xattr::set_xattr_at;

@@ -1,7 +1,8 @@
 //! Frames over TCP, and over local sockets to processes of this machine.
 //!
-//! Owns connections and nothing above them. Payloads are neither copied when sent (vectored writes straight from
-//! their pieces) nor when received (cut out of the buffer they were read into). TLS comes later, between the two.
+//! Owns connections and nothing above them. Without TLS, payloads are neither copied when sent (vectored writes straight from
+//! their pieces) nor when received (cut out of the buffer they were read into).
+//! The first byte of a connection tells TLS from plaintext, so both use the same port.
 
 use std::fmt::Display;
 use std::io::{self, IoSlice};
@@ -10,7 +11,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use polyfs_node::frame::{Decoder, Prefix};
+use futures::future::BoxFuture;
+use polyfs_core::limits::GREETING_BYTES_MAX;
+use polyfs_core::security::{Principal, PublicKey, TlsMode};
+use polyfs_node::frame::{Decoder, FrameError, MAGIC, Prefix};
 use polyfs_node::runtime::{
     Frame, FrameReceiver, FrameSender, Listener, Net, NetError, Shortcut, Tried,
 };
@@ -21,6 +25,9 @@ use tokio::time::timeout;
 use crate::dial::{Attempt, race};
 use crate::local::LocalListener;
 use crate::sockets::{ReadHalf, WriteHalf, split_local, split_tcp};
+use crate::tls::{
+    ALERT_RECORD, Channel, Credentials, HANDSHAKE_RECORD, HandshakeError, TLS_REQUIRED,
+};
 use crate::{local, tcp};
 
 /// One address of a peer is given up after this; a name may have several.
@@ -33,8 +40,16 @@ const READ_BYTES: usize = 64 << 10;
 const READ_BYTES_SMALL: usize = 1 << 10;
 /// A frame with so many bytes takes longer to copy and check than a system call or a turn of the executor.
 const LARGE_BYTES: usize = 512 << 10;
+/// The limit for an outgoing TLS handshake. An incoming one is part of the first `receive`, which its caller limits.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The most that one system call reads for decryption.
+const CIPHERTEXT_BYTES_MAX: usize = 256 << 10;
+/// The most that one step of decryption yields: a full record, and what rustls reads with its end.
+const OVERRUN_BYTES_MAX: usize = 20 << 10;
+/// The response of a process without a secret to a TLS handshake.
+const PLAINTEXT_ONLY: &[u8] = &MAGIC.to_le_bytes();
 
-/// The network of this machine.
+/// The network of this machine, with TLS if [`Credentials`] are installed.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SocketNet;
 
@@ -44,6 +59,7 @@ pub struct SocketListener {
     listener: TcpListener,
     local: Option<LocalListener>,
     address: SocketAddr,
+    credentials: Option<Credentials>,
 }
 
 /// The sending half of a connection.
@@ -59,6 +75,8 @@ pub struct SocketSender {
 struct Way {
     /// There until it is dropped.
     half: Option<WriteHalf>,
+    /// `None` in a process without credentials.
+    channel: Option<Arc<Channel>>,
     /// What the network did not take of a frame that was begun on the shortcut.
     rest: Mutex<Vec<Bytes>>,
 }
@@ -70,6 +88,12 @@ struct Direct(Arc<Way>);
 #[derive(Debug)]
 pub struct SocketReceiver {
     half: ReadHalf,
+    channel: Option<Arc<Channel>>,
+    /// The sending side, until the handshake no longer needs it.
+    opening: Option<Arc<Way>>,
+    /// Bytes received before the peer was authenticated.
+    handshake_bytes: usize,
+    ciphertext: BytesMut,
     decoder: Decoder,
     buffer: BytesMut,
     ended: bool,
@@ -85,34 +109,36 @@ fn failed(error: &io::Error) -> NetError {
 
 type Connection = (SocketSender, SocketReceiver);
 
-fn over_tcp(stream: TcpStream) -> Result<Connection, NetError> {
+fn over_tcp(stream: TcpStream, channel: Option<Channel>) -> Result<Connection, NetError> {
     tcp::prepare(&stream).map_err(|error| failed(&error))?;
-    Ok(connection(split_tcp(stream)))
+    Ok(connection(split_tcp(stream), channel))
 }
 
-fn over_local(stream: UnixStream) -> Result<Connection, NetError> {
+fn over_local(stream: UnixStream, channel: Option<Channel>) -> Result<Connection, NetError> {
     let halves = split_local(stream).map_err(|error| failed(&error))?;
-    Ok(connection(halves))
+    Ok(connection(halves, channel))
 }
 
-fn connection((read, write): (ReadHalf, WriteHalf)) -> Connection {
-    let way = Way {
+fn connection((read, write): (ReadHalf, WriteHalf), channel: Option<Channel>) -> Connection {
+    let channel = channel.map(Arc::new);
+    let way = Arc::new(Way {
         half: Some(write),
+        channel: channel.clone(),
         rest: Mutex::new(Vec::new()),
-    };
-    let sender = SocketSender {
-        way: Arc::new(way),
-        broken: false,
-    };
+    });
     let receiver = SocketReceiver {
         half: read,
+        channel,
+        opening: Some(Arc::clone(&way)),
+        handshake_bytes: 0,
+        ciphertext: BytesMut::new(),
         decoder: Decoder::default(),
         buffer: BytesMut::new(),
         ended: false,
         yields: false,
         attempt: None,
     };
-    (sender, receiver)
+    (SocketSender { way, broken: false }, receiver)
 }
 
 impl Net for SocketNet {
@@ -121,38 +147,130 @@ impl Net for SocketNet {
     type Receiver = SocketReceiver;
 
     async fn listen(&self, address: &str) -> Result<SocketListener, NetError> {
-        let listener = TcpListener::bind(address)
-            .await
-            .map_err(|error| unheard(address, &error))?;
-        let address = listener.local_addr().map_err(|error| failed(&error))?;
-        let local = local::listen(address)
-            .await
-            .map_err(|error| unheard(address, &error))?;
-        Ok(SocketListener {
-            listener,
-            local,
-            address,
-        })
+        listen(address, Credentials::installed()).await
     }
 
     async fn dial(&self, address: &str) -> Result<Connection, NetError> {
-        let ((sender, mut receiver), attempt) = race(address, connect)
-            .await
-            .map_err(|error| NetError::Failed(format!("can't connect to {address}: {error}")))?;
-        receiver.attempt = Some(attempt);
-        Ok((sender, receiver))
+        dial(address, Credentials::installed()).await
+    }
+
+    fn tls_mode(&self) -> TlsMode {
+        Credentials::installed().map_or(TlsMode::Off, |net| net.tls_mode())
+    }
+
+    fn cluster_keys(&self) -> Vec<PublicKey> {
+        Credentials::installed().map_or_else(Vec::new, |net| net.cluster_keys())
+    }
+
+    fn enforce_tls(&self) -> Result<(), NetError> {
+        Credentials::installed().map_or(Ok(()), |net| net.enforce_tls())
+    }
+
+    fn host_name(&self) -> Option<String> {
+        nix::unistd::gethostname().ok()?.into_string().ok()
     }
 }
 
-async fn connect(address: SocketAddr) -> Result<Connection, String> {
-    let connection = match local::dial(address).await {
-        Some(stream) => over_local(stream),
-        None => match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
-            Ok(stream) => over_tcp(stream.map_err(|error| error.to_string())?),
-            Err(_) => return Err(format!("no answer within {CONNECT_TIMEOUT:?}")),
-        },
+impl Net for Credentials {
+    type Listener = SocketListener;
+    type Sender = SocketSender;
+    type Receiver = SocketReceiver;
+
+    async fn listen(&self, address: &str) -> Result<SocketListener, NetError> {
+        listen(address, Some(self.clone())).await
+    }
+
+    async fn dial(&self, address: &str) -> Result<Connection, NetError> {
+        dial(address, Some(self.clone())).await
+    }
+
+    fn tls_mode(&self) -> TlsMode {
+        self.mode()
+    }
+
+    fn cluster_keys(&self) -> Vec<PublicKey> {
+        self.accepted_keys()
+    }
+
+    fn enforce_tls(&self) -> Result<(), NetError> {
+        self.enforce().map_err(|error| failed(&error))
+    }
+}
+
+async fn listen(
+    address: &str,
+    credentials: Option<Credentials>,
+) -> Result<SocketListener, NetError> {
+    let listener = TcpListener::bind(address)
+        .await
+        .map_err(|error| unheard(address, &error))?;
+    let address = listener.local_addr().map_err(|error| failed(&error))?;
+    let local = local::listen(address)
+        .await
+        .map_err(|error| unheard(address, &error))?;
+    Ok(SocketListener {
+        listener,
+        local,
+        address,
+        credentials,
+    })
+}
+
+/// Boxed, so that the handshake's state is not part of every future that may dial.
+fn dial(
+    name: &str,
+    credentials: Option<Credentials>,
+) -> BoxFuture<'_, Result<Connection, NetError>> {
+    Box::pin(async move {
+        match race(name, move |address| establish(address, credentials.clone())).await {
+            Ok(((sender, mut receiver), attempt)) => {
+                receiver.attempt = Some(attempt);
+                Ok((sender, receiver))
+            }
+            Err(denied @ NetError::Denied(_)) => Err(denied),
+            Err(error) => Err(NetError::Failed(format!(
+                "can't connect to {name}: {error}"
+            ))),
+        }
+    })
+}
+
+/// Connects with TLS. Connects again in plaintext if the peer has no secret and that is allowed.
+async fn establish(
+    address: SocketAddr,
+    credentials: Option<Credentials>,
+) -> Result<Connection, NetError> {
+    let Some(credentials) = credentials else {
+        return connect(address, None).await;
     };
-    connection.map_err(|error| error.to_string())
+    let channel = Channel::outgoing(&credentials)?;
+    let (sender, mut receiver) = connect(address, Some(channel)).await?;
+    let error = match timeout(HANDSHAKE_TIMEOUT, receiver.handshake(&sender.way)).await {
+        Ok(Ok(())) => {
+            receiver.opening = None;
+            return Ok((sender, receiver));
+        }
+        Ok(Err(HandshakeError::Other(error))) => return Err(error),
+        Ok(Err(no_tls)) => no_tls,
+        Err(_) => return Err(NetError::Failed("the TLS handshake timed out".into())),
+    };
+    let channel = Channel::outgoing(&credentials)?;
+    match channel.fall_back() {
+        true => connect(address, Some(channel)).await,
+        false => Err(error.into()),
+    }
+}
+
+async fn connect(address: SocketAddr, channel: Option<Channel>) -> Result<Connection, NetError> {
+    match local::dial(address).await {
+        Some(stream) => over_local(stream, channel),
+        None => match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
+            Ok(stream) => over_tcp(stream.map_err(|error| failed(&error))?, channel),
+            Err(_) => Err(NetError::Failed(format!(
+                "no answer within {CONNECT_TIMEOUT:?}"
+            ))),
+        },
+    }
 }
 
 impl Listener for SocketListener {
@@ -160,15 +278,16 @@ impl Listener for SocketListener {
     type Receiver = SocketReceiver;
 
     async fn accept(&mut self) -> Result<(SocketSender, SocketReceiver, String), NetError> {
+        let channel = || self.credentials.as_ref().map(Channel::incoming).transpose();
         let ((sender, receiver), from) = tokio::select! {
             accepted = self.listener.accept() => {
                 let (stream, from) = accepted.map_err(|error| failed(&error))?;
-                (over_tcp(stream)?, from.to_string())
+                (over_tcp(stream, channel()?)?, from.to_string())
             }
             accepted = accept_local(self.local.as_ref()) => {
                 let stream = accepted.map_err(|error| failed(&error))?;
                 let from = from_here(&stream);
-                (over_local(stream)?, from)
+                (over_local(stream, channel()?)?, from)
             }
         };
         Ok((sender, receiver, from))
@@ -213,6 +332,7 @@ impl FrameSender for SocketSender {
                 "an earlier frame was sent only in part".into(),
             ));
         }
+        self.way.check()?;
         let mut pieces = Vec::with_capacity(frames.len() * 3);
         let mut frames = frames.into_iter();
         loop {
@@ -226,7 +346,7 @@ impl FrameSender for SocketSender {
             }
             pieces.splice(..0, self.way.rest().drain(..));
             self.broken = true;
-            write_all(self.way.half(), &mut pieces)
+            write_all(&self.way, &mut pieces)
                 .await
                 .map_err(|error| failed(&error))?;
             if frames.len() == 0 {
@@ -245,6 +365,21 @@ impl FrameSender for SocketSender {
 impl Way {
     fn half(&self) -> &WriteHalf {
         self.half.as_ref().expect("it is there until it is dropped")
+    }
+
+    fn tls(&self) -> Option<&Channel> {
+        self.channel.as_deref().filter(|it| it.is_encrypted())
+    }
+
+    fn check(&self) -> Result<(), NetError> {
+        self.channel.as_deref().map_or(Ok(()), Channel::check)
+    }
+
+    /// Sends a few raw bytes before the connection closes, if the peer is still there.
+    async fn refuse(&self, bytes: &[u8]) {
+        if self.half().writable().await.is_ok() {
+            let _ = self.half().try_write_vectored(&[IoSlice::new(bytes)]);
+        }
     }
 
     fn rest(&self) -> MutexGuard<'_, Vec<Bytes>> {
@@ -268,12 +403,12 @@ impl Shortcut for Direct {
             return Tried::Refused;
         }
         let mut pieces = Vec::with_capacity(3);
-        if lay_out(frame.clone(), &mut pieces).is_err() {
+        if self.0.check().is_err() || lay_out(frame.clone(), &mut pieces).is_err() {
             return Tried::Refused;
         }
         let bytes = |pieces: &[Bytes]| pieces.iter().map(Bytes::len).sum::<usize>();
         let all = bytes(&pieces);
-        let written = write_some(self.0.half(), &mut pieces);
+        let written = write_some(&self.0, &mut pieces);
         if matches!(written, Ok(Written::All)) {
             return Tried::Sent;
         }
@@ -290,9 +425,9 @@ fn is_large(frame: &Frame) -> bool {
     frame.payload.iter().map(Bytes::len).sum::<usize>() >= LARGE_BYTES
 }
 
-async fn write_all(half: &WriteHalf, pieces: &mut Vec<Bytes>) -> io::Result<()> {
-    while let Written::Part = write_some(half, pieces)? {
-        half.writable().await?;
+async fn write_all(way: &Way, pieces: &mut Vec<Bytes>) -> io::Result<()> {
+    while let Written::Part = write_some(way, pieces)? {
+        way.half().writable().await?;
     }
     Ok(())
 }
@@ -314,9 +449,15 @@ enum Written {
 }
 
 /// Writes pieces one after the other, many per system call, until the network takes no more; what is left stays.
-fn write_some(half: &WriteHalf, pieces: &mut Vec<Bytes>) -> io::Result<Written> {
+fn write_some(way: &Way, pieces: &mut Vec<Bytes>) -> io::Result<Written> {
     let mut first = 0;
+    let (half, tls) = (way.half(), way.tls());
     let result = loop {
+        match tls.map_or(Ok(()), |tls| tls.flush(half)) {
+            Ok(()) => {}
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => break Ok(Written::Part),
+            Err(error) => break Err(error),
+        }
         while pieces.get(first).is_some_and(Bytes::is_empty) {
             first += 1;
         }
@@ -329,7 +470,11 @@ fn write_some(half: &WriteHalf, pieces: &mut Vec<Bytes>) -> io::Result<Written> 
             *slice = IoSlice::new(piece);
             count += 1;
         }
-        let mut written = match half.try_write_vectored(&slices[..count]) {
+        let taken = match tls {
+            Some(tls) => tls.encrypt(&slices[..count]),
+            None => half.try_write_vectored(&slices[..count]),
+        };
+        let mut written = match taken {
             Ok(0) => break Err(io::ErrorKind::WriteZero.into()),
             Ok(written) => written,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => break Ok(Written::Part),
@@ -346,22 +491,111 @@ fn write_some(half: &WriteHalf, pieces: &mut Vec<Bytes>) -> io::Result<Written> 
 }
 
 impl SocketReceiver {
+    /// Completes the TLS handshake, if one is due. May be cancelled and called again.
+    async fn handshake(&mut self, way: &Way) -> Result<(), HandshakeError> {
+        let Some(channel) = &way.channel else {
+            return Ok(());
+        };
+        loop {
+            write_all(way, &mut Vec::new())
+                .await
+                .map_err(|error| failed(&error))?;
+            if channel.peer().is_some() {
+                return Ok(());
+            }
+            self.ciphertext.reserve(READ_BYTES_SMALL);
+            let is_first = self.handshake_bytes == 0;
+            self.handshake_bytes += match self.half.read_buf(&mut self.ciphertext).await {
+                Ok(0) | Err(_) if is_first => return Err(HandshakeError::Closed),
+                Ok(0) => return Err(NetError::Closed.into()),
+                read => read.map_err(|error| failed(&error))?,
+            };
+            if is_first && self.ciphertext[0] == PLAINTEXT_ONLY[0] {
+                return Err(HandshakeError::Plaintext);
+            } else if is_first && !matches!(self.ciphertext[0], HANDSHAKE_RECORD | ALERT_RECORD) {
+                return Err(NetError::from(FrameError::Magic).into());
+            } else if self.handshake_bytes > GREETING_BYTES_MAX {
+                return Err(NetError::from(FrameError::TooLarge).into());
+            }
+            if let Err(error) = channel.decrypt(&mut self.ciphertext, &mut self.buffer, usize::MAX)
+            {
+                // The alert tells the peer why.
+                let _ = write_all(way, &mut Vec::new()).await;
+                return Err(error.into());
+            }
+        }
+    }
+
+    /// Settles whether the connection uses TLS, and notifies a peer that expects otherwise.
+    async fn open(&mut self, way: &Way) -> Result<(), NetError> {
+        match self.handshake(way).await {
+            Err(HandshakeError::Plaintext) => {
+                if !way.channel.as_deref().is_some_and(Channel::fall_back) {
+                    way.refuse(TLS_REQUIRED).await;
+                    return Err(NetError::Denied("the peer has no secret"));
+                }
+                self.buffer = std::mem::take(&mut self.ciphertext);
+            }
+            Err(HandshakeError::Closed) => return Err(NetError::Closed),
+            other => other?,
+        }
+        if way.tls().is_some() {
+            return Ok(());
+        }
+        if self.buffer.is_empty() {
+            self.read_more().await?;
+        }
+        if self.buffer.starts_with(&[HANDSHAKE_RECORD]) {
+            way.refuse(PLAINTEXT_ONLY).await;
+            Err(NetError::Denied(
+                "the peer uses TLS, but this process has no --secret-file",
+            ))
+        } else if self.buffer.starts_with(&[ALERT_RECORD]) {
+            Err(NetError::Denied(
+                "the cluster requires a secret; pass --secret-file or set POLYFS_SECRET_FILE (a mount can use --token-file)",
+            ))
+        } else {
+            Ok(())
+        }
+    }
+
     /// Reads some bytes; `false` at the end of the stream.
     async fn read_more(&mut self) -> Result<bool, NetError> {
-        let missing = self.decoder.wants().saturating_sub(self.buffer.len());
+        let wanted = self.decoder.wants();
+        let missing = wanted.saturating_sub(self.buffer.len());
         let ahead = if self.decoder.expects_small() {
             READ_BYTES_SMALL
         } else {
             READ_BYTES
         };
-        self.buffer.reserve(missing.max(ahead));
-        let read = self.half.read_buf(&mut self.buffer).await;
-        Ok(read.map_err(|error| failed(&error))? > 0)
+        let Some(tls) = self.channel.as_deref().filter(|it| it.is_encrypted()) else {
+            self.buffer.reserve(missing.max(ahead));
+            let read = self.half.read_buf(&mut self.buffer).await;
+            return Ok(read.map_err(|error| failed(&error))? > 0);
+        };
+        if self.ciphertext.is_empty() {
+            self.ciphertext
+                .reserve(missing.clamp(ahead, CIPHERTEXT_BYTES_MAX));
+            let read = self.half.read_buf(&mut self.ciphertext).await;
+            // An end without close_notify is harmless: frames carry their length, so truncation is detected.
+            if read.map_err(|error| failed(&error))? == 0 {
+                return Ok(false);
+            }
+        }
+        // The last record may run past the frame. Without room for it, the whole frame would be copied.
+        self.buffer.reserve(missing + ahead.min(OVERRUN_BYTES_MAX));
+        tls.decrypt(&mut self.ciphertext, &mut self.buffer, wanted)?;
+        Ok(true)
     }
 
     async fn next_frame(&mut self) -> Result<Frame, NetError> {
+        if let Some(way) = self.opening.clone() {
+            Box::pin(self.open(&way)).await?;
+            self.opening = None;
+        }
         loop {
             if let Some(frame) = self.decoder.next(&mut self.buffer)? {
+                self.channel.as_deref().map_or(Ok(()), Channel::check)?;
                 return Ok(frame);
             }
             if !self.read_more().await? {
@@ -392,6 +626,11 @@ impl FrameReceiver for SocketReceiver {
             attempt.succeed();
         }
         result
+    }
+
+    fn principal(&self) -> Principal {
+        let peer = self.channel.as_deref().and_then(Channel::peer);
+        peer.unwrap_or(Principal::Plaintext)
     }
 
     fn expect_small(&mut self, bytes: usize) {

@@ -93,6 +93,20 @@ impl WriteHalf {
     }
 }
 
+impl io::Write for &WriteHalf {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.try_write_vectored(&[IoSlice::new(bytes)])
+    }
+
+    fn write_vectored(&mut self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
+        self.try_write_vectored(pieces)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 impl ReadHalf {
     /// Appends what has come to the room that `buffer` has; 0 at the end of the stream. A buffer that was not filled
     /// means an empty socket, which is not asked again before it says so.

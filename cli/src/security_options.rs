@@ -1,0 +1,40 @@
+//! The flags and commands for secrets and tokens.
+
+use std::path::PathBuf;
+
+use clap::builder::BoolishValueParser;
+use clap::{Args, Subcommand};
+
+// Flags of every command. A doc comment here would replace the description of `polyfs`.
+#[derive(Args, Debug)]
+pub(crate) struct CredentialOptions {
+    /// Authenticate and encrypt all connections with the cluster secret in this file; see `polyfs secret new`.
+    #[arg(
+        long,
+        global = true,
+        help_heading = "Security",
+        value_name = "FILE",
+        env = "POLYFS_SECRET_FILE",
+        hide_env_values = true
+    )]
+    pub(crate) secret_file: Option<PathBuf>,
+    /// Mount with the volume token in this file instead of the secret; see `polyfs token create`.
+    #[arg(
+        long,
+        global = true,
+        help_heading = "Security",
+        value_name = "FILE",
+        env = "POLYFS_TOKEN_FILE",
+        hide_env_values = true
+    )]
+    pub(crate) token_file: Option<PathBuf>,
+    /// While migrating to a secret, also accept peers that have none. `polyfs secure` ends this.
+    #[arg(long, global = true, help_heading = "Security", env = "POLYFS_ALLOW_PLAINTEXT", value_parser = BoolishValueParser::new())]
+    pub(crate) allow_plaintext: bool,
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum SecretCommand {
+    /// Print a new random cluster secret. Save it in a file, and pass that to every command with --secret-file.
+    New,
+}

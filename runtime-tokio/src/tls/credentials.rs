@@ -1,0 +1,209 @@
+//! A process's keys and its plaintext policy. Both can change while it runs.
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Once, Weak};
+use std::time::Duration;
+
+use nix::sys::signal::SigSet;
+use parking_lot::{Mutex, RwLock};
+use polyfs_core::security::{PublicKey, TlsMode};
+
+use super::config::KeySet;
+use super::files::{self, CredentialsError, Token};
+
+const RELOAD_EVERY: Duration = Duration::from_secs(1);
+
+static INSTALLED: RwLock<Option<Credentials>> = RwLock::new(None);
+
+type Parser = fn(&[u8]) -> Result<KeySet, &'static str>;
+
+/// A cluster secret or a token. As a [`Net`](polyfs_node::runtime::Net), it makes TLS connections. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Credentials(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    path: PathBuf,
+    parse: Parser,
+    keys: RwLock<Arc<KeySet>>,
+    reloader: Once,
+    allows_plaintext: AtomicBool,
+    /// Set by `polyfs secure`; overrides `allows_plaintext`.
+    is_enforced: AtomicBool,
+    /// The marker files that have yet to record `is_enforced`.
+    markers: Mutex<Vec<PathBuf>>,
+}
+
+impl Credentials {
+    /// Reads a cluster secret. Later changes to the file take effect within a second.
+    ///
+    /// # Errors
+    /// When the file cannot be read, or does not hold one or two secrets.
+    pub fn from_secret_file(path: impl AsRef<Path>) -> Result<Self, CredentialsError> {
+        Self::load("secret", path.as_ref(), |bytes| {
+            Ok(KeySet::of_secrets(&files::parse_secrets(bytes)?))
+        })
+    }
+
+    /// Reads a token. Later changes to the file take effect within a second.
+    ///
+    /// # Errors
+    /// When the file cannot be read, or does not hold a token.
+    pub fn from_token_file(path: impl AsRef<Path>) -> Result<Self, CredentialsError> {
+        Self::load("token", path.as_ref(), |bytes| {
+            files::parse_token(bytes).map(KeySet::of_token)
+        })
+    }
+
+    pub(super) fn load(
+        kind: &'static str,
+        path: &Path,
+        parse: Parser,
+    ) -> Result<Self, CredentialsError> {
+        Ok(Self(Arc::new(Inner {
+            keys: RwLock::new(Arc::new(files::load(kind, path, parse)?)),
+            // A daemon leaves its working directory.
+            path: std::path::absolute(path).unwrap_or_else(|_| path.to_owned()),
+            parse,
+            reloader: Once::new(),
+            allows_plaintext: AtomicBool::new(false),
+            is_enforced: AtomicBool::new(false),
+            markers: Mutex::default(),
+        })))
+    }
+
+    /// Also accepts and dials peers that have no secret, until the cluster is secured. Has no effect on a token.
+    #[must_use]
+    pub fn allowing_plaintext(self, allow: bool) -> Self {
+        let allow = allow && self.token().is_none();
+        self.0.allows_plaintext.store(allow, Ordering::Release);
+        self
+    }
+
+    /// Makes [`SocketNet`](crate::SocketNet) use these credentials for later listeners and outgoing connections.
+    pub fn install(self) {
+        *INSTALLED.write() = Some(self);
+    }
+
+    /// The credentials of this process.
+    #[must_use]
+    pub fn installed() -> Option<Self> {
+        INSTALLED.read().clone()
+    }
+
+    /// The absolute path of the file.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.0.path
+    }
+
+    /// The token, unless this is a cluster secret.
+    #[must_use]
+    pub fn token(&self) -> Option<Token> {
+        self.0.keys.read().token.clone()
+    }
+
+    /// A new token, signed with the first secret; `None` without a secret. It works once the master has recorded its key.
+    #[must_use]
+    pub fn issue_token(&self, volume: &str, read_only: bool) -> Option<Token> {
+        let keys = self.0.keys.read();
+        let issue = || Token::issue(&keys.own, volume, read_only);
+        keys.token.is_none().then(issue)
+    }
+
+    /// Keeps [`TlsMode::Enforced`] across restarts: it applies if `marker` exists, and creates `marker` when it begins.
+    ///
+    /// # Errors
+    /// When the marker cannot be examined or written.
+    pub fn persist_mode_in(&self, marker: &Path) -> io::Result<()> {
+        if marker.try_exists()? {
+            return self.enforce();
+        }
+        self.0.markers.lock().push(std::path::absolute(marker)?);
+        match self.mode() {
+            TlsMode::Enforced => self.enforce(),
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses plaintext from now on, and records that durably.
+    pub(crate) fn enforce(&self) -> io::Result<()> {
+        self.0.allows_plaintext.store(false, Ordering::Release);
+        let mut markers = self.0.markers.lock();
+        while let Some(marker) = markers.last() {
+            File::create(marker)?.sync_all()?;
+            File::open(marker.parent().unwrap_or(marker))?.sync_all()?;
+            markers.pop();
+        }
+        self.0.is_enforced.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    pub(crate) fn mode(&self) -> TlsMode {
+        if self.0.is_enforced.load(Ordering::Acquire) {
+            TlsMode::Enforced
+        } else if self.0.allows_plaintext.load(Ordering::Acquire) {
+            TlsMode::Optional
+        } else {
+            TlsMode::Required
+        }
+    }
+
+    pub(crate) fn accepted_keys(&self) -> Vec<PublicKey> {
+        self.0.keys.read().cluster.clone()
+    }
+
+    pub(super) fn accepts(&self, cluster: PublicKey) -> bool {
+        self.0.keys.read().cluster.contains(&cluster)
+    }
+
+    /// The keys for a new connection.
+    pub(super) fn keys(&self) -> Arc<KeySet> {
+        self.0.reloader.call_once(|| {
+            let inner = Arc::downgrade(&self.0);
+            let thread = std::thread::Builder::new().name("credentials".into());
+            if let Err(error) = thread.spawn(move || watch_file(&inner)) {
+                tracing::warn!(%error, "cannot watch the secret file; a change will need a restart");
+            }
+        });
+        Arc::clone(&self.0.keys.read())
+    }
+
+    /// Takes the file's new content. Invalid content changes nothing.
+    pub(super) fn reload(&self, bytes: &[u8]) {
+        let file = self.0.path.display();
+        match (self.0.parse)(bytes) {
+            Ok(keys) => {
+                tracing::info!(%file, fingerprints = ?keys.cluster, "credentials loaded");
+                *self.0.keys.write() = Arc::new(keys);
+            }
+            Err(problem) => {
+                tracing::warn!(%file, problem, "invalid credentials; keeping the previous ones");
+            }
+        }
+    }
+}
+
+/// Runs on its own thread, so that a stalled disk under the file cannot stall connections.
+fn watch_file(inner: &Weak<Inner>) {
+    // Signals are for the threads that wait for them.
+    let _ = SigSet::all().thread_block();
+    let mut loaded = None;
+    loop {
+        std::thread::sleep(RELOAD_EVERY);
+        let Some(credentials) = inner.upgrade().map(Credentials) else {
+            return;
+        };
+        // A pipe can be read only once.
+        if credentials.path().is_file()
+            && let Ok(bytes) = files::read(credentials.path())
+            && loaded.as_ref() != Some(&bytes)
+        {
+            credentials.reload(&bytes);
+            loaded = Some(bytes);
+        }
+    }
+}
