@@ -12,32 +12,26 @@ extern crate alloc;
 #[cfg(any(test, planted = "any"))]
 extern crate std;
 
-pub mod attr;
 pub mod client;
 pub mod codec;
 pub mod congestion;
 #[cfg(feature = "testing")]
 pub mod decoders;
-pub mod error;
 pub mod escape;
 pub mod footprint;
-pub mod ids;
 pub mod join;
-pub mod level;
 pub mod limits;
 pub mod lock_layout;
-pub mod locks;
 pub mod master;
-pub mod place;
 pub mod planted;
 pub mod recovery;
 pub mod region;
 pub mod request;
 pub mod security;
+pub mod schema;
 #[cfg(test)]
 mod seeds;
-pub mod time;
-pub mod txn;
-pub mod vfs;
 pub mod volume;
 pub mod waypoint;
+
+pub use schema::{attr, error, ids, level, locks, place, time, txn, vfs};

@@ -22,11 +22,11 @@ use polyfs_core::master::controller::{
 use polyfs_core::master::entry::Role;
 use polyfs_core::master::status::Vitals;
 use polyfs_core::planted;
+pub use polyfs_core::schema::heartbeat::{Heard, Heartbeat};
 use polyfs_core::time::Instant;
-use serde::{Deserialize, Serialize};
 
 use crate::group::Group;
-use crate::node::{Node, Peers};
+use crate::node::Node;
 use crate::notify::Bell;
 use crate::raft::replica::Replica;
 use crate::runtime::Runtime;
@@ -38,35 +38,6 @@ pub const HEARTBEAT_EVERY: Duration = Duration::from_millis(500);
 const QUIET_HEARTBEAT_EVERY: Duration = Duration::from_millis(1250);
 /// Redirects followed for one question to the master.
 const REDIRECTS_MAX: usize = 4;
-
-/// What a node tells the master.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Heartbeat {
-    /// Its replicas.
-    pub report: NodeReport,
-    /// The rest of it.
-    pub vitals: Vitals,
-    /// Up to which version of the region map it knows who is where; 0: nothing.
-    pub knows: u64,
-}
-
-/// What it hears back, from the master or from a node that knows better.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Heard {
-    /// The node that leads group 0, as far as the answering one knows; the answering node itself when it took the
-    /// heartbeat in.
-    pub master: Option<NodeId>,
-    /// The version that `peers` brings the asker to.
-    pub version: u64,
-    /// Who is where, when the asker knows another version.
-    pub peers: Option<Peers>,
-    /// Bytes a second that a node may send as snapshots; only the master says.
-    pub move_rate: Option<u64>,
-    /// An operator has removed the asker; only the master says.
-    pub is_removed: bool,
-    /// The cluster's feature level; only the master says.
-    pub level: Option<Level>,
-}
 
 /// A node whose heartbeats were not taken in for this long takes what comes from the master for old news.
 const IN_TOUCH: Duration = Duration::from_secs(2);

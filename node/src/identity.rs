@@ -4,9 +4,9 @@
 //! syncs it. Deliberately knows nothing of what else a data directory holds.
 
 use polyfs_core::codec::{self, DecodeError};
-use polyfs_core::ids::{BootNumber, ClusterId, NodeId, StoreId};
+use polyfs_core::ids::{BootNumber, ClusterId, StoreId};
+pub use polyfs_core::schema::node::StoreIdentity;
 use polyfs_store::disk::{Dir, DiskError};
-use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::sealed_file;
@@ -20,17 +20,6 @@ const FENCED: &str = "fenced";
 /// Present while `polyfs recover` changes the directory.
 pub(crate) const RECOVERY_PLAN: &str = "recovery-plan";
 const VERSION: u8 = 1;
-
-/// What a store knows of itself.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StoreIdentity {
-    /// The store.
-    pub store: StoreId,
-    /// Which start this is; the first is 1.
-    pub boot: BootNumber,
-    /// The cluster it belongs to and its node id there, once it has joined.
-    pub member: Option<(ClusterId, NodeId)>,
-}
 
 /// Why a store does not say who it is.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]

@@ -24,10 +24,11 @@ use openraft_rt::watch::WatchReceiver;
 use parking_lot::Mutex;
 use polyfs_core::client::port::{LeaseFrame, MasterRequest};
 use polyfs_core::codec;
-use polyfs_core::ids::{Epoch, GroupId, Lineage, NodeId, ReplicaId, SessionId, StoreId};
+use polyfs_core::ids::{Epoch, GroupId, Lineage, ReplicaId, SessionId, StoreId};
 use polyfs_core::level::UnknownLevel;
 use polyfs_core::region::kv::{Kv, KvError};
 use polyfs_core::request::{Answer, Assertion, Refusal, Request, Space};
+pub use polyfs_core::schema::node::Peers;
 use polyfs_store::disk::DiskError;
 use polyfs_store::state::StoreError;
 use polyfs_store::wal::{LogError, Pressure, Record};
@@ -64,15 +65,6 @@ pub(crate) const PEERS: &str = "peers";
 
 /// Says what the entries of a group do.
 pub type Machines = Arc<dyn Fn(GroupId) -> Arc<dyn Machine> + Send + Sync>;
-
-/// What a node remembers of the others, so that its groups start without anybody's help (P3).
-#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Peers {
-    /// Where nodes can be dialled.
-    pub addresses: BTreeMap<NodeId, String>,
-    /// Which node holds which replica.
-    pub replicas: BTreeMap<(GroupId, ReplicaId), NodeId>,
-}
 
 /// A running node. Cheap to clone.
 pub struct Node<R: Runtime> {

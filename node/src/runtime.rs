@@ -6,8 +6,8 @@
 use std::future::Future;
 use std::time::Duration;
 
-use bytes::Bytes;
 use openraft_rt::AsyncRuntime;
+pub use polyfs_core::schema::wire::Frame;
 use polyfs_core::security::{Principal, PublicKey, TlsMode};
 use polyfs_core::time::Now;
 use polyfs_store::disk::Dir;
@@ -121,15 +121,6 @@ pub trait Listener: Send + 'static {
     ) -> impl Future<Output = Result<(Self::Sender, Self::Receiver, String), NetError>> + Send;
     /// The address it really listens at.
     fn address(&self) -> String;
-}
-
-/// One frame: a header that is decoded, and raw bytes that never pass through a codec. Limits in `core::limits`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Frame {
-    /// What it says (bincode).
-    pub header: Bytes,
-    /// What it carries, in pieces that are sent one after the other and arrive as one.
-    pub payload: Vec<Bytes>,
 }
 
 /// The sending half of a connection. Dropping both halves closes it.

@@ -5,29 +5,10 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
-use serde::{Deserialize, Serialize};
 
 use crate::ids::{BootNumber, ClusterId, NodeId, StoreId};
-use crate::waypoint::{Claim, Refusal, Reply, Request};
-
-/// What the data directory says about this store's place in the world; synced as a whole.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub enum Record {
-    /// No cluster. Whatever was prepared for one is to be removed together with its record.
-    #[default]
-    Fresh,
-    /// Founding: goes on at the claim after a restart.
-    Founding(Claim),
-    /// A member for good.
-    Member {
-        /// Of this cluster.
-        cluster: ClusterId,
-        /// Under this node id.
-        node: NodeId,
-        /// Where other members listened last.
-        peers: Vec<String>,
-    },
-}
+pub use crate::schema::waypoint::JoinRecord as Record;
+use crate::waypoint::{Refusal, Reply, Request};
 
 /// How a node is started.
 #[derive(Clone, Debug)]

@@ -4,48 +4,15 @@
 //! state, so the next master knows it too. Deliberately is read by no decision.
 
 use alloc::collections::BTreeMap;
-use alloc::string::String;
 use core::time::Duration;
-use serde::{Deserialize, Serialize};
 
+pub use crate::schema::admin::{Event, Topic};
 use crate::time::Timestamp;
 
 /// So many events are kept.
 pub const EVENTS_MAX: usize = 200;
 /// What happens again for the same reason within this is counted, not told.
 const TOLD_ONCE_IN: Duration = Duration::from_secs(60);
-
-/// What an event is about.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Topic {
-    /// A node joins, dies or returns; or all of them know a new feature level.
-    Node,
-    /// Somebody gave an order.
-    Operator,
-    /// A region is cut.
-    Split,
-    /// A replica goes to another node.
-    Move,
-    /// A group gets a copy that it lacks.
-    Repair,
-    /// A leader hands over.
-    Leader,
-}
-
-/// Something that the master did.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Event {
-    /// When, by the master's clock.
-    pub at: Timestamp,
-    /// What it is about.
-    pub topic: Topic,
-    /// What.
-    pub what: String,
-    /// Why.
-    pub why: String,
-    /// How many more like it followed within a minute.
-    pub more: u32,
-}
 
 /// Adds an event to the ring, whose keys rise.
 pub(super) fn record(ring: &mut BTreeMap<u64, Event>, event: Event) {

@@ -5,11 +5,11 @@
 //! order, reports and clocks as inputs.
 
 pub mod controller;
-pub mod entry;
 pub mod events;
-pub mod operator;
 pub mod placement;
 pub mod sessions;
 pub mod settings;
 pub mod state;
 pub mod status;
+
+pub use crate::schema::{admin as operator, master_log as entry};

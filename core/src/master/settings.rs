@@ -9,9 +9,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 use core::time::Duration;
-use serde::{Deserialize, Serialize};
 
 use crate::limits::{DEAD_AFTER, MRG_REPLICAS_GOAL, REGION_REPLICAS_GOAL};
+pub use crate::schema::admin::SettingLine;
 
 /// Bytes a second that a node sends as snapshots, unless it is set otherwise.
 pub const MOVE_RATE_DEFAULT: u64 = 200_000_000;
@@ -33,19 +33,6 @@ pub struct Settings {
     pub moves_per_node: usize,
     /// Bytes a second that a node sends as snapshots.
     pub move_rate: u64,
-}
-
-/// One setting, as it is shown.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct SettingLine {
-    /// Its name.
-    pub name: String,
-    /// What holds.
-    pub value: String,
-    /// What holds unless it is set.
-    pub default: String,
-    /// What it does.
-    pub help: String,
 }
 
 /// What a setting measures.

@@ -4,69 +4,26 @@
 //! only voter; that includes the master group and all metadata regions, because they are repaired together. The other
 //! survivors become learners, and keep their bytes until a snapshot has replaced them.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::{Inventory, ReplicaSummary, master, tiles};
-use crate::ids::{ClusterId, Epoch, GroupId, NodeId, ReplicaId, StoreId};
+use crate::ids::{ClusterId, Epoch, GroupId, NodeId};
 use crate::master::entry::Role;
-use crate::master::state::{Group, MasterState, Piece, Replica};
+use crate::master::state::{Group, MasterState, Replica};
 use crate::place::{Ino, Places};
 use crate::region::command::Descriptor;
 use crate::region::kv::KvError;
 use crate::region::offline::{self, Draft, Edits, Extract, Repairs};
 use crate::request::Space;
+pub use crate::schema::recovery::{GroupPlan, Plan, Seat};
 
 /// A rebuilt group skips this many terms, so it outranks old members that went on electing.
 const TERM_GAP: u64 = 1 << 16;
-
-/// The changes to all survivors.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Plan {
-    /// The new cluster ID.
-    pub cluster: ClusterId,
-    /// The data directories that take part.
-    pub stores: BTreeSet<StoreId>,
-    /// Groups that keep their logs and members.
-    pub kept: BTreeSet<GroupId>,
-    /// All other groups.
-    pub rebuilt: Vec<GroupPlan>,
-    /// The new state of the master group.
-    pub master: Vec<Piece>,
-}
-
-/// One rebuilt group.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GroupPlan {
-    /// Its ID, which is new if no survivor has exactly its range.
-    pub group: GroupId,
-    /// Its range; `None` for the master group.
-    pub places: Option<Places>,
-    /// Term and index of the snapshot that its log starts after.
-    pub start: (u64, u64),
-    /// Its only voter.
-    pub voter: Seat,
-    /// The group and last log ID of the replica that the voter takes its state from; `None` to start empty.
-    pub source: Option<(GroupId, (u64, u64))>,
-    /// Changes to that state.
-    pub edits: Edits,
-    /// The other surviving replicas.
-    pub learners: Vec<Seat>,
-}
-
-/// A member of a rebuilt group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seat {
-    /// The survivor that holds it.
-    pub node: NodeId,
-    /// Its new ID.
-    pub replica: ReplicaId,
-}
 
 /// What the operator accepts with a plan.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,10 +4,11 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-use super::{Descriptor, ReplicaSummary};
+use super::ReplicaSummary;
 use crate::place::{PLACES, Places};
 use crate::planted;
 use crate::request::Space;
+use crate::schema::command::Descriptor;
 
 /// A range of places, and the replicas that cover it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,7 +6,6 @@
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::time::Duration;
-use serde::{Deserialize, Serialize};
 
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
@@ -16,20 +15,12 @@ use crate::limits::{EXTENT_PAYLOAD_BYTES_MIN, SESSION_RENEWAL, SESSION_TERM};
 use crate::place::Places;
 use crate::planted;
 use crate::request::{Answer, ChunkName, DataOp, DataReply, Refusal};
+pub(super) use crate::schema::records::Chunk;
 use crate::time::Timestamp;
 
 /// Tombstones looked at for each that is added, and some more: as many go as come, however many are added at once.
 const TOMBSTONES_PER_NEW: usize = 2;
 const TOMBSTONES_PER_STEP: usize = 64;
-
-/// What is kept of a chunk beside its bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Chunk {
-    /// The highest fence seen.
-    pub(super) fence: Fence,
-    /// Whether anything was ever written; a raised fence alone makes no content.
-    pub(super) written: bool,
-}
 
 pub(super) fn chunk(state: &dyn KvRead, name: &ChunkName) -> Result<Option<Chunk>, KvError> {
     super::read(state, "chunk", &key::chunk(Kind::Chunk, name))

@@ -4,41 +4,20 @@
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use serde::{Deserialize, Serialize};
 
 use super::inode::Inode;
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
-use crate::attr::{FileKind, MODE_SGID, Name};
+use crate::attr::MODE_SGID;
 use crate::codec;
-use crate::ids::VolumeId;
 use crate::place::{Cookie, Ino, NameHash, Place, Places, Salt};
 use crate::planted;
-use crate::time::Timestamp;
+pub(super) use crate::schema::records::{Entry, Fragment};
 
 /// Names of one hash: ties have 7 bits.
 const TIES: usize = 128;
 /// Entries that are in memory at a time while they are counted.
 const COUNTED_AT_ONCE: usize = 4096;
-
-/// A stored entry.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Entry {
-    pub(super) name: Name,
-    pub(super) child: Ino,
-    pub(super) kind: FileKind,
-}
-
-/// What a region keeps of a directory of which it holds cells: there while the directory lives.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Fragment {
-    pub(super) mtime: Timestamp,
-    pub(super) ctime: Timestamp,
-    pub(super) entries: u64,
-    pub(super) volume: VolumeId,
-    /// The group that new entries inherit, of a set-group-id directory.
-    pub(super) gid: Option<u32>,
-}
 
 impl Fragment {
     /// The fragment of a new directory.

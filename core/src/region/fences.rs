@@ -5,19 +5,10 @@
 //! beyond its end, or still come, that were never committed. Whoever is let in next has them shut out first, which lifts that
 //! inode above the mark; so it costs an entry for each inode once, and no record of any.
 
-use serde::{Deserialize, Serialize};
-
 use super::key;
 use super::kv::{Kv, KvError, KvRead};
 use crate::ids::Fence;
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Record {
-    /// The highest so far.
-    last: Fence,
-    /// An inode with a lower one is in doubt.
-    sure_from: Fence,
-}
+pub(super) use crate::schema::records::FenceRecord as Record;
 
 fn record(state: &dyn KvRead) -> Result<Record, KvError> {
     Ok(super::read(state, "fences", &key::fences())?.unwrap_or_default())

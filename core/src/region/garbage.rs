@@ -3,18 +3,13 @@
 //! Owns garbage records: the only thing that reclaim works from.
 
 use alloc::vec::Vec;
-use serde::{Deserialize, Serialize};
 
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
 use crate::place::Ino;
 use crate::planted;
 use crate::request::{ChunkName, Run};
-
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Record {
-    count: u64,
-}
+pub(super) use crate::schema::records::GarbageRecord as Record;
 
 /// The names in these runs are freed.
 pub(super) fn add(state: &mut dyn Kv, ino: Ino, runs: &[Run]) -> Result<(), KvError> {

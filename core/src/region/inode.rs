@@ -3,7 +3,6 @@
 //! Owns the record, its numbers, and its outward view. What changes it is the business of steps, attributes and content.
 
 use alloc::string::ToString as _;
-use serde::{Deserialize, Serialize};
 
 use super::entry::{self, Fragment};
 use super::fences;
@@ -14,34 +13,8 @@ use crate::ids::{Fence, VolumeId};
 use crate::limits::CHUNK_BYTES;
 use crate::place::{Bucket, Ino, Place, Places, Salt};
 use crate::planted;
+pub(super) use crate::schema::records::Inode;
 use crate::time::Timestamp;
-
-/// A stored inode.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Inode {
-    pub(super) kind: FileKind,
-    pub(super) mode: u16,
-    pub(super) nlink: u32,
-    pub(super) uid: u32,
-    pub(super) gid: u32,
-    pub(super) rdev: u32,
-    pub(super) size: u64,
-    /// Chunks the map names.
-    pub(super) mapped: u64,
-    pub(super) atime: Timestamp,
-    pub(super) mtime: Timestamp,
-    pub(super) ctime: Timestamp,
-    pub(super) btime: Timestamp,
-    pub(super) change: u64,
-    /// What `change` was after the last change of content: times, names and attributes don't move it.
-    pub(super) content: u64,
-    pub(super) fence: Fence,
-    pub(super) volume: VolumeId,
-    pub(super) salt: Salt,
-    pub(super) parent: Ino,
-    /// A size at which the chunk that holds it must be cut before the file grows (P9).
-    pub(super) cut: Option<u64>,
-}
 
 impl Inode {
     pub(super) fn new(

@@ -4,7 +4,6 @@
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
-use serde::{Deserialize, Serialize};
 
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead, Pair};
@@ -13,15 +12,9 @@ use crate::footprint::{EntryKey, StepKey};
 use crate::place::{Bucket, Ino, NameHash, Places, Salt};
 use crate::planted;
 use crate::request::{MetaOp, MetaReply};
+pub(super) use crate::schema::records::Intent;
 use crate::time::Timestamp;
 use crate::txn::{Step, TxnId};
-
-/// A stored intent.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Intent {
-    pub(super) txn: TxnId,
-    pub(super) step: Step,
-}
 
 /// The key that a step's intent guards, in a region that holds `places`.
 fn guarded(step: &Step, places: Places, txn: &TxnId) -> Vec<u8> {

@@ -11,7 +11,6 @@
 //! ```
 
 use alloc::vec::Vec;
-use serde::{Deserialize, Serialize};
 
 use super::inode;
 use super::key::{self, Kind};
@@ -19,28 +18,16 @@ use super::kv::{Kv, KvError, KvRead};
 use crate::error::FsError;
 use crate::ids::SessionId;
 use crate::limits::{LOCKS_CONTENDED, LOCKS_DELEGATED_MAX};
-use crate::locks::{Delegation, HeldLock, Locks};
+use crate::locks::{Delegation, HeldLock};
 use crate::place::Ino;
 use crate::planted;
 use crate::request::{Answer, MetaReply};
+pub(crate) use crate::schema::records::{LockRecord as Record, Owner};
 use crate::time::Timestamp;
 use crate::vfs::{LockOwner, LockRange};
 
-/// Whose lock: a session's owner.
-pub(crate) type Owner = (SessionId, LockOwner);
-
 /// The version of a stored record; 1 knew no delegations.
 const VERSION: u8 = 2;
-
-/// What is kept of one inode's locks.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Record {
-    /// All of them; while they are delegated: those that were held when that began.
-    held: Locks<Owner>,
-    delegated: Option<Delegation>,
-    /// Somebody else wanted them: they are not delegated before then.
-    contended: Option<Timestamp>,
-}
 
 /// What a lock call comes to.
 #[derive(Clone, Debug, PartialEq, Eq)]

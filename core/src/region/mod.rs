@@ -14,7 +14,6 @@ mod apply;
 mod attributes;
 pub mod audit;
 mod clock;
-pub mod command;
 mod content;
 pub mod cuts;
 mod data;
@@ -45,6 +44,7 @@ pub mod txn;
 mod volume;
 mod xattr;
 
+pub use crate::schema::command;
 pub use apply::apply;
 pub use lock::delegated_to;
 #[cfg(feature = "testing")]

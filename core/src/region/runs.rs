@@ -4,22 +4,15 @@
 //! chunk. Runs never overlap; neighbours alike are one.
 
 use alloc::vec::Vec;
-use serde::{Deserialize, Serialize};
 
 use super::key;
 use super::kv::{Kv, KvError, KvRead};
 use crate::place::Ino;
 use crate::request::Run;
+pub(super) use crate::schema::records::RunRecord as Stored;
 
 /// Runs read at a time.
 const PAGE: usize = 64;
-
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Stored {
-    count: u64,
-    version: u64,
-    written: bool,
-}
 
 fn last(run: &Run) -> u64 {
     run.first + run.count - 1

@@ -6,21 +6,13 @@
 
 use alloc::string::ToString as _;
 use alloc::vec::Vec;
-use serde::{Deserialize, Serialize};
 
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
 use super::{fences, lock, orphan};
 use crate::ids::SessionId;
 use crate::planted;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Life {
-    Seen,
-    Over,
-    /// This one and all before it, from that one on.
-    OverFrom(SessionId),
-}
+pub(super) use crate::schema::records::Life;
 
 /// What a region knows of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,20 +1,13 @@
 //! Exactly once: the last operation of each slot and its answer (P6), and the last transaction of each that was carried
 //! out here as a part of another region's (P7).
 
-use serde::{Deserialize, Serialize};
-
 use super::key;
 use super::kv::{Kv, KvError, KvRead};
 use crate::ids::SessionId;
 use crate::planted;
 use crate::request::{Answer, Refusal, SlotUse};
+pub(super) use crate::schema::records::SlotRecord as Record;
 use crate::txn::TxnId;
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Record {
-    sequence: u64,
-    answer: Answer,
-}
 
 /// What a slot says of an operation that is about to be applied: nothing when it is new, the earlier answer when it is a
 /// repetition, a refusal when it is from the past.

@@ -5,45 +5,16 @@
 //! side (P4). Deliberately knows no consensus: whether the members are those that the entry names is for its driver to see.
 
 use alloc::vec::Vec;
-use serde::{Deserialize, Serialize};
 
 use super::command::Descriptor;
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead, Pair};
 use super::{entry, intent};
 use crate::codec;
-use crate::ids::{Epoch, GroupId, NodeId, ReplicaId};
+use crate::ids::Epoch;
 use crate::place::{Bucket, Place, Places};
 use crate::planted;
-
-/// A replica of the region that is cut, and the one of a new region that it gives birth to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Seat {
-    /// In the region that is cut.
-    pub old: ReplicaId,
-    /// In the new one.
-    pub new: ReplicaId,
-    /// Where both are.
-    pub node: NodeId,
-}
-
-/// The ids of a new region, drawn by the master.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Birth {
-    /// Its group.
-    pub group: GroupId,
-    /// One for each member of the region that is cut.
-    pub seats: Vec<Seat>,
-}
-
-/// The entry.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Split {
-    /// The epoch that it ends; all pieces have the next one.
-    pub epoch: Epoch,
-    /// The first place of each new region, rising. What is before the first stays with the region that is cut.
-    pub cuts: Vec<(Place, Birth)>,
-}
+pub use crate::schema::split::{Birth, Seat, Split};
 
 /// A new region, as the split leaves it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,16 +4,15 @@
 //! as soon as they can do without it (P10). It is not retired: nobody has asked for the damaged bytes, and its vote may be
 //! needed. Deliberately compares no replica with another.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
 use parking_lot::Mutex;
 use polyfs_core::codec;
 use polyfs_core::ids::GroupId;
-use polyfs_core::time::Timestamp;
+use polyfs_core::schema::scrub::Bookmark;
+pub use polyfs_core::schema::scrub::ScrubStatus;
 use polyfs_store::state::StoreError;
-use serde::{Deserialize, Serialize};
 
 use super::{Node, NodeError};
 use crate::notify::Bell;
@@ -29,32 +28,6 @@ const LOOK: Duration = Duration::from_secs(60);
 const BYTES_PER_SECOND: u64 = 32_000_000;
 /// The name of the record that keeps [`Bookmark`].
 const NOTE: &str = "scrub";
-
-/// How far a node's scrub is.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ScrubStatus {
-    /// A pass is under way, or was asked for.
-    pub is_running: bool,
-    /// The latest pass has come to its end.
-    pub is_complete: bool,
-    /// Replicas that the latest pass has to read.
-    pub replicas: u64,
-    /// Those that it has read.
-    pub replicas_done: u64,
-    /// Bytes that it has read.
-    pub bytes: u64,
-    /// The groups whose replicas it has found damaged, and how.
-    pub damaged: BTreeMap<GroupId, String>,
-}
-
-/// What outlives the process.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct Bookmark {
-    /// When the last pass ended; before the first, when this was made.
-    ended: Timestamp,
-    /// Where the pass under way goes on.
-    next: GroupId,
-}
 
 /// A node's scrub.
 #[derive(Debug, Default)]

@@ -10,10 +10,10 @@ use std::time::Duration;
 use crc_fast::{CrcAlgorithm, checksum};
 use parking_lot::Mutex;
 use polyfs_core::limits::PAGE_BYTES;
+pub use polyfs_core::schema::scrub::{Digest, DigestProgress};
 use polyfs_core::time::Instant;
 use polyfs_store::disk::Dir;
 use polyfs_store::state::{StateView, StoreError};
-use serde::{Deserialize, Serialize};
 
 use super::holding::Holding;
 use super::state::{GroupState, ReplicaRecord};
@@ -25,28 +25,6 @@ const VIEWS_MAX: usize = 16;
 /// Read in one step.
 const RECORDS: usize = 1024;
 const CHUNKS: usize = 8;
-
-/// Hashes of a replica's content, independent of how it is laid out on disk.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Digest {
-    /// Of all keys and values.
-    pub records: u128,
-    /// Of all chunk keys, and all pages that are not zero.
-    pub chunks: u128,
-}
-
-/// How far a digest is.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum DigestProgress {
-    /// The replica has only applied up to this index.
-    Behind(u64),
-    /// It has made this many steps.
-    Reading(u64),
-    /// The result.
-    Done(Digest),
-    /// Why there will be none.
-    Failed(String),
-}
 
 type View<R> = (Arc<StateView<<R as Runtime>::Dir>>, Holding);
 

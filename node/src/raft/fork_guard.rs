@@ -14,7 +14,8 @@ use polyfs_core::codec;
 use polyfs_core::ids::{GroupId, ReplicaId};
 use polyfs_core::level::Level;
 use polyfs_core::limits::{RAFT_ELECTION_MAX, REQUEST_DEADLINE};
-use serde::{Deserialize, Serialize};
+use polyfs_core::schema;
+pub use polyfs_core::schema::raft::ForkResponse;
 
 use super::history::{
     Announcement, Conflict, History, Local, Role, TermStart, are_incompatible, term_of,
@@ -27,25 +28,11 @@ use super::types::{LogId, Vote, log_id};
 use crate::conn::Conn;
 use crate::links::Links;
 use crate::runtime::Runtime;
+use crate::wire::OpenRaft;
 use crate::wire::{AppendHead, Call, Ends, Message, RaftCall, Reply};
 
-/// A follower's request to a leader that it may have diverged from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ForkRequest {
-    /// Compare the follower's last entry, given with the checksum of its head unless it is purged.
-    CompareEntry(LogId, Option<u32>),
-    /// Prove that this leadership has a quorum now.
-    ConfirmQuorum(Vote),
-}
-
-/// The response to a [`ForkRequest`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ForkResponse {
-    /// Whether the leader has another entry under that id, or has forgotten that it wrote one.
-    EntryDiffers(bool),
-    /// The replicas that follow the leader, itself included; empty without a quorum.
-    Quorum(BTreeSet<u64>),
-}
+/// [`schema::raft::ForkRequest`] with openraft's types.
+pub type ForkRequest = schema::raft::ForkRequest<OpenRaft>;
 
 /// The guard of one replica.
 pub(crate) struct ForkGuard<R: Runtime> {

@@ -7,21 +7,12 @@
 use polyfs_core::ids::Lineage;
 use polyfs_core::place::Places;
 use polyfs_core::region::key::{self, Kind};
+pub use polyfs_core::schema::node::Share;
 use polyfs_store::disk::Dir;
 use polyfs_store::state::{Rows, StateView, StoreError};
-use serde::{Deserialize, Serialize};
 
 /// The first byte of keys that belong to a place is this or more.
 const PLACED: u8 = Kind::Inode as u8;
-
-/// A replica's part of a lineage that it shares.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Share {
-    /// Whose records are its own.
-    pub places: Places,
-    /// Where it keeps those that belong to no place.
-    pub own: Lineage,
-}
 
 /// Where a replica's keys are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

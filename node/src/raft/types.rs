@@ -13,8 +13,8 @@ use openraft::impls::leader_id_std::LeaderId;
 use openraft::impls::{BoxedErrorSource, InlineBatch, ProgressResponder};
 use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
 use polyfs_core::codec::{self, DecodeError};
-use polyfs_core::region::command::Applied;
 use polyfs_core::region::split::Split;
+pub use polyfs_core::schema::command::GroupApplied;
 use polyfs_store::extent_ref::ExtentRef;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -165,27 +165,6 @@ pub fn entry_bytes(entry: &Entry) -> usize {
         EntryPayload::Blank => 1,
         EntryPayload::Normal(command) => command.bytes(),
         EntryPayload::Membership(_) => 64,
-    }
-}
-
-/// What applying an entry yields.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum GroupApplied {
-    /// It was consensus' own entry.
-    Nothing,
-    /// A region's.
-    Region(Applied),
-    /// The master's, in its own encoding.
-    Master(Bytes),
-}
-
-impl fmt::Display for GroupApplied {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Nothing => "nothing",
-            Self::Region(_) => "applied to a region",
-            Self::Master(_) => "applied to the master's state",
-        })
     }
 }
 

@@ -4,13 +4,10 @@
 //! * If no such peer was reachable, replicas may have diverged ([`crate::raft::history`]). The minority is set aside.
 //! * Status reports both ([`Alerts`]).
 
-mod alerts;
-mod ledger;
 mod monitor;
 pub(crate) mod quarantine;
 
-pub use alerts::Alerts;
-pub use ledger::{Ledger, LogPosition};
 pub use monitor::PositionReport;
 pub(crate) use monitor::{Monitor, WATERMARK};
+pub use polyfs_core::schema::rollback::{Alerts, Ledger, LogPosition};
 pub use quarantine::release;

@@ -15,10 +15,10 @@ use polyfs_core::level::Level;
 use polyfs_core::limits::{RAFT_ELECTION_MIN, RAFT_HEARTBEAT, REQUEST_DEADLINE};
 use polyfs_core::master::controller::health::Verdict;
 use polyfs_core::master::status::ClusterStatus;
+pub use polyfs_core::schema::rollback::PositionReport;
 use polyfs_core::time::Instant;
 use polyfs_store::state::StoreError;
 use polyfs_store::wal::Watermark;
-use serde::{Deserialize, Serialize};
 
 use super::{Alerts, Ledger, LogPosition};
 use crate::conn::Conn;
@@ -33,14 +33,6 @@ pub(crate) const WATERMARK: &str = "watermark";
 const SAVE_EVERY: Duration = Duration::from_millis(500);
 /// An alert that is not repeated expires after this.
 const ALERT_LASTS: Duration = Duration::from_secs(5);
-
-/// A node's response to the position that a peer remembers of it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PositionReport {
-    was_rolled_back: bool,
-    /// `None` until the current run is durable. The peer keeps its evidence and asks again.
-    position: Option<LogPosition>,
-}
 
 /// The monitor of one node.
 pub(crate) struct Monitor<R: Runtime> {

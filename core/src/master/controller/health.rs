@@ -10,38 +10,14 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use serde::{Deserialize, Serialize};
 
 use super::survey::{Held, Survey};
 use super::{Ailment, Controller, Liveness, MasterState, NAMED_MAX, abridged};
 use crate::ids::NodeId;
 use crate::master::entry::Role;
 use crate::master::status::MoveLine;
+pub use crate::schema::status::{Health, Verdict};
 use crate::time::Instant;
-
-/// In one word.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub enum Verdict {
-    /// Every group has all its copies, and every node that counts is heard.
-    Ok,
-    /// Everything is served, something has fewer copies than it should.
-    Degraded,
-    /// Something is not served.
-    Unavailable,
-}
-
-/// The whole answer.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Health {
-    /// In one word.
-    pub verdict: Verdict,
-    /// In sentences. When it is ok, only the disks that hold a single voter.
-    pub why: Vec<String>,
-    /// Groups with fewer living copies than they should have.
-    pub under_replicated: usize,
-    /// Groups that are not served.
-    pub unavailable: usize,
-}
 
 /// What one survey tells status.
 pub(in crate::master) struct Overview {

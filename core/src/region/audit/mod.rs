@@ -5,12 +5,11 @@
 //! not know whether the records were read at one moment: whoever reads a living cluster reads what looks wrong again.
 
 mod beyond;
-mod finding;
 #[cfg(test)]
 mod tests;
 
+pub use crate::schema::finding::Finding;
 pub use beyond::beyond_ends;
-pub use finding::Finding;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;

@@ -1,21 +1,13 @@
 //! Region state in memory: an extract of a replica's records, and edits on top of read-only state.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use crate::region::key::{self, Kind};
 use crate::region::kv::{Kv, KvError, KvRead, Pair};
 use crate::request::ChunkName;
-
-/// New values by key; `None` deletes the key.
-pub type Edits = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
-
-/// A replica's records in key order, without file content, xattr values and cached responses.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Extract(Vec<Pair>);
+pub use crate::schema::recovery::{Edits, Extract};
 
 impl Extract {
     /// Reads the extract of a region.

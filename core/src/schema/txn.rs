@@ -8,12 +8,13 @@
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-use crate::attr::{FileKind, Name, NewInode, SetAttr, SetTime};
-use crate::error::FsError;
-use crate::ids::{SessionId, VolumeId};
-use crate::place::{Ino, NameHash, Place, Places, Salt};
-use crate::request::{MetaReply, SlotUse};
-use crate::time::Timestamp;
+use super::attr::{FileKind, Name, NewInode, SetAttr, SetTime};
+use super::error::FsError;
+use super::header::SlotUse;
+use super::ids::{SessionId, VolumeId};
+use super::meta::MetaReply;
+use super::place::{Ino, NameHash, Place, Places, Salt};
+use super::time::Timestamp;
 
 /// A transaction's name: the operation that it carries out, and the place of its first key, where its record is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -7,16 +7,16 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-use super::controller::Measure;
-use super::events::Topic;
-use crate::codec::{self, DecodeError};
-use crate::ids::{
+use super::admin::Topic;
+use super::ids::{
     BootNumber, ClusterId, Epoch, GroupId, NodeId, ReplicaId, SessionId, StoreId, VolumeId,
 };
-use crate::level::Level;
-use crate::place::Ino;
-use crate::region::split::{Birth, Split};
-use crate::time::Timestamp;
+use super::level::Level;
+use super::place::Ino;
+use super::split::{Birth, Measure, Split};
+use super::time::Timestamp;
+use crate::codec;
+use crate::codec::DecodeError;
 
 /// An [`Entry::All`] takes no more entries when it has this many bytes.
 const PACKED_BYTES_MAX: usize = 128 << 10;

@@ -5,7 +5,9 @@
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 
-use super::{Answer, MetaReply, Views};
+use super::lease::Views;
+use super::meta::MetaReply;
+use super::request::Answer;
 
 impl Answer {
     /// This answer with views, if there are any.

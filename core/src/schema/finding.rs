@@ -5,12 +5,11 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
-
 use serde::{Deserialize, Serialize};
 
-use crate::attr::FileKind;
-use crate::place::Ino;
-use crate::request::ChunkName;
+use super::attr::FileKind;
+use super::data::ChunkName;
+use super::place::Ino;
 
 /// Something that must not be.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -6,9 +6,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-use super::events::Event;
-use super::settings::SettingLine;
-use crate::ids::NodeId;
+use super::ids::NodeId;
+use super::time::Timestamp;
 
 /// A question or an order.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -66,4 +65,49 @@ pub enum Answer {
     },
     /// Nothing was changed, for this reason.
     Refused(String),
+}
+
+/// What an event is about.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Topic {
+    /// A node joins, dies or returns; or all of them know a new feature level.
+    Node,
+    /// Somebody gave an order.
+    Operator,
+    /// A region is cut.
+    Split,
+    /// A replica goes to another node.
+    Move,
+    /// A group gets a copy that it lacks.
+    Repair,
+    /// A leader hands over.
+    Leader,
+}
+
+/// Something that the master did.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Event {
+    /// When, by the master's clock.
+    pub at: Timestamp,
+    /// What it is about.
+    pub topic: Topic,
+    /// What.
+    pub what: String,
+    /// Why.
+    pub why: String,
+    /// How many more like it followed within a minute.
+    pub more: u32,
+}
+
+/// One setting, as it is shown.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SettingLine {
+    /// Its name.
+    pub name: String,
+    /// What holds.
+    pub value: String,
+    /// What holds unless it is set.
+    pub default: String,
+    /// What it does.
+    pub help: String,
 }

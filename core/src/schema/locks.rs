@@ -6,10 +6,10 @@
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-use crate::error::FsError;
-use crate::ids::SessionId;
+use super::error::FsError;
+use super::ids::SessionId;
+use super::vfs::{LockKind, LockRange};
 use crate::limits::LOCKS_MAX;
-use crate::vfs::{LockKind, LockRange};
 
 /// A range that is locked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

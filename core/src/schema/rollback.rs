@@ -3,12 +3,14 @@
 //! A plain counter would not do: a restored node counts up again, and passes the old value. So a position names its *run*, the
 //! batches written by one process, and the node remembers where each of its runs ended.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-
-use polyfs_core::codec::{self, DecodeError};
-use polyfs_core::ids::{GroupId, NodeId, ReplicaId};
-use polyfs_core::planted;
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::format;
+use alloc::string::String;
 use serde::{Deserialize, Serialize};
+
+use super::ids::{GroupId, NodeId, ReplicaId};
+use crate::codec::DecodeError;
+use crate::{codec, planted};
 
 const RUNS_MAX: usize = 64;
 
@@ -29,9 +31,9 @@ pub struct Ledger {
     /// Runs already known to be lost, wholly or in part.
     lost_runs: VecDeque<u64>,
     /// Replicas that have not caught up since the last rollback.
-    pub(crate) held: BTreeSet<(GroupId, ReplicaId)>,
+    pub held: BTreeSet<(GroupId, ReplicaId)>,
     /// The latest position that each peer has reported.
-    pub(super) peers: BTreeMap<NodeId, LogPosition>,
+    pub peers: BTreeMap<NodeId, LogPosition>,
 }
 
 fn push_bounded<T>(list: &mut VecDeque<T>, item: T) {
@@ -43,14 +45,18 @@ fn push_bounded<T>(list: &mut VecDeque<T>, item: T) {
 
 impl Ledger {
     /// The name of the node record.
-    pub(crate) const NAME: &str = "rollback ledger";
+    pub const NAME: &str = "rollback ledger";
 
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+    /// Decodes the stored record.
+    ///
+    /// # Errors
+    /// If the bytes are not a valid ledger.
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         codec::decode_versioned(Self::NAME, 1, bytes)
     }
 
     /// Begins a run after batch `sequence`.
-    pub(super) fn begin_run(&mut self, boot: u64, run: u64, sequence: u64) {
+    pub fn begin_run(&mut self, boot: u64, run: u64, sequence: u64) {
         push_bounded(
             &mut self.runs,
             LogPosition {
@@ -62,12 +68,12 @@ impl Ledger {
     }
 
     /// The position of batch `sequence` in the current run.
-    pub(super) fn position(&self, sequence: u64) -> Option<LogPosition> {
+    pub fn position(&self, sequence: u64) -> Option<LogPosition> {
         self.runs.back().map(|run| LogPosition { sequence, ..*run })
     }
 
     /// Whether this node, whose log ends at `sequence`, has lost a position that it once reported.
-    pub(super) fn has_lost(&self, seen: LogPosition, sequence: u64) -> bool {
+    pub fn has_lost(&self, seen: LogPosition, sequence: u64) -> bool {
         if planted!("rollback_unnoticed") {
             return false;
         }
@@ -80,7 +86,7 @@ impl Ledger {
     }
 
     /// Records a loss; returns false if another peer has reported it before.
-    pub(super) fn record_loss(&mut self, seen: LogPosition) -> bool {
+    pub fn record_loss(&mut self, seen: LogPosition) -> bool {
         let is_new = !self.lost_runs.contains(&seen.run);
         if is_new {
             push_bounded(&mut self.lost_runs, seen.run);
@@ -89,9 +95,52 @@ impl Ledger {
     }
 }
 
+/// The conditions on one node that an operator must know of.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Alerts {
+    /// Replicas that wait to catch up after this node's rollback.
+    pub held: usize,
+    /// Replicas that are set aside.
+    pub set_aside: usize,
+    /// Whether a replica is refusing its leader.
+    pub refuses_leader: bool,
+}
+
+impl Alerts {
+    /// The warnings that `polyfs status` prints for `node`.
+    pub fn sentences(self, node: NodeId) -> impl Iterator<Item = String> {
+        let Self {
+            held,
+            set_aside,
+            refuses_leader,
+        } = self;
+        let held = (held > 0).then(|| format!(
+            "node {node} was rolled back and has lost writes that it acknowledged: {held} of its replicas wait to catch up; start all other nodes"
+        ));
+        let refuses = refuses_leader.then(|| format!(
+            "node {node} has replicas that diverged from their leaders after a rollback: if this lasts, stop the node that was restored from a snapshot"
+        ));
+        let set_aside = (set_aside > 0).then(|| format!(
+            "node {node} has set aside {set_aside} diverged replicas, which may hold acknowledged writes that the cluster lost in a rollback; they are replaced automatically. \
+             To copy their files, stop the node and run `polyfs salvage --set-aside --data DIR --to OUT`. To delete them and free the space, run `polyfs node release {node}`"
+        ));
+        [held, refuses, set_aside].into_iter().flatten()
+    }
+}
+
+/// A node's response to the position that a peer remembers of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PositionReport {
+    /// Whether the node has lost that position.
+    pub was_rolled_back: bool,
+    /// `None` until the current run is durable. The peer keeps its evidence and asks again.
+    pub position: Option<LogPosition>,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use alloc::vec::Vec;
 
     #[test]
     fn a_restored_node_cannot_outrun_the_evidence() {

@@ -7,9 +7,9 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::attr::{Attr, FileKind, Name, NewInode, SetAttr};
-use crate::error::FsError;
-use crate::place::{Cookie, Ino};
+use super::attr::{Attr, FileKind, Name, NewInode, SetAttr};
+use super::error::FsError;
+use super::place::{Cookie, Ino};
 
 /// An open file or directory of one mount, given out by its client; never reused while the mount lives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -6,7 +6,6 @@
 use core::fmt;
 use core::hash::Hasher as _;
 use core::ops::Range;
-
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 

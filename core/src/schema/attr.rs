@@ -6,9 +6,9 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{Fence, VolumeId};
-use crate::place::{Ino, Places, Salt};
-use crate::time::Timestamp;
+use super::ids::{Fence, VolumeId};
+use super::place::{Ino, Places, Salt};
+use super::time::Timestamp;
 
 /// The name of a directory entry or an extended attribute: any bytes but '/' and zero.
 pub type Name = Vec<u8>;

@@ -4,15 +4,20 @@
 //! and what the request claimed, so that apply can check it again (P5).
 
 use alloc::vec::Vec;
+use bytes::Bytes;
+use core::fmt;
 use serde::{Deserialize, Serialize};
 
-use crate::error::FsError;
-use crate::ids::{Epoch, Renewal, SessionId};
-use crate::locks::Delegation;
-use crate::place::{Ino, Places};
-use crate::request::{Answer, DataOp, MetaOp, SlotUse, Space};
-use crate::time::Timestamp;
-use crate::txn::{Decision, Step, TxnId};
+use super::data::DataOp;
+use super::error::FsError;
+use super::header::{SlotUse, Space};
+use super::ids::{Epoch, Renewal, SessionId};
+use super::locks::Delegation;
+use super::meta::MetaOp;
+use super::place::{Ino, Places};
+use super::request::Answer;
+use super::time::Timestamp;
+use super::txn::{Decision, Step, TxnId, TxnReply};
 
 /// One entry of a region's log. Bulk bytes (a write's payload) travel beside it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,7 +96,7 @@ pub enum Applied {
     /// The inode's locks are another mount's to give: nothing was changed; the leader recalls them.
     Delegated(Ino, Delegation),
     /// A transaction entry was applied; with what the coordinator's record says, when there is one.
-    Txn(crate::txn::TxnReply),
+    Txn(TxnReply),
 }
 
 /// What a region is, replicated with its state: apply checks every entry against it.
@@ -103,4 +108,25 @@ pub struct Descriptor {
     pub places: Places,
     /// Raised by each split.
     pub epoch: Epoch,
+}
+
+/// What applying an entry yields.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GroupApplied {
+    /// It was consensus' own entry.
+    Nothing,
+    /// A region's.
+    Region(Applied),
+    /// The master's, in its own encoding.
+    Master(Bytes),
+}
+
+impl fmt::Display for GroupApplied {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Nothing => "nothing",
+            Self::Region(_) => "applied to a region",
+            Self::Master(_) => "applied to the master's state",
+        })
+    }
 }

@@ -1,0 +1,40 @@
+//! Every type that PolyFS stores or sends.
+//!
+//! The encoding is positional, so the order of fields and variants is the format: never reorder, insert or remove one.
+//! `docs/format.md` explains how to change a format. This module imports no state machine.
+
+pub mod admin;
+pub mod attr;
+pub mod command;
+pub mod data;
+pub mod error;
+pub mod extensions;
+pub mod extents;
+pub mod finding;
+pub mod handshake;
+pub mod header;
+pub mod heartbeat;
+pub mod ids;
+pub mod lease;
+pub mod level;
+pub mod locks;
+pub mod master_log;
+pub mod master_rpc;
+pub mod master_state;
+pub mod meta;
+pub mod node;
+pub mod place;
+pub mod raft;
+pub(crate) mod records;
+pub mod recovery;
+pub mod request;
+pub mod rollback;
+pub mod scrub;
+pub mod split;
+pub mod status;
+pub mod time;
+pub mod txn;
+pub mod vfs;
+mod viewed;
+pub mod waypoint;
+pub mod wire;
