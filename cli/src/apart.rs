@@ -12,7 +12,7 @@ pub(crate) fn check_data(data: &Path) -> anyhow::Result<()> {
     match polyfs_fuse::polyfs_around(&real(data)) {
         None => Ok(()),
         Some(mount) => Err(usage(format!(
-            "the data directory {} lies in PolyFS, mounted at {}: keep a node's data on a disk of its machine, with --data DIR",
+            "the data directory {} is inside the PolyFS mount at {}; choose a local disk with --data DIR",
             data.display(),
             mount.display()
         ))),

@@ -24,7 +24,7 @@ use super::{configuration, recovery_options, values};
     after_help = "Try it:  mkdir -p /mnt/polyfs && polyfs up /mnt/polyfs"
 )]
 pub(crate) struct Invocation {
-    /// Read flags from this TOML file; its keys are the flags' names. What is typed wins over it, and it over the environment.
+    /// Read flags from this TOML file, whose keys are flag names. Flags override the file, which overrides the environment.
     #[arg(long, global = true, value_name = "FILE")]
     config: Option<PathBuf>,
     /// What to log on stderr: a level (error, warn, info) or a filter such as warn,polyfs=info. In a release build debug and
@@ -39,32 +39,32 @@ pub(crate) struct Invocation {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Start a filesystem of its own in this process and mount it: nothing else is needed.
+    /// Run a complete filesystem in this process and mount it.
     Up(Up),
-    /// Run this machine's part of a cluster; or drain, undrain or remove a node.
+    /// Run a storage node, or drain, undrain or remove one.
     Node(Node),
     /// Run the discovery service by which nodes and mounts find a cluster.
     Waypoint(WaypointOptions),
     /// Mount a cluster's filesystem on this machine.
     Mount(Mount),
-    /// Unmount a filesystem. If `polyfs up` mounted it, that ends too, with its node and its waypoint.
+    /// Unmount a filesystem. If `polyfs up` mounted it, its node and waypoint stop too.
     Umount(Umount),
     /// Wait until everything written through a mount is durable; fail if any of it was lost or cannot be saved.
     Sync {
         /// The mount point, or any path below it.
         mountpoint: PathBuf,
     },
-    /// Say how a cluster is doing, and why.
+    /// Show a cluster's health, its nodes, and the cause of each problem.
     Status(Status),
-    /// Say what the master has done lately, and why.
+    /// List the master's recent actions and their reasons.
     Events(Ask),
     /// Create the secret that authenticates and encrypts a cluster's traffic.
     #[command(subcommand)]
     Secret(SecretCommand),
-    /// Show or change what holds for a whole cluster.
+    /// Show or change cluster-wide settings.
     #[command(subcommand)]
     Settings(SettingsCommand),
-    /// Read everything a cluster holds and check it.
+    /// Check the consistency of all metadata and file data.
     Fsck(Ask),
     /// Verify the checksums of all replicas and compare them with each other; bad ones are replaced.
     Scrub(Ask),
@@ -74,7 +74,7 @@ pub(crate) enum Command {
     Salvage(recovery_options::Salvage),
     /// Print a script that completes commands and flags in your shell.
     Completions {
-        /// Which shell.
+        /// The shell to generate completions for.
         shell: Shell,
     },
 }
@@ -85,7 +85,7 @@ pub(crate) const NODES_MAX: u16 = 64;
 /// `polyfs up`.
 #[derive(Args, Debug)]
 pub(crate) struct Up {
-    /// Where to mount: an empty directory.
+    /// The mount point: an empty directory.
     pub(crate) mountpoint: PathBuf,
     /// Where to keep data [default: /var/lib/polyfs as root, else ~/.local/share/polyfs].
     #[arg(long, value_name = "DIR")]
@@ -135,11 +135,11 @@ impl FromArgMatches for Node {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum NodeCommand {
-    /// Move everything off a node, while all is served; `polyfs status` shows how far that is.
+    /// Move all replicas off a node without downtime; `polyfs status` shows the progress.
     Drain(Forcible),
     /// Let a drained node hold replicas again.
     Undrain(OfNode),
-    /// Forget a node for good: one that is drained, or gone. Its data directory can never join again.
+    /// Permanently remove a drained or unreachable node. Its data directory cannot rejoin.
     Remove(Forcible),
     /// Delete the diverged replicas that a node has set aside, and free their space.
     Release(Forcible),
@@ -154,7 +154,7 @@ pub(crate) enum NodeCommand {
 /// An order about a node.
 #[derive(Args, Debug)]
 pub(crate) struct OfNode {
-    /// The node, as `polyfs status` names it: n3, or 3.
+    /// The node ID from `polyfs status`, such as n3 or 3.
     #[arg(value_parser = values::node)]
     pub(crate) id: NodeId,
     #[command(flatten)]
@@ -166,7 +166,7 @@ pub(crate) struct OfNode {
 pub(crate) struct Forcible {
     #[command(flatten)]
     pub(crate) of: OfNode,
-    /// Do it even if copies or data are lost by it, and say what is.
+    /// Proceed even if replicas or data are lost, and report the loss.
     #[arg(long)]
     pub(crate) force: bool,
 }
@@ -175,14 +175,14 @@ pub(crate) struct Forcible {
 pub(crate) enum SettingsCommand {
     /// Show all settings and what they do, or the value of one.
     Get {
-        /// Which.
+        /// The setting's name.
         name: Option<String>,
         #[command(flatten)]
         ask: Ask,
     },
-    /// Change a setting; the cluster follows it while it runs.
+    /// Change a setting; it takes effect without a restart.
     Set {
-        /// Which; `polyfs settings get` lists them.
+        /// The setting's name; `polyfs settings get` lists them.
         name: String,
         /// Such as 5, 1h30m, 1.5G, 50MB/s or 100Mbit/s.
         #[arg(allow_hyphen_values = true)]
@@ -204,10 +204,10 @@ pub(crate) struct NodeOptions {
     /// Where to listen: HOST or HOST:PORT [default port: 7791].
     #[arg(long, value_name = "ADDR", value_parser = values::node_listen)]
     pub(crate) listen: String,
-    /// Where others reach this node: HOST or HOST:PORT [default: where it listens].
+    /// The address that peers connect to: HOST or HOST:PORT [default: the listen address].
     #[arg(long, value_name = "ADDR", value_parser = values::advertised)]
     pub(crate) advertise: Option<String>,
-    /// The waypoints of the cluster, each HOST (port 7790) or HOST:PORT; a node that is a member already can do without.
+    /// The cluster's waypoints, each HOST (port 7790) or HOST:PORT; optional for a node that has already joined.
     #[arg(
         long,
         value_name = "ADDR",
@@ -216,22 +216,22 @@ pub(crate) struct NodeOptions {
         value_parser = values::waypoint_address
     )]
     pub(crate) waypoint: Vec<String>,
-    /// What fails together with this machine: a rack, a room. Replicas are kept in different zones. The node remembers its zone.
+    /// This machine's failure domain, such as a rack. Replicas are placed in different zones. The node remembers its zone.
     #[arg(long, value_name = "NAME", value_parser = values::zone)]
     pub(crate) zone: Option<String>,
-    /// Forget the zone of earlier starts.
+    /// Clear the remembered zone.
     #[arg(long, conflicts_with = "zone")]
     pub(crate) no_zone: bool,
-    /// How much of the disk to offer, such as 500GB or 2TiB, at least 256MiB [default: all of it].
+    /// The disk space to use, such as 500GB or 2TiB, at least 256MiB [default: the whole disk].
     #[arg(long, value_name = "SIZE", allow_hyphen_values = true, value_parser = values::capacity)]
     pub(crate) capacity: Option<u64>,
-    /// Keep the cluster at this feature level or below, so that the release before can be started again.
+    /// Keep the cluster at or below this feature level, so that a downgrade stays possible.
     #[arg(long, value_name = "LEVEL", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) max_feature_level: Option<u16>,
-    /// Found a new cluster only when so many fresh nodes are there.
+    /// Bootstrap a new cluster only when N new nodes have registered.
     #[arg(long, value_name = "N", conflicts_with = "join_only", value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub(crate) expect: Option<u32>,
-    /// Never found a new cluster.
+    /// Never bootstrap a new cluster.
     #[arg(long)]
     pub(crate) join_only: bool,
     /// Also mount the filesystem here.
@@ -248,7 +248,7 @@ pub(crate) struct WaypointOptions {
     /// Where to listen: HOST or HOST:PORT [default port: 7790].
     #[arg(long, value_name = "ADDR", value_parser = values::waypoint_listen)]
     pub(crate) listen: Option<String>,
-    /// Remember in this file which cluster was here, so that after a restart nobody founds a second one.
+    /// Record the cluster ID in this file, so that no node bootstraps a second cluster after a restart.
     #[arg(long, value_name = "FILE")]
     pub(crate) state: Option<PathBuf>,
     #[command(subcommand)]
@@ -257,16 +257,16 @@ pub(crate) struct WaypointOptions {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum WaypointCommand {
-    /// Say that a lost cluster won't come back, so that a new one can be founded.
+    /// Forget a permanently lost cluster, so that a new one can be bootstrapped.
     Forget(Forget),
 }
 
 /// `polyfs waypoint forget`.
 #[derive(Args, Debug)]
 pub(crate) struct Forget {
-    /// The cluster's id, as the nodes that wait for it print it.
+    /// The cluster ID, as logged by the nodes that wait for it.
     pub(crate) cluster: String,
-    /// Which waypoints to tell, each HOST (port 7790) or HOST:PORT.
+    /// The waypoints to notify, each HOST (port 7790) or HOST:PORT.
     #[arg(
         long,
         value_name = "ADDR",
@@ -289,7 +289,7 @@ pub(crate) struct Cluster {
         value_parser = values::waypoint_address
     )]
     pub(crate) waypoint: Vec<String>,
-    /// A node of the cluster, to be asked instead of a waypoint.
+    /// A node to contact instead of a waypoint.
     #[arg(long, value_name = "ADDR", hide = true, value_delimiter = ',', value_parser = values::node_address)]
     pub(crate) node: Vec<String>,
 }
@@ -297,19 +297,19 @@ pub(crate) struct Cluster {
 /// `polyfs mount`.
 #[derive(Args, Debug)]
 pub(crate) struct Mount {
-    /// Where to mount: an empty directory.
+    /// The mount point: an empty directory.
     pub(crate) mountpoint: PathBuf,
     #[command(flatten)]
     pub(crate) cluster: Cluster,
-    /// Change nothing.
+    /// Mount read-only.
     #[arg(long)]
     pub(crate) read_only: bool,
-    /// Return as soon as it is mounted, and go on in the background.
+    /// Return once mounted, and keep running in the background.
     #[arg(long)]
     pub(crate) daemon: bool,
     #[command(flatten)]
     pub(crate) mounting: MountOptions,
-    /// Try for so long until the cluster answers: machines that start together do so in any order.
+    /// Retry for this long until the cluster responds, for example at boot.
     #[arg(long, value_name = "DURATION", default_value = "0", allow_hyphen_values = true, value_parser = values::duration)]
     pub(crate) wait: std::time::Duration,
     /// Append logs to this file instead of writing them to stderr.
@@ -322,7 +322,7 @@ pub(crate) struct Mount {
 pub(crate) struct Status {
     #[command(flatten)]
     pub(crate) ask: Ask,
-    /// Say it again every second, until interrupted; with --json one line each time.
+    /// Refresh every second until interrupted; with --json, print one line each time.
     #[arg(long)]
     pub(crate) watch: bool,
 }
@@ -332,7 +332,7 @@ pub(crate) struct Status {
 pub(crate) struct Ask {
     #[command(flatten)]
     pub(crate) cluster: Cluster,
-    /// Print JSON, for programs.
+    /// Print JSON.
     #[arg(long)]
     pub(crate) json: bool,
 }
@@ -340,9 +340,9 @@ pub(crate) struct Ask {
 /// `polyfs umount`.
 #[derive(Args, Debug)]
 pub(crate) struct Umount {
-    /// Where it is mounted.
+    /// The mount point.
     pub(crate) mountpoint: PathBuf,
-    /// Detach at once; those who use it finish on their own.
+    /// Detach immediately; processes that use the mount keep access until they close it.
     #[arg(long)]
     pub(crate) lazy: bool,
 }

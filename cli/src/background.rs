@@ -29,13 +29,13 @@ pub(crate) fn is_child() -> bool {
 /// Starts the same command as a child of its own process group and waits until it says that it is mounted.
 pub(crate) fn start() -> anyhow::Result<()> {
     let said = memfd_create(c"polyfs-mount", MFdFlags::MFD_CLOEXEC);
-    let said = File::from(said.context("no memory for what the mount's process says")?);
+    let said = File::from(said.context("cannot allocate a buffer for the mount process's output")?);
     let child = start_child(said.try_clone()?)?;
     wait_mounted(child, said)
 }
 
 fn start_child(stderr: File) -> anyhow::Result<Child> {
-    let binary = std::env::current_exe().context("the polyfs binary can't be found again")?;
+    let binary = std::env::current_exe().context("cannot locate the polyfs binary")?;
     let arguments = std::env::args_os()
         .skip(1)
         .filter(|word| word != "--daemon" && word != "--daemon=true");
@@ -47,7 +47,7 @@ fn start_child(stderr: File) -> anyhow::Result<Child> {
         .stderr(stderr)
         .process_group(0)
         .spawn();
-    child.context("the mount's process can't be started")
+    child.context("cannot start the mount process")
 }
 
 fn wait_mounted(mut child: Child, mut said: File) -> anyhow::Result<()> {
@@ -72,7 +72,7 @@ fn wait_mounted(mut child: Child, mut said: File) -> anyhow::Result<()> {
     };
     let text = text.strip_prefix("polyfs: ").unwrap_or(text);
     if text.is_empty() {
-        bail!("the mount's process ended: {status}; run it without --daemon to see why");
+        bail!("the mount process exited: {status}; run it without --daemon to see why");
     }
     if status.code() == Some(i32::from(USAGE)) {
         return Err(output::usage(text));
@@ -86,7 +86,7 @@ pub(crate) fn stay_with_parent() -> anyhow::Result<()> {
     let parent = std::env::var(IN_BACKGROUND).unwrap_or_default();
     ensure!(
         parent == getppid().to_string(),
-        "who started this mount has ended"
+        "the process that started this mount has exited"
     );
     Ok(())
 }

@@ -46,11 +46,11 @@ pub(crate) fn flags_of_text(
         let argument = match anywhere {
             Some(argument) if key != "config" => argument,
             _ => bail!(
-                "{} sets {key:?}, which is no flag that a file can set; see polyfs --help",
+                "{} sets the unknown key {key:?}; see polyfs --help",
                 file.display()
             ),
         };
-        let wrong = || format!("{} sets {key} wrongly", file.display());
+        let wrong = || format!("{} has an invalid value for {key}", file.display());
         let made = flag(&argument, key, value).with_context(wrong)?;
         // One file may serve several commands: flags of the others are not for this one.
         if here.is_some() && !is_typed(typed, key) {
@@ -92,7 +92,7 @@ fn below(command: &clap::Command, key: &str) -> Option<Arg> {
 }
 
 fn read(file: &Path) -> anyhow::Result<String> {
-    let unread = || format!("the configuration file {} can't be read", file.display());
+    let unread = || format!("cannot read the configuration file {}", file.display());
     let mut text = String::new();
     let opened = File::open(file).with_context(unread)?;
     if opened.metadata().with_context(unread)?.is_dir() {
@@ -102,7 +102,7 @@ fn read(file: &Path) -> anyhow::Result<String> {
     let read = limited.read_to_string(&mut text);
     if limited.limit() == 0 {
         bail!(
-            "the configuration file {} is larger than 1 MiB: is it the right one?",
+            "the configuration file {} is larger than 1 MiB; check the path",
             file.display()
         );
     }

@@ -39,7 +39,7 @@ impl Door {
             UnixListener::from_std(listener)
         };
         let listener = listen()
-            .inspect_err(|error| tracing::info!(%error, "who unmounts can't wait"))
+            .inspect_err(|error| tracing::info!(%error, "cannot open the shutdown socket; polyfs umount will not wait for write-back"))
             .ok()?;
         Some(Self {
             listener: Some(listener),
@@ -132,14 +132,14 @@ fn wait(mut stream: StdStream, device: &str) -> anyhow::Result<()> {
 /// What is waited for.
 fn awaited(is_saving: bool, device: &str) -> String {
     if is_saving {
-        return "unmounted; what was written is still being saved".into();
+        return "unmounted; buffered writes are still being saved".into();
     }
     match polyfs_fuse::mounts_of(device) {
         // Mounted since it was looked who else uses it.
         Some(places) => {
             format!("unmounted here, but the same filesystem is still mounted at {places}")
         }
-        None => "unmounted here, but somebody who can't be seen from here still uses the filesystem, or its process does not answer".into(),
+        None => "unmounted here, but a process in another namespace still uses the filesystem, or the mount is not responding".into(),
     }
 }
 

@@ -13,6 +13,7 @@ use polyfs_node::fsck::{self, Coverage, Progress, Report};
 use serde_json::{Value, json};
 
 use crate::arguments::Ask;
+use crate::wording::for_terminal;
 use crate::{cluster, output};
 
 /// Audits and prints.
@@ -89,9 +90,10 @@ fn for_people(report: &Report, coverage: &Coverage) -> String {
     let mut text = String::new();
     for found in &report.findings {
         let paths: Vec<String> = found.subjects().iter().map(path).collect();
+        let what = for_terminal(&found.to_string());
         text += &match paths.is_empty() {
-            true => format!("{}: {found}\n", found.kind()),
-            false => format!("{}: {found} ({})\n", found.kind(), paths.join(", ")),
+            true => format!("{}: {what}\n", found.kind()),
+            false => format!("{}: {what} ({})\n", found.kind(), paths.join(", ")),
         };
     }
     for ino in &coverage.inodes {
@@ -105,7 +107,7 @@ fn for_people(report: &Report, coverage: &Coverage) -> String {
     }
     if report.unsettled > 0 {
         text += &format!(
-            "{} things changed too fast to be judged: run it again when less is written\n",
+            "{} items changed too fast to be checked; run it again under less write load\n",
             report.unsettled
         );
     }

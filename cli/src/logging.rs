@@ -38,8 +38,8 @@ pub(crate) fn start(filter: Option<&str>, file: Option<&Path>) -> anyhow::Result
             .init(),
         Some(path) => {
             let opened = File::options().create(true).append(true).open(path);
-            let opened = opened
-                .with_context(|| format!("the log file {} can't be opened", path.display()))?;
+            let opened =
+                opened.with_context(|| format!("cannot open the log file {}", path.display()))?;
             lines
                 .event_format(format)
                 .with_writer(Mutex::new(opened))

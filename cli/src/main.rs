@@ -35,6 +35,7 @@ mod units;
 mod up;
 mod values;
 mod waypoint;
+mod wording;
 
 use std::process::ExitCode;
 

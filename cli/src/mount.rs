@@ -66,9 +66,9 @@ async fn open(options: &Mount) -> anyhow::Result<(ClientHandle, Ino)> {
             access.await_level().await;
             Ok(opened)
         }
-        Err(_) => bail!(
-            "the cluster has no master that answers; polyfs status says why, and it may help to try again"
-        ),
+        Err(_) => {
+            bail!("cannot reach the master; run `polyfs status` for the cause, then try again")
+        }
     }
 }
 

@@ -16,7 +16,7 @@ use crate::{apart, cluster, signals, up};
 pub(crate) fn run(options: &NodeOptions) -> anyhow::Result<()> {
     if is_unspecified(&options.listen) && options.advertise.is_none() {
         return Err(usage(format!(
-            "--listen {} is no address that others can dial: add --advertise HOST:PORT with this machine's own",
+            "peers cannot connect to --listen {}; add --advertise HOST:PORT with this machine's address",
             options.listen
         )));
     }
@@ -74,7 +74,7 @@ async fn until_end(
             Err(error) if error.is::<up::UnmountedWithLoss>() => tracing::error!("{error}"),
             Err(error) => return Err(error),
         }
-        tracing::warn!("unmounted; the node goes on");
+        tracing::warn!("unmounted; the node keeps running");
     }
     tokio::select! {
         biased;

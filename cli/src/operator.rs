@@ -14,9 +14,10 @@ use serde_json::{Value, json};
 use crate::arguments::{Ask, Forcible, NodeCommand, SettingsCommand};
 use crate::output::{self, usage};
 use crate::prompt::{Confirmation, confirm};
+use crate::wording::for_terminal;
 use crate::{cluster, setting_change, status};
 
-const OTHER_ANSWER: &str = "the master has answered another question";
+const OTHER_ANSWER: &str = "unexpected response from the master";
 
 /// An order about a node.
 pub(crate) fn node(command: &NodeCommand) -> anyhow::Result<()> {
@@ -31,12 +32,12 @@ pub(crate) fn node(command: &NodeCommand) -> anyhow::Result<()> {
         NodeCommand::Release(options) => crate::rollback::release(options),
         NodeCommand::AcceptLogLoss { data } => crate::rollback::accept_log_loss(data),
         NodeCommand::Undrain(of) => {
-            let done = format!("{} takes replicas again", of.id);
+            let done = format!("{} accepts replicas again", of.id);
             order(&of.ask, Order::Undrain { node: of.id }, &done)
         }
         NodeCommand::Remove(Forcible { of, force }) => {
             let (node, force) = (of.id, *force);
-            let done = format!("{node} is removed; if it still runs, it ends");
+            let done = format!("{node} is removed; if it is still running, it will exit");
             order(&of.ask, Order::Remove { node, force }, &done)
         }
     }
@@ -82,7 +83,7 @@ pub(crate) fn events(options: &Ask) -> anyhow::Result<()> {
         bail!(OTHER_ANSWER);
     };
     let text = match events.is_empty() {
-        true => "nothing has happened yet".to_owned(),
+        true => "no events yet".to_owned(),
         false => events.iter().map(event_text).collect::<Vec<_>>().join("\n"),
     };
     print(options, &events.iter().map(event_json).collect(), &text)
@@ -93,7 +94,7 @@ fn ask(options: &Ask, request: &Request) -> anyhow::Result<Answer> {
         let access = cluster::reach(&options.cluster).await?;
         let answer = polyfs_node::status::operate(&access, request).await;
         answer.context(
-            "no master answers, and polyfs status says why; an order can safely be given again",
+            "cannot reach the master; run `polyfs status` for the cause. It is safe to retry this command",
         )
     })
 }
@@ -115,7 +116,7 @@ fn order(options: &Ask, order: Order, done: &str) -> anyhow::Result<()> {
         Answer::Done { losses } => {
             let lost: String = losses
                 .iter()
-                .map(|loss| format!("\n{label}: {loss}"))
+                .map(|loss| format!("\n{label}: {}", for_terminal(loss)))
                 .collect();
             let json = json!({ "done": true, "losses": losses });
             print(options, &json, &format!("{done}{lost}"))
@@ -124,7 +125,7 @@ fn order(options: &Ask, order: Order, done: &str) -> anyhow::Result<()> {
             if options.json {
                 output::print(&format!("{:#}", json!({ "done": false, "why": why })))?;
             }
-            bail!("refused: {why}")
+            bail!("refused: {}", for_terminal(&why))
         }
         Answer::Settings(_) | Answer::Events(_) => bail!(OTHER_ANSWER),
     }
@@ -138,7 +139,12 @@ fn show_settings(name: Option<&str>, options: &Ask) -> anyhow::Result<()> {
     lines.retain(|line| name.is_none_or(|name| line.name == name));
     let mut table = status::table(&["name", "value", "default", "meaning"]);
     for line in &lines {
-        table.add_row([&line.name, &line.value, &line.default, &line.help]);
+        table.add_row([
+            &line.name,
+            &line.value,
+            &line.default,
+            &for_terminal(&line.help),
+        ]);
     }
     let text = match &lines[..] {
         [only] => only.value.clone(),
@@ -180,8 +186,8 @@ fn event_text(event: &Event) -> String {
     let (time, topic) = (utc(event.at), topic(event.topic));
     format!(
         "{time}  {topic:<8}  {}{more}: {}",
-        escaped(&event.what),
-        escaped(&event.why)
+        escaped(&for_terminal(&event.what)),
+        escaped(&for_terminal(&event.why))
     )
 }
 

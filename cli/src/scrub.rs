@@ -26,7 +26,7 @@ pub(crate) fn run(options: &Ask) -> anyhow::Result<ExitCode> {
     let scrubs = cluster::block_on(async {
         let access = cluster::reach(&options.cluster).await?;
         let Known::Cluster(cluster) = status::look(&access).await else {
-            bail!("no master answers: without it nobody knows the nodes; see polyfs status");
+            bail!("cannot reach the master to list the nodes; see polyfs status");
         };
         let holders = cluster.nodes.iter().filter(|node| node.replicas > 0);
         let nodes: Vec<_> = holders.map(|node| node.id).collect();
@@ -144,7 +144,7 @@ fn node_findings(scrubs: &Scrubs) -> String {
     let mut text = String::new();
     for (node, status) in scrubs {
         let Some(status) = status else {
-            text += &format!("node {node} does not answer: what it holds was not read\n");
+            text += &format!("node {node} is unreachable: its replicas were not read\n");
             continue;
         };
         for (group, what) in &status.damaged {
@@ -165,7 +165,7 @@ fn for_people(scrubs: &Scrubs) -> String {
             "damaged replicas are replaced from their peers, if they have any; see polyfs status"
         }
         (false, true) => "all is well",
-        (false, false) => "run it again when all nodes are there",
+        (false, false) => "run it again when all nodes are reachable",
     };
     text + &format!("read {}: {end}", HumanBytes(bytes(scrubs)))
 }
@@ -205,7 +205,7 @@ mod tests {
         let mut scrubs = Scrubs::from([(NodeId(1), Some(ScrubStatus::default()))]);
         assert!(for_people(&scrubs).ends_with("all is well"));
         scrubs.insert(NodeId(2), None);
-        assert!(for_people(&scrubs).contains("n2 does not answer"));
+        assert!(for_people(&scrubs).contains("n2 is unreachable"));
         assert_eq!(to_json(&scrubs)["clean"], false);
         let damaged = [(GroupId(3), "a page".to_owned())].into();
         scrubs.insert(

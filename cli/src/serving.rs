@@ -60,13 +60,13 @@ impl Ground {
         made.recursive(true).mode(0o700);
         made.create(data).with_context(|| {
             format!(
-                "the data directory {} can't be made; name another with --data DIR",
+                "cannot create the data directory {}; choose another with --data DIR",
                 data.display()
             )
         })?;
         let lock = lock_data_dir(data)?;
         let listener = runtime.net().listen(listen).await.map_err(|error| {
-            anyhow!("{error}; is the address this machine's, and the port free?")
+            anyhow!("{error}; check that the address belongs to this machine and the port is free")
         })?;
         let bound = listener.address();
         let address = match advertise {
@@ -75,7 +75,7 @@ impl Ground {
                 crate::values::with_port(address, port).map_err(crate::output::usage)?
             }
             None if is_unspecified(&bound) => bail!(
-                "{bound} is no address that others can dial: add --advertise HOST:PORT with this machine's own"
+                "peers cannot connect to {bound}; add --advertise HOST:PORT with this machine's address"
             ),
             None => bound,
         };
@@ -139,7 +139,7 @@ impl Ground {
             let has = node.room().total;
             if capacity > has {
                 tracing::warn!(
-                    "--capacity is {capacity} bytes, and the disk of {} has room for {has}: that much is offered",
+                    "--capacity is {capacity} bytes, but the disk of {} has only {has}; using that",
                     self.data.display()
                 );
             }
@@ -183,7 +183,7 @@ impl Serving {
         if self.node.health().ended().is_none()
             && let Err(error) = self.node.checkpoint().await
         {
-            tracing::warn!(%error, "the last checkpoint could not be made; the next start replays the log");
+            tracing::warn!(%error, "final checkpoint failed; the next start replays the log");
         }
         self.node.stop().await;
     }

@@ -55,7 +55,7 @@ fn ignores_hang_up() -> bool {
 pub(crate) fn say(word: &str, what: &str) -> anyhow::Result<()> {
     output::print(&format!("{word} {}", escaped(what)))?;
     if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {
-        tracing::warn!(%error, "systemd could not be told that this is up");
+        tracing::warn!(%error, "cannot send the readiness notification to systemd");
     }
     Ok(())
 }

@@ -17,6 +17,7 @@ use polyfs_node::status::{Headless, Known, look};
 use serde_json::{Value, json};
 
 use crate::arguments::{Ask, Status};
+use crate::wording::for_terminal;
 use crate::{cluster, output};
 
 /// Between two looks of `--watch`.
@@ -239,12 +240,12 @@ const REACHED: &str = "reached";
 /// Who is left, and who is not: the number when it is known, whether it answers, and where it should be.
 fn lines(left: &Headless) -> impl Iterator<Item = (Option<NodeId>, &'static str, &str)> {
     let here = left.reachable.iter().map(|of| (of, REACHED));
-    let gone = left.unreachable.iter().map(|of| (of, "not reached"));
+    let gone = left.unreachable.iter().map(|of| (of, "unreachable"));
     let known = here.chain(gone);
     let nobody = left.nobody_at.iter();
     known
         .map(|((id, at), state)| (Some(*id), state, at.as_str()))
-        .chain(nobody.map(|at| (None, "not reached", at.as_str())))
+        .chain(nobody.map(|at| (None, "unreachable", at.as_str())))
 }
 
 fn for_people(known: &Known) -> String {
@@ -288,7 +289,7 @@ fn cluster_text(status: &ClusterStatus) -> String {
     let members: Vec<String> = status.mrg.members.iter().map(ToString::to_string).collect();
     let regions = &status.regions;
     format!(
-        "cluster {}: {}\n{}\n{table}\n\nmaster group: {}\nfeature level: {}\nregions: {} of names, {} of content; {} groups short of copies, {} not served{}",
+        "cluster {}: {}\n{}\n{table}\n\nmaster group: {}\nfeature level: {}\nregions: {} metadata, {} data; {} groups under-replicated, {} unavailable{}",
         status.cluster_id,
         word(status.health),
         reasons(&status.why),
@@ -330,12 +331,12 @@ fn moves_text(moves: &[MoveLine]) -> String {
     }
     let left = bytes(moves.iter().map(|line| line.bytes_left).sum());
     let count = moves.len();
-    format!("\nmoves: {count} under way, {left} and about {longest} s left\n\n{table}")
+    format!("\nmoves: {count} in progress, {left} and about {longest} s left\n\n{table}")
 }
 
 fn reasons(why: &[String]) -> String {
     why.iter()
-        .map(|reason| format!("  {}\n", escaped(reason)))
+        .map(|reason| format!("  {}\n", escaped(&for_terminal(reason))))
         .collect()
 }
 
@@ -401,7 +402,7 @@ mod tests {
         };
         let text = moves_text(&(1..=20).map(line).collect::<Vec<_>>());
         assert!(
-            text.contains("20 under way, 20 MiB and about 20 s left"),
+            text.contains("20 in progress, 20 MiB and about 20 s left"),
             "{text}"
         );
         assert_eq!(text.matches("drain").count(), MOVES_LISTED_MAX, "{text}");
@@ -427,7 +428,7 @@ mod tests {
         );
         let text = for_people(&Known::Headless(left));
         assert!(
-            text.contains("n2 at b:1, c:1;") && text.contains("not reached"),
+            text.contains("n2 at b:1, c:1;") && text.contains("unreachable"),
             "{text}"
         );
     }

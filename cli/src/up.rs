@@ -68,7 +68,7 @@ async fn up(options: &Up, addresses: &Addresses, data: &Path) -> anyhow::Result<
     let result = mount_and_serve(node, over, &options.mountpoint, options.mounting, &mut end).await;
     if options.listen.is_some() && matches!(result, Ok(Ended::Unmounted)) {
         tracing::warn!(
-            "unmounted: this node and its waypoint end too; run polyfs up again if other nodes count on them"
+            "unmounted; this node and its waypoint are stopping too. Run polyfs up again if other nodes depend on them"
         );
     }
     for serving in nodes {
@@ -118,7 +118,7 @@ pub(crate) async fn mount_and_serve(
             why = &mut over => return Err(why),
             opened = &mut opening => break opened?,
             () = tokio::time::sleep(PATIENCE) => tracing::warn!(
-                "not mounted yet: the cluster has no majority of its nodes; start the others, polyfs status names them"
+                "not mounted yet: the cluster has no quorum; start the nodes that polyfs status lists as unreachable"
             ),
         }
     };
@@ -134,7 +134,7 @@ fn none_is_left_out(data: &Path, nodes: u16) -> anyhow::Result<()> {
     match left.next_back() {
         None => Ok(()),
         Some((count, _)) => Err(usage(format!(
-            "{} holds {count} nodes: give --nodes {count}, or move those away that nobody needs any more",
+            "{} holds {count} nodes; pass --nodes {count}, or move the unused ones away",
             data.display()
         ))),
     }
@@ -214,7 +214,7 @@ impl Addresses {
         if let Some(listen) = options.listen {
             if listen.ip().is_unspecified() || listen.port() == 0 {
                 return Err(usage(format!(
-                    "--listen {listen}: give an address of this machine that other machines can dial, with a port from 1 to 65535"
+                    "--listen {listen}: use a local address that other machines can reach, with a port from 1 to 65535"
                 )));
             }
             warn_if_open(&listen.to_string());
@@ -230,7 +230,7 @@ impl Addresses {
         };
         let port = listen.port().checked_add(number + 1);
         let port = port.ok_or_else(|| {
-            usage("--listen: the nodes' ports come after this one, and there are too few: choose a lower one")
+            usage("--listen: too few ports above this one for the nodes; choose a lower port")
         })?;
         Ok(SocketAddr::new(listen.ip(), port).to_string())
     }
@@ -340,7 +340,7 @@ fn data_dir(asked: Option<&Path>) -> anyhow::Result<PathBuf> {
     match absolute("XDG_DATA_HOME").or_else(home) {
         Some(base) => Ok(base.join("polyfs")),
         None => Err(usage(
-            "no place to keep data: neither XDG_DATA_HOME nor HOME names a directory; give --data DIR",
+            "no default data directory: neither XDG_DATA_HOME nor HOME is usable; pass --data DIR",
         )),
     }
 }

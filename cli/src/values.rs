@@ -93,22 +93,19 @@ pub(crate) fn listening_here(text: &str) -> Result<SocketAddr, String> {
     let text = &with_port(text, WAYPOINT_PORT)?;
     let host = split(text)?;
     text.parse().map_err(|_| {
-        format!("{host} is a name: write an address of this machine, such as 10.0.0.11:7791")
+        format!("{host} is a host name; use an IP address of this machine, such as 10.0.0.11:7791")
     })
 }
 
 /// `HOST:PORT` that somebody dials.
 pub(crate) fn dialled(text: &str) -> Result<String, String> {
     if text.is_empty() {
-        return Err(
-            "it is empty: write HOST:PORT; an environment variable that is empty must be unset"
-                .into(),
-        );
+        return Err("it is empty; use HOST:PORT, or unset the empty environment variable".into());
     }
     let host = split(text)?;
     match host.parse::<IpAddr>() {
         Ok(address) if address.is_unspecified() => Err(format!(
-            "{host} names every address of a machine and none that can be dialled: name one, HOST:PORT"
+            "{host} is a wildcard address, which peers cannot connect to; use a specific HOST:PORT"
         )),
         _ => Ok(text.to_owned()),
     }
@@ -117,16 +114,16 @@ pub(crate) fn dialled(text: &str) -> Result<String, String> {
 /// The host of an address; what is wrong with it if anything.
 fn split(text: &str) -> Result<&str, String> {
     let Some((host, port)) = text.rsplit_once(':') else {
-        return Err("it has no port: write HOST:PORT, such as 10.0.0.11:7791".into());
+        return Err("it has no port; use HOST:PORT, such as 10.0.0.11:7791".into());
     };
     match port.parse::<u16>() {
         Ok(0) => {
-            return Err("port 0 is none that others could find: choose one from 1 to 65535".into());
+            return Err("port 0 is not allowed; choose one from 1 to 65535".into());
         }
         Ok(_) if port.bytes().all(|byte| byte.is_ascii_digit()) => {}
         _ => {
             return Err(format!(
-                "{port:?} is no port: write HOST:PORT with a port from 1 to 65535"
+                "invalid port {port:?}; use HOST:PORT with a port from 1 to 65535"
             ));
         }
     }
@@ -136,7 +133,7 @@ fn split(text: &str) -> Result<&str, String> {
     if let Some(host) = bracketed {
         return match host.parse::<Ipv6Addr>() {
             Ok(_) => Ok(host),
-            Err(_) => Err(format!("[{host}] is no IPv6 address")),
+            Err(_) => Err(format!("invalid IPv6 address [{host}]")),
         };
     }
     if host.contains(':') {
@@ -145,7 +142,7 @@ fn split(text: &str) -> Result<&str, String> {
     let in_names = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     if host.is_empty() || host.len() > HOST_BYTES_MAX || !host.chars().all(in_names) {
         return Err(format!(
-            "{host:?} is no host: write HOST:PORT, with a name of letters, digits, dots and hyphens or an IP address"
+            "invalid host {host:?}; use HOST:PORT, with an IP address or a name of letters, digits, dots and hyphens"
         ));
     }
     Ok(host)
@@ -160,7 +157,7 @@ pub(crate) fn log_filter(text: &str) -> Result<String, String> {
     let mut words = parts.filter(|part| !part.is_empty() && !part.contains(['=', '[']));
     if let Some(word) = words.find(|word| !LEVELS.contains(&word.to_ascii_lowercase().as_str())) {
         return Err(format!(
-            "{word:?} is no level: write error, warn, info or off, or PART=LEVEL such as polyfs_node=info"
+            "invalid log level {word:?}; use error, warn, info or off, or MODULE=LEVEL such as polyfs_node=info"
         ));
     }
     let text = at_most(STATIC_MAX_LEVEL, text);
@@ -188,7 +185,7 @@ pub(crate) fn node(text: &str) -> Result<NodeId, String> {
     let number = text.strip_prefix(['n', 'N']).unwrap_or(text).parse();
     number
         .map(NodeId)
-        .map_err(|_| "write a node as polyfs status names it, such as n3".to_owned())
+        .map_err(|_| "expected a node ID from polyfs status, such as n3".to_owned())
 }
 
 /// A failure domain.
@@ -206,12 +203,10 @@ pub(crate) fn zone(text: &str) -> Result<String, String> {
 pub(crate) fn capacity(text: &str) -> Result<u64, String> {
     let bytes = units::size(text)?;
     if bytes < CAPACITY_BYTES_MIN {
-        return Err(
-            "a node needs at least 256MiB; leave the flag out to offer all of the disk".into(),
-        );
+        return Err("a node needs at least 256MiB; omit the flag to use the whole disk".into());
     }
     if bytes > CAPACITY_BYTES_MAX {
-        return Err("at most 1EiB; leave the flag out to offer all of the disk".into());
+        return Err("at most 1EiB; omit the flag to use the whole disk".into());
     }
     Ok(bytes)
 }
@@ -287,8 +282,8 @@ mod tests {
         assert!(listening("0.0.0.0:7790").is_ok());
         assert!(listening("0.0.0.0:0").is_err());
         assert!(listening_here("[::1]:7790").is_ok());
-        let name = listening_here("localhost:7790").expect_err("a name");
-        assert!(name.contains("an address of this machine"), "{name}");
+        let name = listening_here("localhost:7790").expect_err("a host name");
+        assert!(name.contains("an IP address of this machine"), "{name}");
     }
 
     #[test]

@@ -20,9 +20,7 @@ pub(crate) fn run(options: &WaypointOptions) -> anyhow::Result<()> {
     match (&options.command, &options.listen) {
         (Some(WaypointCommand::Forget(forget)), _) => cluster::block_on(forget_at(forget)),
         (None, Some(listen)) => cluster::block_on(run_at(listen, options.state.as_deref())),
-        (None, None) => Err(usage(
-            "--listen HOST:PORT is missing: where should the waypoint listen?",
-        )),
+        (None, None) => Err(usage("--listen HOST:PORT is required")),
     }
 }
 
@@ -43,7 +41,7 @@ async fn run_at(listen: &str, state: Option<&Path>) -> anyhow::Result<()> {
 /// forget its cluster.
 fn state_file(path: &Path) -> anyhow::Result<((Arc<TokioDir>, String), Lock)> {
     let name = path.file_name().and_then(|name| name.to_str());
-    let name = name.with_context(|| format!("{} names no file", path.display()))?;
+    let name = name.with_context(|| format!("{} is not a file path", path.display()))?;
     if name.starts_with('.') {
         return Err(usage(format!(
             "--state {}: hidden files are not read; choose a name without a leading dot",
@@ -55,7 +53,7 @@ fn state_file(path: &Path) -> anyhow::Result<((Arc<TokioDir>, String), Lock)> {
         .filter(|parent| !parent.as_os_str().is_empty());
     let parent = parent.unwrap_or_else(|| Path::new("."));
     std::fs::create_dir_all(parent)
-        .with_context(|| format!("{} can't be made", parent.display()))?;
+        .with_context(|| format!("cannot create {}", parent.display()))?;
     let dir = TokioDir::open(parent).with_context(|| parent.display().to_string())?;
     let lock = lock_file(path)?;
     credentials::persist_mode_in(&path.with_added_extension(credentials::MARKER))?;
@@ -66,13 +64,13 @@ async fn forget_at(options: &Forget) -> anyhow::Result<()> {
     let drawn = u128::from_str_radix(options.cluster.trim_start_matches("0x"), 16);
     let cluster = drawn.map_err(|_| {
         usage(format!(
-            "{} is no cluster id: it is the hexadecimal number that messages name",
+            "invalid cluster ID {}; expected the hexadecimal number from the node's log",
             options.cluster
         ))
     })?;
     if options.waypoint.is_empty() {
         return Err(usage(
-            "no waypoint is known: give --waypoint HOST:PORT, or set POLYFS_WAYPOINT",
+            "no waypoint is configured; pass --waypoint HOST:PORT, or set POLYFS_WAYPOINT",
         ));
     }
     let runtime = TokioRuntime::new();
@@ -110,10 +108,10 @@ impl Display for Untold {
             Self::Unknown => write!(f, "knows no such cluster"),
             Self::Heard(addresses) => write!(
                 f,
-                "has heard nodes of it within the last minute, at {}: stop them, and try again a minute later",
+                "had contact with its nodes within the last minute, at {}; stop them, and try again a minute later",
                 addresses.join(", ")
             ),
-            Self::Failed(why) => write!(f, "was not told: {why}"),
+            Self::Failed(why) => write!(f, "is unreachable: {why}"),
         }
     }
 }

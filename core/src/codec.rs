@@ -15,10 +15,10 @@ use crate::limits::FRAME_HEADER_BYTES_MAX;
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum DecodeError {
     /// The bytes end too early, claim more than the limit, or name what does not exist.
-    #[error("the bytes are no valid {0}")]
+    #[error("invalid {0}")]
     Invalid(&'static str),
     /// The value is followed by bytes that belong to nothing.
-    #[error("{1} bytes follow a {0}")]
+    #[error("{1} trailing bytes after a {0}")]
     Trailing(&'static str, usize),
     /// A newer PolyFS wrote this.
     #[error(

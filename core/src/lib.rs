@@ -27,8 +27,8 @@ pub mod planted;
 pub mod recovery;
 pub mod region;
 pub mod request;
-pub mod security;
 pub mod schema;
+pub mod security;
 #[cfg(test)]
 mod seeds;
 pub mod volume;

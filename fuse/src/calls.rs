@@ -438,7 +438,7 @@ pub(crate) fn failure(outcome: Outcome) -> Errno {
     match outcome {
         Err(error) => errno(error),
         Ok(reply) => {
-            tracing::error!(?reply, "a call was answered with what belongs to another");
+            tracing::error!(?reply, "reply type does not match the call");
             Errno::EIO
         }
     }

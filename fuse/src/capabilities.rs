@@ -28,7 +28,7 @@ pub(crate) fn negotiate(config: &mut KernelConfig) -> bool {
     ];
     for flag in wanted {
         if config.add_capabilities(flag).is_err() {
-            tracing::info!(?flag, "this kernel does not offer a capability");
+            tracing::info!(?flag, "kernel lacks a FUSE capability");
         }
     }
     let maps = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);

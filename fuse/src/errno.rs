@@ -34,7 +34,7 @@ pub(crate) fn errno(error: FsError) -> Errno {
         FsError::Busy => Errno::EBUSY,
         FsError::Io => {
             tracing::warn!(
-                "a call fails with EIO: the cluster did not answer in time, or data is damaged or lost; see polyfs status"
+                "call failed with EIO: the request timed out, or data is damaged or lost; see polyfs status"
             );
             Errno::EIO
         }

@@ -26,7 +26,7 @@ pub enum MountError {
     #[error("{0} does not exist; create it first: mkdir -p {0}")]
     Missing(PathBuf),
     /// Not a directory.
-    #[error("{0} is not a directory; name an empty directory to mount at")]
+    #[error("{0} is not a directory; mount at an empty directory")]
     NotDirectory(PathBuf),
     /// Something is in it.
     #[error(
@@ -37,11 +37,11 @@ pub enum MountError {
     #[error("{0} has a filesystem mounted already; unmount it first: polyfs umount {0}")]
     InUse(PathBuf),
     /// No FUSE here.
-    #[error("/dev/fuse can't be opened ({0}); {advice}", advice = advice_on_device(.0))]
+    #[error("cannot open /dev/fuse ({0}); {advice}", advice = advice_on_device(.0))]
     NoFuse(io::Error),
     /// What is mounted there does not answer.
     #[error(
-        "{path} does not answer within {} s: what is mounted there hangs; end or continue its process, or detach it: {advice} {path}",
+        "the mount at {path} did not respond within {} s; resume or stop its process, or detach it: {advice} {path}",
         PATIENCE.as_secs()
     )]
     Hangs {
@@ -52,15 +52,15 @@ pub enum MountError {
     },
     /// Something is, or was, mounted there or above it, and its process is gone.
     #[error(
-        "{0} can't be reached: the process of what is mounted there, or above it, is gone, and it is no polyfs mount of exactly that path; detach it first: umount --lazy"
+        "cannot access {0}: a dead mount of another filesystem is there or above it; detach it first: umount --lazy"
     )]
     DeadOther(PathBuf),
     /// Nothing of ours is mounted there.
-    #[error("{0} is no polyfs mount; mount | grep polyfs shows those there are")]
+    #[error("{0} is not a polyfs mount; `mount | grep polyfs` lists them")]
     NotMounted(PathBuf),
     /// Somebody uses it.
     #[error(
-        "{path} is in use by {users}; end these, or unmount lazily: polyfs umount --lazy {path}"
+        "{path} is in use by {users}; stop them, or unmount lazily: polyfs umount --lazy {path}"
     )]
     Busy {
         /// Where.
@@ -78,7 +78,7 @@ pub enum MountError {
     },
     /// It would go on elsewhere.
     #[error(
-        "{path} is in use: the same filesystem is mounted at {places}; unmount that or end its process, or unmount lazily: polyfs umount --lazy {path}"
+        "{path} is in use: the same filesystem is mounted at {places}; unmount that or stop its process, or unmount lazily: polyfs umount --lazy {path}"
     )]
     MountedElsewhere {
         /// Where it was to be unmounted.
@@ -96,11 +96,11 @@ pub enum MountError {
     },
     /// Who is not root needs the setuid helper.
     #[error(
-        "{0} can't be mounted by this user without fusermount3; install the package fuse3, or run polyfs as root"
+        "cannot mount {0} as this user without fusermount3; install the package fuse3, or run polyfs as root"
     )]
     NoHelper(PathBuf),
     /// The host says no.
-    #[error("{path} can't be mounted or unmounted: {source}")]
+    #[error("cannot mount or unmount {path}: {source}")]
     Failed {
         /// Where.
         path: PathBuf,
@@ -111,7 +111,7 @@ pub enum MountError {
 
 fn advice_on_device(error: &io::Error) -> &'static str {
     if error.kind() == io::ErrorKind::PermissionDenied {
-        "let this user open it (chmod 666 /dev/fuse, as most systems have it), or run polyfs as root"
+        "grant this user access (chmod 666 /dev/fuse, the usual default), or run polyfs as root"
     } else {
         "load the module (modprobe fuse), or give the container the device (--device /dev/fuse --cap-add SYS_ADMIN)"
     }
@@ -148,14 +148,14 @@ pub(crate) fn prepare(path: &Path) -> Result<PathBuf, MountError> {
         Found::Free(path) => return Ok(path),
         Found::Dead(path) => path,
     };
-    tracing::warn!(path = %dead.display(), "detaching a mount whose process is gone");
+    tracing::warn!(path = %dead.display(), "detaching a dead mount");
     detach(&dead)?;
     match look(&dead) {
         Ok(Found::Free(path)) => Ok(path),
         Ok(Found::Dead(path)) => prepare(&path),
         // It was empty when the dead one was mounted: this was written just now, by a program that found no mount.
         Err(MountError::NotEmpty(path)) => {
-            tracing::warn!(path = %path.display(), "what a program wrote below the mount is hidden by it");
+            tracing::warn!(path = %path.display(), "the mount hides files that were written to the mount point");
             Ok(path)
         }
         Err(error) => Err(error),

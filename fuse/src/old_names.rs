@@ -55,7 +55,7 @@ impl OldNames {
         };
         let thread = std::thread::Builder::new().name("polyfs-lookup".into());
         if let Err(error) = thread.spawn(wait) {
-            tracing::warn!(%error, "a lookup fails, for no thread could be started");
+            tracing::warn!(%error, "lookup failed: cannot start a thread");
         }
     }
 }

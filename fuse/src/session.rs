@@ -176,7 +176,7 @@ impl Drop for Mounted {
         if self.is_there()
             && let Err(error) = mountpoint::release(&self.path, true)
         {
-            tracing::warn!(%error, "the mount stays");
+            tracing::warn!(%error, "unmount failed");
         }
     }
 }
@@ -294,7 +294,7 @@ fn drop_name(notifier: &Notifier, (dir, name): &Place) {
     if let Err(error) = notifier.inval_entry(*dir, name)
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::info!(?dir, ?name, %error, "the kernel could not be told to drop a name");
+        tracing::info!(?dir, ?name, %error, "cannot invalidate the kernel's directory entry");
     }
 }
 
@@ -303,7 +303,7 @@ fn drop_pages(notifier: &Notifier, number: INodeNo) {
     if let Err(error) = notifier.inval_inode(number, 0, 0)
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::info!(?number, %error, "the kernel could not be told to drop an inode");
+        tracing::info!(?number, %error, "cannot invalidate the kernel's inode");
     }
 }
 
@@ -315,7 +315,7 @@ fn drop_attr(notifier: Notifier, numbers: Numbers) -> impl Fn(Ino) + Send + Sync
         if let Err(error) = notifier.inval_inode(numbers.number(ino), -1, 0)
             && error.kind() != io::ErrorKind::NotFound
         {
-            tracing::info!(?ino, %error, "the kernel could not be told to drop attributes");
+            tracing::info!(?ino, %error, "cannot invalidate the kernel's attributes");
         }
     }
 }
@@ -327,7 +327,7 @@ fn raise_read_ahead(path: &Path) {
     };
     let setting = format!("/sys/class/bdi/{device}/read_ahead_kb");
     if let Err(error) = std::fs::write(&setting, READ_AHEAD_KIB.to_string()) {
-        tracing::info!(setting, %error, "the kernel's read-ahead stays as it is");
+        tracing::info!(setting, %error, "cannot set the kernel's read-ahead");
     }
 }
 

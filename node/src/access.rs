@@ -392,7 +392,7 @@ impl<R: Runtime> Access<R> {
                     }
                 }
                 Err(error) => {
-                    tracing::info!(address, %error, "a member is not there");
+                    tracing::info!(address, %error, "member is unreachable");
                     denied = denied.or(FindError::denied(address, &error));
                 }
             }
@@ -437,9 +437,9 @@ impl<R: Runtime> Access<R> {
             }
             Ok(found) if self.links().fence_if_superseded(found.cluster) => {}
             Ok(found) => {
-                tracing::warn!(other = %found.cluster, "the waypoints know another cluster now");
+                tracing::warn!(other = %found.cluster, "the waypoints report a different cluster");
             }
-            Err(error) => tracing::warn!(%error, "all nodes are out of reach"),
+            Err(error) => tracing::warn!(%error, "all nodes are unreachable"),
         }
     }
 
@@ -481,7 +481,7 @@ impl Incoming for Mailbox {
                 }
             }
             _ => {
-                tracing::warn!("a node asks what only nodes are asked: the connection ends");
+                tracing::warn!("unexpected request from a node; closing the connection");
                 from.close();
             }
         }

@@ -191,10 +191,10 @@ impl ClientHandle {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum OpenClientError {
     /// The cluster has no such volume.
-    #[error("the cluster has no volume {0}; look whether it is the right cluster: polyfs status")]
+    #[error("the cluster has no volume {0}; check the name with polyfs volume list")]
     NoVolume(String),
     /// The node stopped meanwhile.
-    #[error("the node stopped before the mount was made")]
+    #[error("the node stopped before the mount was ready")]
     Stopped,
 }
 
@@ -363,8 +363,7 @@ impl<R: Runtime> Driver<R> {
             Output::LocksLost { ino } => {
                 tracing::warn!(
                     ?ino,
-                    "the cluster had not heard this mount for so long that others may have locked a file that was locked \
-                     here; programs that had it open get errors until they close it"
+                    "session expired and its file locks were lost; open descriptors of the file return errors until they are closed"
                 );
             }
             Output::Reply { .. }

@@ -392,7 +392,7 @@ impl Conn {
             // The caller does not resend on a live connection unless it is refused.
             let body = Reply::Refused(refused);
             let _ = self.send(&Message::Reply { id, body }, vec![]);
-            tracing::info!(%refused, "an answer was not sent");
+            tracing::info!(%refused, "cannot send a response");
         }
     }
 
@@ -447,7 +447,7 @@ impl Conn {
 
     async fn send_frames(self: Arc<Self>, sender: impl FrameSender, incoming: Arc<dyn Incoming>) {
         if let Err(error) = self.write_until_closed(sender).await {
-            tracing::info!(%error, "a connection broke");
+            tracing::info!(%error, "connection failed");
         }
         self.end(&*incoming);
         *self.unsent.lock() = None;
@@ -531,7 +531,7 @@ impl Conn {
             let message = match received {
                 Ok(frame) => self.decode(frame, &mut fragments),
                 Err(error) => {
-                    tracing::info!(%error, "a connection ended");
+                    tracing::info!(%error, "connection closed");
                     break;
                 }
             };
@@ -539,7 +539,7 @@ impl Conn {
                 Ok(Some((message, payload))) => self.arrived(message, payload, &*incoming),
                 Ok(None) => self.heard(),
                 Err(error) => {
-                    tracing::warn!(%error, "a peer sent what is no message: the connection ends");
+                    tracing::warn!(%error, "invalid message from a peer; closing the connection");
                     break;
                 }
             }

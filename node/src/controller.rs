@@ -168,10 +168,12 @@ impl<R: Runtime> Master<R> {
             Ok(allowed) => allowed,
             Err(why) => return Some(Answer::Refused(why)),
         };
-        tracing::info!(?order, ?losses, "an operator's order");
+        tracing::info!(?order, ?losses, "admin command");
         Some(match self.propose_dated(&[entry]).await? {
             Applied::Done => Answer::Done { losses },
-            _ => Answer::Refused("the cluster has changed meanwhile: look at it again".into()),
+            _ => Answer::Refused(
+                "the cluster changed during the command; check polyfs status and retry".into(),
+            ),
         })
     }
 

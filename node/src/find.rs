@@ -36,14 +36,14 @@ pub struct Found {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum FindError {
     /// Nobody was named to ask.
-    #[error("no waypoint is known: give --waypoint HOST:PORT, or set POLYFS_WAYPOINT")]
+    #[error("no waypoint is configured; pass --waypoint HOST:PORT, or set POLYFS_WAYPOINT")]
     NobodyToAsk,
     /// None of the nodes named answers.
-    #[error("no node answers at {0}; check the address, and that polyfs node runs there")]
+    #[error("cannot reach a node at {0}; check the address, and that polyfs node runs there")]
     NoNode(String),
     /// None of the waypoints answers.
     #[error(
-        "no waypoint answers: {}; check the address, and that polyfs waypoint runs there and can be reached",
+        "cannot reach any waypoint: {}; check the address, the firewall, and that polyfs waypoint runs there",
         list(.0)
     )]
     NoWaypoint(Vec<(String, String)>),
@@ -54,9 +54,7 @@ pub enum FindError {
     #[error("the waypoints {} know of no cluster yet; try again in a few seconds", .0.join(", "))]
     NotYet(Vec<String>),
     /// A cluster was there, and no node of it is heard any more.
-    #[error(
-        "cluster {0} was there, and none of its nodes is heard any more; start its nodes again"
-    )]
+    #[error("cluster {0} is registered, but all its nodes are unreachable; start its nodes again")]
     Lost(ClusterId),
     /// Members of several clusters register at the same waypoints.
     #[error(
@@ -69,7 +67,7 @@ pub enum FindError {
     Level(UnknownLevel),
     /// Members were named and none can be reached.
     #[error(
-        "cluster {cluster} is there, but none of its members can be reached: {}; check that this machine can reach them",
+        "found cluster {cluster}, but all its members are unreachable: {}; check that this machine can reach them",
         .addresses.join(", ")
     )]
     NoMember {
@@ -99,7 +97,7 @@ impl FindError {
 }
 
 fn timed_out() -> NetError {
-    NetError::Failed("no answer in time".into())
+    NetError::Failed("timed out".into())
 }
 
 fn list(failures: &[(String, String)]) -> String {
@@ -340,7 +338,7 @@ mod tests {
 
     #[test]
     fn an_error_names_the_waypoints_that_do_not_answer_and_what_to_do() {
-        let error = say(vec![Err("refused"), Err("no answer in time")]).expect_err("nobody");
+        let error = say(vec![Err("refused"), Err("timed out")]).expect_err("nobody");
         let text = error.to_string();
         assert!(
             text.contains("w0:1 (refused)") && text.contains("w1:1"),

@@ -116,7 +116,7 @@ async fn make<R: Runtime>(
         let members = BTreeMap::from([(id.0, ())]);
         // Initialised meanwhile is as good.
         if let Err(error) = replica.raft().initialize(members).await {
-            tracing::info!(%group, %error, "the group was initialised already");
+            tracing::info!(%group, %error, "group is already initialised");
         }
     }
     Ok(())

@@ -33,7 +33,7 @@ pub enum FrameError {
     #[error("its payload is too long")]
     PayloadLength,
     /// It is longer than a greeting may be.
-    #[error("it is too long for a greeting")]
+    #[error("it is too long for a handshake")]
     TooLarge,
     /// Header or lengths do not match their checksum.
     #[error("its header is damaged")]
@@ -49,7 +49,7 @@ impl From<FrameError> for NetError {
             FrameError::Magic => "it does not begin with the magic number",
             FrameError::HeaderLength => "its header is too long",
             FrameError::PayloadLength => "its payload is too long",
-            FrameError::TooLarge => "it is too long for a greeting",
+            FrameError::TooLarge => "it is too long for a handshake",
             FrameError::HeaderChecksum => "its header is damaged",
             FrameError::PayloadChecksum => "its payload is damaged",
         })

@@ -416,7 +416,7 @@ impl<R: Runtime> Driver<R> {
                 Ok(true) => {}
                 Ok(false) => break,
                 Err(error) => {
-                    tracing::warn!(group = %self.replica.group(), %error, "the replica stops");
+                    tracing::warn!(group = %self.replica.group(), %error, "replica stopped");
                     self.lose_leadership();
                     self.replica.close().await;
                     break;
@@ -491,7 +491,7 @@ impl<R: Runtime> Driver<R> {
                     self.led_since = now.mono;
                     *self.stirred.lock() = Some(now.mono);
                 }
-                Err(error) => tracing::warn!(%group, %error, "no leader can be made"),
+                Err(error) => tracing::warn!(%group, %error, "cannot start the region leader"),
             }
         }
         !leads || self.leading.is_some()
@@ -580,7 +580,7 @@ impl<R: Runtime> Driver<R> {
         let refusal = if self.leading.is_none() {
             self.not_leader()
         } else if self.askers.len() >= ASKERS_MAX {
-            Refusal::Unavailable("too many requests wait here".into())
+            Refusal::Unavailable("request queue is full".into())
         } else {
             self.next_asker += 1;
             let asker = Asker(self.next_asker);

@@ -20,18 +20,16 @@ use crate::notify::Bell;
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum NodeEnd {
     /// A failed write or sync: nobody knows what is stored (P10).
-    #[error(
-        "the disk failed, nothing stored here is to be trusted until it is verified: {0}. Check the disk; the next start verifies what it can"
-    )]
+    #[error("the disk failed: {0}. Check the disk; the next start verifies the stored data")]
     Poisoned(String),
     /// What belongs to no single replica is damaged.
     #[error(
-        "stored bytes are damaged: {0}. This node can't go on with them: keep the directory, and start it with an empty one to be filled by the others, or from a backup if there are none"
+        "stored data is damaged: {0}; keep the directory, and restart with an empty one to rebuild from the other nodes, or restore a backup if there are none"
     )]
     Corrupt(String),
     /// The group's only voter is damaged: nobody else can serve.
     #[error(
-        "stored bytes of {group} are damaged: {what}. No other node holds a vote of this group: keep the directory, and restore it from a backup"
+        "stored data of {group} is damaged: {what}. This node is the group's only voter; keep the directory, and restore it from a backup or use polyfs salvage"
     )]
     OnlyVoter {
         /// The group.
@@ -92,9 +90,7 @@ impl Health {
 
     /// A group's leader knows that a replica here has acknowledged an entry that it does not have.
     pub(crate) fn promise_broken(&self, group: GroupId, replica: ReplicaId, index: u64) {
-        let what = format!(
-            "the log: entry {index}, which the leader knows to have been written here, is gone"
-        );
+        let what = format!("the log: acknowledged entry {index} is missing");
         self.damaged((group, Some(replica)), what);
     }
 
@@ -133,7 +129,7 @@ impl Health {
     pub fn end(&self, why: NodeEnd) {
         let mut state = self.inner.state.lock();
         if state.end.is_none() {
-            tracing::warn!(%why, "this node ends");
+            tracing::warn!(%why, "node is stopping");
             state.end = Some(why);
         }
         drop(state);

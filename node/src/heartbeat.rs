@@ -272,7 +272,7 @@ impl<R: Runtime> Node<R> {
         if self.known().in_touch(now) {
             self.obey(directives);
         } else {
-            tracing::info!(?directives, "may be old news: not carried out");
+            tracing::info!(?directives, "ignoring a possibly stale directive");
         }
     }
 
@@ -366,7 +366,7 @@ impl<R: Runtime> Node<R> {
         let Some(peers) = &heard.peers else { return };
         match self.learn(peers).await {
             Ok(()) => self.known().raise_version(heard.version),
-            Err(error) => tracing::warn!(%error, "who is where could not be noted"),
+            Err(error) => tracing::warn!(%error, "cannot save the member addresses"),
         }
     }
 

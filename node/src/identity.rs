@@ -29,15 +29,15 @@ pub enum IdentityError {
     Disk(#[from] DiskError),
     /// The file is damaged.
     #[error(
-        "the file identity is damaged ({0}): keep the directory, and start this node with an empty one to be filled by the others, or from a backup if there are none"
+        "the file identity is damaged ({0}); keep the directory, and restart with an empty one to rebuild from the other nodes, or restore a backup if there are none"
     )]
     Damaged(DecodeError),
     /// The file is sound, and not for this version.
-    #[error("the data directory was made by a newer polyfs ({0})")]
+    #[error("the data directory was written by a newer polyfs ({0})")]
     Newer(DecodeError),
     /// An earlier start was refused for what this store has lost. Each start counts, so a later one would look new (P1).
     #[error(
-        "this data directory is a copy, or older than what the cluster has seen of it, as an earlier start was told: move it away and start with an empty one"
+        "an earlier start found that this data directory is a copy or a restored backup; move it away and start with an empty one"
     )]
     Disowned,
     /// The cluster was recovered without this node.

@@ -65,20 +65,20 @@ pub enum JoinError {
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// The founding record.
-    #[error("the founding record: {0}")]
+    #[error("the bootstrap record: {0}")]
     Disk(#[from] DiskError),
     /// The founding record is damaged.
-    #[error("the founding record is damaged ({0}): start with an empty data directory")]
+    #[error("the bootstrap record is damaged ({0}); start with an empty data directory")]
     Damaged(DecodeError),
     /// The founding record is sound, and not for this version.
-    #[error("the founding record was made by a newer polyfs ({0})")]
+    #[error("the bootstrap record was written by a newer polyfs ({0})")]
     Newer(DecodeError),
     /// Nobody to ask, and no cluster known.
-    #[error("this data directory belongs to no cluster yet: give --waypoint HOST:PORT")]
+    #[error("this data directory belongs to no cluster yet; pass --waypoint HOST:PORT")]
     NoWaypoint,
     /// P1.
     #[error(
-        "this data directory is a copy, or older than what the cluster has seen of it: move it away and start with an empty one"
+        "this data directory is a copy or a restored backup; move it away and start with an empty one"
     )]
     ComeBackEmpty,
     /// An operator has removed the node.
@@ -245,7 +245,7 @@ impl<R: Runtime> Driver<R> {
             let reply = match ask(&runtime, &address, request).await {
                 Ok(reply) => Some(reply),
                 Err(error) => {
-                    tracing::info!(waypoint = address, %error, "no answer from a waypoint");
+                    tracing::info!(waypoint = address, %error, "waypoint is unreachable");
                     None
                 }
             };
@@ -277,7 +277,7 @@ impl<R: Runtime> Driver<R> {
                     peers,
                 } => {
                     if founded {
-                        tracing::info!(%cluster, "founded a cluster");
+                        tracing::info!(%cluster, "bootstrapped a cluster");
                     }
                     return Ok((cluster, node, peers));
                 }
@@ -356,8 +356,7 @@ impl<R: Runtime> Driver<R> {
 
 fn other_cluster(cluster: ClusterId, address: &str) {
     tracing::error!(
-        "another cluster, {cluster}, is registered at our waypoints (a node of it listens at {address}); fresh nodes join \
-         neither until one is gone: stop its nodes, or give them waypoints of their own"
+        "another cluster, {cluster}, is registered at the same waypoints (one of its nodes is at {address}), so new nodes cannot join; stop its nodes, or give them their own waypoints"
     );
 }
 
@@ -381,7 +380,7 @@ fn introduce<R: Runtime>(node: &Node<R>, addresses: Vec<String>) {
         let links = node.links().clone();
         node.runtime().spawn(async move {
             if let Err(error) = links.introduce(&address).await {
-                tracing::info!(address, %error, "a member does not answer at a new address");
+                tracing::info!(address, %error, "member is unreachable at its new address");
             }
         });
     }
@@ -429,7 +428,7 @@ fn read(dir: &impl Dir) -> Result<Option<Claim>, JoinError> {
     let Some(bytes) = sealed_file::read(dir, FOUNDING)? else {
         return Ok(None);
     };
-    let claim = codec::decode_versioned("founding record", VERSION, &bytes?)?;
+    let claim = codec::decode_versioned("bootstrap record", VERSION, &bytes?)?;
     Ok(Some(claim))
 }
 

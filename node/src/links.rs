@@ -321,7 +321,7 @@ impl<R: Runtime> Links<R> {
         self.inner.runtime.spawn(async move {
             let dialled =
                 R::Async::timeout(links.deadline(GREETING), links.dial(node, &address)).await;
-            let dialled = dialled.unwrap_or(Err(NetError::Failed("no greeting in time".into())));
+            let dialled = dialled.unwrap_or(Err(NetError::Failed("handshake timed out".into())));
             links.dialled(node, &address, dialled.err());
         });
     }
@@ -355,7 +355,7 @@ impl<R: Runtime> Links<R> {
     /// When nobody answers there in time, or somebody of another cluster.
     pub async fn introduce(&self, address: &str) -> Result<NodeId, NetError> {
         let greeted = R::Async::timeout(GREETING, self.greet_at(address, None)).await;
-        let node = greeted.unwrap_or(Err(NetError::Failed("no greeting in time".into())))?;
+        let node = greeted.unwrap_or(Err(NetError::Failed("handshake timed out".into())))?;
         self.set_address(node, address);
         Ok(node)
     }
@@ -380,7 +380,7 @@ impl<R: Runtime> Links<R> {
             self.fence_if_superseded(other);
         }
         if let Err(HelloRefusal::Copy(by)) = identity {
-            tracing::warn!(node = %by, "refuses this node: a later start of the same store goes by its id; if its data directory was copied, stop one of the two");
+            tracing::warn!(node = %by, "peer refused this node: its ID is in use by a later start of the same store; if the data directory was copied, stop one of the two");
             self.inner.highest_met.fetch_max(by.0, Ordering::AcqRel);
         }
         if let Err(HelloRefusal::Level(
@@ -414,9 +414,7 @@ impl<R: Runtime> Links<R> {
             while !links.inner.stopped.load(Ordering::Acquire) {
                 match listener.accept().await {
                     Ok(_) if Arc::strong_count(&waiting) > GREETINGS_MAX => {
-                        tracing::warn!(
-                            "too many connections have yet to say who they are: one is closed"
-                        );
+                        tracing::warn!("too many pending handshakes; closing a connection");
                     }
                     Ok((sender, receiver, from)) => {
                         let (links, waiting) = (links.clone(), Arc::clone(&waiting));
@@ -426,15 +424,15 @@ impl<R: Runtime> Links<R> {
                             match R::Async::timeout(GREETING, greeted).await {
                                 Ok(Ok(())) => {}
                                 Ok(Err(error)) => {
-                                    tracing::info!(from, %error, "a connection was not made");
+                                    tracing::info!(from, %error, "handshake failed");
                                 }
-                                Err(_) => tracing::info!(from, "no greeting in time"),
+                                Err(_) => tracing::info!(from, "handshake timed out"),
                             }
                             drop(waiting);
                         });
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "can't accept connections");
+                        tracing::warn!(%error, "cannot accept connections");
                         links.inner.runtime.sleep(BACKOFF_MAX).await;
                     }
                 }
@@ -455,7 +453,7 @@ impl<R: Runtime> Links<R> {
                 let told = Message::Told(Err(HelloRefusal::IsNode));
                 return sender.send(vec![told.frame(vec![])]).await;
             }
-            Ok(_) | Err(_) => return Err(NetError::Garbage("no greeting")),
+            Ok(_) | Err(_) => return Err(NetError::Garbage("expected a handshake")),
         };
         let judged = self.judge(&hello);
         let welcome = Message::Welcome(judged.clone().map(|_| self.me()));
@@ -605,7 +603,7 @@ pub async fn cluster_at<R: Runtime>(runtime: &R, address: &str) -> Result<Cluste
         }
     };
     let asked = R::Async::timeout(GREETING, asked).await;
-    asked.unwrap_or(Err(NetError::Failed("no greeting in time".into())))
+    asked.unwrap_or(Err(NetError::Failed("handshake timed out".into())))
 }
 
 fn refused(refusal: HelloRefusal) -> NetError {
@@ -625,6 +623,6 @@ async fn exchange(
         Ok((Message::Welcome(welcome), level)) => {
             Ok((welcome, codec::decode("level", &level).ok()))
         }
-        _ => Err(NetError::Garbage("no greeting")),
+        _ => Err(NetError::Garbage("expected a handshake")),
     }
 }

@@ -139,7 +139,7 @@ impl<R: Runtime> Master<R> {
                     }
                     Applied::NotFound => Some(MasterReply::NoVolume),
                     other => {
-                        tracing::warn!(?other, "no session could be opened");
+                        tracing::warn!(?other, "cannot open a session");
                         None
                     }
                 }
@@ -226,7 +226,7 @@ impl<R: Runtime> Master<R> {
             Applied::Joined(node) => Some(MasterReply::Joined(node)),
             Applied::ComeBackEmpty => Some(MasterReply::ComeBackEmpty),
             other => {
-                tracing::warn!(?other, "a store could not join");
+                tracing::warn!(?other, "join request failed");
                 None
             }
         }

@@ -128,7 +128,7 @@ pub enum NodeError {
     #[error(transparent)]
     Level(#[from] UnknownLevel),
     /// The store has not joined a cluster.
-    #[error("this store belongs to no cluster yet: join one, or found one")]
+    #[error("this store belongs to no cluster yet; join or bootstrap one")]
     NoMember,
     /// Its disk has done what it can't go on with.
     #[error(transparent)]
@@ -137,7 +137,7 @@ pub enum NodeError {
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// A replica id that never speaks again (P1).
-    #[error("replica {1} of {0} was retired here: place another")]
+    #[error("replica {1} of {0} was retired here and must be replaced")]
     Retired(GroupId, ReplicaId),
     /// There is a replica of that group already.
     #[error("{0} has a replica here already")]

@@ -49,7 +49,7 @@ pub enum MarkError {
     Disk(#[from] DiskError),
     /// The file is damaged: which replicas may speak is unknown.
     #[error(
-        "the file {RETIRED} is damaged ({0}): keep the directory, and start this node with an empty one to be filled by the others"
+        "the file {RETIRED} is damaged ({0}); keep the directory, and restart with an empty one to rebuild from the other nodes"
     )]
     Damaged(DecodeError),
     /// The file is sound, and not for this version.
@@ -157,7 +157,7 @@ pub(crate) fn is_torn(dir: &impl Dir) -> Result<bool, DiskError> {
 /// # Errors
 /// When the disk fails.
 pub(crate) fn write_torn(dir: &impl Dir) -> Result<(), DiskError> {
-    sealed_file::write(dir, TORN, b"the log's tail was cut")
+    sealed_file::write(dir, TORN, b"the log's torn tail was truncated")
 }
 
 /// Removes it.

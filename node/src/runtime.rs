@@ -185,7 +185,7 @@ pub enum NetError {
     #[error("the connection was closed")]
     Closed,
     /// What arrived is no frame of ours: another program, or damaged on the way.
-    #[error("what arrived is not a PolyFS frame: {0}")]
+    #[error("received data is not a PolyFS frame: {0}")]
     Garbage(&'static str),
     /// In the host's words: refused, unreachable, in use, no such name.
     #[error("{0}")]

@@ -42,7 +42,7 @@ pub(crate) fn read(
     Ok(Some(if sound {
         Ok(bytes)
     } else {
-        Err(DecodeError::Invalid("record: its checksum does not hold"))
+        Err(DecodeError::Invalid("record: checksum mismatch"))
     }))
 }
 

@@ -243,7 +243,7 @@ impl<R: Runtime> Incoming for Server<R> {
                 self.streams.lock().remove(&(from.number(), stream));
             }
             Message::Hello(_) | Message::Welcome(_) | Message::Ask { .. } | Message::Told(_) => {
-                tracing::warn!("a peer greets twice: the connection ends");
+                tracing::warn!("duplicate handshake; closing the connection");
                 from.close();
             }
             Message::Recall { session, .. } | Message::AskOpen { session, .. } => {

@@ -51,7 +51,7 @@ impl Sessions {
             Some(Way::Local(deliver)) => deliver(from, message),
             // What is not for this process is not passed on: it could go round for ever.
             Some(Way::Conn(_)) | None => {
-                tracing::info!(%session, "a message for a mount that is not here");
+                tracing::info!(%session, "dropped a message for an unknown mount");
             }
         }
     }
@@ -64,7 +64,7 @@ impl Sessions {
             // A way that broke meanwhile: the lease's end covers it.
             Some(Way::Conn(conn)) => drop(conn.send(&message, vec![]).ok()),
             Some(Way::Local(deliver)) => deliver(from, message),
-            None => tracing::info!(%session, "no way to a mount"),
+            None => tracing::info!(%session, "no connection to the mount"),
         }
     }
 }

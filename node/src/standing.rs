@@ -96,7 +96,7 @@ impl<R: Runtime> Node<R> {
             .runtime()
             .blocking(Lane::Checkpoint, move || identity::disown(&*dir));
         if let Err(error) = written.await {
-            tracing::warn!(%error, "that this store must not be used again could not be written down");
+            tracing::warn!(%error, "cannot record that this store must not be reused");
         }
     }
 

@@ -101,12 +101,12 @@ pub enum StoreOpenError {
     Disk(#[from] DiskError),
     /// The log has lost what it promised, and nobody can say whose.
     #[error(
-        "the log (log-*) is damaged: records that were acknowledged are lost, from batch {0} on: keep the directory, and start this node with an empty one to be filled by the others, or from a backup if there are none"
+        "the log (log-*) is damaged: acknowledged records are lost from batch {0} on; keep the directory, and restart with an empty one to rebuild from the other nodes, or restore a backup if there are none"
     )]
     LogBroken(u64),
     /// A member's file is not there: what it held was promised to others.
     #[error(
-        "{file} is missing, and what else is here belongs to a node that was in use: put the file back, or keep the directory and start this node with an empty one to be filled by the others, or from a backup if there are none"
+        "{file} is missing from a data directory that was in use; put the file back, or keep the directory, and restart with an empty one to rebuild from the other nodes, or restore a backup if there are none"
     )]
     Missing {
         /// Which file or files.
@@ -369,7 +369,7 @@ fn tell_next_start(dir: &impl Dir, error: DiskError) -> DiskError {
     if let DiskError::Failed(why) = &error
         && let Err(error) = retired::write_poison(dir, why)
     {
-        tracing::warn!(%error, "not even the file POISON could be written");
+        tracing::warn!(%error, "cannot write the POISON file");
     }
     error
 }

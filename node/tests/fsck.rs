@@ -126,7 +126,7 @@ async fn lines(access: &Access<Host>) -> Vec<RegionLine> {
             return lines;
         }
     }
-    panic!("no master answers");
+    panic!("cannot reach the master");
 }
 
 /// Asks whoever leads the data region of a line.

@@ -180,7 +180,7 @@ fn a_replica_that_lost_what_its_leader_knows_written_never_speaks_again() {
             world.start(victim).await;
             let lost = world.nodes[&victim].lost();
             let why = &lost[&(GROUP, id)];
-            assert!(why.contains("the leader knows"), "seed {seed}: {why}");
+            assert!(why.contains("acknowledged entry"), "seed {seed}: {why}");
             world.put(99, 1, Bytes::new()).await;
             assert_eq!(world.get(7).await, Some(21));
         }

@@ -101,7 +101,7 @@ fn who_has_promised_its_vote_leaves_the_campaign_to_another() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         };
         campaign().await;
-        assert_eq!(term(others[0]), before, "it is another one's turn");
+        assert_eq!(term(others[0]), before, "yielding to another candidate");
         tokio::time::sleep(Duration::from_millis(190)).await;
         campaign().await;
         assert!(term(others[0]) > before, "the other one has had its time");

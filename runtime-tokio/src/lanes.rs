@@ -169,7 +169,7 @@ impl Shared {
         if catch_unwind(AssertUnwindSafe(job)).is_err() {
             // The panic's message is out already. Release builds abort by themselves; a debug build must not go on
             // with a log or a checkpoint that is half done either.
-            tracing::error!("work on a disk broke a law: the process ends");
+            tracing::error!("disk thread panicked; aborting");
             std::process::abort();
         }
         let mut state = self.state.lock();

@@ -64,7 +64,7 @@ pub(crate) async fn listen(address: SocketAddr) -> io::Result<Option<LocalListen
     }
     // It may have gone just now.
     let late = bind(address).inspect_err(|_| {
-        tracing::warn!(%address, %error, "no local socket: processes of this machine come over TCP");
+        tracing::warn!(%address, %error, "no local socket; local processes will use TCP");
     });
     Ok(late.ok())
 }

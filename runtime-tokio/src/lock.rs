@@ -20,10 +20,10 @@ pub struct Lock {
 #[derive(Debug, Error)]
 pub enum LockError {
     /// Another process holds it.
-    #[error("{0} is in use by another polyfs process: stop that one, or choose another place")]
+    #[error("{0} is in use by another polyfs process; stop it, or choose another path")]
     InUse(PathBuf),
     /// The lock file can't be created or locked.
-    #[error("{path} can't be locked; may this user write there?")]
+    #[error("cannot lock {path}; check that this user may write there")]
     Failed {
         /// What was to be locked.
         path: PathBuf,

@@ -267,7 +267,7 @@ async fn connect(address: SocketAddr, channel: Option<Channel>) -> Result<Connec
         None => match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
             Ok(stream) => over_tcp(stream.map_err(|error| failed(&error))?, channel),
             Err(_) => Err(NetError::Failed(format!(
-                "no answer within {CONNECT_TIMEOUT:?}"
+                "timed out after {CONNECT_TIMEOUT:?}"
             ))),
         },
     }
@@ -302,12 +302,12 @@ impl Listener for SocketListener {
 fn unheard(address: impl Display, error: &io::Error) -> NetError {
     let advice = match error.kind() {
         io::ErrorKind::AddrInUse => {
-            "; another program does: stop it, or choose another port (ss -tlnp names it)"
+            "; another program uses the port: stop it, or choose another port (ss -tlnp names it)"
         }
         io::ErrorKind::AddrNotAvailable => "; choose an address of this machine (ip addr)",
         _ => "",
     };
-    NetError::Failed(format!("can't listen at {address}: {error}{advice}"))
+    NetError::Failed(format!("cannot listen at {address}: {error}{advice}"))
 }
 
 async fn accept_local(listener: Option<&LocalListener>) -> io::Result<UnixStream> {
@@ -435,7 +435,7 @@ async fn write_all(way: &Way, pieces: &mut Vec<Bytes>) -> io::Result<()> {
 /// Appends a frame as it is sent.
 fn lay_out(frame: Frame, pieces: &mut Vec<Bytes>) -> Result<(), NetError> {
     let prefix = Prefix::of(&frame)
-        .map_err(|error| NetError::Failed(format!("a frame can't be sent: {error}")))?;
+        .map_err(|error| NetError::Failed(format!("cannot send a frame: {error}")))?;
     pieces.push(Bytes::copy_from_slice(&prefix.encode()));
     pieces.push(frame.header);
     pieces.extend(frame.payload);
@@ -603,7 +603,7 @@ impl SocketReceiver {
                     if self.decoder.is_between_frames() && self.buffer.is_empty() {
                         NetError::Closed
                     } else {
-                        NetError::Failed("the connection ended inside a frame".into())
+                        NetError::Failed("the connection closed in the middle of a frame".into())
                     },
                 );
             }

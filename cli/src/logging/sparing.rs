@@ -67,7 +67,7 @@ where
         };
         self.inner.format_event(context, writer.by_ref(), event)?;
         if left_out > 0 {
-            writeln!(writer, "    ({left_out} more like this were left out)")?;
+            writeln!(writer, "    ({left_out} similar messages suppressed)")?;
         }
         Ok(())
     }

@@ -78,34 +78,37 @@ impl fmt::Display for Waiting {
         match self {
             Self::Unreachable(name) => write!(
                 f,
-                "waypoint {name} does not answer; founding a cluster needs all of them: start it, or \
-                 remove it from the list"
+                "waypoint {name} is unreachable, and bootstrapping a cluster needs all waypoints; start it, or remove it from the list"
             ),
-            Self::JustStarted(name) => write!(f, "waypoint {name} just started; asking again"),
+            Self::JustStarted(name) => write!(f, "waypoint {name} just started; retrying"),
             Self::Lost { cluster, waypoints } => write!(
                 f,
-                "cluster {cluster} was here and is not heard any more: start its nodes, or, if it is gone \
-                 for good, run `polyfs waypoint forget {cluster} --waypoint {}`",
+                "cluster {cluster} is registered but unreachable; start its nodes, or, if it is permanently lost, run `polyfs waypoint forget {cluster} --waypoint {}`",
                 waypoints.join(",")
             ),
-            Self::Claimed(cluster) => write!(f, "another node is founding cluster {cluster}"),
+            Self::Claimed(cluster) => write!(f, "another node is bootstrapping cluster {cluster}"),
             Self::Conflict(clusters) => {
                 write!(
                     f,
-                    "more than one cluster answers: {clusters:?}; decide which one stays"
+                    "more than one cluster is registered: {clusters:?}; stop all but one"
                 )
             }
             Self::OtherWaypoints { ours, theirs } => write!(
                 f,
-                "another founder lists other waypoints: ours {ours:?}, theirs {theirs:?}; make the lists equal"
+                "another bootstrapping node has a different waypoint list: ours {ours:?}, theirs {theirs:?}; use the same list on all nodes"
             ),
             Self::Expecting { here, expected } => {
-                write!(f, "{here} of {expected} expected nodes are here")
+                write!(f, "{here} of {expected} expected nodes have registered")
             }
-            Self::JoinOnly => write!(f, "no cluster is there yet, and --join-only was given"),
-            Self::Nobody => write!(f, "no cluster is there; asking again before founding one"),
-            Self::Refused(refusal) => write!(f, "a waypoint refused our claim: {refusal:?}"),
-            Self::NoAnswer(address) => write!(f, "member {address} does not answer"),
+            Self::JoinOnly => write!(f, "no cluster exists yet, and --join-only is set"),
+            Self::Nobody => write!(
+                f,
+                "no cluster found; checking again before bootstrapping one"
+            ),
+            Self::Refused(refusal) => {
+                write!(f, "a waypoint refused the bootstrap claim: {refusal:?}")
+            }
+            Self::NoAnswer(address) => write!(f, "member {address} is unreachable"),
             Self::JoinRefused(why) => write!(f, "the cluster refuses this store: {why}"),
         }
     }

@@ -146,7 +146,7 @@ fn three_rounds_of_none_found_and_the_record_comes_before_the_claim() {
 fn nobody_founds_over_a_lost_cluster_or_without_every_waypoint_and_says_why() {
     for (answer, text) in [
         (Some(Answer::Lost(ClusterId(3))), "forget"),
-        (None, "waypoint w does not answer"),
+        (None, "waypoint w is unreachable"),
         (Some(Answer::JustStarted), "just started"),
     ] {
         let mut join = Join::new(config(Record::Fresh), 1, at(0));

@@ -176,7 +176,7 @@ pub(super) fn list(
                     number,
                 });
             }
-            _ => return Err(KvError::Corrupt("a chunk's key is short".into())),
+            _ => return Err(KvError::Corrupt("truncated chunk key".into())),
         }
     }
     Ok(names)

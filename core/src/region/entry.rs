@@ -106,7 +106,7 @@ fn count(state: &dyn KvRead, places: Places) -> Result<BTreeMap<u64, u64>, KvErr
 }
 
 fn dir_in(key: &[u8]) -> Result<u64, KvError> {
-    key::number(key, 0).ok_or_else(|| KvError::Corrupt("a key names no directory".into()))
+    key::number(key, 0).ok_or_else(|| KvError::Corrupt("key has no directory".into()))
 }
 
 /// Finds a name.

@@ -51,7 +51,7 @@ pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<(Ino, Run), KvError> {
                 written: true,
             },
         )),
-        _ => Err(KvError::Corrupt("a garbage record's key is short".into())),
+        _ => Err(KvError::Corrupt("truncated garbage record key".into())),
     }
 }
 

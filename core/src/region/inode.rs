@@ -189,7 +189,7 @@ pub(super) fn claim_number(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> 
     let number = u32::try_from(ino.0 & 0xffff_ffff).expect("masked to 32 bits");
     let next = number.checked_add(1);
     let next =
-        next.ok_or_else(|| KvError::Failed("a bucket has run out of numbers".to_string()))?;
+        next.ok_or_else(|| KvError::Failed("a bucket has run out of inode numbers".to_string()))?;
     if counter(state, ino.bucket())? < next {
         super::write(state, &key::counter(ino.bucket()), &next)?;
     }

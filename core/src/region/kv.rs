@@ -19,7 +19,7 @@ pub enum KvError {
     #[error("region state is corrupt: {0}")]
     Corrupt(String),
     /// The store can't read or write any more.
-    #[error("region state can't be read or written: {0}")]
+    #[error("cannot read or write region state: {0}")]
     Failed(String),
 }
 

@@ -141,7 +141,7 @@ pub fn found(
 /// When the state holds no descriptor: it is no region's.
 pub fn descriptor(state: &dyn KvRead) -> Result<Descriptor, KvError> {
     let bytes = state.get(&key::descriptor())?;
-    let bytes = bytes.ok_or_else(|| KvError::Corrupt("there is no descriptor".to_string()))?;
+    let bytes = bytes.ok_or_else(|| KvError::Corrupt("missing region descriptor".to_string()))?;
     Ok(codec::decode_versioned("descriptor", VERSION, &bytes)?)
 }
 

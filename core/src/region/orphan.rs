@@ -86,7 +86,7 @@ pub fn list_after(
     let mut orphans = Vec::new();
     for (key, value) in state.scan(&from, &to, limit)? {
         let ino = key::number(&key, 0);
-        let ino = ino.ok_or_else(|| KvError::Corrupt("an orphan's key is short".into()))?;
+        let ino = ino.ok_or_else(|| KvError::Corrupt("truncated orphan key".into()))?;
         let sessions = crate::codec::decode_versioned("orphan", super::VERSION, &value)?;
         orphans.push((Ino(ino), sessions));
     }

@@ -55,7 +55,7 @@ pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<Run, KvError> {
         written,
     } = stored;
     let first = key::number(key, 1).and_then(|last| (last + 1).checked_sub(count));
-    let first = first.ok_or_else(|| KvError::Corrupt("a run has no beginning".into()))?;
+    let first = first.ok_or_else(|| KvError::Corrupt("chunk run key has no start".into()))?;
     Ok(Run {
         first,
         count,

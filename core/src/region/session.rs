@@ -86,7 +86,7 @@ pub(super) fn alive(state: &dyn KvRead) -> Result<Vec<SessionId>, KvError> {
 
 fn id_in(key: &[u8]) -> Result<SessionId, KvError> {
     let bytes = key.get(1..9).and_then(|bytes| bytes.try_into().ok());
-    let bytes = bytes.ok_or_else(|| KvError::Corrupt("a session's key is short".to_string()))?;
+    let bytes = bytes.ok_or_else(|| KvError::Corrupt("truncated session key".to_string()))?;
     Ok(SessionId(u64::from_be_bytes(bytes)))
 }
 

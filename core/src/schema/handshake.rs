@@ -54,30 +54,32 @@ pub struct NodeIdentity {
 pub enum HelloRefusal {
     /// Another format.
     #[error(
-        "the other side speaks wire version {0}, this one {WIRE_VERSION}: upgrade the older one"
+        "the peer uses wire version {0}, and this process {WIRE_VERSION}: upgrade the older one"
     )]
     Version(u16),
     /// Another cluster.
-    #[error("the other side belongs to cluster {0}")]
+    #[error("the peer belongs to cluster {0}")]
     Cluster(ClusterId),
     /// Another node answers at that address.
-    #[error("node {0} answers at that address")]
+    #[error("that address belongs to node {0}")]
     OtherNode(NodeId),
     /// That node id belongs to another store, or to a later start of it: a copy, or a rollback (P1). Says this node.
-    #[error("another store, or a later start of it, goes by that node id: come back empty")]
+    #[error(
+        "node ID is already in use; this data directory may be a copy or a restored backup. Move it aside and restart with an empty one"
+    )]
     Copy(NodeId),
     /// The dialler and the node are the same.
-    #[error("a node does not talk to itself over the network")]
+    #[error("a node cannot connect to itself")]
     Myself,
     /// A node was expected.
-    #[error("that is a waypoint's address: a node's is wanted")]
+    #[error("that is a waypoint's address; expected a node")]
     IsWaypoint,
     /// A waypoint was expected.
-    #[error("that is a node's address: a waypoint's is wanted")]
+    #[error("that is a node's address; expected a waypoint")]
     IsNode,
     /// No feature level is known to both: those of who refuses, and of who is refused.
     #[error(
-        "one side knows feature levels {0}, the other {1}: upgrade the older one, by way of a release in between"
+        "feature levels {0} and {1} do not overlap: upgrade the older side through an intermediate release"
     )]
     Apart(Levels, Levels),
     /// One of the two does not know the cluster's feature level.

@@ -93,12 +93,12 @@ impl fmt::Display for Levels {
 pub enum UnknownLevel {
     /// The cluster is ahead.
     #[error(
-        "the cluster is at feature level {0}, and never goes back; a polyfs that knows levels {1} can't take part: upgrade it, or raise its --max-feature-level"
+        "the cluster is at feature level {0}, which cannot be lowered, and this polyfs supports levels {1}: upgrade it, or raise its --max-feature-level"
     )]
     Newer(Level, Levels),
     /// The cluster is behind.
     #[error(
-        "the cluster is at feature level {0}; a polyfs that knows levels {1} can't take part: upgrade all nodes to a release in between first"
+        "the cluster is at feature level {0}, and this polyfs supports levels {1}: upgrade all nodes to an intermediate release first"
     )]
     Older(Level, Levels),
 }

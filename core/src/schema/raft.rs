@@ -48,7 +48,7 @@ pub enum Refused {
     #[error("no such replica here")]
     NoReplica,
     /// The sender is not who holds that replica.
-    #[error("the sender does not hold the replica it speaks for")]
+    #[error("the sender does not hold that replica")]
     NotYours,
     /// The process has just started: it grants no vote for one leader lease (P2).
     #[error("just started: no votes yet")]

@@ -40,10 +40,10 @@ const PAUSE: Duration = Duration::from_millis(300);
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum FsckError {
     /// Nobody knows the regions.
-    #[error("no master answers: without it nobody knows the regions; see polyfs status")]
+    #[error("cannot reach the master to list the regions; see polyfs status")]
     NoMaster,
     /// A region is not served.
-    #[error("the {space:?} region that holds {place:?} does not answer; see polyfs status")]
+    #[error("the {space:?} region that holds {place:?} is unavailable; see polyfs status")]
     NoAnswer {
         /// Of which kind.
         space: Space,
@@ -51,7 +51,7 @@ pub enum FsckError {
         place: Place,
     },
     /// A node of another version.
-    #[error("a node gave an answer that makes no sense here, perhaps of another version: {0}")]
+    #[error("unexpected response from a node, possibly of another version: {0}")]
     Unexpected(String),
 }
 
@@ -199,7 +199,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         let chunks = self.reader.chunks().await?;
         let mut census = Census::default();
         for kind in audit::KINDS {
-            self.tell("reading names", census.inodes(), None);
+            self.tell("reading metadata", census.inodes(), None);
             let mut take = |record: &Record| census.take(&record.0, &record.1);
             self.reader.scan(*kind, &mut take).await?;
         }
@@ -270,7 +270,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
             if pending.is_empty() {
                 return Ok(());
             }
-            self.tell("reading again", 0, Some(pending.len()));
+            self.tell("rechecking findings", 0, Some(pending.len()));
             self.reader.pause(PAUSE).await;
             let subjects = pending.keys().flat_map(Finding::subjects).collect();
             let (found, unsettled) = self.read_again(subjects).await?;
@@ -340,7 +340,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         report: &mut Report,
     ) -> Result<(), FsckError> {
         for (done, chunk) in suspects.iter().enumerate() {
-            self.tell("reading again", done, Some(suspects.len()));
+            self.tell("rechecking findings", done, Some(suspects.len()));
             if !self.map_of(chunk.ino).await?.is_written(chunk) {
                 continue;
             }
@@ -368,7 +368,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         report: &mut Report,
     ) -> Result<(), FsckError> {
         for (done, chunk) in suspects.iter().enumerate() {
-            self.tell("reading again", done, Some(suspects.len()));
+            self.tell("rechecking findings", done, Some(suspects.len()));
             let here = self.reader.verify(&[*chunk]).await?[0]
                 .is_some_and(|state| state != ChunkState::Absent);
             if !here || self.map_of(chunk.ino).await?.claims(chunk) {

@@ -94,7 +94,7 @@ impl<R: Runtime> Node<R> {
             Ok(memberships) if !planted!("old_state_says_who_votes") => memberships,
             Ok(_) => vec![record.membership.membership().clone()],
             Err(error) => {
-                tracing::warn!(%group, %error, "the log does not say who votes: the state is believed");
+                tracing::warn!(%group, %error, "the log has no membership entry; using the stored membership");
                 vec![record.membership.membership().clone()]
             }
         }
@@ -279,9 +279,9 @@ impl<R: Runtime> Node<R> {
         let Some(replica) = held.filter(|id| !self.is_suspect(group, *id)) else {
             return;
         };
-        tracing::warn!(%group, %replica, what, "a snapshot has met damage: this replica is replaced from its peers");
+        tracing::warn!(%group, %replica, what, "found damage while sending a snapshot; this replica will be replaced from its peers");
         if let Err(error) = self.suspect((group, replica), what).await {
-            tracing::warn!(%group, %error, "that it is suspect is not written down");
+            tracing::warn!(%group, %error, "cannot record that the replica is suspect");
         }
     }
 
@@ -379,7 +379,7 @@ impl<R: Runtime> Node<R> {
                 .runtime()
                 .blocking(Lane::Checkpoint, move || retired::write_poison(&*dir, &why));
             if let Err(error) = written.await {
-                tracing::warn!(%error, "not even the file POISON could be written");
+                tracing::warn!(%error, "cannot write the POISON file");
             }
         }
         self.stop().await;
@@ -397,7 +397,7 @@ impl<R: Runtime> Node<R> {
         // A start that finds no records and no mark would take the rest for a sound replica (P1).
         if !lost.is_empty() && self.write_retired().await.is_ok() {
             for group in lost {
-                tracing::warn!(%group, "the log needs room: the records of a lost replica are dropped, its state is kept");
+                tracing::warn!(%group, "log is short of space; dropping a lost replica's records and keeping its state");
                 // A log that has failed needs no room.
                 let _ = self.inner.ground.log.forget_group(group);
             }
@@ -406,7 +406,7 @@ impl<R: Runtime> Node<R> {
 
     /// Any failure of a checkpoint but a full disk ends the node, sooner or later by itself: then now.
     pub(super) fn checkpoint_failed(&self, error: &NodeError) {
-        tracing::warn!(%error, "no checkpoint");
+        tracing::warn!(%error, "checkpoint failed");
         if let NodeError::State(error)
         | NodeError::Checkpoint(crate::raft::state::CheckpointError::Store(error)) = error
         {

@@ -46,7 +46,7 @@ const fn group_of(directive: &Directive) -> GroupId {
 /// leader: just when that node seems to lead too little.
 async fn hand_over<R: Runtime>(links: &Links<R>, leader: &Replica<R>, to: ReplicaId) {
     if leader.misses(to).await && !planted!("dead_heir") {
-        tracing::info!(group = %leader.group(), %to, "not handed over: the heir does not answer");
+        tracing::info!(group = %leader.group(), %to, "leadership transfer skipped: the target is unreachable");
         return;
     }
     if is_backlogged(links, leader, to).await {
@@ -83,9 +83,9 @@ impl<R: Runtime> Node<R> {
             }
             let node = self.clone();
             self.runtime().spawn(async move {
-                tracing::info!(?directive, "carrying out");
+                tracing::info!(?directive, "executing directive");
                 if let Err(error) = node.carry_out(directive).await {
-                    tracing::warn!(%group, %error, "a directive could not be carried out");
+                    tracing::warn!(%group, %error, "directive failed");
                 }
                 node.inner.busy.lock().remove(&group);
             });
@@ -120,7 +120,11 @@ impl<R: Runtime> Node<R> {
                     let change = ChangeMembers::RemoveNodes(gone);
                     let changed = leader.raft().change_membership(change, false).await;
                     // It comes again while it is needed.
-                    drop(changed.inspect_err(|error| tracing::info!(%group, %error, "not yet")));
+                    drop(
+                        changed.inspect_err(
+                            |error| tracing::info!(%group, %error, "directive deferred"),
+                        ),
+                    );
                 }
                 Ok(())
             }
@@ -184,7 +188,7 @@ impl<R: Runtime> Node<R> {
         }
         let added = leader.raft().add_learner(replica.0, (), false).await;
         // It comes again while it is needed.
-        drop(added.inspect_err(|error| tracing::info!(%group, %error, "not yet")));
+        drop(added.inspect_err(|error| tracing::info!(%group, %error, "directive deferred")));
         Ok(())
     }
 
@@ -239,7 +243,7 @@ impl<R: Runtime> Node<R> {
         }
         let changed = leader.raft().change_membership(goal, false).await;
         if let Err(error) = changed {
-            tracing::info!(%group, %error, "the voters are not changed yet");
+            tracing::info!(%group, %error, "membership change is not complete");
         }
     }
 
@@ -324,7 +328,7 @@ impl<R: Runtime> Node<R> {
             .update_node(Gone::NAME, Gone::changed(forget))
             .await
         {
-            tracing::warn!(%error, "a deleted lineage is still noted");
+            tracing::warn!(%error, "cannot remove the record of a deleted lineage");
         }
     }
 
@@ -343,7 +347,7 @@ impl<R: Runtime> Node<R> {
         for lineage in self.unused_lineages()? {
             // Of a damaged one it can't be told what it refers to: its bytes are kept.
             if !gone.lineages.contains(&lineage) && !found.lineages.contains_key(&lineage) {
-                tracing::info!(%lineage, "what a crash left behind is cleared away");
+                tracing::info!(%lineage, "removing state left by a crash");
                 state.sweep_later(lineage);
             }
         }

@@ -33,7 +33,7 @@ impl<R: Runtime> Node<R> {
         }
         let bytes = codec::encode_versioned(1, &level);
         if let Err(error) = self.set_note(LEVEL, &bytes).await {
-            tracing::warn!(%error, "the feature level could not be noted");
+            tracing::warn!(%error, "cannot save the feature level");
         }
     }
 }

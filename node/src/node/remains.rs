@@ -38,7 +38,7 @@ impl<R: Runtime> Node<R> {
                 let cleared = self.clear_remains(group, &retired).await;
                 self.inner.busy.lock().remove(&group);
                 if let Err(error) = cleared {
-                    tracing::warn!(%group, %error, "a retired replica is not deleted yet");
+                    tracing::warn!(%group, %error, "cannot delete a retired replica yet");
                     continue;
                 }
                 let mut remains = self.inner.remains.lock();
@@ -68,7 +68,7 @@ impl<R: Runtime> Node<R> {
         group: GroupId,
         retired: &ReplicaRecord,
     ) -> Result<(), NodeError> {
-        tracing::info!(%group, replica = %retired.replica, "its group is whole again: a retired replica is deleted");
+        tracing::info!(%group, replica = %retired.replica, "group is fully replicated; deleting the retired replica");
         let state = &self.inner.ground.state;
         if state
             .record(group)?

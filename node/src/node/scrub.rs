@@ -62,7 +62,7 @@ impl<R: Runtime> Node<R> {
         while !self.is_stopped() {
             let _ = R::Async::timeout(LOOK, self.inner.scrub.bell.rung()).await;
             if let Err(error) = self.scrub_if_due().await {
-                tracing::warn!(%error, "the scrub is broken off");
+                tracing::warn!(%error, "scrub aborted");
             }
             self.inner.scrub.status.lock().is_running = false;
         }
@@ -140,7 +140,7 @@ impl<R: Runtime> Node<R> {
 
     async fn found_damaged(&self, it: &Replica<R>, error: &StoreError) -> Result<(), NodeError> {
         let (group, replica, what) = (it.group(), it.id(), error.to_string());
-        tracing::warn!(%group, %replica, what, "the scrub has found a damaged replica: it is replaced from its peers");
+        tracing::warn!(%group, %replica, what, "scrub found a damaged replica; it will be replaced from its peers");
         let why = format!("the scrub found: {what}");
         self.inner.scrub.status.lock().damaged.insert(group, what);
         self.suspect((group, replica), why).await

@@ -100,7 +100,7 @@ impl<R: Runtime> Node<R> {
             let mut born = nursery.waiting();
             born.retain(|born| self.inner.busy.lock().insert(born.birth.group));
             if let Err(error) = self.open_born(&born).await {
-                tracing::warn!(%error, "the replicas of a split are not opened yet");
+                tracing::warn!(%error, "cannot open the child replicas of a split yet");
             }
             for born in born {
                 self.inner.busy.lock().remove(&born.birth.group);

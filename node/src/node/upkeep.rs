@@ -58,7 +58,7 @@ impl<R: Runtime> Node<R> {
         while !self.inner.stopped.load(Ordering::Acquire) {
             self.runtime().rest(RAFT_HEARTBEAT).await;
             if let Err(error) = self.inner.ground.state.look_at_space().await {
-                tracing::info!(%error, "how full the disk is can't be told");
+                tracing::info!(%error, "cannot read the disk's free space");
             }
             if let Some(why) = self.inner.ground.state.poisoned() {
                 self.health().end(NodeEnd::Poisoned(why));

@@ -174,7 +174,9 @@ impl<R: Runtime> Consensus<R> {
                     }
                 }
             }
-            Err(error) => tracing::warn!(log = ?self.parts.log, %error, "a replica does not wake"),
+            Err(error) => {
+                tracing::warn!(log = ?self.parts.log, %error, "cannot resume a hibernated replica")
+            }
         }
     }
 
@@ -194,7 +196,7 @@ impl<R: Runtime> Consensus<R> {
 
     async fn shut_down(&self, raft: &Raft<R>) {
         if let Err(error) = raft.shutdown().await {
-            tracing::warn!(log = ?self.parts.log, %error, "a replica ended with a panic");
+            tracing::warn!(log = ?self.parts.log, %error, "replica panicked");
         }
     }
 }

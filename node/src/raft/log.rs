@@ -350,7 +350,7 @@ impl<R: Runtime> GroupLog<R> {
             Ok(bytes) => return Ok(Some(bytes)),
             // A block that can't be read costs this replica, not the node nor its next start.
             Err(StoreError::Disk(DiskError::Failed(why))) => {
-                tracing::warn!(group = %self.group, ?extent, why, "the disk does not read it");
+                tracing::warn!(group = %self.group, ?extent, why, "disk read failed");
                 StoreError::CorruptExtent(extent)
             }
             Err(error) => error,

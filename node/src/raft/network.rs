@@ -169,7 +169,7 @@ pub struct Network<R: Runtime> {
 }
 
 /// Why a node whose disk stands still says nothing.
-const DISK_STANDS_STILL: &str = "this node's disk stands still: it is to lose its leaders";
+const DISK_STANDS_STILL: &str = "disk stalled; giving up leadership";
 
 /// P2: whatever a leader says renews its followers' leases, an append as much as a heartbeat, and its group commits
 /// without its disk. So one whose disk keeps its group from going on falls silent altogether.
@@ -195,7 +195,7 @@ impl<R: Runtime> Network<R> {
             return Err(DISK_STANDS_STILL);
         }
         let node = self.links.node_of(self.ends.group, self.ends.to);
-        let node = node.ok_or("it is not known which node holds the replica")?;
+        let node = node.ok_or("the replica's node is unknown")?;
         self.links
             .to(node)
             .ok_or("no connection to the replica's node")
@@ -242,8 +242,8 @@ impl<R: Runtime> Network<R> {
         match answer {
             Ok(Ok((Reply::Raft(reply), _))) => Ok(reply),
             Ok(Ok((Reply::Refused(refused), _)) | Err(refused)) => Err(refused.to_string()),
-            Ok(Ok(_)) => Err("the answer belongs to another question".into()),
-            Err(_) => Err("no answer in time".into()),
+            Ok(Ok(_)) => Err("unexpected response type".into()),
+            Err(_) => Err("timed out".into()),
         }
     }
 
@@ -356,7 +356,7 @@ impl<R: Runtime> Network<R> {
                 }
                 stream_result(result)
             }
-            Ok(_) => Err(unreachable_rpc("the answer belongs to another question")),
+            Ok(_) => Err(unreachable_rpc("unexpected response type")),
             Err(why) => Err(unreachable_rpc(&why)),
         }
     }
@@ -389,7 +389,7 @@ impl<R: Runtime> Network<R> {
                 let counts = self.counts(&ask, binds, in_doubt);
                 if granted && !R::Async::timeout(patience, counts).await.unwrap_or(false) {
                     return Err(unreachable_rpc(
-                        "the vote does not count without all others",
+                        "this vote counts only in a unanimous election",
                     ));
                 }
                 Ok(VoteResponse::new(
@@ -398,7 +398,7 @@ impl<R: Runtime> Network<R> {
                     granted,
                 ))
             }
-            Ok(_) => Err(unreachable_rpc("the answer belongs to another question")),
+            Ok(_) => Err(unreachable_rpc("unexpected response type")),
             Err(why) => Err(unreachable_rpc(&why)),
         }
     }
@@ -564,7 +564,7 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
         option: RPCOption,
     ) -> Result<VoteResponse<Config<R>>, RPCError<Config<R>>> {
         if self.turn.is_anothers() {
-            return Err(unreachable_rpc("it is another one's turn"));
+            return Err(unreachable_rpc("yielding to another candidate"));
         }
         if self.leader_may_be_late() {
             return Err(unreachable_rpc(
@@ -574,7 +574,9 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
         let answer = self.ask_vote(vote_ask(&request), false, option.hard_ttl());
         let answer = answer.await?;
         if answer.vote_granted && self.turn.is_overtaken(self.ends.from) {
-            return Err(unreachable_rpc("another one has asked at the same time"));
+            return Err(unreachable_rpc(
+                "another candidate started at the same time",
+            ));
         }
         Ok(answer)
     }
@@ -614,7 +616,7 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
                     TransferLeaderError::LogNotFlushed { expected, actual }
                 }
             })),
-            Ok(_) => Err(unreachable_rpc("the answer belongs to another question")),
+            Ok(_) => Err(unreachable_rpc("unexpected response type")),
             Err(why) => Err(unreachable_rpc(&why)),
         }
     }

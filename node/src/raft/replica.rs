@@ -144,7 +144,7 @@ impl<R: Runtime> Clone for Replica<R> {
 #[derive(Clone, Debug, Error)]
 pub enum OpenError {
     /// openraft refuses what log and state say.
-    #[error("replica {replica} of {group} does not open: {why}")]
+    #[error("cannot open replica {replica} of {group}: {why}")]
     Refused {
         /// The group.
         group: GroupId,
@@ -471,7 +471,7 @@ impl<R: Runtime> Replica<R> {
             RaftCall::SnapshotPiece(piece) => match self.stage.piece(piece, payload).await {
                 Ok(pieces) => Ok(RaftReply::SnapshotAt(pieces)),
                 Err(error) => {
-                    tracing::warn!(%error, "a piece of a snapshot was not taken");
+                    tracing::warn!(%error, "snapshot piece rejected");
                     Err(Refused::Stopping)
                 }
             },

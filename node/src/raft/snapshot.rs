@@ -137,12 +137,12 @@ async fn carry<R: Runtime>(
             meta: meta.clone(),
         };
         let RaftReply::SnapshotAt(there) = network.ask(begin, vec![], PIECE_DEADLINE).await? else {
-            return Err("the answer belongs to another question".into());
+            return Err("unexpected response type".into());
         };
         in_vain = if there > reached { 0 } else { in_vain + 1 };
         reached = reached.max(there);
         if in_vain > TRIES_IN_VAIN_MAX && !planted!("snapshot_pinned_for_ever") {
-            return Err("the snapshot does not get on".into());
+            return Err("snapshot transfer stalled".into());
         }
         match send_pieces(network, vote, meta, view, holding, there).await {
             Ok(vote) => return Ok(vote),
@@ -232,7 +232,7 @@ async fn send_pieces<R: Runtime>(
     };
     match network.ask(end, vec![], PIECE_DEADLINE * 4).await? {
         RaftReply::SnapshotDone(vote) => Ok(vote),
-        _ => Err(Broken::Way("the receiver is elsewhere".into())),
+        _ => Err(Broken::Way("the receiver expects a different piece".into())),
     }
 }
 
@@ -259,7 +259,7 @@ async fn send_piece<R: Runtime>(
         .await?
     {
         RaftReply::SnapshotAt(at) if at == next => Ok(()),
-        _ => Err(Broken::Way("the receiver is elsewhere".into())),
+        _ => Err(Broken::Way("the receiver expects a different piece".into())),
     }
 }
 

@@ -436,7 +436,7 @@ pub enum CreateError {
     #[error(transparent)]
     State(#[from] KvError),
     /// A split has just made one.
-    #[error("a split has given birth to a replica of {0} here")]
+    #[error("a split has already created a replica of {0} here")]
     BeingBorn(GroupId),
 }
 
@@ -629,9 +629,9 @@ impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for GroupState<R> {
         meta: &SnapshotMeta,
         snapshot: Snapshot<R>,
     ) -> Result<(), io::Error> {
-        let lineage = snapshot.staged().ok_or_else(|| {
-            io::Error::other("a snapshot is installed where it was staged, nowhere else")
-        })?;
+        let lineage = snapshot
+            .staged()
+            .ok_or_else(|| io::Error::other("the snapshot was not staged here"))?;
         let old;
         {
             let _turn = self.shared.turn().await;
@@ -679,7 +679,7 @@ impl<R: Runtime> RaftSnapshotBuilder<TypeConfig<R>> for GroupState<R> {
             .shared
             .durable(self.group)
             .filter(|record| record.applied.is_some());
-        let durable = durable.ok_or_else(|| io::Error::other("nothing is durable yet"))?;
+        let durable = durable.ok_or_else(|| io::Error::other("no checkpoint exists yet"))?;
         Ok(super::snapshot::SnapshotOf::<R> {
             meta: durable.meta(),
             snapshot: Snapshot::Known,

@@ -40,9 +40,9 @@ pub async fn ask<R: Runtime>(
         match Message::of(receiver.receive().await?) {
             Ok((Message::Told(told), _)) => Ok(told?),
             Ok((Message::Welcome(Err(refusal)), _)) => Err(refusal.into()),
-            Ok(_) | Err(_) => Err(NetError::Garbage("no waypoint's answer").into()),
+            Ok(_) | Err(_) => Err(NetError::Garbage("invalid waypoint response").into()),
         }
     };
     let asked = R::Async::timeout(REQUEST_DEADLINE, asked).await;
-    asked.unwrap_or_else(|_| Err(NetError::Failed("no answer in time".into()).into()))
+    asked.unwrap_or_else(|_| Err(NetError::Failed("timed out".into()).into()))
 }

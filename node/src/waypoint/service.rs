@@ -41,12 +41,12 @@ pub enum WaypointError {
     Disk(#[from] DiskError),
     /// The state file is damaged.
     #[error(
-        "the state file is damaged ({0}): remove it; until a member registers this waypoint then knows no cluster"
+        "the state file is damaged ({0}); remove it, and the waypoint relearns the cluster when a member registers"
     )]
     Damaged(DecodeError),
     /// The state file is sound, and not for this version.
     #[error(
-        "the state file was made by a newer polyfs ({0}): use that version here, and keep the file"
+        "the state file was written by a newer polyfs ({0}); keep the file and use that version"
     )]
     Newer(DecodeError),
 }
@@ -144,7 +144,7 @@ impl<R: Runtime> Service<R> {
         loop {
             match listener.accept().await {
                 Ok(_) if Arc::strong_count(&open) > GREETINGS_MAX => {
-                    tracing::warn!("too many connections at once: one is closed");
+                    tracing::warn!("too many connections; closing one");
                 }
                 Ok((sender, receiver, from)) => {
                     let (service, open) = (Arc::clone(&self), Arc::clone(&open));
@@ -152,14 +152,14 @@ impl<R: Runtime> Service<R> {
                         let served = R::Async::timeout(PATIENCE, service.serve(sender, receiver));
                         match served.await {
                             Ok(Ok(())) => {}
-                            Ok(Err(error)) => tracing::info!(from, %error, "a connection ended"),
-                            Err(_) => tracing::info!(from, "no question in time"),
+                            Ok(Err(error)) => tracing::info!(from, %error, "connection closed"),
+                            Err(_) => tracing::info!(from, "timed out waiting for a request"),
                         }
                         drop(open);
                     });
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "can't accept connections");
+                    tracing::warn!(%error, "cannot accept connections");
                     self.runtime.sleep(TICK).await;
                 }
             }
@@ -183,7 +183,7 @@ impl<R: Runtime> Service<R> {
                 Err(refusal) => Message::Told(Err(refusal)),
             },
             Ok(Message::Hello(_)) => Message::Welcome(Err(HelloRefusal::IsWaypoint)),
-            Ok(_) | Err(_) => return Err(NetError::Garbage("no question")),
+            Ok(_) | Err(_) => return Err(NetError::Garbage("invalid request")),
         };
         sender.send(vec![answer.frame(vec![])]).await
     }
@@ -236,7 +236,7 @@ impl<R: Runtime> Service<R> {
                 match written.await {
                     Ok(()) => return service.feed(Input::Remembered),
                     // Those that wait get no answer and ask again, or another waypoint; until the disk works again.
-                    Err(error) => tracing::error!(%error, "the state file can't be written"),
+                    Err(error) => tracing::error!(%error, "cannot write the state file"),
                 }
                 service.runtime.sleep(TICK).await;
             }

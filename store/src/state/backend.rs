@@ -80,7 +80,7 @@ impl<D: Dir> StorageBackend for Backend<D> {
         if sums.hold(offset, out) {
             return Ok(());
         }
-        let what = format!("what is at {offset} was not written there");
+        let what = format!("the block at {offset} differs from what was written");
         Err(io::Error::other(StoreError::CorruptDatabase(what)))
     }
 

@@ -27,13 +27,12 @@ pub enum StoreError {
     },
     /// A record that belongs to no lineage is not what was written.
     #[error(
-        "the record {0} of the state database is damaged: keep the directory, and start this node with an empty one to be filled by the others, or from a backup if there are none"
+        "the record {0} of the state database is damaged; keep the directory, and restart with an empty one to rebuild from the other nodes, or restore a backup if there are none"
     )]
     CorruptRecord(String),
     /// The database file as a whole is not readable.
     #[error(
-        "the state database is damaged ({0}): this node stops and the others serve; keep its data directory aside and \
-         start it with an empty one to join anew, or restore it from a backup if there are no others"
+        "the state database is damaged ({0}); keep the directory, and restart with an empty one to rebuild from the other nodes, or restore a backup if there are none"
     )]
     CorruptDatabase(String),
     /// The bytes of a log record's extent are not what was written.
@@ -58,7 +57,7 @@ pub enum StoreError {
     #[error("an operation of this batch failed: drop the batch")]
     BatchFailed,
     /// What a page map or the log refers to is in no data file.
-    #[error("a data file (data-*) is missing, or has lost its end")]
+    #[error("a data file (data-*) is missing or truncated")]
     DataShort,
     /// The disk said no; after anything but `Full` the store is poisoned.
     #[error(transparent)]
@@ -124,7 +123,7 @@ impl Poison {
     /// The database has panicked over what it read.
     pub(super) fn panicked(&self, what: &str) -> StoreError {
         self.0.panicked.store(true, Ordering::Release);
-        let error = StoreError::CorruptDatabase(format!("it can't go on: {what}"));
+        let error = StoreError::CorruptDatabase(format!("unrecoverable error: {what}"));
         self.set(error.to_string());
         error
     }

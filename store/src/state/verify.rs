@@ -192,18 +192,18 @@ pub fn check_database<D: Dir>(dir: &D, cache_bytes: usize) -> Result<BlockSums, 
     let open = || builder.create_with_backend(overlay);
     let opened = match catch(open) {
         Ok(opened) => opened.map_err(|error| corrupt(error.to_string()))?,
-        Err(what) => return Err(corrupt(format!("it can't be opened: {what}"))),
+        Err(what) => return Err(corrupt(format!("cannot open it: {what}"))),
     };
     let mut database = Held::new(opened, &poison);
     let checked = catch(|| database.check_integrity());
     match checked {
         Ok(Ok(true)) => Ok(sums),
-        Ok(Ok(false)) => Err(corrupt("its checksums do not hold".into())),
+        Ok(Ok(false)) => Err(corrupt("checksum mismatch".into())),
         Ok(Err(error)) => Err(corrupt(error.to_string())),
         Err(what) => {
             // It is not even dropped any more.
             poison.panicked(&what);
-            Err(corrupt(format!("it can't be read: {what}")))
+            Err(corrupt(format!("cannot read it: {what}")))
         }
     }
 }
@@ -245,7 +245,7 @@ pub fn cache_is_true<D: Dir>(dir: &D, name: &str) -> Result<bool, DiskError> {
 fn unreadable(lineage: Lineage, error: StoreError) -> StoreError {
     match error {
         StoreError::Disk(DiskError::Failed(why)) if !planted!("unreadable_ends_node") => {
-            let what = format!("a page that can't be read: {why}");
+            let what = format!("unreadable page: {why}");
             StoreError::Corrupt { lineage, what }
         }
         other => other,

@@ -31,7 +31,7 @@ pub enum LogError {
         what: &'static str,
     },
     /// A record larger than one batch may be.
-    #[error("a record of {bytes} bytes is larger than the log takes ({bytes_max})")]
+    #[error("a record of {bytes} bytes exceeds the log's limit of {bytes_max}")]
     TooLarge {
         /// Its encoded size.
         bytes: usize,
@@ -48,7 +48,7 @@ pub enum LogError {
     },
     /// The log was written by a later start than this one: the store was rolled back or copied (P1).
     #[error(
-        "the log knows start {found}, this one is {boot}: the data directory was rolled back or copied; move it away and start with an empty one"
+        "the log has boot number {found}, but this is boot {boot}: the data directory was rolled back or copied; move it away and start with an empty one"
     )]
     BootBehind {
         /// The highest boot number in the log.
@@ -58,7 +58,7 @@ pub enum LogError {
     },
     /// Recovery found damage that may affect any group, so nobody can go on with this log.
     #[error(
-        "the log (log-*) is damaged: keep the directory, and start this node with an empty one to be filled by the others, or from a backup if there are none"
+        "the log (log-*) is damaged; keep the directory, and restart with an empty one to rebuild from the other nodes, or restore a backup if there are none"
     )]
     Corrupt,
     /// A newer PolyFS wrote this log.
@@ -70,7 +70,7 @@ pub enum LogError {
         known: u16,
     },
     /// The settings contradict each other.
-    #[error("impossible log settings: {0}")]
+    #[error("invalid log settings: {0}")]
     Config(&'static str),
 }
 

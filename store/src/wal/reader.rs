@@ -74,7 +74,7 @@ fn load_one<K: crate::disk::Disk>(
         {
             Ok(entry)
         }
-        Ok(_) => Err(damaged("another record than the one written there")),
+        Ok(_) => Err(damaged("the record differs from the one written there")),
         Err(_) => Err(damaged("a record fails its checksum")),
     }
 }

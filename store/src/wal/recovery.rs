@@ -86,10 +86,10 @@ pub struct Recovery<D: Dir> {
 pub fn create<D: Dir>(dir: &D, config: &LogConfig, life: u64) -> Result<(), LogError> {
     config.validate()?;
     if life == 0 {
-        return Err(LogError::Config("a log's life is not 0"));
+        return Err(LogError::Config("the log's generation must not be 0"));
     }
     if segment::open_all(dir)?.is_some() {
-        return Err(LogError::Config("there is a log already"));
+        return Err(LogError::Config("a log already exists"));
     }
     segment::remove_unfinished(dir)?;
     let shape = segment::Shape {

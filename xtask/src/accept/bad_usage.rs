@@ -61,7 +61,7 @@ fn flags(context: &Context) -> Result<Figure> {
         (vec!["waypoint", "--listen", "7790"], "--listen"),
         (
             vec!["waypoint", "forget", "xyz", "--waypoint", "a:1"],
-            "cluster id",
+            "cluster ID",
         ),
         (vec!["waypoint", "forget", "12"], "--waypoint"),
         (vec!["status"], "--waypoint"),
@@ -186,7 +186,7 @@ fn mounts(context: &Context) -> Result<Figure> {
     let mut command = polyfs(context, &["node", "--listen", "127.0.0.1:17791"]);
     command.arg("--waypoint").arg("127.0.0.1:17790");
     command.arg("--data").arg(point.join("data"));
-    let words = ["lies in PolyFS", "--data"];
+    let words = ["inside the PolyFS mount", "--data"];
     must_fail("a node's data in a mount", &mut command, 2, &words)?;
     elsewhere(context, &point)?;
     let mut unmount = polyfs(context, &["umount", "./mnt/"]);

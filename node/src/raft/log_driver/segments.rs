@@ -51,7 +51,7 @@ impl<R: Runtime> Inner<R> {
             // Purged meanwhile, or damaged: then whoever reads it says so.
             Err(error) => {
                 books.carry_from = self.runtime.now().mono + CARRY_PAUSE;
-                tracing::warn!(%error, ?group_of, "nothing is carried forward");
+                tracing::warn!(%error, ?group_of, "cannot copy live log records forward");
             }
         }
     }
@@ -88,7 +88,7 @@ impl<R: Runtime> Inner<R> {
                 self.books.lock().index.grow_on();
                 break;
             };
-            tracing::warn!(%error, "the log can't grow");
+            tracing::warn!(%error, "cannot grow the log");
             self.books.lock().index.stop_growing();
             self.wait_until_short().await;
         }

@@ -260,7 +260,7 @@ where
         let came = R::Async::select3(self.results.next(), next_request, self.alarm.until(wake));
         match came.await {
             Select3::First(Some(result)) => self.answered(result),
-            Select3::First(None) => Err("the connection broke"),
+            Select3::First(None) => Err("the connection failed"),
             Select3::Second(Some(request)) => self.requested(request),
             Select3::Second(None) => {
                 self.input = None;
@@ -346,7 +346,7 @@ where
     }
 
     fn answered(&mut self, result: Appended) -> Result<(), &'static str> {
-        let sent = self.sent.pop_front().ok_or("an answer to nothing")?;
+        let sent = self.sent.pop_front().ok_or("unsolicited response")?;
         self.stalled_checks = 0;
         if result.is_ok() {
             let took = <R::Async as AsyncRuntime>::Instant::now() - sent;
@@ -477,7 +477,7 @@ where
         self.vacancy.speaks(self.vote.leader_id.term, mono);
         self.line
             .send(head, payload)
-            .map_err(|_| "the connection does not take more")?;
+            .map_err(|_| "the send queue is full")?;
         if let Some(last) = request.entries.last() {
             let applied = self.state.applied_index();
             let mut followers = self.followers.lock();

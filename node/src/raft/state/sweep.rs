@@ -76,7 +76,7 @@ impl<R: Runtime> SharedState<R> {
                 next = match self.sweep_some(lineage, table, from) {
                     Ok(next) => next,
                     Err(error) => {
-                        tracing::warn!(%error, "a lineage is not deleted");
+                        tracing::warn!(%error, "cannot delete a lineage");
                         return false;
                     }
                 };

@@ -42,13 +42,13 @@ until_said ready node.log; ok a file may bring all flags
 until_said ready second.log; kill $second; gone $second 60; unmounted m; ok a signal between ready and mounted counts
 "$binary" node --config all.toml --data d2 --listen "$two" --mount m >second.log 2>&1 & second=$!
 until_said mounted second.log; "$binary" umount m
-until grep -q "the node goes on" second.log; do sleep 0.1; done; kill $second; gone $second 60; ok a node outlives its mount
+until grep -q "the node keeps running" second.log; do sleep 0.1; done; kill $second; gone $second 60; ok a node outlives its mount
 "$binary" mount --config all.toml n >n.log 2>&1 & mount=$!
 until_said mounted n.log; head -c 40000000 /dev/urandom >written; cp written n/written
 "$binary" umount n; kill -KILL $mount || true
 "$binary" mount --daemon --config all.toml n; cmp written n/written; "$binary" umount n; ok umount waits until all is saved
 "$binary" mount --daemon --config all.toml -- n; [ "$(cd n && pwd)" = "$PWD/n" ]; mounted n; "$binary" umount n; ok into the background and back
-fails 1 "has heard nodes" "$binary" waypoint forget --config all.toml \
+fails 1 "had contact with its nodes" "$binary" waypoint forget --config all.toml \
   "$("$binary" status --config all.toml --json | sed -n 's/.*"cluster_id": "\(.*\)".*/\1/p')"; ok a living cluster is not forgotten
 fails 1 "knows no such cluster" "$binary" waypoint forget --config all.toml 12ab; ok nor one that is unknown
 kill -STOP $node
