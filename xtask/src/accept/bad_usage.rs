@@ -169,7 +169,7 @@ fn mounts(context: &Context) -> Result<Figure> {
         "a stopped mount",
         &mut again,
         1,
-        &["answer", "umount --lazy"],
+        &["did not respond", "umount --lazy"],
     );
     kill(served, Signal::SIGCONT)?;
     let slowest = slowest?;
