@@ -1,19 +1,14 @@
-//! A cluster of real processes: a waypoint, nodes and mounts, each on a machine of the run's own network.
-//!
-//! Owns who runs where and what is done to them. What goes wrong when is the nemesis's affair. Deliberately knows the
-//! binary by its command line and output alone.
+//! The cluster under test: the shared driver on the run's own network, with disks and mounts that can be made to fail.
 
-mod operator;
-
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::Signal;
-use polyfs_processes::{self as processes, Daemon, Echo};
-use serde::Deserialize;
+use polyfs_processes::cluster::{Cluster as Driver, Host, Hosts, Options};
+use polyfs_processes::mount::{Mount, unmount};
 
 use crate::client::Cache;
 use crate::disk;
@@ -21,143 +16,154 @@ use crate::log::Log;
 use crate::network::{Machine, Network};
 use crate::seats::Seat;
 
-/// The waypoint's machine; nodes follow, then a spare one, then mounts.
-const WAYPOINT: Machine = Machine(0);
 const PORT: u16 = 7790;
 const START_LIMIT: Duration = Duration::from_secs(60);
-const STOP_LIMIT: Duration = Duration::from_secs(20);
-const ASK_LIMIT: Duration = Duration::from_secs(30);
-const FSCK_LIMIT: Duration = Duration::from_secs(120);
-/// How long members may take to agree that all is well, catching up included.
-const HEAL_LIMIT: Duration = Duration::from_secs(120);
-const LOOK: Duration = Duration::from_millis(100);
-/// What each node offers.
-const CAPACITY: &str = "4GiB";
+/// How long a cluster under load may take to become healthy, catching up included.
+pub(crate) const HEAL_LIMIT: Duration = Duration::from_secs(120);
 
-/// What `polyfs status --json` says, as far as it matters here.
-#[derive(Debug, Deserialize)]
-pub(crate) struct Status {
-    health: String,
-    master: Option<u64>,
-    mrg: MasterGroup,
-    nodes: Vec<Listed>,
-    regions: Regions,
-    #[serde(default)]
-    moves: Vec<Move>,
-}
-
-#[derive(Debug, Deserialize)]
-struct MasterGroup {
-    members: Vec<u64>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Move {
-    to: u64,
-}
-
-#[derive(Debug, Deserialize)]
-struct Regions {
-    meta: u64,
-    data: u64,
-    under_replicated: u64,
-    unavailable: u64,
-}
-
-#[derive(Debug, Deserialize)]
-struct Listed {
-    id: u64,
-    address: String,
-    state: String,
-    #[serde(default)]
-    replicas: u64,
-}
-
-/// What is to be started.
+/// The cluster to start.
 pub(crate) struct Plan {
-    /// The polyfs that everybody runs.
     pub(crate) binary: PathBuf,
-    /// Where data, mounts and logs lie.
+    /// The directory for data, mount points and logs.
     pub(crate) home: PathBuf,
     pub(crate) nodes: usize,
     pub(crate) mounts: usize,
-    /// Each node has a small disk of its own.
+    /// Give each node a small disk that can be filled.
     pub(crate) own_disks: bool,
-    /// What clients of its mounts do.
+    /// Use a secret, and so TLS.
+    pub(crate) secure: bool,
+    /// Whether clients use the page cache.
     pub(crate) cache: Cache,
 }
 
-/// See the module.
+/// One machine for each process: the waypoint, the nodes, a spare node, then the mounts.
+#[derive(Clone)]
+struct Layout {
+    network: Arc<Network>,
+    nodes: usize,
+}
+
+impl Layout {
+    fn machine(&self, host: Host) -> Machine {
+        Machine(match host {
+            Host::Waypoint => 0,
+            Host::Node(node) => 1 + node,
+            Host::Client(mount) => 2 + self.nodes + mount,
+        })
+    }
+}
+
+impl Hosts for Layout {
+    fn command(&self, host: Host, program: &Path) -> Command {
+        self.network.command(self.machine(host), program)
+    }
+
+    fn listen_address(&self, host: Host) -> Result<String> {
+        Ok(format!(
+            "{}:{PORT}",
+            self.network.address(self.machine(host))
+        ))
+    }
+
+    fn data_directory(&self, node: usize) -> PathBuf {
+        disk_name(node).join("data")
+    }
+
+    fn node_name(&self, node: usize) -> String {
+        format!("node-{node}")
+    }
+}
+
+fn disk_name(node: usize) -> PathBuf {
+    format!("disk-{node}").into()
+}
+
+fn mount_name(mount: usize) -> String {
+    format!("mount-{mount}")
+}
+
+/// The mount points of the nodes' own disks. Dropping it unmounts them.
+struct Disks(Vec<PathBuf>);
+
+impl Drop for Disks {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|point| disk::take_away(point));
+    }
+}
+
+/// A running cluster with its mounts.
 pub(crate) struct Cluster {
-    binary: PathBuf,
-    home: PathBuf,
-    waypoint: Option<Daemon>,
-    /// The last is that of the spare machine.
-    nodes: Vec<Option<Daemon>>,
-    mounts: Vec<Option<Daemon>>,
+    mounts: Vec<Option<Mount>>,
     seats: Vec<Arc<Seat>>,
-    /// Whether each node has a small disk of its own, which can be filled.
-    own_disks: bool,
-    starts: usize,
-    /// Nodes that have yet to say that they serve.
+    pub(crate) driver: Driver,
+    /// Dropped after the nodes that use them.
+    disks: Disks,
+    layout: Layout,
+    /// Nodes that were launched and are not known to be ready.
     launched: Vec<usize>,
-    /// Some node lost its data: health stays `degraded` until the master gives up who it was.
-    has_ghosts: bool,
-    /// How many regions there were before the first storm of splits.
+    /// A node lost its data, so health stays `degraded` until the master declares its old ID dead.
+    was_wiped: bool,
+    /// The number of regions before the first storm of splits.
     pub(crate) regions_unsplit: Option<u64>,
-    /// Dropped last: what runs on it ends first.
-    pub(crate) network: Network,
 }
 
 impl Cluster {
-    /// Starts everything, each process on a machine of its own, and waits until all is well.
+    /// Starts all processes, and waits until the cluster is healthy.
     pub(crate) fn start(plan: &Plan, log: &Log) -> Result<Self> {
-        let (nodes, mounts) = (plan.nodes, plan.mounts);
-        let seat = |mount| {
-            Arc::new(Seat::new(
-                &plan.home.join(format!("mount-{mount}")),
-                plan.cache,
-                log,
-            ))
+        let (nodes, mounts, home) = (plan.nodes, plan.mounts, plan.home.canonicalize()?);
+        let network = Arc::new(Network::new(2 + nodes + mounts)?);
+        let layout = Layout { network, nodes };
+        let mut disks = Disks(Vec::new());
+        if plan.own_disks {
+            disks
+                .0
+                .extend((0..nodes).map(|node| home.join(disk_name(node))));
+            disks.0.iter().try_for_each(|point| disk::make(point))?;
+        }
+        let options = Options {
+            hosts: Box::new(layout.clone()),
+            capacity: Some("4GiB"),
+            secure: plan.secure,
+            waypoint_state: true,
+            start_limit: START_LIMIT,
         };
+        let mut driver = Driver::new(&plan.binary, &home, options)?;
+        driver.add(nodes)?;
+        let _spare = driver.define_node()?;
+        let seat = |mount| Arc::new(Seat::new(&home.join(mount_name(mount)), plan.cache, log));
         let mut cluster = Self {
-            binary: plan.binary.clone(),
-            home: plan.home.clone(),
-            waypoint: None,
-            nodes: (0..=nodes).map(|_| None).collect(),
             mounts: (0..mounts).map(|_| None).collect(),
             seats: (0..mounts).map(seat).collect(),
-            own_disks: plan.own_disks,
-            starts: 0,
+            driver,
+            disks,
+            layout,
             launched: Vec::new(),
-            has_ghosts: false,
+            was_wiped: false,
             regions_unsplit: None,
-            network: Network::new(2 + nodes + mounts)?,
         };
-        if plan.own_disks {
-            (0..nodes).try_for_each(|node| disk::make(&cluster.disk(node)))?;
-        }
-        cluster.start_waypoint()?;
-        (0..nodes).try_for_each(|node| cluster.launch(node))?;
-        cluster.ready()?;
         cluster.heal()?;
         (0..mounts).try_for_each(|mount| cluster.mount(mount))?;
         Ok(cluster)
     }
 
-    /// How many nodes there are, without one on the spare machine.
-    pub(crate) fn size(&self) -> usize {
-        self.nodes.len() - 1
+    /// The network between its machines.
+    pub(crate) fn network(&self) -> &Network {
+        &self.layout.network
     }
 
-    /// The number of a node on the machine that has none at first.
+    /// The number of nodes, without the spare.
+    pub(crate) fn size(&self) -> usize {
+        self.layout.nodes
+    }
+
+    /// The index of the node that does not run at first.
     pub(crate) fn spare(&self) -> usize {
         self.size()
     }
 
     /// The machine of a node.
     pub(crate) fn machine(&self, node: usize) -> Machine {
-        Machine(1 + node)
+        self.layout.machine(Host::Node(node))
     }
 
     /// The machines of all nodes.
@@ -165,225 +171,105 @@ impl Cluster {
         (0..self.size()).map(|node| self.machine(node)).collect()
     }
 
-    fn machine_of_mount(&self, mount: usize) -> Machine {
-        Machine(1 + self.nodes.len() + mount)
-    }
-
-    fn address(&self, machine: Machine) -> String {
-        format!("{}:{PORT}", self.network.address(machine))
-    }
-
-    fn daemon(&mut self, name: &str, machine: Machine, arguments: &[&str]) -> Result<Daemon> {
-        self.starts += 1;
-        let log = self.home.join(format!("{name}-{}.log", self.starts));
-        let mut command = self.network.command(machine, &self.binary);
-        command.args(arguments);
-        Daemon::start(name, &mut command, &log)
-    }
-
-    /// Starts the waypoint; it remembers what it knew.
-    pub(crate) fn start_waypoint(&mut self) -> Result<()> {
-        let (address, state) = (self.address(WAYPOINT), self.home.join("waypoint.state"));
-        let arguments = [
-            "waypoint",
-            "--listen",
-            &address,
-            "--state",
-            &state.to_string_lossy(),
-        ];
-        self.waypoint = Some(self.daemon("waypoint", WAYPOINT, &arguments)?);
-        Ok(())
-    }
-
-    /// kill -9 of the waypoint.
-    pub(crate) fn kill_waypoint(&mut self) -> Result<()> {
-        kill(self.waypoint.take())
-    }
-
-    fn disk(&self, node: usize) -> PathBuf {
-        self.home.join(format!("disk-{node}"))
-    }
-
-    /// Where a node keeps its data.
-    pub(crate) fn data(&self, node: usize) -> PathBuf {
-        self.disk(node).join("data")
-    }
-
-    /// Leaves no room on a node's disk, which must be its own.
+    /// Fills a node's own disk.
     pub(crate) fn fill(&self, node: usize) -> Result<()> {
         ensure!(
-            self.own_disks,
-            "the disk of this machine is not to be filled"
+            node < self.disks.0.len(),
+            "node {node} has no disk of its own"
         );
-        disk::fill(&self.disk(node))
+        disk::fill(&self.disks.0[node])
     }
 
-    /// Gives that room back.
+    /// Undoes [`Self::fill`].
     pub(crate) fn make_room(&self, node: usize) -> Result<()> {
-        disk::make_room(&self.disk(node))
+        disk::make_room(&self.disks.0[node])
     }
 
-    /// Starts a node without waiting for it.
+    /// Starts a node. The next [`Self::ready`] waits for it.
     pub(crate) fn launch(&mut self, node: usize) -> Result<()> {
-        let (machine, waypoint) = (self.machine(node), self.address(WAYPOINT));
-        let (address, data) = (self.address(machine), self.data(node));
-        let data = data.to_string_lossy();
-        let arguments = [
-            "node",
-            "--data",
-            &data,
-            "--listen",
-            &address,
-            "--waypoint",
-            &waypoint,
-            "--capacity",
-            CAPACITY,
-        ];
-        self.nodes[node] = Some(self.daemon(&format!("node-{node}"), machine, &arguments)?);
         self.launched.push(node);
-        Ok(())
+        self.driver.launch(node)
     }
 
-    /// Waits until the nodes serve that were launched.
+    /// Waits until all launched nodes are ready.
     pub(crate) fn ready(&mut self) -> Result<()> {
-        for node in std::mem::take(&mut self.launched) {
-            let daemon = self.nodes[node].as_mut();
-            let daemon = daemon.context("the node is not running")?;
-            daemon.wait_line("ready", START_LIMIT)?;
-        }
-        Ok(())
+        self.launched
+            .drain(..)
+            .try_for_each(|node| self.driver.ready(node))
     }
 
-    /// kill -9 of a node.
-    pub(crate) fn kill(&mut self, node: usize) -> Result<()> {
-        kill(self.nodes[node].take())
-    }
-
-    /// Sends a node a signal.
-    pub(crate) fn signal(&self, node: usize, signal: Signal) -> Result<()> {
-        self.nodes[node]
-            .as_ref()
-            .context("the node is not running")?
-            .signal(signal)
-    }
-
-    /// The places of mounts, where clients find them.
+    /// The mount points, as clients use them.
     pub(crate) fn seats(&self) -> &[Arc<Seat>] {
         &self.seats
     }
 
-    /// Mounts, and waits until that answers. A dead mount is replaced.
+    /// Starts a mount, in place of a dead one if there is one.
     pub(crate) fn mount(&mut self, mount: usize) -> Result<()> {
-        let (machine, waypoint) = (self.machine_of_mount(mount), self.address(WAYPOINT));
-        let seat = Arc::clone(&self.seats[mount]);
-        let point = seat.path();
-        // A dead mount is there and can't be asked.
-        if let Err(error) = std::fs::create_dir(point)
-            && error.kind() != std::io::ErrorKind::AlreadyExists
-        {
-            return Err(error).with_context(|| point.display().to_string());
-        }
-        let arguments = ["mount", &point.to_string_lossy(), "--waypoint", &waypoint];
-        let mut daemon = self.daemon(&format!("mount-{mount}"), machine, &arguments)?;
-        daemon.wait_line("mounted", START_LIMIT)?;
-        self.mounts[mount] = Some(daemon);
-        seat.occupy();
+        let host = Host::Client(mount);
+        self.mounts[mount] = Some(self.driver.mount_on(host, &mount_name(mount), &[])?);
+        self.seats[mount].occupy();
         Ok(())
     }
 
-    /// A mount that has cached nothing instead of one that nobody uses any more.
+    /// Replaces an unused mount by one with empty caches.
     pub(crate) fn mount_fresh(&mut self, mount: usize) -> Result<()> {
-        let mut old = self.mounts[mount].take().context("it is not running")?;
-        old.signal(Signal::SIGTERM)?;
-        old.wait(START_LIMIT)?;
+        let mut old = self.mounts[mount]
+            .take()
+            .context("the mount is not running")?;
+        // The exit code reports lost writes, which the checkers judge.
+        old.daemon()?.signal(Signal::SIGTERM)?;
+        old.daemon()?.wait(START_LIMIT)?;
+        drop(old);
         self.mount(mount)
     }
 
-    /// kill -9 of a mount: whoever uses it gets errors, and lets go.
+    /// Kills a mount's keeper and worker. Its clients get errors and close their files.
     pub(crate) fn kill_mount(&mut self, mount: usize) -> Result<()> {
-        kill(self.mounts[mount].take())?;
+        let running = self.mounts[mount].take();
+        running.context("the mount is not running")?.kill()?;
         self.seats[mount].vacate();
         Ok(())
     }
 
-    fn ask(&self, arguments: &[&str], limit: Duration) -> Result<processes::Finished> {
-        let mut command = self.network.command(WAYPOINT, &self.binary);
-        command
-            .args(arguments)
-            .args(["--waypoint", &self.address(WAYPOINT)]);
-        processes::run(&mut command, limit, Echo::Hide)
-    }
-
-    fn status(&self) -> Result<Status> {
-        let text = self.ask(&["status", "--json"], ASK_LIMIT)?.text;
-        // Logs may stand around it.
-        let (from, to) = (
-            text.find('{').unwrap_or(0),
-            text.rfind('}').map_or(0, |at| at + 1),
-        );
-        let json = text.get(from..to).unwrap_or_default();
-        serde_json::from_str(json).with_context(|| format!("polyfs status --json says\n{text}"))
-    }
-
-    /// The node that is the master, if it is known.
+    /// The master's node, if it is known and is not the spare.
     pub(crate) fn master(&self) -> Option<usize> {
-        let status = self.status().ok()?;
-        let line = status
-            .nodes
-            .iter()
-            .find(|line| Some(line.id) == status.master)?;
-        (0..self.size()).find(|node| self.address(self.machine(*node)) == line.address)
+        let status = self.driver.status().ok()?;
+        let node = self.driver.index_of(status.node(status.master?)?).ok()?;
+        (node != self.spare()).then_some(node)
     }
 
-    /// kill -9 of a node, and all its data gone: the cluster goes on knowing who it was.
+    /// Kills a node and deletes its data. The cluster keeps its old ID.
     pub(crate) fn wipe(&mut self, node: usize) -> Result<()> {
-        self.kill(node)?;
-        let data = self.data(node);
-        std::fs::remove_dir_all(&data)?;
-        std::fs::create_dir(data)?;
-        self.has_ghosts = true;
+        self.driver.kill(node)?;
+        std::fs::remove_dir_all(self.driver.data(node))?;
+        std::fs::create_dir(self.driver.data(node))?;
+        self.was_wiped = true;
         Ok(())
     }
 
-    /// Waits until every node is alive and all is well, as far as that can be, and says how long that took.
-    pub(crate) fn heal(&self) -> Result<Duration> {
-        let started = Instant::now();
-        let expected: BTreeSet<String> = self
-            .machines()
-            .into_iter()
-            .map(|machine| self.address(machine))
-            .collect();
-        loop {
-            let status = self.status();
-            let is_well = status.as_ref().is_ok_and(|status| {
-                let alive = status.nodes.iter().filter(|line| line.state == "alive");
-                let alive: BTreeSet<String> = alive.map(|line| line.address.clone()).collect();
-                let is_whole = match self.has_ghosts {
+    /// Waits until every node is alive and the cluster is as healthy as it can be.
+    pub(crate) fn heal(&self) -> Result<()> {
+        self.driver
+            .find("the cluster is healthy", HEAL_LIMIT, |status| {
+                let is_alive = |node| status.alive_at(self.driver.address(node)).is_some();
+                let is_healthy = match self.was_wiped {
                     true => status.regions.unavailable == 0,
                     false => status.health == "ok",
                 };
-                is_whole && alive.is_superset(&expected)
-            });
-            if is_well {
-                return Ok(started.elapsed());
-            }
-            ensure!(
-                started.elapsed() < HEAL_LIMIT,
-                "the cluster is not well after {} s: {status:#?}",
-                HEAL_LIMIT.as_secs()
-            );
-            std::thread::sleep(LOOK);
-        }
-    }
-
-    /// What `polyfs fsck` finds; `None` when that is nothing.
-    pub(crate) fn fsck(&self) -> Result<Option<String>> {
-        let found = self.ask(&["fsck"], FSCK_LIMIT)?;
-        Ok((!found.success()).then(|| found.tail()))
+                (is_healthy && (0..self.size()).all(is_alive)).then_some(())
+            })
     }
 }
 
-/// Removes what nodes kept, when the cluster is gone; logs stay.
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        self.mounts.clear();
+        // Killed mounts are still in the mount table.
+        self.seats.iter().for_each(|seat| unmount(seat.path()));
+    }
+}
+
+/// Deletes the data of a stopped cluster, and keeps its logs.
 pub(crate) fn remove_data(home: &Path) -> Result<()> {
     for entry in std::fs::read_dir(home)? {
         let path = entry?.path();
@@ -397,26 +283,4 @@ pub(crate) fn remove_data(home: &Path) -> Result<()> {
         }
     }
     Ok(())
-}
-
-fn kill(daemon: Option<Daemon>) -> Result<()> {
-    let mut daemon = daemon.context("it is not running")?;
-    daemon.signal(Signal::SIGKILL)?;
-    daemon.wait(STOP_LIMIT).map(drop)
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        // Mounts first: they sign off, and unmount by themselves.
-        for mount in 0..self.mounts.len() {
-            self.mounts[mount] = None;
-            let mut command = processes::command("umount");
-            command.arg("-l").arg(self.seats[mount].path());
-            let _was_unmounted = processes::run(&mut command, STOP_LIMIT, Echo::Hide);
-        }
-        if self.own_disks {
-            self.nodes.iter_mut().for_each(|node| *node = None);
-            (0..self.size()).for_each(|node| disk::take_away(&self.disk(node)));
-        }
-    }
 }

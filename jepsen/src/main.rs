@@ -97,6 +97,9 @@ struct Run {
     /// Use the kernel's page cache; without locks it is not quite one copy (docs/semantics.md)
     #[arg(long)]
     cached: bool,
+    /// Give the cluster a secret, so that every connection uses TLS
+    #[arg(long)]
+    secure: bool,
     /// Leave the nodes' data of failed runs in place too: some GB each
     #[arg(long)]
     keep: bool,
@@ -231,6 +234,7 @@ fn one(
         } else {
             Cache::Bypassed
         },
+        secure: arguments.secure,
         slack: arguments.slack,
         seed: arguments.seed,
     };

@@ -2,6 +2,7 @@
 //!
 //! Owns the table of faults: how each begins, and how it ends. When it does is the run's affair.
 
+mod admin;
 mod changes;
 
 use anyhow::Result;
@@ -83,7 +84,7 @@ pub(crate) const TABLE: &[Nemesis] = &[
         "kill -9 of a node, which comes back",
         |cluster, random| {
             let node = any(cluster, random);
-            cluster.kill(node)?;
+            cluster.driver.kill(node)?;
             harm(format!("node {node} killed"), move |cluster| {
                 cluster.launch(node)
             })
@@ -94,9 +95,9 @@ pub(crate) const TABLE: &[Nemesis] = &[
         "a node stands still (SIGSTOP)",
         |cluster, random| {
             let node = any(cluster, random);
-            cluster.signal(node, Signal::SIGSTOP)?;
+            cluster.driver.signal(node, Signal::SIGSTOP)?;
             harm(format!("node {node} paused"), move |cluster| {
-                cluster.signal(node, Signal::SIGCONT)
+                cluster.driver.signal(node, Signal::SIGCONT)
             })
         },
     ),
@@ -104,7 +105,7 @@ pub(crate) const TABLE: &[Nemesis] = &[
         "restart-all",
         "kill -9 of all nodes at once",
         |cluster, _| {
-            (0..cluster.size()).try_for_each(|node| cluster.kill(node))?;
+            (0..cluster.size()).try_for_each(|node| cluster.driver.kill(node))?;
             let harm = harm("all nodes killed", |cluster| {
                 (0..cluster.size()).try_for_each(|node| cluster.launch(node))
             });
@@ -118,7 +119,7 @@ pub(crate) const TABLE: &[Nemesis] = &[
             let mut machines = cluster.machines();
             machines.shuffle(random);
             let (one, other) = machines.split_at(machines.len() / 2);
-            cluster.network.part(one, other)?;
+            cluster.network().part(one, other)?;
             let what = format!("{} cut off from the other nodes", names(one));
             if one.len() == 1 {
                 harm(what, |_| Ok(()))
@@ -145,7 +146,7 @@ pub(crate) const TABLE: &[Nemesis] = &[
             machines.shuffle(random);
             machines.pop();
             let (one, other) = machines.split_at(machines.len() / 2);
-            cluster.network.part(one, other)?;
+            cluster.network().part(one, other)?;
             parted(format!(
                 "{} and {} cut apart but for one",
                 names(one),
@@ -165,7 +166,7 @@ pub(crate) const TABLE: &[Nemesis] = &[
                 } else {
                     (other, machine)
                 };
-                cluster.network.cut(from, to)?;
+                cluster.network().cut(from, to)?;
             }
             let how = if is_mute {
                 "is not heard by"
@@ -185,7 +186,7 @@ pub(crate) const TABLE: &[Nemesis] = &[
             let node = cluster.master().unwrap_or_else(|| any(cluster, random));
             let machine = cluster.machine(node);
             cluster
-                .network
+                .network()
                 .part(&[machine], &others(cluster, machine))?;
             harm(
                 format!("{}, the master, isolated", names(&[machine])),
@@ -198,7 +199,7 @@ pub(crate) const TABLE: &[Nemesis] = &[
         "a node behind a line of 2 Mbit/s",
         |cluster, random| {
             let machine = cluster.machine(any(cluster, random));
-            cluster.network.slow(machine, "2mbit")?;
+            cluster.network().slow(machine, "2mbit")?;
             harm(format!("{} slow", names(&[machine])), |_| Ok(()))
         },
     ),
@@ -226,8 +227,10 @@ pub(crate) const TABLE: &[Nemesis] = &[
         },
     ),
     nemesis("waypoint", "the waypoint killed", |cluster, _| {
-        cluster.kill_waypoint()?;
-        harm("waypoint killed", Cluster::start_waypoint)
+        cluster.driver.kill_waypoint()?;
+        harm("waypoint killed", |cluster| {
+            cluster.driver.restart_waypoint(&[])
+        })
     }),
     nemesis(
         "clients",
@@ -354,7 +357,7 @@ fn ring(cluster: &Cluster, machines: &[Machine]) -> Result<()> {
         for (other, to) in machines.iter().enumerate() {
             let apart = at.abs_diff(other).min(count - at.abs_diff(other));
             if apart > reach {
-                cluster.network.cut(*from, *to)?;
+                cluster.network().cut(*from, *to)?;
             }
         }
     }

@@ -39,6 +39,8 @@ pub(crate) struct Setup {
     pub(crate) clients: usize,
     pub(crate) span: Duration,
     pub(crate) cache: Cache,
+    /// Use a secret, and so TLS.
+    pub(crate) secure: bool,
     /// Gaps may be so many times as long as they should.
     pub(crate) slack: u32,
     /// What is drawn by chance: the same calls and faults, though not at the same moments.
@@ -70,6 +72,7 @@ pub(crate) fn run(setup: &Setup) -> Result<Outcome> {
         nodes: setup.nodes,
         mounts: setup.mounts,
         own_disks: setup.nemesis.fills_disks(),
+        secure: setup.secure,
         cache: setup.cache,
     };
     let mut cluster = Cluster::start(&plan, &log)?;
@@ -87,7 +90,13 @@ pub(crate) fn run(setup: &Setup) -> Result<Outcome> {
     suffered?;
     findings.extend(cluster.heal().err().map(|error| format!("{error:#}")));
     findings.extend(read_back(setup, &mut cluster, &log)?);
-    findings.extend(cluster.fsck()?.map(|found| format!("fsck says\n{found}")));
+    findings.extend(
+        cluster
+            .driver
+            .fsck()
+            .err()
+            .map(|error| format!("{error:#}")),
+    );
     let noted = log.noted();
     findings.extend(failed_calls(&noted, setup.clients));
     findings.extend(verdict::gaps::too_long(&noted, setup.slack));
@@ -130,7 +139,7 @@ fn suffer(setup: &Setup, cluster: &mut Cluster, log: &Log, random: &mut ChaCha8R
         let from = log.now();
         let harm = (setup.nemesis.begin)(cluster, random)?;
         std::thread::sleep(between(FAULT, random));
-        cluster.network.heal()?;
+        cluster.network().heal()?;
         let what = harm.what.clone();
         (harm.undo)(cluster).with_context(|| format!("after {what}"))?;
         // Of one node or two, one is the majority.

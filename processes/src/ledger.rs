@@ -11,9 +11,7 @@ const NAME: &str = "processes";
 
 /// A process's start time in clock ticks since boot: with its id, who it is.
 fn born(id: u32) -> Option<String> {
-    let text = std::fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
-    let fields = text.rsplit(')').next()?;
-    fields.split_whitespace().nth(19).map(str::to_owned)
+    crate::inspect::stat(id).map(|stat| stat.starttime.to_string())
 }
 
 /// Notes a process in the directory that holds its log.

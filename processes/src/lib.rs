@@ -1,13 +1,16 @@
 //! Running other programs: with a time limit, in a process group of their own, never outliving us.
 //!
 //! Owns [`run`] for commands that end and [`Daemon`] for those that serve. Every process is signalled by the id it was
-//! started with, never by name. Deliberately has no shell beyond [`bash`] and reads no exit code's meaning.
+//! started with, never by name. [`cluster`] and [`mount`] use them to drive real PolyFS clusters.
 #![expect(
     clippy::print_stdout,
     reason = "what a program says may be shown as it comes"
 )]
 
+pub mod cluster;
+pub mod inspect;
 pub mod ledger;
+pub mod mount;
 pub mod orphans;
 
 use std::fs::File;
@@ -279,6 +282,19 @@ impl Daemon {
         kill(group(&self.child), signal).with_context(|| format!("{signal} to {}", self.name))
     }
 
+    /// Sends SIGTERM. Fails unless it exits with code 0 within `limit`.
+    pub fn stop(&mut self, limit: Duration) -> Result<()> {
+        self.signal(Signal::SIGTERM)?;
+        let status = self.wait(limit)?;
+        ensure!(
+            status.success(),
+            "{} failed after SIGTERM ({status}):\n{}",
+            self.name,
+            self.output()
+        );
+        Ok(())
+    }
+
     /// Waits for its end.
     pub fn wait(&mut self, limit: Duration) -> Result<ExitStatus> {
         let started = Instant::now();
@@ -326,12 +342,9 @@ mod tests {
         let mut command = bash("sleep 600 & echo $!; wait", &[""; 0]);
         let finished = run(&mut command, Duration::from_millis(400), Echo::Hide).unwrap();
         assert!(finished.status.is_none());
-        let id: i32 = finished.text.lines().next().unwrap().parse().unwrap();
+        let id: u32 = finished.text.lines().next().unwrap().parse().unwrap();
         let started = Instant::now();
-        let gone = || {
-            std::fs::read_to_string(format!("/proc/{id}/stat"))
-                .map_or(true, |text| text.contains(") Z "))
-        };
+        let gone = || inspect::has_ended(id);
         while !gone() && started.elapsed() < Duration::from_secs(10) {
             std::thread::sleep(LOOK);
         }

@@ -1,10 +1,12 @@
 //! Processes that a command left behind: a server that put itself in the background, say.
 
+use std::ffi::OsStr;
 use std::path::Path;
 use std::time::Instant;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use procfs::process::{Process, all_processes};
 
 use super::{GRACE, LOOK};
 
@@ -13,10 +15,9 @@ pub const MARK: &str = "POLYFS_ACCEPT_LINE";
 
 /// Kills, by id, every process that carries this mark, and waits until none does.
 pub fn end(value: &Path) {
-    let mark = format!("{MARK}={}", value.display());
     let started = Instant::now();
     loop {
-        let found = marked(mark.as_bytes());
+        let found = marked(value);
         if found.is_empty() || started.elapsed() > GRACE {
             return;
         }
@@ -27,19 +28,13 @@ pub fn end(value: &Path) {
     }
 }
 
-fn marked(mark: &[u8]) -> Vec<i32> {
-    let mut found = Vec::new();
-    for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
-        let Ok(id) = entry.file_name().to_string_lossy().parse() else {
-            continue;
-        };
-        let environment = std::fs::read(entry.path().join("environ")).unwrap_or_default();
-        if environment
-            .split(|byte| *byte == 0)
-            .any(|word| word == mark)
-        {
-            found.push(id);
-        }
-    }
-    found
+fn marked(value: &Path) -> Vec<i32> {
+    let is_marked = |process: &Process| {
+        let environment = process.environ().unwrap_or_default();
+        environment
+            .get(OsStr::new(MARK))
+            .is_some_and(|mark| mark == value.as_os_str())
+    };
+    let all = all_processes().into_iter().flatten().flatten();
+    all.filter(is_marked).map(|process| process.pid).collect()
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use rand_chacha::ChaCha8Rng;
 
-use super::{Harm, any, harm};
+use super::{Harm, admin, any, harm};
 use crate::cluster::Cluster;
 
 /// How long the master is left to give a new node its share.
@@ -30,7 +30,7 @@ pub(super) fn join(cluster: &mut Cluster, _: &mut ChaCha8Rng) -> Result<Harm> {
     // A few bytes are not worth balancing. Then others are drained until it has to take something.
     let mut drained = Vec::new();
     let (id, replicas) = loop {
-        let (id, replicas) = cluster.holdings(new)?;
+        let (id, replicas) = admin::holdings(&cluster.driver, new)?;
         if replicas > 0 {
             break (id, replicas);
         }
@@ -38,15 +38,17 @@ pub(super) fn join(cluster: &mut Cluster, _: &mut ChaCha8Rng) -> Result<Harm> {
             drained.len() + 2 < cluster.size(),
             "n{id} has joined and holds nothing, though {drained:?} are drained"
         );
-        let (other, _) = cluster.holdings(drained.len())?;
-        cluster.drain(other)?;
+        let (other, _) = admin::holdings(&cluster.driver, drained.len())?;
+        admin::drain(&cluster.driver, other)?;
         drained.push(other);
     };
-    drained.iter().try_for_each(|id| cluster.undrain(*id))?;
+    drained
+        .iter()
+        .try_for_each(|id| cluster.driver.order("undrain", *id))?;
     let what = format!("node {new} joined and took {replicas} replicas");
     harm(what, move |cluster| {
-        cluster.drain(id)?;
-        cluster.remove(new, id)
+        admin::drain(&cluster.driver, id)?;
+        admin::remove(&mut cluster.driver, new, id)
     })
 }
 
@@ -58,7 +60,7 @@ fn holder(cluster: &Cluster, random: &mut ChaCha8Rng) -> Result<(usize, u64, u64
     );
     let first = any(cluster, random);
     for node in (first..cluster.size()).chain(0..first) {
-        let (id, replicas) = cluster.holdings(node)?;
+        let (id, replicas) = admin::holdings(&cluster.driver, node)?;
         if replicas > 0 {
             return Ok((node, id, replicas));
         }
@@ -69,42 +71,42 @@ fn holder(cluster: &Cluster, random: &mut ChaCha8Rng) -> Result<(usize, u64, u64
 /// Everything leaves a node; afterwards it may come back.
 pub(super) fn drain(cluster: &mut Cluster, random: &mut ChaCha8Rng) -> Result<Harm> {
     let (node, id, replicas) = holder(cluster, random)?;
-    cluster.drain(id)?;
+    admin::drain(&cluster.driver, id)?;
     let what = format!("node {node} drained of {replicas} replicas");
-    harm(what, move |cluster| cluster.undrain(id))
+    harm(what, move |cluster| cluster.driver.order("undrain", id))
 }
 
 /// A node never comes back. When others have all it held, a new one takes its machine.
 pub(super) fn loss(cluster: &mut Cluster, random: &mut ChaCha8Rng) -> Result<Harm> {
-    cluster.set("dead_after", "6s")?;
+    cluster.driver.set("dead_after", "6s")?;
     let (node, id, replicas) = holder(cluster, random)?;
-    cluster.kill(node)?;
+    cluster.driver.kill(node)?;
     let what = format!("node {node} lost with {replicas} replicas");
     harm(what, move |cluster| {
-        cluster.await_repair(id)?;
-        cluster.remove(node, id)?;
+        admin::await_repair(&cluster.driver, id)?;
+        admin::remove(&mut cluster.driver, node, id)?;
         cluster.launch(node)
     })
 }
 
 /// Ever smaller regions. The first storm must split something; a workload of a few files leaves later ones nothing.
 pub(super) fn split_storm(cluster: &mut Cluster, _: &mut ChaCha8Rng) -> Result<Harm> {
-    let before = cluster.regions()?;
+    let before = admin::regions(&cluster.driver)?;
     let mut now = before;
     for size in STORM_SIZES {
         if now >= REGIONS_MAX.min(before + STORM_BIRTHS) {
             break;
         }
-        cluster.set("region_size", size)?;
+        cluster.driver.set("region_size", size)?;
         std::thread::sleep(STORM_STEP);
-        now = cluster.regions()?;
+        now = admin::regions(&cluster.driver)?;
     }
     let first = *cluster.regions_unsplit.get_or_insert(before);
     harm(
         format!("{before} regions split into {now} and on"),
         move |cluster| {
-            cluster.await_split(first)?;
-            cluster.set("region_size", CALM_SIZE)
+            admin::await_split(&cluster.driver, first)?;
+            cluster.driver.set("region_size", CALM_SIZE)
         },
     )
 }
@@ -112,7 +114,7 @@ pub(super) fn split_storm(cluster: &mut Cluster, _: &mut ChaCha8Rng) -> Result<H
 /// As for an upgrade: the next one is stopped when all is well again.
 pub(super) fn rolling_restart(cluster: &mut Cluster, _: &mut ChaCha8Rng) -> Result<Harm> {
     for node in 0..cluster.size() {
-        cluster.stop(node)?;
+        cluster.driver.stop(node)?;
         cluster.launch(node)?;
         cluster.ready()?;
         cluster.heal()?;

@@ -160,7 +160,7 @@ fn mounts(context: &Context) -> Result<Figure> {
         for n in $(seq 1 100); do [ "$(df --output=iused "$1" | tail -1)" -ge 50 ] && exit 0; sleep 0.1; done; exit 1"#;
     context.bash("inodes in use", inodes, &[&point], SAID_MAX)?;
     // Stopped: it can't answer, and nobody waits for it.
-    let served = Pid::from_raw(i32::try_from(mount.id().context("it runs")?)?);
+    let served = Pid::from_raw(i32::try_from(mount.worker_id()?)?);
     kill(served, Signal::SIGSTOP)?;
     let other = context.directory("other")?;
     let mut again = polyfs(context, &["up"]);

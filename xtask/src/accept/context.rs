@@ -124,17 +124,3 @@ impl Figure {
         Ok(Self::new(took.as_secs_f64(), "s", more))
     }
 }
-
-/// Whether something is mounted exactly there.
-pub(crate) fn is_mounted(path: &Path) -> bool {
-    mounts().iter().any(|mounted| mounted == path)
-}
-
-/// Every mount point of this machine, deepest last.
-pub(crate) fn mounts() -> Vec<PathBuf> {
-    let table = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-    let points = table.lines().filter_map(|line| line.split(' ').nth(1));
-    points
-        .map(|point| PathBuf::from(point.replace("\\040", " ")))
-        .collect()
-}

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::Signal;
+use polyfs_processes::inspect::has_ended;
 
 use super::bad_input::SAID_MAX;
 use super::cluster::Cluster;
@@ -193,11 +194,6 @@ fn check_kinds(data: &Path) -> Result<()> {
 
 fn stem(name: &str) -> String {
     name.chars().filter(|c| !c.is_ascii_digit()).collect()
-}
-
-/// A process that has ended and was not waited for.
-fn has_ended(id: u32) -> bool {
-    std::fs::read_to_string(format!("/proc/{id}/stat")).map_or(true, |text| text.contains(") Z "))
 }
 
 /// What a single node makes of it.

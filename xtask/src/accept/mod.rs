@@ -7,7 +7,6 @@
 mod bad_input;
 mod bad_usage;
 mod build;
-pub(crate) mod cluster;
 mod context;
 mod controller;
 mod damage;
@@ -26,7 +25,6 @@ mod links;
 mod live;
 mod load;
 mod locks;
-pub(crate) mod mount;
 mod outage;
 mod powercut;
 mod recovery;
@@ -47,7 +45,9 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 
-pub(crate) use context::{Context, Figure, is_mounted};
+pub(crate) use context::{Context, Figure};
+pub(crate) use polyfs_processes::inspect::is_mounted;
+pub(crate) use polyfs_processes::{cluster, mount};
 pub(crate) use runner::{LineArguments, run_line};
 
 use crate::workspace::Workspace;

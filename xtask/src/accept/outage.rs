@@ -129,7 +129,7 @@ fn lost_quorum(context: &Context, outage: Duration) -> Result<Figure> {
 
 fn paused_mount(context: &Context) -> Result<Figure> {
     let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
-    let (mut paused, log) = mount(context, &cluster, "paused", "never")?;
+    let (paused, log) = mount(context, &cluster, "paused", "never")?;
     let other = cluster.mount("other")?;
     let content = content();
     fs::create_dir(paused.point.join("dir"))?;
@@ -146,14 +146,14 @@ fn paused_mount(context: &Context) -> Result<Figure> {
     let written = files
         .iter_mut()
         .try_for_each(|file| file.write_all(&content));
-    paused.daemon()?.signal(Signal::SIGSTOP)?;
+    paused.signal_worker(Signal::SIGSTOP)?;
     cluster.signal(0, Signal::SIGCONT)?;
     std::thread::sleep(SESSION_EXPIRY);
     let seen = fs::read(other.point.join(names[1]));
     let overwritten = names[2..]
         .iter()
         .try_for_each(|name| fs::write(other.point.join(name), "newer"));
-    paused.daemon()?.signal(Signal::SIGCONT)?;
+    paused.signal_worker(Signal::SIGCONT)?;
     written.and(overwritten)?;
     ensure!(seen? == b"x", "the writes were not buffered");
 

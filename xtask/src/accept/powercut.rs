@@ -65,9 +65,7 @@ impl Victim for Everything {
 
     fn kill(&mut self, mount: Mount) -> Result<()> {
         // All at once: it stands still while the nodes die, and sees none of it.
-        let served = mount.id().context("it runs")?;
-        let served = nix::unistd::Pid::from_raw(i32::try_from(served)?);
-        nix::sys::signal::kill(served, nix::sys::signal::Signal::SIGSTOP)?;
+        mount.signal_worker(nix::sys::signal::Signal::SIGSTOP)?;
         self.cluster.kill_all()?;
         self.runs = false;
         mount.kill()?;

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use serde::Serialize;
 
-use super::{Context, Figure, Line, Needs, context, find, schedule, suites};
+use super::{Context, Figure, Line, Needs, find, schedule, suites};
 use crate::verify::Counts;
 use crate::workspace::Workspace;
 use crate::{install, jepsen};
-use polyfs_processes::{self as process, Echo, ledger, orphans};
+use polyfs_processes::{self as process, Echo, inspect, ledger, orphans};
 
 const RESULT: &str = "result.json";
 /// A run's work directory is called this and its process id. Short, as are the names below it: the path of a socket
@@ -264,14 +264,14 @@ fn attempt(line: &Line, binary: &Path, scratch: &Path, limit: Duration) -> Resul
 fn clean(scratch: &Path, keep: bool) {
     ledger::kill_all(scratch);
     orphans::end(scratch);
-    for point in context::mounts().iter().rev() {
+    for point in inspect::mounts().iter().rev() {
         if point.starts_with(scratch) {
             let mut command = process::command("umount");
             command.arg("-l").arg(point);
             let _said_below = process::run(&mut command, Duration::from_secs(10), Echo::Hide);
         }
     }
-    let still = context::mounts()
+    let still = inspect::mounts()
         .iter()
         .any(|point| point.starts_with(scratch));
     if still {

@@ -5,6 +5,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
 use super::{Context, Figure, Line, Needs, up};
 
@@ -20,34 +22,25 @@ pub(super) const COPY: Line = Line {
     run: copy,
 };
 
-/// The next number of a sequence that is the same on every machine (SplitMix64).
-fn next(state: &mut u64) -> u64 {
-    *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let mut mixed = *state;
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    mixed ^ (mixed >> 31)
-}
-
 /// Bytes that depend on `seed` alone.
 pub(super) fn content(seed: u64, length: u64) -> Vec<u8> {
-    let mut state = seed;
-    let words = std::iter::repeat_with(|| next(&mut state).to_le_bytes());
+    let mut rng = SplitMix64::seed_from_u64(seed);
+    let words = std::iter::repeat_with(|| rng.next_u64().to_le_bytes());
     let length = usize::try_from(length).unwrap_or(usize::MAX);
     words.flatten().take(length).collect()
 }
 
 /// Makes a tree of `FILES` files below `root`: mostly small, some of several chunks, modes, links, names of all kinds.
 pub(super) fn generate(root: &Path) -> Result<()> {
-    let mut state = 42;
+    let mut rng = SplitMix64::seed_from_u64(42);
     for number in 0..FILES {
         let directory = root.join(format!("d{}/e{}", number % 40, number % 7));
         std::fs::create_dir_all(&directory)?;
-        let length = match next(&mut state) % 100 {
-            0 => 1 + next(&mut state) % (3 << 20),
-            1..=10 => next(&mut state) % 100_000,
+        let length = match rng.next_u64() % 100 {
+            0 => 1 + rng.next_u64() % (3 << 20),
+            1..=10 => rng.next_u64() % 100_000,
             11..=15 => 0,
-            _ => next(&mut state) % 6_000,
+            _ => rng.next_u64() % 6_000,
         };
         let path = directory.join(format!("file-{number}.ü {}", number % 3));
         std::fs::write(&path, content(number, length))?;

@@ -8,6 +8,7 @@ import fcntl
 import mmap
 import multiprocessing
 import os
+import select
 import signal
 import subprocess
 import sys
@@ -23,6 +24,25 @@ NEW = os.urandom(200_000)
 AT_FDCWD, RENAME_EXCHANGE = -100, 2
 
 
+def worker(keeper: subprocess.Popen[str]) -> int:
+    """The ID of the process that serves a mount's requests."""
+    lists = Path(f"/proc/{keeper.pid}/task").glob("*/children")
+    children = [int(pid) for path in lists for pid in path.read_text().split()]
+    names = {Path(f"/proc/{pid}/comm").read_text().strip(): pid for pid in children}
+    return names.get("polyfs-worker", keeper.pid)
+
+
+def crash(keeper: subprocess.Popen[str]) -> None:
+    """Kills keeper and worker before either can react, and waits until both have exited."""
+    keeper.send_signal(signal.SIGSTOP)
+    pidfd = os.pidfd_open(worker(keeper))
+    signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+    keeper.kill()
+    keeper.wait(timeout=20)
+    assert select.select([pidfd], [], [], 20)[0], "the killed worker did not exit"
+    os.close(pidfd)
+
+
 @contextmanager
 def mounted(*flags: str) -> Iterator[tuple[Path, subprocess.Popen[str]]]:
     """Mounts the filesystem, and kills the mount at the end."""
@@ -33,9 +53,9 @@ def mounted(*flags: str) -> Iterator[tuple[Path, subprocess.Popen[str]]]:
         assert process.stdout and process.stdout.readline().startswith("mounted")
         yield Path(point), process
     finally:
-        process.kill()
         try:
-            process.wait(timeout=20)
+            if process.poll() is None:
+                crash(process)
         finally:
             subprocess.run(["umount", "-flci", point], check=False)
 
@@ -147,10 +167,10 @@ def sync_reports_errors(directory: Path) -> None:
         assert result.returncode == 1 and message in result.stderr, result
     with mounted() as (point, process):
         os.write(create(point / directory.name / "lost"), NEW)
-        process.send_signal(signal.SIGSTOP)
+        os.kill(worker(process), signal.SIGSTOP)
         assert (directory / "lost").read_bytes() != NEW, "saved before the pause"
         write_old(directory / "lost")
-        process.send_signal(signal.SIGCONT)
+        os.kill(worker(process), signal.SIGCONT)
         result = polyfs_sync(point)
         assert result.returncode == 1 and "were lost" in result.stderr, result
         assert polyfs_sync(point).returncode == 0, "a loss is reported once"
