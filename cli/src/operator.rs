@@ -191,21 +191,10 @@ fn event_text(event: &Event) -> String {
     )
 }
 
-/// As RFC 3339 has it, to the second (H. Hinnant's `civil_from_days`: years begin in March, and repeat after 400).
+/// RFC 3339, to the second. A time outside the years -9999 to 9999 is shown as `@SECONDS`, as date(1) reads it.
 pub(crate) fn utc(at: Timestamp) -> String {
-    let (days, second) = (at.seconds.div_euclid(86_400), at.seconds.rem_euclid(86_400));
-    let days = days + 719_468;
-    let (era, day) = (days.div_euclid(146_097), days.rem_euclid(146_097));
-    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let (year, month) = (
-        era * 400 + year + i64::from(month >= 10),
-        (month + 2) % 12 + 1,
-    );
-    let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
+    jiff::Timestamp::from_second(at.seconds)
+        .map_or_else(|_| format!("@{}", at.seconds), |time| time.to_string())
 }
 
 #[cfg(test)]
@@ -217,6 +206,7 @@ mod tests {
         let at = |seconds| Timestamp { seconds, nanos: 0 };
         assert_eq!(utc(at(-1)), "1969-12-31T23:59:59Z");
         assert_eq!(utc(at(951_782_400)), "2000-02-29T00:00:00Z");
+        assert_eq!(utc(at(i64::MAX)), "@9223372036854775807");
         let event = Event {
             at: at(1_700_000_000),
             topic: Topic::Split,

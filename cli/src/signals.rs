@@ -43,12 +43,10 @@ impl End {
     }
 }
 
-/// Whether SIGHUP, the first signal, was ignored when this process was started (proc_pid_status(5), SigIgn).
+/// Whether SIGHUP, the first signal, was ignored when this process was started.
 fn ignores_hang_up() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
-        .is_some_and(|mask| mask & 1 == 1)
+    let stat = procfs::process::Process::myself().and_then(|process| process.stat());
+    stat.is_ok_and(|stat| stat.sigignore & 1 == 1)
 }
 
 /// A line on stdout that programs wait for; systemd is told as well, if it has asked (sd_notify(3)).

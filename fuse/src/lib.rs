@@ -23,6 +23,7 @@ mod old_names;
 mod page_cache;
 mod preempted;
 mod probe;
+mod proc_files;
 mod requests;
 mod session;
 mod signals;

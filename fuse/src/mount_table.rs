@@ -1,11 +1,13 @@
 //! The kernel's mount table: what is mounted where (proc_pid_mountinfo(5)).
 //!
-//! Owns its format. Deliberately asks nothing of what is mounted.
+//! Paths keep their exact bytes. No function here touches a mounted filesystem.
 
 use std::ffi::OsString;
 use std::fs;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
+
+use procfs::process::{MountInfo, MountOptFields};
 
 /// What a mount of ours names as its source.
 const SOURCE: &str = "polyfs";
@@ -89,32 +91,41 @@ pub(crate) fn parse(table: &[u8]) -> Vec<Mount> {
 }
 
 fn parse_line(line: &[u8]) -> Option<Mount> {
-    let fields: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
-    let text = |place: usize| Some(std::str::from_utf8(fields.get(place)?).ok()?.to_owned());
-    let path = |place: usize| Some(PathBuf::from(unescape(fields.get(place)?)));
-    // Six fields, any number of tags, a dash, and three more.
-    let dash = 6 + fields.get(6..)?.iter().position(|field| *field == b"-")?;
+    let info = MountInfo::from_line(&escape_non_ascii(line)).ok()?;
+    let (mut shared, mut master) = (None, None);
+    for field in info.opt_fields {
+        match field {
+            MountOptFields::Shared(group) => shared = Some(group),
+            MountOptFields::Master(group) => master = Some(group),
+            _ => {}
+        }
+    }
+    let owner = info.super_options.get("user_id");
     Some(Mount {
-        id: text(0)?.parse().ok()?,
-        parent: text(1)?.parse().ok()?,
-        device: text(2)?,
-        root: path(3)?,
-        point: path(4)?,
-        shared: number(&fields[6..dash], b"shared:"),
-        master: number(&fields[6..dash], b"master:"),
-        kind: text(dash + 1)?,
-        source: String::from_utf8_lossy(fields.get(dash + 2)?).into_owned(),
-        owner: fields.get(dash + 3).and_then(|options| {
-            let options: Vec<&[u8]> = options.split(|byte| *byte == b',').collect();
-            number(&options, b"user_id=")
-        }),
+        id: info.mnt_id.try_into().ok()?,
+        parent: info.pid.try_into().ok()?,
+        device: info.majmin,
+        root: unescape(info.root.as_bytes()).into(),
+        point: unescape(info.mount_point.as_os_str().as_encoded_bytes()).into(),
+        shared,
+        master,
+        kind: info.fs_type,
+        source: info.mount_source.unwrap_or_default(),
+        owner: owner.and_then(|id| id.as_ref()?.parse().ok()),
     })
 }
 
-/// The number after `name`, in the first word that begins so.
-fn number(words: &[&[u8]], name: &[u8]) -> Option<u32> {
-    let digits = words.iter().find_map(|word| word.strip_prefix(name))?;
-    std::str::from_utf8(digits).ok()?.parse().ok()
+/// The parser takes only UTF-8 and leaves escapes alone, so other bytes pass through it in the kernel's octal form.
+fn escape_non_ascii(line: &[u8]) -> String {
+    let mut text = String::with_capacity(line.len());
+    for &byte in line {
+        if byte.is_ascii() {
+            text.push(char::from(byte));
+        } else {
+            text.push_str(&format!("\\{byte:03o}"));
+        }
+    }
+    text
 }
 
 /// A path as it is: the table has blanks, tabs, newlines and backslashes in octal.

@@ -4,8 +4,11 @@
 //! loses its CPU after the first step keeps its page through an invalidation. If the file grows before the thread runs
 //! again, it copies that page's zero padding. FUSE has no event for the end of a read, so this module asks procfs.
 
-use std::fs;
 use std::time::Duration;
+
+use procfs::process::{Schedstat, Status};
+
+use crate::proc_files::read;
 
 const POLL_INTERVAL: Duration = Duration::from_micros(100);
 /// A starved reader delays a writer by this many intervals at most.
@@ -28,15 +31,7 @@ pub(crate) fn wait_for(tids: &[u32]) {
 
 /// CPU time in nanoseconds. Reads `status` because `stat` takes a lock that execve(2) holds during file I/O.
 fn runtime_if_runnable(tid: u32) -> Option<u64> {
-    let status = fs::read(format!("/proc/{tid}/status")).ok()?;
-    status
-        .split(|byte| *byte == b'\n')
-        .find(|line| line.starts_with(b"State:\tR"))?;
-    let times = fs::read_to_string(format!("/proc/{tid}/schedstat")).ok()?;
-    times
-        .split(' ')
-        .next()?
-        .parse()
-        .ok()
-        .filter(|nanos| *nanos > 0)
+    read::<Status>(tid, "status").filter(|status| status.state.starts_with('R'))?;
+    let times: Schedstat = read(tid, "schedstat")?;
+    Some(times.sum_exec_runtime).filter(|nanos| *nanos > 0)
 }

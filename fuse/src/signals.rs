@@ -1,8 +1,9 @@
 //! Which signal a waiting thread has pending, from proc(5). The kernel's INTERRUPT does not say.
 
-use std::sync::LazyLock;
-
 use polyfs_core::client::port::Signal;
+use procfs::process::{Status, Syscall};
+
+use crate::proc_files::read;
 
 /// Requests to stop a program.
 const TERMINATE: u64 = bit(libc::SIGINT) | bit(libc::SIGTERM) | bit(libc::SIGQUIT);
@@ -31,29 +32,13 @@ const READS: [libc::c_long; 8] = [
     libc::SYS_copy_file_range,
 ];
 
-/// Whether /proc belongs to this process's PID namespace, in which the kernel numbers callers.
-static PROC_IS_OURS: LazyLock<bool> = LazyLock::new(|| {
-    std::fs::read_link("/proc/self")
-        .is_ok_and(|pid| pid.to_str() == Some(&std::process::id().to_string()))
-});
-
 const fn bit(signal: i32) -> u64 {
     1 << (signal - 1)
 }
 
-fn read(tid: u32, file: &str) -> Option<String> {
-    let bytes = PROC_IS_OURS
-        .then(|| std::fs::read(format!("/proc/{tid}/{file}")))?
-        .ok()?;
-    // A thread's name need not be UTF-8.
-    Some(String::from_utf8_lossy(&bytes).into_owned())
-}
-
 /// The most urgent signal that a thread has pending.
 pub(crate) fn pending(tid: u32) -> Signal {
-    read(tid, "status")
-        .and_then(|status| classify(&status))
-        .unwrap_or(Signal::Unknown)
+    read(tid, "status").map_or(Signal::Unknown, |status| classify(&status))
 }
 
 /// Whether a thread is in read(2) or a similar call, rather than in a page fault.
@@ -71,15 +56,17 @@ pub(crate) fn is_syncing(tid: u32) -> bool {
 
 /// Whether a thread is known to be in one of these system calls.
 pub(crate) fn is_in(tid: u32, system_calls: &[libc::c_long]) -> bool {
-    let number = read(tid, "syscall").and_then(|line| line.split(' ').next()?.parse().ok());
-    number.is_some_and(|number| system_calls.contains(&number))
+    let Some(Syscall::Blocked { syscall_number, .. }) = read(tid, "syscall") else {
+        return false;
+    };
+    system_calls
+        .iter()
+        .any(|number| i128::from(*number) == i128::from(syscall_number))
 }
 
-fn classify(status: &str) -> Option<Signal> {
-    let field = |name: &str| status.lines().find_map(|line| line.strip_prefix(name));
-    let mask = |name| u64::from_str_radix(field(name)?.trim(), 16).ok();
-    let pending = (mask("SigPnd:")? | mask("ShdPnd:")?) & !mask("SigBlk:")? & !mask("SigIgn:")?;
-    Some(if pending & !mask("SigCgt:")? & !SURVIVED != 0 {
+fn classify(status: &Status) -> Signal {
+    let pending = (status.sigpnd | status.shdpnd) & !status.sigblk & !status.sigign;
+    if pending & !status.sigcgt & !SURVIVED != 0 {
         Signal::Fatal
     } else if pending & TERMINATE != 0 {
         Signal::Terminate
@@ -87,12 +74,12 @@ fn classify(status: &str) -> Option<Signal> {
         Signal::Handled
     } else {
         Signal::Routine
-    })
+    }
 }
 
 /// Whether a thread is exiting: it has given up its memory, which it does before it closes its files.
 pub(crate) fn is_exiting(tid: u32) -> bool {
-    read(tid, "status").is_some_and(|status| !status.contains("\nVmSize:"))
+    read(tid, "status").is_some_and(|status: Status| status.vmsize.is_none())
 }
 
 #[cfg(test)]
@@ -111,11 +98,10 @@ mod tests {
             (libc::SIGPROF, 0, u64::MAX, Signal::Routine),
             (libc::SIGTSTP, 0, 0, Signal::Routine),
         ] {
-            let shared = bit(signal);
-            let status = format!(
-                "SigPnd:\t0\nShdPnd:\t{shared:x}\nSigBlk:\t{blocked:x}\nSigIgn:\t0\nSigCgt:\t{caught:x}\n"
-            );
-            assert_eq!(classify(&status), Some(expected), "signal {signal}");
+            let mut status: Status = read(std::process::id(), "status").unwrap();
+            (status.sigpnd, status.shdpnd) = (0, bit(signal));
+            (status.sigblk, status.sigign, status.sigcgt) = (blocked, 0, caught);
+            assert_eq!(classify(&status), expected, "signal {signal}");
         }
     }
 

@@ -22,12 +22,11 @@ pub(crate) fn processes_in(path: &Path) -> String {
 
 /// The directories in /proc of all processes, by their ids.
 fn processes() -> impl Iterator<Item = PathBuf> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let is_process = |entry: &fs::DirEntry| {
-        let name = entry.file_name();
-        name.as_encoded_bytes().iter().all(u8::is_ascii_digit)
-    };
-    entries.filter(is_process).map(|entry| entry.path())
+    let all = procfs::process::all_processes()
+        .into_iter()
+        .flatten()
+        .flatten();
+    all.map(|process| format!("/proc/{}", process.pid).into())
 }
 
 /// A process as people are told of it: its id and name.

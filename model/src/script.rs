@@ -6,7 +6,8 @@
 
 use std::convert::Infallible;
 
-use rand::TryRng;
+use rand::{Rng as _, SeedableRng as _, TryRng};
+use rand_xoshiro::SplitMix64;
 
 /// See the module.
 #[derive(Clone, Debug)]
@@ -16,7 +17,7 @@ pub struct Script {
     begun: usize,
     /// How many bytes of this call's own are used up.
     used: usize,
-    filling: u64,
+    filling: SplitMix64,
 }
 
 impl Script {
@@ -30,7 +31,7 @@ impl Script {
             bytes: bytes.to_vec(),
             begun: 0,
             used: 0,
-            filling: 0,
+            filling: SplitMix64::seed_from_u64(0),
         }
     }
 
@@ -48,7 +49,7 @@ impl Script {
     pub(crate) fn begin_call(&mut self) {
         self.begun += 1;
         self.used = 0;
-        self.filling = self.begun as u64;
+        self.filling = SplitMix64::seed_from_u64(self.begun as u64);
     }
 
     fn byte(&mut self) -> Option<u8> {
@@ -62,12 +63,7 @@ impl Script {
 
     /// 64 bits, of which the first bytes are chosen.
     fn draw(&mut self, chosen: usize) -> u64 {
-        // splitmix64
-        self.filling = self.filling.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.filling;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        let mut bytes = (mixed ^ (mixed >> 31)).to_be_bytes();
+        let mut bytes = self.filling.next_u64().to_be_bytes();
         for place in &mut bytes[..chosen] {
             *place = self.byte().unwrap_or(*place);
         }

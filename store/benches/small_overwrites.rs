@@ -17,6 +17,8 @@ use polyfs_store::aligned::AlignedBuffer;
 use polyfs_store::disk::{Dir, Disk, DiskError, OpenMode, Space};
 use polyfs_store::memory::Dice;
 use polyfs_store::state::{RegionKv, StateConfig, StateDb};
+use procfs::FromRead as _;
+use procfs::process::Schedstat;
 
 const O_DIRECT: i32 = 0o40_000;
 const CHUNKS: u64 = 64;
@@ -110,9 +112,7 @@ impl Dir for HostDir {
 
 /// What this thread has computed so far, in nanoseconds.
 fn computed() -> u64 {
-    let told = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
-    let first = told.split(' ').next().and_then(|first| first.parse().ok());
-    first.unwrap_or(0)
+    Schedstat::from_file("/proc/thread-self/schedstat").map_or(0, |stat| stat.sum_exec_runtime)
 }
 
 /// What one entry does: a slot's record, a chunk's record, 4 KiB of content, the group's record.

@@ -14,6 +14,8 @@ use polyfs_core::region::leader::port::{Asker, Token};
 use polyfs_core::request::{Answer, Assertion, Recall, Renewed, Request};
 use polyfs_core::txn::TxnReply;
 use polyfs_core::vfs::Outcome;
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
 use super::consensus::{Proposal, Reign};
 use crate::history::ClientId;
@@ -216,12 +218,9 @@ impl Name {
         parts.into_iter().fold(Self(0), Self::then)
     }
 
-    /// Of the effect of that number (splitmix64).
-    const fn then(self, number: u64) -> Self {
-        let mixed = (self.0 ^ number).wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        Self(mixed ^ (mixed >> 31))
+    /// Of the effect of that number.
+    fn then(self, number: u64) -> Self {
+        Self(SplitMix64::seed_from_u64(self.0 ^ number).next_u64())
     }
 }
 

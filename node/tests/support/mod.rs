@@ -11,7 +11,6 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -23,6 +22,8 @@ use polyfs_core::time::{Instant, Now, Timestamp};
 use polyfs_node::Runtime;
 use polyfs_node::runtime::{Frame, FrameReceiver, FrameSender, Lane, Listener, Net, NetError};
 use polyfs_store::memory::MemoryDir;
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
 /// POLYFS_SEEDS=A..B (B excluded) if it is set, else `default`.
 pub(crate) fn seeds(default: std::ops::Range<u64>) -> std::ops::Range<u64> {
@@ -87,7 +88,7 @@ pub(crate) type Executor = DeterministicRng<TokioRuntime>;
 #[derive(Clone)]
 pub(crate) struct Machine {
     net: MemoryNet,
-    random: Arc<AtomicU64>,
+    random: Arc<Mutex<SplitMix64>>,
     start: tokio::time::Instant,
 }
 
@@ -98,7 +99,9 @@ impl Machine {
             fabric: fabric.clone(),
             name: name.to_owned(),
         };
-        let random = Arc::new(AtomicU64::new(seed));
+        // One increment back, so that the first number is the hash of `seed` itself. Pinned seeds rely on that.
+        let state = seed.wrapping_sub(0x9e37_79b9_7f4a_7c15);
+        let random = Arc::new(Mutex::new(SplitMix64::seed_from_u64(state)));
         Self {
             net,
             random,
@@ -125,12 +128,7 @@ impl Runtime for Machine {
     }
 
     fn random(&self) -> u64 {
-        let mut z = self
-            .random
-            .fetch_add(0x9E37_79B9_7F4A_7C15, Ordering::Relaxed);
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        z ^ (z >> 31)
+        self.random.lock().next_u64()
     }
 
     fn net(&self) -> &MemoryNet {

@@ -388,10 +388,10 @@ impl Cluster {
     /// The exit code and JSON output of a command, which may fail.
     fn json<T: DeserializeOwned>(&self, name: &str, limit: Duration) -> Result<(Option<i32>, T)> {
         let finished = crate::run(&mut self.command(&[name, "--json"]), limit, Echo::Hide)?;
-        // Log lines are mixed in. They begin with a timestamp or a word.
+        // Log lines are mixed in.
         let lines = finished.text.lines();
         let json: String = lines
-            .filter(|line| !line.starts_with(char::is_alphanumeric))
+            .filter(|line| line.starts_with([' ', '[', ']', '{', '}']))
             .collect();
         let report = T::deserialize(&mut serde_json::Deserializer::from_str(&json))
             .with_context(|| format!("polyfs {name} --json printed\n{}", finished.tail()))?;

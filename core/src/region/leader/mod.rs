@@ -34,6 +34,8 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::time::Duration;
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
 use crate::ids::{GroupId, Renewal, SessionId};
 use crate::place::Places;
@@ -111,7 +113,7 @@ pub struct Leader {
     config: Config,
     /// What the region holds and under which epoch: a leader does not outlive that.
     descriptor: Descriptor,
-    random: u64,
+    random: SplitMix64,
     next_token: u64,
     jobs: BTreeMap<Token, Job>,
     outputs: VecDeque<Output>,
@@ -144,7 +146,7 @@ impl Leader {
         let mut leader = Self {
             config,
             descriptor,
-            random: seed | 1,
+            random: SplitMix64::seed_from_u64(seed | 1),
             next_token: 0,
             jobs: BTreeMap::new(),
             outputs: VecDeque::new(),
@@ -592,13 +594,9 @@ impl Leader {
         self.answer(asker, Answer::Refused(refusal));
     }
 
-    /// A random number below `bound` (splitmix64), for pauses: two coordinators must not meet for ever.
+    /// A random number below `bound`, for pauses: two coordinators must not meet for ever.
     fn random_below(&mut self, bound: u64) -> u64 {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.random;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % bound
+        self.random.next_u64() % bound
     }
 }
 

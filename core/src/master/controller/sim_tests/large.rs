@@ -53,16 +53,11 @@ struct Cluster {
     nodes: BTreeMap<NodeId, Node>,
 }
 
-/// What this thread has used of a processor so far (proc_pid_stat(5): utime and stime, in hundredths of a second).
+/// The CPU time of this thread so far.
 fn cpu() -> Duration {
-    let stat = std::fs::read_to_string("/proc/thread-self/stat").expect("Linux");
-    let (_, fields) = stat.rsplit_once(") ").expect("a name in brackets");
-    let ticks = fields.split(' ').skip(11).take(2);
-    Duration::from_millis(
-        ticks
-            .map(|ticks| 10 * ticks.parse::<u64>().expect("a number"))
-            .sum(),
-    )
+    let stat: procfs::process::Stat =
+        procfs::FromRead::from_file("/proc/thread-self/stat").expect("Linux");
+    Duration::from_millis((stat.utime + stat.stime) * 1000 / procfs::ticks_per_second())
 }
 
 impl Cluster {
