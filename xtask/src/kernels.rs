@@ -50,7 +50,7 @@ const UNAVAILABLE: i32 = 3;
 pub(crate) struct Options {
     /// Use this binary instead of building polyfs in release
     #[arg(long, value_name = "PATH")]
-    binary: Option<PathBuf>,
+    pub(crate) binary: Option<PathBuf>,
     /// Boot only this kernel
     #[arg(long, value_name = "VERSION", value_parser = KERNELS.map(|kernel| kernel.version))]
     kernel: Option<String>,

@@ -18,6 +18,7 @@ mod jepsen;
 mod kernels;
 mod nightly;
 mod planted;
+mod released;
 mod scripts;
 mod sim;
 mod test_binaries;

@@ -2,15 +2,16 @@
 //!
 //! Owns what that is, and goes on after a failure. Running and reporting each part is the business of who does it by day.
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum as _;
 use polyfs_processes::{self as process, Echo};
 
 use crate::sim::{self, Floor};
 use crate::workspace::Workspace;
-use crate::{accept, fuzz, jepsen, kernels, planted};
+use crate::{accept, fuzz, jepsen, kernels, planted, released};
 
 /// The parts, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -35,6 +36,8 @@ enum Part {
     Jepsen,
     /// The mount tests on Debian's Linux 6.1 and 5.10, under QEMU
     Kernels,
+    /// A rolling upgrade from the previous release, under load
+    Upgrade,
     /// The acceptance tests that `accept --list` marks as long
     Accept,
 }
@@ -47,6 +50,9 @@ pub(crate) struct Arguments {
     parts: Vec<Part>,
     #[command(flatten)]
     kernels: kernels::Options,
+    /// Upgrade from this binary instead of building the previous release
+    #[arg(long, value_name = "PATH")]
+    old_binary: Option<PathBuf>,
 }
 
 /// One past the last sequence of three operations. Numbers beyond the last one cost nothing.
@@ -72,6 +78,7 @@ impl Part {
             Self::Fuzz => fuzz::run(&fuzz::Arguments::each(FUZZ_SECONDS)),
             Self::Jepsen => real_clusters(),
             Self::Kernels => kernels::run(&arguments.kernels),
+            Self::Upgrade => upgrade(arguments),
             Self::Accept => accept::long(),
         }
     }
@@ -98,6 +105,15 @@ fn ignored_tests() -> Result<()> {
     let finished = process::run(&mut command, TESTS_LIMIT, Echo::Show)?;
     ensure!(finished.success(), "not all long tests passed");
     Ok(())
+}
+
+fn upgrade(arguments: &Arguments) -> Result<()> {
+    let workspace = Workspace::load()?;
+    let old = match &arguments.old_binary {
+        Some(path) => path.canonicalize().context("--old-binary")?,
+        None => released::binary(&workspace)?,
+    };
+    accept::rolling_upgrade(&workspace, old, arguments.kernels.binary.clone())
 }
 
 fn real_clusters() -> Result<()> {

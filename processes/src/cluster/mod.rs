@@ -495,6 +495,14 @@ impl Cluster {
         })
     }
 
+    /// Waits until the feature level has risen from `old` to the newest one. Returns that level.
+    pub fn await_level_above(&self, old: u16) -> Result<u16> {
+        self.find("the feature level rises", HEAL_LIMIT, |status| {
+            let level = status.feature_level.as_ref()?;
+            (level.current > old && level.current == level.newest).then_some(level.current)
+        })
+    }
+
     /// Waits until the master notices that a node is unreachable.
     pub fn missed(&self, index: usize) -> Result<Duration> {
         self.until("a node is unreachable", |status| {

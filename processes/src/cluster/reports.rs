@@ -29,6 +29,8 @@ pub struct Status {
 pub struct FeatureLevel {
     /// The level in use.
     pub current: u16,
+    /// The newest level that any node supports.
+    pub newest: u16,
 }
 
 /// The master group.
@@ -116,6 +118,11 @@ impl Status {
     pub fn alive_at(&self, address: &str) -> Option<&NodeLine> {
         let mut lines = self.nodes.iter();
         lines.find(|line| line.address == address && line.state == "alive")
+    }
+
+    /// The feature level in use, if there is a master.
+    pub fn level(&self) -> Option<u16> {
+        self.feature_level.as_ref().map(|level| level.current)
     }
 
     /// The number of metadata and data regions.

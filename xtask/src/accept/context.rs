@@ -20,6 +20,8 @@ pub(crate) struct Context {
     pub(crate) shared: PathBuf,
     /// The release build of polyfs.
     pub(crate) binary: PathBuf,
+    /// The previous release, for the upgrade test.
+    pub(crate) old_binary: Option<PathBuf>,
     /// An empty directory of the line's own, on a real disk, which others may enter.
     pub(crate) scratch: PathBuf,
 }

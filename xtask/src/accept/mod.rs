@@ -39,6 +39,7 @@ mod space;
 mod suites;
 mod tree;
 mod up;
+mod upgrade;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -125,6 +126,7 @@ const TABLE: &[&Line] = &[
     &recovery::ONE_SURVIVOR,
     &scrub::SCRUB,
     &format::OLD,
+    &format::RELEASED,
     &idle::IDLE,
     &jepsen::KILL,
     &jepsen::HALVES,
@@ -206,6 +208,25 @@ pub(crate) fn long() -> Result<()> {
     Ok(())
 }
 
+/// Runs the rolling upgrade from `old_binary` to `binary`, which defaults to a release build.
+pub(crate) fn rolling_upgrade(
+    workspace: &Workspace,
+    old_binary: PathBuf,
+    binary: Option<PathBuf>,
+) -> Result<()> {
+    let options = runner::Options {
+        binary,
+        old_binary: Some(old_binary),
+        ..runner::Options::default()
+    };
+    let outcomes = runner::run(workspace, &[&upgrade::ROLLING], &options)?;
+    ensure!(
+        runner::counts(&outcomes).passed == 1,
+        "the rolling upgrade did not pass"
+    );
+    Ok(())
+}
+
 /// What `--only` asks for.
 fn chosen(pattern: &str) -> Vec<&'static Line> {
     if let Some(line) = LONG.iter().find(|line| line.id == pattern) {
@@ -237,6 +258,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     }
     let options = runner::Options {
         binary: arguments.binary.clone(),
+        old_binary: None,
         keep: arguments.keep,
         quiet: arguments.json,
         // Long tests measure, so each needs the machine to itself.
@@ -263,7 +285,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 
 /// The line of that id.
 fn find(id: &str) -> Option<&'static Line> {
-    TABLE.iter().chain(LONG).copied().find(|line| line.id == id)
+    let mut all = TABLE.iter().chain(LONG).copied().chain([&upgrade::ROLLING]);
+    all.find(|line| line.id == id)
 }
 
 #[cfg(test)]

@@ -27,6 +27,8 @@ const BUILD_LIMIT: Duration = Duration::from_secs(25 * 60);
 pub(super) struct Options {
     /// Instead of building polyfs.
     pub(super) binary: Option<PathBuf>,
+    /// The previous release, for the upgrade test.
+    pub(super) old_binary: Option<PathBuf>,
     /// Leave work directories.
     pub(super) keep: bool,
     /// Print nothing while running.
@@ -72,6 +74,8 @@ pub(crate) struct LineArguments {
     binary: PathBuf,
     #[arg(long)]
     scratch: PathBuf,
+    #[arg(long)]
+    old_binary: Option<PathBuf>,
 }
 
 /// Carries out one line; its figure goes to a file in its work directory.
@@ -83,6 +87,7 @@ pub(crate) fn run_line(arguments: &LineArguments) -> Result<()> {
         target: workspace.target,
         root: workspace.root,
         binary: arguments.binary.clone(),
+        old_binary: arguments.old_binary.clone(),
         scratch: arguments.scratch.clone(),
     };
     let figure = (line.run)(&context)?;
@@ -114,7 +119,7 @@ pub(super) fn run(
         let line = lines[number];
         let started = Instant::now();
         let scratch = home.join(number.to_string());
-        let (result, figure, detail) = judge(workspace, line, &binary, &scratch);
+        let (result, figure, detail) = judge(workspace, line, &binary, &scratch, options);
         let outcome = Outcome {
             id: line.id,
             title: line.title,
@@ -195,6 +200,7 @@ fn judge(
     line: &Line,
     binary: &Path,
     scratch: &Path,
+    options: &Options,
 ) -> (Verdict, Option<Figure>, String) {
     if let Some(reason) = suites::absent(line.id, &workspace.shared()) {
         return (Verdict::Skipped, None, reason);
@@ -207,7 +213,7 @@ fn judge(
         };
         return (verdict, None, missing);
     }
-    match prepare(workspace, line).and_then(|()| attempt(line, binary, scratch, line.limit)) {
+    match prepare(workspace, line).and_then(|()| attempt(line, binary, scratch, options)) {
         Ok(figure) => (Verdict::Passed, Some(figure), String::new()),
         Err(error) => (Verdict::Failed, None, format!("{error:#}")),
     }
@@ -237,7 +243,7 @@ fn unmet(line: &Line) -> Option<String> {
     None
 }
 
-fn attempt(line: &Line, binary: &Path, scratch: &Path, limit: Duration) -> Result<Figure> {
+fn attempt(line: &Line, binary: &Path, scratch: &Path, options: &Options) -> Result<Figure> {
     std::fs::create_dir_all(scratch)?;
     std::fs::set_permissions(scratch, std::fs::Permissions::from_mode(0o755))?;
     // By process id: the file itself may be replaced by a build while lines run.
@@ -250,6 +256,10 @@ fn attempt(line: &Line, binary: &Path, scratch: &Path, limit: Duration) -> Resul
         .arg("--scratch")
         .arg(scratch)
         .env(orphans::MARK, scratch);
+    if let Some(old) = &options.old_binary {
+        command.arg("--old-binary").arg(old);
+    }
+    let limit = line.limit;
     let finished = process::run(&mut command, limit, Echo::Hide)?;
     match finished.status {
         Some(status) if status.success() => {}

@@ -1,0 +1,51 @@
+//! Builds the previous release from the repository's history, for upgrade tests.
+
+use std::fs::File;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use polyfs_processes as process;
+
+use crate::install;
+use crate::workspace::Workspace;
+
+/// The commit of the previous release.
+const COMMIT: &str = "b6a809c";
+const BUILD_LIMIT: Duration = Duration::from_secs(60 * 60);
+
+/// The release's binary, from the cache if it was built before.
+pub(crate) fn binary(workspace: &Workspace) -> Result<PathBuf> {
+    let home = std::path::absolute(install::cache().join(format!("polyfs-{COMMIT}")))?;
+    std::fs::create_dir_all(&home)?;
+    let lock = File::create(home.join("lock"))?;
+    lock.lock()?;
+    let binary = home.join("polyfs");
+    if binary.is_file() {
+        return Ok(binary);
+    }
+    workspace.git(&["cat-file", "-e", COMMIT]).with_context(|| {
+        format!("this clone lacks commit {COMMIT}; run `git fetch --unshallow`, or pass --old-binary")
+    })?;
+    println!("building {COMMIT} in {}", home.display());
+    let (source, target) = (home.join("source"), home.join("target"));
+    if source.exists() {
+        std::fs::remove_dir_all(&source)?;
+    }
+    let clone = source.to_str().context("POLYFS_CACHE is not UTF-8")?;
+    workspace.git(&["clone", "--shared", "--no-checkout", ".", clone])?;
+    workspace.git(&["-C", clone, "checkout", "--detach", COMMIT])?;
+    // Its manifest optimises the dependencies slightly, which is fast enough for the test.
+    let mut build = workspace.cargo(&["build", "--locked", "--package", "polyfs-cli"]);
+    build
+        .current_dir(&source)
+        .env("CARGO_TARGET_DIR", &target)
+        .env("CARGO_INCREMENTAL", "0")
+        .env("CARGO_PROFILE_DEV_OPT_LEVEL", "0")
+        .env("CARGO_PROFILE_DEV_DEBUG", "false");
+    process::check("the build of the release", &mut build, BUILD_LIMIT)?;
+    std::fs::rename(target.join("debug/polyfs"), &binary)?;
+    std::fs::remove_dir_all(source)?;
+    std::fs::remove_dir_all(target)?;
+    Ok(binary)
+}
