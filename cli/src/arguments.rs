@@ -77,6 +77,9 @@ pub(crate) enum Command {
         /// The shell to generate completions for.
         shell: Shell,
     },
+    /// Write the manual pages to a directory.
+    #[command(hide = true)]
+    ManPages { directory: PathBuf },
 }
 
 /// As many nodes may run in one process.
@@ -216,6 +219,10 @@ pub(crate) struct NodeOptions {
         value_parser = values::waypoint_address
     )]
     pub(crate) waypoint: Vec<String>,
+    /// Also serve a waypoint [default: the host of --listen, port 7790]. Without --waypoint, it is the cluster's only
+    /// one. Otherwise, include it in --waypoint on every node.
+    #[arg(long, value_name = "ADDR", num_args = 0..=1, value_parser = values::waypoint_listen)]
+    pub(crate) serve_waypoint: Option<Option<String>>,
     /// This machine's failure domain, such as a rack. Replicas are placed in different zones. The node remembers its zone.
     #[arg(long, value_name = "NAME", value_parser = values::zone)]
     pub(crate) zone: Option<String>,

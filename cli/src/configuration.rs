@@ -121,8 +121,11 @@ fn is_typed(typed: &[OsString], key: &str) -> bool {
 /// The flag that a value stands for, if any.
 fn flag(argument: &Arg, key: &str, value: &toml::Value) -> anyhow::Result<Option<OsString>> {
     let takes_value = argument.get_action().takes_values();
+    let value_is_optional = argument
+        .get_num_args()
+        .is_some_and(|count| count.min_values() == 0);
     let text = match value {
-        toml::Value::Boolean(set) if !takes_value => {
+        toml::Value::Boolean(set) if !takes_value || value_is_optional => {
             return Ok(set.then(|| format!("--{key}").into()));
         }
         _ if !takes_value => bail!("it must be true or false"),

@@ -12,6 +12,7 @@ mod credentials;
 mod farewell;
 mod fsck;
 mod logging;
+mod man_pages;
 mod mount;
 mod mount_options;
 mod node;
@@ -97,6 +98,7 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         Command::Scrub(options) => return scrub::run(&options),
         Command::Recover(options) => recover::run(&options)?,
         Command::Salvage(options) => salvage::run(&options)?,
+        Command::ManPages { directory } => man_pages::write(&directory)?,
         Command::Completions { shell } => output::print(arguments::completions(shell).trim_end())?,
     }
     Ok(ExitCode::SUCCESS)

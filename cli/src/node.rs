@@ -10,7 +10,7 @@ use crate::arguments::NodeOptions;
 use crate::output::usage;
 use crate::serving::{Ground, Serving, is_unspecified, warn_if_open};
 use crate::up::Ended;
-use crate::{apart, cluster, signals, up};
+use crate::{apart, cluster, signals, up, waypoint};
 
 /// Runs until told to stop.
 pub(crate) fn run(options: &NodeOptions) -> anyhow::Result<()> {
@@ -41,7 +41,7 @@ async fn serve(options: &NodeOptions) -> anyhow::Result<()> {
         ground.know_up_to(Level(level));
     }
     let config = JoinConfig {
-        waypoints: options.waypoint.clone(),
+        waypoints: waypoint::for_node(&runtime, options, &ground.address).await?,
         address: ground.address.clone(),
         zone: ground.zone(options.zone.as_deref().or(options.no_zone.then_some("")))?,
         capacity: options.capacity.unwrap_or(0),

@@ -14,7 +14,7 @@ use super::units;
 pub(crate) use super::units::duration;
 
 /// The default port of a waypoint.
-const WAYPOINT_PORT: u16 = 7790;
+pub(crate) const WAYPOINT_PORT: u16 = 7790;
 /// The default port of a node.
 const NODE_PORT: u16 = 7791;
 /// The longest host name (RFC 1035), in bytes.

@@ -1,6 +1,7 @@
 //! `polyfs waypoint`: the discovery service, and the word that a lost cluster won't come back.
 
 use std::fmt::Display;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -10,9 +11,10 @@ use polyfs_core::waypoint::{Answer, Request};
 use polyfs_node::waypoint::{ask, serve};
 use polyfs_runtime_tokio::{Lock, TokioDir, TokioRuntime, lock_file};
 
-use crate::arguments::{Forget, WaypointCommand, WaypointOptions};
+use crate::arguments::{Forget, NodeOptions, WaypointCommand, WaypointOptions};
 use crate::output::{self, usage};
 use crate::serving::warn_if_open;
+use crate::values::WAYPOINT_PORT;
 use crate::{cluster, credentials, signals};
 
 /// Serves until told to stop, or forgets.
@@ -35,6 +37,57 @@ async fn run_at(listen: &str, state: Option<&Path>) -> anyhow::Result<()> {
     signals::say("ready", &address)?;
     end.wait().await;
     Ok(())
+}
+
+/// Starts the waypoint of `polyfs node --serve-waypoint`, if there is one. Returns the waypoints that the node uses.
+///
+/// The caller holds the lock of the data directory, which covers the waypoint's state.
+pub(crate) async fn for_node(
+    runtime: &TokioRuntime,
+    options: &NodeOptions,
+    advertised: &str,
+) -> anyhow::Result<Vec<String>> {
+    let Some(listen) = options.serve_waypoint.clone() else {
+        return Ok(options.waypoint.clone());
+    };
+    let listen = listen.unwrap_or_else(|| at_port(&options.listen, WAYPOINT_PORT));
+    let (state, _lock) = state_file(&options.data.join("waypoint/clusters"))?;
+    // The new subdirectory must survive a power failure.
+    std::fs::File::open(&options.data)?.sync_all()?;
+    let bound: SocketAddr = serve(runtime, &listen, Some(state))
+        .await
+        .with_context(|| format!("cannot serve the waypoint at {listen}"))?
+        .parse()?;
+    let own = if bound.ip().is_unspecified() {
+        at_port(advertised, bound.port())
+    } else {
+        listen
+    };
+    if options.waypoint.is_empty() {
+        return Ok(vec![own]);
+    }
+    // It cannot be added: nodes that bootstrap together need identical lists.
+    if is_unlisted(&own, &options.waypoint) {
+        tracing::warn!(
+            "--waypoint does not include {own}, which this node serves; a waypoint knows only the nodes that list it"
+        );
+    }
+    Ok(options.waypoint.clone())
+}
+
+/// `HOST:PORT` with another port.
+fn at_port(address: &str, port: u16) -> String {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    format!("{host}:{port}")
+}
+
+/// Whether `own` differs from all of `listed`. A host name may stand for any address.
+fn is_unlisted(own: &str, listed: &[String]) -> bool {
+    let differs = |own: SocketAddr, other: &String| {
+        other.parse::<SocketAddr>().is_ok_and(|other| other != own)
+    };
+    own.parse::<SocketAddr>()
+        .is_ok_and(|own| listed.iter().all(|other| differs(own, other)))
 }
 
 /// Where a waypoint keeps what it knows, and the right to be the only one there: of two that write the same file, one would
