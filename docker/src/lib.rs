@@ -1,1 +1,46 @@
 //! The Docker volume plugin and the agent that installs it.
+//!
+//! The [`agent`] is an ordinary container. It writes the binary, the secret and the settings to a directory on the host,
+//! and creates the managed [`plugin`]. The plugin runs the host's waypoint, node and mounts as child processes of that
+//! binary, so this crate links none of the filesystem. See docs/docker.md.
+
+pub mod agent;
+mod command;
+mod control;
+mod engine;
+mod host_dir;
+mod log_file;
+pub mod plugin;
+mod settings;
+mod uninstall;
+
+pub use uninstall::uninstall;
+
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Runs `work` on a single-threaded executor.
+fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let executor = builder.enable_all().build()?;
+    let result = executor.block_on(work);
+    executor.shutdown_background();
+    result
+}
+
+/// Handles SIGTERM and SIGINT from now on. The future completes on the first of them.
+fn termination() -> std::io::Result<impl Future<Output = ()>> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    })
+}
+
+/// A random UUID.
+fn unique_id() -> std::io::Result<String> {
+    let id = std::fs::read_to_string("/proc/sys/kernel/random/uuid")?;
+    Ok(id.trim().to_owned())
+}

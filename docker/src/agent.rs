@@ -1,0 +1,180 @@
+//! The agent: installs the plugin on its host and keeps it configured.
+//!
+//! It is not on the data path, so volumes keep working while it is stopped or replaced.
+
+mod discovery;
+mod install;
+mod registration;
+mod restarts;
+
+use std::convert::Infallible;
+use std::fs::{self, DirBuilder, File};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use bollard::Docker;
+use bollard::models::SystemInfo;
+use tokio::time::sleep;
+
+use crate::host_dir::{self, Entry, HostDir};
+use crate::log_file::Follower;
+use crate::settings::Settings;
+use crate::{control, engine};
+use discovery::Discovery;
+
+/// Where the agent's container mounts [`Config::host_path`].
+const HOST_MOUNT: &str = "/host";
+/// The stack's health check tests for this file. It stays during a later outage, which a new agent would not fix.
+const READY_FILE: &str = "/run/polyfs-ready";
+const ZONE_LABEL: &str = "polyfs.zone=";
+const STARTING_INTERVAL: Duration = Duration::from_secs(2);
+const READY_INTERVAL: Duration = Duration::from_secs(10);
+const RELAY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The agent's command line.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Config {
+    /// The path of the engine's socket.
+    pub socket: String,
+    /// The directory of the host that is mounted at `/host`.
+    pub host_path: PathBuf,
+    /// The cluster secret. A host outside a swarm generates one if there is none.
+    pub secret_file: Option<PathBuf>,
+    /// Waypoints of an existing cluster. With these, the host only mounts.
+    pub waypoints: Vec<String>,
+    /// Additional flags for `polyfs node`.
+    pub node_flags: Vec<String>,
+    /// Additional flags for `polyfs mount`.
+    pub mount_flags: Vec<String>,
+}
+
+/// Runs the agent until SIGTERM or SIGINT.
+///
+/// # Errors
+/// If its container is misconfigured or the installation fails. Later errors are logged and retried.
+pub fn run(config: &Config) -> Result<()> {
+    ensure!(
+        Path::new(install::MANIFEST).exists() && Path::new(HOST_MOUNT).is_dir(),
+        "the agent must run in the PolyFS image, with {} mounted at {HOST_MOUNT}; see docs/docker.md",
+        config.host_path.display()
+    );
+    // A restarted container keeps its files.
+    let _absent = fs::remove_file(READY_FILE);
+    crate::block_on(async {
+        tokio::select! {
+            () = crate::termination()? => Ok(()),
+            Err(error) = serve(config) => Err(error),
+        }
+    })
+}
+
+async fn serve(config: &Config) -> Result<Infallible> {
+    let docker = engine::connect(&config.socket).await?;
+    let dir = HostDir(Path::new(HOST_MOUNT).join(host_dir::NAME));
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(&dir.0);
+    created.with_context(|| format!("cannot create {}", dir.0.display()))?;
+    let lock = File::create(dir.path(Entry::AgentLock))?;
+    lock.try_lock()
+        .context("another PolyFS agent is running on this host")?;
+    let mut log = Follower::new(dir.path(Entry::Log))?;
+    tokio::spawn(async move {
+        loop {
+            let _not_created_yet = log.relay(&mut std::io::stderr());
+            sleep(RELAY_INTERVAL).await;
+        }
+    });
+    let mut agent = Agent::install(config, docker.clone(), dir.clone()).await?;
+    tokio::spawn(restarts::watch(docker, dir));
+    let mut logged = None;
+    loop {
+        let problem = agent.reconcile().await.err();
+        let problem = problem.map(|error| format!("{error:#}"));
+        let interval = problem
+            .as_ref()
+            .map_or(READY_INTERVAL, |_| STARTING_INTERVAL);
+        if logged.as_ref() != Some(&problem) {
+            match &problem {
+                Some(reason) => tracing::info!("not ready: {reason}"),
+                None => tracing::info!("ready"),
+            }
+            logged = Some(problem);
+        }
+        sleep(interval).await;
+    }
+}
+
+struct Agent<'a> {
+    config: &'a Config,
+    docker: Docker,
+    dir: HostDir,
+    release: String,
+    discovery: Discovery,
+}
+
+impl<'a> Agent<'a> {
+    async fn install(config: &'a Config, docker: Docker, dir: HostDir) -> Result<Self> {
+        ensure!(
+            config.waypoints.is_empty() || !dir.has_joined(),
+            "POLYFS_WAYPOINT would stop this host's storage node; unset it, or uninstall PolyFS and move its directory aside"
+        );
+        match &config.secret_file {
+            Some(path) => {
+                let secret = fs::read_to_string(path);
+                let secret = secret.with_context(|| format!("cannot read {}", path.display()))?;
+                install::secret(&dir, &secret)?;
+            }
+            None if dir.read(Entry::Secret)?.is_some() => {}
+            None if config.waypoints.is_empty()
+                && discovery::swarm(&docker.info().await?).is_none() =>
+            {
+                install::secret(&dir, &install::generate_secret()?)?;
+            }
+            None => bail!("all hosts of a cluster need the same secret; set POLYFS_SECRET_FILE"),
+        }
+        Ok(Self {
+            config,
+            release: install::runtime(Path::new("/"), &dir)?,
+            discovery: Discovery::new(docker.clone(), dir.clone())?,
+            docker,
+            dir,
+        })
+    }
+
+    /// Brings the host up to date. An error gives the reason why it is not ready.
+    async fn reconcile(&mut self) -> Result<()> {
+        let info = self.docker.info().await?;
+        let mut settings = Settings {
+            release: self.release.clone(),
+            waypoints: self.config.waypoints.clone(),
+            node_flags: [self.config.node_flags.clone(), vec![zone_flag(&info)]].concat(),
+            mount_flags: self.config.mount_flags.clone(),
+            ..Settings::default()
+        };
+        if settings.waypoints.is_empty() {
+            self.discovery.fill(&info, &mut settings).await?;
+        }
+        settings.save(&self.dir)?;
+        install::wrapper(&self.dir, &settings.waypoints)?;
+        registration::ensure(&self.docker, &self.config.host_path.join(host_dir::NAME)).await?;
+        let response = control::call(&self.dir, &control::Request::default()).await?;
+        let applied = &response.progress.settings;
+        // An older plugin drops the fields that it does not know, so the whole settings cannot be compared.
+        ensure!(
+            applied.release == settings.release && applied.node_flags == settings.node_flags,
+            "the plugin is applying new settings"
+        );
+        if let Some(reason) = response.progress.pending {
+            bail!(reason);
+        }
+        Ok(fs::write(READY_FILE, "")?)
+    }
+}
+
+fn zone_flag(info: &SystemInfo) -> String {
+    let mut labels = info.labels.iter().flatten();
+    let zone = labels.find_map(|label| label.strip_prefix(ZONE_LABEL));
+    zone.map_or_else(|| "--no-zone".into(), |zone| format!("--zone={zone}"))
+}

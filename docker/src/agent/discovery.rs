@@ -1,0 +1,222 @@
+//! Derives a host's address and waypoints from its engine, and decides whether it may bootstrap the cluster.
+//!
+//! Waypoints prevent a second cluster only if all nodes have the same list of them, and the list of managers changes.
+//! So Swarm's own consensus picks the one host that may bootstrap: the first to create the config [`CLAIM`].
+
+use std::collections::{BTreeSet, HashMap};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use bollard::Docker;
+use bollard::models::{
+    ConfigSpec, LocalNodeState, Node, NodeSpecAvailabilityEnum, NodeState, SwarmInfo, SystemInfo,
+};
+use futures::future::join_all;
+use tokio::net::TcpStream;
+
+use crate::engine::found;
+use crate::host_dir::{Entry, HostDir};
+use crate::settings::{Settings, WAYPOINT_PORT};
+
+/// Not part of the stack, so it outlives `docker stack rm`.
+const CLAIM: &str = "polyfs-bootstrap";
+const CLAIM_LABEL: &str = "polyfs.host-id";
+/// A config cannot be empty. This is "polyfs" in base64.
+const CLAIM_DATA: &str = "cG9seWZz";
+/// With the host itself, these stay within the 16 waypoints that a node accepts.
+const MANAGERS_MAX: usize = 12;
+const SEEDS_MAX: usize = 3;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns `None` if the engine is not in a swarm.
+pub(super) fn swarm(info: &SystemInfo) -> Option<&SwarmInfo> {
+    let swarm = info.swarm.as_ref();
+    swarm.filter(|swarm| swarm.local_node_state != Some(LocalNodeState::INACTIVE))
+}
+
+pub(super) struct Discovery {
+    docker: Docker,
+    dir: HostDir,
+    host_id: String,
+    /// The host ID in the claim, as last read.
+    claimant: Option<String>,
+    /// Hosts that ran a waypoint before this one, through which a new manager joins if no older manager is left.
+    seeds: Vec<IpAddr>,
+}
+
+impl Discovery {
+    pub(super) fn new(docker: Docker, dir: HostDir) -> Result<Self> {
+        let host_id = dir.read(Entry::HostId)?.map_or_else(crate::unique_id, Ok)?;
+        dir.write(Entry::HostId, &host_id)?;
+        Ok(Self {
+            docker,
+            dir,
+            host_id,
+            claimant: None,
+            seeds: Vec::new(),
+        })
+    }
+
+    /// Sets the address, the waypoints and the permission to bootstrap.
+    pub(super) async fn fill(&mut self, info: &SystemInfo, settings: &mut Settings) -> Result<()> {
+        let Some(swarm) = swarm(info) else {
+            fill_standalone(Settings::load(&self.dir).unwrap_or_default(), settings);
+            return Ok(());
+        };
+        let address = swarm
+            .node_addr
+            .as_deref()
+            .and_then(|text| text.parse().ok());
+        let address: IpAddr = address.context("the engine has no swarm address yet")?;
+        let is_manager = swarm.control_available == Some(true);
+        let mut hosts = managers(swarm, &[]);
+        ensure!(!hosts.is_empty(), "the engine knows no swarm manager yet");
+        if is_manager && !self.dir.has_joined() {
+            let nodes = self.docker.list_nodes(None).await?;
+            let is_first_round = self.claimant.is_none();
+            settings.bootstrap = self.claim().await?;
+            // New waypoints restart a node that has not joined, which would interrupt the bootstrap.
+            if self.seeds.is_empty() && (is_first_round || !settings.bootstrap) {
+                self.seeds = probe(&nodes, address).await;
+            }
+            if settings.bootstrap {
+                // Bootstrapping needs every listed waypoint.
+                hosts = managers(swarm, &without_agent(&nodes));
+            }
+        } else if is_manager && self.claimant.is_none() {
+            // The cluster may be older than this swarm.
+            if let Err(error) = self.claim().await {
+                tracing::warn!("{error:#}");
+            }
+        }
+        hosts.extend(self.seeds.iter().chain([&address]));
+        settings.address = Some(address);
+        settings.waypoints = hosts.into_iter().map(waypoint).collect();
+        Ok(())
+    }
+
+    /// Creates the claim unless it exists. Returns whether it is this host's.
+    async fn claim(&mut self) -> Result<bool> {
+        let existing = found(self.docker.inspect_config(CLAIM).await);
+        let claimant = match existing.context("cannot read the bootstrap claim")? {
+            Some(config) => {
+                let id = config
+                    .spec
+                    .and_then(|spec| spec.labels?.remove(CLAIM_LABEL));
+                id.unwrap_or_default()
+            }
+            None => {
+                let created = self.docker.create_config(ConfigSpec {
+                    name: Some(CLAIM.into()),
+                    labels: Some(HashMap::from([(CLAIM_LABEL.into(), self.host_id.clone())])),
+                    data: Some(CLAIM_DATA.into()),
+                    templating: None,
+                });
+                created.await.context("cannot create the bootstrap claim")?;
+                self.host_id.clone()
+            }
+        };
+        let is_ours = claimant == self.host_id;
+        if self.claimant.replace(claimant).is_none() && !is_ours && !self.dir.has_joined() {
+            tracing::info!(
+                "joining this swarm's cluster; if all its data was deleted, `docker config rm {CLAIM}` allows a new one"
+            );
+        }
+        Ok(is_ours)
+    }
+}
+
+/// A host outside a swarm is a cluster on loopback. One that has left its swarm stays in that swarm's cluster.
+fn fill_standalone(previous: Settings, settings: &mut Settings) {
+    if previous
+        .address
+        .is_some_and(|address| !address.is_loopback())
+    {
+        settings.address = previous.address;
+        settings.waypoints = previous.waypoints;
+    } else {
+        settings.address = Some(Ipv4Addr::LOCALHOST.into());
+        settings.waypoints = vec![waypoint(Ipv4Addr::LOCALHOST.into())];
+        settings.bootstrap = true;
+    }
+}
+
+fn waypoint(host: IpAddr) -> String {
+    SocketAddr::new(host, WAYPOINT_PORT).to_string()
+}
+
+/// The addresses of the managers, except those with the given node IDs.
+fn managers(swarm: &SwarmInfo, except: &[String]) -> BTreeSet<IpAddr> {
+    let peers = swarm.remote_managers.iter().flatten();
+    let peers = peers.filter(|peer| !peer.node_id.as_ref().is_some_and(|id| except.contains(id)));
+    let addresses = peers.filter_map(|peer| peer.addr.as_ref()?.parse::<SocketAddr>().ok());
+    let sorted: BTreeSet<IpAddr> = addresses.map(|address| address.ip()).collect();
+    sorted.into_iter().take(MANAGERS_MAX).collect()
+}
+
+/// The IDs of the nodes on which Swarm starts no task.
+fn without_agent(nodes: &[Node]) -> Vec<String> {
+    let unavailable = nodes.iter().filter(|node| {
+        let availability = node.spec.as_ref().and_then(|spec| spec.availability);
+        let state = node.status.as_ref().and_then(|status| status.state);
+        availability != Some(NodeSpecAvailabilityEnum::ACTIVE) || state != Some(NodeState::READY)
+    });
+    unavailable.filter_map(|node| node.id.clone()).collect()
+}
+
+/// Finds a few other hosts of the swarm that listen on the waypoint port.
+async fn probe(nodes: &[Node], own: IpAddr) -> Vec<IpAddr> {
+    let hosts = nodes
+        .iter()
+        .filter_map(|node| node.status.as_ref()?.addr.as_ref()?.parse().ok());
+    let is_other = |host: &IpAddr| *host != own && !host.is_unspecified() && !host.is_loopback();
+    let probes = hosts.filter(is_other).map(async |host| {
+        let connect = TcpStream::connect((host, WAYPOINT_PORT));
+        matches!(
+            tokio::time::timeout(PROBE_TIMEOUT, connect).await,
+            Ok(Ok(_))
+        )
+        .then_some(host)
+    });
+    join_all(probes)
+        .await
+        .into_iter()
+        .flatten()
+        .take(SEEDS_MAX)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_drained_manager_is_left_out() {
+        let swarm = from_value(json!({"RemoteManagers": [
+            {"NodeID": "a", "Addr": "[fd00::1]:2377"},
+            {"NodeID": "b", "Addr": "10.0.0.2:2377"},
+        ]}));
+        let nodes = from_value::<Vec<Node>>(json!([
+            {"ID": "a", "Spec": {"Availability": "active"}, "Status": {"State": "ready"}},
+            {"ID": "b", "Spec": {"Availability": "drain"}, "Status": {"State": "ready"}},
+        ]));
+        let hosts = managers(&swarm.unwrap(), &without_agent(&nodes.unwrap()));
+        let waypoints: Vec<_> = hosts.into_iter().map(waypoint).collect();
+        assert_eq!(waypoints, ["[fd00::1]:7790"]);
+    }
+
+    #[test]
+    fn a_host_that_left_its_swarm_does_not_bootstrap() {
+        let previous = Settings {
+            address: Some([10, 0, 0, 2].into()),
+            waypoints: vec!["10.0.0.1:7790".into()],
+            ..Settings::default()
+        };
+        let mut settings = Settings::default();
+        fill_standalone(previous.clone(), &mut settings);
+        assert_eq!(settings, previous);
+    }
+}

@@ -1,0 +1,101 @@
+//! The layout of the host directory, which the agent and the plugin share.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+
+/// The directory's name. It differs from the default data directory of `polyfs up`.
+pub(crate) const NAME: &str = "polyfs-docker";
+
+/// An entry of the host directory.
+#[derive(Clone, Copy)]
+pub(crate) enum Entry {
+    /// A copy of the image's files, to which the plugin's root filesystem links.
+    Runtime,
+    /// The `polyfs` binary in that copy.
+    Binary,
+    /// A script that runs the binary with the cluster's waypoints and secret.
+    Wrapper,
+    Secret,
+    Settings,
+    /// A random ID, which identifies this directory in the bootstrap claim.
+    HostId,
+    /// Exists once this host's node has been a member of a cluster.
+    Joined,
+    /// The last known list of volumes.
+    Catalog,
+    NodeData,
+    WaypointState,
+    ControlSocket,
+    Log,
+    /// Locked by the running agent.
+    AgentLock,
+}
+
+/// The host directory, at the path where this process sees it.
+#[derive(Clone)]
+pub(crate) struct HostDir(pub(crate) PathBuf);
+
+impl HostDir {
+    pub(crate) fn path(&self, entry: Entry) -> PathBuf {
+        self.0.join(match entry {
+            Entry::Runtime => "runtime",
+            Entry::Binary => "runtime/bin/polyfs",
+            Entry::Wrapper => "polyfs",
+            Entry::Secret => "secret",
+            Entry::Settings => "settings.json",
+            Entry::HostId => "host-id",
+            Entry::Joined => "joined",
+            Entry::Catalog => "volumes.json",
+            Entry::NodeData => "node",
+            Entry::WaypointState => "waypoint/clusters",
+            Entry::ControlSocket => "control.sock",
+            Entry::Log => "plugin.log",
+            Entry::AgentLock => "agent.lock",
+        })
+    }
+
+    /// Returns `None` if the file does not exist.
+    pub(crate) fn read(&self, entry: Entry) -> Result<Option<String>> {
+        let path = self.path(entry);
+        match fs::read_to_string(&path) {
+            Ok(text) => Ok(Some(text)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
+        }
+    }
+
+    /// Replaces a file that only root may read.
+    pub(crate) fn write(&self, entry: Entry, text: &str) -> Result<()> {
+        replace(&self.path(entry), text.as_bytes(), 0o600)
+    }
+
+    /// An I/O error counts as joined, because that forbids bootstrapping.
+    pub(crate) fn has_joined(&self) -> bool {
+        self.path(Entry::Joined).try_exists().unwrap_or(true)
+    }
+}
+
+/// Replaces a file atomically and durably, unless it already has this content. Each file has one writer.
+pub(crate) fn replace(path: &Path, content: &[u8], mode: u32) -> Result<()> {
+    if fs::read(path).is_ok_and(|old| old == content) {
+        return Ok(());
+    }
+    let write = || {
+        let parent = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
+        fs::create_dir_all(parent)?;
+        let temporary = path.with_added_extension("new");
+        let mut file = File::create(&temporary)?;
+        file.set_permissions(Permissions::from_mode(mode))?;
+        file.write_all(content)?;
+        file.sync_all()?;
+        // A binary that is open for writing cannot be executed.
+        drop(file);
+        fs::rename(temporary, path)?;
+        File::open(parent)?.sync_all()
+    };
+    write().with_context(|| format!("cannot write {}", path.display()))
+}

@@ -1,0 +1,130 @@
+//! The managed volume plugin: serves Docker's volume API, and supervises the host's waypoint, node and mounts.
+//!
+//! Docker starts plugins before containers and stops them after, so the node outlives the containers that use it.
+
+mod api;
+mod catalog;
+mod health;
+mod mount_table;
+mod mounts;
+mod process;
+mod reconciler;
+mod service;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use tokio::net::UnixListener;
+use tokio::sync::watch;
+
+use crate::control::{self, Progress, Request, Response};
+use crate::host_dir::{Entry, HostDir};
+use crate::log_file;
+use catalog::Catalog;
+use mounts::Mounts;
+use reconciler::Reconciler;
+
+/// Where the plugin sees the host directory.
+pub(crate) const HOST_DIR: &str = "/state";
+/// Mounts below this directory propagate to the engine.
+pub(crate) const MOUNT_ROOT: &str = "/mnt";
+pub(crate) const SOCKET_NAME: &str = "polyfs.sock";
+const SOCKET_DIR: &str = "/run/docker/plugins";
+
+/// Docker kills a plugin 10 s after SIGTERM. The mounts get most of that, because they may hold unsaved writes.
+const MOUNTS_GRACE: Duration = Duration::from_secs(7);
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Runs the plugin until SIGTERM or SIGINT.
+///
+/// # Errors
+/// If this process is not the managed plugin, or cannot open its sockets.
+pub fn run() -> Result<()> {
+    let dir = HostDir(HOST_DIR.into());
+    ensure!(
+        dir.path(Entry::Binary).exists(),
+        "only Docker starts the plugin; install it with the agent, as docs/docker.md describes"
+    );
+    reopen_log(&dir);
+    crate::block_on(serve(dir))
+}
+
+async fn serve(dir: HostDir) -> Result<()> {
+    let termination = crate::termination()?;
+    // Docker disables a plugin whose socket appears late.
+    let api_socket = listen(&Path::new(SOCKET_DIR).join(SOCKET_NAME))?;
+    let control_socket = listen(&dir.path(Entry::ControlSocket))?;
+    tracing::info!("plugin started");
+    let catalog = Catalog::start(dir.clone());
+    let mounts = Arc::new(Mounts::new(dir.clone())?);
+    let (progress, progress_receiver) = watch::channel(Progress::default());
+    let router = api::router(catalog.clone(), mounts.clone());
+    tokio::spawn(axum::serve(api_socket, router).into_future());
+    tokio::spawn(serve_agent(
+        control_socket,
+        mounts.clone(),
+        progress_receiver,
+    ));
+    let mut reconciler = Reconciler::new(dir.clone(), mounts.clone());
+    let upkeep = async {
+        loop {
+            tokio::time::sleep(UPKEEP_INTERVAL).await;
+            reopen_log(&dir);
+            mounts.sweep(|name| catalog.contains(name)).await;
+        }
+    };
+    tokio::select! {
+        () = termination => {}
+        () = reconciler.run(&progress) => {}
+        () = upkeep => {}
+    }
+    if tokio::time::timeout(MOUNTS_GRACE, mounts.stop())
+        .await
+        .is_err()
+    {
+        tracing::error!("mounts did not stop in time; unsynced writes may be lost");
+    }
+    reconciler.stop().await;
+    tracing::info!("plugin stopped");
+    Ok(())
+}
+
+fn reopen_log(dir: &HostDir) {
+    if let Err(error) = log_file::reopen(&dir.path(Entry::Log)) {
+        tracing::warn!(%error, "cannot open the log file");
+    }
+}
+
+fn listen(path: &Path) -> Result<UnixListener> {
+    let _absent = std::fs::remove_file(path);
+    UnixListener::bind(path).with_context(|| format!("cannot listen at {}", path.display()))
+}
+
+async fn serve_agent(
+    socket: UnixListener,
+    mounts: Arc<Mounts>,
+    progress: watch::Receiver<Progress>,
+) {
+    loop {
+        let exchange = async {
+            let (mut stream, _) = socket.accept().await?;
+            let Request { mut containers } = control::receive(&mut stream).await?;
+            containers.retain(|container| mounts.is_disconnected(container));
+            let response = Response {
+                progress: progress.borrow().clone(),
+                mount_epoch: mounts.epoch(),
+                disconnected: containers
+                    .into_iter()
+                    .map(|container| container.id)
+                    .collect(),
+            };
+            control::send(&mut stream, &response).await
+        };
+        if let Err(error) = exchange.await {
+            tracing::warn!(%error, "request from the agent failed");
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Docker's volume plugin protocol: JSON requests posted to `/VolumeDriver.METHOD`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result, bail};
+use axum::extract::State;
+use axum::http::{StatusCode, Uri};
+use axum::{Json, Router};
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::catalog::{Catalog, Volume};
+use super::mounts::Mounts;
+
+/// The arguments of all methods.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Request {
+    name: String,
+    #[serde(rename = "ID")]
+    id: String,
+    opts: Option<BTreeMap<String, String>>,
+}
+
+#[derive(Clone)]
+struct Driver {
+    catalog: Arc<Catalog>,
+    mounts: Arc<Mounts>,
+}
+
+pub(super) fn router(catalog: Arc<Catalog>, mounts: Arc<Mounts>) -> Router {
+    Router::new()
+        .fallback(handle)
+        .with_state(Driver { catalog, mounts })
+}
+
+async fn handle(State(driver): State<Driver>, uri: Uri, body: Bytes) -> (StatusCode, Json<Value>) {
+    // In a task of its own, a request runs to completion even if Docker disconnects.
+    let task = tokio::spawn(async move { driver.call(uri.path(), &body).await });
+    match task.await.unwrap_or_else(|error| Err(error.into())) {
+        Ok(response) => (StatusCode::OK, Json(response)),
+        Err(error) => {
+            let response = json!({"Err": format!("{error:#}")});
+            (StatusCode::INTERNAL_SERVER_ERROR, Json(response))
+        }
+    }
+}
+
+impl Driver {
+    async fn call(&self, method: &str, body: &[u8]) -> Result<Value> {
+        let Request { name, id, opts } = match body.trim_ascii() {
+            b"" | b"null" => Request::default(),
+            body => serde_json::from_slice(body).context("invalid request")?,
+        };
+        Ok(match method {
+            "/Plugin.Activate" => json!({"Implements": ["VolumeDriver"]}),
+            // `docker volume prune` leaves global volumes alone.
+            "/VolumeDriver.Capabilities" => json!({"Capabilities": {"Scope": "global"}}),
+            "/VolumeDriver.List" => {
+                let volumes = self.catalog.list().await;
+                let volumes: Value = volumes.iter().map(|volume| self.describe(volume)).collect();
+                json!({"Volumes": volumes})
+            }
+            "/VolumeDriver.Get" => {
+                let volume = self.catalog.get(&name).await.context("no such volume")?;
+                json!({"Volume": self.describe(&volume)})
+            }
+            "/VolumeDriver.Path" => json!({"Mountpoint": self.mounts.path(&name)}),
+            "/VolumeDriver.Mount" => json!({"Mountpoint": self.mounts.acquire(&name, id).await?}),
+            "/VolumeDriver.Unmount" => {
+                self.mounts.release(&name, &id).await;
+                json!({})
+            }
+            "/VolumeDriver.Create" => {
+                self.catalog
+                    .create(&name, &opts.unwrap_or_default())
+                    .await?;
+                json!({})
+            }
+            "/VolumeDriver.Remove" => {
+                self.mounts.release_all(&name).await;
+                self.catalog.remove(&name).await?;
+                json!({})
+            }
+            _ => bail!("unknown method {method}"),
+        })
+    }
+
+    fn describe(&self, volume: &Volume) -> Value {
+        json!({
+            "Name": volume.name,
+            "Mountpoint": self.mounts.path(&volume.name),
+            "CreatedAt": volume.created,
+            "Status": volume.details,
+        })
+    }
+}

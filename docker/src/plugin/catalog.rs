@@ -1,0 +1,256 @@
+//! The cluster's volumes, with a copy of their list on disk.
+//!
+//! Docker takes any failed lookup for "no such volume" and may then create a local one of that name, and a slow lookup
+//! stalls the engine's start. So lookups never fail: they fall back on the last known list.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use crate::command;
+use crate::host_dir::{Entry, HostDir};
+
+/// The driver options, each a flag of `polyfs volume create`.
+const OPTIONS: [&str; 5] = ["size", "files", "uid", "gid", "mode"];
+const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(25);
+/// How long lookups wait for a current list.
+const KNOWN_WAIT: Duration = Duration::from_secs(1);
+/// The same before a name is reported as missing: another host may just have created it.
+const UNKNOWN_WAIT: Duration = Duration::from_secs(5);
+/// How long creating a volume waits for a cluster that is starting.
+const CREATE_WAIT: Duration = Duration::from_secs(40);
+
+/// An element of `polyfs volume list --json`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Volume {
+    pub(super) name: String,
+    pub(super) created: Option<String>,
+    #[serde(flatten)]
+    pub(super) details: serde_json::Map<String, serde_json::Value>,
+}
+
+/// The output of a volume command that failed.
+#[derive(Default, Deserialize)]
+struct Failure {
+    code: String,
+    why: String,
+}
+
+#[derive(Default)]
+struct State {
+    volumes: BTreeMap<String, Volume>,
+    /// When the last successful refresh started.
+    fresh_at: Option<Instant>,
+    /// When the first refresh after it started. Waits count from here, so an outage delays only the first lookups.
+    pending_since: Option<Instant>,
+    /// When this host last created or removed a volume. A refresh that started earlier is outdated.
+    changed_at: Option<Instant>,
+}
+
+pub(super) struct Catalog {
+    dir: HostDir,
+    state: watch::Sender<State>,
+    wanted: Notify,
+}
+
+impl Catalog {
+    /// Loads the saved list, and keeps it current in the background.
+    pub(super) fn start(dir: HostDir) -> Arc<Self> {
+        let saved = dir.read(Entry::Catalog).ok().flatten().unwrap_or_default();
+        let names: Vec<String> = serde_json::from_str(&saved).unwrap_or_default();
+        let volumes = names.into_iter().map(entry).collect();
+        let state = watch::Sender::new(State {
+            volumes,
+            ..State::default()
+        });
+        let catalog = Arc::new(Self {
+            dir,
+            state,
+            wanted: Notify::new(),
+        });
+        tokio::spawn(catalog.clone().keep_current());
+        catalog
+    }
+
+    pub(super) fn contains(&self, name: &str) -> bool {
+        self.state.borrow().volumes.contains_key(name)
+    }
+
+    pub(super) async fn get(&self, name: &str) -> Option<Volume> {
+        self.await_refresh(if self.contains(name) {
+            KNOWN_WAIT
+        } else {
+            UNKNOWN_WAIT
+        })
+        .await;
+        self.state.borrow().volumes.get(name).cloned()
+    }
+
+    pub(super) async fn list(&self) -> Vec<Volume> {
+        self.await_refresh(KNOWN_WAIT).await;
+        self.state.borrow().volumes.values().cloned().collect()
+    }
+
+    /// Succeeds if the volume exists, whatever its options, as Docker itself does for a name that it knows.
+    pub(super) async fn create(
+        &self,
+        name: &str,
+        options: &BTreeMap<String, String>,
+    ) -> Result<()> {
+        let flags = flags(options)?;
+        let mut arguments = vec!["volume", "create", "--json"];
+        arguments.extend(flags.iter().map(String::as_str).chain(["--", name]));
+        let deadline = Instant::now() + CREATE_WAIT;
+        while let Some(failure) = self.run(&arguments).await? {
+            match failure.code.as_str() {
+                "exists" => break,
+                "unavailable" if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
+                _ => bail!(failure.why),
+            }
+        }
+        self.update(|state| {
+            state.volumes.extend([entry(name.into())]);
+            state.changed_at = Some(Instant::now());
+        });
+        Ok(())
+    }
+
+    /// Succeeds if the volume is already gone.
+    pub(super) async fn remove(&self, name: &str) -> Result<()> {
+        if let Some(failure) = self
+            .run(&["volume", "remove", "--json", "--", name])
+            .await?
+        {
+            ensure!(failure.code == "not_found", failure.why);
+        }
+        self.update(|state| {
+            state.volumes.remove(name);
+            state.changed_at = Some(Instant::now());
+        });
+        Ok(())
+    }
+
+    async fn run(&self, arguments: &[&str]) -> Result<Option<Failure>> {
+        let output = command::output(&self.dir, arguments, COMMAND_TIMEOUT).await?;
+        match serde_json::from_slice(&output.stdout) {
+            Ok(failure) if !output.status.success() => Ok(Some(failure)),
+            _ => command::checked(output).map(|_| None),
+        }
+    }
+
+    async fn await_refresh(&self, wait: Duration) {
+        let now = Instant::now();
+        let deadline = self.state.borrow().pending_since.unwrap_or(now) + wait;
+        self.wanted.notify_one();
+        let mut state = self.state.subscribe();
+        let _late = timeout_at(
+            deadline,
+            state.wait_for(|state| state.fresh_at >= Some(now)),
+        )
+        .await;
+    }
+
+    async fn keep_current(self: Arc<Self>) {
+        let mut was_current = true;
+        loop {
+            let result = self.refresh().await;
+            match &result {
+                Ok(()) => drop(timeout(REFRESH_INTERVAL, self.wanted.notified()).await),
+                Err(error) if was_current => {
+                    tracing::info!(%error, "cannot list volumes; using the last known list");
+                }
+                Err(_) => sleep(RETRY_INTERVAL).await,
+            }
+            was_current = result.is_ok();
+        }
+    }
+
+    async fn refresh(&self) -> Result<()> {
+        let started = Some(Instant::now());
+        self.state
+            .send_modify(|state| state.pending_since = state.pending_since.or(started));
+        let output = command::output(&self.dir, &["volume", "list", "--json"], COMMAND_TIMEOUT);
+        let volumes: Vec<Volume> = serde_json::from_slice(&command::checked(output.await?)?)?;
+        self.update(|state| {
+            state.pending_since = None;
+            if state.changed_at > started {
+                self.wanted.notify_one();
+            } else {
+                state.volumes = volumes
+                    .into_iter()
+                    .map(|volume| (volume.name.clone(), volume))
+                    .collect();
+                state.fresh_at = started;
+            }
+        });
+        Ok(())
+    }
+
+    /// Changes the state and saves the names.
+    fn update(&self, change: impl FnOnce(&mut State)) {
+        self.state.send_modify(change);
+        let names: serde_json::Value = self.state.borrow().volumes.keys().cloned().collect();
+        if let Err(error) = self.dir.write(Entry::Catalog, &names.to_string()) {
+            tracing::warn!("{error:#}");
+        }
+    }
+}
+
+/// A volume of which only the name is known.
+fn entry(name: String) -> (String, Volume) {
+    (
+        name.clone(),
+        Volume {
+            name,
+            ..Volume::default()
+        },
+    )
+}
+
+fn flags(options: &BTreeMap<String, String>) -> Result<Vec<String>> {
+    let flag = |(key, value): (&String, &String)| {
+        ensure!(
+            OPTIONS.contains(&key.as_str()),
+            "unknown volume option {key:?}; the options are {}",
+            OPTIONS.join(", ")
+        );
+        Ok(format!("--{key}={value}"))
+    };
+    options.iter().map(flag).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_option_cannot_set_another_flag() {
+        let flag = |key: &str, value: &str| flags(&BTreeMap::from([(key.into(), value.into())]));
+        assert_eq!(flag("size", "--help").unwrap(), ["--size=--help"]);
+        let error = flag("config", "file").unwrap_err().to_string();
+        assert!(error.contains("size, files, uid, gid, mode"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn saved_names_are_served_while_every_command_fails() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = HostDir(temporary.path().into());
+        dir.write(Entry::Catalog, r#"["db"]"#).unwrap();
+        let catalog = Catalog::start(dir);
+        let earlier = Instant::now() - UNKNOWN_WAIT;
+        catalog
+            .state
+            .send_modify(|state| state.pending_since = Some(earlier));
+        assert!(catalog.remove("db").await.is_err());
+        assert!(catalog.create("other", &BTreeMap::new()).await.is_err());
+        assert_eq!(catalog.get("db").await.unwrap().name, "db");
+        assert!(catalog.get("other").await.is_none());
+    }
+}

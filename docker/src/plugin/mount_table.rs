@@ -1,0 +1,78 @@
+//! Asks the kernel which PolyFS mounts exist, and which containers have them. It never touches a mount, which may hang.
+//!
+//! A filesystem is identified by its device number, which is not reused while any namespace has it mounted.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use procfs::process::{MountInfo, Process, all_processes};
+
+/// The PolyFS mounts that a process sees; none if it has exited.
+fn mounts_of(pid: i32) -> Vec<MountInfo> {
+    let table = Process::new(pid).and_then(|process| process.mountinfo());
+    let mounts = table.into_iter().flatten();
+    mounts
+        .filter(|mount| mount.fs_type == "fuse.polyfs")
+        .collect()
+}
+
+pub(super) fn devices_of(pid: i32) -> BTreeSet<String> {
+    mounts_of(pid)
+        .into_iter()
+        .map(|mount| mount.majmin)
+        .collect()
+}
+
+/// The device that this process has mounted at `path`.
+pub(super) fn device_at(path: &Path) -> Option<String> {
+    let mut mounts = mounts_of(std::process::id().cast_signed()).into_iter();
+    Some(mounts.find(|mount| mount.mount_point == path)?.majmin)
+}
+
+/// The devices and mount points of the PolyFS mounts in all mount namespaces.
+pub(super) struct HostMounts(Vec<(String, PathBuf)>);
+
+impl HostMounts {
+    pub(super) fn read() -> anyhow::Result<Self> {
+        let (mut namespaces, mut all) = (BTreeSet::new(), Vec::new());
+        for process in all_processes()?.flatten() {
+            let namespace = std::fs::metadata(format!("/proc/{}/ns/mnt", process.pid));
+            if namespace
+                .ok()
+                .is_none_or(|namespace| namespaces.insert(namespace.ino()))
+            {
+                let mounts = mounts_of(process.pid).into_iter();
+                all.extend(mounts.map(|mount| (mount.majmin, mount.mount_point)));
+            }
+        }
+        Ok(Self(all))
+    }
+
+    /// Whether `device`, which the plugin mounted at `path`, is also mounted elsewhere. Copies made by mount propagation
+    /// do not count; they keep the unique name of the directory.
+    pub(super) fn is_bound(&self, device: &str, path: &Path) -> bool {
+        self.0
+            .iter()
+            .any(|(other, at)| other == device && at.file_name() != path.file_name())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_bind_mount_is_a_use() {
+        let mut mounts = HostMounts(vec![
+            (
+                "0:50".into(),
+                "/var/lib/docker/plugins/p/propagated-mount/f00d".into(),
+            ),
+            ("0:51".into(), "/data".into()),
+        ]);
+        assert!(!mounts.is_bound("0:50", Path::new("/mnt/f00d")));
+        mounts.0.push(("0:50".into(), "/data".into()));
+        assert!(mounts.is_bound("0:50", Path::new("/mnt/f00d")));
+    }
+}

@@ -1,0 +1,296 @@
+//! The host's mounts: one `polyfs mount` process per volume in use, shared by its containers.
+//!
+//! Each mount gets a new directory, which is deleted with it. A path that Docker still holds then fails to resolve,
+//! instead of giving a container an empty local directory.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, anyhow};
+use futures::future::join_all;
+use nix::mount::{MntFlags, umount2};
+use nix::sys::signal::Signal;
+use parking_lot::Mutex;
+use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
+use tokio::time::timeout;
+
+use super::MOUNT_ROOT;
+use super::mount_table::{self, HostMounts};
+use super::process::Process;
+use crate::command;
+use crate::control::Container;
+use crate::host_dir::HostDir;
+use crate::settings::Settings;
+
+/// Docker abandons a mount request after 120 s.
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(90);
+const WAIT_FLAG: &str = "--wait=80s";
+/// Together these stay below the 60 s that Docker allows for an unmount request.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(20);
+const STOP_GRACE: Duration = Duration::from_secs(15);
+/// If no container has a mount this long after the last request for it, Docker has failed to release it.
+const STALE_AFTER: Duration = Duration::from_secs(600);
+const UPGRADE_RETRY: Duration = Duration::from_secs(100);
+
+/// A mount point, which is detached and deleted on drop.
+struct Directory(PathBuf);
+
+impl Drop for Directory {
+    fn drop(&mut self) {
+        let _not_mounted = umount2(&self.0, MntFlags::MNT_DETACH);
+        if let Err(error) = fs::remove_dir(&self.0) {
+            tracing::warn!(path = %self.0.display(), %error, "cannot delete a mount point");
+        }
+    }
+}
+
+struct Mount {
+    keeper: Process,
+    directory: Directory,
+    device: String,
+    /// Docker's mount IDs. One can occur twice: `docker cp` reuses that of the container.
+    users: Vec<String>,
+    requested_at: Instant,
+    release: String,
+    upgrade: Option<Upgrade>,
+}
+
+/// An upgrade that the keeper was asked for.
+struct Upgrade {
+    release: String,
+    started: Instant,
+    /// How many status lines the keeper had printed before.
+    lines: usize,
+}
+
+impl Mount {
+    fn is_bound(&self, host: &HostMounts) -> bool {
+        host.is_bound(&self.device, &self.directory.0)
+    }
+
+    fn may_be_unused(&self) -> bool {
+        self.users.is_empty() || self.requested_at.elapsed() > STALE_AFTER
+    }
+
+    fn poll_upgrade(&mut self, release: &str) {
+        let lines = self.keeper.lines();
+        let succeeded = self.keeper.last_line().starts_with("upgraded");
+        if let Some(done) = self
+            .upgrade
+            .take_if(|upgrade| succeeded && lines > upgrade.lines)
+        {
+            self.release = done.release;
+        }
+        self.upgrade
+            .take_if(|upgrade| upgrade.started.elapsed() > UPGRADE_RETRY);
+        if self.release != release && self.upgrade.is_none() {
+            self.keeper.signal(Signal::SIGUSR2);
+            self.upgrade = Some(Upgrade {
+                release: release.into(),
+                started: Instant::now(),
+                lines,
+            });
+        }
+    }
+}
+
+pub(super) struct Mounts {
+    dir: HostDir,
+    table: Mutex<BTreeMap<String, Mount>>,
+    /// Serialises mounting and unmounting per volume. Volumes never wait for each other.
+    locks: Mutex<BTreeMap<String, Weak<AsyncMutex<()>>>>,
+    instance: String,
+    deaths: AtomicU64,
+}
+
+impl Mounts {
+    /// Clears the mount points that an earlier plugin process left.
+    pub(super) fn new(dir: HostDir) -> Result<Self> {
+        for entry in fs::read_dir(MOUNT_ROOT)? {
+            drop(Directory(entry?.path()));
+        }
+        Ok(Self {
+            dir,
+            table: Mutex::default(),
+            locks: Mutex::default(),
+            instance: crate::unique_id()?,
+            deaths: AtomicU64::new(0),
+        })
+    }
+
+    pub(super) fn path(&self, name: &str) -> Option<PathBuf> {
+        Some(self.table.lock().get(name)?.directory.0.clone())
+    }
+
+    /// Adds a user to the volume's mount, which is started if necessary.
+    pub(super) async fn acquire(self: &Arc<Self>, name: &str, user: String) -> Result<PathBuf> {
+        let acquire = async {
+            let _guard = self.lock(name).await;
+            self.discard_dead();
+            if self.path(name).is_none() {
+                let mount = self.start(name).await?;
+                let (mounts, keeper) = (self.clone(), mount.keeper.clone());
+                self.table.lock().insert(name.into(), mount);
+                tokio::spawn(async move {
+                    keeper.exited().await;
+                    mounts.discard_dead();
+                });
+            }
+            let mut table = self.table.lock();
+            let mount = table.get_mut(name).context("the mount has exited")?;
+            mount.users.push(user);
+            mount.requested_at = Instant::now();
+            Ok(mount.directory.0.clone())
+        };
+        let late = |_| anyhow!("the cluster is unavailable; run `polyfs status` for the cause");
+        timeout(MOUNT_TIMEOUT, acquire).await.map_err(late)?
+    }
+
+    /// Removes a user, known or not. Saves the mount's writes, and stops it if it is now unused.
+    pub(super) async fn release(&self, name: &str, user: &str) {
+        if let Some(mount) = self.table.lock().get_mut(name)
+            && let Some(index) = mount.users.iter().position(|other| other == user)
+        {
+            mount.users.swap_remove(index);
+        }
+        self.save_and_stop(name, |mount| mount.users.is_empty())
+            .await;
+    }
+
+    /// Drops all users. Docker removes only a volume that no container refers to, so any that remain are stale.
+    pub(super) async fn release_all(&self, name: &str) {
+        if let Some(mount) = self.table.lock().get_mut(name) {
+            mount.users.clear();
+        }
+        self.release(name, "").await;
+    }
+
+    /// Stops the mounts that Docker did not release, or that could not be saved when it did.
+    pub(super) async fn sweep(&self, exists: impl Fn(&str) -> bool) {
+        let has_candidates = self.table.lock().values().any(Mount::may_be_unused);
+        let Some(Ok(host)) = has_candidates.then(HostMounts::read) else {
+            return;
+        };
+        let mut unused = Vec::new();
+        for (name, mount) in self.table.lock().iter_mut() {
+            if mount.is_bound(&host) {
+                mount.requested_at = Instant::now();
+            } else if mount.may_be_unused() {
+                unused.push(name.clone());
+            }
+        }
+        join_all(unused.iter().map(async |name| {
+            if exists(name) {
+                self.save_and_stop(name, Mount::may_be_unused).await;
+            } else {
+                self.stop_if(name, Mount::may_be_unused).await;
+            }
+        }))
+        .await;
+    }
+
+    /// Has the keepers replace their workers with `release`. Returns whether all have done so.
+    pub(super) fn upgrade(&self, release: &str) -> bool {
+        let mut table = self.table.lock();
+        for mount in table.values_mut() {
+            mount.poll_upgrade(release);
+        }
+        table.values().all(|mount| mount.release == release)
+    }
+
+    pub(super) fn epoch(&self) -> String {
+        format!("{}/{}", self.instance, self.deaths.load(Ordering::Relaxed))
+    }
+
+    /// Whether the container lacks the live mount of one of its volumes, and has an unknown one instead.
+    pub(super) fn is_disconnected(&self, container: &Container) -> bool {
+        let mut devices = mount_table::devices_of(container.pid);
+        let table = self.table.lock();
+        let is_live = |name| {
+            table
+                .get(name)
+                .is_some_and(|mount| devices.contains(&mount.device))
+        };
+        let has_all = container.volumes.iter().all(is_live);
+        devices.retain(|device| table.values().all(|mount| mount.device != *device));
+        !has_all && !devices.is_empty()
+    }
+
+    pub(super) async fn stop(&self) {
+        let mounts = std::mem::take(&mut *self.table.lock());
+        join_all(mounts.values().map(|mount| mount.keeper.stop(STOP_GRACE))).await;
+    }
+
+    async fn lock(&self, name: &str) -> OwnedMutexGuard<()> {
+        let lock = {
+            let mut locks = self.locks.lock();
+            locks.retain(|_, lock| lock.strong_count() > 0);
+            let lock = locks.get(name).and_then(Weak::upgrade).unwrap_or_default();
+            locks.insert(name.into(), Arc::downgrade(&lock));
+            lock
+        };
+        lock.lock_owned().await
+    }
+
+    async fn start(&self, name: &str) -> Result<Mount> {
+        let settings = Settings::load(&self.dir)?;
+        let directory = Directory(Path::new(MOUNT_ROOT).join(crate::unique_id()?));
+        fs::create_dir(&directory.0)?;
+        let mut command = command::polyfs(&self.dir, &settings);
+        command.args(["mount", WAIT_FLAG, &format!("--volume={name}")]);
+        command.args(&settings.mount_flags).arg(&directory.0);
+        let keeper = Process::spawn(&format!("mount {name}"), &mut command)?;
+        keeper.printed(1).await?;
+        Ok(Mount {
+            keeper,
+            device: mount_table::device_at(&directory.0).context("the mount has disappeared")?,
+            directory,
+            users: Vec::new(),
+            requested_at: Instant::now(),
+            release: settings.release,
+            upgrade: None,
+        })
+    }
+
+    fn discard_dead(&self) {
+        let mut table = self.table.lock();
+        for (volume, _) in table.extract_if(.., |_, mount| !mount.keeper.is_running()) {
+            tracing::error!(volume, "mount exited unexpectedly");
+            self.deaths.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// A mount that cannot save its writes keeps running, and saves them when the cluster is back.
+    async fn save_and_stop(&self, name: &str, is_unused: fn(&Mount) -> bool) {
+        let Some(path) = self.path(name) else {
+            return;
+        };
+        let (started, path) = (Instant::now(), path.to_string_lossy());
+        let output = command::output(&self.dir, &["sync", &path], SYNC_TIMEOUT).await;
+        match output.and_then(command::checked) {
+            Ok(_) => {
+                self.stop_if(name, |mount| {
+                    is_unused(mount) && mount.requested_at <= started
+                })
+                .await
+            }
+            Err(error) => tracing::warn!(volume = name, %error, "sync failed; keeping the mount"),
+        }
+    }
+
+    /// Never stops a mount that a container has, whatever Docker's requests add up to.
+    async fn stop_if(&self, name: &str, is_unused: impl Fn(&Mount) -> bool) {
+        let _guard = self.lock(name).await;
+        let may_stop = self.table.lock().get(name).is_some_and(|mount| {
+            is_unused(mount) && HostMounts::read().is_ok_and(|host| !mount.is_bound(&host))
+        });
+        let mount = may_stop.then(|| self.table.lock().remove(name)).flatten();
+        if let Some(mount) = mount {
+            mount.keeper.stop(STOP_GRACE).await;
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! The desired state of a host, which the agent writes and the plugin applies.
+//!
+//! The plugin's process outlives upgrades, so it must be able to read what a newer agent writes: only add fields.
+
+use std::net::{IpAddr, SocketAddr};
+
+use anyhow::{Context as _, Result};
+use serde::{Deserialize, Serialize};
+
+use crate::host_dir::{Entry, HostDir};
+
+pub(crate) const WAYPOINT_PORT: u16 = 7790;
+pub(crate) const NODE_PORT: u16 = 7791;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Settings {
+    /// A checksum of the installed binary and libraries.
+    pub(crate) release: String,
+    /// The address of this host's waypoint and node, or `None` if the host only mounts.
+    pub(crate) address: Option<IpAddr>,
+    pub(crate) waypoints: Vec<String>,
+    /// Whether this host holds the bootstrap claim.
+    pub(crate) bootstrap: bool,
+    pub(crate) node_flags: Vec<String>,
+    pub(crate) mount_flags: Vec<String>,
+}
+
+impl Settings {
+    pub(crate) fn load(dir: &HostDir) -> Result<Self> {
+        let text = dir.read(Entry::Settings)?;
+        let text = text.context("this host has no settings; start the PolyFS agent on it")?;
+        serde_json::from_str(&text).context("the settings are corrupt; restart the PolyFS agent")
+    }
+
+    pub(crate) fn save(&self, dir: &HostDir) -> Result<()> {
+        dir.write(Entry::Settings, &serde_json::to_string_pretty(self)?)
+    }
+
+    /// The address that the node advertises.
+    pub(crate) fn node_address(&self) -> Option<String> {
+        Some(SocketAddr::new(self.address?, NODE_PORT).to_string())
+    }
+}
