@@ -11,6 +11,7 @@ use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches, Parser, Subcom
 use clap_complete::Shell;
 use polyfs_core::ids::NodeId;
 
+use super::docker_options::DockerCommand;
 use super::mount_options::MountOptions;
 use super::security_options::{CredentialOptions, SecretCommand};
 use super::{configuration, recovery_options, values};
@@ -72,6 +73,9 @@ pub(crate) enum Command {
     Recover(recovery_options::Recover),
     /// Copy all files out of the data directories of stopped nodes, without changing them.
     Salvage(recovery_options::Salvage),
+    /// Provide volumes to Docker and Docker Swarm.
+    #[command(subcommand)]
+    Docker(DockerCommand),
     /// Print a script that completes commands and flags in your shell.
     Completions {
         /// The shell to generate completions for.

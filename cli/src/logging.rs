@@ -16,8 +16,7 @@ use sparing::Sparing;
 
 /// What is logged unless asked otherwise. A change of voters that the next leader has to finish is no error, nor is it one
 /// that a replica which has ended applies no more; why a living one doesn't, openraft's core says once more.
-const DEFAULT: &str =
-    "warn,openraft=error,openraft::raft::api::management=off,openraft::core::sm::worker=off";
+const DEFAULT: &str = "warn,polyfs_docker=info,openraft=error,openraft::raft::api::management=off,openraft::core::sm::worker=off";
 
 /// Starts logging. An empty filter is none: a variable of the environment may be set to nothing.
 pub(crate) fn start(filter: Option<&str>, file: Option<&Path>) -> anyhow::Result<()> {

@@ -9,6 +9,8 @@ mod background;
 mod cluster;
 mod configuration;
 mod credentials;
+mod docker;
+mod docker_options;
 mod farewell;
 mod fsck;
 mod logging;
@@ -99,6 +101,7 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         Command::Recover(options) => recover::run(&options)?,
         Command::Salvage(options) => salvage::run(&options)?,
         Command::ManPages { directory } => man_pages::write(&directory)?,
+        Command::Docker(command) => docker::run(command, &invocation.credentials)?,
         Command::Completions { shell } => output::print(arguments::completions(shell).trim_end())?,
     }
     Ok(ExitCode::SUCCESS)

@@ -30,6 +30,11 @@ impl MountOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Timeout(Option<Duration>);
 
+/// Validates a value that is passed on as `--timeout`.
+pub(crate) fn check_timeout(text: &str) -> Result<(), String> {
+    parse(text).map(drop)
+}
+
 fn parse(text: &str) -> Result<Timeout, String> {
     match values::duration_or_never(text)? {
         Some(timeout) if timeout < TIMEOUT_MIN => {

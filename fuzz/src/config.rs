@@ -15,6 +15,8 @@ use arguments::Invocation;
 mod arguments;
 #[path = "../../cli/src/configuration.rs"]
 mod configuration;
+#[path = "../../cli/src/docker_options.rs"]
+mod docker_options;
 #[path = "../../cli/src/mount_options.rs"]
 #[expect(dead_code, reason = "only the binary applies them")]
 mod mount_options;

@@ -1,0 +1,49 @@
+//! The arguments of `polyfs docker`.
+
+use std::path::PathBuf;
+
+use super::{mount_options, values};
+
+#[derive(clap::Subcommand, Debug)]
+pub(crate) enum DockerCommand {
+    /// Install the volume plugin on this host and keep it configured. Runs in a container of the PolyFS image.
+    Agent(Agent),
+    /// Run the volume plugin. Only Docker starts this command.
+    Plugin,
+    /// Remove the volume plugin from this host and stop its node. The data is kept.
+    Uninstall(Engine),
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Engine {
+    /// The socket of this host's Docker engine.
+    #[arg(long, value_name = "PATH", default_value = "/var/run/docker.sock")]
+    pub(crate) docker_socket: String,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Agent {
+    #[command(flatten)]
+    pub(crate) engine: Engine,
+    /// The host's directory that is mounted at /host. Data is stored in its subdirectory polyfs-docker.
+    #[arg(long, value_name = "DIR", env = "POLYFS_DIR", default_value = "/var/lib", value_parser = absolute)]
+    pub(crate) host_dir: PathBuf,
+    /// Mount the existing cluster with these waypoints, and store nothing on this host.
+    #[arg(long, value_name = "ADDR", env = "POLYFS_WAYPOINT", value_delimiter = ',', value_parser = values::waypoint_address)]
+    pub(crate) waypoint: Vec<String>,
+    /// Disk space to offer on this host, such as 500GB [default: the whole disk].
+    #[arg(long, value_name = "SIZE", env = "POLYFS_CAPACITY", value_parser = values::capacity)]
+    pub(crate) capacity: Option<u64>,
+    /// Fail a system call on a volume with EIO after this long without progress [default: 30s].
+    #[arg(long, value_name = "DURATION|never", env = "POLYFS_TIMEOUT", value_parser = timeout)]
+    pub(crate) timeout: Option<String>,
+}
+
+fn absolute(text: &str) -> Result<PathBuf, String> {
+    let path = text.starts_with('/').then(|| text.into());
+    path.ok_or_else(|| "the path must be absolute".into())
+}
+
+fn timeout(text: &str) -> Result<String, String> {
+    mount_options::check_timeout(text).map(|()| text.into())
+}

@@ -1,0 +1,38 @@
+# Shared volumes for every host of a swarm. See docs/docker.md.
+#
+#   docker run --rm polyfs secret new | docker secret create polyfs -
+#   docker stack deploy -c polyfs.yml polyfs
+version: "3.8"
+
+services:
+  agent:
+    image: ${POLYFS_IMAGE:-polyfs}
+    command: docker agent
+    environment:
+      - POLYFS_SECRET_FILE=/run/secrets/polyfs
+      - POLYFS_DIR=${POLYFS_DIR:-/var/lib}
+      # - POLYFS_CAPACITY=500GB     # disk space to offer on each host
+      # - POLYFS_TIMEOUT=5min       # how long system calls wait during an outage
+      # - POLYFS_WAYPOINT=w1,w2     # mount an existing cluster, and store nothing here
+    networks: [host]
+    secrets: [polyfs]
+    volumes:
+      - /var/run/docker.sock:/var/run/docker.sock
+      - ${POLYFS_DIR:-/var/lib}:/host
+    # An update moves on to the next host only when this one is serving again.
+    healthcheck:
+      test: test -e /run/polyfs-ready
+      interval: 10s
+      start_period: 24h
+    deploy:
+      mode: global
+      update_config: {parallelism: 1, order: stop-first}
+      rollback_config: {parallelism: 1, order: stop-first}
+
+networks:
+  host: {external: true, name: host}
+
+secrets:
+  polyfs:
+    external: true
+    name: ${POLYFS_SECRET_NAME:-polyfs}
