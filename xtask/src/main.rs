@@ -13,6 +13,7 @@ mod accept;
 mod bench;
 mod ci;
 mod fuzz;
+mod image;
 mod install;
 mod jepsen;
 mod kernels;

@@ -11,6 +11,7 @@ mod context;
 mod controller;
 mod damage;
 mod databases;
+mod docker;
 mod durability;
 mod elastic;
 mod faults;
@@ -115,6 +116,7 @@ const TABLE: &[&Line] = &[
     &bad_usage::FLAGS,
     &bad_usage::MOUNTS,
     &bad_usage::LOSSES,
+    &docker::SINGLE,
     &hosts::VALUES,
     &hosts::NAMES,
     &hosts::BTRFS,
@@ -147,6 +149,9 @@ const LONG: &[&Line] = &[
     &sharing::LIMITS,
     &sharing::TREE,
     &powercut::MOVE,
+    &docker::FAULTS,
+    &docker::SWARM,
+    &docker::MANAGERS,
     &elastic::SMALL,
     &controller::LARGE,
     &outage::QUORUM_LONG,

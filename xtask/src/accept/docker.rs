@@ -1,0 +1,85 @@
+//! Acceptance tests on real Docker engines. Each runs a script that starts its engines in namespaces of their own.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use polyfs_processes as process;
+
+use super::{Context, Figure, Line, Needs};
+use crate::image;
+
+const LIMIT: Duration = Duration::from_secs(1800);
+
+pub(super) const SINGLE: Line = Line {
+    id: "docker-single",
+    title: "one engine: Compose installs the plugin, containers share a volume, and bad names and options are refused",
+    needs: Needs::Mount,
+    packages: &[
+        "binutils",
+        "busybox-static",
+        "docker-compose",
+        "docker.io",
+        "iproute2",
+        "python3",
+    ],
+    limit: Duration::from_secs(600),
+    run: |context| script(context, "docker_single.py", "basics"),
+};
+
+pub(super) const FAULTS: Line = Line {
+    id: "docker-faults",
+    title: "one engine: crashes and outages leave no stale use count, stuck volume, local stand-in or slow boot",
+    limit: LIMIT,
+    run: |context| script(context, "docker_single.py", "faults"),
+    ..SINGLE
+};
+
+pub(super) const SWARM: Line = Line {
+    id: "swarm",
+    title: "three engines and one stack file: PostgreSQL fails over, a host joins, all reboot, and an update fails no call",
+    packages: &[
+        "binutils",
+        "busybox-static",
+        "curl",
+        "docker.io",
+        "iproute2",
+        "iptables",
+        "nginx",
+        "postgresql",
+        "python3",
+    ],
+    run: |context| script(context, "docker_swarm.py", "lifecycle"),
+    ..FAULTS
+};
+
+pub(super) const MANAGERS: Line = Line {
+    id: "swarm-managers",
+    title: "replacing every manager bootstraps no second cluster, even while the first is down",
+    run: |context| script(context, "docker_swarm.py", "managers"),
+    ..SWARM
+};
+
+fn script(context: &Context, file: &str, case: &str) -> Result<Figure> {
+    let work = context.directory("d")?;
+    image::build(&context.root, &context.binary, &work.join("polyfs.tar"))?;
+    let mut command = process::command("unshare");
+    command.args([
+        "--net",
+        "--pid",
+        "--mount-proc",
+        "--kill-child",
+        "python3",
+        "-B",
+    ]);
+    command.arg(context.root.join("xtask/src/accept/scripts").join(file));
+    let output = process::check(case, command.arg(case).current_dir(work), LIMIT)?;
+    let checks = output.lines().filter(|line| line.starts_with("ok "));
+    let figures = output
+        .lines()
+        .filter_map(|line| line.strip_prefix("figure "));
+    Ok(Figure::count(
+        checks.count(),
+        "checks",
+        &figures.collect::<Vec<_>>().join(", "),
+    ))
+}
