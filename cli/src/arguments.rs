@@ -50,6 +50,11 @@ pub(crate) enum Command {
     Mount(Mount),
     /// Unmount a filesystem. If `polyfs up` mounted it, its node and waypoint stop too.
     Umount(Umount),
+    /// Switch a running `polyfs mount` to the installed binary and reread its configuration, without failing any call.
+    Reload {
+        /// The mount point.
+        mountpoint: PathBuf,
+    },
     /// Wait until everything written through a mount is durable; fail if any of it was lost or cannot be saved.
     Sync {
         /// The mount point, or any path below it.

@@ -7,6 +7,7 @@
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Seek as _};
 use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, bail, ensure};
@@ -34,8 +35,22 @@ pub(crate) fn start() -> anyhow::Result<()> {
     wait_mounted(child, said)
 }
 
+/// The path of this binary. It keeps the symbolic links of the command line, because an upgrade may redirect them.
+pub(crate) fn own_binary() -> anyhow::Result<PathBuf> {
+    let real = std::env::current_exe().context("cannot find the polyfs binary")?;
+    let typed = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    let search = std::env::var_os("PATH").unwrap_or_default();
+    let paths = [typed.clone()]
+        .into_iter()
+        .chain(std::env::split_paths(&search).map(|directory| directory.join(&typed)));
+    let found = paths
+        .filter_map(|path| std::path::absolute(path).ok())
+        .find(|path| path.canonicalize().is_ok_and(|target| target == real));
+    Ok(found.unwrap_or(real))
+}
+
 fn start_child(stderr: File) -> anyhow::Result<Child> {
-    let binary = std::env::current_exe().context("cannot locate the polyfs binary")?;
+    let binary = own_binary()?;
     let arguments = std::env::args_os()
         .skip(1)
         .filter(|word| word != "--daemon" && word != "--daemon=true");
@@ -94,6 +109,11 @@ pub(crate) fn stay_with_parent() -> anyhow::Result<()> {
 /// It is mounted: nobody is listened to, written to or stood on any more. Logs go where --log-file says.
 pub(crate) fn let_go() -> anyhow::Result<()> {
     set_pdeathsig(None)?;
+    leave_terminal()
+}
+
+/// Gives up the working directory and stderr.
+pub(crate) fn leave_terminal() -> anyhow::Result<()> {
     std::env::set_current_dir("/")?;
     dup2_stderr(File::options().write(true).open("/dev/null")?)?;
     Ok(())

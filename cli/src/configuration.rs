@@ -6,12 +6,18 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
+use std::sync::OnceLock;
 
 use anyhow::{Context as _, bail};
 use clap::Arg;
 
 /// No file of flags comes near; what never ends is not read to its end.
 const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// The text of a file that can be read only once, such as a pipe.
+pub(crate) static PIPED: OnceLock<String> = OnceLock::new();
+/// Passes [`PIPED`] on to a mount's workers.
+pub(crate) const PIPED_VARIABLE: &str = "POLYFS_PIPED_CONFIG";
 
 /// The flags in `file` that `typed` does not have.
 pub(crate) fn flags_not_typed(
@@ -92,6 +98,9 @@ fn below(command: &clap::Command, key: &str) -> Option<Arg> {
 }
 
 fn read(file: &Path) -> anyhow::Result<String> {
+    if let Ok(text) = std::env::var(PIPED_VARIABLE) {
+        return Ok(text);
+    }
     let unread = || format!("cannot read the configuration file {}", file.display());
     let mut text = String::new();
     let opened = File::open(file).with_context(unread)?;
@@ -107,6 +116,9 @@ fn read(file: &Path) -> anyhow::Result<String> {
         );
     }
     read.with_context(unread)?;
+    if !file.is_file() {
+        PIPED.get_or_init(|| text.clone());
+    }
     Ok(text)
 }
 

@@ -49,6 +49,10 @@ use arguments::{Command, Invocation, Node};
 static ALLOCATOR: polyfs_runtime_tokio::Allocator = polyfs_runtime_tokio::Allocator;
 
 fn main() -> ExitCode {
+    polyfs_fuse::run_exit_watcher();
+    if let Err(error) = mount::worker::prepare_process() {
+        return output::fail(&error);
+    }
     polyfs_runtime_tokio::prepare_heap();
     abort_on_panic();
     let invocation = match arguments::parse(std::env::args_os().collect()) {
@@ -93,6 +97,7 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         Command::Waypoint(options) => waypoint::run(&options)?,
         Command::Mount(options) => mount::run(&options)?,
         Command::Umount(options) => farewell::unmount(&options.mountpoint, options.lazy)?,
+        Command::Reload { mountpoint } => mount::reload::run(&mountpoint)?,
         Command::Sync { mountpoint } => polyfs_fuse::sync(&mountpoint)
             .with_context(|| format!("cannot sync {}", mountpoint.display()))?,
         Command::Status(options) => return status::run(&options),

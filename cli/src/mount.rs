@@ -1,17 +1,26 @@
-//! `polyfs mount`: a cluster's filesystem in a process of its own.
+//! `polyfs mount`: a cluster's filesystem, served by a [`keeper`] and a [`worker`] process (docs/design/mount-keeper.md).
 //!
-//! Owns the order of coming up. How it goes into the background is [`background`]'s.
+//! This file chooses the role of the process, and opens a worker's client.
+
+mod channel;
+mod keeper;
+mod pause;
+mod process;
+pub(crate) mod reload;
+mod upgrade;
+pub(crate) mod worker;
 
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
+use polyfs_core::client::ClientConfig;
 use polyfs_core::place::Ino;
 use polyfs_node::client::{self, ClientHandle};
 use polyfs_node::find::FindError;
 
 use crate::arguments::{Cluster, Mount};
 use crate::cluster::Reached;
-use crate::{background, cluster, signals, up};
+use crate::{background, cluster, up};
 
 /// A master that does not answer by then is not there.
 const MASTER_DEADLINE: Duration = Duration::from_secs(4);
@@ -21,11 +30,14 @@ const PAUSE: Duration = Duration::from_millis(500);
 
 /// Whether this process only starts the one that serves.
 pub(crate) fn goes_to_background(options: &Mount) -> bool {
-    options.daemon && !background::is_child()
+    options.daemon && !background::is_child() && !worker::is_worker()
 }
 
 /// Runs until told to stop, or until it is mounted when it goes on in the background.
 pub(crate) fn run(options: &Mount) -> anyhow::Result<()> {
+    if worker::is_worker() {
+        return worker::run(options);
+    }
     if goes_to_background(options) {
         return background::start();
     }
@@ -34,29 +46,27 @@ pub(crate) fn run(options: &Mount) -> anyhow::Result<()> {
     }
     // What is wrong with the mountpoint is said before anybody is looked for.
     polyfs_fuse::check(&options.mountpoint)?;
-    cluster::block_on(mount(options))
+    keeper::run(options)
 }
 
-async fn mount(options: &Mount) -> anyhow::Result<()> {
-    let mut end = signals::end()?;
-    let (client, root) = tokio::select! {
-        biased;
-        () = end.wait() => return Ok(()),
-        opened = open(options) => opened?,
-    };
-    options.mounting.apply(&client);
-    let mounted = up::mount(client, root, &options.mountpoint, options.read_only).await?;
-    if background::is_child() {
-        background::let_go()?;
-    }
-    up::serve(mounted, std::future::pending(), &mut end).await?;
-    Ok(())
+fn client_config(options: &Mount) -> ClientConfig {
+    up::client_config(options.read_only)
 }
 
-async fn open(options: &Mount) -> anyhow::Result<(ClientHandle, Ino)> {
+/// The first worker's client, and the directory to mount. Later workers inherit the directory.
+async fn open(options: &Mount) -> anyhow::Result<(Reached, ClientHandle, Ino)> {
     let end = Instant::now() + options.wait;
     let access = reach(&options.cluster, end).await?;
-    let config = up::client_config(options.read_only);
+    let (client, root) = open_session(options, &access, end).await?;
+    Ok((access, client, root))
+}
+
+async fn open_session(
+    options: &Mount,
+    access: &Reached,
+    end: Instant,
+) -> anyhow::Result<(ClientHandle, Ino)> {
+    let config = client_config(options);
     let deadline = access.links().deadline(MASTER_DEADLINE);
     let opened = client::open_through(access.clone(), config);
     let left = end.saturating_duration_since(Instant::now());

@@ -21,6 +21,11 @@ pub(crate) struct MountOptions {
 }
 
 impl MountOptions {
+    /// `None` waits forever.
+    pub(crate) const fn timeout(self) -> Option<Duration> {
+        self.timeout.0
+    }
+
     pub(crate) fn apply(self, client: &ClientHandle) {
         client.set_timeout(self.timeout.0);
         client.set_sync_on_close(self.sync_on_close);

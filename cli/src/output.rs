@@ -100,14 +100,14 @@ pub(crate) fn fail(error: &anyhow::Error) -> ExitCode {
     }
 }
 
-fn is_usage(error: &anyhow::Error) -> bool {
+pub(crate) fn is_usage(error: &anyhow::Error) -> bool {
     error.is::<Usage>()
         || matches!(error.downcast_ref(), Some(FindError::NobodyToAsk))
         || matches!(error.downcast_ref(), Some(JoinError::NoWaypoint))
 }
 
 /// An error and its causes, each said once: many name their cause themselves.
-fn explain(error: &anyhow::Error) -> String {
+pub(crate) fn explain(error: &anyhow::Error) -> String {
     let mut text = String::new();
     for cause in error.chain() {
         let cause = cause.to_string();

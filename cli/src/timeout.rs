@@ -19,6 +19,15 @@ const LISTED_MAX: usize = 100;
 
 /// Unmounts and saves all buffered writes. The error names the files that could not be saved.
 pub(crate) async fn unmount(mounted: Mounted, signals: &mut End) -> anyhow::Result<()> {
+    unmount_with(mounted, async || signals.wait().await, extend_stop_timeout).await
+}
+
+/// As [`unmount`]. `signalled` waits for another signal to end; `needs_time` is called while write-back goes on.
+pub(crate) async fn unmount_with(
+    mounted: Mounted,
+    mut signalled: impl AsyncFnMut(),
+    needs_time: impl Fn(),
+) -> anyhow::Result<()> {
     let (client, point) = (mounted.client().clone(), mounted.path().to_owned());
     let mut unmounting = spawn_blocking(move || mounted.unmount());
     let mut is_quiet = true;
@@ -30,9 +39,12 @@ pub(crate) async fn unmount(mounted: Mounted, signals: &mut End) -> anyhow::Resu
                 if std::mem::take(&mut is_quiet) {
                     warn_waiting(&client, &point);
                 }
-                extend_stop_timeout(&client);
+                // With a long timeout this could block a shutdown, so systemd's limit applies.
+                if !waits_long(&client) && !client.unsaved_paths().is_empty() {
+                    needs_time();
+                }
             }
-            () = signals.wait(), if waits_long(&client) => client.set_timeout(Some(CALL_DEADLINE)),
+            () = signalled(), if waits_long(&client) => client.set_timeout(Some(CALL_DEADLINE)),
         }
     };
     let lost = client.lost_at_unmount();
@@ -45,12 +57,10 @@ pub(crate) async fn unmount(mounted: Mounted, signals: &mut End) -> anyhow::Resu
     Ok(unmounted?)
 }
 
-/// Keeps systemd from killing a slow write-back. With a long timeout that could block a shutdown, so its limit applies.
-fn extend_stop_timeout(client: &ClientHandle) {
+/// Keeps systemd from killing a slow write-back.
+pub(crate) fn extend_stop_timeout() {
     const EXTENSION_MICROS: u32 = 15_000_000;
-    if !waits_long(client) && !client.unsaved_paths().is_empty() {
-        let _ = sd_notify::notify(&[sd_notify::NotifyState::ExtendTimeoutUsec(EXTENSION_MICROS)]);
-    }
+    let _ = sd_notify::notify(&[sd_notify::NotifyState::ExtendTimeoutUsec(EXTENSION_MICROS)]);
 }
 
 fn waits_long(client: &ClientHandle) -> bool {

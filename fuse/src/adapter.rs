@@ -7,7 +7,6 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
 use bytes::Bytes;
@@ -32,12 +31,13 @@ use crate::{capabilities, directories, xattrs};
 
 impl Filesystem for Adapter {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
+        self.readers.negotiate(config);
         self.maps_past_cache = capabilities::negotiate(config);
         Ok(())
     }
 
     fn destroy(&self) {
-        self.ended.store(true, Ordering::Release);
+        self.readers.ended.get_or_init(|| ());
     }
 
     /// EAGAIN makes fuser repeat this until the request is answered. That covers an INTERRUPT that overtakes its request,
@@ -511,6 +511,9 @@ impl Filesystem for Adapter {
     }
 
     fn statfs(&self, request: &Request, _ino: INodeNo, reply: ReplyStatfs) {
+        let Some(reply) = self.readers.park_if_requested(request.pid(), reply) else {
+            return;
+        };
         self.call(request, Call::StatFs, move |outcome| match outcome {
             Ok(Reply::Stats(stats)) => {
                 let (total, free) = (stats.bytes_total / 4096, stats.bytes_free / 4096);

@@ -5,7 +5,6 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -32,6 +31,7 @@ use crate::listings::{Batch, Listings};
 use crate::locks::Locks;
 use crate::old_names::OldNames;
 use crate::page_cache::{OpenMode, PageCache};
+use crate::readers::Readers;
 use crate::requests::Requests;
 use crate::session::Stale;
 use crate::syncfs::{self, MountSync};
@@ -62,8 +62,7 @@ pub(crate) struct Adapter {
     drops: mpsc::Sender<Stale>,
     pub(crate) requests: Arc<Requests>,
     pub(crate) locks: Arc<Locks>,
-    /// Set when the kernel has ended the connection.
-    pub(crate) ended: Arc<AtomicBool>,
+    pub(crate) readers: Arc<Readers>,
     /// Whether what is read past the page cache can be mapped as well (Linux 6.6).
     pub(crate) maps_past_cache: bool,
 }
@@ -112,7 +111,7 @@ impl Adapter {
             drops,
             requests,
             locks,
-            ended: Arc::default(),
+            readers: Arc::default(),
             maps_past_cache: false,
         }
     }
@@ -263,7 +262,7 @@ impl Adapter {
         let (client, known) = (self.client.clone(), Arc::clone(&self.known));
         let (whereabouts, drops) = (Arc::clone(&self.whereabouts), self.drops.clone());
         let (files, here) = (Arc::clone(&self.files), name.to_owned());
-        let old_names = Arc::clone(&self.old_names);
+        let (old_names, activity) = (Arc::clone(&self.old_names), self.requests.activity.clone());
         let pages = Arc::clone(&self.pages);
         let call = Call::Lookup {
             dir: numbers.ino(dir),
@@ -284,7 +283,11 @@ impl Adapter {
                         // Without the mount's threads the mount is over.
                         let _ = drops.send(Stale::Name(old, in_the_way));
                     } else if old_names.contains(directory) {
-                        let answer = move || enter(Ok(Reply::Attr(attr)), numbers, reply);
+                        let step = activity.begin();
+                        let answer = move || {
+                            enter(Ok(Reply::Attr(attr)), numbers, reply);
+                            drop(step);
+                        };
                         return old_names.after(directory, answer);
                     }
                 }

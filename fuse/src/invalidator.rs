@@ -7,8 +7,10 @@ use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 
-use fuser::Notifier;
 use parking_lot::Mutex;
+
+use crate::activity::Activity;
+use crate::notifier::Notifier;
 
 const THREADS: usize = 8;
 
@@ -20,15 +22,17 @@ pub(crate) struct Invalidator {
     sender: mpsc::Sender<Job>,
     receiver: Arc<Mutex<mpsc::Receiver<Job>>>,
     backlog: Arc<AtomicUsize>,
+    activity: Activity,
 }
 
 impl Invalidator {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(activity: Activity) -> Self {
         let (sender, receiver) = mpsc::channel();
         Self {
             sender,
             receiver: Arc::new(Mutex::new(receiver)),
             backlog: Arc::default(),
+            activity,
         }
     }
 
@@ -55,6 +59,11 @@ impl Invalidator {
 
     pub(crate) fn run(&self, job: impl FnOnce(&Notifier) + Send + 'static) {
         self.backlog.fetch_add(1, Ordering::Relaxed);
+        let step = self.activity.begin();
+        let job = move |kernel: &Notifier| {
+            job(kernel);
+            drop(step);
+        };
         self.sender
             .send(Box::new(job))
             .expect("self holds the receiver");

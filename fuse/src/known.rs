@@ -35,6 +35,12 @@ impl Known {
         self.lock().contains(&inode.0)
     }
 
+    pub(crate) fn export(&self) -> Vec<u64> {
+        let mut all = Vec::from_iter(self.lock().clone());
+        all.sort_unstable();
+        all
+    }
+
     fn lock(&self) -> std::sync::MutexGuard<'_, HashSet<u64>> {
         self.0
             .lock()

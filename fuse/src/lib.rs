@@ -4,6 +4,7 @@
 //! kernel's caches. The only crate that knows fuser and errno (P11). Deliberately knows no region, lease or network.
 
 mod abort_on_exit;
+mod activity;
 mod adapter;
 mod calls;
 mod capabilities;
@@ -19,11 +20,13 @@ mod lockers;
 mod locks;
 mod mount_table;
 mod mountpoint;
+mod notifier;
 mod old_names;
 mod page_cache;
 mod preempted;
 mod probe;
 mod proc_files;
+mod readers;
 mod requests;
 mod session;
 mod signals;
@@ -31,11 +34,13 @@ mod syncfs;
 mod unshown;
 mod users;
 mod whereabouts;
+pub mod worker;
 mod writes;
 mod xattrs;
 
+pub use abort_on_exit::run_exit_watcher;
 pub use mount_table::polyfs_around;
-pub use mountpoint::{MountError, check, device, unmount};
+pub use mountpoint::{MountError, check, device, owner, unmount};
 pub use session::{Mounted, Options};
 pub use syncfs::{SyncError, sync};
 pub use users::mounts_of;

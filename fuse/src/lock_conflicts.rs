@@ -15,6 +15,7 @@ use polyfs_core::time::Instant;
 use polyfs_core::vfs::{Call, Handle, LockOwner, LockRange, Outcome, Reply};
 use polyfs_node::client::ClientHandle;
 
+use crate::activity::Step;
 use crate::requests::{Caller, Requests};
 
 /// How long after a local FLUSH its RELEASE is expected.
@@ -62,6 +63,8 @@ struct Test {
     wanted: Wanted,
     started: Instant,
     retests: u32,
+    /// Covers the pauses between calls.
+    _step: Step,
     done: Box<dyn FnOnce(Outcome) + Send>,
 }
 
@@ -104,6 +107,10 @@ impl Conflicts {
             .insert(file, Closing::Flushed(self.client.now()));
     }
 
+    pub(crate) fn closing_files(&self) -> Vec<(Ino, Handle)> {
+        self.closing.lock().keys().copied().collect()
+    }
+
     pub(crate) fn releasing(&self, file: (Ino, Handle)) {
         self.closing.lock().insert(file, Closing::Releasing);
     }
@@ -123,6 +130,7 @@ impl Conflicts {
             wanted,
             started: self.client.now(),
             retests: 0,
+            _step: self.requests.activity.begin(),
             done: Box::new(done),
         };
         test.run();

@@ -23,6 +23,16 @@ impl Lockers {
         all.entry(ino.0).or_default().insert((file.0, owner.0));
     }
 
+    /// Each inode, open file and owner.
+    pub(crate) fn export(&self) -> Vec<(u64, u64, u64)> {
+        let all = self.0.lock();
+        all.iter()
+            .flat_map(|(&ino, lockers)| {
+                lockers.iter().map(move |&(file, owner)| (ino, file, owner))
+            })
+            .collect()
+    }
+
     /// A descriptor was closed by this owner: its process's locks are gone.
     pub(crate) fn flushed(&self, (ino, file): (INodeNo, FileHandle), owner: LockOwner) {
         if let Some(lockers) = self.0.lock().get_mut(&ino.0) {

@@ -15,6 +15,7 @@ use crate::convert::{self, Numbers};
 use crate::lock_conflicts::{Conflicts, Wanted};
 use crate::lockers::Lockers;
 use crate::requests::{Caller, Requests};
+use crate::worker::record::{FlockState, LockState, LockWait};
 
 /// An inode and one of its open file descriptions.
 pub(crate) type OpenFile = (INodeNo, FileHandle);
@@ -39,6 +40,8 @@ pub(crate) struct Locks {
     numbers: Numbers,
     lockers: Lockers,
     flocks: Mutex<BTreeMap<Handle, Flock>>,
+    /// SETLKW requests without a reply, by their IDs.
+    waits: Arc<Mutex<BTreeMap<u64, LockWait>>>,
 }
 
 /// The owner of an independent flock. The kernel's is also that of the file's OFD locks, and is reused after close. Its IDs
@@ -61,6 +64,7 @@ impl Locks {
             numbers,
             lockers: Lockers::default(),
             flocks: Mutex::default(),
+            waits: Arc::default(),
         }))
     }
 
@@ -103,8 +107,12 @@ impl Locks {
         wait: bool,
         reply: ReplyEmpty,
     ) {
+        let waiting = wait.then(|| lock_wait(caller, file, by, (start, end, typ, pid), false));
+        let Some(done) = self.admit(file, waiting, reply) else {
+            return;
+        };
         self.lockers.locks(file, by);
-        let (layout, done) = (self.layout(), |outcome| respond(outcome, reply));
+        let layout = self.layout();
         let Some(lock) = convert::lock_range(start, end, typ, pid) else {
             let unlock = self.unlock(file, by, layout.fcntl_unlock(start, end));
             return self.requests.call(caller, unlock, done);
@@ -123,6 +131,10 @@ impl Locks {
         wait: bool,
         reply: ReplyEmpty,
     ) {
+        let waiting = wait.then(|| lock_wait(caller, file, by, (0, LAST_BYTE, typ, pid), true));
+        let Some(finish) = self.admit(file, waiting, reply) else {
+            return;
+        };
         let before = self.note_flock(file, false);
         let by = match before.layout {
             LockLayout::Independent => flock_owner(file),
@@ -133,9 +145,7 @@ impl Locks {
         };
         let unlock = self.unlock(file, by, (0, LAST_BYTE));
         let Some(lock) = convert::lock_range(0, LAST_BYTE, typ, pid) else {
-            return self
-                .requests
-                .call(caller, unlock, |outcome| respond(outcome, reply));
+            return self.requests.call(caller, unlock, finish);
         };
         let wanted = self.wanted(caller, file, by, before.layout.flock(lock.kind, pid));
         let this = Arc::clone(self);
@@ -143,12 +153,80 @@ impl Locks {
             if outcome != Err(FsError::WouldBlock) {
                 this.note_flock(file, true);
             }
-            respond(outcome, reply);
+            finish(outcome);
         };
         if before.held {
             self.convert_flock(wanted, unlock, wait, done);
         } else {
             self.conflicts.acquire(wanted, wait, done);
+        }
+    }
+
+    /// Fails a request through a crashed worker's handle. Otherwise returns the function that replies, and remembers a wait until then.
+    fn admit(
+        &self,
+        file: OpenFile,
+        wait: Option<LockWait>,
+        reply: ReplyEmpty,
+    ) -> Option<impl FnOnce(Outcome) + Send + use<>> {
+        if !self.requests.admit_lock(handle(file.1)) {
+            respond(Err(FsError::Io), reply);
+            return None;
+        }
+        let entry = wait.map(|wait| {
+            self.waits.lock().insert(wait.request, wait);
+            (Arc::clone(&self.waits), wait.request)
+        });
+        Some(move |outcome| {
+            if let Some((waits, request)) = entry {
+                waits.lock().remove(&request);
+            }
+            respond(outcome, reply);
+        })
+    }
+
+    /// The state for the next worker. Only lock waits may be in progress.
+    pub(crate) fn export(&self) -> LockState {
+        let flock = |(handle, flock): (&Handle, &Flock)| FlockState {
+            handle: handle.0,
+            independent: flock.layout == LockLayout::Independent,
+            held: flock.held,
+        };
+        let closing = self.conflicts.closing_files().into_iter();
+        LockState {
+            owners: self.lockers.export(),
+            flocks: self.flocks.lock().iter().map(flock).collect(),
+            closing: closing
+                .map(|(ino, handle)| (self.numbers.number(ino).0, handle.0))
+                .collect(),
+            waits: self.waits.lock().values().copied().collect(),
+        }
+    }
+
+    /// Imports all but the waits, which arrive as requests again.
+    pub(crate) fn import(&self, state: &LockState) {
+        for &(ino, file, owner) in &state.owners {
+            self.lockers
+                .locks((INodeNo(ino), FileHandle(file)), LockOwner(owner));
+        }
+        for &FlockState {
+            handle,
+            independent,
+            held,
+        } in &state.flocks
+        {
+            let layout = if independent {
+                LockLayout::Independent
+            } else {
+                LockLayout::Combined
+            };
+            self.flocks
+                .lock()
+                .insert(Handle(handle), Flock { layout, held });
+        }
+        for &(ino, handle) in &state.closing {
+            self.conflicts
+                .flushed((self.numbers.ino(INodeNo(ino)), Handle(handle)));
         }
     }
 
@@ -259,6 +337,24 @@ impl Locks {
             start,
             end,
         }
+    }
+}
+
+const fn lock_wait(
+    caller: Caller,
+    file: OpenFile,
+    by: LockOwner,
+    lock: Fields,
+    is_flock: bool,
+) -> LockWait {
+    LockWait {
+        request: caller.request.0,
+        tid: caller.tid,
+        ino: file.0.0,
+        handle: file.1.0,
+        owner: by.0,
+        lock,
+        is_flock,
     }
 }
 

@@ -284,6 +284,12 @@ pub fn device(path: &Path) -> Result<String, MountError> {
     mounted_device(&path).ok_or(MountError::NotMounted(path))
 }
 
+/// The user who mounted the PolyFS filesystem at `path`.
+#[must_use]
+pub fn owner(path: &Path) -> Option<u32> {
+    mount_at(&ours(path).ok()?)?.owner
+}
+
 /// The path by which the mount table knows a mount of ours.
 fn ours(path: &Path) -> Result<PathBuf, MountError> {
     let mut found = plain(path);

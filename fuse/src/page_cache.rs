@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use fuser::{FileHandle, INodeNo};
 use parking_lot::{Condvar, Mutex};
 
+use crate::worker::record::CachedHandle;
+
 /// The largest page size of supported machines. Rounding to it is safe on all of them.
 const PAGE_BYTES_MAX: u64 = 64 << 10;
 /// A thread counts as a reader for this many invalidations after its last request: it may get its page during the first.
@@ -99,6 +101,38 @@ impl PageCache {
         file.has_direct_writer |= mode.direct;
         if mode.readable && !mode.direct {
             file.cache_users.insert(fh.0);
+        }
+    }
+
+    /// The open handles, for the next worker. No request may be in progress.
+    #[expect(clippy::iter_over_hash_type, reason = "the import ignores the order")]
+    pub(crate) fn export(&self) -> Vec<CachedHandle> {
+        let mut all = Vec::new();
+        for (ino, file) in &*self.files.lock() {
+            for (fh, &synchronous) in &file.handles {
+                all.push(CachedHandle {
+                    ino: ino.0,
+                    handle: fh.0,
+                    synchronous,
+                    uses_cache: file.cache_users.contains(&fh.0),
+                    has_direct_writer: file.has_direct_writer,
+                });
+            }
+        }
+        all
+    }
+
+    pub(crate) fn import(&self, handles: &[CachedHandle]) {
+        for open in handles {
+            let mode = OpenMode {
+                readable: open.uses_cache,
+                synchronous: open.synchronous,
+                direct: false,
+            };
+            self.opened(INodeNo(open.ino), FileHandle(open.handle), mode);
+            self.with(INodeNo(open.ino), |file| {
+                file.has_direct_writer = open.has_direct_writer
+            });
         }
     }
 
@@ -293,6 +327,15 @@ mod tests {
         cache.released(INO, READER);
         cache.start_write(INO, APPEND);
         assert_eq!(stat(180), Some(180));
+    }
+
+    #[test]
+    fn the_next_worker_knows_how_files_are_cached() {
+        let next = PageCache::default();
+        next.import(&followed_log().export());
+        assert!(next.is_mixed(INO) && next.may_cache(INO, 100));
+        next.released(INO, READER);
+        assert!(!next.is_mixed(INO));
     }
 
     #[test]

@@ -2,26 +2,30 @@
 //!
 //! Reports a waiting caller's signals to the client, which decides whether they end the call. The kernel sends no INTERRUPT
 //! for read-ahead, for direct I/O or for an exiting process, so a thread checks on those callers.
+//! Under a keeper it also applies the crash rule to each call, and holds lock waits back during an upgrade.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use fuser::{Request, RequestId};
 use parking_lot::Mutex;
 use polyfs_core::client::port::{CallId, Signal};
 use polyfs_core::error::FsError;
 use polyfs_core::limits::INTERRUPT_AFTER;
-use polyfs_core::vfs::{Call, Outcome};
-use polyfs_node::client::ClientHandle;
+use polyfs_core::place::Ino;
+use polyfs_core::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
+use polyfs_node::client::{ClientHandle, Done};
 
+use crate::activity::Activity;
 use crate::signals;
+use crate::worker::open_files::{OpenFiles, Verdict};
 
 /// The kernel request that a call is made for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Caller {
-    request: RequestId,
+    pub(crate) request: RequestId,
     /// The calling thread; 0 if it is outside the mount's PID namespace.
-    tid: u32,
+    pub(crate) tid: u32,
 }
 
 impl From<&Request> for Caller {
@@ -50,6 +54,9 @@ struct Waiting {
     call: Option<CallId>,
     /// The kernel has sent INTERRUPT.
     interrupted: bool,
+    is_lock_wait: bool,
+    /// An upgrade has ended this lock wait, which is to be repeated.
+    withdrawn: bool,
 }
 
 impl Waiting {
@@ -80,10 +87,18 @@ impl Waiting {
     }
 }
 
+type HeldWaits = BTreeMap<RequestId, (Caller, Call, Done)>;
+
 /// Makes client calls that a signal can interrupt.
 pub(crate) struct Requests {
     client: ClientHandle,
     waiting: Mutex<BTreeMap<RequestId, Waiting>>,
+    /// Set in a worker.
+    files: OnceLock<Arc<OpenFiles>>,
+    /// `Some` during an upgrade.
+    held: Mutex<Option<HeldWaits>>,
+    /// Lock waits that are held do not count.
+    pub(crate) activity: Activity,
 }
 
 impl Requests {
@@ -92,12 +107,30 @@ impl Requests {
         let requests = Arc::new(Self {
             client,
             waiting: Mutex::default(),
+            files: OnceLock::new(),
+            held: Mutex::default(),
+            activity: Activity::default(),
         });
         let watched = Arc::downgrade(&requests);
         std::thread::Builder::new()
             .name("polyfs-signals".into())
             .spawn(move || watch(&watched))?;
         Ok(requests)
+    }
+
+    /// Records open files and unsaved writes in `files` from now on.
+    pub(crate) fn track(&self, files: Arc<OpenFiles>) {
+        let files = Arc::clone(self.files.get_or_init(|| files));
+        self.client.on_unsaved(Box::new(move |ino, is_unsaved| {
+            files.set_unsaved(ino, is_unsaved)
+        }));
+    }
+
+    /// See [`OpenFiles::admit_lock`].
+    pub(crate) fn admit_lock(&self, handle: Handle) -> bool {
+        self.files
+            .get()
+            .is_none_or(|files| files.admit_lock(handle))
     }
 
     /// Makes a call for a request. `done` may make the request's next call.
@@ -107,6 +140,102 @@ impl Requests {
         call: Call,
         done: impl FnOnce(Outcome) + Send + 'static,
     ) {
+        self.admit(caller, call, Box::new(done));
+    }
+
+    fn admit(self: &Arc<Self>, caller: Caller, mut call: Call, done: Done) {
+        let Some(files) = self.files.get() else {
+            return self.submit(caller, call, done);
+        };
+        match files.admit(&mut call) {
+            Verdict::Pass => {
+                let (files, opening) = (Arc::clone(files), OpenFiles::opening(&call));
+                let record = move |outcome: Outcome| {
+                    files.completed(opening, &outcome);
+                    done(outcome);
+                };
+                self.submit(caller, call, Box::new(record));
+            }
+            Verdict::Fail => done(Err(FsError::Io)),
+            Verdict::Lose(ino) => {
+                files.set_unsaved(ino, true);
+                self.client.mark_lost(&[ino]);
+                done(Err(FsError::Io));
+            }
+            Verdict::PassAndFail => {
+                self.submit(caller, call, Box::new(move |_| done(Err(FsError::Io))))
+            }
+            Verdict::Reopen(ino, old) => self.reopen((ino, old), caller, call, done),
+        }
+    }
+
+    /// Replaces a crashed worker's handle, then makes the call.
+    fn reopen(self: &Arc<Self>, (ino, old): (Ino, Handle), caller: Caller, call: Call, done: Done) {
+        let this = Arc::clone(self);
+        let opened = move |outcome: Outcome| {
+            let Ok(Reply::Opened(handle)) = outcome else {
+                return done(Err(FsError::Io));
+            };
+            if this
+                .files
+                .get()
+                .is_some_and(|files| files.reopened(old, handle))
+            {
+                return this.admit(caller, call, done);
+            }
+            let release = Call::Release {
+                ino,
+                handle,
+                owner: None,
+            };
+            Arc::clone(&this).submit(
+                caller,
+                release,
+                Box::new(move |_| this.admit(caller, call, done)),
+            );
+        };
+        let flags = OpenFlags {
+            read: true,
+            ..OpenFlags::default()
+        };
+        self.submit(caller, Call::Open { ino, flags }, Box::new(opened));
+    }
+
+    /// Withdraws lock waits from the client and holds them, without a reply. Repeat it until the activity is idle.
+    pub(crate) fn hold_lock_waits(&self) {
+        self.held.lock().get_or_insert_default();
+        let withdraw = |waiting: &mut Waiting| {
+            waiting.withdrawn = waiting.is_lock_wait;
+            waiting.call.filter(|_| waiting.is_lock_wait)
+        };
+        let calls: Vec<CallId> = self
+            .waiting
+            .lock()
+            .values_mut()
+            .filter_map(withdraw)
+            .collect();
+        for call in calls {
+            self.client.interrupt(call, Signal::Routine);
+        }
+    }
+
+    pub(crate) fn release_lock_waits(self: &Arc<Self>) {
+        let held = self.held.lock().take().unwrap_or_default();
+        for (caller, call, done) in held.into_values() {
+            self.submit(caller, call, done);
+        }
+    }
+
+    fn submit(self: &Arc<Self>, caller: Caller, call: Call, done: Done) {
+        let is_lock_wait = matches!(call, Call::SetLock { wait: true, .. });
+        if is_lock_wait && let Some(held) = &mut *self.held.lock() {
+            held.insert(caller.request, (caller, call, done));
+            return;
+        }
+        let (step, repeat) = (
+            self.activity.begin(),
+            is_lock_wait.then(|| Box::new(call.clone())),
+        );
         let kind = match call {
             Call::Read { .. } => Kind::Read,
             Call::Write { .. } => Kind::Write,
@@ -119,11 +248,19 @@ impl Requests {
             kind,
             call: None,
             interrupted: false,
+            is_lock_wait,
+            withdrawn: false,
         };
         self.waiting.lock().insert(caller.request, waiting);
         let requests = Arc::clone(self);
-        let done = move |outcome| {
+        let done = move |outcome: Outcome| {
+            let _step = step;
             let waiting = requests.waiting.lock().remove(&caller.request);
+            if let (Some(call), Err(FsError::Interrupted)) = (repeat, &outcome)
+                && waiting.is_some_and(|waiting| waiting.withdrawn && !waiting.interrupted)
+            {
+                return requests.submit(caller, *call, done);
+            }
             done(match outcome {
                 Err(FsError::Interrupted)
                     if !waiting.as_ref().is_some_and(Waiting::accepts_eintr) =>
@@ -142,6 +279,14 @@ impl Requests {
 
     /// The kernel sent INTERRUPT for a request.
     pub(crate) fn interrupt(&self, request: RequestId) {
+        let held = self
+            .held
+            .lock()
+            .as_mut()
+            .and_then(|held| held.remove(&request));
+        if let Some((_, _, done)) = held {
+            return done(Err(FsError::Interrupted));
+        }
         let waiting = self.waiting.lock().get_mut(&request).map(|waiting| {
             waiting.interrupted = true;
             *waiting

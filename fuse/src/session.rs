@@ -6,10 +6,9 @@
 use std::io;
 use std::mem::ManuallyDrop;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 
-use fuser::{BackgroundSession, Config, INodeNo, MountOption, Notifier, Session, SessionACL};
+use fuser::{BackgroundSession, Config, INodeNo, MountOption, Session, SessionACL};
 use parking_lot::Mutex;
 use polyfs_core::place::Ino;
 use polyfs_node::client::ClientHandle;
@@ -21,12 +20,12 @@ use crate::invalidator::Invalidator;
 use crate::known::Known;
 use crate::locks::Locks;
 use crate::mountpoint::{self, MountError};
+use crate::notifier::Notifier;
 use crate::old_names::InTheWay;
+use crate::readers::{Readers, THREADS};
 use crate::requests::Requests;
 use crate::whereabouts::Place;
 
-/// Threads that take requests from the kernel; they never block.
-const THREADS: usize = 2;
 /// The kernel reads this far ahead of a sequential reader; more than its own offer of 128 KiB.
 const READ_AHEAD_KIB: u32 = 4096;
 /// So many inodes can wait for the kernel to drop their pages, each for a read that goes on, before others wait for them.
@@ -41,11 +40,7 @@ pub struct Options {
 
 /// A mounted filesystem. Dropping it unmounts, but leaves alone what else may be mounted there by then.
 pub struct Mounted {
-    /// Never dropped: fuser would unmount by path, and wait for it. Its threads end with the mount, its descriptors with
-    /// the process.
-    session: ManuallyDrop<BackgroundSession>,
-    /// Set when the kernel has ended the connection.
-    ended: Arc<AtomicBool>,
+    readers: Arc<Readers>,
     path: PathBuf,
     /// By which the mount table knows it from others at the same path.
     device: Option<String>,
@@ -68,43 +63,41 @@ impl Mounted {
     ) -> Result<Self, MountError> {
         let path = mountpoint::prepare(path)?;
         let failed = |error: io::Error| MountError::failed(&path, error);
-        let numbers = Numbers { root };
-        client.set_mount_point(path.as_os_str().as_encoded_bytes());
-        let requests = Requests::start(client.clone()).map_err(failed)?;
-        let locks = Locks::start(client.clone(), Arc::clone(&requests), numbers).map_err(failed)?;
-        let known = Arc::new(Known::default());
-        let (door, drops) = mpsc::channel();
-        let invalidator = Invalidator::new();
-        let adapter = || {
-            Adapter::new(
-                client.clone(),
-                numbers,
-                Arc::clone(&known),
-                (Arc::clone(&requests), Arc::clone(&locks)),
-                door.clone(),
-                invalidator.clone(),
-            )
-        };
-        let (session, ended) = mount(adapter, &path, options)?;
+        let parts = Parts::start(&client, root).map_err(failed)?;
+        let (session, readers) = mount(|| parts.adapter(), &path, options)?;
+        // Never dropped: fuser would unmount by path, and wait for it. Its threads end with the mount, its descriptors with
+        // the process.
         let session = ManuallyDrop::new(session.spawn().map_err(failed)?);
-        let device = mountpoint::mounted_device(&path);
-        let mounted = Self {
-            session,
-            ended,
-            stays_attached: false,
-            _abort_on_exit: device.as_deref().and_then(AbortOnExit::start),
-            device,
-            path: path.clone(),
-            client: client.clone(),
-        };
-        let session = &mounted.session;
-        invalidator.start(&session.notifier()).map_err(failed)?;
-        start_droppers(drops, &session.notifier(), numbers, &client).map_err(failed)?;
-        // The threads end with the mount; what they are told afterwards concerns nobody.
-        client.on_invalidate(Box::new(move |ino| drop(door.send(Stale::Pages(ino)))));
-        client.on_drop_attr(Box::new(drop_attr(session.notifier(), numbers)));
+        let mut mounted =
+            Self::attached(&client, readers, &path, mountpoint::mounted_device(&path));
+        mounted.take_charge();
+        mounted._abort_on_exit = mounted.device().and_then(AbortOnExit::start);
+        parts
+            .connect(&path, &session, &Notifier::new(session.notifier(), None))
+            .map_err(failed)?;
         raise_read_ahead(&path);
         Ok(mounted)
+    }
+
+    /// A mount that stays attached when this is dropped, until [`Self::take_charge`].
+    pub(crate) fn attached(
+        client: &ClientHandle,
+        readers: Arc<Readers>,
+        path: &Path,
+        device: Option<String>,
+    ) -> Self {
+        Self {
+            readers,
+            path: path.to_owned(),
+            device,
+            stays_attached: true,
+            _abort_on_exit: None,
+            client: client.clone(),
+        }
+    }
+
+    pub(crate) fn take_charge(&mut self) {
+        self.stays_attached = false;
     }
 
     /// Where it is mounted.
@@ -134,7 +127,7 @@ impl Mounted {
     /// Whether the kernel has let go of it: somebody unmounted it from outside.
     #[must_use]
     pub fn is_gone(&self) -> bool {
-        self.ended.load(Ordering::Acquire)
+        self.readers.ended.get().is_some()
     }
 
     /// Writes everything back, gives everything back and unmounts. A mount that is in use is detached: its users get
@@ -181,16 +174,70 @@ impl Drop for Mounted {
     }
 }
 
+/// What an adapter is made of, apart from the kernel's connection.
+pub(crate) struct Parts {
+    pub(crate) client: ClientHandle,
+    pub(crate) requests: Arc<Requests>,
+    pub(crate) drops: mpsc::Sender<Stale>,
+    queued_drops: Arc<Mutex<mpsc::Receiver<Stale>>>,
+    numbers: Numbers,
+    locks: Arc<Locks>,
+    invalidator: Invalidator,
+}
+
+impl Parts {
+    pub(crate) fn start(client: &ClientHandle, root: Ino) -> io::Result<Self> {
+        let (numbers, requests) = (Numbers { root }, Requests::start(client.clone())?);
+        let (drops, queued) = mpsc::channel();
+        Ok(Self {
+            client: client.clone(),
+            locks: Locks::start(client.clone(), Arc::clone(&requests), numbers)?,
+            invalidator: Invalidator::new(requests.activity.clone()),
+            queued_drops: Arc::new(Mutex::new(queued)),
+            requests,
+            drops,
+            numbers,
+        })
+    }
+
+    pub(crate) fn adapter(&self) -> Adapter {
+        Adapter::new(
+            self.client.clone(),
+            self.numbers,
+            Arc::new(Known::default()),
+            (Arc::clone(&self.requests), Arc::clone(&self.locks)),
+            self.drops.clone(),
+            self.invalidator.clone(),
+        )
+    }
+
+    /// Passes the client's invalidations on to the kernel.
+    pub(crate) fn connect(
+        &self,
+        path: &Path,
+        session: &BackgroundSession,
+        notifier: &Notifier,
+    ) -> io::Result<()> {
+        let (client, drops) = (&self.client, self.drops.clone());
+        client.set_mount_point(path.as_os_str().as_encoded_bytes());
+        self.invalidator.start(notifier)?;
+        start_droppers(&self.queued_drops, notifier, self.numbers, client)?;
+        client.on_invalidate(Box::new(move |ino| drop(drops.send(Stale::Pages(ino)))));
+        client.on_drop_attr(Box::new(drop_attr(session.notifier(), self.numbers)));
+        Ok(())
+    }
+}
+
 /// Mounts for all users of this machine, or for this one alone where only root may do the first.
-fn mount(
+pub(crate) fn mount(
     adapter: impl Fn() -> Adapter,
     path: &Path,
     options: &Options,
-) -> Result<(Session<Adapter>, Arc<AtomicBool>), MountError> {
+) -> Result<(Session<Adapter>, Arc<Readers>), MountError> {
     let attempt = |acl| {
         let adapter = adapter();
-        let ended = Arc::clone(&adapter.ended);
-        Session::new(adapter, path, &config(options, acl)).map(|session| (session, ended))
+        let readers = Arc::clone(&adapter.readers);
+        Session::new(adapter, path, &config(options, acl)).map(|session| (session, readers))
     };
     match attempt(SessionACL::All) {
         Err(error) if is_about_others(&error) => {
@@ -229,7 +276,7 @@ pub(crate) fn user() -> u32 {
     unsafe { libc::geteuid() }
 }
 
-fn config(options: &Options, acl: SessionACL) -> Config {
+pub(crate) fn config(options: &Options, acl: SessionACL) -> Config {
     let mut config = Config::default();
     config.mount_options = vec![
         MountOption::FSName("polyfs".into()),
@@ -256,6 +303,8 @@ fn config(options: &Options, acl: SessionACL) -> Config {
 pub(crate) enum Stale {
     /// Pages and attributes of an inode; the client hears when they are.
     Pages(Ino),
+    /// Pages that a crashed worker has filled.
+    Inherited(Ino),
     /// A name; lookups of the directory that had it may wait for that.
     Name(Place, Option<InTheWay>),
 }
@@ -263,14 +312,13 @@ pub(crate) enum Stale {
 /// Starts the threads that make the kernel drop things, one each at a time. The kernel waits for a page that is being read:
 /// one that no node answers for holds up no other inode.
 fn start_droppers(
-    drops: mpsc::Receiver<Stale>,
+    drops: &Arc<Mutex<mpsc::Receiver<Stale>>>,
     notifier: &Notifier,
     numbers: Numbers,
     client: &ClientHandle,
 ) -> io::Result<()> {
-    let drops = Arc::new(Mutex::new(drops));
     for _ in 0..DROPPERS {
-        let (drops, notifier, client) = (Arc::clone(&drops), notifier.clone(), client.clone());
+        let (drops, notifier, client) = (Arc::clone(drops), notifier.clone(), client.clone());
         let next = move || drops.lock().recv();
         std::thread::Builder::new()
             .name("polyfs-notify".into())
@@ -281,6 +329,7 @@ fn start_droppers(
                             drop_pages(&notifier, numbers.number(ino));
                             client.invalidated(ino);
                         }
+                        Stale::Inherited(ino) => drop_pages(&notifier, numbers.number(ino)),
                         Stale::Name(place, _until_then) => drop_name(&notifier, &place),
                     }
                 }
@@ -309,7 +358,7 @@ fn drop_pages(notifier: &Notifier, number: INodeNo) {
 
 /// Makes the kernel drop the attributes of an inode. With a negative offset no page is looked at, so it takes no lock but the
 /// inode's own (fuse_reverse_inval_inode) and can be done under a lock.
-fn drop_attr(notifier: Notifier, numbers: Numbers) -> impl Fn(Ino) + Send + Sync {
+fn drop_attr(notifier: fuser::Notifier, numbers: Numbers) -> impl Fn(Ino) + Send + Sync {
     move |ino| {
         // ENOENT: the kernel does not know the inode, so it keeps nothing of it.
         if let Err(error) = notifier.inval_inode(numbers.number(ino), -1, 0)
@@ -321,7 +370,7 @@ fn drop_attr(notifier: Notifier, numbers: Numbers) -> impl Fn(Ino) + Send + Sync
 }
 
 /// Raises the read-ahead of the mount's backing device; a mount without it works, only slower.
-fn raise_read_ahead(path: &Path) {
+pub(crate) fn raise_read_ahead(path: &Path) {
     let Some(device) = mountpoint::mounted_device(path) else {
         return;
     };

@@ -83,7 +83,7 @@ pub(crate) struct MountSync {
     client: ClientHandle,
     requests: Arc<Requests>,
     /// The client's count of losses when the last ioctl returned.
-    reported: Arc<AtomicU64>,
+    pub(crate) reported: Arc<AtomicU64>,
 }
 
 impl MountSync {

@@ -7,6 +7,7 @@
 
 use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 
 use fuser::INodeNo;
 use parking_lot::Mutex;
@@ -93,6 +94,20 @@ impl Whereabouts {
     /// The kernel is told that no directory is at a name.
     pub(crate) fn none_at(&self, (dir, name): Place) {
         self.0.lock().clear(&(dir.0, name));
+    }
+
+    /// Each directory with its parent and name, for the next worker.
+    pub(crate) fn export(&self) -> Vec<(u64, u64, Vec<u8>)> {
+        let places = self.0.lock().places.clone().into_iter();
+        places
+            .map(|(directory, (dir, name))| (directory, dir, name.into_vec()))
+            .collect()
+    }
+
+    pub(crate) fn import(&self, places: &[(u64, u64, Vec<u8>)]) {
+        for (directory, dir, name) in places {
+            self.found(INodeNo(*directory), INodeNo(*dir), OsStr::from_bytes(name));
+        }
     }
 
     /// FORGET.

@@ -9,7 +9,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use fuser::{FileHandle, INodeNo, Notifier, ReplyWrite, WriteFlags};
+use fuser::{FileHandle, INodeNo, ReplyWrite, WriteFlags};
 use polyfs_core::vfs::{Call, OpenFlags, Outcome, Reply};
 use polyfs_node::client::ClientHandle;
 
@@ -17,6 +17,7 @@ use crate::calls::{failure, handle};
 use crate::capabilities::BACKGROUND_MAX;
 use crate::convert::Numbers;
 use crate::invalidator::Invalidator;
+use crate::notifier::Notifier;
 use crate::page_cache::{PageCache, WriteRange};
 use crate::preempted;
 use crate::requests::{Caller, Requests};

@@ -1,0 +1,222 @@
+//! The messages between a keeper and a worker.
+//!
+//! Each is one packet of JSON, with descriptors attached. A keeper runs for as long as its mount, so every later build must
+//! still speak this protocol as a worker. Unknown fields and messages are ignored.
+
+use std::io::{self, IoSlice, IoSliceMut};
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd as _, OwnedFd, RawFd};
+
+use anyhow::anyhow;
+use nix::sys::socket::{
+    AddressFamily, ControlMessage, ControlMessageOwned, MsgFlags, SockFlag, SockType, recvmsg,
+    sendmsg, socketpair,
+};
+use polyfs_fuse::worker::MountInfo;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+
+use crate::output;
+
+const PACKET_BYTES_MAX: usize = 128 << 10;
+/// JSON needs up to six bytes for a character.
+const ERROR_CHARS_MAX: usize = PACKET_BYTES_MAX / 8;
+
+/// From the keeper. A worker's first command is `Mount`, `Recover` or `Upgrade`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Command {
+    Mount,
+    /// Prepare to follow a worker that has crashed. Carries the connection's descriptors.
+    Recover(Inheritance),
+    /// Prepare to follow a running worker. Carries the connection's descriptors.
+    Upgrade(Inheritance),
+    /// `attempt` tells the response from a late one to an earlier command.
+    Suspend {
+        attempt: u64,
+    },
+    /// Carries the descriptors of [`Report::Suspended`].
+    Adopt,
+    /// To a new worker: the previous one is dead. To a suspended one: the upgrade was cancelled.
+    Serve,
+    /// The keeper has received a signal to end.
+    Stop,
+}
+
+/// From a worker.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Report {
+    /// Carries the connection's descriptors.
+    Mounted(Inheritance),
+    /// It has reached the cluster and waits for [`Command::Adopt`].
+    Connected,
+    /// It waits for [`Command::Serve`].
+    Ready,
+    /// Unless it has failed, carries the record and the request queue.
+    Suspended {
+        attempt: u64,
+        failure: Option<Failure>,
+    },
+    /// It is shutting down: on command, or because the filesystem was `unmounted`.
+    Saving { unmounted: bool },
+    /// Write-back needs more time.
+    StillSaving,
+    /// Its last message.
+    Finished(Option<Failure>),
+}
+
+/// What every later worker must know about the mount.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Inheritance {
+    pub(super) info: MountInfo,
+    /// Names the cluster and the volume.
+    pub(super) source: String,
+    /// The number of crashes so far.
+    pub(super) generation: u32,
+}
+
+/// An error, with what decides its exit code.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Failure {
+    message: String,
+    is_usage: bool,
+}
+
+impl Failure {
+    pub(super) fn of(error: &anyhow::Error) -> Self {
+        Self {
+            message: output::explain(error)
+                .chars()
+                .take(ERROR_CHARS_MAX)
+                .collect(),
+            is_usage: output::is_usage(error),
+        }
+    }
+
+    pub(super) fn check(failure: Option<Self>) -> anyhow::Result<()> {
+        match failure {
+            None => Ok(()),
+            Some(Self {
+                message,
+                is_usage: true,
+            }) => Err(output::usage(message)),
+            Some(Self { message, .. }) => Err(anyhow!(message)),
+        }
+    }
+}
+
+/// The descriptors that came with a message.
+#[derive(Debug)]
+pub(super) struct Attached(Vec<OwnedFd>);
+
+impl Attached {
+    pub(super) fn pair(self) -> anyhow::Result<[OwnedFd; 2]> {
+        self.0
+            .try_into()
+            .map_err(|_| anyhow!("the mount's descriptors did not arrive"))
+    }
+}
+
+/// One end of the socket.
+pub(super) struct Channel(AsyncFd<OwnedFd>);
+
+impl Channel {
+    /// This process's end, and the socket for the other process.
+    pub(super) fn pair() -> io::Result<(Self, OwnedFd)> {
+        let (ours, theirs) = socketpair(
+            AddressFamily::Unix,
+            SockType::SeqPacket,
+            None,
+            SockFlag::SOCK_CLOEXEC,
+        )?;
+        Ok((Self::new(ours)?, theirs))
+    }
+
+    pub(super) fn new(socket: OwnedFd) -> io::Result<Self> {
+        AsyncFd::with_interest(socket, Interest::READABLE).map(Self)
+    }
+
+    /// Never blocks. If the peer has died, [`Self::receive`] reports that.
+    pub(super) fn send(&self, message: &impl Serialize, descriptors: &[BorrowedFd<'_>]) {
+        let bytes = serde_json::to_vec(message).expect("messages have no maps");
+        let numbers: Vec<RawFd> = descriptors.iter().map(AsRawFd::as_raw_fd).collect();
+        let rights = (!numbers.is_empty()).then(|| ControlMessage::ScmRights(&numbers));
+        let flags = MsgFlags::MSG_NOSIGNAL | MsgFlags::MSG_DONTWAIT;
+        match sendmsg::<()>(
+            self.0.as_raw_fd(),
+            &[IoSlice::new(&bytes)],
+            rights.as_slice(),
+            flags,
+            None,
+        ) {
+            Ok(_) | Err(nix::Error::EPIPE | nix::Error::ECONNRESET) => {}
+            Err(error) => tracing::warn!(%error, "cannot send a message between keeper and worker"),
+        }
+    }
+
+    /// The next message, or `None` once the peer has died. Safe to cancel.
+    pub(super) async fn receive<T: DeserializeOwned>(&self) -> Option<(T, Attached)> {
+        loop {
+            match self.0.async_io(Interest::READABLE, receive_packet).await {
+                Ok((bytes, attached)) if !bytes.is_empty() => {
+                    match serde_json::from_slice(&bytes) {
+                        Ok(message) => return Some((message, attached)),
+                        Err(error) => tracing::info!(%error, "ignoring an unknown message"),
+                    }
+                }
+                // The peer left a message unread. Its own last messages still follow.
+                Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {}
+                _ => return None,
+            }
+        }
+    }
+}
+
+#[expect(unsafe_code, reason = "nix returns received descriptors as numbers")]
+fn receive_packet(socket: &OwnedFd) -> io::Result<(Vec<u8>, Attached)> {
+    let (mut bytes, mut space) = (vec![0; PACKET_BYTES_MAX], nix::cmsg_space!([RawFd; 8]));
+    let mut buffers = [IoSliceMut::new(&mut bytes)];
+    let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_CMSG_CLOEXEC;
+    let packet = recvmsg::<()>(socket.as_raw_fd(), &mut buffers, Some(&mut space), flags)?;
+    let mut descriptors = Vec::new();
+    for message in packet.cmsgs().into_iter().flatten() {
+        if let ControlMessageOwned::ScmRights(numbers) = message {
+            // SAFETY: the kernel has just created these descriptors, so nothing else owns them.
+            descriptors.extend(
+                numbers
+                    .into_iter()
+                    .map(|fd| unsafe { OwnedFd::from_raw_fd(fd) }),
+            );
+        }
+    }
+    let len = packet.bytes;
+    bytes.truncate(len);
+    Ok((bytes, Attached(descriptors)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::fd::AsFd as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_dead_workers_messages_arrive_and_unknown_ones_are_skipped() {
+        let (keeper, socket) = Channel::pair().unwrap();
+        let (worker, file) = (
+            Channel::new(socket).unwrap(),
+            std::fs::File::open("/dev/null").unwrap(),
+        );
+        keeper.send(&Command::Stop, &[]);
+        worker.send(&"FromALaterBuild", &[]);
+        let failure = Failure::of(&output::usage("\x01".repeat(PACKET_BYTES_MAX)));
+        worker.send(&Report::Finished(Some(failure)), &[file.as_fd(); 2]);
+        drop(worker);
+        let Some((Report::Finished(failure), attached)) = keeper.receive().await else {
+            panic!("the last message is missing");
+        };
+        assert!(output::is_usage(&Failure::check(failure).unwrap_err()));
+        assert!(attached.pair().is_ok());
+        assert!(keeper.receive::<Report>().await.is_none());
+    }
+}

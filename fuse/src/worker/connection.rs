@@ -1,0 +1,122 @@
+//! The descriptors that keep a mount alive, and what a keeper can do with them while it has no worker.
+
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
+use std::os::unix::fs::OpenOptionsExt as _;
+
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+
+use super::journal::Journal;
+use super::record::MountInfo;
+use super::wire;
+use crate::abort_on_exit::AbortOnExit;
+use crate::mountpoint::{self, MountError};
+
+/// A read needs room for the largest request that fuser can negotiate. Only the pages that are used take memory.
+const REQUEST_BYTES_MAX: usize = (16 << 20) + 4096;
+/// Bounds one call of [`Connection::fail_requests`].
+const FAILURES_MAX: usize = 1024;
+
+/// A FUSE connection and its journal. While any process holds it, requests wait for a worker.
+#[derive(Debug)]
+pub struct Connection {
+    pub(super) info: MountInfo,
+    /// No request is read from this descriptor.
+    pub(super) device: OwnedFd,
+    pub(super) journal: File,
+}
+
+impl Connection {
+    /// Reassembles the [`Self::info`] and [`Self::descriptors`] that another process has sent.
+    #[must_use]
+    pub fn from_parts(info: MountInfo, [device, journal]: [OwnedFd; 2]) -> Self {
+        Self {
+            info,
+            device,
+            journal: journal.into(),
+        }
+    }
+
+    /// The mount's fixed properties.
+    #[must_use]
+    pub const fn info(&self) -> &MountInfo {
+        &self.info
+    }
+
+    /// See [`Self::from_parts`].
+    #[must_use]
+    pub fn descriptors(&self) -> [BorrowedFd<'_>; 2] {
+        [self.device.as_fd(), self.journal.as_fd()]
+    }
+
+    /// Aborts the connection when this process ends, even if a thread of a dead worker still holds it.
+    pub fn abort_on_exit(&self) {
+        std::mem::forget(self.info.device().and_then(AbortOnExit::start));
+    }
+
+    /// Whether the filesystem was unmounted or the connection aborted.
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
+        poll(
+            &mut [PollFd::new(self.device.as_fd(), PollFlags::empty())],
+            PollTimeout::ZERO,
+        ) == Ok(1)
+    }
+
+    /// The number of files that a dead worker left with unsaved writes.
+    ///
+    /// # Errors
+    /// If the journal cannot be read.
+    pub fn unsaved_files(&self) -> io::Result<usize> {
+        Ok(Journal::load(&self.journal)?.unsaved().len())
+    }
+
+    /// Replies EIO to the queued requests.
+    ///
+    /// # Errors
+    /// If /dev/fuse cannot be opened.
+    pub fn fail_requests(&self) -> io::Result<()> {
+        let mut queue = self.open_queue(libc::O_NONBLOCK)?;
+        let mut buffer = vec![0; REQUEST_BYTES_MAX];
+        for _ in 0..FAILURES_MAX {
+            let Ok(len) = queue.read(&mut buffer) else {
+                break;
+            };
+            if let Some(reply) = wire::failure(&buffer[..len]) {
+                // If this fails, closing the queue ends the request.
+                let _ = queue.write_all(&reply);
+            }
+        }
+        Ok(())
+    }
+
+    /// Detaches the mount, unless something else is at its path by now.
+    ///
+    /// # Errors
+    /// If the kernel refuses.
+    pub fn detach(&self) -> Result<(), MountError> {
+        let path = self.info.path();
+        if self.has_ended() || mountpoint::mounted_device(path) != self.info.device {
+            return Ok(());
+        }
+        mountpoint::release(path, true)
+    }
+
+    /// A descriptor to read requests from. When it is closed, those without a reply fail with ECONNABORTED.
+    #[expect(unsafe_code, reason = "ioctl(2) has no safe wrapper")]
+    pub(super) fn open_queue(&self, flags: i32) -> io::Result<File> {
+        let queue = File::options()
+            .read(true)
+            .write(true)
+            .custom_flags(flags)
+            .open("/dev/fuse")?;
+        let mut source = self.device.as_raw_fd().cast_unsigned();
+        let fuse_dev_ioc_clone = nix::request_code_read!(229, 0, size_of::<u32>());
+        // SAFETY: the argument points to a u32 that outlives the call.
+        nix::Error::result(unsafe {
+            libc::ioctl(queue.as_raw_fd(), fuse_dev_ioc_clone, &raw mut source)
+        })?;
+        Ok(queue)
+    }
+}

@@ -1,0 +1,233 @@
+//! Suspends a worker for an upgrade, and resumes it.
+//!
+//! A suspended worker has replied to every request that it has read, except for lock waits. New requests queue in the kernel.
+
+use std::io;
+use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use fuser::INodeNo;
+use polyfs_core::vfs::Call;
+use polyfs_node::client::ClientHandle;
+
+use super::record::{MountInfo, Record};
+use crate::calls::Adapter;
+use crate::known::Known;
+use crate::locks::Locks;
+use crate::mountpoint;
+use crate::notifier::{Notifier, spawn_isolated};
+use crate::page_cache::PageCache;
+use crate::readers::{Readers, THREADS};
+use crate::requests::Requests;
+use crate::whereabouts::Whereabouts;
+
+/// For the reader threads to work through the kernel's queue.
+pub(super) const PARK_LIMIT: Duration = Duration::from_secs(5);
+/// For each of the three phases: writing back, finishing requests, and suspending the client.
+const PHASE_LIMIT: Duration = Duration::from_secs(20);
+/// A notification that takes longer probably waits for a request that has not been read.
+const NOTIFICATION_LIMIT: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The parts of an adapter that an upgrade needs.
+pub(super) struct AdapterState {
+    pub(super) readers: Arc<Readers>,
+    pub(super) requests: Arc<Requests>,
+    client: ClientHandle,
+    pages: Arc<PageCache>,
+    locks: Arc<Locks>,
+    files: Arc<Known>,
+    whereabouts: Arc<Whereabouts>,
+    reported_losses: Arc<AtomicU64>,
+}
+
+impl AdapterState {
+    pub(super) fn of(adapter: &Adapter) -> Self {
+        Self {
+            readers: Arc::clone(&adapter.readers),
+            requests: Arc::clone(&adapter.requests),
+            client: adapter.client.clone(),
+            pages: Arc::clone(&adapter.pages),
+            locks: Arc::clone(&adapter.locks),
+            files: Arc::clone(&adapter.files),
+            whereabouts: Arc::clone(&adapter.whereabouts),
+            reported_losses: Arc::clone(&adapter.mount_sync.reported),
+        }
+    }
+
+    fn export(&self, client: Vec<u8>) -> Record {
+        Record {
+            client,
+            handles: self.pages.export(),
+            locks: self.locks.export(),
+            files: self.files.export(),
+            directories: self.whereabouts.export(),
+            reported_losses: self.reported_losses.load(Ordering::Relaxed),
+        }
+    }
+
+    pub(super) fn import(&self, record: &Record) {
+        self.pages.import(&record.handles);
+        self.locks.import(&record.locks);
+        for &file in &record.files {
+            self.files.named(INodeNo(file));
+        }
+        self.whereabouts.import(&record.directories);
+        self.reported_losses
+            .store(record.reported_losses, Ordering::Relaxed);
+    }
+}
+
+/// Controls a serving worker.
+pub struct Handover {
+    state: AdapterState,
+    notifier: Notifier,
+    info: MountInfo,
+    queue: OwnedFd,
+    cancelled: AtomicBool,
+}
+
+impl Handover {
+    pub(super) fn new(
+        state: AdapterState,
+        notifier: Notifier,
+        info: MountInfo,
+        queue: OwnedFd,
+    ) -> Self {
+        Self {
+            state,
+            notifier,
+            info,
+            queue,
+            cancelled: AtomicBool::new(false),
+        }
+    }
+
+    /// The descriptor through which the lock waits must be answered.
+    #[must_use]
+    pub fn queue(&self) -> BorrowedFd<'_> {
+        self.queue.as_fd()
+    }
+
+    /// Blocks until the kernel has ended the connection.
+    pub fn wait_until_unmounted(&self) {
+        self.state.readers.ended.wait();
+    }
+
+    /// Blocks until the worker is suspended. Whatever the result, [`Self::resume`] makes it serve again.
+    ///
+    /// # Errors
+    /// If the cluster does not respond in time, if the mount is no longer at its path, and after [`Self::cancel`].
+    pub fn suspend(&self) -> io::Result<Record> {
+        let client = &self.state.client;
+        // While still serving: this shortens the pause.
+        let (sender, synced) = mpsc::channel();
+        client.call(
+            Call::SYNC_MOUNT,
+            Box::new(move |outcome| drop(sender.send(outcome))),
+        );
+        self.poll("buffered writes", || Ok(synced.try_recv().ok()))?
+            .map_err(io::Error::other)?;
+        self.drain()?;
+        let (sender, suspended) = mpsc::channel();
+        client.suspend(
+            PHASE_LIMIT,
+            Box::new(move |result| drop(sender.send(result))),
+        );
+        let record = self.poll("leases to be returned", || Ok(suspended.try_recv().ok()))?;
+        Ok(self
+            .state
+            .export(record.map_err(|error| io::Error::other(error.to_string()))?))
+    }
+
+    /// Makes [`Self::suspend`] return early.
+    pub fn cancel(&self) {
+        self.cancelled.store(true, Ordering::Relaxed);
+    }
+
+    /// Serves requests. Must not be called during [`Self::suspend`], or after a successor has begun to serve.
+    pub fn resume(&self) {
+        self.cancelled.store(false, Ordering::Relaxed);
+        self.state.client.resume();
+        self.state.requests.release_lock_waits();
+        self.state.readers.unpark();
+    }
+
+    /// Stops reading requests, and waits for those in progress.
+    fn drain(&self) -> io::Result<()> {
+        let AdapterState {
+            client,
+            requests,
+            readers,
+            ..
+        } = &self.state;
+        self.park_readers()?;
+        let mut unblocked = client.now();
+        self.poll("calls in progress", || {
+            requests.hold_lock_waits();
+            if requests.activity.is_idle() {
+                return Ok(Some(()));
+            }
+            if !self.notifier.is_busy() {
+                unblocked = client.now();
+            } else if client.now().since(unblocked) > NOTIFICATION_LIMIT {
+                readers.unpark();
+                std::thread::sleep(NOTIFICATION_LIMIT);
+                self.park_readers()?;
+                unblocked = client.now();
+            }
+            Ok(None)
+        })
+    }
+
+    fn park_readers(&self) -> io::Result<()> {
+        let (path, readers) = (self.info.path().to_owned(), &self.state.readers);
+        if mountpoint::mounted_device(&path) != self.info.device {
+            return Err(io::Error::other(format!(
+                "the filesystem is no longer mounted at {}",
+                path.display()
+            )));
+        }
+        let (sender, tid) = mpsc::channel();
+        let (start, started) = mpsc::channel();
+        spawn_isolated(None, move || {
+            let _ = sender.send(nix::unistd::gettid().as_raw().cast_unsigned());
+            let _ = started.recv();
+            for _ in 0..THREADS {
+                let _ = nix::sys::statfs::statfs(&path);
+            }
+        })?;
+        // Not on that thread: if it ran late, it would park the readers after a resume.
+        readers.park_for(tid.recv().map_err(io::Error::other)?);
+        let _ = start.send(());
+        if readers.wait_until_parked(PARK_LIMIT) {
+            Ok(())
+        } else {
+            Err(io::Error::other("timed out pausing the kernel's requests"))
+        }
+    }
+
+    fn poll<T>(
+        &self,
+        what: &str,
+        mut check: impl FnMut() -> io::Result<Option<T>>,
+    ) -> io::Result<T> {
+        let started = self.state.client.now();
+        loop {
+            if let Some(value) = check()? {
+                return Ok(value);
+            }
+            if self.cancelled.load(Ordering::Relaxed) {
+                return Err(io::ErrorKind::Interrupted.into());
+            }
+            if self.state.client.now().since(started) > PHASE_LIMIT {
+                return Err(io::Error::other(format!(
+                    "timed out waiting for {what}; run `polyfs status` for the cause, then try again"
+                )));
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+}

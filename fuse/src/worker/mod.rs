@@ -1,0 +1,17 @@
+//! A mount that outlives the process that serves it (docs/design/mount-keeper.md).
+//!
+//! A keeper process holds the [`Connection`]; one worker process at a time serves it as a [`Worker`]. This module knows nothing
+//! about how those processes are started or how they communicate.
+
+mod connection;
+mod handover;
+mod journal;
+pub(crate) mod open_files;
+pub(crate) mod record;
+mod start;
+mod wire;
+
+pub use connection::Connection;
+pub use handover::Handover;
+pub use record::{MountInfo, Record};
+pub use start::Worker;

@@ -1,0 +1,232 @@
+//! The three ways in which a worker starts: by mounting, after a crash, and in an upgrade.
+//!
+//! fuser cannot join a connection after INIT. Each worker therefore starts its session on a socket, sends it INIT and the
+//! inherited lock waits, parks the reader threads, and then puts the real descriptor in the socket's place.
+
+use std::io;
+use std::mem::ManuallyDrop;
+use std::os::fd::{AsFd as _, AsRawFd as _, FromRawFd as _, IntoRawFd as _, OwnedFd, RawFd};
+use std::os::unix::net::UnixDatagram;
+use std::path::Path;
+use std::sync::Arc;
+
+use fuser::{Session, SessionACL};
+use nix::fcntl::OFlag;
+use polyfs_core::place::Ino;
+use polyfs_node::client::ClientHandle;
+
+use super::connection::Connection;
+use super::handover::{AdapterState, Handover, PARK_LIMIT};
+use super::open_files::OpenFiles;
+use super::record::{MountInfo, Record};
+use super::{journal, wire};
+use crate::mountpoint::{self, MountError};
+use crate::notifier::{Notifier, Redirect, spawn_isolated};
+use crate::readers::THREADS;
+use crate::session::{self, Mounted, Options, Parts, Stale};
+
+/// The caller of requests that the kernel has not sent.
+const NO_THREAD: u32 = u32::MAX;
+
+/// A session that is ready, but reads no requests yet. Dropping it leaves the mount as it is.
+pub struct Worker {
+    mounted: Mounted,
+    handover: Handover,
+    connection: Connection,
+    parts: Parts,
+    generation: u32,
+    follows_crash: bool,
+}
+
+impl Worker {
+    /// Mounts `root` at `path` and serves it. The connection is for the keeper.
+    ///
+    /// # Errors
+    /// As [`Mounted::new`], and if the root directory cannot be read.
+    pub fn mount(
+        client: &ClientHandle,
+        root: Ino,
+        path: &Path,
+        options: &Options,
+    ) -> Result<(Mounted, Handover, Connection), MountError> {
+        let path = mountpoint::prepare(path)?;
+        let failed = |error: io::Error| MountError::failed(&path, error);
+        let parts = Parts::start(client, root).map_err(failed)?;
+        let (first, readers) = session::mount(|| parts.adapter(), &path, options)?;
+        let connection = Connection {
+            info: MountInfo {
+                path: path.as_os_str().as_encoded_bytes().to_vec(),
+                device: mountpoint::mounted_device(&path),
+                root,
+                protocol: *readers.protocol.get().expect("mounting includes INIT"),
+            },
+            device: first.as_fd().try_clone_to_owned().map_err(failed)?,
+            journal: journal::create().map_err(failed)?,
+        };
+        let queue = connection.open_queue(0).map_err(failed)?;
+        let worker = Self::attach(parts, connection, queue.into(), 0, None).map_err(failed)?;
+        let serving = worker.serve().map_err(failed)?;
+        // Dropping it would unmount.
+        std::mem::forget(first);
+        session::raise_read_ahead(&path);
+        let root = path.clone();
+        let probe = spawn_isolated(None, move || std::fs::metadata(root)).map_err(failed)?;
+        probe.join().expect("stat does not panic").map_err(failed)?;
+        Ok(serving)
+    }
+
+    /// Follows a worker that has crashed, with a new client. `generation` must be higher than that of any worker that has served.
+    ///
+    /// # Errors
+    /// If the process runs out of descriptors or threads.
+    pub fn recover(
+        client: &ClientHandle,
+        connection: Connection,
+        generation: u32,
+    ) -> io::Result<Self> {
+        let (parts, queue) = (
+            Parts::start(client, connection.info.root)?,
+            connection.open_queue(0)?,
+        );
+        let mut worker = Self::attach(
+            parts,
+            connection,
+            queue.into(),
+            generation,
+            Some(&Record::default()),
+        )?;
+        worker.follows_crash = true;
+        Ok(worker)
+    }
+
+    /// Follows a suspended worker of the same generation, with its client and its [`Handover::queue`].
+    ///
+    /// # Errors
+    /// If this build lacks a capability that the mount uses. The suspended worker can then resume.
+    pub fn adopt(
+        client: &ClientHandle,
+        connection: Connection,
+        generation: u32,
+        record: &Record,
+        queue: OwnedFd,
+    ) -> io::Result<Self> {
+        let parts = Parts::start(client, connection.info.root)?;
+        Self::attach(parts, connection, queue, generation, Some(record))
+    }
+
+    /// Starts reading requests. The previous worker must be dead.
+    ///
+    /// # Errors
+    /// If the journal cannot be read.
+    pub fn serve(mut self) -> io::Result<(Mounted, Handover, Connection)> {
+        let files = Arc::new(OpenFiles::load(&self.connection.journal, self.generation)?);
+        self.parts.requests.track(Arc::clone(&files));
+        if self.follows_crash {
+            self.apply_crash(&files);
+        }
+        self.handover.resume();
+        self.mounted.take_charge();
+        Ok((self.mounted, self.handover, self.connection))
+    }
+
+    fn apply_crash(&self, files: &OpenFiles) {
+        let (client, damage) = (self.mounted.client(), files.recover());
+        client.start_handles_at(files.first_handle.0);
+        client.mark_lost(&damage.lost);
+        let mount = self.mounted.path().display();
+        for ino in damage.lost {
+            tracing::error!(target: polyfs_node::client::LOSS_LOG_TARGET, %mount, ino = ino.0, "writes may have been lost in a worker crash; `find -inum` shows the file");
+        }
+        if !damage.locked.is_empty() {
+            tracing::warn!(%mount, files = damage.locked.len(), "locks were lost in a worker crash; programs get EIO until they reopen the files");
+        }
+        for ino in damage.open {
+            let _ = self.parts.drops.send(Stale::Inherited(ino));
+        }
+    }
+
+    /// `record` is `None` in the first worker, which narrows the kernel's offer to what it has accepted.
+    fn attach(
+        parts: Parts,
+        mut connection: Connection,
+        queue: OwnedFd,
+        generation: u32,
+        record: Option<&Record>,
+    ) -> io::Result<Self> {
+        let info = &mut connection.info;
+        let adapter = parts.adapter();
+        let state = AdapterState::of(&adapter);
+        if let Some(record) = record {
+            state.readers.protocol.get_or_init(|| info.protocol);
+            state.import(record);
+        }
+        let (kernel, socket) = UnixDatagram::pair()?;
+        let number = socket.as_raw_fd();
+        kernel.set_write_timeout(Some(PARK_LIMIT))?;
+        kernel.send(&wire::init(info.protocol))?;
+        // The kernel keeps other users out of a private mount.
+        let mut config = session::config(&Options::default(), SessionACL::All);
+        // All requests in progress must belong to the one descriptor that is handed over.
+        config.clone_fd = false;
+        let session = Session::from_fd(adapter, socket.into(), SessionACL::All, config)?;
+        let mut reply = [0; 256];
+        kernel.recv(&mut reply)?;
+        let accepted = wire::accepted_capabilities(&reply);
+        let missing = info.protocol.capabilities & !accepted;
+        if record.is_some() && missing != 0 {
+            return Err(io::Error::other(format!(
+                "this build lacks FUSE capabilities that the mount uses ({missing:#x}); unmount and mount again"
+            )));
+        }
+        info.protocol.capabilities = accepted;
+
+        let session = ManuallyDrop::new(session.spawn()?);
+        replay(&kernel, &state, record)?;
+        replace_descriptor(number, &queue)?;
+        let redirect = Redirect {
+            device: connection.device.try_clone()?.into_raw_fd(),
+            session: number,
+        };
+        let notifier = Notifier::new(session.notifier(), Some(redirect));
+        parts.connect(info.path(), &session, &notifier)?;
+        let mounted = Mounted::attached(
+            &parts.client,
+            Arc::clone(&state.readers),
+            info.path(),
+            info.device.clone(),
+        );
+        let handover = Handover::new(state, notifier, info.clone(), queue);
+        Ok(Self {
+            mounted,
+            handover,
+            connection,
+            parts,
+            generation,
+            follows_crash: false,
+        })
+    }
+}
+
+/// Brings a new session into the state of a suspended one: lock waits held, readers parked.
+fn replay(kernel: &UnixDatagram, state: &AdapterState, record: Option<&Record>) -> io::Result<()> {
+    state.requests.hold_lock_waits();
+    state.readers.park_for(NO_THREAD);
+    for wait in record.iter().flat_map(|record| &record.locks.waits) {
+        kernel.send(&wire::lock_wait(wait))?;
+    }
+    for _ in 0..THREADS {
+        kernel.send(&wire::statfs(NO_THREAD))?;
+    }
+    if state.readers.wait_until_parked(PARK_LIMIT) {
+        Ok(())
+    } else {
+        Err(io::Error::other("the FUSE session did not start"))
+    }
+}
+
+#[expect(unsafe_code, reason = "fuser owns the descriptor")]
+fn replace_descriptor(session: RawFd, queue: &OwnedFd) -> io::Result<()> {
+    // SAFETY: the session is never dropped, so the number is open; it is not closed here.
+    let mut session = ManuallyDrop::new(unsafe { OwnedFd::from_raw_fd(session) });
+    Ok(nix::unistd::dup3(queue, &mut session, OFlag::O_CLOEXEC)?)
+}
