@@ -27,12 +27,15 @@ pub(crate) fn install(invocation: &Invocation) -> anyhow::Result<()> {
         (
             Command::Secret(_)
             | Command::Umount(_)
+            | Command::Reload { .. }
             | Command::Sync { .. }
             | Command::Salvage(_)
             | Command::Completions { .. },
             ..,
         )
         | (_, None, None) => return Ok(()),
+        // Only the worker connects, and a pipe can be read only once.
+        (Command::Mount(_), ..) if !crate::mount::worker::is_worker() => return Ok(()),
         (Command::Mount(_), _, Some(token)) => Credentials::from_token_file(token)?,
         (_, Some(secret), _) => Credentials::from_secret_file(secret)?,
         (_, None, Some(_)) => {

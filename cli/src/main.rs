@@ -66,7 +66,10 @@ fn main() -> ExitCode {
     let done = logging::start(invocation.log.as_deref(), log_file.as_deref());
     match done.and_then(|()| run(invocation)) {
         Ok(code) => code,
-        Err(error) => output::fail(&error),
+        Err(error) => {
+            mount::worker::forward_error(&error);
+            output::fail(&error)
+        }
     }
 }
 

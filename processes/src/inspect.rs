@@ -49,6 +49,13 @@ pub fn usage(id: u32) -> Result<Usage> {
     })
 }
 
+/// Resident memory, with each shared page divided among its users (PSS).
+pub fn proportional_bytes(id: u32) -> Result<u64> {
+    let maps = process(id)?.smaps_rollup()?.memory_map_rollup;
+    let bytes = maps.iter().find_map(|map| map.extension.map.get("Pss"));
+    bytes.copied().context("the process has exited")
+}
+
 /// Whether something is mounted at exactly this canonical path. Does not touch the mount.
 pub fn is_mounted(path: &Path) -> bool {
     mounts().iter().any(|mounted| mounted == path)

@@ -27,7 +27,7 @@ pub(super) const VARIABLE: &str = "POLYFS_MOUNT_WORKER";
 /// How long a later worker tries to reach the cluster. After a crash the keeper then starts another, with fresh settings.
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
 
-pub(super) fn is_worker() -> bool {
+pub(crate) fn is_worker() -> bool {
     std::env::var_os(VARIABLE).is_some()
 }
 
@@ -48,13 +48,25 @@ pub(crate) fn prepare_process() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs until the mount has ended. The keeper prints the error, if there is one.
+/// Runs until the mount has ended.
 pub(super) fn run(options: &Mount) -> anyhow::Result<()> {
+    with_keeper(async |keeper| work(options, keeper).await)
+}
+
+/// In a worker, leaves an error from before [`run`] to the keeper and exits. Does nothing in other processes.
+pub(crate) fn forward_error(error: &anyhow::Error) {
+    if is_worker() {
+        let _ = with_keeper(async |_| Failure::check(Some(Failure::of(error))));
+    }
+}
+
+/// Sends the result of `task` to the keeper, which prints it, and exits.
+fn with_keeper(task: impl AsyncFnOnce(&Keeper) -> anyhow::Result<()>) -> anyhow::Result<()> {
     let socket = std::io::stdout().as_fd().try_clone_to_owned()?;
     nix::unistd::dup2_stdout(File::options().write(true).open("/dev/null")?)?;
     cluster::block_on(async {
         let keeper = Keeper(Channel::new(socket)?);
-        let result = work(options, &keeper).await;
+        let result = task(&keeper).await;
         keeper.report(&Report::Finished(result.as_ref().err().map(Failure::of)));
         // The keeper takes a closed channel to mean that this process can do nothing any more.
         std::process::exit(result.is_err().into())

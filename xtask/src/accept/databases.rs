@@ -79,7 +79,7 @@ fn sqlite(context: &Context) -> Result<Figure> {
 }
 
 /// Functions for both halves of the PostgreSQL line: $1 the data directory, $2 the socket's, outside the mount.
-const POSTGRES_WORDS: &str = r#"export LC_ALL=C; D=$1 S=$2; cd /
+pub(super) const POSTGRES_WORDS: &str = r#"export LC_ALL=C; D=$1 S=$2; cd /
     B=$(ls -d /usr/lib/postgresql/*/bin | tail -1)
     as() { setpriv --reuid=postgres --regid=postgres --init-groups -- "$@"; }
     stop() { as "$B/pg_ctl" -D "$D" -m "$1" -w -t 30 stop >/dev/null 2>&1 || kill -9 "$(head -1 "$D/postmaster.pid")" 2>/dev/null || true; }

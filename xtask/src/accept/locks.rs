@@ -10,8 +10,8 @@ use super::cluster::Cluster;
 use super::{Context, Figure, Line, Needs};
 
 const LIMIT: Duration = Duration::from_secs(180);
-/// Half of the time for which an unmount waits for calls in progress.
-const STOP_LIMIT: Duration = Duration::from_secs(15);
+/// Docker kills a plugin after this long.
+const STOP_LIMIT: Duration = Duration::from_secs(10);
 
 /// On a healthy cluster.
 pub(super) const LOCKS: Line = Line {

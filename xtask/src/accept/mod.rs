@@ -21,6 +21,7 @@ mod formation;
 mod hosts;
 mod idle;
 mod jepsen;
+mod keeper;
 mod kernel;
 mod links;
 mod live;
@@ -102,6 +103,8 @@ const TABLE: &[&Line] = &[
     &sharing::CONTENDED,
     &kernel::PAGE_CACHE,
     &kernel::MOUNT_CRASH,
+    &keeper::CRASH,
+    &keeper::UPGRADE,
     &faults::KILL,
     &faults::QUICK,
     &faults::MAJORITY,
@@ -142,6 +145,8 @@ const LONG: &[&Line] = &[
     &faults::PAUSE,
     &powercut::KILL,
     &live::SQLITE,
+    &keeper::POSTGRES,
+    &keeper::IDLE,
     &damage::THREE,
     &space::FULL,
     &suites::FSX,
