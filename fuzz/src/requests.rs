@@ -74,7 +74,9 @@ struct Region {
 }
 
 impl Region {
-    fn new(group: GroupId, state: MemKv) -> Self {
+    fn new(group: GroupId, mut state: MemKv) -> Self {
+        let level = polyfs_core::level::Levels::BUILD.newest;
+        region::raise_level(&mut state, level).expect("memory does not fail");
         let config = Config {
             group,
             term: 1,

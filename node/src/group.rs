@@ -26,6 +26,7 @@ use openraft_rt::watch::WatchReceiver;
 use openraft_rt::{AsyncRuntime, Select3};
 use parking_lot::{Mutex, MutexGuard};
 use polyfs_core::ids::{GroupId, NodeId, Renewal, ReplicaId, SessionId};
+use polyfs_core::level::Level;
 use polyfs_core::limits::{LEASE_TERM, RAFT_ELECTION_MIN};
 use polyfs_core::region::kv::{KvError, KvRead};
 use polyfs_core::region::leader::port::{Asker, Input, Output, Token};
@@ -69,6 +70,10 @@ pub trait Leading: Send {
     fn handle_input(&mut self, now: Now, state: &dyn KvRead, input: Input) -> Result<(), KvError>;
     /// Sets the longest round trip to another replica.
     fn set_round_trip(&mut self, _round_trip: core::time::Duration) {}
+    /// Reports the cluster's feature level; returns the level that proposed commands carry.
+    fn update_level(&mut self, _level: Level) -> Level {
+        Level::FIRST
+    }
     /// Whether the group's state is no longer one that it may be given: another takes its place then.
     ///
     /// # Errors
@@ -598,6 +603,7 @@ impl<R: Runtime> Driver<R> {
         };
         let now = self.runtime.now();
         leading.set_round_trip(self.replica.round_trip());
+        let level = leading.update_level(self.links.gate().level().unwrap_or(Level::FIRST));
         let mut outputs = Vec::new();
         let goes_on = self.replica.state().read(|state| {
             if leading.is_outlived(state)? {
@@ -618,14 +624,14 @@ impl<R: Runtime> Driver<R> {
         self.leading = Some(leading);
         for output in outputs {
             self.active_at = now.mono;
-            self.carry_out(output);
+            self.carry_out(output, level);
         }
         self.propose();
         self.read_round(now.mono);
         Ok(())
     }
 
-    fn carry_out(&mut self, output: Output) {
+    fn carry_out(&mut self, output: Output, level: Level) {
         match output {
             Output::Propose {
                 token,
@@ -633,7 +639,7 @@ impl<R: Runtime> Driver<R> {
                 payload,
             } => {
                 self.proposals
-                    .push((token, GroupCommand::new(&command, payload)));
+                    .push((token, GroupCommand::at_level(level, command, payload)));
             }
             Output::ReadIndex { token } => self.reads.waiting.push(token),
             Output::Answer {

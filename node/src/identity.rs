@@ -3,9 +3,10 @@
 //! Owns the store id, the boot number and, once joined, the cluster and node id. Each start raises the boot number and
 //! syncs it. Deliberately knows nothing of what else a data directory holds.
 
-use polyfs_core::codec::{self, DecodeError};
+use polyfs_core::codec::DecodeError;
 use polyfs_core::ids::{BootNumber, ClusterId, StoreId};
 pub use polyfs_core::schema::node::StoreIdentity;
+use polyfs_core::schema::stored::Stored;
 use polyfs_store::disk::{Dir, DiskError};
 use thiserror::Error;
 
@@ -19,7 +20,6 @@ const DISOWNED: &str = "disowned";
 const FENCED: &str = "fenced";
 /// Present while `polyfs recover` changes the directory.
 pub(crate) const RECOVERY_PLAN: &str = "recovery-plan";
-const VERSION: u8 = 1;
 
 /// Why a store does not say who it is.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -112,7 +112,7 @@ pub(crate) fn read(dir: &impl Dir) -> Result<Option<StoreIdentity>, IdentityErro
     let Some(bytes) = sealed_file::read(dir, FILE)? else {
         return Ok(None);
     };
-    Ok(Some(codec::decode_versioned("identity", VERSION, &bytes?)?))
+    Ok(Some(Stored::from_stored(&bytes?)?))
 }
 
 /// Writes the identity; durable when this returns.
@@ -120,7 +120,7 @@ pub(crate) fn read(dir: &impl Dir) -> Result<Option<StoreIdentity>, IdentityErro
 /// # Errors
 /// When the disk fails: the old one then still stands.
 pub fn write(dir: &impl Dir, identity: &StoreIdentity) -> Result<(), IdentityError> {
-    sealed_file::write(dir, FILE, &codec::encode_versioned(VERSION, identity))?;
+    sealed_file::write(dir, FILE, &identity.to_stored())?;
     Ok(())
 }
 

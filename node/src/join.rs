@@ -15,10 +15,11 @@ use futures::StreamExt;
 use futures::channel::{mpsc, oneshot};
 use openraft_rt::{AsyncRuntime, Select2};
 use polyfs_core::client::port::{Joiner, MasterReply, MasterRequest};
-use polyfs_core::codec::{self, DecodeError};
+use polyfs_core::codec::DecodeError;
 use polyfs_core::ids::{ClusterId, GroupId, NodeId};
 use polyfs_core::join::{Config, Input, Join, JoinAnswer, Output, Record, Waiting};
 use polyfs_core::level::{Levels, UnknownLevel};
+use polyfs_core::schema::stored::Stored;
 use polyfs_core::waypoint::Claim;
 use polyfs_store::disk::{Dir, DiskError};
 use thiserror::Error;
@@ -37,7 +38,6 @@ use crate::waypoint::ask;
 
 /// A founder's claim lies here until the founding is through.
 const FOUNDING: &str = "founding";
-const VERSION: u8 = 1;
 /// A member looks at its own standing this often.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(500);
 
@@ -428,12 +428,12 @@ fn read(dir: &impl Dir) -> Result<Option<Claim>, JoinError> {
     let Some(bytes) = sealed_file::read(dir, FOUNDING)? else {
         return Ok(None);
     };
-    let claim = codec::decode_versioned("bootstrap record", VERSION, &bytes?)?;
+    let claim = Stored::from_stored(&bytes?)?;
     Ok(Some(claim))
 }
 
 fn write(dir: &impl Dir, claim: &Claim) -> Result<(), DiskError> {
-    sealed_file::write(dir, FOUNDING, &codec::encode_versioned(VERSION, claim))
+    sealed_file::write(dir, FOUNDING, &claim.to_stored())
 }
 
 fn remove(dir: &impl Dir) -> Result<(), JoinError> {

@@ -9,14 +9,16 @@ use std::time::Duration;
 
 use polyfs_core::codec;
 use polyfs_core::ids::GroupId;
+use polyfs_core::level::Level;
 use polyfs_core::master::entry::{Entry, Reply};
 use polyfs_core::master::state::{MasterState, Piece};
-use polyfs_core::region::command::Command;
+use polyfs_core::region::command::LoggedCommand;
 use polyfs_core::region::kv::{Kv, KvError, KvRead};
 use polyfs_core::region::leader::port::{Input, Output};
 use polyfs_core::region::leader::{Config, Leader};
 use polyfs_core::region::split::{self, Pieces, Split};
 use polyfs_core::request::Leadership;
+use polyfs_core::schema::stored::Stored;
 use polyfs_core::time::{Instant, Now};
 
 use crate::group::Leading;
@@ -25,8 +27,6 @@ use crate::raft::types::{GroupApplied, GroupCommand};
 
 /// Requests a region's leader takes on at a time.
 const REQUESTS_MAX: usize = 4096;
-/// The version of a stored piece of the master's state.
-const PIECE_VERSION: u8 = 1;
 
 /// The machine of a group.
 #[must_use]
@@ -43,8 +43,9 @@ struct Region;
 
 impl Machine for Region {
     fn apply(&self, kv: &mut dyn Kv, command: &GroupCommand) -> Result<GroupApplied, KvError> {
-        let decoded: Command = command.decode("command")?;
-        let applied = polyfs_core::region::apply(kv, &decoded, &command.payload)?;
+        let logged = LoggedCommand::from_stored(&command.head)?;
+        let applied =
+            polyfs_core::region::apply_at(kv, logged.level, &logged.command, &command.payload)?;
         Ok(GroupApplied::Region(applied))
     }
 
@@ -79,6 +80,11 @@ impl Leading for Leader {
         Self::set_round_trip(self, round_trip);
     }
 
+    fn update_level(&mut self, level: Level) -> Level {
+        self.set_level(level);
+        self.level()
+    }
+
     fn is_outlived(&self, state: &dyn KvRead) -> Result<bool, KvError> {
         Self::is_outlived(self, state)
     }
@@ -97,7 +103,7 @@ struct Master;
 
 impl Machine for Master {
     fn apply(&self, kv: &mut dyn Kv, command: &GroupCommand) -> Result<GroupApplied, KvError> {
-        let entry: Entry = command.decode("master entry")?;
+        let entry = Entry::from_stored(&command.head)?;
         let mut state = master_state(kv)?;
         let before = stored(&state);
         let reply: Reply = match entry {
@@ -124,7 +130,7 @@ impl Machine for Master {
 pub fn master_state(kv: &dyn KvRead) -> Result<MasterState, KvError> {
     let mut pieces = Vec::new();
     for (_, value) in kv.scan(&[0], &[u8::MAX], usize::MAX)? {
-        let piece: Piece = codec::decode_versioned("master piece", PIECE_VERSION, &value)?;
+        let piece = Piece::from_stored(&value)?;
         pieces.push(piece);
     }
     MasterState::from_pieces(pieces)
@@ -145,7 +151,7 @@ pub fn found_master(kv: &mut dyn Kv, state: &MasterState) -> Result<(), KvError>
 fn stored(state: &MasterState) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let pieces = state.pieces();
     pieces
-        .map(|piece| (key(&piece), codec::encode_versioned(PIECE_VERSION, &piece)))
+        .map(|piece| (key(&piece), piece.to_stored()))
         .collect()
 }
 

@@ -274,7 +274,7 @@ impl<R: Runtime> Master<R> {
     pub(crate) async fn propose(&self, entry: Entry) -> Option<Applied> {
         let raft = self.replica()?.raft();
         let written = raft
-            .client_write(GroupCommand::new(&entry, Bytes::new()))
+            .client_write(GroupCommand::of(&entry, Bytes::new()))
             .await
             .ok()?;
         match written.data {

@@ -23,12 +23,12 @@ use bytes::Bytes;
 use openraft_rt::watch::WatchReceiver;
 use parking_lot::Mutex;
 use polyfs_core::client::port::{LeaseFrame, MasterRequest};
-use polyfs_core::codec;
 use polyfs_core::ids::{Epoch, GroupId, Lineage, ReplicaId, SessionId, StoreId};
 use polyfs_core::level::UnknownLevel;
 use polyfs_core::region::kv::{Kv, KvError};
 use polyfs_core::request::{Answer, Assertion, Refusal, Request, Space};
 pub use polyfs_core::schema::node::Peers;
+use polyfs_core::schema::stored::Stored;
 use polyfs_store::disk::DiskError;
 use polyfs_store::state::StoreError;
 use polyfs_store::wal::{LogError, Pressure, Record};
@@ -591,7 +591,7 @@ impl<R: Runtime> Node<R> {
             }
         }
         // As they are when it is their turn: an older list must not come last.
-        let latest = |_| Ok(codec::encode_versioned(1, &*self.inner.peers.lock()));
+        let latest = |_| Ok(self.inner.peers.lock().to_stored());
         self.inner.ground.state.update_node(PEERS, latest).await?;
         Ok(())
     }
@@ -605,7 +605,7 @@ impl<R: Runtime> Node<R> {
         let Some(bytes) = self.inner.ground.state.get_node(PEERS)? else {
             return Ok(());
         };
-        let peers = codec::decode_versioned("peers", 1, &bytes).map_err(StoreError::from)?;
+        let peers = Stored::from_stored(&bytes).map_err(StoreError::from)?;
         self.tell_links(&peers);
         *self.inner.peers.lock() = peers;
         Ok(())
@@ -638,7 +638,7 @@ impl<R: Runtime> Node<R> {
         let ground = &self.inner.ground;
         let record = ReplicaRecord::blank(id, Lineage(self.runtime().random()));
         ground.state.create(group, &record, fill).await?;
-        let bytes: Bytes = codec::encode_versioned(1, &record.replica).into();
+        let bytes: Bytes = record.replica.to_stored().into();
         ground
             .log
             .push_durably(Record::Create { group, bytes })

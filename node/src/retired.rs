@@ -5,10 +5,9 @@
 //! was verified; `suspect` names the replicas that were, and are to be replaced all the same (P10). `torn` says that the log
 //! may have lost its tail, which was cut since. Deliberately decides nothing.
 
-use std::collections::BTreeMap;
-
-use polyfs_core::codec::{self, DecodeError};
-use polyfs_core::ids::{GroupId, ReplicaId};
+use polyfs_core::codec::DecodeError;
+pub use polyfs_core::schema::node::Marked;
+use polyfs_core::schema::stored::Stored;
 use polyfs_store::disk::{Dir, DiskError};
 use thiserror::Error;
 
@@ -18,7 +17,6 @@ const RETIRED: &str = "retired";
 const SUSPECT: &str = "suspect";
 const POISON: &str = "POISON";
 const TORN: &str = "torn";
-const VERSION: u8 = 1;
 
 /// What is known of some replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,9 +35,6 @@ impl Mark {
         }
     }
 }
-
-/// Replicas of this store, by group and replica id, and why they are marked.
-pub type Marked = BTreeMap<(GroupId, ReplicaId), String>;
 
 /// Why a mark can't be read.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -93,11 +88,7 @@ fn read(dir: &impl Dir, mark: Mark) -> Result<Marked, MarkError> {
     let Some(bytes) = sealed_file::read(dir, mark.file())? else {
         return Ok(Marked::new());
     };
-    Ok(codec::decode_versioned(
-        "list of marked replicas",
-        VERSION,
-        &bytes?,
-    )?)
+    Ok(Stored::from_stored(&bytes?)?)
 }
 
 /// Writes who has a mark; durable when this returns.
@@ -105,7 +96,7 @@ fn read(dir: &impl Dir, mark: Mark) -> Result<Marked, MarkError> {
 /// # Errors
 /// When the disk fails.
 pub(crate) fn write(dir: &impl Dir, mark: Mark, marked: &Marked) -> Result<(), DiskError> {
-    let bytes = codec::encode_versioned(VERSION, marked);
+    let bytes = marked.to_stored();
     sealed_file::write(dir, mark.file(), &bytes)
 }
 

@@ -7,7 +7,6 @@ use alloc::collections::BTreeMap;
 use core::time::Duration;
 
 pub use crate::schema::admin::{Event, Topic};
-use crate::time::Timestamp;
 
 /// So many events are kept.
 pub const EVENTS_MAX: usize = 200;
@@ -33,6 +32,7 @@ pub(super) fn record(ring: &mut BTreeMap<u64, Event>, event: Event) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::time::Timestamp;
 
     #[test]
     fn a_flood_is_one_event_a_minute_and_the_oldest_go() {

@@ -4,13 +4,12 @@
 //! [`health`](super::controller::health)'s.
 
 use alloc::format;
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::controller::health::Verdict;
 use super::controller::{Controller, Liveness};
 use super::state::MasterState;
-use crate::ids::{BootNumber, ClusterId, GroupId, NodeId};
+use crate::ids::{GroupId, NodeId};
 use crate::request::Space;
 pub use crate::schema::status::{
     ClusterStatus, LevelStatus, MoveLine, MrgStatus, NodeLine, NodeState, RegionCounts, Vitals,
@@ -173,10 +172,12 @@ fn mrg_members(state: &MasterState, controller: &Controller, now: Instant) -> Ve
 mod tests {
     use super::*;
     use crate::ids::StoreId;
+    use crate::ids::{BootNumber, ClusterId};
     use crate::master::controller::{Input, NodeReport};
     use crate::master::state::Founder;
     use crate::place::Ino;
     use crate::time::Now;
+    use alloc::string::String;
 
     /// A region of three replicas refuses what two of them have no room for, one of two what one has not.
     #[test]

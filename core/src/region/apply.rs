@@ -16,11 +16,26 @@ use super::{
 };
 use crate::error::FsError;
 use crate::ids::SessionId;
+use crate::level::Level;
 use crate::locks::Delegation;
 use crate::place::{Ino, Place, Places};
 use crate::planted;
 use crate::request::{Answer, DataOp, MetaOp, MetaReply, Refusal, Space};
 use crate::txn::TxnReply;
+
+/// Raises the region's feature level to the one that the entry carries, then applies the entry.
+///
+/// # Errors
+/// As [`apply`], and if this build does not support the level.
+pub fn apply_at(
+    state: &mut dyn Kv,
+    level: Level,
+    command: &Command,
+    payload: &Bytes,
+) -> Result<Applied, KvError> {
+    super::raise_level(state, level)?;
+    apply(state, command, payload)
+}
 
 /// Applies one entry. What an entry may not do is an answer, and changes nothing.
 ///

@@ -16,6 +16,7 @@ use crate::place::Places;
 use crate::planted;
 use crate::request::{Answer, ChunkName, DataOp, DataReply, Refusal};
 pub(super) use crate::schema::records::Chunk;
+use crate::schema::stored::Stored;
 use crate::time::Timestamp;
 
 /// Tombstones looked at for each that is added, and some more: as many go as come, however many are added at once.
@@ -141,7 +142,7 @@ fn under_fence(
 fn drop_old_tombstones(state: &mut dyn Kv, now: Timestamp, limit: usize) -> Result<(), KvError> {
     let (from, to) = key::all_of(Kind::Tombstone);
     for (key, value) in state.scan(&from, &to, limit)? {
-        let since: Timestamp = crate::codec::decode_versioned("tombstone", super::VERSION, &value)?;
+        let since = Timestamp::from_stored(&value)?;
         if since + tombstone_life() < now {
             state.delete(&key)?;
         }

@@ -9,10 +9,10 @@ use super::inode::Inode;
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
 use crate::attr::MODE_SGID;
-use crate::codec;
 use crate::place::{Cookie, Ino, NameHash, Place, Places, Salt};
 use crate::planted;
 pub(super) use crate::schema::records::{Entry, Fragment};
+use crate::schema::stored::Stored;
 
 /// Names of one hash: ties have 7 bits.
 const TIES: usize = 128;
@@ -74,7 +74,7 @@ pub(super) fn cut_fragments(state: &mut dyn Kv, places: Places, at: Place) -> Re
     let (from, to) = key::kind_in(Kind::Fragment, bucket);
     for (key, value) in state.scan(&from, &to, usize::MAX)? {
         let dir = Ino(dir_in(&key)?);
-        let mut fragment: Fragment = codec::decode_versioned("fragment", super::VERSION, &value)?;
+        let mut fragment = Fragment::from_stored(&value)?;
         let (all, moved) = (fragment.entries, counts.get(&dir.0).copied().unwrap_or(0));
         fragment.entries = all.saturating_sub(moved);
         put_fragment(state, places, dir, &fragment)?;
@@ -133,10 +133,7 @@ pub(super) fn decode(pairs: Vec<super::kv::Pair>) -> Result<Vec<(Cookie, Entry)>
     for (key, value) in pairs {
         let cookie = key::cookie_of_entry(&key)
             .ok_or_else(|| KvError::Corrupt("an entry has no cookie".into()))?;
-        entries.push((
-            cookie,
-            codec::decode_versioned("entry", super::VERSION, &value)?,
-        ));
+        entries.push((cookie, Stored::from_stored(&value)?));
     }
     Ok(entries)
 }

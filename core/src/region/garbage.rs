@@ -10,6 +10,7 @@ use crate::place::Ino;
 use crate::planted;
 use crate::request::{ChunkName, Run};
 pub(super) use crate::schema::records::GarbageRecord as Record;
+use crate::schema::stored::Stored;
 
 /// The names in these runs are freed.
 pub(super) fn add(state: &mut dyn Kv, ino: Ino, runs: &[Run]) -> Result<(), KvError> {
@@ -35,7 +36,7 @@ fn put(state: &mut dyn Kv, ino: Ino, run: &Run) -> Result<(), KvError> {
 }
 
 pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<(Ino, Run), KvError> {
-    let Record { count } = crate::codec::decode_versioned("garbage", super::VERSION, value)?;
+    let Record { count } = Stored::from_stored(value)?;
     let (ino, version, first) = (
         key::number(key, 0),
         key::number(key, 1),

@@ -13,6 +13,7 @@ use crate::place::{Bucket, Ino, NameHash, Places, Salt};
 use crate::planted;
 use crate::request::{MetaOp, MetaReply};
 pub(super) use crate::schema::records::Intent;
+use crate::schema::stored::Stored;
 use crate::time::Timestamp;
 use crate::txn::{Step, TxnId};
 
@@ -45,7 +46,7 @@ fn name_key(dir: Ino, salt: Salt, name: &[u8]) -> Vec<u8> {
 fn decode(pairs: Vec<Pair>) -> Result<Vec<(Vec<u8>, Intent)>, KvError> {
     let mut intents = Vec::with_capacity(pairs.len());
     for (key, value) in pairs {
-        let intent = crate::codec::decode_versioned("intent", super::VERSION, &value)?;
+        let intent = Stored::from_stored(&value)?;
         intents.push((key, intent));
     }
     Ok(intents)

@@ -23,11 +23,9 @@ use crate::place::Ino;
 use crate::planted;
 use crate::request::{Answer, MetaReply};
 pub(crate) use crate::schema::records::{LockRecord as Record, Owner};
+use crate::schema::stored::Stored;
 use crate::time::Timestamp;
 use crate::vfs::{LockOwner, LockRange};
-
-/// The version of a stored record; 1 knew no delegations.
-const VERSION: u8 = 2;
 
 /// What a lock call comes to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -168,7 +166,7 @@ impl Record {
 
 fn get(state: &dyn KvRead, ino: Ino) -> Result<Record, KvError> {
     match state.get(&key::of_inode(Kind::Locks, ino))? {
-        Some(bytes) => Ok(crate::codec::decode_versioned("locks", VERSION, &bytes)?),
+        Some(bytes) => Ok(Stored::from_stored(&bytes)?),
         None => Ok(Record::default()),
     }
 }
@@ -177,7 +175,7 @@ fn put(state: &mut dyn Kv, key: &[u8], record: &Record) -> Result<(), KvError> {
     if record.is_empty() {
         state.delete(key)
     } else {
-        state.put(key, &crate::codec::encode_versioned(VERSION, record))
+        state.put(key, &record.to_stored())
     }
 }
 
@@ -218,7 +216,7 @@ pub fn delegated_to(state: &dyn KvRead, session: SessionId) -> Result<Vec<Ino>, 
     let (from, to) = key::all_of(Kind::Locks);
     let mut inos = Vec::new();
     for (key, value) in state.scan(&from, &to, usize::MAX)? {
-        let record: Record = crate::codec::decode_versioned("locks", VERSION, &value)?;
+        let record = Record::from_stored(&value)?;
         if record.delegated.is_some_and(|to| to.session == session) {
             inos.extend(key::number(&key, 0).map(Ino));
         }
@@ -279,7 +277,7 @@ pub(super) fn give_back(
 pub(super) fn drop_session(state: &mut dyn Kv, session: SessionId) -> Result<(), KvError> {
     let (from, to) = key::all_of(Kind::Locks);
     for (key, value) in state.scan(&from, &to, usize::MAX)? {
-        let before: Record = crate::codec::decode_versioned("locks", VERSION, &value)?;
+        let before = Record::from_stored(&value)?;
         let mut after = before.clone();
         after.drop_session(session);
         if after != before {

@@ -32,6 +32,7 @@ pub mod offline;
 pub mod orphan;
 mod plan;
 pub mod query;
+mod record;
 #[cfg(feature = "testing")]
 mod records;
 mod runs;
@@ -45,25 +46,25 @@ mod volume;
 mod xattr;
 
 pub use crate::schema::command;
-pub use apply::apply;
+pub use apply::{apply, apply_at};
 pub use lock::delegated_to;
+pub use record::{descriptor, level, raise_level};
 #[cfg(feature = "testing")]
 pub(crate) use records::RECORDS;
 pub use session::is_over;
 pub use volume::volume_of;
 
-use alloc::string::ToString as _;
-
 use crate::attr::FileKind;
-use crate::codec;
 use crate::ids::{Fence, VolumeId};
 use crate::place::{Ino, Salt};
 use crate::time::Timestamp;
-use command::Descriptor;
+use command::{Descriptor, RegionRecord};
 use inode::Inode;
-use kv::{Kv, KvError, KvRead};
+use kv::{Kv, KvError};
+use record::{read, write};
 
-/// The version of every stored value so far.
+/// The version of the records that tests encode by hand.
+#[cfg(test)]
 const VERSION: u8 = 1;
 
 /// The root directory of a volume, as it is founded.
@@ -94,10 +95,12 @@ pub fn found(
     descriptor: &Descriptor,
     root: Option<&Root>,
 ) -> Result<(), KvError> {
-    state.put(
-        &key::descriptor(),
-        &codec::encode_versioned(VERSION, descriptor),
-    )?;
+    // Recovery rewrites the descriptor of an existing region, which keeps its level.
+    let record = RegionRecord {
+        level: level(state)?,
+        descriptor: descriptor.clone(),
+    };
+    write(state, &key::descriptor(), &record)?;
     let Some(root) = root.filter(|root| descriptor.places.contains(root.ino.place())) else {
         return Ok(());
     };
@@ -133,31 +136,4 @@ pub fn found(
         &entry::Fragment::of(&inode),
     )?;
     inode::claim_number(state, root.ino)
-}
-
-/// What a region is, as far as applied.
-///
-/// # Errors
-/// When the state holds no descriptor: it is no region's.
-pub fn descriptor(state: &dyn KvRead) -> Result<Descriptor, KvError> {
-    let bytes = state.get(&key::descriptor())?;
-    let bytes = bytes.ok_or_else(|| KvError::Corrupt("missing region descriptor".to_string()))?;
-    Ok(codec::decode_versioned("descriptor", VERSION, &bytes)?)
-}
-
-/// Reads and decodes the value of a key.
-fn read<T: serde::de::DeserializeOwned>(
-    state: &dyn KvRead,
-    what: &'static str,
-    key: &[u8],
-) -> Result<Option<T>, KvError> {
-    match state.get(key)? {
-        Some(bytes) => Ok(Some(codec::decode_versioned(what, VERSION, &bytes)?)),
-        None => Ok(None),
-    }
-}
-
-/// Encodes and writes the value of a key.
-fn write<T: serde::Serialize>(state: &mut dyn Kv, key: &[u8], value: &T) -> Result<(), KvError> {
-    state.put(key, &codec::encode_versioned(VERSION, value))
 }

@@ -11,6 +11,7 @@ use super::{garbage, lock, runs, session, xattr};
 use crate::ids::SessionId;
 use crate::place::Ino;
 use crate::planted;
+use crate::schema::stored::Stored;
 
 /// Keeps an inode without names for the sessions that are alive; frees it when there are none.
 pub(super) fn if_unnamed(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
@@ -87,7 +88,7 @@ pub fn list_after(
     for (key, value) in state.scan(&from, &to, limit)? {
         let ino = key::number(&key, 0);
         let ino = ino.ok_or_else(|| KvError::Corrupt("truncated orphan key".into()))?;
-        let sessions = crate::codec::decode_versioned("orphan", super::VERSION, &value)?;
+        let sessions = Stored::from_stored(&value)?;
         orphans.push((Ino(ino), sessions));
     }
     Ok(orphans)

@@ -17,7 +17,7 @@ pub(crate) const RECORDS: &[Decoder] = &[
     Decoder::of::<lock::Record>("locks"),
     Decoder::of::<slot::Record>("slot"),
     Decoder::of::<session::Life>("session"),
-    Decoder::of::<runs::Stored>("run"),
+    Decoder::of::<runs::RunRecord>("run"),
     Decoder::of::<garbage::Record>("garbage"),
     Decoder::of::<data::Chunk>("chunk"),
     Decoder::of::<Vec<SessionId>>("orphan"),

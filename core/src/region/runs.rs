@@ -9,7 +9,8 @@ use super::key;
 use super::kv::{Kv, KvError, KvRead};
 use crate::place::Ino;
 use crate::request::Run;
-pub(super) use crate::schema::records::RunRecord as Stored;
+pub(super) use crate::schema::records::RunRecord;
+use crate::schema::stored::Stored;
 
 /// Runs read at a time.
 const PAGE: usize = 64;
@@ -48,8 +49,8 @@ pub(super) fn list(
 }
 
 pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<Run, KvError> {
-    let stored: Stored = crate::codec::decode_versioned("run", super::VERSION, value)?;
-    let Stored {
+    let stored = RunRecord::from_stored(value)?;
+    let RunRecord {
         count,
         version,
         written,
@@ -65,7 +66,7 @@ pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<Run, KvError> {
 }
 
 fn put(state: &mut dyn Kv, ino: Ino, run: &Run) -> Result<(), KvError> {
-    let stored = Stored {
+    let stored = RunRecord {
         count: run.count,
         version: run.version,
         written: run.written,

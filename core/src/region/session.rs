@@ -13,6 +13,7 @@ use super::{fences, lock, orphan};
 use crate::ids::SessionId;
 use crate::planted;
 pub(super) use crate::schema::records::Life;
+use crate::schema::stored::Stored;
 
 /// What a region knows of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +55,7 @@ fn next(state: &dyn KvRead, from: SessionId) -> Result<Option<(SessionId, Life)>
     let Some((key, value)) = found.first() else {
         return Ok(None);
     };
-    let life = crate::codec::decode_versioned("session", super::VERSION, value)?;
+    let life = Stored::from_stored(value)?;
     Ok(Some((id_in(key)?, life)))
 }
 
@@ -76,7 +77,7 @@ pub(super) fn alive(state: &dyn KvRead) -> Result<Vec<SessionId>, KvError> {
     let (from, to) = key::all_of(Kind::Session);
     let mut alive = Vec::new();
     for (key, value) in state.scan(&from, &to, usize::MAX)? {
-        let life: Life = crate::codec::decode_versioned("session", super::VERSION, &value)?;
+        let life = Life::from_stored(&value)?;
         if life == Life::Seen {
             alive.push(id_in(&key)?);
         }

@@ -6,15 +6,15 @@
 
 use alloc::vec::Vec;
 
-use super::command::Descriptor;
+use super::command::{Descriptor, RegionRecord};
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead, Pair};
 use super::{entry, intent};
-use crate::codec;
 use crate::ids::Epoch;
 use crate::place::{Bucket, Place, Places};
 use crate::planted;
 pub use crate::schema::split::{Birth, Seat, Split};
+use crate::schema::stored::Stored;
 
 /// A new region, as the split leaves it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,13 +88,14 @@ pub fn apply(state: &mut dyn Kv, split: &Split) -> Result<Option<Pieces>, KvErro
         true => before.epoch,
         false => split.next_epoch(),
     };
+    let level = super::level(state)?;
     let describe = |places| {
         let descriptor = Descriptor {
             space: before.space,
             places,
             epoch,
         };
-        codec::encode_versioned(super::VERSION, &descriptor)
+        RegionRecord { level, descriptor }.to_stored()
     };
     let mut born = Vec::with_capacity(cut_off.len());
     // From the right: each cut takes its entries out of what is left.

@@ -16,6 +16,7 @@ use super::{inode, intent};
 use crate::place::{Ino, Places};
 use crate::planted;
 use crate::request::{Answer, MetaOp, MetaReply, Refusal};
+use crate::schema::stored::Stored;
 use crate::time::Timestamp;
 use crate::txn::{Decision, Step, TxnId, TxnRecord, TxnReply};
 
@@ -36,11 +37,7 @@ pub fn records(state: &dyn KvRead, places: Places) -> Result<Vec<TxnRecord>, KvE
     let (from, to) = key::kind_in(Kind::Txn, places);
     let mut records = Vec::new();
     for (_, value) in state.scan(&from, &to, usize::MAX)? {
-        records.push(crate::codec::decode_versioned(
-            "transaction",
-            super::VERSION,
-            &value,
-        )?);
+        records.push(Stored::from_stored(&value)?);
     }
     Ok(records)
 }

@@ -12,6 +12,7 @@ use super::data::DataOp;
 use super::error::FsError;
 use super::header::{SlotUse, Space};
 use super::ids::{Epoch, Renewal, SessionId};
+use super::level::Level;
 use super::locks::Delegation;
 use super::meta::MetaOp;
 use super::place::{Ino, Places};
@@ -129,4 +130,22 @@ impl fmt::Display for GroupApplied {
             Self::Master(_) => "applied to the master's state",
         })
     }
+}
+
+/// A command as the log stores it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoggedCommand {
+    /// The cluster's feature level, as the proposing leader knew it.
+    pub level: Level,
+    /// The command to apply at that level.
+    pub command: Command,
+}
+
+/// A descriptor as the region stores it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RegionRecord {
+    /// The highest level of any applied command.
+    pub level: Level,
+    /// The region's key space, range and epoch.
+    pub descriptor: Descriptor,
 }

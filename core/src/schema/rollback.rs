@@ -9,8 +9,9 @@ use alloc::string::String;
 use serde::{Deserialize, Serialize};
 
 use super::ids::{GroupId, NodeId, ReplicaId};
+use super::stored::Stored;
 use crate::codec::DecodeError;
-use crate::{codec, planted};
+use crate::planted;
 
 const RUNS_MAX: usize = 64;
 
@@ -52,7 +53,7 @@ impl Ledger {
     /// # Errors
     /// If the bytes are not a valid ledger.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        codec::decode_versioned(Self::NAME, 1, bytes)
+        Stored::from_stored(bytes)
     }
 
     /// Begins a run after batch `sequence`.

@@ -738,6 +738,8 @@ fn found(space: Space, places: Places, root: Ino) -> MemKv {
         time: Timestamp::default(),
     };
     polyfs_core::region::found(&mut state, &descriptor, Some(&root)).expect("memory does not fail");
+    let level = polyfs_core::level::Levels::BUILD.newest;
+    polyfs_core::region::raise_level(&mut state, level).expect("memory does not fail");
     state
 }
 

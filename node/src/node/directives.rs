@@ -19,6 +19,7 @@ use super::{Node, NodeError, Peers};
 use crate::heartbeat::leader_report;
 use crate::links::Links;
 use crate::raft::replica::Replica;
+use crate::raft::state::gone;
 use crate::raft::state::{Gone, ReplicaRecord};
 use crate::rollback::quarantine;
 use crate::runtime::Runtime;
@@ -290,7 +291,7 @@ impl<R: Runtime> Node<R> {
         };
         ground
             .state
-            .remove(group, Gone::NAME, Gone::changed(note))
+            .remove(group, Gone::NAME, gone::changed(note))
             .await?;
         // The state first: a state without its log would have forgotten its vote.
         // Nobody takes up again what was given up here.
@@ -312,7 +313,7 @@ impl<R: Runtime> Node<R> {
     }
 
     fn gone(&self) -> Result<Gone, NodeError> {
-        Ok(Gone::decode(self.inner.ground.state.get_node(Gone::NAME)?)?)
+        Ok(gone::decode(self.inner.ground.state.get_node(Gone::NAME)?)?)
     }
 
     async fn delete_lineage(self, lineage: Lineage) {
@@ -325,7 +326,7 @@ impl<R: Runtime> Node<R> {
         };
         if let Err(error) = ground
             .state
-            .update_node(Gone::NAME, Gone::changed(forget))
+            .update_node(Gone::NAME, gone::changed(forget))
             .await
         {
             tracing::warn!(%error, "cannot remove the record of a deleted lineage");

@@ -3,8 +3,8 @@
 //! Owns the record by which a release that does not know the level refuses the data directory, before it opens a replica
 //! and without anybody's help. Deliberately raises nothing: the master does.
 
-use polyfs_core::codec;
 use polyfs_core::level::Level;
+use polyfs_core::schema::stored::Stored;
 use polyfs_store::state::StoreError;
 
 use super::{Node, NodeError};
@@ -18,7 +18,7 @@ impl<R: Runtime> Node<R> {
         let Some(bytes) = self.note(LEVEL)? else {
             return Ok(());
         };
-        let level = codec::decode_versioned("level", 1, &bytes).map_err(StoreError::from)?;
+        let level = Stored::from_stored(&bytes).map_err(StoreError::from)?;
         let gate = self.links().gate();
         gate.known().check(level)?;
         gate.raise(level);
@@ -31,7 +31,7 @@ impl<R: Runtime> Node<R> {
         if gate.check(level).is_err() || !gate.raise(level) {
             return;
         }
-        let bytes = codec::encode_versioned(1, &level);
+        let bytes = level.to_stored();
         if let Err(error) = self.set_note(LEVEL, &bytes).await {
             tracing::warn!(%error, "cannot save the feature level");
         }

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
 use parking_lot::Mutex;
-use polyfs_core::codec;
 use polyfs_core::ids::GroupId;
 use polyfs_core::schema::scrub::Bookmark;
 pub use polyfs_core::schema::scrub::ScrubStatus;
+use polyfs_core::schema::stored::Stored;
 use polyfs_store::state::StoreError;
 
 use super::{Node, NodeError};
@@ -76,7 +76,7 @@ impl<R: Runtime> Node<R> {
             next: GroupId::MASTER,
         };
         let mut mark = match self.note(NOTE)?.filter(|_| !is_wanted) {
-            Some(bytes) => codec::decode_versioned(NOTE, 1, &bytes).map_err(StoreError::from)?,
+            Some(bytes) => Stored::from_stored(&bytes).map_err(StoreError::from)?,
             None => fresh(now),
         };
         if !is_wanted && now < mark.ended + EVERY {
@@ -113,8 +113,7 @@ impl<R: Runtime> Node<R> {
     }
 
     async fn bookmark(&self, mark: Bookmark) -> Result<(), NodeError> {
-        self.set_note(NOTE, &codec::encode_versioned(1, &mark))
-            .await
+        self.set_note(NOTE, &mark.to_stored()).await
     }
 
     /// False when the pass is to end here.

@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use polyfs_core::codec;
 use polyfs_core::ids::{GroupId, ReplicaId};
 use polyfs_core::level::{Level, Levels};
 use polyfs_core::recovery::{Inventory, ReplicaSummary};
 use polyfs_core::region::kv::KvRead as _;
 use polyfs_core::region::offline::Extract;
 use polyfs_core::region::{self, key};
+use polyfs_core::schema::stored::Stored;
 use polyfs_store::disk::{Dir, Disk, OpenMode};
 use polyfs_store::extent_ref::ExtentRef;
 use polyfs_store::overlay::OverlayDir;
@@ -22,6 +22,7 @@ use super::OfflineError;
 use crate::identity::{self, IdentityError, StoreIdentity};
 use crate::node::{PEERS, Peers};
 use crate::raft::kv::ViewKv;
+use crate::raft::state::gone;
 use crate::raft::state::{Gone, ReplicaRecord, SetAside, Waiting, replay};
 use crate::rollback::Ledger;
 use crate::store::{STATE_FILE, StoreConfig, lost_batch};
@@ -89,7 +90,7 @@ impl<K: Disk> Image<K> {
         let (opened, is_padded) = open_state(&dir, config, extents)?;
         let before = opened.db.view()?;
         let level = match before.get_node(crate::node::LEVEL)? {
-            Some(bytes) => codec::decode_versioned("level", 1, &bytes)?,
+            Some(bytes) => Stored::from_stored(&bytes)?,
             None => Level::FIRST,
         };
         Levels::BUILD.check(level)?;
@@ -204,11 +205,11 @@ impl<K: Disk> Image<K> {
             return Err(damaged("a data file or a page map is lost"));
         }
         let peers: Peers = match self.view.get_node(PEERS)? {
-            Some(bytes) => codec::decode_versioned("peers", 1, &bytes)?,
+            Some(bytes) => Stored::from_stored(&bytes)?,
             None => Peers::default(),
         };
         let mut ids: Vec<_> = peers.replicas.into_keys().collect();
-        ids.extend(Gone::decode(self.view.get_node(Gone::NAME)?)?.replicas);
+        ids.extend(gone::decode(self.view.get_node(Gone::NAME)?)?.replicas);
         for (group, record) in records(&self.view)? {
             let members = record
                 .membership

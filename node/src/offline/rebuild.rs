@@ -8,12 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use polyfs_core::codec;
 use polyfs_core::ids::{GroupId, Lineage, NodeId};
 use polyfs_core::master::state::MasterState;
 use polyfs_core::recovery::{self, GroupPlan, Inventory, Loss, Plan, PlanError};
 use polyfs_core::region::key::Kind;
 use polyfs_core::region::kv::{Kv as _, KvError, KvRead as _};
+use polyfs_core::schema::node::VoteRecord;
+use polyfs_core::schema::stored::Stored;
 use polyfs_store::disk::{Dir, Disk as _, DiskError, OpenMode};
 use polyfs_store::state::{Reserve, StateDb};
 use polyfs_store::wal::{self, Log, Record, Recovery};
@@ -130,7 +131,7 @@ fn rebuild<D: Dir>(dir: &Arc<D>, plan: &Plan, config: &StoreConfig) -> Result<()
     let save = |identity: StoreIdentity| {
         sealed_file::with_reserve(db.reserve(), || identity::write(&**dir, &identity))
     };
-    if db.view()?.get_node(RECOVERED)? != Some(codec::encode_versioned(1, &plan.cluster)) {
+    if db.view()?.get_node(RECOVERED)? != Some(plan.cluster.to_stored()) {
         rebuild_state(db, &log, plan, node)?;
     }
     // Kept groups have applied nothing new, and the others need no log.
@@ -164,9 +165,11 @@ fn start_log<D: Dir>(
     record: &ReplicaRecord,
 ) -> Result<(), OfflineError> {
     let (group, (term, upto_index)) = (plan.group, last_applied(record));
-    let bytes = codec::encode_versioned(1, &record.replica).into();
+    let bytes = record.replica.to_stored().into();
     log.index.push(Record::Create { group, bytes })?;
-    let bytes = codec::encode_versioned(1, &Vote::new(plan.start.0, plan.voter.replica.0)).into();
+    let bytes = VoteRecord(Vote::new(plan.start.0, plan.voter.replica.0))
+        .to_stored()
+        .into();
     log.index.push(Record::Vote { group, bytes })?;
     let bytes = encode_id(log_id(term, upto_index));
     log.index.push(Record::Purge {
@@ -222,9 +225,9 @@ fn rebuild_state<D: Dir>(
     for (group, record) in new {
         batch.set_group(group, last_applied(&record).1, &record.encode())?;
     }
-    batch.set_node(PEERS, &codec::encode_versioned(1, &peers(&master)))?;
+    batch.set_node(PEERS, &peers(&master).to_stored())?;
     batch.set_node(founding::FOUNDED, &[1])?;
-    batch.set_node(RECOVERED, &codec::encode_versioned(1, &plan.cluster))?;
+    batch.set_node(RECOVERED, &plan.cluster.to_stored())?;
     Ok(batch.commit()?)
 }
 

@@ -10,12 +10,13 @@ use std::time::Duration;
 use openraft_rt::AsyncRuntime as _;
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
-use polyfs_core::codec;
 use polyfs_core::ids::{GroupId, ReplicaId};
 use polyfs_core::level::Level;
 use polyfs_core::limits::{RAFT_ELECTION_MAX, REQUEST_DEADLINE};
 use polyfs_core::schema;
+use polyfs_core::schema::node::HistoryRecord;
 pub use polyfs_core::schema::raft::ForkResponse;
+use polyfs_core::schema::stored::Stored;
 
 use super::history::{
     Announcement, Conflict, History, Local, Role, TermStart, are_incompatible, term_of,
@@ -76,17 +77,17 @@ impl<R: Runtime> ForkGuard<R> {
     /// Loads the replica's history. An unreadable one counts as empty: the next leader sends its own.
     pub(super) fn open(links: &Links<R>, state: &GroupState<R>, id: ReplicaId) -> Arc<Self> {
         let stored = state.shared.get_node(&record_name(state.group));
-        let stored: Option<(ReplicaId, History)> = stored
+        let stored: Option<HistoryRecord<History>> = stored
             .unwrap_or_default()
-            .and_then(|bytes| codec::decode_versioned("history", 1, &bytes).ok());
-        let own = stored.filter(|(owner, _)| *owner == id);
+            .and_then(|bytes| Stored::from_stored(&bytes).ok());
+        let own = stored.filter(|HistoryRecord(owner, _)| *owner == id);
         Arc::new(Self {
             id,
             links: links.clone(),
             log: GroupLog::new(state.log.clone(), state.group),
             state: state.clone(),
             known: Mutex::new(Known {
-                history: own.map(|(_, history)| history).unwrap_or_default(),
+                history: own.map(|record| record.1).unwrap_or_default(),
                 ..Known::default()
             }),
         })
@@ -106,8 +107,8 @@ impl<R: Runtime> ForkGuard<R> {
         let guard = Arc::clone(self);
         self.state.log.runtime().spawn(async move {
             let latest = |_| {
-                let record = (guard.id, &guard.known.lock().history);
-                Ok(codec::encode_versioned(1, &record))
+                let record = HistoryRecord(guard.id, guard.known.lock().history.clone());
+                Ok(record.to_stored())
             };
             let name = record_name(guard.state.group);
             if let Err(error) = guard.state.shared.update_node(&name, latest).await {

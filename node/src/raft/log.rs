@@ -10,9 +10,10 @@ use std::ops::{Bound, Range, RangeBounds};
 use bytes::Bytes;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
-use polyfs_core::codec;
 use polyfs_core::ids::{GroupId, ReplicaId};
 use polyfs_core::planted;
+use polyfs_core::schema::node::{LogIdRecord, VoteRecord};
+use polyfs_core::schema::stored::Stored;
 use polyfs_store::disk::DiskError;
 use polyfs_store::extent_ref::ExtentRef;
 use polyfs_store::state::StoreError;
@@ -54,11 +55,13 @@ impl<R: Runtime> Debug for GroupLog<R> {
 }
 
 pub(crate) fn encode_id(id: LogId) -> Bytes {
-    codec::encode_versioned(1, &(id.committed_leader_id().term, id.index())).into()
+    LogIdRecord(id.committed_leader_id().term, id.index())
+        .to_stored()
+        .into()
 }
 
 fn decode_id(bytes: &[u8]) -> Result<LogId, io::Error> {
-    let (term, index) = codec::decode_versioned("log id", 1, bytes).map_err(io::Error::other)?;
+    let LogIdRecord(term, index) = Stored::from_stored(bytes).map_err(io::Error::other)?;
     Ok(log_id(term, index))
 }
 
@@ -100,7 +103,7 @@ impl<R: Runtime> GroupLog<R> {
 
     /// The term of the saved vote; 0 without one.
     pub(super) fn term(&self) -> u64 {
-        let decode = |bytes: Bytes| codec::decode_versioned::<Vote>("vote", 1, &bytes).ok();
+        let decode = |bytes: Bytes| VoteRecord::<Vote>::from_stored(&bytes).map(|it| it.0).ok();
         self.state()
             .vote
             .and_then(decode)
@@ -406,8 +409,12 @@ impl<R: Runtime> RaftLogReader<TypeConfig<R>> for GroupLog<R> {
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
         let vote = self.state().vote;
-        vote.map(|bytes| codec::decode_versioned("vote", 1, &bytes).map_err(io::Error::other))
-            .transpose()
+        vote.map(|bytes| {
+            VoteRecord::<Vote>::from_stored(&bytes)
+                .map(|it| it.0)
+                .map_err(io::Error::other)
+        })
+        .transpose()
     }
 }
 
@@ -434,7 +441,7 @@ impl<R: Runtime> RaftLogStorage<TypeConfig<R>> for GroupLog<R> {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        let bytes: Bytes = codec::encode_versioned(1, vote).into();
+        let bytes: Bytes = VoteRecord(*vote).to_stored().into();
         let record = Record::Vote {
             group: self.group,
             bytes,

@@ -9,7 +9,7 @@ mod birth;
 mod check;
 mod checkpoint;
 mod fetched;
-mod gone;
+pub(crate) mod gone;
 mod holes;
 mod reads;
 mod record;

@@ -13,8 +13,12 @@ use openraft::impls::leader_id_std::LeaderId;
 use openraft::impls::{BoxedErrorSource, InlineBatch, ProgressResponder};
 use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
 use polyfs_core::codec::{self, DecodeError};
+use polyfs_core::level::Level;
 use polyfs_core::region::split::Split;
 pub use polyfs_core::schema::command::GroupApplied;
+use polyfs_core::schema::command::{Command, LoggedCommand};
+use polyfs_core::schema::node::MembershipRecord;
+use polyfs_core::schema::stored::Stored;
 use polyfs_store::extent_ref::ExtentRef;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -62,10 +66,25 @@ const HEAD_MEMBERSHIP: u8 = 0x81;
 const HEAD_SPLIT: u8 = 0x40;
 /// The version of the encoding of commands.
 const COMMAND_VERSION: u8 = 1;
-const MEMBERSHIP_VERSION: u8 = 1;
 
 impl GroupCommand {
-    /// Encodes a command.
+    /// Encodes a log entry in its own version.
+    #[must_use]
+    pub fn of<T: Stored>(entry: &T, payload: Bytes) -> Self {
+        Self {
+            head: entry.to_stored().into(),
+            payload,
+            extent: None,
+        }
+    }
+
+    /// Encodes a region command with its feature level.
+    #[must_use]
+    pub fn at_level(level: Level, command: Command, payload: Bytes) -> Self {
+        Self::of(&LoggedCommand { level, command }, payload)
+    }
+
+    /// Encodes any value as version 1.
     #[must_use]
     pub fn new<T: Serialize>(command: &T, payload: Bytes) -> Self {
         let head = codec::encode_versioned(COMMAND_VERSION, command).into();
@@ -90,10 +109,7 @@ impl GroupCommand {
     /// The entry that splits a region.
     #[must_use]
     pub fn of_split(split: &Split) -> Self {
-        let head = [
-            vec![HEAD_SPLIT],
-            codec::encode_versioned(COMMAND_VERSION, split),
-        ];
+        let head = [vec![HEAD_SPLIT], split.to_stored()];
         Self {
             head: head.concat().into(),
             payload: Bytes::new(),
@@ -107,8 +123,7 @@ impl GroupCommand {
     /// When it says so and is none, or a newer one.
     pub fn split(&self) -> Result<Option<Split>, DecodeError> {
         let bytes = self.head.strip_prefix(&[HEAD_SPLIT]);
-        let decode = |bytes| codec::decode_versioned("split", COMMAND_VERSION, bytes);
-        bytes.map(decode).transpose()
+        bytes.map(Split::from_stored).transpose()
     }
 
     /// Its size in bytes.
@@ -126,7 +141,7 @@ pub fn split_entry(entry: &Entry) -> (Bytes, Bytes) {
         EntryPayload::Normal(command) => (command.head.clone(), command.payload.clone()),
         EntryPayload::Membership(membership) => {
             let mut head = vec![HEAD_MEMBERSHIP];
-            head.append(&mut codec::encode_versioned(MEMBERSHIP_VERSION, membership));
+            head.append(&mut MembershipRecord(membership.clone()).to_stored());
             (head.into(), Bytes::new())
         }
     }
@@ -142,7 +157,7 @@ pub fn join_entry(id: LogId, head: Bytes, payload: Bytes) -> Result<Entry, Decod
         None => return Err(invalid()),
         Some(&HEAD_BLANK) if head.len() == 1 && payload.is_empty() => EntryPayload::Blank,
         Some(&HEAD_MEMBERSHIP) if payload.is_empty() => {
-            let membership = codec::decode_versioned("membership", MEMBERSHIP_VERSION, &head[1..])?;
+            let MembershipRecord(membership) = Stored::from_stored(&head[1..])?;
             EntryPayload::Membership(membership)
         }
         Some(first) if *first >= HEAD_BLANK => return Err(invalid()),

@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
 use parking_lot::Mutex;
-use polyfs_core::codec;
 use polyfs_core::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_core::level::Level;
 use polyfs_core::limits::{RAFT_ELECTION_MIN, RAFT_HEARTBEAT, REQUEST_DEADLINE};
 use polyfs_core::master::controller::health::Verdict;
 use polyfs_core::master::status::ClusterStatus;
 pub use polyfs_core::schema::rollback::PositionReport;
+use polyfs_core::schema::stored::Stored;
 use polyfs_core::time::Instant;
 use polyfs_store::state::StoreError;
 use polyfs_store::wal::Watermark;
@@ -158,8 +158,7 @@ impl<R: Runtime> Monitor<R> {
 
     async fn save(&self, node: &Node<R>) -> Result<(), NodeError> {
         let ledger = self.state.lock().ledger.clone();
-        node.set_note(Ledger::NAME, &codec::encode_versioned(1, &ledger))
-            .await?;
+        node.set_note(Ledger::NAME, &ledger.to_stored()).await?;
         if let Some(batch) = self.watermark.get() {
             node.set_note(WATERMARK, &batch.encode()).await?;
         }

@@ -10,10 +10,11 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use openraft_rt::AsyncRuntime;
 use parking_lot::Mutex;
-use polyfs_core::codec::{self, DecodeError};
+use polyfs_core::codec::DecodeError;
 use polyfs_core::ids::ClusterId;
 use polyfs_core::level::Levels;
 use polyfs_core::limits::{GREETING_BYTES_MAX, GREETINGS_MAX};
+use polyfs_core::schema::stored::Stored;
 use polyfs_core::waypoint::{Config, Input, Output, Reply, Request, Token, Waypoint, WaypointId};
 use polyfs_store::disk::{Dir, Disk as _, DiskError, OpenMode};
 use thiserror::Error;
@@ -25,7 +26,6 @@ use crate::wire::{HelloRefusal, Message};
 const PATIENCE: Duration = Duration::from_secs(2);
 /// The machine is ticked this often: it only forgets.
 const TICK: Duration = Duration::from_secs(1);
-const VERSION: u8 = 1;
 
 /// The directory and the name of the file in which a waypoint remembers that a cluster exists.
 pub type StateFile<R> = (Arc<<R as Runtime>::Dir>, String);
@@ -121,7 +121,7 @@ fn read(dir: &impl Dir, name: &str) -> Result<Option<ClusterId>, WaypointError> 
     let len = usize::try_from(file.len()?).unwrap_or(usize::MAX);
     let mut bytes = vec![0; len.min(4096)];
     file.read_at(0, &mut bytes)?;
-    Ok(codec::decode_versioned("waypoint state", VERSION, &bytes)?)
+    Ok(Stored::from_stored(&bytes)?)
 }
 
 fn write(dir: &impl Dir, name: &str, cluster: Option<ClusterId>) -> Result<(), DiskError> {
@@ -132,7 +132,7 @@ fn write(dir: &impl Dir, name: &str, cluster: Option<ClusterId>) -> Result<(), D
     };
     let file = dir.open(&new, mode)?;
     file.set_len(0)?;
-    file.write_at(0, &codec::encode_versioned(VERSION, &cluster))?;
+    file.write_at(0, &cluster.to_stored())?;
     file.sync_data()?;
     dir.rename(&new, name)?;
     dir.sync()

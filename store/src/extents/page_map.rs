@@ -6,10 +6,12 @@
 
 use std::ops::Range;
 
-use polyfs_core::codec::{self, DecodeError};
+use polyfs_core::codec::DecodeError;
 use polyfs_core::ids::Lineage;
 use polyfs_core::limits::{CHUNK_BYTES, PAGE_BYTES};
-use serde::{Deserialize, Serialize};
+use polyfs_core::schema::extents::PageMapRecord;
+pub use polyfs_core::schema::extents::Piece;
+use polyfs_core::schema::stored::Stored;
 
 use super::checksum::Crc;
 use super::run::BlockRun;
@@ -17,41 +19,6 @@ use super::run::BlockRun;
 /// Pages in a chunk.
 pub const PAGES_PER_CHUNK: u16 = 256;
 const _: () = assert!(PAGES_PER_CHUNK as u64 * PAGE_BYTES as u64 == CHUNK_BYTES);
-
-const VERSION: u8 = 1;
-
-/// A run of pages in a run of blocks, in order.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Piece {
-    /// Its first page in the chunk.
-    pub page: u8,
-    /// The data file.
-    pub file: u32,
-    /// The block of its first page there.
-    pub block: u32,
-    /// CRC32C of each page, little endian; as many as it has pages.
-    pub crcs: Vec<[u8; 4]>,
-}
-
-impl Piece {
-    /// Its pages in the chunk.
-    #[must_use]
-    pub fn pages(&self) -> Range<u16> {
-        let count = u16::try_from(self.crcs.len()).expect("a piece fits its chunk");
-        u16::from(self.page)..u16::from(self.page) + count
-    }
-
-    /// Its blocks.
-    #[must_use]
-    pub fn run(&self) -> BlockRun {
-        let count = u32::try_from(self.crcs.len()).expect("a piece fits its chunk");
-        BlockRun {
-            file: self.file,
-            first: self.block,
-            count,
-        }
-    }
-}
 
 /// Where one page lies, and its checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,12 +43,6 @@ impl Page {
             && self.file == next.file
             && self.block + 1 == next.block
     }
-}
-
-/// The form that is stored.
-#[derive(Serialize, Deserialize)]
-struct Stored {
-    pieces: Vec<Piece>,
 }
 
 /// What is known of one chunk's content. Cheap to copy and to change in memory: pages stand one by one in it, and
@@ -177,10 +138,10 @@ impl PageMap {
     /// The stored form.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let stored = Stored {
+        let stored = PageMapRecord {
             pieces: self.pieces(),
         };
-        codec::encode_versioned(VERSION, &stored)
+        stored.to_stored()
     }
 
     /// Back from the stored form.
@@ -188,7 +149,7 @@ impl PageMap {
     /// # Errors
     /// When it is no page map: bad bytes, pieces out of order or outside the chunk.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let stored: Stored = codec::decode_versioned("page map", VERSION, bytes)?;
+        let stored = PageMapRecord::from_stored(bytes)?;
         let mut end = 0;
         for piece in &stored.pieces {
             let fits = piece.crcs.len() <= usize::from(PAGES_PER_CHUNK) - usize::from(piece.page);
@@ -349,7 +310,7 @@ mod tests {
             vec![piece(0, u32::MAX, 1)],
             vec![piece(0, 0, 0)],
         ] {
-            let stored = codec::encode_versioned(VERSION, &Stored { pieces });
+            let stored = PageMapRecord { pieces }.to_stored();
             assert!(PageMap::decode(&stored).is_err());
         }
     }

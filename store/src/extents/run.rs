@@ -3,46 +3,8 @@
 //! Owns the arithmetic of contiguous space. Deliberately knows nothing of what the blocks hold.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 
-/// A run of contiguous 4 KiB blocks in one data file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct BlockRun {
-    /// Which data file.
-    pub file: u32,
-    /// The first block.
-    pub first: u32,
-    /// How many.
-    pub count: u32,
-}
-
-impl BlockRun {
-    pub(crate) fn end(self) -> u32 {
-        self.first + self.count
-    }
-
-    pub(crate) fn blocks(self) -> Range<u32> {
-        self.first..self.end()
-    }
-
-    /// Its blocks one by one.
-    #[cfg(test)]
-    pub(crate) fn each(self) -> impl Iterator<Item = Self> {
-        self.blocks().map(move |first| Self {
-            file: self.file,
-            first,
-            count: 1,
-        })
-    }
-
-    fn part(self, range: Range<u32>) -> Option<Self> {
-        (range.start < range.end).then(|| Self {
-            file: self.file,
-            first: range.start,
-            count: range.end - range.start,
-        })
-    }
-}
+pub use polyfs_core::schema::extents::BlockRun;
 
 /// Runs of fewer blocks than this are short: too short to lay many small ones side by side in.
 const SHORT: u32 = 8;

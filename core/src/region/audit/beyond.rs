@@ -9,7 +9,6 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::attr::FileKind;
-use crate::codec;
 use crate::limits::CHUNK_BYTES;
 use crate::place::Ino;
 use crate::region::fences;
@@ -18,6 +17,7 @@ use crate::region::key::{self, Kind};
 use crate::region::kv::{KvError, KvRead};
 use crate::region::runs;
 use crate::request::ChunkName;
+use crate::schema::stored::Stored;
 
 /// Finds bytes that nobody committed and that the file's next growth would show, in words.
 ///
@@ -29,7 +29,7 @@ pub fn beyond_ends(meta: &[&dyn KvRead], data: &[&dyn KvRead]) -> Result<Vec<Str
         let sure_from = fences::sure_from(*state)?;
         let (from, to) = key::all_of(Kind::Inode);
         for (key, value) in state.scan(&from, &to, usize::MAX)? {
-            let inode: Inode = codec::decode_versioned("inode", crate::region::VERSION, &value)?;
+            let inode = Inode::from_stored(&value)?;
             let Some(ino) = key::number(&key, 0).map(Ino) else {
                 continue;
             };

@@ -23,9 +23,11 @@ use super::key::{self, Kind};
 use super::kv::{KvError, KvRead};
 use super::{garbage, runs};
 use crate::attr::FileKind;
+#[cfg(test)]
 use crate::codec;
 use crate::place::Ino;
 use crate::request::{ChunkName, Run};
+use crate::schema::stored::Stored;
 use crate::txn::Step;
 
 /// The kinds of records that a census takes; of [`KEYS_ONLY`] the values are not looked at.
@@ -174,12 +176,12 @@ impl Census {
         let ino = key::number(key, 0).map(Ino);
         let ino = ino.ok_or_else(|| KvError::Corrupt("its key is short".into()))?;
         if *kind == Kind::Entry {
-            let entry: Entry = codec::decode_versioned("entry", super::VERSION, value)?;
+            let entry = Entry::from_stored(value)?;
             self.count_entry(ino, &entry);
             return Ok(());
         }
         if *kind == Kind::Intent {
-            let intent: Intent = codec::decode_versioned("intent", super::VERSION, value)?;
+            let intent = Intent::from_stored(value)?;
             self.moving.extend(concerned(&intent.step));
             self.unfinished.push(key.to_vec());
             return Ok(());
@@ -193,7 +195,7 @@ impl Census {
         }
         match kind {
             Kind::Inode => {
-                let inode: Inode = codec::decode_versioned("inode", super::VERSION, value)?;
+                let inode = Inode::from_stored(value)?;
                 let counted = Counted {
                     kind: inode.kind,
                     nlink: inode.nlink,
@@ -203,8 +205,7 @@ impl Census {
                 self.inodes.insert(ino, counted);
             }
             Kind::Fragment => {
-                let fragment: Fragment =
-                    codec::decode_versioned("fragment", super::VERSION, value)?;
+                let fragment = Fragment::from_stored(value)?;
                 *self.counted.entry(ino).or_default() += fragment.entries;
             }
             Kind::Run => {

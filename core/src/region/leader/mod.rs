@@ -38,6 +38,7 @@ use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
 use crate::ids::{GroupId, Renewal, SessionId};
+use crate::level::Level;
 use crate::place::Places;
 use crate::planted;
 use crate::region::command::{Applied, Command, CommandBody, Descriptor};
@@ -132,6 +133,7 @@ pub struct Leader {
     reclaim: reclaim::Reclaim,
     /// The longest round trip to another replica.
     round_trip: Duration,
+    level: Level,
 }
 
 impl Leader {
@@ -166,6 +168,7 @@ impl Leader {
             blocked: BTreeMap::new(),
             reclaim: reclaim::Reclaim::new(now.mono),
             round_trip: Duration::ZERO,
+            level: crate::region::level(state)?,
         };
         leader.resume_transactions(now, state)?;
         Ok(leader)
@@ -174,6 +177,17 @@ impl Leader {
     /// Sets the longest round trip to another replica, which extends the life of the transactions coordinated here.
     pub fn set_round_trip(&mut self, round_trip: Duration) {
         self.round_trip = round_trip;
+    }
+
+    /// Reports the cluster's feature level. The leader's level never falls.
+    pub fn set_level(&mut self, level: Level) {
+        self.level = self.level.max(level);
+    }
+
+    /// The feature level that the driver must log with each proposed command.
+    #[must_use]
+    pub const fn level(&self) -> Level {
+        self.level
     }
 
     /// Takes one input; `state` is the replica's applied state. Outputs are to be drained afterwards.
@@ -310,6 +324,10 @@ impl Leader {
             return Ok(());
         }
         match request.body {
+            // Some replicas might not decode it. If the client merely learned of a raise first, its retry succeeds.
+            RequestBody::MetaOp(ref op) if op.footprint().level > self.level => {
+                self.refuse(asker, Refusal::Busy);
+            }
             RequestBody::DataQuery(DataQuery::Read { led: Some(led), .. }) if self.is(led) => {
                 return self.run_query(now, state, queries::Query::new(asker, request));
             }

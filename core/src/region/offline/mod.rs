@@ -19,10 +19,10 @@ use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead, Pair};
 use super::{data, entry, inode, intent, runs, session, txn, xattr};
 use crate::attr::{Attr, Name};
-use crate::codec;
 use crate::ids::SessionId;
 use crate::place::{Cookie, Ino, Places};
 use crate::request::{ChunkName, Run};
+use crate::schema::stored::Stored;
 use crate::time::Timestamp;
 use crate::txn::{Decision, TxnId};
 
@@ -160,8 +160,8 @@ fn all(state: &dyn KvRead, kind: Kind, places: Places) -> Result<Vec<Pair>, KvEr
     state.scan(&from, &to, usize::MAX)
 }
 
-fn decode<T: serde::de::DeserializeOwned>(value: &[u8]) -> Result<T, KvError> {
-    Ok(codec::decode_versioned("record", super::VERSION, value)?)
+fn decode<T: Stored>(value: &[u8]) -> Result<T, KvError> {
+    Ok(Stored::from_stored(value)?)
 }
 
 fn number_in(key: &[u8], index: usize) -> Result<u64, KvError> {

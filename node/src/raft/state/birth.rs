@@ -14,6 +14,7 @@ use polyfs_store::state::{RegionKv as _, StateBatch, StoreError};
 use super::{Gone, GroupState, ReplicaRecord, SharedState};
 use crate::notify::Bell;
 use crate::raft::holding::Share;
+use crate::raft::state::gone;
 use crate::raft::types::{Membership, StoredMembership, log_id};
 use crate::runtime::Runtime;
 
@@ -87,7 +88,7 @@ impl Due {
             return Ok(false);
         };
         let is_late = batch.get_group(group)?.is_some()
-            || Gone::decode(batch.get_node(Gone::NAME)?)?.has(group, replica);
+            || gone::decode(batch.get_node(Gone::NAME)?)?.has(group, replica);
         if is_late && !planted!("late_birth_overwrites") {
             return Ok(false);
         }

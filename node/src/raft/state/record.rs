@@ -2,17 +2,15 @@
 //!
 //! Owns that record and its versions.
 
-use polyfs_core::codec;
+use polyfs_core::codec::{self, DecodeError};
 use polyfs_core::ids::{Lineage, ReplicaId};
+use polyfs_core::level::Level;
+use polyfs_core::schema::stored::Stored;
 use polyfs_store::state::{GroupRecord, StoreError};
 use serde::{Deserialize, Serialize};
 
 use crate::raft::holding::{Holding, Share};
 use crate::raft::types::{LogId, SnapshotMeta, StoredMembership};
-
-/// The version of the encoding. 1 has no share, and is still written where there is none: until a region splits an older
-/// polyfs reads it.
-const RECORD_VERSION: u8 = 2;
 
 /// What is kept of a replica beside its state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,29 +50,11 @@ impl ReplicaRecord {
     }
 
     pub(crate) fn decode(record: &GroupRecord) -> Result<Self, StoreError> {
-        if record.bytes.first() == Some(&1) {
-            let (replica, lineage, applied, membership) =
-                codec::decode_versioned("replica record", 1, &record.bytes)?;
-            return Ok(Self {
-                replica,
-                lineage,
-                applied,
-                membership,
-                share: None,
-            });
-        }
-        let decoded = codec::decode_versioned("replica record", RECORD_VERSION, &record.bytes);
-        Ok(decoded?)
+        Ok(Self::from_stored(&record.bytes)?)
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        if self.share.is_none() {
-            return codec::encode_versioned(
-                1,
-                &(self.replica, self.lineage, self.applied, &self.membership),
-            );
-        }
-        codec::encode_versioned(RECORD_VERSION, self)
+        self.to_stored()
     }
 
     pub(in crate::raft) fn applied_index(&self) -> u64 {
@@ -86,5 +66,30 @@ impl ReplicaRecord {
             last_log_id: self.applied,
             last_membership: self.membership.clone(),
         }
+    }
+}
+
+/// Version 1 has no share. It is written until the region splits, which requires [`Level::SPLITS`].
+impl Stored for ReplicaRecord {
+    const NAME: &'static str = "replica record";
+    const VERSION: u8 = 2;
+
+    fn upgrade(_: u8, body: &[u8]) -> Result<Self, DecodeError> {
+        let (replica, lineage, applied, membership) = codec::decode(Self::NAME, body)?;
+        Ok(Self {
+            replica,
+            lineage,
+            applied,
+            membership,
+            share: None,
+        })
+    }
+
+    fn encode_at(&self, _: Level) -> Vec<u8> {
+        if self.share.is_some() {
+            return codec::encode_versioned(Self::VERSION, self);
+        }
+        let fields = (self.replica, self.lineage, self.applied, &self.membership);
+        codec::encode_versioned(1, &fields)
     }
 }

@@ -16,6 +16,7 @@ use super::birth::{self, Due};
 use crate::machines;
 use crate::offline::OfflineError;
 use crate::raft::kv::BatchKv;
+use crate::raft::state::gone;
 use crate::raft::types::{StoredMembership, join_entry, log_id};
 
 /// Bytes of log records that are loaded at a time.
@@ -70,7 +71,7 @@ pub(crate) fn unused_lineage<D: Dir>(
     let view = db.view()?;
     let (mut lineage, gone) = (
         Lineage(after.0 + 1),
-        super::Gone::decode(view.get_node(super::Gone::NAME)?)?,
+        super::gone::decode(view.get_node(super::Gone::NAME)?)?,
     );
     while gone.lineages.contains(&lineage)
         || !view.keys(lineage, &[], None, 1)?.is_empty()

@@ -2,8 +2,9 @@
 //!
 //! Their keys and chunks stay where they are, and no sweep deletes them while they are listed.
 
-use polyfs_core::codec;
 use polyfs_core::ids::GroupId;
+use polyfs_core::schema::node::SetAsideList;
+use polyfs_core::schema::stored::Stored;
 use polyfs_store::disk::Dir;
 use polyfs_store::state::{StateView, StoreError};
 use serde::{Deserialize, Serialize};
@@ -43,7 +44,7 @@ impl SetAside {
             let mut all = decode(stored)?;
             all.retain(|it| (it.group, it.record.replica) != (self.group, self.record.replica));
             all.push(self);
-            Ok(codec::encode_versioned(1, &all))
+            Ok(SetAsideList(all).to_stored())
         };
         state.update_node(NAME, add).await
     }
@@ -55,7 +56,7 @@ impl SetAside {
         let mut released = Vec::new();
         let take = |stored| {
             released = decode(stored)?;
-            Ok(codec::encode_versioned(1, &Vec::<Self>::new()))
+            Ok(SetAsideList::<Self>(vec![]).to_stored())
         };
         state.update_node(NAME, take).await?;
         for lineage in released
@@ -69,6 +70,6 @@ impl SetAside {
 }
 
 fn decode(stored: Option<Vec<u8>>) -> Result<Vec<SetAside>, StoreError> {
-    let all = stored.map(|bytes| codec::decode_versioned("list of set-aside replicas", 1, &bytes));
+    let all = stored.map(|bytes| SetAsideList::from_stored(&bytes).map(|list| list.0));
     Ok(all.transpose()?.unwrap_or_default())
 }

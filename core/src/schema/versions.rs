@@ -1,0 +1,130 @@
+//! The version of each stored type, and the upgrades from older versions.
+
+use alloc::vec::Vec;
+
+use super::command::{LoggedCommand, RegionRecord};
+use super::ids::{ClusterId, ReplicaId, SessionId};
+use super::level::Level;
+use super::raft::Field;
+use super::stored::Stored;
+use super::time::Timestamp;
+use super::{
+    extents, master_log, master_state, node, records, rollback, scrub, split, txn, waypoint,
+};
+use crate::codec::{self, DecodeError};
+
+/// Declares the types that are still at version 1.
+macro_rules! stored {
+    ($($type:ty => $name:literal,)*) => {
+        $(impl Stored for $type {
+            const NAME: &'static str = $name;
+        })*
+    };
+}
+
+stored! {
+    // Region state.
+    records::Inode => "inode",
+    records::Fragment => "directory fragment",
+    records::Entry => "directory entry",
+    records::Chunk => "chunk",
+    records::FenceRecord => "fence record",
+    records::GarbageRecord => "garbage record",
+    records::Intent => "intent",
+    records::RunRecord => "chunk run",
+    records::Life => "session record",
+    records::SlotRecord => "slot",
+    txn::TxnRecord => "transaction",
+    split::Split => "split",
+    Vec<SessionId> => "orphan record",
+    Timestamp => "timestamp",
+    u32 => "inode counter",
+    u64 => "sequence number",
+    () => "marker",
+    // The master's log and state.
+    master_log::Entry => "master entry",
+    master_state::Piece => "master record",
+    // Local to a node or waypoint.
+    node::StoreIdentity => "identity",
+    node::Peers => "peer list",
+    node::Marked => "list of marked replicas",
+    node::Gone => "list of destroyed replicas",
+    node::LogIdRecord => "log ID",
+    rollback::Ledger => "rollback ledger",
+    scrub::Bookmark => "scrub bookmark",
+    extents::PageMapRecord => "page map",
+    waypoint::Claim => "bootstrap record",
+    Level => "feature level",
+    ReplicaId => "replica ID",
+    ClusterId => "cluster ID",
+    Option<ClusterId> => "waypoint state",
+}
+
+impl<T: Field> Stored for node::VoteRecord<T> {
+    const NAME: &'static str = "vote";
+}
+
+impl<T: Field> Stored for node::MembershipRecord<T> {
+    const NAME: &'static str = "membership";
+}
+
+impl<T: Field> Stored for node::HistoryRecord<T> {
+    const NAME: &'static str = "term history";
+}
+
+impl<T: Field> Stored for node::SetAsideList<T> {
+    const NAME: &'static str = "list of set-aside replicas";
+}
+
+/// Version 1 had only the held locks. Every feature level reads version 2.
+impl Stored for records::LockRecord {
+    const NAME: &'static str = "lock record";
+    const VERSION: u8 = 2;
+
+    fn upgrade(_: u8, body: &[u8]) -> Result<Self, DecodeError> {
+        Ok(Self {
+            held: codec::decode(Self::NAME, body)?,
+            ..Self::default()
+        })
+    }
+}
+
+/// Version 1 has no level, and is written below [`Level::VOLUMES`].
+impl Stored for LoggedCommand {
+    const NAME: &'static str = "command";
+    const VERSION: u8 = 2;
+
+    fn upgrade(_: u8, body: &[u8]) -> Result<Self, DecodeError> {
+        Ok(Self {
+            level: Level::FIRST,
+            command: codec::decode(Self::NAME, body)?,
+        })
+    }
+
+    fn encode_at(&self, level: Level) -> Vec<u8> {
+        if level.max(self.level) < Level::VOLUMES {
+            return codec::encode_versioned(1, &self.command);
+        }
+        codec::encode_versioned(Self::VERSION, self)
+    }
+}
+
+/// Version 1 has no level, and is written below [`Level::VOLUMES`].
+impl Stored for RegionRecord {
+    const NAME: &'static str = "region descriptor";
+    const VERSION: u8 = 2;
+
+    fn upgrade(_: u8, body: &[u8]) -> Result<Self, DecodeError> {
+        Ok(Self {
+            level: Level::FIRST,
+            descriptor: codec::decode(Self::NAME, body)?,
+        })
+    }
+
+    fn encode_at(&self, level: Level) -> Vec<u8> {
+        if level.max(self.level) < Level::VOLUMES {
+            return codec::encode_versioned(1, &self.descriptor);
+        }
+        codec::encode_versioned(Self::VERSION, self)
+    }
+}
