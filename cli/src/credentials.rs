@@ -30,6 +30,7 @@ pub(crate) fn install(invocation: &Invocation) -> anyhow::Result<()> {
             | Command::Reload { .. }
             | Command::Sync { .. }
             | Command::Salvage(_)
+            | Command::ManPages { .. }
             | Command::Completions { .. },
             ..,
         )

@@ -18,6 +18,7 @@ mod install;
 mod jepsen;
 mod kernels;
 mod nightly;
+mod package;
 mod planted;
 mod released;
 mod scripts;
@@ -63,6 +64,8 @@ enum Task {
     Fuzz(fuzz::Arguments),
     /// Compare with a native disk and GlusterFS; takes long, not part of CI
     Bench(bench::Arguments),
+    /// Make the binary tarball, the Debian package and the container image
+    Package(package::Arguments),
     /// One acceptance line in a process of its own; for `accept` itself
     #[command(hide = true)]
     AcceptLine(accept::LineArguments),
@@ -80,6 +83,7 @@ fn main() -> ExitCode {
         Task::Nightly(arguments) => nightly::run(&arguments),
         Task::Planted(arguments) => planted::run(&arguments),
         Task::Fuzz(arguments) => fuzz::run(&arguments),
+        Task::Package(arguments) => package::run(&arguments),
         Task::Bench(arguments) => bench::run(&arguments),
         Task::AcceptLine(arguments) => accept::run_line(&arguments),
     };

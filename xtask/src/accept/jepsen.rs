@@ -17,14 +17,14 @@ const LIMIT: Duration = Duration::from_secs(900);
 /// The checker has 10 s for 10,000 calls, reading them included.
 const JUDGING_A_CALL: Duration = Duration::from_millis(1);
 
-/// Registers while nodes die.
+/// Registers while nodes die, over TLS.
 pub(super) const KILL: Line = Line {
     id: "jepsen-kill",
     title: "reads and writes of ten clients fit into one order while nodes are killed",
     needs: Needs::Mount,
     packages: PACKAGES,
     limit: LIMIT,
-    run: |context| scenario(context, "registers", "kill"),
+    run: |context| scenario(context, "registers", "kill", &["--secure"]),
 };
 
 /// Everything at once while the network is cut in two.
@@ -34,7 +34,7 @@ pub(super) const HALVES: Line = Line {
     needs: Needs::Mount,
     packages: PACKAGES,
     limit: LIMIT,
-    run: |context| scenario(context, "mix", "halves"),
+    run: |context| scenario(context, "mix", "halves", &[]),
 };
 
 /// Locks while mounts die.
@@ -44,15 +44,16 @@ pub(super) const CLIENTS: Line = Line {
     needs: Needs::Mount,
     packages: PACKAGES,
     limit: LIMIT,
-    run: |context| scenario(context, "locks", "clients"),
+    run: |context| scenario(context, "locks", "clients", &[]),
 };
 
-fn scenario(context: &Context, workload: &str, nemesis: &str) -> Result<Figure> {
+fn scenario(context: &Context, workload: &str, nemesis: &str, flags: &[&str]) -> Result<Figure> {
     let place = (context.root.as_path(), context.target.as_path());
     let mut command = jepsen::scenario(place, (workload, nemesis), SECONDS)?;
     // As all lines of CI, whose machine is shared: `cargo xtask nightly` allows none.
     command
         .args(["--slack", "3"])
+        .args(flags)
         .arg("--binary")
         .arg(&context.binary)
         .arg("--out")

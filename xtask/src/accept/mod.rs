@@ -28,6 +28,7 @@ mod live;
 mod load;
 mod locks;
 mod outage;
+mod packages;
 mod powercut;
 mod recovery;
 mod rollback;
@@ -132,6 +133,8 @@ const TABLE: &[&Line] = &[
     &scrub::SCRUB,
     &format::OLD,
     &format::RELEASED,
+    &packages::DEB,
+    &packages::TARBALL,
     &idle::IDLE,
     &jepsen::KILL,
     &jepsen::HALVES,
@@ -141,6 +144,7 @@ const TABLE: &[&Line] = &[
 /// Those that take too long for CI: `cargo xtask nightly` runs them, and so does `--only`.
 const LONG: &[&Line] = &[
     &build::CLEAN,
+    &packages::CARGO_INSTALL,
     &tree::COPY,
     &faults::PAUSE,
     &powercut::KILL,

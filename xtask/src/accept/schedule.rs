@@ -11,8 +11,13 @@ use std::time::Duration;
 use polyfs_processes::{self as process, Echo};
 
 /// Tests that run first, alone and in the host's namespaces: they call cargo, or they bound a short time.
-pub(super) const EXCLUSIVE: &[&str] =
-    &["build-clean", "controller-large", "up-start", "fault-quick"];
+pub(super) const EXCLUSIVE: &[&str] = &[
+    "build-clean",
+    "cargo-install",
+    "controller-large",
+    "up-start",
+    "fault-quick",
+];
 
 /// Tests that keep a core or the disk busy. One runs at a time, and two once no waiting test is left to start.
 pub(super) const BUSY: &[&str] = &[

@@ -1,0 +1,260 @@
+//! `cargo xtask package`: the binary tarball, the Debian package and the container image.
+//!
+//! The tarball and the package hold the same files, for the prefixes /usr/local and /usr.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use clap::ValueEnum as _;
+use polyfs_processes::{self as process, Echo};
+
+use crate::workspace::Workspace;
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+const BUILD_LIMIT: Duration = Duration::from_secs(2 * 3600);
+
+/// Files and directories of the repository, and their places below the prefix.
+const COPIED: &[(&str, &str)] = &[
+    ("contrib/mount/umount.sh", "sbin/umount.fuse.polyfs"),
+    (
+        "contrib/mount/mount.polyfs.8",
+        "share/man/man8/mount.polyfs.8",
+    ),
+    ("LICENSE", "share/doc/polyfs/copyright"),
+    ("README.md", "share/doc/polyfs/README.md"),
+    ("CHANGELOG.md", "share/doc/polyfs/CHANGELOG.md"),
+    ("docs", "share/doc/polyfs/docs"),
+    ("docker/polyfs.yml", "share/doc/polyfs/docker/polyfs.yml"),
+    ("docker/compose.yml", "share/doc/polyfs/docker/compose.yml"),
+    ("docker/examples", "share/doc/polyfs/docker/examples"),
+];
+
+/// A kind of package.
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum Format {
+    /// A .tar.gz to unpack in /usr/local
+    Tarball,
+    /// A Debian package; needs dpkg-dev
+    Deb,
+    /// An archive for `docker load`
+    Image,
+}
+
+/// `cargo xtask package`.
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
+    /// Only these [default: all]
+    #[arg(value_enum)]
+    formats: Vec<Format>,
+    /// Package this binary instead of building one with the dist profile
+    #[arg(long, value_name = "PATH")]
+    binary: Option<PathBuf>,
+    /// The output directory [default: target/packages]
+    #[arg(long, value_name = "DIR")]
+    out: Option<PathBuf>,
+}
+
+/// Makes the packages and prints their paths.
+pub(crate) fn run(arguments: &Arguments) -> Result<()> {
+    let workspace = Workspace::load()?;
+    let binary = match &arguments.binary {
+        Some(path) => path
+            .canonicalize()
+            .with_context(|| format!("cannot use the binary {}", path.display()))?,
+        None => build(&workspace)?,
+    };
+    let default = workspace.target.join("packages");
+    let out = std::path::absolute(arguments.out.as_ref().unwrap_or(&default))?;
+    fs::create_dir_all(&out).with_context(|| format!("cannot create {}", out.display()))?;
+    let packager = Packager {
+        root: &workspace.root,
+        binary: &binary,
+        out: &out,
+    };
+    let formats = match arguments.formats.as_slice() {
+        [] => Format::value_variants(),
+        some => some,
+    };
+    for format in formats {
+        let path = match format {
+            Format::Tarball => packager.tarball()?,
+            Format::Deb => packager.deb()?,
+            Format::Image => packager.image()?,
+        };
+        println!("{}", path.display());
+    }
+    Ok(())
+}
+
+fn build(workspace: &Workspace) -> Result<PathBuf> {
+    let mut command = workspace.cargo(&[
+        "build",
+        "--locked",
+        "--profile=dist",
+        "--package=polyfs-cli",
+    ]);
+    let finished = process::run(&mut command, BUILD_LIMIT, Echo::Show)?;
+    ensure!(finished.success(), "the build failed");
+    Ok(workspace.target.join("dist/polyfs"))
+}
+
+/// Makes packages for this machine's architecture. All paths are absolute.
+pub(crate) struct Packager<'a> {
+    /// The repository.
+    pub(crate) root: &'a Path,
+    /// The binary, which is not modified.
+    pub(crate) binary: &'a Path,
+    /// An existing output directory.
+    pub(crate) out: &'a Path,
+}
+
+impl Packager<'_> {
+    /// Makes the tarball and returns its path.
+    pub(crate) fn tarball(&self) -> Result<PathBuf> {
+        let (staging, name) = (tempfile::tempdir_in(self.out)?, base_name());
+        let tree = staging.path().join(&name);
+        self.stage(&tree, "/usr/local", "site-functions")?;
+        normalise_modes(&tree)?;
+        let path = self.out.join(format!("{name}.tar.gz"));
+        let mut tar = Command::new("tar");
+        tar.args(["--owner=0", "--group=0", "--sort=name", "-czf"]);
+        output(tar.arg(&path).arg(name).current_dir(staging.path()))?;
+        Ok(path)
+    }
+
+    /// Makes the Debian package and returns its path.
+    pub(crate) fn deb(&self) -> Result<PathBuf> {
+        let staging = tempfile::tempdir_in(self.out)?;
+        let tree = staging.path().join("debian/polyfs");
+        self.stage(&tree.join("usr"), "/usr", "vendor-completions")?;
+        fs::create_dir_all(tree.join("etc/polyfs"))?;
+        for name in ["postinst", "prerm", "postrm"] {
+            self.copy(
+                "contrib/debian/maintainer.sh",
+                &tree.join("DEBIAN").join(name),
+            )?;
+        }
+        let in_tree =
+            |words: &[&str]| output(Command::new(words[0]).args(&words[1..]).current_dir(&tree));
+        let sums = in_tree(&["find", "usr", "-type", "f", "-exec", "md5sum", "{}", "+"])?;
+        write(&tree.join("DEBIAN/md5sums"), &sums)?;
+        let architecture = in_tree(&["dpkg", "--print-architecture"])?;
+        let size = in_tree(&["du", "-sk", "--apparent-size"])?;
+        // dpkg-shlibdeps runs only in what looks like a source package.
+        write(&staging.path().join("debian/control"), "Source: polyfs\n")?;
+        let mut shlibdeps = Command::new("dpkg-shlibdeps");
+        shlibdeps.args(["-O", "debian/polyfs/usr/bin/polyfs"]);
+        let libraries = output(shlibdeps.current_dir(staging.path()))?;
+        let libraries = libraries.trim().strip_prefix("shlibs:Depends=");
+        let depends: Vec<_> = libraries.into_iter().chain(["fuse3"]).collect();
+        let control = fs::read_to_string(self.root.join("contrib/debian/control.in"))?
+            .replace("@VERSION@", VERSION)
+            .replace("@ARCHITECTURE@", architecture.trim())
+            .replace("@SIZE@", size.split('\t').next().unwrap_or_default())
+            .replace("@DEPENDS@", &depends.join(", "));
+        write(&tree.join("DEBIAN/control"), &control)?;
+        normalise_modes(&tree)?;
+        let path = self
+            .out
+            .join(format!("polyfs_{VERSION}_{}.deb", architecture.trim()));
+        let mut dpkg = Command::new("dpkg-deb");
+        dpkg.args(["--root-owner-group", "-Zgzip", "-z6", "--build"]);
+        output(dpkg.arg(&tree).arg(&path))?;
+        Ok(path)
+    }
+
+    fn image(&self) -> Result<PathBuf> {
+        let path = self.out.join(format!("{}-image.tar", base_name()));
+        crate::image::build(self.root, self.binary, &path)?;
+        Ok(path)
+    }
+
+    /// Fills `tree` with the files to be installed at `prefix`. zsh searches a different directory in each prefix.
+    fn stage(&self, tree: &Path, prefix: &str, zsh_directory: &str) -> Result<()> {
+        let polyfs = tree.join("bin/polyfs");
+        create_parent(&polyfs)?;
+        output(
+            Command::new("strip")
+                .arg("-o")
+                .arg(&polyfs)
+                .arg(self.binary),
+        )?;
+        for (from, to) in COPIED {
+            self.copy(from, &tree.join(to))?;
+        }
+        symlink("../bin/polyfs", tree.join("sbin/mount.polyfs"))?;
+        for unit in fs::read_dir(self.root.join("contrib/systemd"))? {
+            let unit = unit?;
+            let text = fs::read_to_string(unit.path())?.replace("/usr/local", prefix);
+            write(
+                &tree.join("lib/systemd/system").join(unit.file_name()),
+                &text,
+            )?;
+        }
+        for (shell, path) in [
+            ("bash", "share/bash-completion/completions/polyfs"),
+            ("fish", "share/fish/vendor_completions.d/polyfs.fish"),
+            ("zsh", &format!("share/zsh/{zsh_directory}/_polyfs")),
+        ] {
+            let script = output(Command::new(&polyfs).args(["completions", shell]))?;
+            write(&tree.join(path), &script)?;
+        }
+        let man = tree.join("share/man");
+        output(Command::new(&polyfs).arg("man-pages").arg(man.join("man1")))?;
+        output(Command::new("gzip").arg("-9nr").arg(man)).map(drop)
+    }
+
+    fn copy(&self, from: &str, to: &Path) -> Result<()> {
+        create_parent(to)?;
+        output(
+            Command::new("cp")
+                .arg("-rT")
+                .arg(self.root.join(from))
+                .arg(to),
+        )
+        .map(drop)
+    }
+}
+
+fn base_name() -> String {
+    format!("polyfs-{VERSION}-{}-linux", std::env::consts::ARCH)
+}
+
+fn create_parent(path: &Path) -> Result<()> {
+    Ok(path.parent().map_or(Ok(()), fs::create_dir_all)?)
+}
+
+fn write(path: &Path, text: &str) -> Result<()> {
+    create_parent(path)?;
+    fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// Makes the modes in a tree independent of the builder's umask.
+fn normalise_modes(tree: &Path) -> Result<()> {
+    output(
+        Command::new("chmod")
+            .args(["-R", "u=rwX,go=rX,a-s"])
+            .arg(tree),
+    )
+    .map(drop)
+}
+
+/// The standard output of a command that must succeed.
+fn output(command: &mut Command) -> Result<String> {
+    let output = command.output().with_context(|| {
+        format!(
+            "cannot run {}; is it installed?",
+            command.get_program().display()
+        )
+    })?;
+    ensure!(
+        output.status.success(),
+        "{command:?} failed: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    Ok(String::from_utf8(output.stdout)?)
+}
