@@ -320,6 +320,18 @@ pub(crate) struct Mount {
     /// Mount read-only.
     #[arg(long)]
     pub(crate) read_only: bool,
+    /// Ignore set-user-ID and set-group-ID bits.
+    #[arg(long)]
+    pub(crate) nosuid: bool,
+    /// Refuse to open device files.
+    #[arg(long)]
+    pub(crate) nodev: bool,
+    /// Refuse to execute files.
+    #[arg(long)]
+    pub(crate) noexec: bool,
+    /// The source to display in the mount table; set by mount.polyfs.
+    #[arg(long, hide = true)]
+    pub(crate) source: Option<String>,
     /// Return once mounted, and keep running in the background.
     #[arg(long)]
     pub(crate) daemon: bool,

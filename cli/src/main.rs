@@ -16,6 +16,7 @@ mod fsck;
 mod logging;
 mod man_pages;
 mod mount;
+mod mount_helper;
 mod mount_options;
 mod node;
 mod open_files;
@@ -55,6 +56,9 @@ fn main() -> ExitCode {
     }
     polyfs_runtime_tokio::prepare_heap();
     abort_on_panic();
+    if mount_helper::is_invoked() {
+        return mount_helper::run();
+    }
     let invocation = match arguments::parse(std::env::args_os().collect()) {
         Ok(invocation) => invocation,
         Err(error) => output::exit_with_usage(error),

@@ -18,6 +18,7 @@ mod listings;
 mod lock_conflicts;
 mod lockers;
 mod locks;
+mod mount_flags;
 mod mount_table;
 mod mountpoint;
 mod notifier;
@@ -39,6 +40,7 @@ mod writes;
 mod xattrs;
 
 pub use abort_on_exit::run_exit_watcher;
+pub use mount_flags::MountFlags;
 pub use mount_table::polyfs_around;
 pub use mountpoint::{MountError, check, device, owner, unmount};
 pub use session::{Mounted, Options};

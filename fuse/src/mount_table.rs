@@ -44,7 +44,7 @@ impl Mount {
 
     /// Whether it is one of PolyFS.
     pub(crate) fn is_ours(&self) -> bool {
-        self.is_fuse() && self.source == SOURCE
+        self.kind == "fuse.polyfs" || self.is_fuse() && self.source == SOURCE
     }
 }
 

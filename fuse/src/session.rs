@@ -8,7 +8,7 @@ use std::mem::ManuallyDrop;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 
-use fuser::{BackgroundSession, Config, INodeNo, MountOption, Session, SessionACL};
+use fuser::{BackgroundSession, Config, INodeNo, Session, SessionACL};
 use parking_lot::Mutex;
 use polyfs_core::place::Ino;
 use polyfs_node::client::ClientHandle;
@@ -19,6 +19,7 @@ use crate::convert::Numbers;
 use crate::invalidator::Invalidator;
 use crate::known::Known;
 use crate::locks::Locks;
+use crate::mount_flags::MountFlags;
 use crate::mountpoint::{self, MountError};
 use crate::notifier::Notifier;
 use crate::old_names::InTheWay;
@@ -64,7 +65,11 @@ impl Mounted {
         let path = mountpoint::prepare(path)?;
         let failed = |error: io::Error| MountError::failed(&path, error);
         let parts = Parts::start(&client, root).map_err(failed)?;
-        let (session, readers) = mount(|| parts.adapter(), &path, options)?;
+        let flags = MountFlags {
+            read_only: options.read_only,
+            ..MountFlags::default()
+        };
+        let (session, readers) = mount(|| parts.adapter(), &path, &flags)?;
         // Never dropped: fuser would unmount by path, and wait for it. Its threads end with the mount, its descriptors with
         // the process.
         let session = ManuallyDrop::new(session.spawn().map_err(failed)?);
@@ -232,7 +237,7 @@ impl Parts {
 pub(crate) fn mount(
     adapter: impl Fn() -> Adapter,
     path: &Path,
-    options: &Options,
+    options: &MountFlags,
 ) -> Result<(Session<Adapter>, Arc<Readers>), MountError> {
     let attempt = |acl| {
         let adapter = adapter();
@@ -276,22 +281,9 @@ pub(crate) fn user() -> u32 {
     unsafe { libc::geteuid() }
 }
 
-pub(crate) fn config(options: &Options, acl: SessionACL) -> Config {
+pub(crate) fn config(options: &MountFlags, acl: SessionACL) -> Config {
     let mut config = Config::default();
-    config.mount_options = vec![
-        MountOption::FSName("polyfs".into()),
-        MountOption::Subtype("polyfs".into()),
-        MountOption::DefaultPermissions,
-    ];
-    // Only root can mount what devices and set-user-ID programs work on.
-    config.mount_options.extend(if is_root() {
-        [MountOption::Dev, MountOption::Suid]
-    } else {
-        [MountOption::NoDev, MountOption::NoSuid]
-    });
-    if options.read_only {
-        config.mount_options.push(MountOption::RO);
-    }
+    config.mount_options = options.to_options(is_root());
     config.acl = acl;
     config.n_threads = Some(THREADS);
     config.clone_fd = true;

@@ -129,12 +129,15 @@ async fn mount(options: &Mount, keeper: &Keeper) -> anyhow::Result<()> {
         opened = super::open(options) => opened?,
     };
     options.mounting.apply(&client);
-    let (path, flags) = (
+    let (path, mut flags) = (
         options.mountpoint.clone(),
-        polyfs_fuse::Options {
-            read_only: options.read_only,
-        },
+        polyfs_fuse::MountFlags::default(),
     );
+    flags.read_only = options.read_only;
+    flags.nosuid = options.nosuid;
+    flags.nodev = options.nodev;
+    flags.noexec = options.noexec;
+    flags.source.clone_from(&options.source);
     let (mounted, handover, connection) =
         spawn_blocking(move || Worker::mount(&client, root, &path, &flags)).await??;
     leave_terminal()?;

@@ -20,10 +20,11 @@ use super::handover::{AdapterState, Handover, PARK_LIMIT};
 use super::open_files::OpenFiles;
 use super::record::{MountInfo, Record};
 use super::{journal, wire};
+use crate::mount_flags::MountFlags;
 use crate::mountpoint::{self, MountError};
 use crate::notifier::{Notifier, Redirect, spawn_isolated};
 use crate::readers::THREADS;
-use crate::session::{self, Mounted, Options, Parts, Stale};
+use crate::session::{self, Mounted, Parts, Stale};
 
 /// The caller of requests that the kernel has not sent.
 const NO_THREAD: u32 = u32::MAX;
@@ -47,7 +48,7 @@ impl Worker {
         client: &ClientHandle,
         root: Ino,
         path: &Path,
-        options: &Options,
+        options: &MountFlags,
     ) -> Result<(Mounted, Handover, Connection), MountError> {
         let path = mountpoint::prepare(path)?;
         let failed = |error: io::Error| MountError::failed(&path, error);
@@ -163,7 +164,7 @@ impl Worker {
         kernel.set_write_timeout(Some(PARK_LIMIT))?;
         kernel.send(&wire::init(info.protocol))?;
         // The kernel keeps other users out of a private mount.
-        let mut config = session::config(&Options::default(), SessionACL::All);
+        let mut config = session::config(&MountFlags::default(), SessionACL::All);
         // All requests in progress must belong to the one descriptor that is handed over.
         config.clone_fd = false;
         let session = Session::from_fd(adapter, socket.into(), SessionACL::All, config)?;
