@@ -1,244 +1,180 @@
 //! The client: turns a mount's calls into requests to regions, and caches what leases allow.
 //!
-//! Owns routing, retries, deadlines, slots, the mount's side of sessions and leases, and write-back. Deliberately knows
-//! no socket, thread, kernel or clock: a driver moves its messages, the FUSE adapter its calls.
+//! It knows no socket, thread, kernel or clock: a driver moves its messages, and the FUSE adapter its calls. Each layer
+//! imports only those below it, and reports upwards through return values or a queue.
+//!
+//! | layer | responsibility |
+//! |---|---|
+//! | `events`, `unmount`, `session_loss` | inputs, timers, and sequences that involve every part |
+//! | `calls` | a call from its arrival to its reply |
+//! | `content` | open files, leases, reads and write-back |
+//! | `tasks`, `ops`, `interrupts` | the state of running calls |
+//! | `requests` | slots, flow control, retries and timeouts |
+//! | `metadata`, `locks` | cached names and attributes; held and delegated locks |
+//! | `session`, `routing` | the session with the master; the region map |
+//! | `env` | time, randomness, settings and output |
 
-mod caches;
 mod calls;
 mod content;
 mod deadlines;
-mod delegations;
-mod foresight;
-mod held;
+mod env;
+mod events;
+mod ids;
 mod interrupts;
 mod links;
+mod locks;
+mod metadata;
 mod notices;
 mod ops;
-mod paths;
+mod parts;
 pub mod port;
-mod questions;
-mod regions;
+mod requests;
 mod rng;
+mod routing;
 mod session;
-mod slots;
+mod session_loss;
+mod tasks;
 mod timers;
 mod unmount;
-mod views;
 
 #[cfg(test)]
 mod tests;
 
-use alloc::collections::{BTreeMap, VecDeque};
-use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use self::calls::signals;
+use self::content::pages;
+pub use self::env::ClientConfig;
+use self::env::Env;
+pub use self::links::LinkSample;
+pub use self::notices::{LossCause, Notice};
+use self::parts::Parts;
+use self::port::{CallId, Input, Output, Signal};
+use crate::attr::Attr;
+use crate::level::Level;
 use crate::place::Ino;
-use crate::request::Answer;
 use crate::time::{Instant, Now};
-use crate::vfs::{Call, LockOwner, LockRange};
+use crate::vfs::Handle;
 
-use caches::Caches;
-use content::Files;
-use deadlines::Deadlines;
-use delegations::Delegations;
-use held::Told;
-use links::LinkEstimates;
-pub use links::LinkSample;
-pub use notices::{LossCause, Notice};
-use ops::Tasks;
-use port::{CallId, Input, Output};
-use questions::{Owner, Questions, Route};
-use regions::RegionMap;
-use rng::Rng;
-use session::Session;
-use slots::Slots;
-use timers::{Timers, Wake};
-use views::Views;
-
-/// What a mount is told when it starts.
-#[derive(Clone, Debug)]
-pub struct ClientConfig {
-    /// The volume to mount.
-    pub volume: String,
-    /// Changes are refused with `ReadOnly`.
-    pub read_only: bool,
-    /// Dirty bytes in memory at most; writers wait beyond it. At least one write is always taken.
-    pub write_back_bytes_max: usize,
-}
-
-/// The mount's machine: one input in, outputs drained, the timer armed anew.
+/// A mount's state machine. After each input the driver drains the outputs and rearms its timer.
 #[derive(Debug)]
 pub struct Client {
-    config: ClientConfig,
-    now: Now,
-    rng: Rng,
-    out: VecDeque<Output>,
-    notices: VecDeque<Notice>,
-    links: LinkEstimates,
-    timers: Timers,
-    session: Session,
-    regions: RegionMap,
-    questions: Questions,
-    slots: Slots,
-    caches: Caches,
-    views: Views,
-    tasks: Tasks,
-    deadlines: Deadlines,
-    files: Files,
-    /// Who may hold locks, freed at close, and what each was told of them.
-    locks: BTreeMap<(Ino, LockOwner), Told>,
-    delegations: Delegations,
-    interrupts: interrupts::Interrupts,
-    /// Owners whose locks are being freed, and what they want to lock anew: an owner's name is used again at once.
-    freeing: BTreeMap<(Ino, LockOwner), Vec<(CallId, Call)>>,
-    /// Lookups of `security.capability` on the way.
-    capabilities: BTreeMap<CallId, Ino>,
-    /// Which locks the calls that ask for some want, and whose. They may be granted after that one has closed another
-    /// descriptor, which has freed all it had by then.
-    locking: BTreeMap<CallId, (Ino, LockOwner, LockRange)>,
-    /// Inodes without a name that a leader has asked about, and the last task that was there then.
-    unnamed: Option<(u64, Vec<Ino>)>,
-    mounted: bool,
-    unmount: unmount::Unmount,
+    parts: Parts,
 }
 
 impl Client {
-    /// A mount that opens its session at once. Everything it draws at random follows from `seed`.
+    /// Creates a client, which requests a session at once. `seed` determines all its random choices.
     #[must_use]
     pub fn new(config: ClientConfig, seed: u64, now: Now) -> Self {
-        let mut rng = Rng::new(seed);
-        let nonce = rng.next();
-        let mut client = Self {
-            config,
-            now,
-            rng,
-            out: VecDeque::new(),
-            notices: VecDeque::new(),
-            links: LinkEstimates::default(),
-            timers: Timers::default(),
-            session: Session::new(nonce),
-            regions: RegionMap::default(),
-            questions: Questions::default(),
-            slots: Slots::new(),
-            caches: Caches::default(),
-            views: Views::default(),
-            tasks: Tasks::default(),
-            deadlines: Deadlines::default(),
-            files: Files::default(),
-            locks: BTreeMap::new(),
-            delegations: Delegations::new(),
-            interrupts: interrupts::Interrupts::default(),
-            freeing: BTreeMap::new(),
-            capabilities: BTreeMap::new(),
-            locking: BTreeMap::new(),
-            unnamed: None,
-            mounted: false,
-            unmount: unmount::Unmount::No,
-        };
-        client.drive_session();
-        client
+        let mut parts = Parts::new(Env::new(config, seed, now));
+        parts.session.drive(&mut parts.env);
+        Self { parts }
     }
 
     /// Sets how long later calls, and an unmount, may go without progress before they fail. `None` waits forever.
     pub fn set_timeout(&mut self, timeout: Option<Duration>) {
-        self.deadlines.set_timeout(timeout.unwrap_or(Duration::MAX));
+        let timeout = timeout.unwrap_or(Duration::MAX);
+        self.parts.env.deadlines.set_timeout(timeout);
     }
 
     /// See [`Self::set_timeout`].
     #[must_use]
     pub fn timeout(&self) -> Option<Duration> {
-        Some(self.deadlines.timeout()).filter(|timeout| *timeout < Duration::MAX)
+        Some(self.parts.env.deadlines.timeout()).filter(|timeout| *timeout < Duration::MAX)
     }
 
-    /// Declares that the driver loses no message silently: each [`Output::Send`] ends in an answer or in
+    /// Reports a feature level that the cluster has reached. The client's level never falls.
+    pub fn set_level(&mut self, level: Level) {
+        self.parts.env.level = self.parts.env.level.max(level);
+    }
+
+    /// The feature level that the cluster is known to have reached.
+    #[must_use]
+    pub const fn level(&self) -> Level {
+        self.parts.env.level
+    }
+
+    /// Makes close(2) of every descriptor that writes wait until its file is durable.
+    pub const fn set_sync_on_close(&mut self, enabled: bool) {
+        self.parts.files.set_sync_on_close(enabled);
+    }
+
+    /// Sets after how many lock calls on an open file the client requests a delegation. The default is
+    /// [`LOCK_CALLS_ASKED`](crate::limits::LOCK_CALLS_ASKED).
+    pub const fn delegate_locks_from(&mut self, call: u32) {
+        self.parts.locks.delegations.set_threshold(call);
+    }
+
+    /// Declares that the driver loses no message silently: each [`Output::Send`] ends in a response or in
     /// [`Input::Undelivered`]. The client then never repeats a read or write of file data on a live connection.
     pub const fn use_reliable_transport(&mut self) {
-        self.questions.is_reliable = true;
+        self.parts.requests.use_reliable_transport();
     }
 
     /// Takes a measurement of a connection. A driver reports several per second.
     pub fn observe_link(&mut self, now: Now, sample: LinkSample) {
-        self.links.observe(now.mono, sample);
+        self.parts.env.links.observe(now.mono, sample);
     }
 
-    /// Takes one input.
+    /// Handles one input.
     pub fn handle_input(&mut self, now: Now, input: Input) {
-        self.now = now;
-        match input {
-            Input::Call { id, call } => {
-                self.deadlines.begins(now.mono, id, &call);
-                self.call(id, call);
-            }
-            Input::Cancel { id } => self.cancel_call(id),
-            Input::Answer {
-                message,
-                answer,
-                payload,
-            } => self.answered(message, answer, payload),
-            Input::Undelivered { message } => self.undelivered(message),
-            Input::MasterAnswer { message, reply } => self.master_answer(message, reply),
-            Input::MasterSilent { message } => self.master_silent(message),
-            Input::LeasesRenewed { message, node, by } => {
-                self.leases_renewed(message, node, &by);
-            }
-            Input::Recall { node, recall } => {
-                self.recalled(node, recall);
-            }
-            Input::AskOpen { inos } => self.asked_open(inos),
-            Input::Invalidated { ino } => self.invalidated(ino),
-            Input::Unmount => self.start_unmount(),
-            Input::Tick => {}
-        }
-        while let Some(wake) = self.timers.due(now.mono) {
-            self.wake(wake);
-        }
-        self.dispatch_ready();
-        self.drive_barriers();
-        self.clean_up_abandoned();
-        self.drive_unmount();
-        self.dispatch_ready();
-        if self.caches.paths.needs_pruning() {
-            let in_use = self.used_files();
-            self.caches.paths.prune(in_use);
-        }
+        self.parts.env.now = now;
+        events::handle(&mut self.parts, input);
     }
 
-    /// What it wants done next; `None` when there is nothing more.
+    /// The caller has a signal pending. The driver repeats this while the call waits, and follows it with `Input::Tick`.
+    pub fn interrupt(&mut self, now: Now, id: CallId, signal: Signal) {
+        self.parts.env.now = now;
+        signals::interrupt(&mut self.parts, id, signal);
+    }
+
+    /// The next action for the driver.
     pub fn poll_output(&mut self) -> Option<Output> {
-        let outdated = self.views.outdated().map(|ino| Output::DropAttr { ino });
-        outdated.or_else(|| self.out.pop_front())
+        match self.parts.metadata.views.outdated() {
+            Some(ino) => Some(Output::DropAttr { ino }),
+            None => self.parts.env.out.pop_front(),
+        }
     }
 
-    /// When it wants a `Tick` at the latest, and for what.
+    /// The next notice. Each [`Output::Lost`] has one.
+    pub fn poll_notice(&mut self) -> Option<Notice> {
+        self.parts.env.notices.pop_front()
+    }
+
+    /// When the next `Tick` is due, and why.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
-        self.timers.next()
+        self.parts.env.timers.next()
     }
 
-    fn wake(&mut self, wake: Wake) {
-        match wake {
-            Wake::Session => self.drive_session(),
-            Wake::Leases => self.drive_leases(),
-            Wake::Question(id) => self.wake_question(id),
-            Wake::Probe(group) => self.drive_probes(group),
-            Wake::Task(id) => self.wake_task(id),
-            Wake::File(ino) => self.pump(ino),
-        }
-        self.dispatch_ready();
+    /// How long the kernel may cache attributes that it is about to receive. [`Output::DropAttr`] ends that early.
+    #[must_use]
+    pub fn keep_attr(&mut self, now: Now, attr: &Attr) -> Duration {
+        pages::keep_attr(&mut self.parts.content_context(), now, attr)
     }
 
-    /// An answer goes to whoever asked.
-    fn deliver(&mut self, owner: Owner, answer: Answer, route: Option<Route>) {
-        match owner {
-            Owner::Task(id) => self.task_answer(id, answer, route),
-            Owner::Part(id, cells) => self.part_answer(id, cells, &answer, route.as_ref()),
-            Owner::Acquire(ino) => self.acquired(ino, answer, route),
-            Owner::Map(ino) => self.mapped(ino, answer),
-            Owner::Job(ino) => self.job_answer(ino, None, answer),
-            Owner::Batch(ino, batch) => self.job_answer(ino, Some(batch), answer),
-            Owner::Read(id, part) => self.read_answer(id, part, answer, route),
-            Owner::Nobody => {}
-        }
+    /// Whether the kernel may keep its cached pages of a file that is being opened.
+    #[must_use]
+    pub fn keeps_pages(&self, now: Now, handle: Handle) -> bool {
+        pages::keeps_pages(&self.parts.files, now, handle)
+    }
+
+    /// The size of a file in use as this mount last knew it, buffered writes included.
+    #[must_use]
+    pub fn cached_size(&self, ino: Ino) -> Option<u64> {
+        self.parts.files.cached_size(ino)
+    }
+
+    /// How often this mount has had to discard buffered writes.
+    #[must_use]
+    pub const fn write_losses(&self) -> u64 {
+        self.parts.files.write_losses()
+    }
+
+    /// The paths of files with buffered writes, relative to the mount point.
+    #[must_use]
+    pub fn unsaved_paths(&self) -> Vec<Vec<u8>> {
+        self.parts.files.unsaved_paths(&self.parts.metadata)
     }
 }

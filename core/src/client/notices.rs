@@ -1,16 +1,9 @@
-//! Reports about file changes that were not saved in the ordinary way.
-//!
-//! Owns their queue. The driver logs them.
+//! Reports about file changes that were lost or saved late. The driver logs them.
 
 use alloc::vec::Vec;
 
-use super::Client;
-use super::port::Output;
 use crate::error::FsError;
 use crate::place::Ino;
-
-/// Bounds the queue for a driver that never polls it.
-const NOTICES_MAX: usize = 1 << 20;
 
 /// Why changes to a file were not saved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -36,6 +29,16 @@ pub enum LossCause {
     Unmounted,
 }
 
+impl LossCause {
+    pub(super) fn of(error: FsError) -> Self {
+        if matches!(error, FsError::Stale | FsError::NotFound) {
+            Self::Deleted
+        } else {
+            Self::Rejected(error)
+        }
+    }
+}
+
 /// An event that concerns a file's buffered writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -46,37 +49,4 @@ pub struct Notice {
     pub path: Vec<u8>,
     /// Why the writes are lost. `None` if they are only late: other mounts may have read the file without them.
     pub loss: Option<LossCause>,
-}
-
-impl Client {
-    /// The next notice. Each [`Output::Lost`] has one.
-    pub fn poll_notice(&mut self) -> Option<Notice> {
-        self.notices.pop_front()
-    }
-
-    pub(super) fn report_loss(&mut self, ino: Ino, cause: LossCause) {
-        self.out.push_back(Output::Lost { ino });
-        self.notify(ino, Some(cause));
-    }
-
-    pub(super) fn report_late(&mut self, ino: Ino) {
-        self.notify(ino, None);
-    }
-
-    fn notify(&mut self, ino: Ino, loss: Option<LossCause>) {
-        if self.notices.len() < NOTICES_MAX {
-            let path = self.caches.paths.of(ino);
-            self.notices.push_back(Notice { ino, path, loss });
-        }
-    }
-}
-
-impl LossCause {
-    pub(super) fn of(error: FsError) -> Self {
-        if matches!(error, FsError::Stale | FsError::NotFound) {
-            Self::Deleted
-        } else {
-            Self::Rejected(error)
-        }
-    }
 }

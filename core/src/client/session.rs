@@ -1,26 +1,28 @@
-//! The mount's session with the master, and the region map it fetches from there.
+//! The mount's session with the master: opening, renewing, closing, and fetching the region map.
 //!
-//! Owns opening, renewing and closing. Time travels only in answers and counts from when the question was sent (P8).
+//! A confirmation counts from the time its request was sent (P8).
 
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::Client;
-use super::ops::{Got, TaskId};
-use super::port::{MasterReply, MasterRequest, MessageId, Output};
+use super::env::Env;
+use super::ids::TaskId;
 use super::timers::Wake;
+use crate::client::port::{MasterReply, MasterRequest, MessageId, Output, RegionLine};
 use crate::ids::{Renewal, SessionId};
 use crate::limits::{CLOCK_DRIFT_PPM, REQUEST_DEADLINE, SESSION_RENEWAL, SESSION_TERM};
 use crate::place::Ino;
 use crate::planted;
 use crate::time::Instant;
+use crate::vfs::FsStats;
 
-/// How soon the master is asked again when it was silent.
+/// The retry delay when the master is unreachable.
 const MASTER_PAUSE: Duration = Duration::from_millis(200);
 
-/// What was asked of the master.
+/// The purpose of a request to the master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Matter {
+enum Purpose {
     Open,
     Renew,
     Close,
@@ -36,12 +38,12 @@ pub(super) struct Live {
     pub(super) root: Ino,
 }
 
-/// Where the session is.
+/// The session's lifecycle.
 #[derive(Clone, Copy, Debug)]
 enum Stage {
     Opening,
     Open(Live),
-    /// Everything was given back; the master is to hear it.
+    /// All leases are returned, and the master is being notified.
     Closing(SessionId),
     Gone,
 }
@@ -51,17 +53,19 @@ enum Stage {
 pub(super) struct Session {
     stage: Stage,
     nonce: u64,
-    asked: BTreeMap<MessageId, (Matter, Instant)>,
+    in_flight: BTreeMap<MessageId, (Purpose, Instant)>,
     renew_at: Instant,
-    /// When the session was asked for first.
+    /// When the first open request was sent.
     opening_since: Option<Instant>,
-    /// Nobody ends the session before.
-    good_until: Instant,
+    /// The session cannot expire before this.
+    valid_until: Instant,
     map_wanted: bool,
-    /// Whether what is written here may find no room; also before that is known.
+    /// Buffered writes may not fit. True until the first renewal.
     low_on_space: bool,
-    /// The latest version of the region map that was heard of.
+    /// The latest known version of the region map.
     map_version: u64,
+    /// `Output::Mounted` has been sent.
+    mounted: bool,
 }
 
 impl Session {
@@ -69,30 +73,31 @@ impl Session {
         Self {
             stage: Stage::Opening,
             nonce,
-            asked: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             renew_at: Instant(0),
             opening_since: None,
-            good_until: Instant(0),
+            valid_until: Instant(0),
             map_wanted: true,
             low_on_space: true,
             map_version: 0,
+            mounted: false,
         }
     }
 
-    /// Whether the session is open and can't have been ended by now, so that leaders still wait for this mount.
-    pub(super) fn is_good(&self, now: Instant) -> bool {
-        self.live().is_some() && now < self.good_until
+    /// Whether the session is open and cannot have expired, so that leaders still wait for this mount.
+    pub(super) fn is_valid(&self, now: Instant) -> bool {
+        self.live().is_some() && now < self.valid_until
     }
 
-    /// Whether a program must not be told that it may go before what it wrote is saved: there may be no room for it.
+    /// Whether close(2) must wait for write-back, because that may fail for lack of space.
     pub(super) fn is_low_on_space(&self) -> bool {
         self.low_on_space && !planted!("full_cluster_untold")
     }
 
-    /// The master has confirmed the session in an answer to a question sent then.
-    fn confirmed(&mut self, sent: Instant) {
+    /// Extends the session after the master confirmed a request sent at `sent`.
+    pub(super) fn confirmed(&mut self, sent: Instant) {
         let life = SESSION_TERM - SESSION_TERM * CLOCK_DRIFT_PPM / 1_000_000;
-        self.good_until = self.good_until.max(sent + life);
+        self.valid_until = self.valid_until.max(sent + life);
     }
 
     /// The session, while it is open.
@@ -103,250 +108,259 @@ impl Session {
         }
     }
 
-    fn asking(&self, matter: Matter) -> bool {
-        self.asked.values().any(|(other, _)| *other == matter)
+    fn is_in_flight(&self, purpose: Purpose) -> bool {
+        self.in_flight.values().any(|(other, _)| *other == purpose)
     }
-}
 
-impl Client {
-    /// Asks the master whatever is due.
-    pub(super) fn drive_session(&mut self) {
-        let now = self.now.mono;
-        let timeout = self.links.longest_timeout(REQUEST_DEADLINE);
-        let lost: alloc::vec::Vec<MessageId> = self
-            .session
-            .asked
+    /// Sends the requests that are due.
+    pub(super) fn drive(&mut self, env: &mut Env) {
+        let now = env.now.mono;
+        let timeout = env.links.longest_timeout(REQUEST_DEADLINE);
+        let lost: Vec<MessageId> = self
+            .in_flight
             .iter()
             .filter(|(_, (_, sent))| now.since(*sent) >= timeout)
             .map(|(message, _)| *message)
             .collect();
         for message in lost {
-            self.master_silent(message);
+            self.on_unreachable(env, message);
         }
-        match self.session.stage {
+        match self.stage {
             Stage::Opening => {
-                self.session.opening_since.get_or_insert(now);
-                self.ask_master_once(
-                    Matter::Open,
+                self.opening_since.get_or_insert(now);
+                self.send_once(
+                    env,
+                    Purpose::Open,
                     MasterRequest::OpenSession {
-                        volume: self.config.volume.clone(),
-                        read_only: self.config.read_only,
-                        nonce: self.session.nonce,
+                        volume: env.config.volume.clone(),
+                        read_only: env.config.read_only,
+                        nonce: self.nonce,
                     },
                 );
             }
             Stage::Open(live) => {
-                if now >= self.session.renew_at {
-                    self.session.renew_at = now + SESSION_RENEWAL;
-                    self.ask_master_once(
-                        Matter::Renew,
+                if now >= self.renew_at {
+                    self.renew_at = now + SESSION_RENEWAL;
+                    self.send_once(
+                        env,
+                        Purpose::Renew,
                         MasterRequest::Renew {
                             session: live.id,
                             renewal: live.renewal,
                         },
                     );
                 }
-                self.timers.set(self.session.renew_at, Wake::Session);
+                env.timers.set(self.renew_at, Wake::Session);
             }
-            // The master ends a session that is not renewed: there is nothing left to say then, whoever is there to hear it.
-            Stage::Closing(_) if now >= self.session.good_until => {
-                self.session_gone();
+            // The session has expired, so it needs no closing.
+            Stage::Closing(_) if now >= self.valid_until => {
+                self.on_closed(env);
                 return;
             }
             Stage::Closing(session) => {
-                self.timers.set(self.session.good_until, Wake::Session);
-                self.ask_master_once(Matter::Close, MasterRequest::CloseSession { session });
+                env.timers.set(self.valid_until, Wake::Session);
+                self.send_once(env, Purpose::Close, MasterRequest::CloseSession { session });
             }
             Stage::Gone => return,
         }
-        if self.session.map_wanted {
-            self.ask_master_once(Matter::Map, MasterRequest::Map);
+        if self.map_wanted {
+            self.send_once(env, Purpose::Map, MasterRequest::Map);
         }
     }
 
-    fn ask_master_once(&mut self, matter: Matter, request: MasterRequest) {
-        if !self.session.asking(matter) {
-            self.ask_master(matter, request);
+    fn send_once(&mut self, env: &mut Env, purpose: Purpose, request: MasterRequest) {
+        if !self.is_in_flight(purpose) {
+            self.send(env, purpose, request);
         }
     }
 
-    fn ask_master(&mut self, matter: Matter, request: MasterRequest) {
-        let message = self.questions.fresh_message();
-        let now = self.now.mono;
-        self.session.asked.insert(message, (matter, now));
-        let timeout = self.links.longest_timeout(REQUEST_DEADLINE);
-        self.timers.set(now + timeout, Wake::Session);
-        self.out.push_back(Output::SendMaster { message, request });
+    fn send(&mut self, env: &mut Env, purpose: Purpose, request: MasterRequest) {
+        let message = env.next_message();
+        let now = env.now.mono;
+        self.in_flight.insert(message, (purpose, now));
+        let timeout = env.links.longest_timeout(REQUEST_DEADLINE);
+        env.timers.set(now + timeout, Wake::Session);
+        env.out.push_back(Output::SendMaster { message, request });
     }
 
-    pub(super) fn ask_stats(&mut self, task: TaskId) {
-        self.ask_master(Matter::Stats(task), MasterRequest::Stats);
+    pub(super) fn request_stats(&mut self, env: &mut Env, task: TaskId) {
+        self.send(env, Purpose::Stats(task), MasterRequest::Stats);
     }
 
-    /// Who only holds leases asks no region anything, and yet must find the next leader of each in time (P8).
-    fn map_is_at(&mut self, version: u64) {
-        if self.session.map_version < version && !planted!("old_map_kept") {
-            self.session.map_version = version;
-            self.want_map();
+    /// A mount that only holds leases gets no redirects, but must still find new leaders in time (P8).
+    fn observe_map_version(&mut self, env: &mut Env, version: u64) {
+        if self.map_version < version && !planted!("old_map_kept") {
+            self.map_version = version;
+            self.refresh_map(env);
         }
     }
 
-    /// The map did not say where a place is, or may be too old: it is asked for again.
-    pub(super) fn want_map(&mut self) {
-        if !self.session.map_wanted {
-            self.session.map_wanted = true;
-            self.drive_session();
+    /// Fetches the region map again.
+    pub(super) fn refresh_map(&mut self, env: &mut Env) {
+        if !self.map_wanted {
+            self.map_wanted = true;
+            self.drive(env);
         }
     }
 
-    /// The renewal number is too old.
-    pub(super) fn renew_soon(&mut self) {
-        self.session.renew_at = self.now.mono;
-        self.drive_session();
+    /// Renews at once, because a region refused the renewal number.
+    pub(super) fn renew_soon(&mut self, env: &mut Env) {
+        self.renew_at = env.now.mono;
+        self.drive(env);
     }
 
-    pub(super) fn master_silent(&mut self, message: MessageId) {
-        let Some((matter, _)) = self.session.asked.remove(&message) else {
+    pub(super) fn on_unreachable(&mut self, env: &mut Env, message: MessageId) {
+        let Some((purpose, _)) = self.in_flight.remove(&message) else {
             return;
         };
-        let again = self.now.mono + MASTER_PAUSE;
-        match matter {
-            Matter::Stats(task) => self.wake_task_at(task, again),
-            Matter::Renew => {
-                self.session.renew_at = again;
-                self.timers.set(again, Wake::Session);
+        let again = env.now.mono + MASTER_PAUSE;
+        match purpose {
+            Purpose::Stats(task) => env.timers.set(again, Wake::Task(task)),
+            Purpose::Renew => {
+                self.renew_at = again;
+                env.timers.set(again, Wake::Session);
             }
-            Matter::Open | Matter::Close | Matter::Map => self.timers.set(again, Wake::Session),
+            Purpose::Open | Purpose::Close | Purpose::Map => env.timers.set(again, Wake::Session),
         }
     }
 
-    pub(super) fn master_answer(&mut self, message: MessageId, reply: MasterReply) {
-        let Some((matter, sent)) = self.session.asked.remove(&message) else {
-            return;
-        };
+    pub(super) fn on_response(
+        &mut self,
+        env: &mut Env,
+        message: MessageId,
+        reply: MasterReply,
+    ) -> Option<SessionEvent> {
+        let (purpose, sent) = self.in_flight.remove(&message)?;
         match reply {
             MasterReply::Opened {
                 session,
                 renewal,
                 root,
-            } => self.session_opened(Live {
-                id: session,
-                renewal,
-                root,
-            }),
+            } => {
+                return self.on_opened(
+                    env,
+                    Live {
+                        id: session,
+                        renewal,
+                        root,
+                    },
+                );
+            }
             MasterReply::Renewed {
                 renewal,
                 map,
                 low_on_space,
             } => {
-                self.session.low_on_space = low_on_space;
-                if let Stage::Open(live) = &mut self.session.stage {
+                self.low_on_space = low_on_space;
+                if let Stage::Open(live) = &mut self.stage {
                     live.renewal = live.renewal.max(renewal);
-                    let was_good = self.session.is_good(self.now.mono);
-                    self.session.confirmed(sent);
-                    if !was_good {
-                        self.questions.unpark();
-                    }
-                    self.map_is_at(map);
+                    let was_good = self.is_valid(env.now.mono);
+                    self.confirmed(sent);
+                    self.observe_map_version(env, map);
+                    return (!was_good).then_some(SessionEvent::Reconfirmed);
                 }
             }
-            MasterReply::Closed => self.session_gone(),
+            MasterReply::Closed => self.on_closed(env),
             MasterReply::SessionOver => {
-                if matter == Matter::Close {
-                    self.session_gone();
+                if purpose == Purpose::Close {
+                    self.on_closed(env);
                 } else {
-                    self.session_over();
+                    return Some(SessionEvent::Ended);
                 }
             }
             MasterReply::NoVolume => {
-                self.session.stage = Stage::Gone;
-                let volume = self.config.volume.clone().into_bytes();
-                self.out.push_back(Output::Refused { volume });
+                self.stage = Stage::Gone;
+                let volume = env.config.volume.clone().into_bytes();
+                env.out.push_back(Output::Refused { volume });
             }
             MasterReply::Map { version, lines } => {
-                // An answer may have been overtaken by the news that there is a later one.
-                self.session.map_wanted = version < self.session.map_version;
-                self.session.map_version = self.session.map_version.max(version);
-                self.regions.replace(lines);
-                self.follow_splits();
-                self.questions.unpark();
-                self.drive_session();
+                // A newer version may have been announced since.
+                self.map_wanted = version < self.map_version;
+                self.map_version = self.map_version.max(version);
+                return Some(SessionEvent::Map(lines));
             }
             MasterReply::Stats(stats) => {
-                if let Matter::Stats(task) = matter {
-                    self.step_task(task, Got::Stats(stats), None);
+                if let Purpose::Stats(task) = purpose {
+                    return Some(SessionEvent::Stats(task, stats));
                 }
             }
-            // A mount does not ask how the cluster is.
+            // A mount never sends these requests.
             MasterReply::Status(_)
             | MasterReply::Joined(_)
             | MasterReply::ComeBackEmpty
             | MasterReply::Removed
             | MasterReply::Operator(_) => {}
         }
+        None
     }
 
-    fn session_opened(&mut self, live: Live) {
-        if !matches!(self.session.stage, Stage::Opening) {
-            return;
+    fn on_opened(&mut self, env: &mut Env, live: Live) -> Option<SessionEvent> {
+        if !matches!(self.stage, Stage::Opening) {
+            return None;
         }
-        self.session.stage = Stage::Open(live);
-        // A repeated question is answered with the session that the first one opened.
-        if let Some(asked) = self.session.opening_since.take() {
-            self.session.confirmed(asked);
+        self.stage = Stage::Open(live);
+        // A retry returns the session that the first request opened.
+        if let Some(sent) = self.opening_since.take() {
+            self.confirmed(sent);
         }
-        // At once: only then it is known how much space is left.
-        self.session.renew_at = self.now.mono;
-        self.timers.set(self.session.renew_at, Wake::Session);
-        self.questions.unpark();
-        self.introduce_session();
+        // Renew at once, to learn whether space is low.
+        self.renew_at = env.now.mono;
+        env.timers.set(self.renew_at, Wake::Session);
+
         if !self.mounted {
             self.mounted = true;
-            self.caches.paths.root = Some(live.root);
-            self.out.push_back(Output::Mounted { root: live.root });
+
+            env.out.push_back(Output::Mounted { root: live.root });
         }
+        Some(SessionEvent::Opened { root: live.root })
     }
 
-    /// Everything this session had is gone: operations in slots fail, and a new session is opened. Dirty data is kept.
-    pub(super) fn session_over(&mut self) {
-        if !matches!(self.session.stage, Stage::Open(_)) {
-            return;
+    /// Discards the open session so that a new one is opened. Returns false if none was open.
+    pub(super) fn reset(&mut self, env: &mut Env) -> bool {
+        if !matches!(self.stage, Stage::Open(_)) {
+            return false;
         }
-        self.session.stage = Stage::Opening;
-        self.session.nonce = self.rng.next();
-        self.session.opening_since = None;
-        self.session.good_until = Instant(0);
-        // What is still said of this one is not meant for the next.
-        let asked = &mut self.session.asked;
-        asked.retain(|_, (matter, _)| *matter != Matter::Renew || planted!("old_session_answered"));
-        let waiting = self.lose_delegations();
-        self.strand_dirty_files();
-        self.leave_session();
-        self.lose_locks();
-        self.views.forget_session(self.questions.last_message());
-        self.lose_all_leases();
-        for task in waiting {
-            self.step_waiting(task, Got::Woken);
-        }
-        self.drive_session();
+        self.stage = Stage::Opening;
+        self.nonce = env.rng.next();
+        self.opening_since = None;
+        self.valid_until = Instant(0);
+        // Late responses for the old session must not affect the new one.
+        let in_flight = &mut self.in_flight;
+        in_flight.retain(|_, (purpose, _)| {
+            *purpose != Purpose::Renew || planted!("old_session_answered")
+        });
+        true
     }
 
-    pub(super) fn close_session(&mut self) {
-        match self.session.stage {
+    pub(super) fn close(&mut self, env: &mut Env) {
+        match self.stage {
             Stage::Open(live) => {
-                self.session.stage = Stage::Closing(live.id);
-                self.session.map_wanted = false;
-                self.drive_session();
+                self.stage = Stage::Closing(live.id);
+                self.map_wanted = false;
+                self.drive(env);
             }
-            Stage::Opening => self.session_gone(),
+            Stage::Opening => self.on_closed(env),
             Stage::Closing(_) | Stage::Gone => {}
         }
     }
 
-    fn session_gone(&mut self) {
-        if !matches!(self.session.stage, Stage::Gone) {
-            self.session.stage = Stage::Gone;
-            self.out.push_back(Output::Gone);
+    fn on_closed(&mut self, env: &mut Env) {
+        if !matches!(self.stage, Stage::Gone) {
+            self.stage = Stage::Gone;
+            env.out.push_back(Output::Gone);
         }
     }
+}
+
+/// What a response from the master means for the other parts.
+#[derive(Debug)]
+pub(super) enum SessionEvent {
+    Opened {
+        root: Ino,
+    },
+    /// A session that might have expired is alive.
+    Reconfirmed,
+    Ended,
+    Map(Vec<RegionLine>),
+    Stats(TaskId, FsStats),
 }

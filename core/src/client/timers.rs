@@ -1,12 +1,10 @@
-//! When the machine must be woken, and for what.
+//! The client's pending wake-ups, in order.
 //!
-//! Owns the order of wake-ups. One that has become needless does nothing when it comes; those that every operation sets
-//! are taken back, or fall together, so that there are not as many as operations.
+//! A stale wake-up does nothing. Those that every operation sets are cancelled or coalesced.
 
 use alloc::collections::BTreeSet;
 
-use super::ops::TaskId;
-use super::questions::QuestionId;
+use super::ids::{RequestId, TaskId};
 use crate::ids::GroupId;
 use crate::place::Ino;
 use crate::time::Instant;
@@ -16,7 +14,7 @@ use crate::time::Instant;
 pub(super) enum Wake {
     Session,
     Leases,
-    Question(QuestionId),
+    Request(RequestId),
     Probe(GroupId),
     Task(TaskId),
     File(Ino),
@@ -27,7 +25,7 @@ impl Wake {
         match self {
             Self::Session => "session",
             Self::Leases => "leases",
-            Self::Question(_) => "request",
+            Self::Request(_) => "request",
             Self::Probe(_) => "leader probe",
             Self::Task(_) => "pause",
             Self::File(_) => "write-back",
@@ -44,7 +42,7 @@ impl Timers {
         self.0.insert((at, wake));
     }
 
-    /// It is not needed any more.
+    /// Cancels a wake-up.
     pub(super) fn unset(&mut self, at: Instant, wake: Wake) {
         self.0.remove(&(at, wake));
     }

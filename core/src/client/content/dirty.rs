@@ -1,6 +1,4 @@
-//! Bytes written by this mount and not yet committed, as pieces that don't overlap.
-//!
-//! Owns cutting and joining. Knows no file.
+//! Uncommitted bytes of one file, as extents that do not overlap.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -8,33 +6,23 @@ use bytes::Bytes;
 
 /// The pieces, by offset.
 #[derive(Clone, Debug, Default)]
-pub(in super::super) struct Dirty {
+pub(super) struct Dirty {
     pieces: BTreeMap<u64, Bytes>,
     bytes: usize,
 }
 
-fn end_of(start: u64, piece: &Bytes) -> u64 {
-    start + u64::try_from(piece.len()).expect("a length fits u64")
-}
-
-fn part(piece: &Bytes, start: u64, from: u64, to: u64) -> Bytes {
-    let at = |offset: u64| usize::try_from(offset - start).expect("inside a piece");
-    piece.slice(at(from)..at(to))
-}
-
 impl Dirty {
-    /// How many bytes.
-    pub(in super::super) const fn len(&self) -> usize {
+    pub(super) const fn len(&self) -> usize {
         self.bytes
     }
 
     /// All pieces in order.
-    pub(in super::super) fn pieces(&self) -> impl Iterator<Item = (u64, &Bytes)> {
+    pub(super) fn pieces(&self) -> impl Iterator<Item = (u64, &Bytes)> {
         self.pieces.iter().map(|(start, piece)| (*start, piece))
     }
 
-    /// Puts a piece over what is there.
-    pub(in super::super) fn put(&mut self, offset: u64, data: Bytes) {
+    /// Inserts an extent, replacing existing bytes.
+    pub(super) fn put(&mut self, offset: u64, data: Bytes) {
         if data.is_empty() {
             return;
         }
@@ -43,8 +31,8 @@ impl Dirty {
         self.pieces.insert(offset, data);
     }
 
-    /// Puts a piece under what is there.
-    pub(in super::super) fn put_under(&mut self, offset: u64, data: Bytes) {
+    /// Inserts an extent, keeping existing bytes.
+    pub(super) fn put_under(&mut self, offset: u64, data: Bytes) {
         let newer = self.within(offset, end_of(offset, &data));
         self.put(offset, data);
         for (start, piece) in newer {
@@ -77,13 +65,13 @@ impl Dirty {
         }
     }
 
-    fn keep(&mut self, offset: u64, piece: Bytes) {
+    pub(super) fn keep(&mut self, offset: u64, piece: Bytes) {
         self.bytes += piece.len();
         self.pieces.insert(offset, piece);
     }
 
-    /// What is there between two offsets.
-    pub(in super::super) fn within(&self, from: u64, to: u64) -> Vec<(u64, Bytes)> {
+    /// The extents between two offsets.
+    pub(super) fn within(&self, from: u64, to: u64) -> Vec<(u64, Bytes)> {
         let first = self.pieces.range(..from).next_back();
         first
             .into_iter()
@@ -97,7 +85,7 @@ impl Dirty {
     }
 
     /// Whether every byte between two offsets is there.
-    pub(in super::super) fn covers(&self, from: u64, to: u64) -> bool {
+    pub(super) fn covers(&self, from: u64, to: u64) -> bool {
         let mut reached = from;
         for (start, piece) in self.within(from, to) {
             if start > reached {
@@ -108,10 +96,18 @@ impl Dirty {
         reached >= to
     }
 
-    /// Takes everything.
-    pub(in super::super) fn take(&mut self) -> Self {
+    pub(super) fn take(&mut self) -> Self {
         core::mem::take(self)
     }
+}
+
+fn end_of(start: u64, piece: &Bytes) -> u64 {
+    start + u64::try_from(piece.len()).expect("a length fits u64")
+}
+
+fn part(piece: &Bytes, start: u64, from: u64, to: u64) -> Bytes {
+    let at = |offset: u64| usize::try_from(offset - start).expect("inside a piece");
+    piece.slice(at(from)..at(to))
 }
 
 #[cfg(test)]
@@ -121,7 +117,7 @@ mod tests {
 
     #[test]
     fn pieces_cover_each_other_as_writes_do() {
-        let mut rng = super::super::super::rng::Rng::new(7);
+        let mut rng = crate::client::rng::Rng::new(7);
         for _ in 0..200 {
             let mut dirty = Dirty::default();
             let mut model: Vec<Option<u8>> = vec![None; 64];

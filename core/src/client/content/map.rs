@@ -1,6 +1,4 @@
-//! A file's chunk map as the mount knows it (P9).
-//!
-//! Owns its runs; a region's answers change it. No run is a hole.
+//! The cached chunk map of a file (P9). A chunk in no run is a hole.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -10,16 +8,11 @@ use crate::request::Run;
 
 /// Runs by first chunk; they don't overlap.
 #[derive(Clone, Debug, Default)]
-pub(in super::super) struct ChunkMap(BTreeMap<u64, Run>);
-
-/// One past the last chunk that `size` bytes touch.
-pub(in super::super) const fn chunks_of(size: u64) -> u64 {
-    size.div_ceil(CHUNK_BYTES)
-}
+pub(super) struct ChunkMap(BTreeMap<u64, Run>);
 
 impl ChunkMap {
     /// The map of these runs.
-    pub(in super::super) fn of(runs: &[Run]) -> Self {
+    pub(super) fn of(runs: &[Run]) -> Self {
         let mut map = Self::default();
         for run in runs {
             map.set(*run);
@@ -27,31 +20,31 @@ impl ChunkMap {
         map
     }
 
-    pub(in super::super) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// The run that names a chunk.
-    pub(in super::super) fn find(&self, chunk: u64) -> Option<Run> {
+    pub(super) fn find(&self, chunk: u64) -> Option<Run> {
         let (_, run) = self.0.range(..=chunk).next_back()?;
         (chunk < run.first + run.count).then_some(*run)
     }
 
     /// The first run that ends after a chunk.
-    pub(in super::super) fn from(&self, chunk: u64) -> Option<Run> {
+    pub(super) fn from(&self, chunk: u64) -> Option<Run> {
         self.find(chunk)
             .or_else(|| self.0.range(chunk..).next().map(|(_, run)| *run))
     }
 
     /// One past the last chunk.
-    pub(in super::super) fn end(&self) -> u64 {
+    pub(super) fn end(&self) -> u64 {
         self.0
             .last_key_value()
             .map_or(0, |(_, run)| run.first + run.count)
     }
 
     /// Makes a hole of `first..end`.
-    pub(in super::super) fn remove(&mut self, first: u64, end: u64) {
+    pub(super) fn remove(&mut self, first: u64, end: u64) {
         let before = self.find(first).map(|run| run.first);
         let touched: Vec<u64> = before
             .into_iter()
@@ -78,12 +71,12 @@ impl ChunkMap {
         }
     }
 
-    fn put(&mut self, run: Run) {
+    pub(super) fn put(&mut self, run: Run) {
         self.0.insert(run.first, run);
     }
 
-    /// Takes a run over what is there.
-    pub(in super::super) fn set(&mut self, run: Run) {
+    /// Inserts a run, replacing those it overlaps.
+    pub(super) fn set(&mut self, run: Run) {
         if run.count > 0 {
             self.remove(run.first, run.first + run.count);
             self.put(run);
@@ -91,7 +84,7 @@ impl ChunkMap {
     }
 
     /// Marks chunks written.
-    pub(in super::super) fn mark_written(&mut self, first: u64, end: u64) {
+    pub(super) fn mark_written(&mut self, first: u64, end: u64) {
         let mut at = first;
         while let Some(run) = self.from(at).filter(|run| run.first < end) {
             let low = run.first.max(first);
@@ -110,7 +103,7 @@ impl ChunkMap {
     }
 
     /// Holes in `first..end`, as (first, count).
-    pub(in super::super) fn holes(&self, first: u64, end: u64) -> Vec<(u64, u64)> {
+    pub(super) fn holes(&self, first: u64, end: u64) -> Vec<(u64, u64)> {
         let mut holes = Vec::new();
         let mut at = first;
         while at < end {
@@ -129,4 +122,9 @@ impl ChunkMap {
         }
         holes
     }
+}
+
+/// One past the last chunk that `size` bytes touch.
+pub(super) const fn chunks_of(size: u64) -> u64 {
+    size.div_ceil(CHUNK_BYTES)
 }

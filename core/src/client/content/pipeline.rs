@@ -7,8 +7,9 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-use super::file::Content;
-use super::plan::{self, Piece, Plan, Step};
+use super::inode::Content;
+use super::plan;
+use super::plan::{Piece, Plan, Step};
 use crate::planted;
 use crate::request::ContentOp;
 use crate::time::Timestamp;

@@ -1,20 +1,19 @@
-//! What a change of content takes, step by step: allocate, then data, then size (P9).
-//!
-//! Owns the order of the steps. Pure: from a file's state to a list.
+//! Plans the steps of a content change: allocate, write data, commit the size (P9). Pure functions.
 
 use alloc::collections::VecDeque;
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-use super::file::{Content, FileState};
+use super::dirty::Dirty;
+use super::inode::Content;
 use super::map::chunks_of;
 use crate::limits::{CHUNK_BYTES, EXTENT_PAYLOAD_BYTES_MIN, INLINE_BYTES_MAX};
 use crate::planted;
 use crate::request::ContentOp;
 use crate::vfs::AllocateMode;
 
-/// Chunks named ahead of a file that grows in sequence.
+/// Chunks allocated ahead of a sequentially growing file.
 const AHEAD: u64 = 16;
 /// Mode bits that a write clears.
 const PRIVILEGES: u16 = 0o6000;
@@ -23,11 +22,27 @@ const PIECE_BYTES_MAX: u64 = CHUNK_BYTES;
 /// Small writes to one chunk that go in one request.
 const PARTS_MAX: usize = 256;
 
-/// What is done to a part of one chunk.
+/// An operation on part of one chunk.
 #[derive(Clone, Debug)]
 pub(super) struct Piece {
     pub(super) chunk: u64,
     pub(super) what: PieceWhat,
+}
+
+impl Piece {
+    /// Takes another write to the same chunk, if both are small.
+    fn takes(&mut self, chunk: u64, offset: u32, bytes: &Bytes) -> bool {
+        let PieceWhat::Write(parts) = &mut self.what else {
+            return false;
+        };
+        let together = parts.iter().map(|(_, part)| part.len()).sum::<usize>() + bytes.len();
+        let taken =
+            self.chunk == chunk && parts.len() < PARTS_MAX && together < EXTENT_PAYLOAD_BYTES_MIN;
+        if taken {
+            parts.push((offset, bytes.clone()));
+        }
+        taken
+    }
 }
 
 /// See [`Piece`].
@@ -35,29 +50,29 @@ pub(super) struct Piece {
 pub(super) enum PieceWhat {
     /// Bytes, each at its offset: a request costs the same whether it has one such part or many small ones.
     Write(Vec<(u32, Bytes)>),
-    /// Many bytes from an offset on, as they were written. They are joined when they go out: to copy all that is dirty first
-    /// would keep the disks waiting, and take its memory twice.
+    /// Contiguous buffers from an offset on. They are joined only when sent: copying all dirty data first would idle the
+    /// disks and double the memory.
     Row(u32, Vec<Bytes>),
     /// An offset and a length.
     Zero(u32, u32),
 }
 
-/// One step of a job; the next begins when all of it is answered.
+/// One step of a job. The next begins when all its requests have completed.
 #[derive(Clone, Debug)]
 pub(super) enum Step {
     Content(ContentOp),
     Data(VecDeque<Piece>),
-    /// Bytes over bytes that are there, and beside them an entry that says nothing but when (P9).
+    /// An overwrite, in parallel with a commit that changes only mtime (P9).
     Overwrite(VecDeque<Piece>, ContentOp),
-}
-
-/// Whether nothing of a write-back tells a region of files of its time.
-pub(super) fn leaves_time(plan: &Plan) -> bool {
-    plan.iter().all(|step| matches!(step, Step::Data(_)))
 }
 
 /// A list of steps.
 pub(super) type Plan = VecDeque<Step>;
+
+/// Whether the plan defers the mtime update.
+pub(super) fn leaves_time(plan: &Plan) -> bool {
+    plan.iter().all(|step| matches!(step, Step::Data(_)))
+}
 
 fn in_chunk(offset: u64) -> u32 {
     u32::try_from(offset % CHUNK_BYTES).expect("a chunk's offsets fit u32")
@@ -104,7 +119,7 @@ fn to_chunks(content: &Content, plan: &mut Plan) {
     plan.push_back(Step::Content(ContentOp::ToChunks));
 }
 
-/// A noted cut is carried out before the file grows.
+/// Completes a pending truncation before the file grows.
 fn carry_out_cut(content: &Content, plan: &mut Plan) {
     let Some(cut) = content.cut else {
         return;
@@ -130,23 +145,7 @@ fn zero_piece(from: u64, to: u64) -> Piece {
     }
 }
 
-impl Piece {
-    /// Takes another write to the same chunk, if both are small.
-    fn takes(&mut self, chunk: u64, offset: u32, bytes: &Bytes) -> bool {
-        let PieceWhat::Write(parts) = &mut self.what else {
-            return false;
-        };
-        let together = parts.iter().map(|(_, part)| part.len()).sum::<usize>() + bytes.len();
-        let taken =
-            self.chunk == chunk && parts.len() < PARTS_MAX && together < EXTENT_PAYLOAD_BYTES_MIN;
-        if taken {
-            parts.push((offset, bytes.clone()));
-        }
-        taken
-    }
-}
-
-/// One after the other; a single one is not copied.
+/// Concatenates buffers. A single one is not copied.
 pub(super) fn join(parts: &[Bytes]) -> Bytes {
     match parts {
         [only] => only.clone(),
@@ -154,7 +153,7 @@ pub(super) fn join(parts: &[Bytes]) -> Bytes {
     }
 }
 
-/// Cuts and joins pieces so that each lies in one chunk and neighbours go together.
+/// Splits extents at chunk boundaries and merges adjacent ones.
 pub(super) fn cut_up(over: &[(u64, Bytes)]) -> VecDeque<Piece> {
     let mut pieces: VecDeque<Piece> = VecDeque::new();
     let mut joined: Vec<Bytes> = Vec::new();
@@ -210,7 +209,7 @@ pub(super) fn chunks_touched(pieces: &VecDeque<Piece>) -> Vec<(u64, u64)> {
     runs
 }
 
-/// Whether a region of files need hear no more of these chunks than their times.
+/// Whether writing these chunks changes no metadata but mtime.
 fn only_overwrites(content: &Content, written: &[(u64, u64)]) -> bool {
     let known = |chunk| content.map.find(chunk).is_some_and(|run| run.written);
     let mut chunks = written
@@ -222,12 +221,9 @@ fn only_overwrites(content: &Content, written: &[(u64, u64)]) -> bool {
         && attr.is_some_and(|attr| attr.size == content.size && attr.mode & PRIVILEGES == 0)
 }
 
-/// Writes back `file.back.flying`, which is everything dirty.
-pub(super) fn write_back(file: &FileState) -> Plan {
-    let content = &file.content;
-    let over: Vec<(u64, Bytes)> = file
-        .back
-        .flying
+/// Plans the write-back of all dirty data.
+pub(super) fn write_back(content: &Content, in_flight: &Dirty, may_defer_times: bool) -> Plan {
+    let over: Vec<(u64, Bytes)> = in_flight
         .pieces()
         .map(|(start, piece)| (start, piece.clone()))
         .collect();
@@ -248,8 +244,8 @@ pub(super) fn write_back(file: &FileState) -> Plan {
     let pieces = cut_up(&over);
     let written = chunks_touched(&pieces);
     allocate(content, &written, &mut plan);
-    // What stays behind is the time alone: an entry saved for each of many overwrites that are synced one by one.
-    let behind = file.times_within(file.times_behind()) && !content.fence_is_new;
+    // Deferring mtime saves a log entry for each synced overwrite.
+    let behind = may_defer_times && !content.fence_is_new;
     let overwrites = plan.is_empty() && only_overwrites(content, &written);
     if behind && overwrites {
         plan.push_back(Step::Data(pieces));
@@ -290,7 +286,7 @@ pub(super) fn allocate(content: &Content, written: &[(u64, u64)], plan: &mut Pla
     }
 }
 
-/// A new size of a file with nothing dirty.
+/// Plans the truncation of a clean file.
 pub(super) fn set_size(content: &Content, size: u64) -> Plan {
     let mut plan = Plan::new();
     if size > content.size {
@@ -311,7 +307,7 @@ fn touch(content: &Content, plan: &mut Plan) {
     }));
 }
 
-/// Zeros the parts of `from..to` that are not whole chunks; gives the whole ones back, as first and end.
+/// Zeros the partial chunks of `from..to`. Returns the range of whole ones.
 fn zero_parts(content: &Content, from: u64, to: u64, plan: &mut Plan) -> (u64, u64) {
     let first_whole = from.div_ceil(CHUNK_BYTES);
     let end_whole = to / CHUNK_BYTES;

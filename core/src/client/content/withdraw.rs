@@ -1,54 +1,46 @@
 //! Takes an interrupted call out of its file's queues. Dirty data stays, and is written back as usual.
 
-use super::file::SyncWaiter;
-use crate::client::Client;
+use super::context::ContentContext;
+use super::{pages, queue, replies};
 use crate::client::port::CallId;
 use crate::error::FsError;
 use crate::place::Ino;
 
-impl Client {
-    /// Ends a call with `Interrupted` if it is an fsync or has not started; returns whether it did.
-    pub(in super::super) fn withdraw_content_call(&mut self, id: CallId) -> bool {
-        let queued = self.files.by_ino.iter_mut().find_map(|(ino, file)| {
-            let at = file.queue.iter().position(|call| call.id() == id);
-            let at = at.filter(|_| file.half_done != Some(id))?;
-            Some((*ino, file.queue.remove(at)?))
-        });
-        if let Some((ino, call)) = queued {
-            self.fail_waiting(&call, FsError::Interrupted);
-            self.pump(ino);
-            return true;
-        }
-        // Left waiting, it would consume a write-back error that the next fsync must report.
-        let fsync =
-            self.take_waiter(|waiter| waiter.id == id && waiter.of_all && waiter.closes.is_none());
-        if fsync.is_some() {
-            self.reply(id, Err(FsError::Interrupted));
-        }
-        fsync.is_some()
+/// Ends a call with `Interrupted` if it is an fsync or has not started; returns whether it did.
+pub(in crate::client) fn interrupt(cx: &mut ContentContext<'_>, id: CallId) -> bool {
+    let queued = cx.files.by_ino.iter_mut().find_map(|(ino, file)| {
+        let at = file.queue.iter().position(|call| call.id() == id);
+        let at = at.filter(|_| file.partial_call != Some(id))?;
+        Some((*ino, file.queue.remove(at)?))
+    });
+    if let Some((ino, call)) = queued {
+        replies::fail_waiting(cx, &call, FsError::Interrupted);
+        queue::advance(cx, ino);
+        return true;
     }
-
-    /// Ends the wait of an abandoned close or synchronous write.
-    pub(in super::super) fn stop_awaiting_write_back(&mut self, id: CallId) {
-        if let Some((ino, waiter)) = self.take_waiter(|waiter| waiter.id == id) {
-            // Now rather than after write-back, when the owner may have new locks.
-            self.free_locks(id, ino, waiter.closes, Err(FsError::Io));
-            self.changed_behind_kernel(ino);
-        }
+    // Left waiting, it would consume a write-back error that the next fsync must report.
+    let fsync = cx
+        .files
+        .take_waiter(|waiter| waiter.id == id && waiter.of_all && waiter.closes.is_none());
+    if fsync.is_some() {
+        replies::send(cx, id, Err(FsError::Interrupted));
     }
+    fsync.is_some()
+}
 
-    /// A call that the kernel saw fail may have changed the file.
-    pub(in super::super) fn changed_behind_kernel(&mut self, ino: Ino) {
-        if self.files.by_ino.contains_key(&ino) {
-            self.pages_outdated(ino);
-            self.pump(ino);
-        }
+/// Ends the wait of an abandoned close or synchronous write.
+pub(in crate::client) fn stop_awaiting_write_back(cx: &mut ContentContext<'_>, id: CallId) {
+    if let Some((ino, waiter)) = cx.files.take_waiter(|waiter| waiter.id == id) {
+        // Now rather than after write-back, when the owner may have new locks.
+        replies::end_wait(cx, ino, &waiter, Err(FsError::Io));
+        changed_behind_kernel(cx, ino);
     }
+}
 
-    fn take_waiter(&mut self, matches: impl Fn(&SyncWaiter) -> bool) -> Option<(Ino, SyncWaiter)> {
-        self.files.by_ino.iter_mut().find_map(|(ino, file)| {
-            let at = file.back.syncs.iter().position(&matches)?;
-            Some((*ino, file.back.syncs.remove(at)))
-        })
+/// A call that the kernel saw fail may have changed the file.
+pub(in crate::client) fn changed_behind_kernel(cx: &mut ContentContext<'_>, ino: Ino) {
+    if cx.files.by_ino.contains_key(&ino) {
+        pages::mark_stale(cx.files, ino);
+        queue::advance(cx, ino);
     }
 }

@@ -1,11 +1,9 @@
-//! Making inodes, and listing directories.
-//!
-//! Owns the use of reserved numbers for directories (P4) and the walk over all regions of a directory's bucket.
+//! Creates inodes, using reserved numbers for directories (P4), and lists directories across regions.
 
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{Got, Next, Op, View};
+use super::machine::{Next, Op, OpContext, OpEvent};
 use crate::attr::{Attr, FileKind, Name, NewInode};
 use crate::error::FsError;
 use crate::place::{Cookie, Ino, Place, Places, Salt};
@@ -14,43 +12,43 @@ use crate::vfs::{DirEntry, Reply};
 
 /// Numbers reserved at once.
 const RESERVE_COUNT: usize = 4;
-/// Times a home that turned out unusable is drawn anew.
+/// Retries after a reserved inode number proved unusable.
 const DRAWS_MAX: u32 = 8;
 
 /// mkdir, mknod, symlink, create.
 #[derive(Debug)]
-pub(in super::super) struct Make {
-    pub(in super::super) dir: Ino,
-    pub(in super::super) name: Name,
-    pub(in super::super) new: NewInode,
-    pub(in super::super) exclusive: bool,
-    /// Of create: the lease it wants.
-    pub(in super::super) lease: Option<LeaseKind>,
-    pub(in super::super) draws: u32,
-    /// The name was there, and its inode is being opened elsewhere.
-    pub(in super::super) found: bool,
+pub(in crate::client) struct Make {
+    pub(in crate::client) dir: Ino,
+    pub(in crate::client) name: Name,
+    pub(in crate::client) new: NewInode,
+    pub(in crate::client) exclusive: bool,
+    /// The lease that a create requests.
+    pub(in crate::client) lease: Option<LeaseKind>,
+    pub(in crate::client) draws: u32,
+    /// The name exists, and its inode is being opened in another region.
+    pub(in crate::client) found: bool,
 }
 
 impl Make {
-    /// Somebody else has made the file since the kernel found that there was none: it has not checked who may open it. It
-    /// looks again when it is told that the name is stale.
+    /// Whether another user created the file after the kernel's lookup, so that permissions are unchecked. ESTALE makes
+    /// the kernel retry.
     fn is_for_others(&self, attr: &Attr) -> bool {
         let caller = self.new.uid;
         self.lease.is_some() && caller != 0 && caller != attr.uid
     }
 
-    fn ask(&mut self, view: &mut View<'_>) -> Next {
-        let Some(salt) = view.caches.salt(self.dir) else {
+    fn request(&mut self, cx: &mut OpContext<'_>) -> Next {
+        let Some(salt) = cx.hints.salt(self.dir) else {
             return Next::Salt(self.dir);
         };
         let mut home = None;
         if self.new.kind == FileKind::Directory {
-            let Some(ino) = view.caches.homes.pop() else {
-                return self.reserve(view);
+            let Some(ino) = cx.hints.reserved_dirs.pop() else {
+                return self.reserve(cx);
             };
-            home = Some((ino, Salt(view.rng.next())));
+            home = Some((ino, Salt(cx.rng.next())));
         }
-        Next::Ask(RequestBody::MetaOp(MetaOp::Make {
+        Next::Request(RequestBody::MetaOp(MetaOp::Make {
             dir: self.dir,
             salt,
             name: self.name.clone(),
@@ -61,43 +59,43 @@ impl Make {
         }))
     }
 
-    fn reserve(&mut self, view: &mut View<'_>) -> Next {
+    fn reserve(&mut self, cx: &mut OpContext<'_>) -> Next {
         self.draws += 1;
         if self.draws > DRAWS_MAX {
             return Next::fail(FsError::Io);
         }
-        let buckets = view.regions.draw_buckets(view.rng, RESERVE_COUNT);
+        let buckets = cx.regions.draw_buckets(cx.rng, RESERVE_COUNT);
         if buckets.is_empty() {
             return Next::Sleep(Duration::from_millis(100));
         }
-        Next::Ask(RequestBody::MetaOp(MetaOp::Reserve { buckets }))
+        Next::Request(RequestBody::MetaOp(MetaOp::Reserve { buckets }))
     }
 }
 
 impl Op for Make {
-    fn next(&mut self, view: &mut View<'_>, got: Got) -> Next {
-        match got {
-            Got::Start | Got::Woken => self.ask(view),
-            Got::Changed => {
+    fn next(&mut self, cx: &mut OpContext<'_>, event: OpEvent) -> Next {
+        match event {
+            OpEvent::Start | OpEvent::Woken => self.request(cx),
+            OpEvent::Changed => {
                 self.draws += 1;
                 if self.draws > DRAWS_MAX {
                     return Next::fail(FsError::Io);
                 }
-                self.ask(view)
+                self.request(cx)
             }
-            Got::Meta(Ok(MetaReply::Reserved(inos))) => {
-                view.caches.homes.extend(inos);
-                self.ask(view)
+            OpEvent::Meta(Ok(MetaReply::Reserved(inos))) => {
+                cx.hints.reserved_dirs.extend(inos);
+                self.request(cx)
             }
-            // The name was there and its inode lives elsewhere: a create that is not exclusive opens it.
-            Got::Meta(Ok(MetaReply::Elsewhere { seen })) => match self.lease {
+            // The name exists and its inode is in another region: a non-exclusive create opens it.
+            OpEvent::Meta(Ok(MetaReply::Elsewhere { seen })) => match self.lease {
                 None => Next::fail(FsError::Exists),
                 Some(_) if seen.kind == FileKind::Directory => Next::fail(FsError::IsDirectory),
                 // The kernel looks again, and follows or opens what it finds itself.
                 Some(_) if seen.kind != FileKind::Regular => Next::fail(FsError::Stale),
                 Some(lease) => {
                     self.found = true;
-                    Next::Ask(RequestBody::MetaQuery(MetaQuery::Open {
+                    Next::Request(RequestBody::MetaQuery(MetaQuery::Open {
                         ino: seen.ino,
                         lease,
                         patient: false,
@@ -105,14 +103,14 @@ impl Op for Make {
                     }))
                 }
             },
-            // Between the two questions the name was taken away: the create begins anew.
-            Got::Meta(Ok(MetaReply::Inode { attr, .. }))
+            // The name was removed between the two requests.
+            OpEvent::Meta(Ok(MetaReply::Inode { attr, .. }))
                 if attr.nlink == 0 && self.draws < DRAWS_MAX =>
             {
                 self.draws += 1;
-                self.ask(view)
+                self.request(cx)
             }
-            Got::Meta(Ok(
+            OpEvent::Meta(Ok(
                 MetaReply::Inode { attr, .. }
                 | MetaReply::Made {
                     attr,
@@ -120,15 +118,15 @@ impl Op for Make {
                     ..
                 },
             )) if self.is_for_others(&attr) => {
-                view.caches.forget_name(self.dir, &self.name);
+                cx.hints.forget_name(self.dir, &self.name);
                 Next::fail(FsError::Stale)
             }
-            Got::Meta(Ok(MetaReply::Inode { attr, grant })) => Next::Opened {
+            OpEvent::Meta(Ok(MetaReply::Inode { attr, grant })) => Next::Opened {
                 attr,
                 grant,
                 created: Some(false),
             },
-            Got::Meta(Ok(MetaReply::Made {
+            OpEvent::Meta(Ok(MetaReply::Made {
                 attr,
                 existed,
                 grant,
@@ -137,7 +135,7 @@ impl Op for Make {
                     ino: attr.ino,
                     kind: attr.kind,
                 };
-                view.caches.note_name(self.dir, &self.name, Some(seen));
+                cx.hints.note_name(self.dir, &self.name, Some(seen));
                 if self.lease.is_none() {
                     return Next::Done(Ok(Reply::Attr(attr)));
                 }
@@ -147,34 +145,34 @@ impl Op for Make {
                     created: Some(!existed),
                 }
             }
-            // The inode that was found under the name is gone: so the name is, or is another's by now.
-            Got::Meta(Err(FsError::NotFound)) if self.found => {
+            // The inode is gone, so the name was removed or replaced.
+            OpEvent::Meta(Err(FsError::NotFound)) if self.found => {
                 self.found = false;
-                self.next(view, Got::Changed)
+                self.next(cx, OpEvent::Changed)
             }
-            Got::Meta(Err(error)) => {
-                view.caches.forget_name(self.dir, &self.name);
+            OpEvent::Meta(Err(error)) => {
+                cx.hints.forget_name(self.dir, &self.name);
                 Next::fail(error)
             }
-            Got::Meta(Ok(_)) | Got::Stats(_) => Next::fail(FsError::Io),
+            OpEvent::Meta(Ok(_)) | OpEvent::Stats(_) => Next::fail(FsError::Io),
         }
     }
 }
 
 /// getdents(2).
 #[derive(Debug)]
-pub(in super::super) struct ReadDir {
-    pub(in super::super) dir: Ino,
-    pub(in super::super) cookie: Cookie,
-    pub(in super::super) limit: u32,
-    pub(in super::super) plus: bool,
-    pub(in super::super) entries: Vec<DirEntry>,
-    /// Where the next question goes; `None` before the first.
-    pub(in super::super) at: Option<Place>,
+pub(in crate::client) struct ReadDir {
+    pub(in crate::client) dir: Ino,
+    pub(in crate::client) cookie: Cookie,
+    pub(in crate::client) limit: u32,
+    pub(in crate::client) plus: bool,
+    pub(in crate::client) entries: Vec<DirEntry>,
+    /// Where the next request goes; `None` before the first.
+    pub(in crate::client) at: Option<Place>,
 }
 
 impl ReadDir {
-    fn ask(&self, at: Place) -> Next {
+    fn request(&self, at: Place) -> Next {
         let have = u32::try_from(self.entries.len()).unwrap_or(u32::MAX);
         let query = MetaQuery::ReadDir {
             dir: self.dir,
@@ -182,7 +180,7 @@ impl ReadDir {
             limit: self.limit - have,
             plus: self.plus,
         };
-        Next::AskAt(at, RequestBody::MetaQuery(query))
+        Next::RequestAt(at, RequestBody::MetaQuery(query))
     }
 
     fn full(&self) -> bool {
@@ -216,7 +214,7 @@ impl ReadDir {
         if self.full() {
             return self.done();
         }
-        self.ask(at)
+        self.request(at)
     }
 
     fn entries(&mut self, more: Vec<DirEntry>, end: bool, answered: Option<Places>) -> Next {
@@ -241,27 +239,27 @@ impl ReadDir {
 }
 
 impl Op for ReadDir {
-    fn next(&mut self, view: &mut View<'_>, got: Got) -> Next {
-        match got {
-            Got::Start | Got::Changed | Got::Woken => {
+    fn next(&mut self, cx: &mut OpContext<'_>, event: OpEvent) -> Next {
+        match event {
+            OpEvent::Start | OpEvent::Changed | OpEvent::Woken => {
                 if self.cookie < Cookie::DOT_DOT {
                     let query = MetaQuery::GetAttr { ino: self.dir };
-                    return Next::Ask(RequestBody::MetaQuery(query));
+                    return Next::Request(RequestBody::MetaQuery(query));
                 }
                 self.walk(self.cookie.place(self.dir).max(self.dir.place()))
             }
-            Got::Meta(Ok(MetaReply::Inode { attr, .. })) => {
+            OpEvent::Meta(Ok(MetaReply::Inode { attr, .. })) => {
                 if attr.kind != FileKind::Directory {
                     return Next::fail(FsError::NotDirectory);
                 }
                 self.dots(attr.parent);
                 self.walk(Place(self.dir.bucket().places().start))
             }
-            Got::Meta(Ok(MetaReply::Entries { entries, end })) => {
-                self.entries(entries, end, view.answered)
+            OpEvent::Meta(Ok(MetaReply::Entries { entries, end })) => {
+                self.entries(entries, end, cx.answered)
             }
-            Got::Meta(Err(error)) => Next::fail(error),
-            Got::Meta(Ok(_)) | Got::Stats(_) => Next::fail(FsError::Io),
+            OpEvent::Meta(Err(error)) => Next::fail(error),
+            OpEvent::Meta(Ok(_)) | OpEvent::Stats(_) => Next::fail(FsError::Io),
         }
     }
 }

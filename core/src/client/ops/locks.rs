@@ -1,12 +1,11 @@
-//! Lock calls: taking one, with or without waiting, giving some up, asking after one.
+//! Lock, unlock and test calls. They run locally if the file's locks are delegated.
 //!
-//! Owns the asking again (waiting for a lock is not a request in a slot, P6), and that a call is carried out here when the
-//! file's locks are this mount's to give.
+//! A blocking lock polls, because a waiting request would occupy a slot (P6).
 
 use core::time::Duration;
 
-use super::{Got, Next, Op, View};
-use crate::client::delegations::{Ours, Way};
+use super::machine::{Next, Op, OpContext, OpEvent};
+use crate::client::locks::delegations::{GrantStatus, LockRoute};
 use crate::error::FsError;
 use crate::place::Ino;
 use crate::request::{MetaOp, MetaQuery, MetaReply, RequestBody};
@@ -15,7 +14,7 @@ use crate::vfs::{LockOwner, LockRange, Reply};
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// What is wanted.
+/// The requested operation.
 #[derive(Clone, Copy, Debug)]
 enum Want {
     /// F_SETLK, F_SETLKW, flock(2).
@@ -28,7 +27,7 @@ enum Want {
 
 /// A lock call.
 #[derive(Debug)]
-pub(in super::super) struct LockCall {
+pub(in crate::client) struct LockCall {
     ino: Ino,
     owner: LockOwner,
     want: Want,
@@ -38,7 +37,7 @@ pub(in super::super) struct LockCall {
     /// The next conflict ends the wait with this error; a grant still counts.
     stop: Option<FsError>,
     cancelled: bool,
-    /// What was taken for a caller that has gone is given up.
+    /// It is releasing a lock that was granted after cancellation.
     undoing: bool,
 }
 
@@ -56,7 +55,7 @@ impl LockCall {
         }
     }
 
-    pub(in super::super) const fn set(
+    pub(in crate::client) const fn set(
         ino: Ino,
         owner: LockOwner,
         lock: LockRange,
@@ -65,25 +64,30 @@ impl LockCall {
         Self::new(ino, owner, Want::Set { lock, wait })
     }
 
-    pub(in super::super) const fn test(ino: Ino, owner: LockOwner, lock: LockRange) -> Self {
+    pub(in crate::client) const fn test(ino: Ino, owner: LockOwner, lock: LockRange) -> Self {
         Self::new(ino, owner, Want::Test(lock))
     }
 
-    pub(in super::super) const fn unlock(ino: Ino, owner: LockOwner, start: u64, end: u64) -> Self {
+    pub(in crate::client) const fn unlock(
+        ino: Ino,
+        owner: LockOwner,
+        start: u64,
+        end: u64,
+    ) -> Self {
         Self::new(ino, owner, Want::Unlock(start, end))
     }
 
-    fn begin(&mut self, view: &mut View<'_>) -> Next {
+    fn begin(&mut self, cx: &mut OpContext<'_>) -> Next {
         let (ino, owner) = (self.ino, self.owner);
-        let locks = match view.delegations.way(ino, view.good) {
-            Way::Here(locks) => locks,
-            Way::Waits => return Next::AwaitLocks(ino),
-            Way::Asks => return Next::Ask(self.body(view)),
+        let locks = match cx.delegations.route(ino, cx.session_valid) {
+            LockRoute::Local(locks) => locks,
+            LockRoute::Wait => return Next::AwaitLocks(ino),
+            LockRoute::Remote => return Next::Request(self.body(cx)),
         };
         match self.want {
             Want::Set { lock, .. } => {
                 let taken = locks.set(owner, lock);
-                self.taken(view, taken)
+                self.taken(cx, taken)
             }
             Want::Test(lock) => Next::Done(Ok(Reply::Lock(locks.in_the_way(owner, lock)))),
             Want::Unlock(start, end) => {
@@ -93,14 +97,14 @@ impl LockCall {
         }
     }
 
-    fn body(&self, view: &mut View<'_>) -> RequestBody {
+    fn body(&self, cx: &mut OpContext<'_>) -> RequestBody {
         let (ino, owner) = (self.ino, self.owner);
         match self.want {
             Want::Set { lock, .. } => RequestBody::MetaOp(MetaOp::SetLock {
                 ino,
                 owner,
                 lock,
-                delegate: view.delegations.wish(ino),
+                delegate: cx.delegations.request(ino),
             }),
             Want::Test(lock) => RequestBody::MetaQuery(MetaQuery::TestLock { ino, owner, lock }),
             Want::Unlock(start, end) => RequestBody::MetaOp(MetaOp::Unlock {
@@ -119,13 +123,13 @@ impl LockCall {
         Next::Done(Ok(Reply::Done))
     }
 
-    /// A lock was taken, or was not.
-    fn taken(&mut self, view: &mut View<'_>, taken: Result<(), FsError>) -> Next {
+    /// Handles the result of an attempt to lock.
+    fn taken(&mut self, cx: &mut OpContext<'_>, taken: Result<(), FsError>) -> Next {
         match (taken, self.want) {
             (Ok(()), Want::Set { lock, .. }) if self.cancelled => {
                 self.undoing = true;
                 self.want = Want::Unlock(lock.start, lock.end);
-                self.begin(view)
+                self.begin(cx)
             }
             (Ok(()), _) => Next::Done(Ok(Reply::Done)),
             (Err(FsError::WouldBlock), _) if self.cancelled => Next::fail(FsError::Interrupted),
@@ -142,23 +146,23 @@ impl LockCall {
         }
     }
 
-    fn answered(&mut self, view: &mut View<'_>, reply: Result<MetaReply, FsError>) -> Next {
+    fn answered(&mut self, cx: &mut OpContext<'_>, reply: Result<MetaReply, FsError>) -> Next {
         match (reply, self.want) {
             (Ok(MetaReply::LocksAreYours { grant }), _) => {
-                match view.delegations.ours(self.ino, grant) {
-                    Ours::Uncertain if view.good => self.begin(view),
-                    // The region knows whether the session lives; waiting for the master could take for ever.
-                    Ours::Uncertain => Next::ReturnLocks(self.ino),
-                    Ours::Again => self.begin(view),
-                    Ours::Waits => Next::AwaitLocks(self.ino),
-                    Ours::Unknown => Next::RefuseLocks(self.ino, grant),
+                match cx.delegations.grant_status(self.ino, grant) {
+                    GrantStatus::Uncertain if cx.session_valid => self.begin(cx),
+                    // The region knows whether the session is alive, and the master may stay unreachable.
+                    GrantStatus::Uncertain => Next::ReturnLocks(self.ino),
+                    GrantStatus::Retry => self.begin(cx),
+                    GrantStatus::Wait => Next::AwaitLocks(self.ino),
+                    GrantStatus::Unknown => Next::RefuseLocks(self.ino, grant),
                 }
             }
-            (reply, Want::Set { .. }) => self.taken(view, reply.map(|_| ())),
+            (reply, Want::Set { .. }) => self.taken(cx, reply.map(|_| ())),
             (Ok(MetaReply::Lock(lock)), Want::Test(_)) => Next::Done(Ok(Reply::Lock(lock))),
             (Ok(_), Want::Unlock(..)) => self.done(),
             (Ok(_), Want::Test(_)) => Next::fail(FsError::Io),
-            // Whoever waits knows no more of it than that it was interrupted; the lock ends with its owner.
+            // The caller only sees the interruption. close(2) releases the lock.
             (Err(_), Want::Unlock(..)) if self.undoing => Next::fail(FsError::Interrupted),
             (Err(error), _) => Next::fail(error),
         }
@@ -166,12 +170,12 @@ impl LockCall {
 }
 
 impl Op for LockCall {
-    fn next(&mut self, view: &mut View<'_>, got: Got) -> Next {
+    fn next(&mut self, cx: &mut OpContext<'_>, event: OpEvent) -> Next {
         self.blocked = false;
-        match got {
-            Got::Start | Got::Changed | Got::Woken => self.begin(view),
-            Got::Meta(reply) => self.answered(view, reply),
-            Got::Stats(_) => Next::fail(FsError::Io),
+        match event {
+            OpEvent::Start | OpEvent::Changed | OpEvent::Woken => self.begin(cx),
+            OpEvent::Meta(reply) => self.answered(cx, reply),
+            OpEvent::Stats(_) => Next::fail(FsError::Io),
         }
     }
 

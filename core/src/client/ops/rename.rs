@@ -1,11 +1,10 @@
-//! renameat2(2): what the mount last saw under both names goes along, and is looked at again when it has changed.
-//!
-//! Owns the looking; the region of the source's name decides.
+//! renameat2(2). The request carries the inodes last seen under both names; if either has changed, they are looked up
+//! again.
 
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{Got, Next, Op, View};
+use super::machine::{Next, Op, OpContext, OpEvent};
 use crate::attr::Name;
 use crate::error::FsError;
 use crate::place::{Ino, Salt};
@@ -13,7 +12,7 @@ use crate::planted;
 use crate::request::{MetaOp, MetaQuery, MetaReply, RequestBody, Seen};
 use crate::vfs::{RenameMode, Reply};
 
-/// Times the names are looked at again before the call is given up.
+/// Retries after concurrent changes to either name.
 const LOOKS_MAX: u32 = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +25,7 @@ enum Stage {
 
 /// A rename.
 #[derive(Debug)]
-pub(in super::super) struct Rename {
+pub(in crate::client) struct Rename {
     from: (Ino, Name),
     to: (Ino, Name),
     mode: RenameMode,
@@ -35,12 +34,12 @@ pub(in super::super) struct Rename {
     looks: u32,
     /// The inodes whose write-back it has waited for.
     saved: Vec<Ino>,
-    /// Source and target were said to be one file in the question.
+    /// The request named the same inode as source and target.
     is_one_file: bool,
 }
 
 impl Rename {
-    pub(in super::super) const fn new(
+    pub(in crate::client) const fn new(
         from: (Ino, Name),
         to: (Ino, Name),
         mode: RenameMode,
@@ -65,21 +64,21 @@ impl Rename {
             name: name.clone(),
             lease: None,
         };
-        (stage, Next::Ask(RequestBody::MetaQuery(query)))
+        (stage, Next::Request(RequestBody::MetaQuery(query)))
     }
 
-    /// Whatever is known goes into the question; whatever is not is looked up first.
-    fn ask(&mut self, view: &View<'_>) -> Next {
-        let Some(salt) = view.caches.salt(self.from.0) else {
+    /// Sends the rename, after looking up any name that is not cached.
+    fn request(&mut self, cx: &OpContext<'_>) -> Next {
+        let Some(salt) = cx.hints.salt(self.from.0) else {
             return Next::Salt(self.from.0);
         };
-        let Some(to_salt) = view.caches.salt(self.to.0) else {
+        let Some(to_salt) = cx.hints.salt(self.to.0) else {
             return Next::Salt(self.to.0);
         };
         let next;
         (self.stage, next) = match (
-            view.caches.name(self.from.0, &self.from.1),
-            view.caches.name(self.to.0, &self.to.1),
+            cx.hints.name(self.from.0, &self.from.1),
+            cx.hints.name(self.to.0, &self.to.1),
         ) {
             // The region refuses the rename when this has changed by then.
             (Some(Some(_)), Some(target))
@@ -103,7 +102,7 @@ impl Rename {
                     target,
                     mode: self.mode,
                 };
-                (Stage::Rename, Next::Ask(RequestBody::MetaOp(op)))
+                (Stage::Rename, Next::Request(RequestBody::MetaOp(op)))
             }
             (Some(Some(_)), None) => Self::look(Stage::Target, to_salt, &self.to),
             (Some(None) | None, _) => Self::look(Stage::Source, salt, &self.from),
@@ -132,37 +131,37 @@ impl Rename {
         })
     }
 
-    fn forget(&self, view: &mut View<'_>) {
-        view.caches.forget_name(self.from.0, &self.from.1);
-        view.caches.forget_name(self.to.0, &self.to.1);
+    fn forget(&self, cx: &mut OpContext<'_>) {
+        cx.hints.forget_name(self.from.0, &self.from.1);
+        cx.hints.forget_name(self.to.0, &self.to.1);
     }
 
-    fn seen(&mut self, view: &mut View<'_>, seen: Option<Seen>) -> Next {
+    fn seen(&mut self, cx: &mut OpContext<'_>, seen: Option<Seen>) -> Next {
         match self.stage {
             Stage::Source if seen.is_none() => {
-                view.caches.note_name(self.from.0, &self.from.1, None);
+                cx.hints.note_name(self.from.0, &self.from.1, None);
                 return Next::fail(FsError::NotFound);
             }
-            Stage::Source => view.caches.note_name(self.from.0, &self.from.1, seen),
-            Stage::Target => view.caches.note_name(self.to.0, &self.to.1, seen),
+            Stage::Source => cx.hints.note_name(self.from.0, &self.from.1, seen),
+            Stage::Target => cx.hints.note_name(self.to.0, &self.to.1, seen),
             Stage::WriteBack | Stage::Rename => {
                 unreachable!("a rename is not answered with an inode's name")
             }
         }
-        self.ask(view)
+        self.request(cx)
     }
 
-    /// Of two names of one file nothing changes, and that is a success (rename(2)); two regions say so by failing.
-    fn ended(&self, view: &mut View<'_>, result: Result<(), FsError>) -> Next {
+    /// Renaming between two links to one file succeeds and changes nothing. Across regions it is reported as `Exists`.
+    fn ended(&self, cx: &mut OpContext<'_>, result: Result<(), FsError>) -> Next {
         if result.is_ok() {
             let back = (self.mode == RenameMode::Exchange).then_some((&self.to, &self.from));
             for (from, to) in [(&self.from, &self.to)].into_iter().chain(back) {
-                if let Some(Some(moved)) = view.caches.name(from.0, &from.1) {
-                    view.caches.paths.record(moved.ino, to.0, &to.1);
+                if let Some(Some(moved)) = cx.hints.name(from.0, &from.1) {
+                    cx.hints.paths.record(moved.ino, to.0, &to.1);
                 }
             }
         }
-        self.forget(view);
+        self.forget(cx);
         let is_needless = self.is_one_file && self.mode != RenameMode::NoReplace;
         match result {
             Err(FsError::Exists) if is_needless => Next::Done(Ok(Reply::Done)),
@@ -170,16 +169,16 @@ impl Rename {
         }
     }
 
-    fn again(&mut self, view: &mut View<'_>) -> Next {
-        self.forget(view);
+    fn again(&mut self, cx: &mut OpContext<'_>) -> Next {
+        self.forget(cx);
         self.looks += 1;
         if self.looks > LOOKS_MAX {
             return Next::fail(FsError::Io);
         }
         if self.looks > 2 {
-            return Next::Sleep(Duration::from_millis(1 + view.rng.below(20)));
+            return Next::Sleep(Duration::from_millis(1 + cx.rng.below(20)));
         }
-        self.ask(view)
+        self.request(cx)
     }
 }
 
@@ -188,25 +187,25 @@ impl Op for Rename {
         (self.stage == Stage::WriteBack).then(|| Next::fail(FsError::Interrupted))
     }
 
-    fn next(&mut self, view: &mut View<'_>, got: Got) -> Next {
-        match got {
-            Got::Start | Got::Woken => self.ask(view),
-            Got::Changed => self.again(view),
-            Got::Meta(Ok(_)) if self.stage == Stage::WriteBack => self.ask(view),
-            Got::Meta(result) if self.stage == Stage::Rename => {
-                self.ended(view, result.map(|_| ()))
+    fn next(&mut self, cx: &mut OpContext<'_>, event: OpEvent) -> Next {
+        match event {
+            OpEvent::Start | OpEvent::Woken => self.request(cx),
+            OpEvent::Changed => self.again(cx),
+            OpEvent::Meta(Ok(_)) if self.stage == Stage::WriteBack => self.request(cx),
+            OpEvent::Meta(result) if self.stage == Stage::Rename => {
+                self.ended(cx, result.map(|_| ()))
             }
-            Got::Meta(Ok(MetaReply::Inode { attr, .. })) => {
+            OpEvent::Meta(Ok(MetaReply::Inode { attr, .. })) => {
                 let seen = Seen {
                     ino: attr.ino,
                     kind: attr.kind,
                 };
-                self.seen(view, Some(seen))
+                self.seen(cx, Some(seen))
             }
-            Got::Meta(Ok(MetaReply::Elsewhere { seen })) => self.seen(view, Some(seen)),
-            Got::Meta(Err(FsError::NotFound)) => self.seen(view, None),
-            Got::Meta(Err(error)) => Next::fail(error),
-            Got::Meta(Ok(_)) | Got::Stats(_) => Next::fail(FsError::Io),
+            OpEvent::Meta(Ok(MetaReply::Elsewhere { seen })) => self.seen(cx, Some(seen)),
+            OpEvent::Meta(Err(FsError::NotFound)) => self.seen(cx, None),
+            OpEvent::Meta(Err(error)) => Next::fail(error),
+            OpEvent::Meta(Ok(_)) | OpEvent::Stats(_) => Next::fail(FsError::Io),
         }
     }
 }

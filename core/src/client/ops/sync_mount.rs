@@ -2,17 +2,17 @@
 
 use alloc::vec::Vec;
 
-use super::{Got, Next, Op, View};
+use super::machine::{Next, Op, OpContext, OpEvent};
 use crate::place::Ino;
 use crate::vfs::Reply;
 
 /// Holds the files until it starts.
 #[derive(Debug)]
-pub(in super::super) struct SyncMount(pub(in super::super) Vec<Ino>);
+pub(in crate::client) struct SyncMount(pub(in crate::client) Vec<Ino>);
 
 impl Op for SyncMount {
-    fn next(&mut self, _view: &mut View<'_>, got: Got) -> Next {
-        if let Got::Meta(result) = got {
+    fn next(&mut self, _view: &mut OpContext<'_>, event: OpEvent) -> Next {
+        if let OpEvent::Meta(result) = event {
             return Next::Done(result.map(|_| Reply::Done));
         }
         Next::Barrier {

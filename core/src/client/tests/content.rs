@@ -560,7 +560,11 @@ fn writers_that_wait_for_memory_go_on_when_what_filled_it_is_lost() {
     };
     let waiting = net.start(0, waiting);
     assert!(!net.outcomes.contains_key(&(0, waiting)), "memory is full");
-    net.clients[0].lose_dirty(full.0, FsError::Io);
+    crate::client::content::outage::lose_dirty(
+        &mut net.clients[0].parts.content_context(),
+        full.0,
+        FsError::Io,
+    );
     net.input(0, Input::Tick);
     assert!(net.outcomes.contains_key(&(0, waiting)), "it is free");
 }

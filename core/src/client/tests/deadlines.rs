@@ -104,7 +104,7 @@ fn a_node_that_is_late_with_a_listing_is_not_asked_for_it_again_soon() {
     let mut net = Net::new(1, 5);
     create(&mut net, 0);
     net.pass(A_SECOND);
-    let regions = &net.clients[0].regions;
+    let regions = &net.clients[0].parts.regions;
     let line = regions.find(crate::request::Space::Meta, ROOT.place());
     net.dead = line.expect("the root is somewhere").leader;
     let list = Call::ReadDir {

@@ -99,7 +99,7 @@ fn an_open_that_could_not_truncate_leaves_nothing_open() {
         },
     };
     assert!(net.call(0, truncate).is_err());
-    assert!(!net.clients[0].has_open(file.0));
+    assert!(!net.clients[0].parts.files.has_open(file.0));
 }
 
 #[test]
@@ -108,10 +108,20 @@ fn a_directory_is_open_while_it_is_listed() {
     let Ok(Reply::Opened(handle)) = net.call(0, Call::OpenDir { ino: ROOT }) else {
         panic!("not opened");
     };
-    assert!(net.clients[0].is_open(ROOT));
+    assert!(
+        net.clients[0]
+            .parts
+            .files
+            .is_open(&net.clients[0].parts.tasks, ROOT)
+    );
     let close = Call::ReleaseDir { handle };
     assert_eq!(net.call(0, close), Ok(Reply::Done));
-    assert!(!net.clients[0].is_open(ROOT));
+    assert!(
+        !net.clients[0]
+            .parts
+            .files
+            .is_open(&net.clients[0].parts.tasks, ROOT)
+    );
 }
 
 /// cp(1) looks at the answer of close(2) and at nothing later.

@@ -97,7 +97,7 @@ fn an_interrupted_query_stops_sending() {
     let id = stuck(&mut net, lookup(b"x"));
     assert_eq!(signal(&mut net, id, Signal::Routine), None);
     assert_eq!(signal(&mut net, id, Signal::Handled), EINTR);
-    assert!(net.clients[0].questions.is_idle() && net.clients[0].tasks.is_idle());
+    assert!(net.clients[0].parts.requests.is_idle() && net.clients[0].parts.tasks.is_idle());
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn an_abandoned_create_is_not_overtaken_and_leaks_no_handle() {
     net.silent = false;
     let found = net.call(0, lookup(b"g"));
     assert!(found.is_ok(), "the lookup overtook the create");
-    assert!(!net.clients[0].has_open(attr(found).ino));
+    assert!(!net.clients[0].parts.files.has_open(attr(found).ino));
 }
 
 #[test]

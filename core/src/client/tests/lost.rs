@@ -232,8 +232,8 @@ fn what_was_written_after_bytes_that_are_lost_is_saved() {
 fn who_only_holds_leases_learns_where_the_next_leaders_may_be() {
     let mut net = Net::new(1, 3);
     let file = create(&mut net, 0);
-    let group = net.clients[0].regions.meta_group(file.0).unwrap();
-    let replicas = |net: &Net| net.clients[0].regions.replicas(group).count();
+    let group = net.clients[0].parts.regions.meta_group(file.0).unwrap();
+    let replicas = |net: &Net| net.clients[0].parts.regions.replicas(group).count();
     for line in &mut net.cluster.map_for_clients {
         line.replicas.truncate(1);
     }

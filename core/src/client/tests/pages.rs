@@ -133,7 +133,7 @@ fn who_shares_a_file_gives_it_back_at_once_whatever_was_mapped() {
     write(&mut net, 0, file, 0, b"abc");
     sync(&mut net, 0, file.0);
     assert_eq!(&read(&mut net, 0, file, 0, 9)[..], b"abc");
-    let mine = net.clients[0].session.live().expect("it is open").id;
+    let mine = net.clients[0].parts.session.live().expect("it is open").id;
     net.lose_leases(|cluster| drop(cluster.grant(mine, file.0, LeaseKind::Shared)));
 
     let theirs = (file.0, open(&mut net, 1, file.0, BOTH));
@@ -199,7 +199,7 @@ fn what_may_be_changed_through_a_mapping_is_read_under_the_exclusive_lease() {
         read(&mut net, 0, ours, 0, 3);
         let theirs = (ours.0, open(&mut net, 1, ours.0, flags));
         assert_eq!(&read(&mut net, 1, theirs, 0, 3)[..], b"abc");
-        let session = net.clients[1].session.live().expect("it is open").id;
+        let session = net.clients[1].parts.session.live().expect("it is open").id;
         assert_eq!(net.cluster.held_by(session, ours.0), Some(least));
         close(&mut net, 1, theirs.0, theirs.1);
     }
@@ -254,7 +254,7 @@ fn a_recall_leaves_a_reader_the_time_to_copy_its_page() {
             size: 4096,
         },
     );
-    let session = net.clients[0].session.live().expect("it is open").id;
+    let session = net.clients[0].parts.session.live().expect("it is open").id;
     let recall = Recall {
         want: RecallKind::Release,
         ..net.cluster.flush(session, ino, 0)

@@ -50,7 +50,7 @@ fn shaped(megabits: u64, round_trip_millis: u64) -> (Net, (Ino, Handle)) {
     net.bottleneck.bytes_per_second = megabits * 125_000;
     net.bottleneck.round_trip = round_trip;
     net.clients[0].use_reliable_transport();
-    net.clients[0].config.write_back_bytes_max = WRITE_BACK_BYTES_MAX;
+    net.clients[0].parts.env.config.write_back_bytes_max = WRITE_BACK_BYTES_MAX;
     observe(&mut net, 0);
     let file = create(&mut net, 0);
     (net, file)
@@ -174,7 +174,11 @@ fn a_write_follows_a_silent_leaders_successor() {
     copy(&mut net, file, 1);
     fsync(&mut net, file.0);
     let place = net.cluster.chunks.keys().next().unwrap().place();
-    let line = net.clients[0].regions.find(Space::Data, place).unwrap();
+    let line = net.clients[0]
+        .parts
+        .regions
+        .find(Space::Data, place)
+        .unwrap();
     let old = line.leader;
     // Only data regions fail over in this test.
     let new = Some(NodeId(3));
@@ -248,7 +252,7 @@ fn a_call_waits_for_as_long_as_the_lease_holder_makes_progress() {
             }
         }
         assert_eq!(
-            real.client.deadlines.of(call).is_some(),
+            real.client.parts.env.deadlines.of(call).is_some(),
             second < 90,
             "at {second} s"
         );

@@ -1,0 +1,94 @@
+//! Ends requests and delivers each response to the part that owns it.
+
+use super::{gather, locking, runner};
+use crate::client::content::{commit, grant, queue, view_leases};
+use crate::client::ids::RequestId;
+use crate::client::parts::Parts;
+use crate::client::requests::pending::Owner;
+use crate::client::requests::{admission, receive, send};
+use crate::client::routing::Route;
+use crate::place::Ino;
+use crate::planted;
+use crate::request::{self, Answer, MetaOp, RequestBody};
+
+/// Sends every request that is ready.
+pub(in crate::client) fn send_ready(parts: &mut Parts) {
+    runner::run_deferred(parts);
+    admission::assign_slots(&mut parts.request_context());
+    admission::admit_transfers(&mut parts.request_context());
+    while let Some(id) = parts.requests.next_ready() {
+        if parts
+            .requests
+            .has_expired(&parts.regions, &mut parts.env, id)
+        {
+            give_up(parts, id);
+        } else {
+            send::transmit(&mut parts.request_context(), id);
+        }
+        admission::admit_transfers(&mut parts.request_context());
+    }
+}
+
+/// Fails a request that has no response.
+pub(in crate::client) fn give_up(parts: &mut Parts, id: RequestId) {
+    if let Some(answer) = parts.requests.failure(id) {
+        finish(parts, id, answer, None);
+    }
+}
+
+/// Ends a file's job by failing its open requests.
+pub(in crate::client) fn give_up_job(parts: &mut Parts, ino: Ino) {
+    for id in parts.requests.of_job(ino) {
+        give_up(parts, id);
+    }
+}
+
+/// Ends a request, updates the caches from its response, and passes that to its owner.
+pub(in crate::client) fn finish(
+    parts: &mut Parts,
+    id: RequestId,
+    answer: Answer,
+    received: Option<(Route, Option<request::Views>)>,
+) {
+    let (route, views) = received.unzip();
+    let Some(retired) = receive::retire(&mut parts.request_context(), id, &answer, route.as_ref())
+    else {
+        return;
+    };
+    parts.metadata.views.end_mutation(&retired.affected);
+    let last = parts.env.last_message();
+    if let (Some(route), Some(views)) = (&route, views.flatten()) {
+        view_leases::on_grant(&mut parts.content_context(), route, views);
+    }
+    if !retired.is_settled && !retired.affected.is_empty() && !planted!("given_up_change_forgotten")
+    {
+        parts.metadata.views.invalidate_all(last);
+    }
+    parts.metadata.views.changed(&retired.affected, last);
+    if let Answer::Meta(Ok(reply)) = &answer {
+        parts.metadata.hints.learn_reply(reply);
+    }
+    if let RequestBody::MetaOp(MetaOp::SetLock {
+        ino,
+        delegate: Some(number),
+        ..
+    }) = retired.body
+    {
+        locking::on_delegation_response(parts, ino, number, &answer);
+    }
+    match retired.owner {
+        Owner::Task(id, _) => runner::on_response(parts, id, answer, route),
+        Owner::Part(id, cells, _) => gather::on_response(parts, id, cells, &answer, route.as_ref()),
+        Owner::Acquire(ino) => grant::on_response(&mut parts.content_context(), ino, answer, route),
+        Owner::Map(ino) => grant::on_map(&mut parts.content_context(), ino, answer),
+        Owner::Job(ino, _) => commit::on_response(&mut parts.content_context(), ino, None, answer),
+        Owner::Batch(ino, batch) => {
+            commit::on_response(&mut parts.content_context(), ino, Some(batch), answer)
+        }
+        Owner::Read { id, part, .. } => {
+            queue::on_read_response(&mut parts.content_context(), id, part, answer, route)
+        }
+        Owner::Detached => {}
+    }
+    runner::run_deferred(parts);
+}

@@ -1,0 +1,8 @@
+//! The call layer: takes each filesystem call from its arrival to its reply, using the parts below.
+
+pub(super) mod completion;
+pub(super) mod dispatch;
+mod gather;
+pub(super) mod locking;
+pub(super) mod runner;
+pub(super) mod signals;

@@ -1,0 +1,219 @@
+//! Opens, syncs and closes file handles.
+
+use super::cache::OpenHandle;
+use super::context::ContentContext;
+use super::file::SyncWaiter;
+use super::queued::ContentCall;
+use super::{grant, lease, pages, queue, replies, timeouts};
+use crate::attr::{Attr, FileKind, SetAttr};
+use crate::client::ops::single::Single;
+use crate::client::port::CallId;
+use crate::client::routing::Route;
+use crate::client::tasks::{Continuation, Opening};
+use crate::error::FsError;
+use crate::place::Ino;
+use crate::request::{Grant, LeaseKind};
+use crate::vfs::{Handle, LockOwner, OpenFlags, Outcome, Reply};
+
+/// The lease that an open with these flags needs.
+pub(in crate::client) const fn lease_for(flags: OpenFlags) -> LeaseKind {
+    if flags.write || flags.truncate {
+        LeaseKind::Exclusive
+    } else {
+        LeaseKind::Shared
+    }
+}
+
+/// Why something can't be opened as a file. The kernel follows links and opens pipes and devices itself.
+const fn not_a_file(kind: FileKind) -> Option<FsError> {
+    match kind {
+        FileKind::Regular => None,
+        FileKind::Directory => Some(FsError::IsDirectory),
+        FileKind::Symlink => Some(FsError::Loop),
+        FileKind::Fifo | FileKind::Socket | FileKind::CharDevice | FileKind::BlockDevice => {
+            Some(FsError::NoSuchAddress)
+        }
+    }
+}
+
+fn allocate(cx: &mut ContentContext<'_>, ino: Ino, flags: OpenFlags, directory: bool) -> Handle {
+    let handle = Handle(cx.files.fresh());
+    let file = cx.files.by_ino.get(&ino).filter(|_| !directory);
+    let opened = OpenHandle {
+        ino,
+        flags,
+        directory,
+        revoked: false,
+        generation: file.map_or(0, |file| file.pages.generation),
+        error: cx.files.unreported.get(&ino).copied(),
+        error_at_close: None,
+    };
+    cx.files.handles.insert(handle, opened);
+    if !directory {
+        let now = cx.env.now.mono;
+        let file = cx.files.file(ino);
+        file.opened(flags);
+        if file.allows(LeaseKind::Shared, now) {
+            file.has_pages();
+        }
+        pages::on_open(cx, ino);
+    }
+    handle
+}
+
+/// Opens a directory, which needs no request.
+pub(in crate::client) fn open_dir(cx: &mut ContentContext<'_>, call: CallId, ino: Ino) {
+    let handle = allocate(cx, ino, OpenFlags::default(), true);
+    replies::send(cx, call, Ok(Reply::Opened(handle)));
+}
+
+/// Opens a file. A valid lease saves the request.
+pub(in crate::client) fn open_file(
+    cx: &mut ContentContext<'_>,
+    call: CallId,
+    ino: Ino,
+    flags: OpenFlags,
+) {
+    if cx.files.reporting_orphans.contains(&ino) {
+        return replies::send(cx, call, Err(FsError::Stale));
+    }
+    cx.metadata.hints.open_predictor.opened(ino, flags.write);
+    let now = cx.env.now.mono;
+    let known = cx.files.by_ino.get(&ino).and_then(|file| {
+        let usable = file.allows(LeaseKind::Shared, now) && file.lease.recall.is_none();
+        file.content.attr.clone().filter(|_| usable)
+    });
+    let opening = Opening::of(Some(ino), flags);
+    match known {
+        Some(attr) => {
+            finish_open(cx, call, opening, attr, None, None);
+        }
+        None => cx.tasks.spawn(
+            Continuation::Open(call, opening),
+            Single::open(ino, lease_for(flags)),
+        ),
+    }
+}
+
+/// Completes an open or create whose inode is known.
+pub(in crate::client) fn finish_open(
+    cx: &mut ContentContext<'_>,
+    call: CallId,
+    opening: Opening,
+    attr: Attr,
+    granted: Option<(Grant, Route)>,
+    created: Option<bool>,
+) {
+    let flags = opening.flags;
+    if let Some(error) = not_a_file(attr.kind) {
+        return replies::send(cx, call, Err(error));
+    }
+    let ino = attr.ino;
+    if let Some((grant, route)) = granted {
+        grant::install_if_better(cx, ino, grant, &route);
+    }
+    let handle = allocate(cx, ino, flags, false);
+    let cuts = flags.truncate && created != Some(true) && !cx.interrupts.is_abandoned(call);
+    let size = if cuts { 0 } else { attr.size };
+    let reply = match created {
+        None => Reply::Opened(handle),
+        Some(_) => Reply::Created(Attr { size, ..attr }, handle),
+    };
+    if cuts {
+        let call = ContentCall::SetSize {
+            id: call,
+            size: 0,
+            set: SetAttr::default(),
+            reply: Some(reply),
+        };
+        return queue::enqueue(cx, ino, call);
+    }
+    replies::send(cx, call, Ok(reply));
+    queue::advance(cx, ino);
+}
+
+/// Blocks opens of unlinked inodes that are being reported as closed, so that none overtakes the report (P9).
+pub(in crate::client) fn forget_orphans(cx: &mut ContentContext<'_>, inos: &[Ino]) {
+    for ino in inos {
+        cx.files.reporting_orphans.insert(*ino);
+        if cx.files.by_ino.contains_key(ino) {
+            lease::release(cx, *ino);
+            cx.files.by_ino.remove(ino);
+        }
+    }
+}
+
+/// fsync(2): waits for earlier writes, and reports a write-back error once per handle.
+pub(in crate::client) fn sync_call(
+    cx: &mut ContentContext<'_>,
+    call: CallId,
+    ino: Ino,
+    by: Option<Handle>,
+    data_only: bool,
+) {
+    match cx.files.take_error(ino, by) {
+        Some(error) => replies::send(cx, call, Err(error)),
+        None if cx.files.is_revoked(by) => replies::send(cx, call, Err(FsError::Io)),
+        None => queue::sync(cx, ino, Some((call, by)), data_only),
+    }
+}
+
+/// close(2) starts write-back. It waits for it, and returns `None`, when space is low (many programs check no later
+/// result), when the file's old content was truncated away, and with sync-on-close.
+pub(in crate::client) fn flush(
+    cx: &mut ContentContext<'_>,
+    id: CallId,
+    (ino, handle): (Ino, Handle),
+    owner: LockOwner,
+) -> Option<Outcome> {
+    pages::on_handle_used(cx.files, handle);
+    let error = cx.files.take_error_at_close(handle);
+    queue::sync(cx, ino, None, false);
+    if let Some(error) = error {
+        return Some(Err(error));
+    }
+    let writes = cx.files.check_access(handle, ino, true).is_ok();
+    let file = cx.files.by_ino.get_mut(&ino);
+    let unsaved = file.filter(|file| file.back.committed < file.back.last_data_write);
+    match unsaved {
+        Some(file)
+            if cx.session.is_low_on_space()
+                || (writes && (file.rewritten || cx.files.sync_on_close)) =>
+        {
+            file.back.syncs.push(SyncWaiter {
+                id,
+                target: file.back.last_data_write,
+                reply: Reply::Done,
+                of_all: true,
+                by: Some(handle),
+                closes: Some(owner),
+            });
+            timeouts::end_overdue(cx, ino);
+            None
+        }
+        Some(_) | None => Some(Ok(Reply::Done)),
+    }
+}
+
+/// Releases a handle after its last descriptor is closed.
+pub(in crate::client) fn release(cx: &mut ContentContext<'_>, handle: Handle) {
+    let Some(opened) = cx.files.handles.remove(&handle) else {
+        return;
+    };
+    if opened.directory {
+        return;
+    }
+    cx.metadata.views.invalidate_kernel_attr(opened.ino);
+    cx.files.file(opened.ino).closed(opened.flags);
+    queue::sync(cx, opened.ino, None, false);
+}
+
+/// Starts write-back of all files.
+pub(in crate::client) fn sync_everything(cx: &mut ContentContext<'_>) {
+    for ino in cx.files.used_files() {
+        let back = &mut cx.files.file(ino).back;
+        back.want_all();
+        back.owed = back.writes;
+        queue::sync(cx, ino, None, false);
+    }
+}

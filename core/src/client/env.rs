@@ -1,0 +1,74 @@
+//! The environment of the client's parts: time, randomness, settings and output. It holds no protocol state.
+
+use alloc::collections::VecDeque;
+use alloc::string::String;
+
+use super::deadlines::Deadlines;
+use super::ids::RequestId;
+use super::links::LinkEstimates;
+use super::notices::Notice;
+use super::rng::Rng;
+use super::timers::Timers;
+use crate::client::port::{MessageId, Output};
+use crate::level::Level;
+use crate::time::Now;
+
+/// A mount's settings.
+#[derive(Clone, Debug)]
+pub struct ClientConfig {
+    /// The volume to mount.
+    pub volume: String,
+    /// Changes are refused with `ReadOnly`.
+    pub read_only: bool,
+    /// The limit on buffered dirty bytes, beyond which writers wait. One write is always accepted.
+    pub write_back_bytes_max: usize,
+}
+
+/// The clock, settings and output queues that all parts share.
+#[derive(Debug)]
+pub(super) struct Env {
+    pub(super) config: ClientConfig,
+    pub(super) now: Now,
+    /// The feature level that the cluster is known to have reached.
+    pub(super) level: Level,
+    pub(super) rng: Rng,
+    pub(super) out: VecDeque<Output>,
+    pub(super) notices: VecDeque<Notice>,
+    pub(super) links: LinkEstimates,
+    pub(super) timers: Timers,
+    pub(super) deadlines: Deadlines,
+    /// Requests and messages are numbered in one sequence.
+    last_id: u64,
+}
+
+impl Env {
+    pub(super) fn new(config: ClientConfig, seed: u64, now: Now) -> Self {
+        Self {
+            config,
+            now,
+            level: Level::FIRST,
+            rng: Rng::new(seed),
+            out: VecDeque::new(),
+            notices: VecDeque::new(),
+            links: LinkEstimates::default(),
+            timers: Timers::default(),
+            deadlines: Deadlines::default(),
+            last_id: 0,
+        }
+    }
+
+    pub(super) const fn next_request(&mut self) -> RequestId {
+        self.last_id += 1;
+        RequestId(self.last_id)
+    }
+
+    pub(super) const fn next_message(&mut self) -> MessageId {
+        self.last_id += 1;
+        MessageId(self.last_id)
+    }
+
+    /// No message sent so far has a higher ID.
+    pub(super) const fn last_message(&self) -> MessageId {
+        MessageId(self.last_id)
+    }
+}

@@ -1,0 +1,243 @@
+//! Serves queries from cached metadata, and determines which views a mutation affects.
+//!
+//! The leader recalls from this mount any affected view that the request does not name.
+
+use alloc::vec::Vec;
+
+use super::hints::Hints;
+use super::views::{ViewKey, Views};
+use crate::attr::{FileKind, Name};
+use crate::client::env::Env;
+use crate::client::routing::RegionMap;
+use crate::client::session::Session;
+use crate::error::FsError;
+use crate::place::{Cookie, Ino, NameHash, Place, Salt};
+use crate::request::{Answer, MetaOp, MetaQuery, MetaReply, RequestBody};
+use crate::vfs::DirEntry;
+
+/// Cached names and attributes.
+#[derive(Debug, Default)]
+pub(in crate::client) struct MetadataCache {
+    pub(in crate::client) hints: Hints,
+    pub(in crate::client) views: Views,
+}
+
+impl MetadataCache {
+    /// The response to a query, if views can supply it.
+    pub(in crate::client) fn cached_response(
+        &self,
+        regions: &RegionMap,
+        session: &Session,
+        env: &Env,
+        body: &RequestBody,
+    ) -> Option<Answer> {
+        let RequestBody::MetaQuery(query) = body else {
+            return None;
+        };
+        let now = env.now.mono;
+        if !session.is_valid(now) {
+            return None;
+        }
+        let inode = |ino: Ino| {
+            let attr = self.views.attr(ino, now)?.clone();
+            Some(Answer::Meta(Ok(MetaReply::Inode { attr, grant: None })))
+        };
+        match query {
+            MetaQuery::GetAttr { ino } => inode(*ino),
+            MetaQuery::Lookup {
+                dir, salt, name, ..
+            } => {
+                let seen = self.views.name(*dir, name, now).or_else(|| {
+                    let here = regions.group_at(NameHash::of(*salt, name).place(*dir))?;
+                    self.views.absent(*dir, name, here, now).then_some(None)
+                });
+                let Some(seen) = seen? else {
+                    return Some(Answer::Meta(Err(FsError::NotFound)));
+                };
+                let elsewhere = || {
+                    let place = NameHash::of(*salt, name).place(*dir);
+                    let here = regions.group_at(place)?;
+                    let there = regions.meta_group(seen.ino)?;
+                    (here != there).then_some(Answer::Meta(Ok(MetaReply::Elsewhere { seen })))
+                };
+                inode(seen.ino).or_else(elsewhere)
+            }
+            MetaQuery::ReadDir {
+                dir,
+                cookie,
+                limit,
+                plus,
+            } => {
+                let listed = self.cached_listing(regions, env, *dir, *cookie, *limit, *plus)?;
+                Some(Answer::Meta(Ok(listed)))
+            }
+            MetaQuery::Open { .. }
+            | MetaQuery::Map { .. }
+            | MetaQuery::ReadLink { .. }
+            | MetaQuery::GetXattr { .. }
+            | MetaQuery::ListXattr { .. }
+            | MetaQuery::TestLock { .. }
+            | MetaQuery::Named { .. }
+            | MetaQuery::Part { .. }
+            | MetaQuery::Audit { .. } => None,
+        }
+    }
+
+    /// The views that an operation is known to affect.
+    pub(in crate::client) fn affected_by(
+        &self,
+        regions: &RegionMap,
+        env: &Env,
+        op: &MetaOp,
+    ) -> Vec<ViewKey> {
+        let mut keys = match op {
+            MetaOp::Make {
+                dir,
+                salt,
+                name,
+                new,
+                ..
+            } => affected_by_entry(
+                regions,
+                (*dir, *salt, name),
+                new.kind == FileKind::Directory,
+            ),
+            MetaOp::Unlink { dir, salt, name }
+            | MetaOp::RemoveDir {
+                dir, salt, name, ..
+            } => {
+                let seen = self.views.name(*dir, name, env.now.mono);
+                let seen = seen.or_else(|| self.hints.name(*dir, name)).flatten();
+                let counts = matches!(op, MetaOp::RemoveDir { .. });
+                let mut keys = affected_by_entry(regions, (*dir, *salt, name), counts);
+                keys.extend(seen.map(|seen| ViewKey::Attr(seen.ino)));
+                keys
+            }
+            MetaOp::Rename {
+                dir,
+                salt,
+                name,
+                source,
+                to_dir,
+                to_salt,
+                to_name,
+                target,
+                ..
+            } => {
+                let moved = target.iter().chain([source]);
+                let counts = moved.clone().any(|seen| seen.kind == FileKind::Directory);
+                let mut keys = affected_by_entry(regions, (*dir, *salt, name), counts);
+                keys.extend(affected_by_entry(
+                    regions,
+                    (*to_dir, *to_salt, to_name),
+                    counts,
+                ));
+                keys.extend(moved.map(|seen| ViewKey::Attr(seen.ino)));
+                keys
+            }
+            MetaOp::Link {
+                dir,
+                salt,
+                name,
+                target,
+            } => {
+                let mut keys = affected_by_entry(regions, (*dir, *salt, name), false);
+                keys.push(ViewKey::Attr(target.ino));
+                keys
+            }
+            // For a directory, the fragment stored with the inode changes too.
+            MetaOp::SetAttr { ino, .. }
+                if self
+                    .hints
+                    .kind(*ino)
+                    .is_none_or(|kind| kind == FileKind::Directory) =>
+            {
+                let cells = regions.part_at(ino.place());
+                alloc::vec![ViewKey::Attr(*ino), ViewKey::Part(*ino, cells)]
+            }
+            MetaOp::SetAttr { ino, .. }
+            | MetaOp::SetXattr { ino, .. }
+            | MetaOp::RemoveXattr { ino, .. }
+            | MetaOp::Content { ino, .. } => alloc::vec![ViewKey::Attr(*ino)],
+            MetaOp::Reserve { .. }
+            | MetaOp::SetLock { .. }
+            | MetaOp::Unlock { .. }
+            | MetaOp::ReturnLocks { .. }
+            | MetaOp::NotOpen { .. }
+            | MetaOp::Reclaimed { .. }
+            | MetaOp::Takeover { .. }
+            | MetaOp::AdmitSession { .. }
+            | MetaOp::EndSession { .. } => Vec::new(),
+        };
+        keys.sort_unstable();
+        keys.dedup();
+        keys
+    }
+
+    /// A directory listing, if it is fully cached.
+    fn cached_listing(
+        &self,
+        regions: &RegionMap,
+        env: &Env,
+        dir: Ino,
+        after: Cookie,
+        limit: u32,
+        plus: bool,
+    ) -> Option<MetaReply> {
+        let now = env.now.mono;
+        let places = dir.bucket().places();
+        let group = regions.group_at(Place(places.start))?;
+        if regions.group_at(Place(places.end - 1)) != Some(group) {
+            return None;
+        }
+        let salt = self.hints.salt(dir)?;
+        let mut entries = Vec::new();
+        for (name, seen) in self.views.listing(dir, group, now)? {
+            // Entries with equal hashes are ordered by creation, which only the region knows.
+            let cookie = NameHash::of(salt, name).cookie(0);
+            entries.push((cookie, name, seen));
+        }
+        entries.sort_unstable_by_key(|(cookie, ..)| *cookie);
+        if entries.windows(2).any(|two| two[0].0 == two[1].0) {
+            return None;
+        }
+        let limit = usize::try_from(limit).unwrap_or(usize::MAX).max(1);
+        let mut listed = Vec::new();
+        let behind = entries.into_iter().filter(|(cookie, ..)| *cookie > after);
+        for (cookie, name, seen) in behind.take(limit) {
+            let here = plus && regions.meta_group(seen.ino) == Some(group);
+            let attr = if here {
+                Some(self.views.attr(seen.ino, now)?.clone())
+            } else {
+                None
+            };
+            listed.push(DirEntry {
+                cookie,
+                name: name.clone(),
+                ino: seen.ino,
+                kind: seen.kind,
+                attr,
+            });
+        }
+        let end = listed.len() < limit;
+        Some(MetaReply::Entries {
+            entries: listed,
+            end,
+        })
+    }
+}
+
+/// The views of a directory that changing one entry affects. An entry outside the inode's region affects the attributes
+/// only if it `counts` as a subdirectory.
+fn affected_by_entry(
+    regions: &RegionMap,
+    (dir, salt, name): (Ino, Salt, &Name),
+    counts: bool,
+) -> Vec<ViewKey> {
+    let cells = regions.part_at(NameHash::of(salt, name).place(dir));
+    let mut keys = alloc::vec![ViewKey::Name(dir, name.clone()), ViewKey::Part(dir, cells)];
+    if counts || cells.contains(dir.place()) {
+        keys.push(ViewKey::Attr(dir));
+    }
+    keys
+}

@@ -1,0 +1,111 @@
+//! Metadata that needs no lease: it never changes (salts, inode kinds), or the region verifies it (last seen entries).
+//!
+//! Also holds reserved directory inode numbers and the latest file time seen (P9).
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use super::open_predictor::OpenPredictor;
+use super::paths::Paths;
+use crate::attr::{Attr, FileKind, Name};
+use crate::place::{Ino, Salt};
+use crate::request::{MetaReply, Seen};
+use crate::time::Timestamp;
+
+/// The capacity of each table.
+const ENTRIES_MAX: usize = 16_384;
+
+/// Metadata cached without a lease.
+#[derive(Debug, Default)]
+pub(in crate::client) struct Hints {
+    salts: BTreeMap<Ino, Salt>,
+    kinds: BTreeMap<Ino, FileKind>,
+    names: BTreeMap<(Ino, Name), Option<Seen>>,
+    pub(in crate::client) open_predictor: OpenPredictor,
+    pub(in crate::client) paths: Paths,
+    /// Reserved numbers for directories to be made.
+    pub(in crate::client) reserved_dirs: Vec<Ino>,
+    /// The highest file time this mount has seen.
+    seen: Timestamp,
+}
+
+impl Hints {
+    /// Learns from an inode's attributes.
+    pub(super) fn learn(&mut self, attr: &Attr) {
+        if attr.kind == FileKind::Directory {
+            bound(&mut self.salts);
+            self.salts.insert(attr.ino, attr.salt);
+        }
+        bound(&mut self.kinds);
+        self.kinds.insert(attr.ino, attr.kind);
+        self.seen = self.seen.max(attr.ctime).max(attr.btime);
+    }
+
+    /// Learns from a response.
+    pub(in crate::client) fn learn_reply(&mut self, reply: &MetaReply) {
+        match reply {
+            MetaReply::Inode { attr, .. }
+            | MetaReply::Made { attr, .. }
+            | MetaReply::Content { attr, .. } => self.learn(attr),
+            MetaReply::Granted(grant) => self.learn(&grant.attr),
+            MetaReply::Part(part) => self.seen = self.seen.max(part.ctime),
+            MetaReply::Elsewhere { seen } => {
+                bound(&mut self.kinds);
+                self.kinds.insert(seen.ino, seen.kind);
+            }
+            MetaReply::Done
+            | MetaReply::Reserved(_)
+            | MetaReply::Map { .. }
+            | MetaReply::Bytes(_)
+            | MetaReply::Names(_)
+            | MetaReply::Entries { .. }
+            | MetaReply::Lock(_)
+            | MetaReply::LocksGiven { .. }
+            | MetaReply::LocksAreYours { .. }
+            | MetaReply::Named(_)
+            | MetaReply::Records(_) => {}
+        }
+    }
+
+    /// A directory's salt.
+    pub(in crate::client) fn salt(&self, dir: Ino) -> Option<Salt> {
+        self.salts.get(&dir).copied()
+    }
+
+    /// An inode's kind.
+    pub(in crate::client) fn kind(&self, ino: Ino) -> Option<FileKind> {
+        self.kinds.get(&ino).copied()
+    }
+
+    /// The inode last seen under a name; `Some(None)` if the name did not exist.
+    pub(in crate::client) fn name(&self, dir: Ino, name: &Name) -> Option<Option<Seen>> {
+        self.names.get(&(dir, name.clone())).copied()
+    }
+
+    pub(in crate::client) fn note_name(&mut self, dir: Ino, name: &Name, seen: Option<Seen>) {
+        if let Some(seen) = seen {
+            self.paths.record(seen.ino, dir, name);
+        }
+        bound(&mut self.names);
+        self.names.insert((dir, name.clone()), seen);
+    }
+
+    pub(in crate::client) fn forget_name(&mut self, dir: Ino, name: &Name) {
+        self.names.remove(&(dir, name.clone()));
+    }
+
+    /// The latest file time that this mount has seen.
+    pub(in crate::client) const fn latest_time(&self) -> Timestamp {
+        self.seen
+    }
+
+    pub(in crate::client) fn observe_time(&mut self, time: Timestamp) {
+        self.seen = self.seen.max(time);
+    }
+}
+
+fn bound<K: Ord, V>(map: &mut BTreeMap<K, V>) {
+    if map.len() >= ENTRIES_MAX {
+        map.clear();
+    }
+}

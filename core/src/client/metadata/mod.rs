@@ -1,0 +1,11 @@
+//! The metadata cache: names and attributes. It sends no request itself.
+
+pub(super) mod cache;
+pub(super) mod hints;
+pub(super) mod kernel_attrs;
+pub(super) mod open_predictor;
+pub(super) mod paths;
+pub(super) mod views;
+
+#[cfg(test)]
+mod tests;

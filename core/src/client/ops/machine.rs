@@ -1,0 +1,105 @@
+//! The interface between an operation's state machine and the runner. A machine knows no node or message.
+
+use alloc::vec::Vec;
+
+use crate::attr::Attr;
+use crate::client::locks::delegations::Delegations;
+use crate::client::metadata::hints::Hints;
+use crate::client::rng::Rng;
+use crate::client::routing::RegionMap;
+use crate::error::FsError;
+use crate::place::{Ino, Place, Places};
+use crate::request::{Answer, Grant, MetaReply, Refusal, RequestBody};
+use crate::time::Instant;
+use crate::vfs::{FsStats, Outcome};
+
+/// An input to an operation.
+#[derive(Clone, Debug)]
+pub(in crate::client) enum OpEvent {
+    /// The operation starts, or restarts now that a salt is known.
+    Start,
+    /// A region's response.
+    Meta(Result<MetaReply, FsError>),
+    /// An entry named in the request has changed.
+    Changed,
+    /// The master's space statistics.
+    Stats(FsStats),
+    /// The wait has ended.
+    Woken,
+}
+
+/// An operation's next step.
+#[derive(Debug)]
+pub(in crate::client) enum Next {
+    /// Send a request to the region of its first key.
+    Request(RequestBody),
+    /// Send a request to the region of this place.
+    RequestAt(Place, RequestBody),
+    /// Learn a directory's salt, then start again.
+    Salt(Ino),
+    /// Wait until earlier writes to these files are durable or lost. [`OpEvent::Meta`] carries the result.
+    Barrier { files: Vec<Ino>, fail_on_loss: bool },
+    /// Wait that long.
+    Sleep(core::time::Duration),
+    /// Wait for the file's pending delegation request or return.
+    AwaitLocks(Ino),
+    /// Return the file's delegation, then continue.
+    ReturnLocks(Ino),
+    /// Return a delegation that never arrived, then continue.
+    RefuseLocks(Ino, u64),
+    /// Ask the master about space.
+    Stats,
+    /// Finish with this outcome.
+    Done(Outcome),
+    /// Finish by opening a file.
+    Opened {
+        attr: Attr,
+        /// Its lease, if one was granted.
+        grant: Option<Grant>,
+        /// For a create: whether the file is new.
+        created: Option<bool>,
+    },
+}
+
+impl Next {
+    pub(in crate::client) const fn fail(error: FsError) -> Self {
+        Self::Done(Err(error))
+    }
+}
+
+/// The state that an operation may use.
+pub(in crate::client) struct OpContext<'a> {
+    pub(in crate::client) hints: &'a mut Hints,
+    pub(in crate::client) rng: &'a mut Rng,
+    pub(in crate::client) regions: &'a RegionMap,
+    pub(in crate::client) delegations: &'a mut Delegations,
+    pub(in crate::client) now: Instant,
+    /// The session cannot have expired.
+    pub(in crate::client) session_valid: bool,
+    /// The range of the region that sent the response.
+    pub(in crate::client) answered: Option<Places>,
+}
+
+/// A call's state machine.
+pub(in crate::client) trait Op: core::fmt::Debug + Send {
+    /// Handles an event and returns the next step.
+    fn next(&mut self, cx: &mut OpContext<'_>, event: OpEvent) -> Next;
+    /// The caller has gone. `Some` ends the call at once when it is only waiting.
+    fn cancel(&mut self, _waiting: bool) -> Option<Next> {
+        None
+    }
+    /// A lock call fails with this error instead of waiting for the lock's holder. `Some` if it is doing so now.
+    fn stop_lock_wait(&mut self, _error: FsError) -> Option<Next> {
+        None
+    }
+}
+
+pub(in crate::client) fn event_of(answer: Answer) -> OpEvent {
+    match answer {
+        Answer::Meta(result) => OpEvent::Meta(result),
+        Answer::Refused(Refusal::Changed) => OpEvent::Changed,
+        Answer::Data(_) | Answer::Txn(_) | Answer::Refused(_) | Answer::Viewed(..) => {
+            OpEvent::Meta(Err(FsError::Io))
+        }
+    }
+}

@@ -1,0 +1,16 @@
+//! Requests to regions: routing, slots, flow control, retries and timeouts.
+//!
+//! This part calls nothing above it. A response becomes a [`receive::RequestEvent`] for the caller to handle.
+
+pub(super) mod admission;
+pub(super) mod context;
+pub(super) mod pending;
+mod probes;
+pub(super) mod receive;
+pub(super) mod send;
+mod slot_queue;
+mod slots;
+pub(super) mod table;
+mod target;
+pub(super) mod transfers;
+mod window;
