@@ -289,8 +289,10 @@ impl<R: Runtime> Driver<R> {
     /// Gives the machine an input and does what it wants.
     fn drive(self: &Arc<Self>, give: impl FnOnce(&mut Inner) -> Input) {
         let now = self.access.runtime().now();
+        let level = Calls::level(self);
         let mut deeds = {
             let mut inner = self.inner.lock();
+            inner.client.set_level(level);
             let input = give(&mut inner);
             tracing::trace!(?input, "client");
             inner.client.handle_input(now, input);

@@ -13,6 +13,7 @@ use polyfs_core::client::port::{
 };
 use polyfs_core::client::{Client, ClientConfig};
 use polyfs_core::ids::NodeId;
+use polyfs_core::level::Levels;
 use polyfs_core::limits::CALL_DEADLINE;
 use polyfs_core::place::Ino;
 use polyfs_core::request::{Answer, Renewed};
@@ -123,6 +124,7 @@ impl World {
             write_back_bytes_max: 1 << 20,
         };
         let mut client = Client::new(config, seed, self.now());
+        client.set_level(Levels::BUILD.newest);
         client.delegate_locks_from(self.config.delegate_locks_from);
         let mount = Mount {
             client,
