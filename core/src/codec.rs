@@ -1,8 +1,6 @@
-//! The one place that turns values into bytes and back.
+//! The encoding of all messages and records: bincode 2.0.1, little endian, with variable-length integers.
 //!
-//! Owns the encoding of every header on the wire, record in the log and value in the state: bincode 2 (little endian,
-//! variable-length integers), frozen at 2.0.1. Bulk bytes never pass through here: a frame or a record carries them
-//! beside its header. Deliberately knows no type it encodes; those that are stored carry a version of their own.
+//! Bulk data bypasses it, as the payload of a frame or record. Versions and upgrades are in [`crate::schema::stored`].
 
 use alloc::vec::Vec;
 use serde::Serialize;
@@ -73,7 +71,7 @@ pub fn encode_versioned<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
     bytes
 }
 
-/// Decodes a stored value of exactly the version `known`, the only one so far.
+/// Decodes a value of exactly the version `known`. Stored types use `Stored::from_stored`, which also upgrades.
 ///
 /// # Errors
 /// As [`decode`], and [`DecodeError::Newer`] when the version is higher.

@@ -1,6 +1,4 @@
-//! What an operator asks of the master, and what it answers.
-//!
-//! Owns the vocabulary. Whether an order may be carried out is the [`controller`](super::controller)'s to say.
+//! Admin requests to the master and their responses.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -9,105 +7,105 @@ use serde::{Deserialize, Serialize};
 use super::ids::NodeId;
 use super::time::Timestamp;
 
-/// A question or an order.
+/// An admin query or command.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Request {
-    /// All settings.
+    /// Lists all settings.
     Settings,
-    /// What the master did lately.
+    /// Lists the master's recent events.
     Events,
-    /// A change.
+    /// Changes the cluster.
     Order(Order),
 }
 
-/// A change that an operator wants. Given twice, it does no more than once.
+/// An idempotent admin command.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Order {
-    /// Move everything off a node.
+    /// Moves all replicas off a node.
     Drain {
-        /// Which.
+        /// The node to drain.
         node: NodeId,
-        /// Even if copies are lost by it.
+        /// Proceed even if this reduces redundancy.
         force: bool,
     },
-    /// Let a node hold replicas again.
+    /// Allows a drained node to hold replicas again.
     Undrain {
-        /// Which.
+        /// The affected node.
         node: NodeId,
     },
-    /// Forget a node for good.
+    /// Removes a node permanently.
     Remove {
-        /// Which.
+        /// The node to remove.
         node: NodeId,
-        /// Even if copies or data are lost by it.
+        /// Proceed even if replicas or data are lost.
         force: bool,
     },
-    /// Change a setting.
+    /// Changes a cluster setting.
     Set {
-        /// Which.
+        /// The setting's name.
         name: String,
-        /// To what.
+        /// The new value.
         value: String,
     },
 }
 
-/// The master's answer.
+/// The response to an admin request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Answer {
     /// All settings.
     Settings(Vec<SettingLine>),
-    /// The oldest first.
+    /// Recent events, oldest first.
     Events(Vec<Event>),
-    /// The order holds.
+    /// The command took effect.
     Done {
-        /// What is lost because it was forced, and warnings, in sentences.
+        /// Warnings, and descriptions of any loss caused by forcing the command.
         losses: Vec<String>,
     },
     /// Nothing was changed, for this reason.
     Refused(String),
 }
 
-/// What an event is about.
+/// The category of an event.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Topic {
-    /// A node joins, dies or returns; or all of them know a new feature level.
+    /// A node joined, died or returned, or the feature level rose.
     Node,
-    /// Somebody gave an order.
+    /// An operator ran an admin command.
     Operator,
-    /// A region is cut.
+    /// A region was split.
     Split,
-    /// A replica goes to another node.
+    /// A replica moved to another node.
     Move,
-    /// A group gets a copy that it lacks.
+    /// A missing replica was replaced.
     Repair,
-    /// A leader hands over.
+    /// Leadership was transferred.
     Leader,
 }
 
-/// Something that the master did.
+/// An entry in the master's event log.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Event {
-    /// When, by the master's clock.
+    /// The master's wall-clock time.
     pub at: Timestamp,
-    /// What it is about.
+    /// The category of an event.
     pub topic: Topic,
-    /// What.
+    /// A description of the action.
     pub what: String,
-    /// Why.
+    /// The reason for the action.
     pub why: String,
-    /// How many more like it followed within a minute.
+    /// The number of similar events in the following minute.
     pub more: u32,
 }
 
-/// One setting, as it is shown.
+/// A setting, formatted for display.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SettingLine {
-    /// Its name.
+    /// The setting's name.
     pub name: String,
-    /// What holds.
+    /// The effective value.
     pub value: String,
-    /// What holds unless it is set.
+    /// The default value.
     pub default: String,
-    /// What it does.
+    /// A description of the setting.
     pub help: String,
 }

@@ -1,6 +1,4 @@
-//! What an inode is, as everybody outside its region sees it.
-//!
-//! Owns kinds, attributes and the changes that may be asked for. How a region stores them is `region::meta`'s business.
+//! Inode attributes as clients see them, and requests to change them.
 
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -13,7 +11,7 @@ use super::time::Timestamp;
 /// The name of a directory entry or an extended attribute: any bytes but '/' and zero.
 pub type Name = Vec<u8>;
 
-/// What kind of thing an inode is (POSIX `st_mode & S_IFMT`).
+/// The file type (POSIX `st_mode & S_IFMT`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum FileKind {
     /// A regular file.
@@ -41,8 +39,7 @@ pub const MODE_GROUP_EXEC: u16 = 0o010;
 /// All bits of a mode.
 pub const MODE_ALL: u16 = 0o7777;
 
-/// What stays of a mode when the content or the owner changes: set-id bits do not survive a change by somebody else's
-/// hand (POSIX write, chown, truncate). They mean nothing of the kind on directories.
+/// The mode after a write, chown or truncate has cleared the set-id bits. Directories keep theirs.
 #[must_use]
 pub const fn without_set_id(kind: FileKind, mode: u16) -> u16 {
     match kind {
@@ -62,64 +59,64 @@ pub const fn without_set_id(kind: FileKind, mode: u16) -> u16 {
     }
 }
 
-/// An inode's attributes (POSIX `struct stat`, and what a mount needs besides).
+/// An inode's attributes: POSIX `struct stat`, plus the fields that a client needs for routing and caching.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attr {
-    /// Its number.
+    /// The inode number.
     pub ino: Ino,
-    /// Its kind.
+    /// The file type.
     pub kind: FileKind,
     /// Permission, set-id and sticky bits: 0..=0o7777.
     pub mode: u16,
-    /// Entries that name it; for a directory 2 + its subdirectories; 0 once it only lives because it is open.
+    /// The link count. For a directory, 2 plus its subdirectories; 0 for an open, unlinked file.
     pub nlink: u32,
     /// Owner.
     pub uid: u32,
     /// Group.
     pub gid: u32,
-    /// Device number, of devices.
+    /// The device number of a device node, otherwise 0.
     pub rdev: u32,
-    /// Bytes; of a symbolic link its target's length; of a directory its number of entries.
+    /// The size in bytes. For a symlink, the target's length; for a directory, the number of entries.
     pub size: u64,
-    /// Bytes of storage it holds, as far as the chunk map tells.
+    /// Allocated storage in bytes.
     pub allocated: u64,
     /// Last access (as relatime keeps it).
     pub atime: Timestamp,
     /// Last change of content.
     pub mtime: Timestamp,
-    /// Last change of anything.
+    /// Last change of content or metadata.
     pub ctime: Timestamp,
     /// Creation.
     pub btime: Timestamp,
-    /// Counts changes of this inode; rises with each.
+    /// A counter that increases with every change of the inode.
     pub change: u64,
     /// The fence its data requests must carry.
     pub fence: Fence,
     /// The volume it belongs to.
     pub volume: VolumeId,
-    /// Of a directory: what keys the hashes of its names.
+    /// For a directory: the key of its name hashes.
     pub salt: Salt,
-    /// Of a directory: the directory it is in (a volume's root is its own).
+    /// For a directory: its parent. A volume's root is its own parent.
     pub parent: Ino,
 }
 
-/// What one region keeps of a directory whose bucket is cut (P4).
+/// One region's part of a directory whose bucket is split across regions (P4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirPart {
     /// The directory.
     pub dir: Ino,
     /// The cells of its bucket that the region holds.
     pub places: Places,
-    /// Its names there.
+    /// The number of entries in this part.
     pub entries: u64,
-    /// When they changed last, or what was set since.
+    /// The last change of an entry in this part, unless mtime was set explicitly since.
     pub mtime: Timestamp,
-    /// When either happened.
+    /// The time of the last entry change or explicit mtime change.
     pub ctime: Timestamp,
 }
 
 impl Attr {
-    /// All that is known of an inode that is no more: it has no name, and nobody has it open.
+    /// Placeholder attributes for an inode that has been unlinked and closed.
     #[must_use]
     pub fn of_removed(ino: Ino, kind: FileKind) -> Self {
         let never = Timestamp::default();
@@ -145,10 +142,10 @@ impl Attr {
         }
     }
 
-    /// The attributes of a directory over all its parts.
+    /// Merges the parts of a split directory into its attributes.
     #[must_use]
     pub fn over(mut self, parts: &[DirPart]) -> Self {
-        // A time that was set ahead ends with the next change of a name, in whichever part.
+        // An mtime set to the future lasts only until an entry changes in any part.
         let latest = parts
             .iter()
             .max_by_key(|part| (part.mtime <= part.ctime, part.mtime));
@@ -165,38 +162,38 @@ impl Attr {
     }
 }
 
-/// What a new inode starts with.
+/// The initial attributes of a new inode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewInode {
-    /// Its kind.
+    /// The file type.
     pub kind: FileKind,
-    /// Permission bits, umask already taken off.
+    /// Permission bits, with the umask applied.
     pub mode: u16,
     /// Owner.
     pub uid: u32,
-    /// Group, unless the directory passes its own on (set-group-id).
+    /// The group, unless a set-group-id parent overrides it.
     pub gid: u32,
-    /// Device number, of devices; else 0.
+    /// The device number of a device node, otherwise 0.
     pub rdev: u32,
-    /// Target, of a symbolic link; else empty.
+    /// The target of a symlink, otherwise empty.
     pub target: Bytes,
 }
 
-/// A time to set: a given one, or that of the entry that sets it.
+/// A new value for a file timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SetTime {
     /// The time of the change (UTIME_NOW).
     Now,
-    /// This time.
+    /// An explicit time.
     To(Timestamp),
 }
 
-/// Attributes to change; what is `None` stays. Size is not here: it is a change of content.
+/// Attribute changes; `None` keeps the current value. A size change is a content operation instead.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetAttr {
     /// New permission bits.
     pub mode: Option<u16>,
-    /// New owner; clears set-user-id and set-group-id of what is no directory (POSIX chown).
+    /// The new owner. Clears the set-id bits of a non-directory (POSIX chown).
     pub uid: Option<u32>,
     /// New group; as for the owner.
     pub gid: Option<u32>,
@@ -204,6 +201,6 @@ pub struct SetAttr {
     pub atime: Option<SetTime>,
     /// New time of last change of content.
     pub mtime: Option<SetTime>,
-    /// The caller may not keep set-group-id with the group it asks for (neither a member nor privileged).
+    /// Clear set-group-id, because the caller is neither privileged nor a member of the group.
     pub clear_sgid: bool,
 }

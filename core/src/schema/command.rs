@@ -1,7 +1,7 @@
-//! What a region's log carries: an operation together with everything it was accepted under.
+//! Region log entries and the results of applying them.
 //!
-//! Owns the format of log entries of meta and data regions. Whatever is not state travels here: time, random numbers,
-//! and what the request claimed, so that apply can check it again (P5).
+//! An entry carries every input other than state: time, random numbers, and the request's claims, which apply checks again
+//! (P5).
 
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -23,102 +23,102 @@ use super::txn::{Decision, Step, TxnId, TxnReply};
 /// One entry of a region's log. Bulk bytes (a write's payload) travel beside it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
-    /// The epoch it was accepted under: a region that has another by now changes nothing and answers a redirect.
+    /// The epoch at admission. If the region's epoch differs at apply, the command has no effect and returns a redirect.
     pub epoch: Epoch,
-    /// Who asked.
+    /// The requesting session.
     pub session: SessionId,
     /// The session's renewal number at that time.
     pub renewal: Renewal,
-    /// What makes it happen once.
+    /// The slot that deduplicates retries.
     pub slot: Option<SlotUse>,
     /// The leader's wall clock when it proposed this, or the highest time the mount had seen if that is later and at
     /// most a second ahead (P9).
     pub time: Timestamp,
-    /// Of an operation on names: the inodes of which nobody else has a view that could show what was (P8). An entry that
-    /// would change others changes nothing.
+    /// For a namespace operation: the inodes whose views were recalled from all other clients (P8). The command has no
+    /// effect if it would change any other inode.
     pub unseen: Vec<Ino>,
-    /// What to do.
+    /// The operation to apply.
     pub body: CommandBody,
 }
 
-/// What an entry does.
+/// The operation in a log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the fields are explained at each")]
+#[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum CommandBody {
-    /// An operation of a client on a meta region.
+    /// A client operation on a metadata region.
     Meta(MetaOp),
-    /// An operation of a client on a data region.
+    /// A client operation on a data region.
     Data(DataOp),
-    /// The coordinator's record and its own region's intents.
+    /// Writes the coordinator's transaction record and local intents.
     Begin { txn: TxnId, op: MetaOp },
-    /// A participant's intents.
+    /// Writes a participant's intents.
     Prepare { txn: TxnId, steps: Vec<Step> },
-    /// The coordinator's decision, its own intents' end, and the client's answer. Aborts carry why.
+    /// Records the decision, resolves the coordinator's intents and produces the client's response. An abort carries its
+    /// cause.
     Decide {
         txn: TxnId,
         decision: Decision,
         failure: Option<TxnFailure>,
     },
-    /// A participant carries out or drops its intents in these places.
+    /// Commits or discards a participant's intents in these places.
     Finish {
         txn: TxnId,
         decision: Decision,
         places: Places,
     },
-    /// Every participant has confirmed: the coordinator's record goes.
+    /// Deletes the transaction record after all participants have confirmed.
     Forget { txn: TxnId },
-    /// An operation of a client on this inode was refused for want of a lease: a late copy of it is refused too, whatever
-    /// its session holds by then (P6).
+    /// Records that an operation was refused for lack of a lease, so that a delayed duplicate is refused too (P6).
     Unleased { ino: Ino },
 }
 
-/// Why a transaction was aborted, as far as the client is concerned.
+/// The cause of a transaction's abort.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TxnFailure {
-    /// A precondition fails: the client's final answer.
+    /// A precondition failed; the client receives this error.
     Error(FsError),
-    /// What the client had seen has changed: it looks again.
+    /// The client's lookup is stale and must be repeated.
     Changed,
-    /// Another transaction was in the way: the coordinator tries again after a pause. Not remembered in the slot.
+    /// Another transaction conflicted. The coordinator retries after a backoff; the slot does not cache this result.
     Conflict,
 }
 
-/// What applying an entry yields; only the replica that leads and was asked looks at it.
+/// The result of applying a command. Only the proposing leader uses it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Applied {
-    /// The answer to the request.
+    /// The response to the request.
     Answer(Answer),
     /// The operation needs other regions: nothing was changed; the leader begins a transaction.
     Distributed(Vec<Step>),
-    /// A transaction's intent is in the way: nothing was changed; the leader asks what became of it.
+    /// No effect: an intent conflicts. The leader must resolve that transaction.
     Blocked(TxnId),
-    /// It would change these inodes, of which somebody may have a view: nothing was changed; the leader recalls those.
+    /// No effect: the leader must first recall the cached views of these inodes.
     Seen(Vec<Ino>),
-    /// The inode's locks are another mount's to give: nothing was changed; the leader recalls them.
+    /// No effect: the leader must first recall the inode's lock delegation.
     Delegated(Ino, Delegation),
-    /// A transaction entry was applied; with what the coordinator's record says, when there is one.
+    /// The result of a transaction command.
     Txn(TxnReply),
 }
 
-/// What a region is, replicated with its state: apply checks every entry against it.
+/// A region's replicated identity. Apply checks every command against it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Descriptor {
-    /// Which key space.
+    /// The key space.
     pub space: Space,
-    /// What it holds.
+    /// The region's range.
     pub places: Places,
     /// Raised by each split.
     pub epoch: Epoch,
 }
 
-/// What applying an entry yields.
+/// The result of applying an entry in any Raft group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GroupApplied {
-    /// It was consensus' own entry.
+    /// A blank or membership entry.
     Nothing,
-    /// A region's.
+    /// The result of a region command.
     Region(Applied),
-    /// The master's, in its own encoding.
+    /// The master's encoded reply.
     Master(Bytes),
 }
 

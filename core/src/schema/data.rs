@@ -8,14 +8,14 @@ use super::lease::Leadership;
 use super::place::{Ino, Place};
 use crate::limits::CHUNK_BYTES;
 
-/// The name of a chunk: a freed name never returns (P9).
+/// Identifies a chunk. The name of a freed chunk is never reused (P9).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ChunkName {
     /// The file.
     pub ino: Ino,
     /// The file's change number when the chunk was allocated.
     pub version: u64,
-    /// Which MiB of the file.
+    /// The chunk's offset in the file, in MiB.
     pub number: u64,
 }
 
@@ -38,7 +38,7 @@ impl ChunkName {
 pub struct Run {
     /// First chunk number.
     pub first: u64,
-    /// How many chunks.
+    /// The number of chunks.
     pub count: u64,
     /// Their version.
     pub version: u64,
@@ -48,12 +48,11 @@ pub struct Run {
 
 /// Queries of a data region.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the fields are explained at each")]
+#[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum DataQuery {
-    /// Bytes of a chunk. A fence higher than the chunk has seen is committed first. `absent_is_hole` is true for an
-    /// unwritten name: then what is not there reads as zeros; else it is corruption. `led` names the leadership that has
-    /// answered the asker after a read index under this very lease, and that it has written nothing to since: this one
-    /// answers from its state at once (P8, "Local reads").
+    /// Reads from a chunk. A fence above the chunk's is committed first. With `absent_is_hole`, a missing chunk reads as
+    /// zeros instead of being corruption. `led` names a leadership that has already served this client a read under this
+    /// lease, with no write since; that leader may skip the read index (P8).
     Read {
         chunk: ChunkName,
         fence: Fence,
@@ -62,19 +61,19 @@ pub enum DataQuery {
         absent_is_hole: bool,
         led: Option<Leadership>,
     },
-    /// The names this region holds after one, at most `limit`: for audit and scrub.
+    /// Lists up to `limit` chunks after `after`, for fsck and scrub.
     List {
         after: Option<(Place, ChunkName)>,
         limit: u32,
     },
-    /// Checks the checksums of these chunks; of the first of them, when they are many.
+    /// Verifies checksums. Only a prefix of a long list is processed.
     Verify { chunks: Vec<ChunkName> },
 }
 
-/// Operations on a data region. A mount's are remembered in slots like operations on names: a late copy of a write must
-/// not undo what was written after it, and a clean recall raises no fence. The cluster's own have no slot.
+/// Operations on a data region. Client operations use slots: a clean recall raises no fence, so a delayed duplicate could
+/// otherwise overwrite newer data. Internal operations have no slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the fields are explained at each")]
+#[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum DataOp {
     /// Writes the request's payload at an offset of a chunk; creates the chunk.
     Write {
@@ -89,12 +88,12 @@ pub enum DataOp {
         offset: u32,
         len: u32,
     },
-    /// Notes a fence without writing (for a read under a higher one).
+    /// Raises a chunk's fence without writing, ahead of a read.
     RaiseFence { chunk: ChunkName, fence: Fence },
     /// Deletes chunks whose names are garbage; leaves tombstones that refuse late writes.
     Delete { chunks: Vec<ChunkName> },
-    /// Several writes to one chunk, each an offset and a length; their bytes are the request's payload, one behind the
-    /// other, less than [`EXTENT_PAYLOAD_BYTES_MIN`](crate::limits::EXTENT_PAYLOAD_BYTES_MIN).
+    /// Several writes to one chunk, as offsets and lengths. The payload is their concatenated data, and is shorter than
+    /// [`EXTENT_PAYLOAD_BYTES_MIN`](crate::limits::EXTENT_PAYLOAD_BYTES_MIN).
     Scatter {
         chunk: ChunkName,
         fence: Fence,
@@ -102,29 +101,29 @@ pub enum DataOp {
     },
 }
 
-/// What a data region answers.
+/// A successful result from a data region.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DataReply {
-    /// Nothing more to say.
+    /// Success without a value.
     Done,
-    /// The bytes read are the payload; after a read index of this leadership, or under one that was asked for before.
+    /// The data is in the payload. This leadership confirmed a read index for this read or an earlier one.
     Read {
-        /// Of which term.
+        /// The leader's term.
         term: u64,
     },
-    /// Names held.
+    /// The chunks that the region holds.
     Chunks(Vec<ChunkName>),
-    /// How the chunks asked are, as far as they were looked at.
+    /// The state of each chunk that was verified, in request order.
     Verified(Vec<ChunkState>),
 }
 
-/// How a chunk is on a replica.
+/// The state of a chunk on one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChunkState {
-    /// Not there, or a fence without bytes.
+    /// Missing, or only a fence without data.
     Absent,
-    /// There, and its checksums match.
+    /// Present, with valid checksums.
     Whole,
-    /// There, and what is read is not what was written.
+    /// Present, with a checksum mismatch.
     Damaged,
 }

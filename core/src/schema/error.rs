@@ -1,12 +1,9 @@
-//! What can go wrong with a file operation, in the words of POSIX.
-//!
-//! Owns [`FsError`] and its meaning; the numbers of errno belong to the FUSE adapter alone. Redirects (another leader,
-//! another epoch) are replies, not errors, and never reach this type.
+//! Errors of file operations. The FUSE adapter maps them to errno values. Redirects are responses, not errors.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// Why a file operation failed. The names are POSIX's, without the E where that reads better.
+/// The cause of a failed file operation.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Error, Serialize, Deserialize,
 )]
@@ -59,13 +56,13 @@ pub enum FsError {
     /// ERANGE: the caller's buffer is too small.
     #[error("result too large")]
     Range,
-    /// E2BIG: more than an inode may carry.
+    /// E2BIG: a per-inode size limit is exceeded.
     #[error("argument list too long")]
     TooBig,
     /// ENXIO: SEEK_DATA or SEEK_HOLE past the end.
     #[error("no such device or address")]
     NoSuchAddress,
-    /// EAGAIN: a lock that is held, and the caller won't wait.
+    /// EAGAIN: a non-blocking lock request conflicts.
     #[error("resource temporarily unavailable")]
     WouldBlock,
     /// EDEADLK.
@@ -77,7 +74,7 @@ pub enum FsError {
     /// ESTALE: the inode is gone.
     #[error("stale file handle")]
     Stale,
-    /// EBADF: not opened for this.
+    /// EBADF: the handle's open mode does not allow the operation.
     #[error("bad file descriptor")]
     BadHandle,
     /// ELOOP.

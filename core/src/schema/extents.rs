@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 /// A run of bytes in a data file, never overwritten while anything refers to it (P10).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ExtentRef {
-    /// Which data file.
+    /// The number of the data file.
     pub file: u32,
-    /// Where it begins there, in bytes.
+    /// The byte offset in that file.
     pub offset: u64,
     /// Its length in bytes.
     pub bytes: u32,
@@ -17,16 +17,16 @@ pub struct ExtentRef {
     pub crc: u32,
 }
 
-/// A run of pages in a run of blocks, in order.
+/// Consecutive pages of a chunk, stored in consecutive blocks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Piece {
     /// Its first page in the chunk.
     pub page: u8,
-    /// The data file.
+    /// The number of the data file.
     pub file: u32,
     /// The block of its first page there.
     pub block: u32,
-    /// CRC32C of each page, little endian; as many as it has pages.
+    /// The CRC32C of each page, little endian.
     pub crcs: Vec<[u8; 4]>,
 }
 
@@ -60,11 +60,11 @@ pub struct PageMapRecord {
 /// A run of contiguous 4 KiB blocks in one data file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BlockRun {
-    /// Which data file.
+    /// The number of the data file.
     pub file: u32,
     /// The first block.
     pub first: u32,
-    /// How many.
+    /// The number of blocks.
     pub count: u32,
 }
 

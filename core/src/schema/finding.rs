@@ -1,6 +1,4 @@
-//! What an audit can find wrong.
-//!
-//! Owns the kinds of damage and how each is said. How they are found is the census' business.
+//! The inconsistencies that fsck can report.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -11,28 +9,28 @@ use super::attr::FileKind;
 use super::data::ChunkName;
 use super::place::Ino;
 
-/// Something that must not be.
+/// A violated filesystem invariant.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the fields are named for what they hold")]
 pub enum Finding {
-    /// A name leads nowhere.
+    /// A directory entry points to a missing inode.
     EntryWithoutInode { dir: Ino, child: Ino },
-    /// An entry says another kind than its inode.
+    /// An entry and its inode disagree on the file type.
     KindDiffers {
         dir: Ino,
         child: Ino,
         entry: FileKind,
         inode: FileKind,
     },
-    /// An inode counts other names than it has.
+    /// The link count differs from the number of entries.
     LinkCount { ino: Ino, names: u64, nlink: u32 },
-    /// A directory has not exactly one name.
+    /// A directory does not have exactly one entry pointing to it.
     DirectoryNames { ino: Ino, names: u64 },
-    /// A directory counts other subdirectories than it has.
+    /// A directory's link count does not match its subdirectories.
     SubdirectoryCount { ino: Ino, subdirs: u32, nlink: u32 },
-    /// A directory says it is in one that does not name it.
+    /// A directory's recorded parent has no entry for it.
     WrongParent { ino: Ino, parent: Ino },
-    /// A directory counts other entries than it has.
+    /// A directory's entry count is wrong.
     EntryCount {
         dir: Ino,
         entries: u64,
@@ -40,28 +38,28 @@ pub enum Finding {
     },
     /// A directory has entries and no fragment.
     NoFragment { dir: Ino },
-    /// No name, and nobody waits for its end.
+    /// An unlinked inode has no orphan record.
     Forgotten { ino: Ino },
-    /// Something is kept of an inode that is not there.
+    /// A record belongs to a missing inode.
     Stray { ino: Ino, what: String },
     /// Two runs of a chunk map hold one chunk.
     RunsOverlap { ino: Ino, number: u64 },
-    /// An inode counts other chunks than its map names.
+    /// An inode's chunk count does not match its chunk map.
     ChunkCount { ino: Ino, named: u64, counted: u64 },
-    /// A record can't be read.
+    /// A record cannot be decoded.
     Undecodable { key: Vec<u8>, what: String },
-    /// A chunk that was written is not there.
+    /// A written chunk is missing.
     ChunkMissing { chunk: ChunkName },
     /// A chunk's checksums do not match.
     ChunkDamaged { chunk: ChunkName },
-    /// A chunk is there that no map names and nothing will free.
+    /// A chunk has leaked: it is neither mapped nor queued for deletion.
     ChunkUnclaimed { chunk: ChunkName },
-    /// Directories that are inside each other, by number: no path leads to them.
+    /// Unreachable directories that form a cycle, sorted by inode number.
     Cycle { dirs: Vec<Ino> },
 }
 
 impl Finding {
-    /// In one word, for programs.
+    /// A machine-readable name.
     #[must_use]
     pub const fn kind(&self) -> &'static str {
         match self {
@@ -85,7 +83,7 @@ impl Finding {
         }
     }
 
-    /// The inodes whose records it was found in: they are read again before it is believed.
+    /// The inodes to read again in order to confirm the finding.
     #[must_use]
     pub fn subjects(&self) -> Vec<Ino> {
         match self {

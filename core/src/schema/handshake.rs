@@ -6,28 +6,28 @@ use thiserror::Error;
 use super::ids::{BootNumber, ClusterId, NodeId, StoreId};
 use super::level::{Level, Levels, UnknownLevel};
 
-/// The version of this format. Another one is refused at the first frame, so it stays as it is from release to release:
-/// what is new is a variant at the end of its enum, said only at a [`Level`] that allows it. Greetings never change.
+/// The wire format version. Peers refuse any other, so it stays fixed across releases: new messages are appended variants,
+/// gated by a [`Level`].
 pub const WIRE_VERSION: u16 = 11;
 
-/// Who dials, and whom they think they dial.
+/// The connecting side's handshake.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
     /// [`WIRE_VERSION`].
     pub version: u16,
-    /// Which cluster.
+    /// The cluster ID.
     pub cluster: ClusterId,
-    /// Which node is expected to answer; `None` when any will do.
+    /// The expected node; `None` accepts any.
     pub expects: Option<NodeId>,
-    /// Who dials.
+    /// The identity of the connecting process.
     pub from: Dialler,
-    /// The feature levels that they know.
+    /// The feature levels that the sender supports.
     pub levels: Levels,
-    /// The cluster's, if they have heard of it.
+    /// The cluster's level, if the sender knows it.
     pub level: Option<Level>,
 }
 
-/// Who dials.
+/// The identity of the connecting process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Dialler {
     /// Another node.
@@ -36,39 +36,40 @@ pub enum Dialler {
     Mount,
 }
 
-/// A node as it presents itself (P1).
+/// The identity that a node presents in a handshake (P1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeIdentity {
-    /// Its cluster.
+    /// The cluster ID.
     pub cluster: ClusterId,
-    /// Its node id.
+    /// The node ID.
     pub node: NodeId,
-    /// Its store.
+    /// The ID of the data directory.
     pub store: StoreId,
-    /// Which start of the store it is.
+    /// The store's current boot number.
     pub boot: BootNumber,
 }
 
-/// Why a connection is refused.
+/// The reason for refusing a connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Error)]
 pub enum HelloRefusal {
-    /// Another format.
+    /// The wire versions differ.
     #[error(
         "the peer uses wire version {0}, and this process {WIRE_VERSION}: upgrade the older one"
     )]
     Version(u16),
-    /// Another cluster.
+    /// The cluster IDs differ.
     #[error("the peer belongs to cluster {0}")]
     Cluster(ClusterId),
-    /// Another node answers at that address.
+    /// The address belongs to a different node.
     #[error("that address belongs to node {0}")]
     OtherNode(NodeId),
-    /// That node id belongs to another store, or to a later start of it: a copy, or a rollback (P1). Says this node.
+    /// The node ID belongs to another store or a later boot, which indicates a copy or rollback (P1). Carries the refusing
+    /// node's ID.
     #[error(
         "node ID is already in use; this data directory may be a copy or a restored backup. Move it aside and restart with an empty one"
     )]
     Copy(NodeId),
-    /// The dialler and the node are the same.
+    /// The node connected to itself.
     #[error("a node cannot connect to itself")]
     Myself,
     /// A node was expected.
@@ -77,18 +78,21 @@ pub enum HelloRefusal {
     /// A waypoint was expected.
     #[error("that is a node's address; expected a waypoint")]
     IsNode,
-    /// No feature level is known to both: those of who refuses, and of who is refused.
+    /// No feature level in common: the refusing side's range, then the refused side's.
     #[error(
         "feature levels {0} and {1} do not overlap: upgrade the older side through an intermediate release"
     )]
     Apart(Levels, Levels),
-    /// One of the two does not know the cluster's feature level.
+    /// One side does not support the cluster's feature level.
     #[error(transparent)]
     Level(#[from] UnknownLevel),
 }
 
 impl HelloRefusal {
-    /// Whether who knows `ours` can talk to a peer of this version that knows `theirs`.
+    /// Checks that a peer's wire version and levels are compatible with `ours`.
+    ///
+    /// # Errors
+    /// If the versions differ or the ranges do not overlap.
     pub fn check(ours: Levels, version: u16, theirs: Levels) -> Result<(), Self> {
         if version != WIRE_VERSION {
             return Err(Self::Version(WIRE_VERSION));

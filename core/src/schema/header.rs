@@ -16,34 +16,33 @@ pub enum Space {
     Data,
 }
 
-/// What every request to a region says first. Checked at receipt to save work, and again when applied (P5).
+/// The fields common to all region requests. They are checked on receipt, and again at apply (P5).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
-    /// The region it is meant for.
+    /// The target region.
     pub group: GroupId,
     /// The epoch under which the sender believes that region holds the request's keys.
     pub epoch: Epoch,
-    /// Who asks.
+    /// The requesting session.
     pub session: SessionId,
     /// The session's renewal number when the request was made.
     pub renewal: Renewal,
-    /// Of an operation: what makes it happen once. Queries have none.
+    /// Deduplicates retries of an operation. Queries have no slot.
     pub slot: Option<SlotUse>,
     /// The highest file time this mount has seen, so that times never run backwards along one program's actions (P9).
     pub seen: Timestamp,
-    /// What the sender makes of its own views.
+    /// The state of the sender's view cache.
     pub aside: Aside,
 }
 
-/// What a sender says of the views that it holds (P8): a change is shown to nobody before everybody who was shown what it
-/// changes has forgotten that, but for the sender itself where it says so.
+/// The views that a client has suspended itself (P8). The leader must recall all other affected views before a change
+/// becomes visible.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Aside {
-    /// Raised whenever the sender has given up a change whose outcome it does not know: it has forgotten all views by
-    /// then, and what it is shown later must be recalled if that change comes after all. 0: it caches no views.
+    /// Incremented, and the cache cleared, whenever the client abandons a change with an unknown outcome. If that change is
+    /// applied later, views of newer generations must be recalled. 0 means that the client caches no views.
     pub generation: u64,
-    /// Of a change: the inodes of whose views the sender uses none that the change concerns, from before it was sent
-    /// until it is answered. They need not be recalled from it.
+    /// The inodes whose affected views the client does not use while this change is in flight. They need no recall.
     pub inos: Vec<Ino>,
 }
 
@@ -52,6 +51,6 @@ pub struct Aside {
 pub struct SlotUse {
     /// Below `limits::SLOTS_PER_SESSION`.
     pub slot: u8,
-    /// Rises by at least one with each new operation in the slot; a repetition keeps it.
+    /// Increases with each new operation in the slot. A retry keeps its number.
     pub sequence: u64,
 }

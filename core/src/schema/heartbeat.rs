@@ -16,37 +16,37 @@ use super::status::Vitals;
 /// A member of a group, as its leader sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MemberReport {
-    /// Which replica.
+    /// The replica's ID.
     pub replica: ReplicaId,
-    /// What it is.
+    /// Voter or learner.
     pub role: Role,
-    /// The last entry it is known to hold, 0 when unknown.
+    /// The highest log index known to be replicated to it; 0 if unknown.
     pub matched: u64,
 }
 
-/// What a group's leader knows of it.
+/// A leader's view of its group.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LeaderReport {
-    /// The term it leads in.
+    /// The leader's term.
     pub term: u64,
-    /// The last entry of its log.
+    /// The leader's last log index.
     pub last_log: u64,
-    /// A joint change has begun, and its end is not committed. Those who go are among the members, without a vote.
+    /// A joint membership change is in progress. Departing members are listed as non-voters.
     pub joint: bool,
-    /// All members, itself too.
+    /// All members, including the leader.
     pub members: Vec<MemberReport>,
-    /// Of a region that has been weighed under its present epoch.
+    /// The region's size and load, if measured in the current epoch.
     pub weight: Option<Weight>,
 }
 
-/// How large and how busy a region is.
+/// A region's size and load.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Weight {
-    /// Of which epoch this speaks.
+    /// The epoch of the measurement.
     pub epoch: Epoch,
     /// Bytes of its records and chunks, as they were a few seconds ago.
     pub bytes: u64,
-    /// Whether they are in more than one place.
+    /// Whether the data spans more than one place, so that a split is possible.
     pub is_divisible: bool,
     /// Requests a second, over the last ten seconds; 0 when they all were for one place, which no split would help.
     pub load: u32,
@@ -55,132 +55,129 @@ pub struct Weight {
 /// One replica on a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ReplicaReport {
-    /// Of which group.
+    /// The Raft group.
     pub group: GroupId,
-    /// Which replica.
+    /// The replica's ID.
     pub replica: ReplicaId,
-    /// A sync failed under it. It was verified and serves, and is replaced once the others can do without it (P10).
+    /// A sync failed on its disk. It has been verified and serves until it can be replaced safely (P10).
     pub suspect: bool,
-    /// When it leads.
+    /// Present if this replica is the leader.
     pub leader: Option<LeaderReport>,
-    /// The last split that it has applied as the region that was cut.
+    /// The last split that it applied as the parent.
     pub split: Option<Split>,
-    /// Bytes that have come of a snapshot on its way to it.
+    /// Bytes received of an incoming snapshot.
     pub received_bytes: u64,
 }
 
 /// A node's heartbeat: all its replicas.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NodeReport {
-    /// Who.
+    /// The reporting node.
     pub node: NodeId,
-    /// What it holds.
+    /// The node's replicas.
     pub replicas: Vec<ReplicaReport>,
 }
 
 /// The current Raft term of each replica on a node.
 pub type ReplicaTerms = BTreeMap<ReplicaId, u64>;
 
-/// What a node is told to do. Each is idempotent; one that no longer fits is ignored.
+/// An instruction from the master to a node. Directives are idempotent, and stale ones are ignored.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Directive {
-    /// Create a blank replica that waits for its leader (P1: only thus).
+    /// Create an empty replica that waits for its leader. A Raft message alone never creates one (P1).
     CreateReplica {
-        /// Of which group.
+        /// The Raft group.
         group: GroupId,
-        /// Under which id.
+        /// The new replica's ID.
         replica: ReplicaId,
     },
-    /// Destroy a replica that is a member no more.
+    /// Destroy a replica that has left its group.
     DestroyReplica {
-        /// Of which group.
+        /// The Raft group.
         group: GroupId,
-        /// Which.
+        /// The replica's ID.
         replica: ReplicaId,
     },
     /// To a leader: add a learner.
     AddLearner {
-        /// Of which group.
+        /// The Raft group.
         group: GroupId,
-        /// Which.
+        /// The replica's ID.
         replica: ReplicaId,
-        /// Where.
+        /// The node that hosts the replica.
         node: NodeId,
     },
-    /// To a leader: make exactly these the voters, by one joint change; voters that go, go wholly. It asks
-    /// [`LeaderReport::may_change`] first, since the directive may be late, and finishes a joint change that was left
-    /// behind.
+    /// To a leader: replace the voters in one joint change, removing departing voters from the group. The leader first
+    /// checks [`LeaderReport::may_change`], and completes any unfinished joint change.
     ChangeVoters {
-        /// Of which group.
+        /// The Raft group.
         group: GroupId,
-        /// All voters when this was decided: with others it is too late.
+        /// The expected current voters. The directive is stale if they differ.
         from: BTreeSet<ReplicaId>,
         /// All voters afterwards: an odd number of members.
         voters: BTreeSet<ReplicaId>,
     },
     /// To a leader: remove a learner.
     RemoveLearner {
-        /// Of which group.
+        /// The Raft group.
         group: GroupId,
-        /// Which.
+        /// The replica's ID.
         replica: ReplicaId,
     },
-    /// To a leader: let another voter lead.
+    /// To a leader: transfer leadership.
     TransferLeader {
-        /// Of which group.
+        /// The Raft group.
         group: GroupId,
-        /// To whom.
+        /// The transfer target.
         to: ReplicaId,
     },
-    /// To a leader: cut the region, in as many pieces as there are ids for or fewer. Where, it knows best.
+    /// To a leader: split the region, creating at most one child per element of `births`. The leader chooses the boundaries.
     Split {
-        /// Which region.
+        /// The target region.
         group: GroupId,
-        /// The epoch that is to end.
+        /// The epoch before the split.
         epoch: Epoch,
-        /// What the pieces are to have equal shares of.
+        /// The quantity that the split divides evenly.
         by: Measure,
-        /// The ids of the new regions. Nothing happens unless their seats are exactly the members.
+        /// The IDs of the children. The directive is ignored unless their seats match the current members.
         births: Vec<Birth>,
     },
-    /// Create, blank, a member that a split should have given birth to (P5): its node has passed over that entry, by a
-    /// snapshot or by losing the replica that was cut. Nothing happens where a replica may still give birth to it, or where
-    /// it has ever been.
+    /// Create an empty child replica on a node that missed the split entry, because of a snapshot or a lost parent (P5).
+    /// Ignored if a local parent may still create it, or if it has ever existed there.
     CreateUnborn {
-        /// Of which group.
+        /// The Raft group.
         group: GroupId,
-        /// Under which id.
+        /// The new replica's ID.
         replica: ReplicaId,
-        /// What the region holds.
+        /// The child's key space and range.
         region: (Space, Places),
     },
 }
 
-/// What a node tells the master.
+/// A node's periodic report to the master.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
-    /// Its replicas.
+    /// The node's replicas.
     pub report: NodeReport,
-    /// The rest of it.
+    /// The node's capacity and health.
     pub vitals: Vitals,
-    /// Up to which version of the region map it knows who is where; 0: nothing.
+    /// The version of the node's cached peer map; 0 if it has none.
     pub knows: u64,
 }
 
-/// What it hears back, from the master or from a node that knows better.
+/// The response to a heartbeat, or a redirect to the master.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heard {
-    /// The node that leads group 0, as far as the answering one knows; the answering node itself when it took the
-    /// heartbeat in.
+    /// The master, if known. It is the responding node if the heartbeat was accepted.
     pub master: Option<NodeId>,
-    /// The version that `peers` brings the asker to.
+    /// The version of `peers`.
     pub version: u64,
-    /// Who is where, when the asker knows another version.
+    /// The peer map, if the sender's version differs.
     pub peers: Option<Peers>,
-    /// Bytes a second that a node may send as snapshots; only the master says.
+    /// The snapshot rate limit in bytes per second. Set only by the master.
     pub move_rate: Option<u64>,
-    /// An operator has removed the asker; only the master says.
+    /// Whether an operator has removed the sender. Set only by the master.
     pub is_removed: bool,
-    /// The cluster's feature level; only the master says.
+    /// The cluster's feature level. Set only by the master.
     pub level: Option<Level>,
 }

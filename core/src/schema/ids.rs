@@ -1,7 +1,4 @@
-//! Names of things: newtypes, so that one can't be passed for another.
-//!
-//! Owns the identifiers of P1 and what each of them promises. Who draws an identifier is said at each; none
-//! is ever drawn here.
+//! Identifier newtypes (P1).
 
 use core::fmt;
 use serde::{Deserialize, Serialize};
@@ -21,19 +18,19 @@ macro_rules! id {
 }
 
 id!(
-    /// A cluster, drawn at random by the node that founds it (P3).
+    /// A cluster. Chosen at random during bootstrap (P3).
     ClusterId(u128), "{:032x}"
 );
 id!(
-    /// One store: one data directory, drawn at random and synced before the node's first join request (P1).
+    /// A data directory. Chosen at random and synced before the first join request (P1).
     StoreId(u128), "{:032x}"
 );
 id!(
-    /// A node of a cluster, given out by the master when a store joins; 0 is never given out.
+    /// A node. Assigned by the master when a store joins; never 0.
     NodeId(u64), "n{}"
 );
 id!(
-    /// How often a store was started; raised and synced before a start says anything (P1).
+    /// Counts the starts of a store. Incremented and synced before any message is sent (P1).
     BootNumber(u64), "boot {}"
 );
 id!(
@@ -41,15 +38,15 @@ id!(
     GroupId(u64), "g{}"
 );
 id!(
-    /// One placement of a group on a node, drawn by the master; openraft's `NodeId` in that group (P1).
+    /// A replica of a group. Assigned by the master, and used as openraft's `NodeId` (P1).
     ReplicaId(u64), "r{}"
 );
 id!(
-    /// One mount's identity in the cluster, drawn by the master; 0 stands for the cluster itself.
+    /// A mount's session. Assigned by the master; 0 is the cluster itself.
     SessionId(u64), "s{}"
 );
 id!(
-    /// The number of a session's life renewals: a request older than the last but one is refused (P8).
+    /// Counts a session's renewals. Only requests with one of the last two numbers are accepted (P8).
     Renewal(u64), "renewal {}"
 );
 id!(
@@ -61,7 +58,7 @@ id!(
     Epoch(u64), "e{}"
 );
 id!(
-    /// The number that shuts a dead lease holder out; raised by each takeover, per inode (P8).
+    /// A per-inode fencing token. Each takeover raises it to exclude the previous lease holder (P8).
     Fence(u64), "f{}"
 );
 id!(
@@ -75,6 +72,6 @@ impl GroupId {
 }
 
 impl SessionId {
-    /// The cluster itself: what the controller, coordinators and reclaim do in a region.
+    /// The session of internal operations: the controller, coordinators and garbage collection.
     pub const CLUSTER: Self = Self(0);
 }

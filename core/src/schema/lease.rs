@@ -10,182 +10,176 @@ use super::data::Run;
 use super::ids::{Epoch, Fence, GroupId, Renewal, SessionId};
 use super::place::{Ino, Places};
 
-/// What a mount wants of a file's content (P8).
+/// The mode of a content lease (P8).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum LeaseKind {
     /// To read; shared with other readers.
     Shared,
-    /// To write; alone.
+    /// To write; excludes all other holders.
     Exclusive,
 }
 
-/// Which grant of a lease a message is about: each grant has a higher one than those before it, those of earlier
-/// leaders included, so that giving back an old one can't take a new one away.
+/// Identifies a lease grant. Serials increase, across leaders too, so a delayed release cannot cancel a newer grant.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
 pub struct LeaseSerial {
-    /// The term of the leadership that granted.
+    /// The granting leader's term.
     pub term: u64,
-    /// Which of its grants.
+    /// The grant's number within the term.
     pub number: u64,
 }
 
 impl LeaseSerial {
-    /// Of a lease that a leader took up from its predecessor: before all of its own grants, after all earlier ones. A
-    /// session asserts once to a leadership, so no two such leases of a file are the same session's.
+    /// The serial of an inherited lease: after all earlier terms, and before this term's own grants. It is unique per file
+    /// and session, because a session asserts only once to each leadership.
     #[must_use]
     pub const fn taken_up(term: u64) -> Self {
         Self { term, number: 0 }
     }
 }
 
-/// A mount tells a new leader what its predecessor granted and it has not given back (P8).
+/// A lease from an earlier leader that a client reclaims after a failover (P8).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
-    /// By which grant.
+    /// The original grant.
     pub serial: LeaseSerial,
-    /// The inode's fence that came with it: another one by now says that somebody else was let in.
+    /// The inode's fence at the grant. If it has changed, another client has taken over.
     pub fence: Fence,
-    /// The term of the lease lasts yet. Else it ran out with changes that are not committed.
+    /// Whether the lease is unexpired. Otherwise it expired with uncommitted changes.
     pub lasts: bool,
 }
 
-/// One leadership of one region: leases are good only while that one which granted them confirms them (P8).
+/// A region and a leader's term. A lease is valid only while the granting leadership renews it (P8).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Leadership {
     /// The region.
     pub group: GroupId,
-    /// The leader's term, counted from [`Leadership::before`] its epoch: at each place terms rise, across splits too.
+    /// The Raft term plus [`Leadership::before`] of the epoch, so that terms increase across splits.
     pub term: u64,
 }
 
 impl Leadership {
-    /// A term after all of earlier epochs and before all of this one.
+    /// A term above those of earlier epochs and below those of this epoch.
     #[must_use]
     pub const fn before(epoch: Epoch) -> u64 {
         epoch.0.saturating_sub(1).saturating_mul(1 << 40)
     }
 }
 
-/// What a mount has of one file by the grant of an earlier leader of its region.
+/// A client's lease on one file, granted by an earlier leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hold {
-    /// Which file.
+    /// The leased file.
     pub ino: Ino,
-    /// What the lease allows; of one that is not held any more: what may still be under way under it.
+    /// The lease mode. For a lapsed lease, the mode of any requests still in flight.
     pub kind: LeaseKind,
-    /// By which grant.
+    /// The original grant.
     pub claim: Claim,
 }
 
-/// A mount re-asserts to a new leader what the leaders before it granted (P8): *everything* it has in that region, as of
-/// after this leadership began.
+/// The complete list of a client's leases in a region, taken after the new leadership began (P8).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assertion {
-    /// To which leadership: to any other it means nothing.
+    /// The addressed leadership. Any other ignores the assertion.
     pub to: Leadership,
-    /// All that it holds, and all under which something may be on the way.
+    /// All held leases, and all that may have requests in flight.
     pub holds: Vec<Hold>,
 }
 
-/// One leadership's answer to a lease frame: the leases it granted or has taken up live on.
+/// A leader's response to a lease frame. It renews the leases that this leader granted or inherited.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Renewed {
-    /// Which leadership.
+    /// The responding leadership.
     pub by: Leadership,
-    /// It waits for this mount's assertion.
+    /// Whether the leader is waiting for this client's assertion.
     pub waits: bool,
-    /// Which of the leases that the frame asserts to it are its own now, under the serial of [`LeaseSerial::taken_up`].
+    /// The asserted leases that the leader accepted, under the serial [`LeaseSerial::taken_up`].
     pub taken: Vec<Ino>,
-    /// The region's epoch: views of an earlier one may concern places that are another region's by now.
+    /// The region's epoch. Views from an earlier epoch may now belong to another region.
     pub epoch: Epoch,
-    /// What the region holds under that epoch: it confirms the leases of these places, and of no others.
+    /// The region's range. Only leases within it are renewed.
     pub places: Places,
-    /// Views that were recalled and are not forgotten yet, as far as is known: a recall that was lost is repeated before
-    /// what it is about can live on.
+    /// Unacknowledged view recalls. They are repeated here so that a lost recall cannot leave a stale view renewed.
     pub recalled: Vec<(Ino, LeaseSerial)>,
 }
 
-/// Views: what an answer shows may be shown again by the mount without asking, until it is recalled or the term of the
-/// leadership that granted it is over (P8). The view of an inode is what stat says of it and, of a directory, which of
-/// its names are there and what they name.
+/// Metadata that the client may cache until it is recalled or the granting leadership's lease expires (P8). An inode's view
+/// covers its attributes and, for a directory, its entries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Views {
-    /// Which grant of the leader's it is.
+    /// The serial of the grant.
     pub serial: LeaseSerial,
-    /// Names in directories: what is there, or that nothing is.
+    /// Positive and negative directory entries.
     pub names: Vec<NameView>,
     /// Attributes.
     pub attrs: Vec<Attr>,
-    /// The region's parts of directories that are cut.
+    /// This region's parts of split directories.
     pub parts: Vec<DirPart>,
 }
 
-/// What a directory holds under a name.
+/// A cacheable lookup result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NameView {
     /// The directory.
     pub dir: Ino,
     /// The name.
     pub name: Name,
-    /// What it names; nothing when it is not there.
+    /// The entry's target; `None` if the name does not exist.
     pub seen: Option<Seen>,
 }
 
-/// What a client saw under a name, so that a coordinator in another region need not look.
+/// The result of a client's lookup. It saves a coordinator in another region from repeating the lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seen {
-    /// The inode.
+    /// The inode number.
     pub ino: Ino,
-    /// Its kind.
+    /// The file type.
     pub kind: FileKind,
 }
 
-/// What a content lease says of the file it covers.
+/// A content lease and the state of its file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// What it allows.
+    /// The lease mode.
     pub kind: LeaseKind,
-    /// Which grant it is.
+    /// The serial of the grant.
     pub serial: LeaseSerial,
-    /// The inode; its fence is in it.
+    /// The file's attributes, including its fence.
     pub attr: Attr,
-    /// What the inode's change number was after the last change of its content: what a mount wrote under a lease that
-    /// ran out is still good while this stands (P8). Attributes and names that changed since don't matter.
+    /// The change counter at the last content change. Writes buffered under an expired lease remain valid while it is
+    /// unchanged (P8).
     pub content: u64,
-    /// The whole content, when it is kept with the inode.
+    /// The whole content, if stored inline.
     pub inline: Option<Bytes>,
-    /// The chunk map from its start ...
+    /// A prefix of the chunk map.
     pub map: Vec<Run>,
-    /// ... and whether that is all of it.
+    /// Whether `map` is the whole chunk map.
     pub map_complete: bool,
-    /// A size at which the last chunk must be cut in the data region before the file grows, if one was noted.
+    /// A pending truncation: the chunk that contains this offset must be truncated there before the file grows (P9).
     pub cut: Option<u64>,
 }
 
-/// What a mount reports of a lease.
+/// A client's lease release or recall acknowledgement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaseDone {
-    /// The lease is given back; nothing of it is on the way. Also the answer of a mount that does not hold it.
+    /// The lease is released, with no request in flight. Also sent by a client that does not hold it.
     Released(Ino, LeaseSerial),
     /// The exclusive lease is now a shared one.
     Downgraded(Ino, LeaseSerial),
-    /// Data, size and times so far are committed, as the recall of this round asked; the lease stays.
+    /// Data, size and times are committed for this recall round. The client keeps the lease.
     Flushed(Ino, LeaseSerial, u64),
-    /// The view of an inode is forgotten, and so will be what was granted of it up to this serial and is still on its
-    /// way.
+    /// The inode's view is invalidated, including grants up to this serial that are still in flight.
     Forgot(Ino, LeaseSerial),
-    /// All views of the region that were granted in this generation of the mount's or before are forgotten. The inode is any of
-    /// the region's.
+    /// All of the region's views up to this client generation are invalidated. The inode only routes the request.
     ForgotAll(Ino, LeaseSerial, u64),
-    /// Something done under the exclusive lease has failed: parts of it may be there beyond the end, or still be on their way.
-    /// They are shut out before anybody gets a lease.
+    /// A write under the exclusive lease failed, and may be in flight or have left data past the end of the file. The leader
+    /// must fence it before the next grant.
     Abandoned(Ino, LeaseSerial),
 }
 
 impl LeaseDone {
-    /// Which grant it is about.
+    /// The serial of the grant.
     #[must_use]
     pub const fn serial(&self) -> LeaseSerial {
         let (Self::Released(_, serial)
@@ -197,7 +191,7 @@ impl LeaseDone {
         *serial
     }
 
-    /// Which inode it is about.
+    /// The affected inode.
     #[must_use]
     pub const fn ino(&self) -> Ino {
         let (Self::Released(ino, _)
@@ -210,49 +204,48 @@ impl LeaseDone {
     }
 }
 
-/// What a leader asks of a mount that holds a lease; sent over the mount's connection, answered with a [`LeaseDone`].
+/// A leader's callback to a lease holder, acknowledged with a [`LeaseDone`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recall {
-    /// The region that asks.
+    /// The recalling region.
     pub group: GroupId,
     /// The inode.
     pub ino: Ino,
-    /// Which grant it recalls; a mount that has not got that yet treats it as given back when it comes. Of a view: the
-    /// leader's last grant of any view.
+    /// The recalled grant. If it has not arrived yet, the client treats it as released on arrival. For a view, the leader's
+    /// latest view grant.
     pub serial: LeaseSerial,
-    /// Of a flush: which one. Those who asked since the mount began the last one wait for the next. Of locks: the number
-    /// under which they were given.
+    /// For a flush, its round: requests that arrive during one round wait for the next. For locks, the delegation number.
     pub round: u64,
-    /// What it wants.
+    /// The action that a recall requires.
     pub want: RecallKind,
-    /// As which holder the mount is counted, whatever it believes itself; of views and locks: [`LeaseKind::Shared`].
+    /// The mode that the leader has on record for this client; [`LeaseKind::Shared`] for views and locks.
     pub counted: LeaseKind,
 }
 
-/// What a recall wants.
+/// The action that a recall requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum RecallKind {
     /// Commit data, size and times; keep the lease.
     Flush,
     /// Keep at most a shared lease.
     Share,
-    /// Give it back.
+    /// Release the lease.
     Release,
-    /// Forget the view of the inode: no content lease is concerned.
+    /// Invalidate the inode's view. Content leases are unaffected.
     View,
-    /// Give back the inode's locks (`MetaOp::ReturnLocks`): no content lease is concerned.
+    /// Return the lock delegation with `MetaOp::ReturnLocks`. Content leases are unaffected.
     Locks,
 }
 
-/// What a mount tells a node again and again, for all its leases and views there (P8).
+/// A client's periodic renewal of all its leases and views on one node (P8).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseFrame {
-    /// Whose.
+    /// The renewing session.
     pub session: SessionId,
-    /// Under which renewal number.
+    /// The client's latest renewal number.
     pub renewal: Renewal,
-    /// The regions that are to confirm it. Of the others only those need hear it whose leader is new, or at work.
+    /// The regions that must confirm. Other regions receive the frame only if their leader is new or active.
     pub regions: BTreeSet<GroupId>,
-    /// What it asserts to leaders there.
+    /// Leases reclaimed from new leaders on that node.
     pub assertions: Vec<Assertion>,
 }

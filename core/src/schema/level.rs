@@ -1,19 +1,18 @@
-//! Feature levels: what a cluster may say and store, so that two releases can run side by side.
+//! Feature levels, which let two releases run side by side.
 //!
-//! Owns the list of levels and the range that this build knows. Whatever an earlier release could not read, on the wire or
-//! on a disk, gets a new level here and is used only when the cluster is at it. Deliberately knows no cluster's level: that
-//! is in the [master's state](crate::master::state::MasterState::level).
+//! A message or record that an earlier release cannot read belongs to a new level, and is used only once the cluster reaches
+//! it. The master stores the cluster's level.
 
 use core::fmt;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// What a cluster may use. It only rises.
+/// A set of enabled formats and features. A cluster's level never falls.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Level(pub u16);
 
 impl Level {
-    /// The regions are those of the founding. A cluster whose state names no level is at this one.
+    /// Regions are fixed at bootstrap. This is the level of a cluster that has none recorded.
     pub const FIRST: Self = Self(1);
     /// Regions are split, and replicas share lineages on disk.
     pub const SPLITS: Self = Self(2);
@@ -29,23 +28,23 @@ impl fmt::Display for Level {
     }
 }
 
-/// The levels that a process can work at.
+/// The range of levels that a process supports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Levels {
-    /// The lowest.
+    /// The lowest supported level.
     pub oldest: Level,
-    /// The highest.
+    /// The highest supported level.
     pub newest: Level,
 }
 
 impl Levels {
-    /// Those of this build.
+    /// The levels that this build supports.
     pub const BUILD: Self = Self {
         oldest: Level::FIRST,
         newest: Level::VOLUMES,
     };
 
-    /// These without what comes after `newest`; the oldest stays.
+    /// Caps the range at `newest`, keeping at least the oldest level.
     #[must_use]
     pub fn up_to(self, newest: Level) -> Self {
         Self {
@@ -54,16 +53,16 @@ impl Levels {
         }
     }
 
-    /// Whether there is a level that both know.
+    /// Whether the ranges have a level in common.
     #[must_use]
     pub fn overlap(self, other: Self) -> bool {
         self.oldest.max(other.oldest) <= self.newest.min(other.newest)
     }
 
-    /// Whether who knows these can take part in a cluster at `level`.
+    /// Checks that a process with this range can join a cluster at `level`.
     ///
     /// # Errors
-    /// When it can't; the error says what to do.
+    /// If the level is outside the range.
     pub fn check(self, level: Level) -> Result<(), UnknownLevel> {
         if level > self.newest {
             Err(UnknownLevel::Newer(level, self))
@@ -76,7 +75,7 @@ impl Levels {
 }
 
 impl Default for Levels {
-    /// The least that can be said: it raises nothing.
+    /// Only the first level, which never causes a raise.
     fn default() -> Self {
         Self::BUILD.up_to(Level::FIRST)
     }
@@ -88,7 +87,7 @@ impl fmt::Display for Levels {
     }
 }
 
-/// A cluster's level, and the levels of a process that does not know it.
+/// A cluster's level, and a supported range that excludes it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, Error)]
 pub enum UnknownLevel {
     /// The cluster is ahead.

@@ -1,7 +1,6 @@
-//! Locks on ranges of a file: fcntl's (POSIX F_SETLK), and flock's as [`crate::lock_layout`] maps them.
+//! Byte-range lock tables for fcntl and, through [`crate::lock_layout`], flock.
 //!
-//! Owns splitting and merging of an owner's ranges, and who is in whose way: the same for a region, whose owners are of many
-//! sessions, and for a mount to which a file's locks are delegated. Deliberately knows no state, session or time.
+//! Regions and clients that hold a delegation use the same rules for conflicts, splitting and merging.
 
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -14,9 +13,9 @@ use crate::limits::LOCKS_MAX;
 /// A range that is locked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldLock<O> {
-    /// Whose it is.
+    /// The lock's owner.
     pub owner: O,
-    /// What is locked, and how.
+    /// The range and mode.
     pub range: LockRange,
 }
 
@@ -24,12 +23,12 @@ pub struct HeldLock<O> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Locks<O>(Vec<HeldLock<O>>);
 
-/// A file's locks are a mount's to give: the region knows none of them meanwhile (P8).
+/// A client's right to manage a file's locks locally, without informing the region (P8).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delegation {
-    /// To which session; it lasts until that one gives it back or ends.
+    /// The holder, until it returns the delegation or its session ends.
     pub session: SessionId,
-    /// Which: the number under which the mount wished for it. No two of a mount's wishes have the same.
+    /// The number of the client's delegation request, unique within the mount.
     pub grant: u64,
 }
 
@@ -46,12 +45,12 @@ impl<O> From<Vec<HeldLock<O>>> for Locks<O> {
 }
 
 impl<O: Copy + Eq> Locks<O> {
-    /// All of them.
+    /// Iterates over the locks.
     pub fn iter(&self) -> impl Iterator<Item = &HeldLock<O>> + '_ {
         self.0.iter()
     }
 
-    /// How many ranges are locked.
+    /// The number of locked ranges.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.0.len()
@@ -63,12 +62,12 @@ impl<O: Copy + Eq> Locks<O> {
         self.0.is_empty()
     }
 
-    /// Only those stay.
+    /// Keeps only the locks that match the predicate.
     pub fn retain(&mut self, stays: impl FnMut(&HeldLock<O>) -> bool) {
         self.0.retain(stays);
     }
 
-    /// The first lock of somebody else that is in the way of `wanted`, if any.
+    /// The first lock of another owner that conflicts with `wanted`.
     #[must_use]
     pub fn in_the_way(&self, owner: O, wanted: LockRange) -> Option<LockRange> {
         let found = self.0.iter().filter(|held| {
@@ -80,11 +79,11 @@ impl<O: Copy + Eq> Locks<O> {
         found.map(|held| held.range).min_by_key(|range| range.start)
     }
 
-    /// Takes a lock; what the owner held in the range is replaced.
+    /// Acquires a lock, replacing the owner's locks in the range.
     ///
     /// # Errors
-    /// `WouldBlock` when another is in the way, `Invalid` for a range that ends before it starts, `NoSpace` when there are
-    /// too many. Then nothing has changed.
+    /// `WouldBlock` on a conflict, `Invalid` for a reversed range, `NoSpace` if the table is full. The table is then
+    /// unchanged.
     pub fn set(&mut self, owner: O, wanted: LockRange) -> Result<(), FsError> {
         if wanted.start > wanted.end {
             return Err(FsError::Invalid);
@@ -102,12 +101,12 @@ impl<O: Copy + Eq> Locks<O> {
         Ok(())
     }
 
-    /// Gives up an owner's locks in `start..=end`.
+    /// Releases an owner's locks in `start..=end`.
     pub fn unlock(&mut self, owner: O, start: u64, end: u64) {
         self.cut(owner, start, end);
     }
 
-    /// Takes `start..=end` out of what an owner holds.
+    /// Removes `start..=end` from an owner's ranges.
     fn cut(&mut self, owner: O, start: u64, end: u64) {
         let mut rest = Vec::with_capacity(self.0.len() + 1);
         for lock in self.0.drain(..) {
@@ -130,7 +129,7 @@ impl<O: Copy + Eq> Locks<O> {
         self.0 = rest;
     }
 
-    /// Adds a range, joined with the owner's neighbours of its kind.
+    /// Adds a range, merging it with the owner's adjacent ranges of the same mode.
     fn merge(&mut self, owner: O, wanted: LockRange) {
         let mut joined = wanted;
         self.0.retain(|lock| {

@@ -1,6 +1,4 @@
-//! What can be proposed to group 0, and what its apply answers.
-//!
-//! Owns the vocabulary. Everything that is random or comes from a clock travels in the entry (DESIGN section 3).
+//! Log entries of the master group and their results. Entries carry all times and random values that apply needs.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -21,34 +19,34 @@ use crate::codec::DecodeError;
 /// An [`Entry::All`] takes no more entries when it has this many bytes.
 const PACKED_BYTES_MAX: usize = 128 << 10;
 
-/// What a replica is in its group, as the master last heard from the group's leader.
+/// A replica's role, as last reported by its leader.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Role {
-    /// Receives, has no vote.
+    /// Receives the log but does not vote.
     Learner,
-    /// Has a vote.
+    /// Counts towards the quorum.
     Voter,
 }
 
-/// Why a group gets a new replica.
+/// The reason for adding a replica.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Why {
-    /// It is to have more than it ever had.
+    /// The group is growing to its target size.
     Growth,
-    /// One is lost, or on a dead node.
+    /// A replica is lost or on a dead node.
     Repair,
-    /// One is on a node that is being drained.
+    /// A replica is on a draining node.
     Drain,
-    /// Two are in one zone.
+    /// Two replicas share a zone.
     Zone,
-    /// One is on a full node.
+    /// A replica is on a full node.
     Full,
-    /// One is on a node that is fuller than others.
+    /// Disk usage is uneven.
     Balance,
 }
 
 impl Why {
-    /// As it is told to people.
+    /// The text for the event log. It becomes replicated state, so changing it requires a feature level.
     #[must_use]
     pub const fn in_words(self) -> &'static str {
         match self {
@@ -62,189 +60,189 @@ impl Why {
     }
 }
 
-/// One entry of group 0.
+/// A log entry of the master group.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Entry {
-    /// A store joins, or starts again (P1).
+    /// Registers a new or restarted store (P1).
     Join {
-        /// The store.
+        /// The ID of the data directory.
         store: StoreId,
-        /// How often it was started.
+        /// The store's current boot number.
         boot: BootNumber,
-        /// Random, drawn by the process at its start: tells two processes with one boot number apart.
+        /// A random process ID, which distinguishes copies of a store that have the same boot number.
         process: u128,
-        /// Where it listens now.
+        /// The node's advertised address.
         address: String,
-        /// Its failure domain; empty: a zone of its own.
+        /// The failure domain. If empty, the node is its own zone.
         zone: String,
-        /// Bytes it offers.
+        /// The node's capacity in bytes.
         capacity: u64,
     },
-    /// Its replicas are moved away, or no longer.
+    /// Starts or stops draining a node.
     SetDraining {
-        /// Which node.
+        /// The affected node.
         node: NodeId,
-        /// Whether.
+        /// Whether the node is being drained.
         draining: bool,
     },
-    /// A new replica of a group, as a learner.
+    /// Places a new replica as a learner.
     Place {
-        /// Of which group.
+        /// The Raft group.
         group: GroupId,
-        /// On which node, which has none of it.
+        /// The target node, which must have no replica of the group.
         node: NodeId,
     },
-    /// What the group's leader reported as a replica's role.
+    /// Records a role that the group's leader reported.
     SetRole {
-        /// In which group.
+        /// The Raft group.
         group: GroupId,
-        /// Which replica.
+        /// The replica's ID.
         replica: ReplicaId,
-        /// What it is.
+        /// Voter or learner.
         role: Role,
     },
-    /// A replica that is a member of its group no more, or is lost, is no longer placed. Two such decisions at once could
-    /// take away a majority: the second is refused.
+    /// Removes a departed or lost replica from the map. Two concurrent removals could cost the quorum, so the second is
+    /// refused.
     Unplace {
-        /// Of which group.
+        /// The Raft group.
         group: GroupId,
-        /// Which replica.
+        /// The replica's ID.
         replica: ReplicaId,
-        /// The version of the group this was decided on.
+        /// The expected version of the group.
         version: u64,
     },
-    /// Draws the ids for the split of a region (P5); asked again while its replicas are the same, it gives the same ones.
+    /// Allocates the IDs for a split (P5). Idempotent while the region's replicas are unchanged.
     DrawSplit {
-        /// Which region.
+        /// The target region.
         group: GroupId,
-        /// The epoch the drawn ids are for.
+        /// The region's current epoch.
         epoch: Epoch,
-        /// For how many new regions.
+        /// The number of child regions.
         births: u8,
-        /// What it has too much of.
+        /// The threshold that was exceeded.
         by: Measure,
     },
     /// A replica reported that its region has split.
     Split {
-        /// The region that was cut.
+        /// The parent region.
         group: GroupId,
         /// The entry of the region's own log.
         split: Split,
     },
-    /// A new volume; a name that exists gives that volume.
+    /// Creates a volume, or returns the existing one of that name.
     CreateVolume {
-        /// Its name.
+        /// The volume's name.
         name: String,
-        /// Its root, made beforehand.
+        /// The root directory, which must exist already.
         root: Ino,
     },
-    /// A volume's name goes.
+    /// Removes a volume's name.
     RemoveVolume {
-        /// Its name.
+        /// The volume's name.
         name: String,
     },
-    /// A mount comes. The nonce makes a repetition give the same session. A writing one sets the bit of P3.
+    /// Opens a session; the nonce makes it idempotent. A writable session marks the cluster as written (P3).
     CreateSession {
-        /// Its volume's name.
+        /// The volume's name.
         volume: String,
-        /// It changes nothing.
+        /// Whether the session is read-only.
         read_only: bool,
-        /// Drawn by the mount.
+        /// A random number from the client that deduplicates retries.
         nonce: u64,
     },
-    /// A session ends: closed, or its life ran out.
+    /// Ends a closed or expired session.
     EndSession {
-        /// Which.
+        /// The session to end.
         session: SessionId,
     },
-    /// Every region holds that the session is over: nothing remembers it any more.
+    /// Deletes a session after every region has recorded its end.
     ForgetSession {
-        /// Which.
+        /// The ended session.
         session: SessionId,
     },
-    /// A setting of the cluster.
+    /// Changes a cluster setting.
     Set {
-        /// Its name.
+        /// The setting's name.
         name: String,
         /// Its value; empty removes it.
         value: String,
     },
-    /// A cluster of one node that never let anybody write gives way to another (P3).
+    /// Dissolves a single-node cluster that was never writable, so that its node can join another (P3).
     Dissolve {
-        /// To which.
+        /// The surviving cluster.
         in_favour_of: ClusterId,
     },
-    /// Several entries as one, with the time for what they add to the events: [`Entry::pack`].
+    /// A batch of entries, with a timestamp for their events. See [`Entry::pack`].
     All {
         /// The proposer's time.
         at: Timestamp,
-        /// Each encoded by itself, so that no bytes can make the decoder descend without end.
+        /// Encoded separately, so that malformed input cannot cause unbounded recursion.
         entries: Vec<Vec<u8>>,
     },
     /// A new replica of a group, as a learner, unless the group has changed since this was decided.
     Add {
-        /// Of which group.
+        /// The Raft group.
         group: GroupId,
-        /// The version of the group this was decided on.
+        /// The expected version of the group.
         version: u64,
-        /// On which node, which has none of it.
+        /// The target node, which must have no replica of the group.
         node: NodeId,
         /// The replica that leaves when the new one has caught up: a move.
         instead_of: Option<ReplicaId>,
-        /// Why.
+        /// The reason for adding a replica.
         why: Why,
     },
-    /// The replica that a move was to take away stays.
+    /// Cancels a move and keeps the source replica.
     CallOff {
-        /// Of which group.
+        /// The Raft group.
         group: GroupId,
-        /// The version of the group this was decided on.
+        /// The expected version of the group.
         version: u64,
     },
-    /// A node has been silent for too long, or is heard again: the next master need not wait as long.
+    /// Records that a node is dead or has returned, so that a failover does not restart the timeout.
     SetDead {
-        /// Which node.
+        /// The affected node.
         node: NodeId,
-        /// Whether.
+        /// Whether the node is considered dead.
         dead: bool,
     },
-    /// A node's replicas are moved away, if enough other nodes remain.
+    /// Drains a node, if enough other nodes remain.
     Drain {
-        /// Which node.
+        /// The node to drain.
         node: NodeId,
-        /// So many must be neither draining nor dead.
+        /// The minimum number of other nodes that are neither draining nor dead.
         others_min: u8,
     },
-    /// A node is one no more, and its store never again.
+    /// Removes a node. Its store can never rejoin.
     Remove {
-        /// Which node.
+        /// The node to remove.
         node: NodeId,
     },
-    /// For the events: something was done that changes nothing else here.
+    /// Adds an event without changing other state.
     Tell {
-        /// What it is about.
+        /// The category of an event.
         topic: Topic,
-        /// What.
+        /// A description of the action.
         what: String,
-        /// Why.
+        /// The reason for the action.
         why: String,
     },
-    /// A member that was given up for lost is there after all: it is placed again, instead of what was to follow it there.
+    /// Restores a member that was presumed lost, in place of its planned replacement on that node.
     Restore {
-        /// Of which group.
+        /// The Raft group.
         group: GroupId,
-        /// The version of the group this was decided on.
+        /// The expected version of the group.
         version: u64,
-        /// Which replica.
+        /// The replica's ID.
         replica: ReplicaId,
-        /// Where it is.
+        /// The node that hosts the replica.
         node: NodeId,
     },
     /// The cluster's feature level rises, unless a node has joined or started again since this was decided.
     Raise {
-        /// To which.
+        /// The new level.
         to: Level,
-        /// The start of each node that has reported to know it.
+        /// The boot number with which each node reported support for it.
         known_by: BTreeMap<NodeId, BootNumber>,
     },
 }
@@ -269,24 +267,24 @@ impl Entry {
         packs.into_iter().map(all).collect()
     }
 
-    /// What an [`Entry::All`] holds.
+    /// Decodes the entries of an [`Entry::All`].
     ///
     /// # Errors
-    /// When one is no entry.
+    /// If an entry is invalid.
     pub fn unpack(entries: &[Vec<u8>]) -> Result<Vec<Self>, DecodeError> {
         let decode = |entry: &Vec<u8>| codec::decode("master entry", entry);
         entries.iter().map(decode).collect()
     }
 }
 
-/// What apply answers. Refusals change nothing.
+/// The result of applying an entry. A refusal has no effect.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Reply {
-    /// Done, or it was so before.
+    /// The entry took effect, now or earlier.
     Done,
-    /// The store is this node.
+    /// The store's node ID.
     Joined(NodeId),
-    /// The store's data is a copy or a rollback: come back with an empty data directory (P1).
+    /// The store is a copy or was rolled back. The node must rejoin with an empty data directory (P1).
     ComeBackEmpty,
     /// The new replica, or the one that is on that node already.
     Placed(ReplicaId),
@@ -296,15 +294,14 @@ pub enum Reply {
     Volume(VolumeId, Ino),
     /// The session and its volume's root.
     Session(SessionId, Ino),
-    /// There is no such node, group, replica, volume or session, or the report is of an older epoch, or the decision of an
-    /// older version.
+    /// The node, group, replica, volume or session does not exist, or the epoch or version is stale.
     NotFound,
-    /// The cluster gave way to this one.
+    /// The cluster was dissolved in favour of this one.
     Dissolved(ClusterId),
-    /// It can't: sessions have been granted writing, or there is more than one node, or too few would remain.
+    /// Refused: the cluster has been writable or has several nodes, or too few nodes would remain.
     InUse,
     /// A name or value is too long, or a table is full.
     TooLarge,
-    /// The store was a node, and that was removed.
+    /// The store belongs to a removed node.
     Removed,
 }

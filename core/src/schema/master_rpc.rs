@@ -11,110 +11,109 @@ use super::place::{Ino, Places};
 use super::status::ClusterStatus;
 use super::vfs::FsStats;
 
-/// Where a region's replica is.
+/// The location of a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaPlace {
-    /// The replica.
+    /// The replica's ID.
     pub replica: ReplicaId,
-    /// Its node.
+    /// The node that hosts the replica.
     pub node: NodeId,
 }
 
-/// One line of the region map.
+/// An entry of the region map.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegionLine {
-    /// Its group.
+    /// The Raft group.
     pub group: GroupId,
-    /// Meta or data.
+    /// The key space.
     pub space: Space,
-    /// What it holds.
+    /// The region's range.
     pub places: Places,
     /// Its epoch.
     pub epoch: Epoch,
     /// Its replicas.
     pub replicas: Vec<ReplicaPlace>,
-    /// Who leads it, as far as the master has heard.
+    /// The last reported leader.
     pub leader: Option<NodeId>,
 }
 
-/// What a mount asks of the master. The driver finds the master; a request that can't be delivered is answered with
-/// `Input::MasterSilent`.
+/// A request to the master. The driver reports a failed delivery as `Input::MasterSilent`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MasterRequest {
-    /// A new session for a volume. The nonce makes a repetition give the same session.
+    /// Opens a session on a volume. The nonce makes it idempotent.
     OpenSession {
-        /// Which volume.
+        /// The volume's name.
         volume: String,
-        /// It will change nothing.
+        /// Whether the session is read-only.
         read_only: bool,
-        /// Drawn at random by the mount.
+        /// A random number from the client that deduplicates retries.
         nonce: u64,
     },
-    /// The session lives on.
+    /// Extends a session's lifetime.
     Renew {
-        /// Which.
+        /// The renewing session.
         session: SessionId,
-        /// The last renewal number it knows.
+        /// The client's latest renewal number.
         renewal: Renewal,
     },
-    /// The mount goes, having given everything back.
+    /// Closes a session after the client has released all its leases.
     CloseSession {
-        /// Which.
+        /// The session to end.
         session: SessionId,
     },
     /// The region map.
     Map,
-    /// Space in the cluster.
+    /// The cluster's total and free space.
     Stats,
-    /// How the cluster is doing.
+    /// The cluster's status.
     Status,
-    /// A store wants to be a node, or is one and has started again (P1).
+    /// Registers a new or restarted store (P1).
     Join(Joiner),
-    /// What an operator asks.
+    /// An admin request.
     Operator(admin::Request),
 }
 
-/// A store that comes to a cluster.
+/// A store's join request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Joiner {
-    /// Which store.
+    /// The ID of the data directory.
     pub store: StoreId,
-    /// Which start of it.
+    /// The store's current boot number.
     pub boot: BootNumber,
-    /// Drawn by this process: another one with the same boot number is a copy.
+    /// A random process ID, which distinguishes copies of a store that have the same boot number.
     pub process: u128,
-    /// Where it listens.
+    /// The node's advertised address.
     pub address: String,
     /// Its failure domain.
     pub zone: String,
-    /// Bytes it offers; 0: what its disk has.
+    /// The capacity in bytes; 0 means the size of the disk.
     pub capacity: u64,
 }
 
-/// What the master answers a mount.
+/// The response to a [`MasterRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MasterReply {
-    /// A session.
+    /// The session was opened.
     Opened {
-        /// Its id.
+        /// The new session's ID.
         session: SessionId,
         /// Its first renewal number.
         renewal: Renewal,
         /// The root of its volume.
         root: Ino,
     },
-    /// It lives on.
+    /// The session was renewed.
     Renewed {
         /// Its renewal number from now on.
         renewal: Renewal,
         /// The version of the region map.
         map: u64,
-        /// So little space is left that what mounts have not saved yet may not fit.
+        /// Free space is so low that buffered writes may not fit.
         low_on_space: bool,
     },
-    /// It is closed.
+    /// The session was closed.
     Closed,
-    /// There is no such session (any more).
+    /// The session has ended or never existed.
     SessionOver,
     /// There is no such volume.
     NoVolume,
@@ -125,16 +124,16 @@ pub enum MasterReply {
         /// All regions.
         lines: Vec<RegionLine>,
     },
-    /// Space.
+    /// The cluster's total and free space.
     Stats(FsStats),
-    /// How the cluster is doing.
+    /// The cluster's status.
     Status(ClusterStatus),
-    /// The store is this node.
+    /// The store's node ID.
     Joined(NodeId),
-    /// The store's data is a copy or a rollback: it must come back with an empty data directory (P1).
+    /// The store is a copy or was rolled back. The node must rejoin with an empty data directory (P1).
     ComeBackEmpty,
-    /// The store was a node, and an operator has removed that.
+    /// The store belongs to a removed node.
     Removed,
-    /// What an operator is answered.
+    /// The response to an admin request.
     Operator(admin::Answer),
 }

@@ -15,38 +15,38 @@ use super::master_log::{Role, Why};
 use super::place::{Ino, Places};
 use super::split::Birth;
 
-/// A machine's daemon, as the cluster knows it.
+/// The master's record of a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Node {
-    /// Its store.
+    /// The ID of the data directory.
     pub store: StoreId,
-    /// The highest boot number it came with.
+    /// The highest boot number that it has joined with.
     pub boot: BootNumber,
-    /// The process that came with it.
+    /// The random process ID of that boot.
     pub process: u128,
-    /// Where it listens.
+    /// The node's advertised address.
     pub address: String,
-    /// Its failure domain; empty: a zone of its own.
+    /// The failure domain. If empty, the node is its own zone.
     pub zone: String,
-    /// Bytes it offers.
+    /// The node's capacity in bytes.
     pub capacity: u64,
-    /// Its replicas are being moved away.
+    /// Whether the node is being drained.
     pub draining: bool,
 }
 
 /// One placement of a group on a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Replica {
-    /// Where.
+    /// The node that hosts the replica.
     pub node: NodeId,
-    /// As what, as last reported by the leader.
+    /// A replica's role, as last reported by its leader.
     pub role: Role,
 }
 
 /// A Raft group: a region, or group 0 itself.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Group {
-    /// What it holds; `None` for group 0.
+    /// The key space and range; `None` for the master group.
     pub region: Option<(Space, Places)>,
     /// Raised by each split.
     pub epoch: Epoch,
@@ -54,72 +54,72 @@ pub struct Group {
     pub replicas: BTreeMap<ReplicaId, Replica>,
     /// The version of the map that changed it last.
     pub version: u64,
-    /// Ids drawn for a split that has not been reported yet.
+    /// IDs allocated for a split that has not been reported yet.
     pub split: Vec<Birth>,
 }
 
-/// A replica that leaves a node which could keep it, and the one that takes its seat.
+/// A move of a healthy replica to another node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Move {
-    /// The one that leaves.
+    /// The source replica.
     pub from: ReplicaId,
-    /// The one that comes.
+    /// The replacement replica.
     pub to: ReplicaId,
-    /// Why.
+    /// The reason for adding a replica.
     pub why: Why,
 }
 
 /// A named tree.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Volume {
-    /// Its id.
+    /// The volume's ID.
     pub id: VolumeId,
-    /// Its root.
+    /// The volume's root directory.
     pub root: Ino,
 }
 
-/// A mount.
+/// A mount's session.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Session {
     /// Its volume.
     pub volume: VolumeId,
-    /// The root of that.
+    /// The volume's root directory.
     pub root: Ino,
-    /// It changes nothing.
+    /// Whether the session is read-only.
     pub read_only: bool,
-    /// What its mount drew.
+    /// A random number from the client that deduplicates retries.
     pub nonce: u64,
-    /// Over: remembered until every region holds that it is.
+    /// The session has ended, and is kept until every region has recorded that.
     pub ended: bool,
 }
 
-/// What is one of its kind.
+/// Cluster-wide counters and flags.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Header {
-    /// The cluster.
+    /// The cluster ID.
     pub cluster: ClusterId,
-    /// The last ids given out; none is ever given out again (P1).
+    /// The last allocated node ID. IDs are never reused (P1).
     pub last_node: NodeId,
-    /// See `last_node`.
+    /// The last allocated replica ID.
     pub last_replica: ReplicaId,
-    /// See `last_node`.
+    /// The last allocated group ID.
     pub last_group: GroupId,
-    /// See `last_node`.
+    /// The last allocated session ID.
     pub last_session: SessionId,
-    /// See `last_node`.
+    /// The last allocated volume ID.
     pub last_volume: VolumeId,
     /// Raised by each change of the region map or of a node's address.
     pub map_version: u64,
     /// Whether a session was ever allowed to write (P3).
     pub wrote: bool,
-    /// The cluster that this one gave way to.
+    /// The surviving cluster, if this one was dissolved.
     pub dissolved: Option<ClusterId>,
 }
 
-/// One piece of the state, as stored and as sent in a snapshot.
+/// One record of the master's state, on disk and in snapshots.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Piece {
-    /// What is one of its kind.
+    /// Cluster-wide counters and flags.
     Header(Header),
     /// A node.
     Node(NodeId, Node),
@@ -133,7 +133,7 @@ pub enum Piece {
     Setting(String, String),
     /// A move under way.
     Move(GroupId, Move),
-    /// A node that is given up for dead.
+    /// A node that is considered dead.
     Dead(NodeId),
     /// A node that was removed.
     Removed(NodeId, StoreId),

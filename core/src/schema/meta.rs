@@ -17,19 +17,18 @@ use super::vfs::{DirEntry, LockOwner, LockRange, RenameMode, XattrMode};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the fields are the calls' own arguments")]
 pub enum MetaQuery {
-    /// Finds a name: its attributes when its inode lives in this region, else its number and kind. `lease` asks for
-    /// the content lease too, given when nobody holds one in conflict.
+    /// Looks up a name. Returns attributes if the inode is in this region, otherwise its number and type. `lease` also
+    /// requests a content lease, which is granted if there is no conflict.
     Lookup {
         dir: Ino,
         salt: Salt,
         name: Name,
         lease: Option<LeaseKind>,
     },
-    /// An inode's attributes, after its exclusive holder (if it is not the asker) has committed what it has.
+    /// An inode's attributes, after any other client with the exclusive lease has flushed.
     GetAttr { ino: Ino },
-    /// An inode, its content lease, and what the lease says; waits until others have given theirs back. `patient`
-    /// is false when the answer may come without the lease, at once. `held` is what the asker holds already, at
-    /// least of this kind.
+    /// Acquires a content lease, waiting for conflicting ones to be released. Unless `patient`, the leader may respond at
+    /// once without a lease. `held` is the client's existing lease of at least this mode.
     Open {
         ino: Ino,
         lease: LeaseKind,
@@ -51,37 +50,37 @@ pub enum MetaQuery {
     GetXattr { ino: Ino, name: Name },
     /// The names of all extended attributes.
     ListXattr { ino: Ino },
-    /// A lock in the way of `lock`, if any.
+    /// Finds a lock that conflicts with `lock`.
     TestLock {
         ino: Ino,
         owner: LockOwner,
         lock: LockRange,
     },
-    /// Whether these chunk names are still in the map: what scrub and reclaim ask (P9).
+    /// Whether these chunks are still mapped, for scrub and garbage collection (P9).
     Named { chunks: Vec<ChunkName> },
-    /// For the audit: raw records with `from <= key < to`, the first of them, at most `limit` and at most a frame's
-    /// worth; without their values when `keys_only`. The range lies in the places of one region.
+    /// Scans raw records with `from <= key < to` for fsck, up to `limit` or one frame. `keys_only` omits the values. The
+    /// range must lie within one region.
     Audit {
         from: Vec<u8>,
         to: Vec<u8>,
         limit: u32,
         keys_only: bool,
     },
-    /// What the region keeps of a directory that is cut inside its bucket (P4).
+    /// This region's part of a split directory (P4).
     Part { dir: Ino },
 }
 
-/// Operations on a meta region: each is one log entry, or the first of a transaction.
+/// Operations on a metadata region. Each is one log entry, or starts a transaction.
 ///
-/// The *first key* of each decides which region is asked and remembers the answer (P6); see [`MetaOp::first_place`].
+/// The region of its *first key* receives the operation and caches the response (P6); see [`MetaOp::first_place`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the fields are the calls' own arguments")]
 pub enum MetaOp {
-    /// Takes fresh inode numbers in a bucket, for directories to be made there; none in those that are not whole here.
+    /// Reserves an inode number for a new directory in each bucket that lies entirely in this region.
     Reserve { buckets: Vec<Bucket> },
-    /// Makes an inode and its entry. `home` is a reserved number and a fresh salt, for a directory; every other kind
-    /// lives at its entry's place under a number drawn when applied. An existing regular file is opened instead when
-    /// `exclusive` is false. `lease` asks for the content lease of a regular file.
+    /// Creates an inode and its entry. For a directory, `home` is a reserved number and a new salt; other inodes get a
+    /// number at their entry's place during apply. Unless `exclusive`, an existing regular file is opened instead. `lease`
+    /// requests its content lease.
     Make {
         dir: Ino,
         salt: Salt,
@@ -91,17 +90,17 @@ pub enum MetaOp {
         exclusive: bool,
         lease: Option<LeaseKind>,
     },
-    /// Removes an entry that is no directory.
+    /// Removes the entry of a non-directory.
     Unlink { dir: Ino, salt: Salt, name: Name },
-    /// Removes an empty directory; if `victim` is said, that one or none.
+    /// Removes an empty directory, which must be `victim` if that is given.
     RemoveDir {
         dir: Ino,
         salt: Salt,
         name: Name,
         victim: Option<Ino>,
     },
-    /// Moves an entry. `source` and `target` are what the client last saw there: when that is no longer so, the
-    /// answer is `Refusal::Changed` and the client looks again.
+    /// Moves an entry. `source` and `target` are the client's lookup results; if they are stale, the response is
+    /// `Refusal::Changed`.
     Rename {
         dir: Ino,
         salt: Salt,
@@ -113,7 +112,7 @@ pub enum MetaOp {
         target: Option<Seen>,
         mode: RenameMode,
     },
-    /// Adds an entry for an inode that is no directory. First key: the new entry.
+    /// Adds a hard link to a non-directory. The first key is the new entry.
     Link {
         dir: Ino,
         salt: Salt,
@@ -131,15 +130,15 @@ pub enum MetaOp {
     },
     /// Removes an extended attribute.
     RemoveXattr { ino: Ino, name: Name },
-    /// Takes a lock, replacing what the owner holds in the range; `FsError::WouldBlock` when another is in the way.
-    /// `delegate` is the number of a wish to be given all locks of the inode: `MetaReply::LocksGiven`.
+    /// Acquires a lock, replacing the owner's locks in the range; a conflict returns `FsError::WouldBlock`. `delegate`
+    /// numbers a request for the inode's lock delegation, which `MetaReply::LocksGiven` grants.
     SetLock {
         ino: Ino,
         owner: LockOwner,
         lock: LockRange,
         delegate: Option<u64>,
     },
-    /// Gives up an owner's locks in a range.
+    /// Releases an owner's locks in a range.
     Unlock {
         ino: Ino,
         owner: LockOwner,
@@ -152,19 +151,19 @@ pub enum MetaOp {
         fence: Fence,
         change: ContentOp,
     },
-    /// The session says it does not hold open an inode whose last name is gone.
+    /// Reports that the session does not have these unlinked inodes open.
     NotOpen { inos: Vec<Ino> },
-    /// The data of these names is gone: their garbage records may go (P9).
+    /// Removes the garbage records of deleted chunks (P9).
     Reclaimed { chunks: Vec<ChunkName> },
-    /// Shuts the holder `dead` of a lease or lock out: raises the fence (P8).
+    /// Raises the fence to exclude `dead`, an unresponsive holder of a lease or lock (P8).
     Takeover { ino: Ino, dead: SessionId },
-    /// The leader may give leases to this session from now on (P8, "Leader change").
+    /// Records that this session may hold leases, so that later leaders wait for it (P8).
     AdmitSession { session: SessionId },
-    /// A session is over: its locks go, its earlier proposals are refused from here on. `unheard`: the leader does not know
-    /// what it held under earlier ones, so that every inode here is in doubt.
+    /// Ends a session: releases its locks and refuses its delayed commands. With `unheard`, its leases from earlier leaders
+    /// are unknown, so every inode in the region is in doubt.
     EndSession { session: SessionId, unheard: bool },
-    /// Gives an inode's locks back: these are held now. `None`: those as they were given, which were never used. Nothing
-    /// happens if that grant is over. They are given to nobody for a while if they were `recalled`.
+    /// Returns a lock delegation with the current locks, or `None` if it was never used. Ignored if the grant has ended. If
+    /// `recalled`, the locks are not delegated again for a while.
     ReturnLocks {
         ino: Ino,
         grant: u64,
@@ -174,8 +173,8 @@ pub enum MetaOp {
 }
 
 impl MetaOp {
-    /// Where the operation's first key lives: the region to ask, which also remembers the answer (P6). It follows
-    /// from the arguments alone.
+    /// The place of the first key, computed from the arguments alone. Its region receives the operation and caches the
+    /// response (P6).
     #[must_use]
     pub fn first_place(&self) -> Place {
         let entry = |dir: &Ino, salt: &Salt, name: &[u8]| {
@@ -215,10 +214,10 @@ impl MetaOp {
 
 /// Changes of a regular file's content map (P9). The sender holds the exclusive content lease and names its fence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the fields are explained at each")]
+#[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum ContentOp {
-    /// Names fresh chunks wherever `first..first+count` has holes, unwritten. With `size` the file grows to at least
-    /// that (fallocate).
+    /// Allocates unwritten chunks for the holes in `first..first+count`. With `size`, the file grows to at least that
+    /// (fallocate).
     Allocate {
         first: u64,
         count: u64,
@@ -231,37 +230,37 @@ pub enum ContentOp {
         size: u64,
         mtime: Timestamp,
     },
-    /// The time of overwrites that are committed already: raises mtime and ctime to it, and no further.
+    /// Raises mtime and ctime to the time of overwrites that are already committed.
     Times { mtime: Timestamp },
     /// The whole content, at most `limits::INLINE_BYTES_MAX` bytes, of a file that has no chunks.
     WriteInline { content: Bytes, mtime: Timestamp },
-    /// Inline content has been copied to chunk 0: forget the inline bytes, mark chunk 0 written.
+    /// Drops the inline content and marks chunk 0 written, after the client has copied the content there.
     ToChunks,
-    /// A new size. Names beyond it become garbage; a cut inside a chunk is noted.
+    /// Sets the size. Chunks beyond it become garbage; truncating within a chunk is recorded as pending.
     Truncate { size: u64 },
-    /// The noted cut has been carried out in the data region.
+    /// The pending truncation has been applied in the data region.
     CutDone { size: u64 },
-    /// Frees the names of whole chunks: holes (punch), or fresh unwritten names (zero).
+    /// Frees whole chunks, to punch a hole or zero a range.
     Free { first: u64, count: u64 },
 }
 
-/// What a meta region answers to a query or operation that succeeded.
+/// A successful result from a metadata region.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the fields are the results themselves")]
 pub enum MetaReply {
-    /// Nothing more to say.
+    /// Success without a value.
     Done,
-    /// An inode as it is now; the lease that was asked for, if it was free.
+    /// The current attributes, and the requested lease if it was available.
     Inode { attr: Attr, grant: Option<Grant> },
     /// A name was found whose inode lives in another region.
     Elsewhere { seen: Seen },
-    /// An inode was made (`existed` false) or was there (non-exclusive create).
+    /// The inode was created, or `existed` in a non-exclusive create.
     Made {
         attr: Attr,
         existed: bool,
         grant: Option<Grant>,
     },
-    /// Fresh inode numbers, one per bucket asked that lies whole in the region.
+    /// One inode number for each requested bucket that lies entirely in the region.
     Reserved(Vec<Ino>),
     /// The content lease.
     Granted(Grant),
@@ -275,19 +274,18 @@ pub enum MetaReply {
     Names(Vec<Name>),
     /// Entries; `end` when this region holds no more.
     Entries { entries: Vec<DirEntry>, end: bool },
-    /// A lock in the way, or none.
+    /// The conflicting lock, if any.
     Lock(Option<LockRange>),
-    /// Which of the chunks asked are named.
+    /// Whether each requested chunk is mapped.
     Named(Vec<bool>),
     /// Raw records for the audit.
     Records(Vec<(Vec<u8>, Vec<u8>)>),
-    /// The lock was taken, and from here on all locks of the inode are the asker's to give, under the number of its wish;
-    /// these are held, the new one among them.
+    /// The lock was acquired and the delegation granted under the request's number. `locks` includes the new lock.
     LocksGiven {
         grant: u64,
         locks: Vec<HeldLock<LockOwner>>,
     },
-    /// Nothing was done, nor looked at: the inode's locks are the asker's to give, who does it itself.
+    /// No effect: the client holds the delegation and must handle the lock locally.
     LocksAreYours { grant: u64 },
     /// The region's part of a directory.
     Part(DirPart),

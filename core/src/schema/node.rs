@@ -8,32 +8,32 @@ use serde::{Deserialize, Serialize};
 use super::ids::{BootNumber, ClusterId, GroupId, Lineage, NodeId, ReplicaId, StoreId};
 use super::place::Places;
 
-/// What a store knows of itself.
+/// The persistent identity of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreIdentity {
-    /// The store.
+    /// The ID of the data directory.
     pub store: StoreId,
-    /// Which start this is; the first is 1.
+    /// The current boot number, starting at 1.
     pub boot: BootNumber,
     /// The cluster it belongs to and its node id there, once it has joined.
     pub member: Option<(ClusterId, NodeId)>,
 }
 
-/// What a node remembers of the others, so that its groups start without anybody's help (P3).
+/// A node's cached peer map, which lets its groups start without the master or a waypoint (P3).
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Peers {
-    /// Where nodes can be dialled.
+    /// The address of each node.
     pub addresses: BTreeMap<NodeId, String>,
-    /// Which node holds which replica.
+    /// The node of each replica.
     pub replicas: BTreeMap<(GroupId, ReplicaId), NodeId>,
 }
 
 /// A replica's part of a lineage that it shares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Share {
-    /// Whose records are its own.
+    /// The range that this replica owns.
     pub places: Places,
-    /// Where it keeps those that belong to no place.
+    /// The lineage of its records that have no place.
     pub own: Lineage,
 }
 

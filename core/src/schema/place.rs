@@ -1,7 +1,4 @@
-//! Where a key lives: places, inode numbers, hashes of names (P4).
-//!
-//! Owns the arithmetic that turns a name or an inode number into the place that decides its region. Deliberately knows
-//! no region: which one holds a place is the region map's to say.
+//! Key placement: maps names, inode numbers and chunks to places (P4). The region map assigns places to regions.
 
 use core::fmt;
 use core::hash::Hasher as _;
@@ -47,7 +44,7 @@ impl Place {
 }
 
 impl Bucket {
-    /// All places of the bucket. A number that is no bucket's, as a peer may send it, has none that any region covers.
+    /// All places of the bucket. An out-of-range bucket from a peer yields places that no region covers.
     #[must_use]
     pub const fn places(self) -> Places {
         Places {
@@ -73,7 +70,7 @@ pub struct Places {
 }
 
 impl Places {
-    /// Every place there is.
+    /// The entire key space.
     pub const ALL: Self = Self {
         start: 0,
         end: PLACES,
@@ -91,7 +88,7 @@ impl Places {
         self.start <= other.start && other.end <= self.end
     }
 
-    /// What both have in common, if anything.
+    /// The intersection, unless it is empty.
     #[must_use]
     pub fn overlap(self, other: Self) -> Option<Self> {
         let both = Self {
@@ -101,7 +98,7 @@ impl Places {
         (both.start < both.end).then_some(both)
     }
 
-    /// The buckets that lie whole in the range: where new directories may go.
+    /// The buckets that lie entirely in the range, and so can take new directories.
     #[must_use]
     pub const fn whole_buckets(self) -> Range<u32> {
         self.start.div_ceil(1 << CELL_BITS)..self.end >> CELL_BITS
@@ -125,7 +122,7 @@ impl Ino {
         Self(((place.0 as u64) << 32) | number as u64)
     }
 
-    /// Where it lives.
+    /// The inode's place.
     #[must_use]
     pub const fn place(self) -> Place {
         Place((self.0 >> 32) as u32)
@@ -144,7 +141,7 @@ impl fmt::Debug for Ino {
     }
 }
 
-/// What keys a directory's name hashes, drawn at random when it is made and never changed.
+/// The key of a directory's name hashes. Random, and fixed at creation.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
@@ -186,7 +183,7 @@ impl NameHash {
 pub struct Cookie(pub u64);
 
 impl Cookie {
-    /// Before everything.
+    /// The start of a listing.
     pub const START: Self = Self(0);
     /// The entry ".".
     pub const DOT: Self = Self(1);

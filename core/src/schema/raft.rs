@@ -30,10 +30,10 @@ pub trait RaftTypes {
     type ReplicaRecord: Field;
 }
 
-/// Both ends of a Raft message: a receiver that is not exactly `to` refuses (P1).
+/// The sender and receiver of a Raft message. Any replica other than `to` refuses it (P1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ends {
-    /// The group.
+    /// The Raft group.
     pub group: GroupId,
     /// The sender.
     pub from: ReplicaId,
@@ -41,13 +41,13 @@ pub struct Ends {
     pub to: ReplicaId,
 }
 
-/// Why nobody here can answer.
+/// The reason that a node cannot serve a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Error)]
 pub enum Refused {
-    /// The group has no replica here, or another one than was meant (P1).
+    /// The addressed replica is not on this node (P1).
     #[error("no such replica here")]
     NoReplica,
-    /// The sender is not who holds that replica.
+    /// The sending node does not host the replica that it names.
     #[error("the sender does not hold that replica")]
     NotYours,
     /// The process has just started: it grants no vote for one leader lease (P2).
@@ -56,55 +56,55 @@ pub enum Refused {
     /// The replica or node is stopping, or has failed.
     #[error("stopping")]
     Stopping,
-    /// Too much waits already.
+    /// A queue is full.
     #[error("overloaded")]
     Overloaded,
-    /// The group is quiet, and its leader lives.
+    /// The group is quiescent and its leader is alive.
     #[error("the group has a leader")]
     Led,
 }
 
-/// What replicas ask each other.
+/// A request between replicas.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub enum RaftCall<R: RaftTypes> {
     /// RequestVote.
     Vote(VoteAsk<R>),
-    /// The same, changing nothing.
+    /// PreVote, which changes no state.
     PreVote(VoteAsk<R>),
-    /// AppendEntries, alone: heartbeats.
+    /// AppendEntries outside a stream, used for heartbeats.
     Append(AppendHead<R>),
-    /// Lead, please.
+    /// Transfers leadership.
     Transfer {
-        /// The leader that hands over.
+        /// The current leader's vote.
         from: R::Vote,
-        /// To whom.
+        /// The transfer target.
         to: u64,
-        /// What the follower must have first.
+        /// The log entry that the target must have first.
         last: Option<R::LogId>,
     },
-    /// How much of this snapshot is there already; `from_leader` is the sender's vote.
+    /// Starts or resumes a snapshot transfer.
     SnapshotBegin {
-        /// Who sends it.
+        /// The current leader's vote.
         from_leader: R::Vote,
-        /// Which snapshot.
+        /// Identifies the snapshot.
         meta: R::SnapshotMeta,
     },
-    /// Some pairs, in order, and the bytes of chunks. The payload holds the chunks' bytes.
+    /// The next records and chunks of a snapshot. Chunk data is in the payload.
     SnapshotPiece(SnapshotPiece<R>),
-    /// All pieces were sent: make it current.
+    /// Installs the snapshot after all pieces were sent.
     SnapshotEnd {
-        /// Who sends it.
+        /// The current leader's vote.
         from_leader: R::Vote,
-        /// Which snapshot.
+        /// Identifies the snapshot.
         meta: R::SnapshotMeta,
-        /// How many pieces it has: a late end must not make a later transfer's beginning current.
+        /// The number of pieces, so that a delayed message cannot install a later, incomplete transfer.
         pieces: u64,
     },
 }
 
 impl<R: RaftTypes> RaftCall<R> {
-    /// The leadership that an answer to this confirms.
+    /// The leadership that a response to this request confirms.
     pub fn confirms(&self) -> Option<R::Vote> {
         match self {
             Self::Append(head) => Some(head.vote),
@@ -118,15 +118,15 @@ impl<R: RaftTypes> RaftCall<R> {
     }
 }
 
-/// A candidate's question.
+/// A vote request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub struct VoteAsk<R: RaftTypes> {
-    /// Whom to vote for.
+    /// The candidate and its term.
     pub vote: R::Vote,
     /// The candidate's last entry.
     pub last: Option<R::LogId>,
-    /// The old leader has asked for it.
+    /// Whether the election is part of a leadership transfer.
     pub transfer: bool,
 }
 
@@ -136,12 +136,11 @@ pub struct VoteAsk<R: RaftTypes> {
 pub struct AppendHead<R: RaftTypes> {
     /// The leader's vote.
     pub vote: R::Vote,
-    /// What precedes the entries.
+    /// The entry before the first one sent.
     pub prev: Option<R::LogId>,
-    /// How far the leader has committed.
+    /// The leader's last committed entry.
     pub commit: Option<R::LogId>,
-    /// How far this follower has acknowledged to this leadership, as far as the leader knows: who lacks any of it has lost
-    /// what it promised (P10).
+    /// The last entry that this follower acknowledged to this leader. A follower that lacks it has lost data (P10).
     pub acknowledged: Option<R::LogId>,
     /// The entries.
     pub entries: Vec<EntryHead>,
@@ -154,9 +153,9 @@ pub struct EntryHead {
     pub term: u64,
     /// Its index.
     pub index: u64,
-    /// Its head.
+    /// The encoded command.
     pub head: Bytes,
-    /// How many of the frame's payload bytes are its own.
+    /// The length of this entry's part of the frame payload.
     pub payload_bytes: u32,
 }
 
@@ -170,12 +169,12 @@ pub struct SnapshotPiece<R: RaftTypes> {
     pub number: u64,
     /// Keys and values.
     pub pairs: Vec<(Bytes, Bytes)>,
-    /// Chunks: key, offset, and how many of the frame's payload bytes belong there.
+    /// The key, offset and payload length of each chunk range.
     pub chunks: Vec<(Bytes, u64, u32)>,
 }
 
 impl<R: RaftTypes> SnapshotPiece<R> {
-    /// What it carries, its payload included.
+    /// The size in bytes, including the payload.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let pairs = self
@@ -190,11 +189,11 @@ impl<R: RaftTypes> SnapshotPiece<R> {
     }
 }
 
-/// What replicas answer each other.
+/// The response to a Raft request.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub enum RaftReply<R: RaftTypes> {
-    /// Of a vote or pre-vote.
+    /// The result of a vote or pre-vote.
     Vote {
         /// The voter's vote now.
         vote: R::Vote,
@@ -202,18 +201,18 @@ pub enum RaftReply<R: RaftTypes> {
         granted: bool,
         /// The voter's last entry.
         last: Option<R::LogId>,
-        /// The voter may have lost what it acknowledged: its vote counts only together with everybody's (P10).
+        /// The voter may have lost acknowledged entries, so its vote counts only in a unanimous election (P10).
         in_doubt: bool,
-        /// For so long the voter has had nothing to do with any leader (P8).
+        /// The time since the voter's last contact with any leader (P8).
         silence: Duration,
     },
-    /// Of a heartbeat.
+    /// The result of a heartbeat.
     Append(Result<Option<R::LogId>, AppendStop<R>>),
-    /// Of a transfer.
+    /// The result of a leadership transfer.
     Transfer(Result<(), TransferRefusal<R>>),
-    /// How many pieces of a snapshot are there; `u64::MAX` when all that it holds has been applied.
+    /// The number of snapshot pieces received; `u64::MAX` if the replica has already applied that far.
     SnapshotAt(u64),
-    /// It is current; the replica's vote.
+    /// The snapshot is installed. Carries the replica's vote.
     SnapshotDone(R::Vote),
 }
 
@@ -223,13 +222,13 @@ pub enum RaftReply<R: RaftTypes> {
 pub enum AppendStop<R: RaftTypes> {
     /// The follower's log does not have this entry.
     Conflict(R::LogId),
-    /// The follower has voted for somebody later.
+    /// The follower has a higher vote.
     HigherVote(R::Vote),
-    /// The replica is not there, or has failed.
+    /// The replica is missing or has failed.
     Refused(Refused),
 }
 
-/// Why a leadership is not taken over.
+/// The reason for refusing a leadership transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "as openraft's TransferLeaderError")]
 #[serde(bound = "")]

@@ -21,24 +21,24 @@ pub(crate) struct Inode {
     pub(crate) gid: u32,
     pub(crate) rdev: u32,
     pub(crate) size: u64,
-    /// Chunks the map names.
+    /// The number of mapped chunks.
     pub(crate) mapped: u64,
     pub(crate) atime: Timestamp,
     pub(crate) mtime: Timestamp,
     pub(crate) ctime: Timestamp,
     pub(crate) btime: Timestamp,
     pub(crate) change: u64,
-    /// What `change` was after the last change of content: times, names and attributes don't move it.
+    /// The value of `change` at the last content change.
     pub(crate) content: u64,
     pub(crate) fence: Fence,
     pub(crate) volume: VolumeId,
     pub(crate) salt: Salt,
     pub(crate) parent: Ino,
-    /// A size at which the chunk that holds it must be cut before the file grows (P9).
+    /// A pending truncation: the chunk that contains this offset must be truncated there before the file grows (P9).
     pub(crate) cut: Option<u64>,
 }
 
-/// A stored entry.
+/// A stored directory entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entry {
     pub(crate) name: Name,
@@ -46,31 +46,31 @@ pub(crate) struct Entry {
     pub(crate) kind: FileKind,
 }
 
-/// What a region keeps of a directory of which it holds cells: there while the directory lives.
+/// One region's part of a directory. It exists as long as the directory does.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Fragment {
     pub(crate) mtime: Timestamp,
     pub(crate) ctime: Timestamp,
     pub(crate) entries: u64,
     pub(crate) volume: VolumeId,
-    /// The group that new entries inherit, of a set-group-id directory.
+    /// The group that new entries inherit in a set-group-id directory.
     pub(crate) gid: Option<u32>,
 }
 
-/// What is kept of a chunk beside its bytes.
+/// A chunk's metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Chunk {
     /// The highest fence seen.
     pub(crate) fence: Fence,
-    /// Whether anything was ever written; a raised fence alone makes no content.
+    /// Whether the chunk has data, rather than only a fence.
     pub(crate) written: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FenceRecord {
-    /// The highest so far.
+    /// The highest fence issued.
     pub(crate) last: Fence,
-    /// An inode with a lower one is in doubt.
+    /// An inode with a lower fence is in doubt.
     pub(crate) sure_from: Fence,
 }
 
@@ -86,16 +86,16 @@ pub(crate) struct Intent {
     pub(crate) step: Step,
 }
 
-/// Whose lock: a session's owner.
+/// A lock owner, qualified by its session.
 pub(crate) type Owner = (SessionId, LockOwner);
 
-/// What is kept of one inode's locks.
+/// The lock state of one inode.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LockRecord {
-    /// All of them; while they are delegated: those that were held when that began.
+    /// The held locks; during a delegation, those held when it began.
     pub(crate) held: Locks<Owner>,
     pub(crate) delegated: Option<Delegation>,
-    /// Somebody else wanted them: they are not delegated before then.
+    /// After contention, the locks are not delegated until this time.
     pub(crate) contended: Option<Timestamp>,
 }
 
@@ -110,7 +110,7 @@ pub(crate) struct RunRecord {
 pub(crate) enum Life {
     Seen,
     Over,
-    /// This one and all before it, from that one on.
+    /// All sessions from the given ID up to this record's ID have ended.
     OverFrom(SessionId),
 }
 

@@ -17,31 +17,31 @@ use super::txn::{TxnReply, TxnRequest};
 /// A request to a region.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// Meant for which region, from whom.
+    /// Routing, session and deduplication fields.
     pub header: Header,
-    /// What is asked.
+    /// The query or operation.
     pub body: RequestBody,
 }
 
-/// What is asked of a region.
+/// The query or operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RequestBody {
-    /// Read something of a meta region.
+    /// Reads from a metadata region.
     MetaQuery(MetaQuery),
-    /// Change something in a meta region.
+    /// Changes a metadata region.
     MetaOp(MetaOp),
-    /// Read something of a data region.
+    /// Reads from a data region.
     DataQuery(DataQuery),
-    /// Change something in a data region.
+    /// Changes a data region.
     DataOp(DataOp),
-    /// Give a content lease back, or say that what a recall asked for has been done (P8).
+    /// Releases a lease or acknowledges a recall (P8).
     LeaseDone(LeaseDone),
     /// Part of a transaction across regions, between nodes (P7).
     Txn(TxnRequest),
 }
 
 impl RequestBody {
-    /// Whether it gives back what others may wait for, its sender among them in the end: it waits for no other request.
+    /// Whether the request releases a resource. Such a request must not queue behind others, which could deadlock.
     #[must_use]
     pub const fn gives_back(&self) -> bool {
         matches!(
@@ -51,56 +51,56 @@ impl RequestBody {
     }
 }
 
-/// An answer to a [`Request`].
+/// The response to a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// It was carried out, or failed as file operations fail. Remembered under the slot.
+    /// The result from a metadata region. An operation's result is cached in its slot.
     Meta(Result<MetaReply, FsError>),
-    /// It was carried out in a data region; bytes read are the answer's payload.
+    /// The result from a data region. Data that was read is in the payload.
     Data(Result<DataReply, FsError>),
-    /// A transaction message was taken.
+    /// The response to a transaction request.
     Txn(TxnReply),
-    /// Nothing was done: do what the refusal says.
+    /// The request had no effect.
     Refused(Refusal),
-    /// One of the others, with views that hold from now on: see [`Self::with_views`].
+    /// Another response, with views that the client may cache. See [`Self::with_views`].
     Viewed(Box<Self>, Views),
 }
 
-/// Why a request was not carried out. None of these is an error: each says what the sender does next.
+/// The reason that a request was not executed, which determines the sender's next step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Refusal {
-    /// This replica does not lead; ask the one named, or any other.
+    /// This replica is not the leader: retry at the named one, or any other.
     NotLeader {
         /// The leader, as far as known here.
         leader: Option<(NodeId, ReplicaId)>,
     },
     /// The region has another epoch and holds these places.
     Epoch {
-        /// The epoch now.
+        /// The current epoch.
         epoch: Epoch,
-        /// What the region holds now.
+        /// The current range.
         places: Places,
     },
     /// No such region here.
     NoRegion,
-    /// The session is over or unknown: everything it had is gone.
+    /// The session has ended or is unknown; its leases and locks are lost.
     SessionEnded,
     /// The request was made too many renewals ago: renew, then send it again (P8).
     Renewal,
-    /// A higher fence shut this holder out: its lease is gone.
+    /// The holder has been fenced and has lost its lease.
     Fenced,
     /// The lease this needs is not held here (any more): acquire it again.
     NoLease,
-    /// A lower sequence than the slot has seen: a duplicate from the past, to be dropped.
+    /// A delayed duplicate: the slot has seen a higher sequence number.
     OldSequence,
-    /// What the client last saw has changed: look again, then use a new sequence.
+    /// The client's lookup is stale: repeat it, then retry with a new sequence number.
     Changed,
-    /// A transaction is in the way and undecided: try again after a pause, under the same sequence.
+    /// A transient conflict, such as an undecided transaction: retry after a backoff, with the same sequence number.
     Busy,
-    /// Below the disk's reserve only what frees space is taken (P10).
+    /// The disk is down to its reserve, and accepts only operations that free space (P10).
     ReserveOnly,
-    /// The replica can't answer for the moment (starting, stopping, too many requests): try again after a pause.
+    /// The replica is starting, stopping or overloaded: retry after a backoff.
     Unavailable(String),
-    /// [`Self::Epoch`], to a mount that is just this split behind: it tells where the other places went.
+    /// Like [`Self::Epoch`], for a client that is exactly one split behind and can update its map from this.
     Split(Box<Split>),
 }

@@ -9,16 +9,16 @@ use super::ids::{GroupId, ReplicaId};
 use super::raft::RaftTypes;
 use super::time::Timestamp;
 
-/// How far a node's scrub is.
+/// The progress of a node's scrub.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScrubStatus {
-    /// A pass is under way, or was asked for.
+    /// A pass is running or has been requested.
     pub is_running: bool,
-    /// The latest pass has come to its end.
+    /// The latest pass has finished.
     pub is_complete: bool,
     /// Replicas that the latest pass has to read.
     pub replicas: u64,
-    /// Those that it has read.
+    /// The number of replicas read so far.
     pub replicas_done: u64,
     /// Bytes that it has read.
     pub bytes: u64,
@@ -26,25 +26,25 @@ pub struct ScrubStatus {
     pub damaged: BTreeMap<GroupId, String>,
 }
 
-/// What outlives the process.
+/// The scrub position that survives a restart.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Bookmark {
-    /// When the last pass ended; before the first, when this was made.
+    /// The end of the last pass; initially the creation time of this record.
     pub ended: Timestamp,
-    /// Where the pass under way goes on.
+    /// The group at which the current pass resumes.
     pub next: GroupId,
 }
 
 /// Hashes of a replica's content, independent of how it is laid out on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Digest {
-    /// Of all keys and values.
+    /// The hash of all keys and values.
     pub records: u128,
-    /// Of all chunk keys, and all pages that are not zero.
+    /// The hash of all chunk keys and non-zero pages.
     pub chunks: u128,
 }
 
-/// How far a digest is.
+/// The progress of a digest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DigestProgress {
     /// The replica has only applied up to this index.
@@ -53,7 +53,7 @@ pub enum DigestProgress {
     Reading(u64),
     /// The result.
     Done(Digest),
-    /// Why there will be none.
+    /// The cause of a failure.
     Failed(String),
 }
 
@@ -68,7 +68,7 @@ pub enum CompareRequest {
         group: GroupId,
         /// A random number that tells concurrent comparisons apart.
         token: u64,
-        /// What to do.
+        /// The step to run.
         step: Step,
     },
 }
@@ -98,7 +98,7 @@ pub enum CompareResponse<R: RaftTypes> {
     Begun(R::ReplicaRecord),
     /// The index of the blank entry.
     Barrier(u64),
-    /// How far the digest is.
+    /// The progress of a digest.
     Digest(DigestProgress),
     /// The step was accepted.
     Accepted,

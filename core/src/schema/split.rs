@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::ids::{Epoch, GroupId, NodeId, ReplicaId};
 use super::place::Place;
 
-/// What a split is to divide evenly.
+/// The quantity that the split divides evenly.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Measure {
     /// Bytes.
@@ -15,31 +15,31 @@ pub enum Measure {
     Load,
 }
 
-/// A replica of the region that is cut, and the one of a new region that it gives birth to.
+/// A parent replica and the child replica that it creates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Seat {
-    /// In the region that is cut.
+    /// The parent replica.
     pub old: ReplicaId,
-    /// In the new one.
+    /// The child replica.
     pub new: ReplicaId,
-    /// Where both are.
+    /// The node that hosts both.
     pub node: NodeId,
 }
 
-/// The ids of a new region, drawn by the master.
+/// The IDs of a child region, allocated by the master.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Birth {
     /// Its group.
     pub group: GroupId,
-    /// One for each member of the region that is cut.
+    /// One for each member of the parent.
     pub seats: Vec<Seat>,
 }
 
-/// The entry.
+/// The log entry that splits a region.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Split {
-    /// The epoch that it ends; all pieces have the next one.
+    /// The epoch before the split. Parent and children continue with the next.
     pub epoch: Epoch,
-    /// The first place of each new region, rising. What is before the first stays with the region that is cut.
+    /// The first place of each child, ascending. The parent keeps the places before the first child.
     pub cuts: Vec<(Place, Birth)>,
 }

@@ -8,82 +8,82 @@ use super::ids::{BootNumber, ClusterId, GroupId, NodeId};
 use super::level::{Level, Levels};
 use super::master_log::Why;
 
-/// In one word.
+/// The overall health of the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Verdict {
-    /// Every group has all its copies, and every node that counts is heard.
+    /// Every group is fully replicated and every expected node is reachable.
     Ok,
-    /// Everything is served, something has fewer copies than it should.
+    /// All data is available, with reduced redundancy.
     Degraded,
-    /// Something is not served.
+    /// Some data is unavailable.
     Unavailable,
 }
 
-/// The whole answer.
+/// The result of a health check.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Health {
-    /// In one word.
+    /// The overall health of the cluster.
     pub verdict: Verdict,
-    /// In sentences. When it is ok, only the disks that hold a single voter.
+    /// Explanations. A healthy cluster lists only the disks that hold a sole voter.
     pub why: Vec<String>,
-    /// Groups with fewer living copies than they should have.
+    /// The number of groups with too few live replicas, including the master group.
     pub under_replicated: usize,
-    /// Groups that are not served.
+    /// The number of unavailable groups, including the master group.
     pub unavailable: usize,
 }
 
-/// How the cluster is doing, as its master sees it.
+/// The master's view of the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClusterStatus {
-    /// Which cluster.
+    /// The cluster ID.
     pub cluster_id: ClusterId,
-    /// In one word.
+    /// The overall health of the cluster.
     pub health: Verdict,
-    /// Why it is not ok, in sentences. Single voters and mounts that hold the level back are named also when it is ok.
+    /// Explanations of the health. Sole voters, and mounts that hold back the level, are listed even in a healthy cluster.
     pub why: Vec<String>,
-    /// The node that answers.
+    /// The responding master.
     pub master: NodeId,
-    /// Group 0.
+    /// The state of the master group.
     pub mrg: MrgStatus,
     /// All nodes that joined, by id.
     pub nodes: Vec<NodeLine>,
-    /// All regions, counted.
+    /// Region counts.
     pub regions: RegionCounts,
-    /// Replicas on their way to a node; the first [`MOVES_SHOWN_MAX`].
+    /// Replica moves in progress, up to `MOVES_SHOWN_MAX`.
     pub moves: Vec<MoveLine>,
-    /// What the cluster may use.
+    /// The cluster's feature level.
     pub level: LevelStatus,
 }
 
-/// The feature level, and why it is no higher.
+/// The feature level and the nodes that prevent a raise.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LevelStatus {
-    /// The cluster's.
+    /// The cluster's feature level.
     pub current: Level,
-    /// The highest that the master's release or any node knows.
+    /// The highest level that the master's build or any node supports.
     pub newest: Level,
-    /// While there is a higher one: the nodes that know none, or are not heard.
+    /// The nodes that are unreachable or support no higher level, if one exists.
     pub held_back_by: Vec<NodeId>,
 }
 
-/// A replica on its way to a node.
+/// A replica move in progress.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MoveLine {
-    /// Of which group.
+    /// The Raft group.
     pub group: GroupId,
     /// The node whose replica it replaces, if any.
     pub from: Option<NodeId>,
-    /// Where it goes.
+    /// The destination node.
     pub to: NodeId,
-    /// Why.
+    /// The reason for adding a replica.
     pub why: Why,
-    /// Bytes that have yet to come.
+    /// Bytes left to transfer.
     pub bytes_left: u64,
-    /// How long that takes at the rate so far, or at `move_rate` before there is one.
+    /// An estimate from the measured rate, or initially from `move_rate`.
     pub seconds_left: u64,
 }
 
-/// Group 0: the master's own.
+/// The state of the master group.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MrgStatus {
     /// The nodes that vote in it.
@@ -92,76 +92,76 @@ pub struct MrgStatus {
     pub leader: NodeId,
 }
 
-/// One node.
+/// The status of one node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NodeLine {
-    /// Its id.
+    /// The node ID.
     pub id: NodeId,
-    /// Where it listens.
+    /// The node's advertised address.
     pub address: String,
-    /// Its failure domain; empty: a zone of its own.
+    /// The failure domain. If empty, the node is its own zone.
     pub zone: String,
-    /// How it is.
+    /// A node's liveness state.
     pub state: NodeState,
-    /// The version it runs; empty while it is not heard.
+    /// The software version; empty while the node is unreachable.
     pub version: String,
     /// Bytes of file data it holds.
     pub used_bytes: u64,
-    /// Bytes it can hold.
+    /// The node's capacity in bytes.
     pub capacity_bytes: u64,
-    /// Replicas that are placed on it, that of group 0 too.
+    /// The number of replicas placed on it, including the master group's.
     pub replicas: usize,
     /// Regions that it leads.
     pub leaders: usize,
 }
 
-/// How a node is.
+/// A node's liveness state.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum NodeState {
-    /// Heard lately.
+    /// Sent a heartbeat recently.
     Alive,
-    /// Not heard for a few seconds.
+    /// No heartbeat for a few seconds.
     Silent,
-    /// Not heard for so long that its replicas are placed elsewhere.
+    /// Unreachable for so long that its replicas are being replaced.
     Dead,
     /// Its replicas are being moved away.
     Draining,
-    /// Heard, but its disk keeps the log waiting: it leads nothing.
+    /// Reachable, but its disk is stalled, so it leads no group.
     Stalled,
 }
 
-/// All regions, counted.
+/// Region counts.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RegionCounts {
-    /// Of names and attributes.
+    /// The number of metadata regions.
     pub meta: usize,
-    /// Of content.
+    /// The number of data regions.
     pub data: usize,
-    /// Groups, group 0 too, that have fewer living copies than they should.
+    /// The number of groups with too few live replicas, including the master group.
     pub under_replicated: usize,
-    /// Groups, group 0 too, that are not served.
+    /// The number of unavailable groups, including the master group.
     pub unavailable: usize,
 }
 
-/// What a node says of itself with each heartbeat, beside its replicas.
+/// The node-level figures in a heartbeat.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Vitals {
     /// The version it runs.
     pub version: String,
-    /// Where it listens.
+    /// The node's advertised address.
     pub address: String,
     /// Bytes of file data it holds.
     pub used_bytes: u64,
-    /// Bytes it can hold.
+    /// The node's capacity in bytes.
     pub capacity_bytes: u64,
-    /// Its disk keeps the log waiting.
+    /// Whether log writes are stalled.
     pub log_stalled: bool,
-    /// What its disk has taken for a batch of the log, of late.
+    /// The recent latency of a log batch.
     pub write_time: core::time::Duration,
     /// Inodes in the regions that it leads, as far as they are counted.
     pub inodes: u64,
-    /// Which start of it says all this.
+    /// The store's current boot number.
     pub boot: BootNumber,
-    /// The feature levels that this start knows.
+    /// The range of levels that a process supports.
     pub levels: Levels,
 }

@@ -1,7 +1,6 @@
-//! Time as an argument.
+//! Monotonic time for timeouts, and wall-clock time for file timestamps.
 //!
-//! Owns the two notions of time: a monotonic [`Instant`] to wait by, and a wall-clock [`Timestamp`] to stamp files
-//! with. Nothing here reads a clock. Offsets between the clocks of two machines are never trusted (P8).
+//! Callers pass time in as an argument. The clocks of different machines are never assumed to agree (P8).
 
 use core::fmt;
 use core::ops::{Add, Sub};
@@ -58,8 +57,8 @@ pub struct Timestamp {
 }
 
 impl Timestamp {
-    /// The time to stamp a change with: that of the own clock, or the highest that its maker has `seen` if that is at most
-    /// 1 s ahead (P9), so that times don't go backwards along one program's actions.
+    /// The timestamp for a change: the local time, or `seen` if that is at most 1 s ahead (P9). This keeps the times that
+    /// one program observes monotonic.
     pub(crate) fn or_seen(self, seen: Self) -> Self {
         if seen > self && seen <= self + Duration::from_secs(1) {
             seen
@@ -99,8 +98,8 @@ impl fmt::Debug for Timestamp {
 /// Both clocks of a machine, read together by a runtime and handed to a state machine with its input.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Now {
-    /// To wait by.
+    /// Monotonic time, for timeouts.
     pub mono: Instant,
-    /// To stamp with.
+    /// Wall-clock time, for timestamps.
     pub wall: Timestamp,
 }

@@ -1,9 +1,7 @@
-//! Operations across regions: steps, and what nodes say to each other about them (P7).
+//! Two-phase commit across regions (P7).
 //!
-//! Owns the vocabulary of two-phase commit: an operation that changes keys of several regions is a list of [`Step`]s,
-//! each with the place of its key, a precondition and an effect. When all its places lie in one region the steps are
-//! carried out by one log entry; else the region of the operation's first key coordinates. How steps are checked and
-//! carried out is `region`'s business.
+//! An operation is a list of [`Step`]s, each with a key, a precondition and an effect. If all keys are in one region, one
+//! log entry applies them. Otherwise the region of the first key coordinates a transaction.
 
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -16,25 +14,24 @@ use super::meta::MetaReply;
 use super::place::{Ino, NameHash, Place, Places, Salt};
 use super::time::Timestamp;
 
-/// A transaction's name: the operation that it carries out, and the place of its first key, where its record is.
+/// Identifies one attempt at a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TxnId {
-    /// Who asked for the operation.
+    /// The requesting session.
     pub session: SessionId,
-    /// Under which slot and sequence.
+    /// The operation's slot and sequence number.
     pub slot: SlotUse,
     /// Where the coordinator's record is kept.
     pub place: Place,
-    /// When this attempt began, by the coordinator's wall clock, later than any earlier attempt there: late messages of
-    /// those can't be taken for this one's.
+    /// The coordinator's wall-clock time at the start. It increases with each attempt, which distinguishes delayed messages.
     pub began: Timestamp,
 }
 
 /// One change of one key, with its precondition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the fields are explained at each")]
+#[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Step {
-    /// A new entry. The directory's fragment is alive and the name is free.
+    /// Adds an entry. The directory must exist and the name must be free.
     Insert {
         dir: Ino,
         salt: Salt,
@@ -42,14 +39,14 @@ pub enum Step {
         child: Ino,
         kind: FileKind,
     },
-    /// An entry goes. It names `child`.
+    /// Removes an entry, which must point to `child`.
     Remove {
         dir: Ino,
         salt: Salt,
         name: Name,
         child: Ino,
     },
-    /// An entry names another inode. It names `old`.
+    /// Redirects an entry, which must point to `old`.
     Replace {
         dir: Ino,
         salt: Salt,
@@ -58,7 +55,7 @@ pub enum Step {
         child: Ino,
         kind: FileKind,
     },
-    /// A new inode, with nlink 1 (a directory: 2) and, of a directory, its fragment and salt.
+    /// Creates an inode with nlink 1, or a directory with nlink 2, its fragment and its salt.
     Create {
         ino: Ino,
         new: NewInode,
@@ -66,30 +63,30 @@ pub enum Step {
         parent: Ino,
         volume: VolumeId,
     },
-    /// An inode that is no directory gains a name. It exists and has fewer than the most links.
+    /// Increments a non-directory's link count. The inode must exist and be below the link limit.
     AddLink { ino: Ino },
-    /// An inode that is no directory loses a name; with the last one it becomes an orphan.
+    /// Decrements a non-directory's link count. At zero it becomes an orphan.
     DropLink { ino: Ino },
     /// A directory's number of subdirectories changes by `delta`.
     Subdirs { dir: Ino, delta: i32 },
-    /// An inode was renamed (ctime); a directory got the parent `parent` when it is given.
+    /// Updates the ctime of a renamed inode, and a directory's parent if given.
     Moved { ino: Ino, parent: Option<Ino> },
-    /// A directory's fragments die: no entry and no intent to make one. Covers all places of its bucket.
+    /// Deletes a directory's fragments across its bucket. They must have no entries and no pending inserts.
     Kill { dir: Ino },
-    /// The directory's own inode goes, with its last fragment.
+    /// Deletes a directory's inode along with its last fragment.
     DropDir { dir: Ino },
-    /// The volume's rename lock: nobody else changes a directory's parent meanwhile.
+    /// Takes the volume's rename lock, which serialises changes of directory parents.
     RenameLock { volume: VolumeId },
-    /// The attributes of a directory that is cut change.
+    /// Changes the attributes of a split directory.
     SetAttr { dir: Ino, set: SetAttr },
-    /// Its fragments take over the group that new entries inherit, and an mtime that is set. Covers all places of its bucket.
+    /// Propagates the inherited group and an explicit mtime to all fragments in the directory's bucket.
     Inherit {
         dir: Ino,
         gid: Option<u32>,
         mtime: Option<SetTime>,
     },
-    /// The rename fails with `error` if its target names `named`, as its client has said. Never prepared, so it has no effect:
-    /// the target's region vouches for the failure while an intent holds the source.
+    /// Fails a rename with `error` if its target is still `named`. It never leaves an intent: the target's region confirms
+    /// the failure while an intent holds the source.
     Refuse {
         dir: Ino,
         salt: Salt,
@@ -140,7 +137,7 @@ pub fn rename_lock_place(volume: VolumeId) -> Place {
 }
 
 impl TxnId {
-    /// A name that no transaction has.
+    /// An ID that matches no transaction.
     #[must_use]
     pub const fn nobody() -> Self {
         Self {
@@ -158,59 +155,59 @@ impl TxnId {
     }
 }
 
-/// What nodes ask of a region about a transaction; each is idempotent and needs no slot.
+/// A transaction request between nodes. Each is idempotent and needs no slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the fields are explained at each")]
+#[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum TxnRequest {
     /// Check these steps' preconditions and leave intents on their keys.
     Prepare { txn: TxnId, steps: Vec<Step> },
-    /// It was decided: carry the intents out, or take them away.
+    /// Commit or discard the intents, according to the decision.
     Finish {
         txn: TxnId,
         decision: Decision,
         places: Places,
     },
-    /// What became of it? Asked of the coordinator by whoever meets an intent. `abort_if_old` asks it to abort one
-    /// that is older than `limits::INTENT_LIFE`.
+    /// Asks the coordinator for the outcome, on behalf of a request that an intent blocks. With `abort_if_old`, it aborts a
+    /// transaction older than `limits::INTENT_LIFE`.
     Outcome { txn: TxnId, abort_if_old: bool },
 }
 
 /// How a transaction ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Decision {
-    /// All of it, at this time.
+    /// All steps take effect with this timestamp.
     Commit(Timestamp),
-    /// Nothing of it.
+    /// No step takes effect.
     Abort,
 }
 
-/// What a region answers about a transaction.
+/// The response to a [`TxnRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TxnReply {
-    /// Prepared: the intents are there.
+    /// The intents are written.
     Prepared,
-    /// A precondition does not hold: the operation fails with this.
+    /// A precondition failed; the client receives this error.
     Failed(FsError),
-    /// What the client had seen is no longer so.
+    /// The client's lookup is stale and must be repeated.
     Changed,
-    /// Another transaction's intent is in the way.
+    /// Another transaction's intent conflicts.
     Conflict(TxnId),
     /// Finished (or was already).
     Finished,
     /// Not yet decided.
     Undecided,
-    /// Decided; an unknown transaction is finished or never was: abort.
+    /// The decision. An unknown transaction is reported as aborted.
     Decided(Decision),
 }
 
 /// The coordinator's record of a transaction, kept until every participant has confirmed a commit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TxnRecord {
-    /// Its full name: an earlier attempt at the same operation had another.
+    /// The ID of this attempt.
     pub txn: TxnId,
     /// All steps, this region's own among them.
     pub steps: Vec<Step>,
-    /// What the client is answered after a commit.
+    /// The client's response if the transaction commits.
     pub reply: MetaReply,
     /// None while pending.
     pub decision: Option<Decision>,

@@ -1,7 +1,4 @@
-//! The calls a mount makes: what the kernel asks of a filesystem, in inodes and names.
-//!
-//! Owns the vocabulary that the FUSE adapter, the client, the reference filesystem and every workload share. It speaks
-//! of one mounted tree; it deliberately knows no region, replica, lease or message.
+//! The filesystem calls of a mount, shared by the FUSE adapter, the client, the reference model and the workloads.
 
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -15,7 +12,7 @@ use super::place::{Cookie, Ino};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Handle(pub u64);
 
-/// Whose lock it is inside one mount, as the kernel says: a process for fcntl, an open file for flock.
+/// The kernel's lock owner within one mount: a process for fcntl, an open file for flock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LockOwner(pub u64);
 
@@ -28,13 +25,13 @@ pub struct OpenFlags {
     pub write: bool,
     /// Each write goes to the end (O_APPEND).
     pub append: bool,
-    /// Cut to nothing when opened (O_TRUNC).
+    /// Truncate to zero length (O_TRUNC).
     pub truncate: bool,
     /// Each write is durable when it returns (O_SYNC, O_DSYNC).
     pub sync: bool,
     /// Bypass caches (O_DIRECT).
     pub direct: bool,
-    /// Of create: fail when the name exists (O_EXCL).
+    /// Fail a create if the name exists (O_EXCL).
     pub exclusive: bool,
 }
 
@@ -93,7 +90,7 @@ pub enum AllocateMode {
 pub enum LockKind {
     /// Shared with other readers.
     Shared,
-    /// Alone.
+    /// Excludes all other owners.
     Exclusive,
 }
 
@@ -130,8 +127,7 @@ pub enum Call {
     Lookup { dir: Ino, name: Name },
     /// stat(2).
     GetAttr { ino: Ino },
-    /// Before cached bytes of an open file are read: its size and times as this mount knows them, its names and
-    /// permissions perhaps as they were.
+    /// Refreshes an open file's size and times before a cached read. The link count and permissions may be stale.
     Revalidate { ino: Ino, handle: Handle },
     /// chmod, chown, utimens; with `size` also truncate.
     SetAttr {
@@ -146,14 +142,14 @@ pub enum Call {
     Make { dir: Ino, name: Name, new: NewInode },
     /// unlink(2).
     Unlink { dir: Ino, name: Name },
-    /// rmdir(2). `victim` is the directory that the caller takes to be there, if it knows: `Stale` when another is, or
-    /// none, and it looks again.
+    /// rmdir(2). If `victim` is given and the name no longer points to it, the call returns `Stale` and the caller repeats
+    /// its lookup.
     RemoveDir {
         dir: Ino,
         name: Name,
         victim: Option<Ino>,
     },
-    /// renameat2(2). `victim` is the directory that the caller takes to be replaced, as in rmdir.
+    /// renameat2(2). `victim` is the directory that the caller expects to replace, as in rmdir.
     Rename {
         dir: Ino,
         name: Name,
@@ -168,7 +164,7 @@ pub enum Call {
         to_dir: Ino,
         to_name: Name,
     },
-    /// open(2) of what exists.
+    /// open(2) of an existing file.
     Open { ino: Ino, flags: OpenFlags },
     /// open(2) with O_CREAT.
     Create {
@@ -184,9 +180,8 @@ pub enum Call {
         offset: u64,
         size: u32,
     },
-    /// pwrite(2); without an offset at the end of the file. Whether a write appends is said with each: O_APPEND may be set
-    /// and cleared while a file is open (fcntl(2)), and what is written through a mapping has its place. `mapped` says that
-    /// it was: whole pages, of which a program changed a part some time ago.
+    /// pwrite(2), or an append if there is no offset. The choice is per write, because fcntl(2) can toggle O_APPEND and
+    /// mapped pages have fixed offsets. `mapped` marks the write-back of whole pages from a memory mapping.
     Write {
         ino: Ino,
         handle: Handle,
@@ -206,8 +201,8 @@ pub enum Call {
         handle: Handle,
         owner: Option<LockOwner>,
     },
-    /// fsync(2), fdatasync(2); on a directory too. Says once for each handle what went wrong since; who names none hears
-    /// it for all of them.
+    /// fsync(2) or fdatasync(2) of a file or directory. Reports a write-back error once per handle; without a handle, for
+    /// all handles.
     Sync {
         ino: Ino,
         handle: Option<Handle>,
@@ -290,19 +285,19 @@ impl Call {
 /// One directory entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirEntry {
-    /// Where readdir goes on after it.
+    /// The readdir position after this entry.
     pub cookie: Cookie,
     /// Its name.
     pub name: Name,
-    /// What it names.
+    /// The inode number.
     pub ino: Ino,
-    /// What kind that is.
+    /// The file type.
     pub kind: FileKind,
     /// Its attributes, when they were asked for and the entry still names it.
     pub attr: Option<Attr>,
 }
 
-/// What statfs(2) tells, in bytes and inodes.
+/// The result of statfs(2).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FsStats {
     /// Bytes the cluster can hold, replicas taken into account.
@@ -313,32 +308,32 @@ pub struct FsStats {
     pub inodes_used: u64,
 }
 
-/// The answer to a call that succeeded.
+/// The result of a successful call.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// Nothing more to say.
+    /// Success without a value.
     Done,
-    /// Of lookup, make, link: the inode. Of getattr, setattr: its attributes now.
+    /// The attributes after lookup, make, link, getattr or setattr.
     Attr(Attr),
-    /// Of open and opendir.
+    /// The handle from open or opendir.
     Opened(Handle),
-    /// Of create.
+    /// The inode and handle from create.
     Created(Attr, Handle),
-    /// Of read, readlink, getxattr: at most as many bytes as were asked for.
+    /// The data from read, readlink or getxattr, up to the requested size.
     Data(Bytes),
-    /// Of write: how many bytes were taken.
+    /// The number of bytes written.
     Written(u32),
-    /// Of readdir: empty at the end.
+    /// Directory entries; empty at the end.
     Entries(Vec<DirEntry>),
-    /// Of listxattr.
+    /// Extended attribute names.
     Names(Vec<Name>),
-    /// Of F_GETLK: a lock in the way, or none.
+    /// The conflicting lock, if any.
     Lock(Option<LockRange>),
-    /// Of seek.
+    /// The offset that lseek found.
     Offset(u64),
-    /// Of statfs.
+    /// The result of statfs(2).
     Stats(FsStats),
 }
 
-/// What a call ends with.
+/// The result of a call.
 pub type Outcome = Result<Reply, FsError>;

@@ -1,6 +1,6 @@
-//! How an answer and its views travel together.
+//! Attaches views to a response.
 //!
-//! Owns that attributes which a listing shows and grants are sent once, as views: they are a third of its bytes each time.
+//! Attributes that appear in both a listing and its views are sent once, which saves a third of the bytes.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -10,7 +10,7 @@ use super::meta::MetaReply;
 use super::request::Answer;
 
 impl Answer {
-    /// This answer with views, if there are any.
+    /// Attaches views, if there are any.
     #[must_use]
     pub fn with_views(mut self, views: Option<Views>) -> Self {
         let Some(views) = views else { return self };
@@ -25,7 +25,7 @@ impl Answer {
         Self::Viewed(Box::new(self), views)
     }
 
-    /// What [`Self::with_views`] was given.
+    /// The inverse of [`Self::with_views`].
     #[must_use]
     pub fn and_its_views(self) -> (Self, Option<Views>) {
         let Self::Viewed(mut answer, views) = self else {
@@ -51,7 +51,7 @@ mod tests {
     use crate::request::LeaseSerial;
     use crate::vfs::DirEntry;
 
-    /// Of three entries these have attributes.
+    /// A listing of three entries, with attributes for those in `shown`.
     fn listing(shown: &[u64]) -> Answer {
         let entry = |number| DirEntry {
             cookie: Cookie(number),

@@ -6,162 +6,162 @@ use serde::{Deserialize, Serialize};
 
 use super::ids::{BootNumber, ClusterId, NodeId, StoreId};
 
-/// One start of a waypoint, drawn at random; founders claim in the order of these.
+/// A random ID for one run of a waypoint. Bootstrapping nodes claim waypoints in ID order.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
 )]
 pub struct WaypointId(pub u128);
 
-/// What a member says of itself, every 500 ms, to every waypoint.
+/// The registration that a node sends to every waypoint every 500 ms.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Member {
-    /// Its cluster.
+    /// The cluster ID.
     pub cluster: ClusterId,
-    /// Its node id there.
+    /// The node ID.
     pub node: NodeId,
-    /// Its store.
+    /// The ID of the data directory.
     pub store: StoreId,
-    /// Where it listens now.
+    /// The node's advertised address.
     pub address: String,
-    /// This start of it; a registration with a lower one is old and ignored.
+    /// The boot number. Registrations with a lower one are ignored.
     pub boot: BootNumber,
-    /// The term it leads group 0 in, when it is the master.
+    /// The node's term as master, if it is the master.
     pub master_term: Option<u64>,
 }
 
-/// A founder's claim: one attempt to found.
+/// One attempt to bootstrap a cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Claim {
-    /// The cluster to be.
+    /// The proposed cluster ID.
     pub cluster: ClusterId,
-    /// Drawn for this attempt.
+    /// A random number that identifies the attempt.
     pub nonce: u128,
-    /// All waypoints of the founder's configuration, sorted.
+    /// All waypoints in the claimant's configuration, sorted.
     pub waypoints: Vec<String>,
 }
 
-/// What can be asked of a waypoint.
+/// A request to a waypoint.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Request {
-    /// A fresh node asks who is there, and counts as a candidate.
+    /// Discovery by a new node, which counts as a bootstrap candidate.
     Who {
-        /// Its store.
+        /// The ID of the data directory.
         store: StoreId,
     },
-    /// A mount or a tool asks who is there; it counts as nothing.
+    /// Discovery by a mount or command, which is not a candidate.
     Where,
-    /// A member is there.
+    /// Registers a cluster member.
     Register(Member),
-    /// A founder claims, or renews its claim.
+    /// Acquires or renews a bootstrap claim.
     Claim(Claim),
-    /// A founder turns its claim into its registration.
+    /// Converts a claim into the new cluster's first registration.
     Found {
-        /// The very claim.
+        /// The claim that was granted.
         claim: Claim,
-        /// The founder, as it will be.
+        /// The first member.
         member: Member,
     },
-    /// A founder that was refused gives up: its claim and the registration made from it go.
+    /// Withdraws a claim and any registration made from it.
     Withdraw(Claim),
-    /// The operator says that a lost cluster won't come back. Answered with [`Answer::Done`], with [`Answer::Members`] when
-    /// some of it are heard, and with [`Answer::None`] when it is not known here.
+    /// Forgets a lost cluster. Returns [`Answer::Done`], [`Answer::Members`] if members are still registered, or
+    /// [`Answer::None`] if the cluster is unknown.
     Forget(ClusterId),
 }
 
-/// An answer, with what every answer tells.
+/// A waypoint's response.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Reply {
-    /// Who answers.
+    /// The responding waypoint.
     pub waypoint: WaypointId,
-    /// Fresh nodes that asked within the last 10 s.
+    /// The number of new nodes seen in the last 10 s.
     pub candidates: u32,
-    /// The answer.
+    /// The result of a waypoint request.
     pub answer: Answer,
 }
 
-/// What a waypoint answers.
+/// The result of a waypoint request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Answer {
     /// The cluster's master, by the highest term.
     Master {
-        /// Its cluster.
+        /// The cluster ID.
         cluster: ClusterId,
-        /// Where it listens, or did: it may have died since.
+        /// The master's last known address.
         address: String,
-        /// Where the other members listen, at most [`ADDRESSES_MAX`].
+        /// The addresses of other members, up to `ADDRESSES_MAX`.
         others: Vec<String>,
     },
-    /// Members, none of which said it is the master.
+    /// Members are registered, but none as master.
     Members {
-        /// Their cluster.
+        /// The cluster ID.
         cluster: ClusterId,
-        /// Where they listen.
+        /// The members' addresses.
         addresses: Vec<String>,
     },
-    /// Somebody is founding.
+    /// A bootstrap is in progress.
     Claimed(Claim),
-    /// Nobody is there.
+    /// No cluster is known.
     None,
-    /// A cluster was there and is not heard any more.
+    /// A known cluster has stopped registering.
     Lost(ClusterId),
-    /// Ask again: too short a time has passed since the start.
+    /// The waypoint is still warming up: retry.
     JustStarted,
-    /// Members of two clusters are there: a fresh node joins neither.
+    /// Several clusters are registered. A new node joins none of them.
     Conflict(Vec<ClusterId>),
-    /// To [`Request::Register`]: members of the same cluster, and other clusters that are there.
+    /// The response to [`Request::Register`].
     Registered {
-        /// Where the others of the cluster listen, the master's first.
+        /// The addresses of the other members, the master's first.
         addresses: Vec<String>,
-        /// Another cluster and where to reach it.
+        /// Other registered clusters, with an address for each.
         others: Vec<(ClusterId, String)>,
     },
-    /// The claim stands.
+    /// The claim was granted.
     ClaimGranted,
     /// The claim was turned into a registration.
     Founded,
-    /// The claim does not stand.
+    /// The claim was refused.
     ClaimRefused(Refusal),
-    /// To [`Request::Withdraw`] and [`Request::Forget`].
+    /// The response to [`Request::Withdraw`] and [`Request::Forget`].
     Done,
-    /// The request is larger than a waypoint takes.
+    /// The request exceeds a size limit.
     TooLarge,
 }
 
 /// Why a claim was refused.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Refusal {
-    /// Another founder was first.
+    /// Another node holds the claim.
     Claimed,
-    /// Another founder was first, and it names other waypoints than this one: the configurations differ.
+    /// Another node holds the claim, and is configured with different waypoints.
     OtherWaypoints {
-        /// What this claim names.
+        /// The waypoints in the refused claim.
         yours: Vec<String>,
-        /// What the standing claim names.
+        /// The waypoints in the granted claim.
         theirs: Vec<String>,
     },
-    /// A cluster is there, or was.
+    /// A cluster exists or has existed.
     Taken(ClusterId),
-    /// The claim ran out, was withdrawn, or was never made here.
+    /// The claim expired, was withdrawn, or was never made here.
     Lapsed,
     /// The waypoint just started.
     JustStarted,
 }
 
-/// What the data directory says about this store's place in the world; synced as a whole.
+/// A store's durable membership state.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum JoinRecord {
-    /// No cluster. Whatever was prepared for one is to be removed together with its record.
+    /// No cluster. Any partial bootstrap state must be removed.
     #[default]
     Fresh,
-    /// Founding: goes on at the claim after a restart.
+    /// A bootstrap is in progress, and resumes with this claim after a restart.
     Founding(Claim),
-    /// A member for good.
+    /// A permanent member.
     Member {
-        /// Of this cluster.
+        /// The cluster ID.
         cluster: ClusterId,
-        /// Under this node id.
+        /// The node ID.
         node: NodeId,
-        /// Where other members listened last.
+        /// The last known addresses of other members.
         peers: Vec<String>,
     },
 }

@@ -27,9 +27,9 @@ use crate::codec::DecodeError;
 /// One frame: a header that is decoded, and raw bytes that never pass through a codec. Limits in `core::limits`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Frame {
-    /// What it says (bincode).
+    /// The encoded [`Message`].
     pub header: Bytes,
-    /// What it carries, in pieces that are sent one after the other and arrive as one.
+    /// Bulk data. The buffers are sent in order and arrive as one.
     pub payload: Vec<Bytes>,
 }
 
@@ -37,75 +37,75 @@ pub struct Frame {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub enum Message<R: RaftTypes> {
-    /// The first frame of whoever dials.
+    /// The first frame from the connecting side.
     Hello(Hello),
-    /// The first frame of whoever accepted. If both ends know [`Level::RESILIENCE`], its payload is the newest such level.
+    /// The first frame from the accepting side. From level 3, its payload starts with the newest common level.
     Welcome(Result<NodeIdentity, HelloRefusal>),
-    /// A question that gets one answer.
+    /// A request that gets one reply.
     Call {
         /// Unique on this connection and in this direction.
         id: u64,
-        /// What is asked.
+        /// The request.
         body: Call<R>,
     },
-    /// The answer to a question.
+    /// The reply to a call.
     Reply {
-        /// Which.
+        /// The ID of the call.
         id: u64,
-        /// What.
+        /// The response.
         body: Reply<R>,
     },
-    /// Entries for a follower, in order on their stream; the entries' payloads are the frame's.
+    /// Entries for a follower, ordered within their stream. Their payloads form the frame's payload.
     Append {
-        /// Between which replicas.
+        /// The sending and receiving replicas.
         ends: Ends,
         /// Unique on this connection and in this direction.
         stream: u64,
-        /// What.
+        /// The AppendEntries request.
         head: AppendHead<R>,
     },
-    /// What became of the stream's next append.
+    /// The result of the stream's oldest unacknowledged append.
     Appended {
-        /// Which stream.
+        /// The stream's ID.
         stream: u64,
-        /// How far it matches, or why it ends here.
+        /// The last matching entry, or the reason that the stream ends.
         result: Result<Option<R::LogId>, AppendStop<R>>,
     },
-    /// The stream is over: its sender has gone.
+    /// The sender has closed the stream.
     AppendEnd {
-        /// Which.
+        /// The stream's ID.
         stream: u64,
     },
-    /// A leader wants a lease back.
+    /// A leader recalls a lease.
     Recall {
-        /// From whom.
+        /// The addressed session.
         session: SessionId,
-        /// What.
+        /// The lease and the required action.
         recall: Recall,
     },
     /// A leader asks which of these inodes are not held open.
     AskOpen {
-        /// Whom.
+        /// The addressed session.
         session: SessionId,
-        /// Which.
+        /// The unlinked inodes.
         inos: Vec<Ino>,
     },
-    /// The only question on a connection to a waypoint.
+    /// The single request on a connection to a waypoint.
     Ask {
         /// [`WIRE_VERSION`].
         version: u16,
-        /// The feature levels that the asker knows.
+        /// The feature levels that the sender supports.
         levels: Levels,
-        /// What is asked.
+        /// A request to a waypoint.
         request: waypoint::Request,
     },
-    /// Its answer.
+    /// A waypoint's response.
     Told(Result<waypoint::Reply, HelloRefusal>),
-    /// A node's disk is full but for the reserve: it says so to the others again and again while it is.
+    /// The sender's disk is down to its reserve. Repeated while that lasts.
     Full,
-    /// The quiet groups that the sender leads and the receiver follows; said as often as heartbeats would be.
+    /// A coalesced heartbeat for the quiescent groups that the sender leads and the receiver follows.
     Pulse(BTreeMap<GroupId, R::LogId>),
-    /// The next bytes of a bulk frame, in the payload. Like `Ping`, only sent if both ends know [`Level::RESILIENCE`].
+    /// The next bytes of a bulk frame, in the payload. Like `Ping`, it is sent only if both ends support level 3.
     Fragment(Fragment),
     /// Requests an `Ack`.
     Ping,
@@ -135,10 +135,10 @@ impl<R: RaftTypes> Message<R> {
         }
     }
 
-    /// The header and payload of a frame.
+    /// Decodes a frame into its header and payload.
     ///
     /// # Errors
-    /// When the header is none of ours.
+    /// If the header is invalid.
     pub fn of(frame: Frame) -> Result<(Self, Bytes), DecodeError> {
         let message = codec::decode("message", &frame.header)?;
         Ok((
@@ -159,15 +159,15 @@ pub struct Fragment {
     pub payload_bytes: u32,
 }
 
-/// Questions.
+/// A request to a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub enum Call<R: RaftTypes> {
-    /// Between replicas of a group.
+    /// A request between replicas.
     Raft {
-        /// Which.
+        /// The sending and receiving replicas.
         ends: Ends,
-        /// What.
+        /// The request.
         body: RaftCall<R>,
     },
     /// To the leader of a region; bulk bytes are the frame's payload.
@@ -176,24 +176,24 @@ pub enum Call<R: RaftTypes> {
     RenewLeases(LeaseFrame),
     /// To the master.
     Master(MasterRequest),
-    /// To any node: where the others are, as far as it knows.
+    /// To any node: returns its cached member list.
     Members,
-    /// A node to the master.
+    /// A node's heartbeat to the master.
     Heartbeat(Heartbeat),
-    /// The master to a node.
+    /// The master's directives to a node.
     Direct(Vec<Directive>),
-    /// The master to the leader of a region: these sessions are over.
+    /// From the master to a region leader: these sessions have ended.
     EndSessions {
-        /// Which region.
+        /// The target region.
         group: GroupId,
-        /// The epoch that the master knows: what a later one holds says nothing of the regions that were cut off.
+        /// The epoch that the master knows. A confirmation from a later epoch would not cover the child regions.
         epoch: Epoch,
-        /// Which sessions.
+        /// The ended sessions.
         sessions: Vec<SessionId>,
     },
-    /// To any node: how far its scrub is.
+    /// To any node: returns its scrub progress.
     Scrub {
-        /// A pass is to begin now.
+        /// Whether to start a pass now.
         begin: bool,
     },
     /// A node to the master, from feature level 3 on: a heartbeat and the Raft term of each replica.
@@ -213,45 +213,45 @@ pub enum Call<R: RaftTypes> {
     ReleaseSetAside,
 }
 
-/// What a node knows of its cluster without asking anybody.
+/// A node's cached view of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
-    /// Where nodes can be dialled.
+    /// The address of each node.
     pub addresses: BTreeMap<NodeId, String>,
-    /// Who leads group 0.
+    /// The master, if known.
     pub master: Option<NodeId>,
-    /// Groups with a replica there whose leader is not known.
+    /// Groups with a replica on this node and no known leader.
     pub unled: Vec<GroupId>,
 }
 
-/// Answers.
+/// The response to a [`Call`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub enum Reply<R: RaftTypes> {
-    /// Of a replica.
+    /// The response to a Raft request.
     Raft(RaftReply<R>),
-    /// Of a region; bytes read are the frame's payload.
+    /// A region's response. Data that was read is in the payload.
     Answer(Answer),
-    /// What the leaders here confirm of a frame.
+    /// The renewals from this node's leaders.
     LeasesRenewed(Vec<Renewed>),
-    /// Of the master.
+    /// The master's response.
     Master(MasterReply),
-    /// The master is elsewhere.
+    /// This node is not the master.
     NotMaster {
-        /// Where, if known.
+        /// The master, if known.
         leader: Option<NodeId>,
     },
-    /// What a node knows of the others.
+    /// A node's cached view of the cluster.
     Members(Members),
-    /// Of whoever got a heartbeat.
+    /// The response to a heartbeat.
     Heard(Heard),
     /// The directives have arrived.
     Directed,
-    /// Which of the sessions the region holds to be over by now.
+    /// The sessions whose end the region has recorded.
     SessionsOver(Vec<SessionId>),
-    /// Nobody here can answer that.
+    /// This node cannot serve the call.
     Refused(Refused),
-    /// How far a scrub is.
+    /// The progress of a node's scrub.
     Scrub(ScrubStatus),
     /// The response to [`Call::Fork`].
     Fork(ForkResponse),
