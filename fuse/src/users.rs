@@ -193,7 +193,7 @@ mod tests {
     #[test]
     fn bind_mounts_stay() {
         let alone = ["1 0 8:1 / /", "2 1 0:53 / /m", "3 1 0:54 / /n"];
-        assert_eq!(stays(&[&alone]), []);
+        assert_eq!(stays(&[&alone]), [0_u32; 0]);
         let bound = [
             "1 0 8:1 / / shared:1",
             "2 1 0:53 / /m shared:2",
@@ -226,7 +226,7 @@ mod tests {
             "12 11 8:1 / /host master:1",
             "13 12 0:53 / /host/m master:2",
         ];
-        assert_eq!(stays(&[&own, &host]), []);
+        assert_eq!(stays(&[&own, &host]), [0_u32; 0]);
         let part = [
             "11 0 0:60 / /",
             "12 11 8:1 /a /b master:1",

@@ -132,8 +132,12 @@ impl Channel {
         Ok((Self::new(ours)?, theirs))
     }
 
+    #[expect(unsafe_code, reason = "tokio has no type for packet sockets")]
     pub(super) fn new(socket: OwnedFd) -> io::Result<Self> {
-        AsyncFd::with_interest(socket, Interest::READABLE).map(Self)
+        // SAFETY: the descriptor is owned, and never replaced.
+        Ok(Self(unsafe {
+            AsyncFd::register_with_interest(socket, Interest::READABLE)
+        }?))
     }
 
     /// Never blocks. If the peer has died, [`Self::receive`] reports that.
