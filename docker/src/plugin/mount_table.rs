@@ -13,7 +13,10 @@ fn mounts_of(pid: i32) -> Vec<MountInfo> {
     let table = Process::new(pid).and_then(|process| process.mountinfo());
     let mounts = table.into_iter().flatten();
     mounts
-        .filter(|mount| mount.fs_type == "fuse.polyfs")
+        .filter(|mount| {
+            mount.fs_type == "fuse.polyfs"
+                || mount.fs_type == "fuse" && mount.mount_source.as_deref() == Some("polyfs")
+        })
         .collect()
 }
 
