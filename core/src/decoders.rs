@@ -44,6 +44,7 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<request::Recall>("recall"),
     Decoder::of::<client::port::MasterRequest>("master request"),
     Decoder::of::<client::port::MasterReply>("master reply"),
+    Decoder::of::<crate::schema::handover::ClientRecord>("client handover record"),
     Decoder::of::<master::entry::Entry>("master entry"),
     Decoder::of::<master::entry::Reply>("master entry's answer"),
     Decoder::of::<master::controller::Directive>("directive"),

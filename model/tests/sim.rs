@@ -449,6 +449,25 @@ fn what_failed_beyond_the_usual_ranges_holds() {
 }
 
 #[test]
+fn mounts_that_are_upgraded_under_load_stay_linearizable() {
+    let count = std::env::var_os("POLYFS_SEEDS").map_or(20, |_| usize::MAX);
+    for weather in [Weather::Crowded, Weather::Stormy, Weather::Regrown] {
+        let mut upgrades = 0;
+        for seed in seeds(weather).take(count) {
+            let mut world = World::new(config(seed, weather), seed);
+            world.upgrade_mounts_every(5 + seed % 20);
+            if let Err(failure) = judge(&mut world, weather) {
+                tell(&world);
+                panic!("{} seed {seed}: {}", weather.name(), failure.text);
+            }
+            upgrades += world.marks().times("mount upgraded");
+        }
+        eprintln!("{}: {upgrades} upgrades", weather.name());
+        assert!(upgrades > 0);
+    }
+}
+
+#[test]
 fn seeds_in_calm_weather_0() {
     part_passes(0, Weather::Calm);
 }

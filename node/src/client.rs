@@ -21,11 +21,12 @@ use polyfs_core::client::port::{
     CallId, Input, LeaseFrame, MasterRequest, MessageId, Output, Signal,
 };
 use polyfs_core::client::{Client, ClientConfig, Notice};
+pub use polyfs_core::client::{ImportError, SuspendError};
 use polyfs_core::ids::{NodeId, SessionId};
 use polyfs_core::level::Level;
 use polyfs_core::place::Ino;
 use polyfs_core::request::Request;
-use polyfs_core::time::Instant;
+use polyfs_core::time::{Instant, Now};
 use polyfs_core::vfs::{Call, Handle, Outcome};
 use thiserror::Error;
 
@@ -45,6 +46,12 @@ const LINK_SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 /// Takes the outcome of a call.
 pub type Done = Box<dyn FnOnce(Outcome) + Send>;
 
+/// Takes the result of [`ClientHandle::suspend`].
+pub type Suspended = Box<dyn FnOnce(Result<Vec<u8>, SuspendError>) + Send>;
+
+/// See [`ClientHandle::on_unsaved`].
+pub type OnUnsaved = Box<dyn Fn(Ino, bool) + Send + Sync>;
+
 /// What a mount's users hold: calls go in, outcomes come out. Cheap to clone; no type parameter.
 #[derive(Clone)]
 pub struct ClientHandle(Arc<dyn Calls>);
@@ -53,6 +60,8 @@ pub struct ClientHandle(Arc<dyn Calls>);
 trait Calls: Send + Sync {
     fn call(&self, call: Call, done: Done) -> CallId;
     fn feed(&self, input: Input);
+    /// Changes the client under its lock, then carries out its output.
+    fn update(&self, change: &mut dyn FnMut(&mut Inner, Now));
     fn inner(&self) -> &Mutex<Inner>;
     fn losses(&self) -> &Losses;
     fn interrupt(&self, call: CallId, signal: Signal);
@@ -185,6 +194,45 @@ impl ClientHandle {
     pub fn unmount(&self, done: Box<dyn FnOnce() + Send>) {
         self.0.unmount(done);
     }
+
+    /// Prepares a handover ([`Client::suspend`]). `done` gets the record for [`import_through`], or an error within `limit`.
+    pub fn suspend(&self, limit: Duration, done: Suspended) {
+        let (mut done, mut started) = (Some(done), Ok(()));
+        self.0.update(&mut |inner, now| {
+            started = inner.client.suspend(now, limit);
+            if started.is_ok() {
+                inner.suspended = done.take();
+            }
+        });
+        if let (Err(error), Some(done)) = (started, done) {
+            done(Err(error));
+        }
+    }
+
+    /// Starts an imported client, or cancels a handover. Only one of the clients that share a record may ever resume.
+    pub fn resume(&self) {
+        self.0.update(&mut |inner, now| inner.client.resume(now));
+    }
+
+    /// Sets a callback for [`Client::poll_unsaved`]. It runs under a lock, before the write is acknowledged, and must not block.
+    pub fn on_unsaved(&self, callback: OnUnsaved) {
+        self.0.inner().lock().on_unsaved = Some(callback);
+        self.0.update(&mut |inner, _| inner.client.track_unsaved());
+    }
+
+    /// Records that a crashed predecessor lost writes to these files. The next fsync of each fails.
+    pub fn mark_lost(&self, files: &[Ino]) {
+        self.0.update(&mut |inner, _| {
+            for ino in files {
+                inner.client.mark_lost(*ino);
+            }
+        });
+    }
+
+    /// Numbers new handles above `floor`.
+    pub fn start_handles_at(&self, floor: u64) {
+        self.0.inner().lock().client.start_handles_at(floor);
+    }
 }
 
 /// Why a client could not be opened.
@@ -220,14 +268,55 @@ pub async fn open_through<R: Runtime>(
     let volume = config.volume.clone();
     let (mounted, wait) = oneshot::channel();
     let (seed, now) = (access.runtime().random(), access.runtime().now());
-    let mut client = Client::new(config, seed, now);
+    let client = Client::new(config, seed, now);
+    let handle = start(&access, client, Some(mounted));
+    match wait.await {
+        Ok(Ok(root)) => Ok((handle, root)),
+        Ok(Err(_)) => Err(OpenClientError::NoVolume(volume)),
+        Err(oneshot::Canceled) => Err(OpenClientError::Stopped),
+    }
+}
+
+/// As [`import_through`], through `node` in this process.
+///
+/// # Errors
+/// If the record is unreadable or does not match `config`.
+pub fn import<R: Runtime>(
+    node: Node<R>,
+    config: ClientConfig,
+    record: &[u8],
+) -> Result<(ClientHandle, Ino), ImportError> {
+    import_through(Access::inside(node), config, record)
+}
+
+/// Creates the successor of a suspended client. It sends nothing until [`ClientHandle::resume`].
+///
+/// # Errors
+/// If the record is unreadable or does not match `config`.
+pub fn import_through<R: Runtime>(
+    access: Access<R>,
+    config: ClientConfig,
+    record: &[u8],
+) -> Result<(ClientHandle, Ino), ImportError> {
+    let (seed, now) = (access.runtime().random(), access.runtime().now());
+    let (client, root) = Client::import(config, seed, now, record)?;
+    Ok((start(&access, client, None), root))
+}
+
+fn start<R: Runtime>(
+    access: &Access<R>,
+    mut client: Client,
+    mounted: Option<oneshot::Sender<Result<Ino, Name>>>,
+) -> ClientHandle {
     client.use_reliable_transport();
     let inner = Inner {
         client,
         waiting: BTreeMap::new(),
         next_call: 0,
         armed: None,
-        mounted: Some(mounted),
+        mounted,
+        suspended: None,
+        on_unsaved: None,
         gone: Vec::new(),
         over: false,
         drop_attr: None,
@@ -243,11 +332,7 @@ pub async fn open_through<R: Runtime>(
     });
     access.runtime().spawn(Arc::clone(&driver).keep_time());
     driver.feed(Input::Tick);
-    match wait.await {
-        Ok(Ok(root)) => Ok((ClientHandle(Arc::new(driver)), root)),
-        Ok(Err(_)) => Err(OpenClientError::NoVolume(volume)),
-        Err(oneshot::Canceled) => Err(OpenClientError::Stopped),
-    }
+    ClientHandle(Arc::new(driver))
 }
 
 struct Inner {
@@ -259,6 +344,8 @@ struct Inner {
     mounted: Option<oneshot::Sender<Result<Ino, Name>>>,
     gone: Vec<Box<dyn FnOnce() + Send>>,
     over: bool,
+    suspended: Option<Suspended>,
+    on_unsaved: Option<OnUnsaved>,
     /// Makes the kernel drop attributes: in the order of what the machine wants.
     drop_attr: Option<Told>,
 }
@@ -282,6 +369,7 @@ enum Deed {
     Mounted(oneshot::Sender<Result<Ino, Name>>, Result<Ino, Name>),
     Gone(Vec<Box<dyn FnOnce() + Send>>),
     Report(Notice),
+    Suspended(Suspended, Result<Vec<u8>, SuspendError>),
     Do(Output),
 }
 
@@ -327,6 +415,7 @@ impl<R: Runtime> Driver<R> {
                 self.access.sessions().forget(session);
                 gone.into_iter().for_each(|gone| gone());
             }
+            Deed::Suspended(done, result) => done(result),
             Deed::Report(notice) => self.losses.report(&notice),
             Deed::Do(output) => self.carry_out(output),
         }
@@ -476,6 +565,11 @@ impl<R: Runtime> Driver<R> {
 impl Inner {
     /// Takes out what the machine wants.
     fn drain(&mut self) -> Vec<Deed> {
+        if let Some(on_unsaved) = &self.on_unsaved {
+            while let Some((ino, unsaved)) = self.client.poll_unsaved() {
+                on_unsaved(ino, unsaved);
+            }
+        }
         let mut deeds = Vec::new();
         while let Some(output) = self.client.poll_output() {
             match output {
@@ -509,6 +603,11 @@ impl Inner {
                 output => deeds.push(Deed::Do(output)),
             }
         }
+        if let Some(result) = self.client.poll_suspended()
+            && let Some(done) = self.suspended.take()
+        {
+            deeds.push(Deed::Suspended(done, result));
+        }
         deeds
     }
 }
@@ -527,6 +626,14 @@ impl<R: Runtime> Calls for Arc<Driver<R>> {
 
     fn feed(&self, input: Input) {
         self.drive(|_| input);
+    }
+
+    fn update(&self, change: &mut dyn FnMut(&mut Inner, Now)) {
+        let now = self.access.runtime().now();
+        self.drive(|inner| {
+            change(inner, now);
+            Input::Tick
+        });
     }
 
     fn inner(&self) -> &Mutex<Inner> {

@@ -71,4 +71,9 @@ impl Env {
     pub(super) const fn last_message(&self) -> MessageId {
         MessageId(self.last_id)
     }
+
+    /// Continues a predecessor's numbering, so that its late responses match nothing.
+    pub(super) const fn continue_after(&mut self, last: MessageId) {
+        self.last_id = last.0;
+    }
 }

@@ -142,6 +142,11 @@ impl Interrupts {
     pub(super) fn take_deferred(&mut self) -> Vec<Deferred> {
         core::mem::take(&mut self.deferred)
     }
+
+    /// Whether no abandoned call is running or needs cleaning up.
+    pub(super) fn is_idle(&self) -> bool {
+        self.abandoned.is_empty() && self.finished.is_empty()
+    }
 }
 
 /// `None` for a call that is never interrupted. Reads and writes need no subject: their file's queue orders them.

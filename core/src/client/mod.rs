@@ -5,7 +5,7 @@
 //!
 //! | layer | responsibility |
 //! |---|---|
-//! | `events`, `unmount`, `session_loss` | inputs, timers, and sequences that involve every part |
+//! | `handover`, `events`, `unmount`, `session_loss` | inputs, timers, and sequences that involve every part |
 //! | `calls` | a call from its arrival to its reply |
 //! | `content` | open files, leases, reads and write-back |
 //! | `tasks`, `ops`, `interrupts` | the state of running calls |
@@ -19,6 +19,7 @@ mod content;
 mod deadlines;
 mod env;
 mod events;
+mod handover;
 mod ids;
 mod interrupts;
 mod links;
@@ -47,6 +48,8 @@ use self::calls::signals;
 use self::content::pages;
 pub use self::env::ClientConfig;
 use self::env::Env;
+use self::handover::Handover;
+pub use self::handover::{ImportError, SuspendError};
 pub use self::links::LinkSample;
 pub use self::notices::{LossCause, Notice};
 use self::parts::Parts;
@@ -61,6 +64,7 @@ use crate::vfs::Handle;
 #[derive(Debug)]
 pub struct Client {
     parts: Parts,
+    handover: Handover,
 }
 
 impl Client {
@@ -69,7 +73,10 @@ impl Client {
     pub fn new(config: ClientConfig, seed: u64, now: Now) -> Self {
         let mut parts = Parts::new(Env::new(config, seed, now));
         parts.session.drive(&mut parts.env);
-        Self { parts }
+        Self {
+            parts,
+            handover: Handover::default(),
+        }
     }
 
     /// Sets how long later calls, and an unmount, may go without progress before they fail. `None` waits forever.
@@ -120,7 +127,7 @@ impl Client {
     /// Handles one input.
     pub fn handle_input(&mut self, now: Now, input: Input) {
         self.parts.env.now = now;
-        events::handle(&mut self.parts, input);
+        self.handover.handle(&mut self.parts, input);
     }
 
     /// The caller has a signal pending. The driver repeats this while the call waits, and follows it with `Input::Tick`.
@@ -145,7 +152,7 @@ impl Client {
     /// When the next `Tick` is due, and why.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
-        self.parts.env.timers.next()
+        self.handover.next_timeout(&self.parts)
     }
 
     /// How long the kernel may cache attributes that it is about to receive. [`Output::DropAttr`] ends that early.
@@ -176,5 +183,64 @@ impl Client {
     #[must_use]
     pub fn unsaved_paths(&self) -> Vec<Vec<u8>> {
         self.parts.files.unsaved_paths(&self.parts.metadata)
+    }
+
+    /// Begins a handover: finishes running calls, writes back, and returns delegations and the leases of closed files.
+    /// Blocked lock calls end with `Interrupted`, to be repeated later. [`Self::poll_suspended`] has the result within `limit`.
+    ///
+    /// # Errors
+    /// If an unmount or another handover has begun.
+    pub fn suspend(&mut self, now: Now, limit: Duration) -> Result<(), SuspendError> {
+        self.parts.env.now = now;
+        self.handover.suspend(&mut self.parts, limit)
+    }
+
+    /// The record for [`Self::import`]. From then on the client only renews its session and leases, and queues all other
+    /// input until [`Self::resume`]. After an error it is running as before.
+    pub const fn poll_suspended(&mut self) -> Option<Result<Vec<u8>, SuspendError>> {
+        self.handover.take_result()
+    }
+
+    /// Creates the successor of a suspended client, and returns it with the root inode. It has no output until
+    /// [`Self::resume`], so it can be dropped without harm.
+    ///
+    /// # Errors
+    /// If the record is unreadable or does not match `config`.
+    pub fn import(
+        config: ClientConfig,
+        seed: u64,
+        now: Now,
+        record: &[u8],
+    ) -> Result<(Self, Ino), ImportError> {
+        let mut parts = Parts::new(Env::new(config, seed, now));
+        let (handover, root) = Handover::import(&mut parts, record)?;
+        Ok((Self { parts, handover }, root))
+    }
+
+    /// Starts an imported client, or cancels a handover. Only one of the clients that share a record may ever resume.
+    pub fn resume(&mut self, now: Now) {
+        self.parts.env.now = now;
+        self.handover.resume(&mut self.parts);
+    }
+
+    /// Numbers new handles above `floor`, so that they differ from those of a crashed predecessor.
+    pub fn start_handles_at(&mut self, floor: u64) {
+        self.parts.files.start_handles_at(floor);
+    }
+
+    /// Records that a crashed predecessor lost writes to a file. Its next fsync fails.
+    pub fn mark_lost(&mut self, ino: Ino) {
+        self.parts.files.mark_lost(ino);
+    }
+
+    /// Enables [`Self::poll_unsaved`].
+    pub fn track_unsaved(&mut self) {
+        self.parts.files.track_unsaved();
+    }
+
+    /// The next file that now has (`true`), or no longer has, buffered writes or a loss that no fsync has reported.
+    /// The driver must record these before it passes on any reply.
+    pub fn poll_unsaved(&mut self) -> Option<(Ino, bool)> {
+        self.parts.files.poll_unsaved()
     }
 }

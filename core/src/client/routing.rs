@@ -251,6 +251,10 @@ impl RegionMap {
     pub(super) fn is_partial(&self, attr: &Attr) -> bool {
         attr.kind == FileKind::Directory && attr.nlink > 0 && self.spans_regions(attr.ino)
     }
+
+    pub(super) fn export(&self) -> Vec<RegionLine> {
+        self.lines.values().cloned().collect()
+    }
 }
 
 /// When a lease expires, given the time at which its request was sent.

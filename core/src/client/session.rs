@@ -14,6 +14,7 @@ use crate::ids::{Renewal, SessionId};
 use crate::limits::{CLOCK_DRIFT_PPM, REQUEST_DEADLINE, SESSION_RENEWAL, SESSION_TERM};
 use crate::place::Ino;
 use crate::planted;
+use crate::schema::handover::SessionRecord;
 use crate::time::Instant;
 use crate::vfs::FsStats;
 
@@ -349,6 +350,19 @@ impl Session {
             self.stage = Stage::Gone;
             env.out.push_back(Output::Gone);
         }
+    }
+
+    /// `None` unless the session is open.
+    pub(super) fn export(&self) -> Option<SessionRecord> {
+        let Live { id, renewal, root } = self.live()?;
+        Some(SessionRecord { id, renewal, root })
+    }
+
+    /// Adopts a predecessor's session. It is not valid until the master has confirmed it.
+    pub(super) const fn import(&mut self, record: SessionRecord) {
+        let SessionRecord { id, renewal, root } = record;
+        self.stage = Stage::Open(Live { id, renewal, root });
+        self.mounted = true;
     }
 }
 

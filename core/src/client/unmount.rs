@@ -7,6 +7,7 @@ use super::calls::locking;
 use super::content::{handles, lease, outage, timeouts, view_leases};
 use super::parts::{Parts, Unmount};
 use super::timers::Wake;
+use crate::error::FsError;
 use crate::limits::{CALL_DEADLINE, LEASE_TERM};
 use crate::place::Ino;
 use crate::time::Instant;
@@ -22,7 +23,7 @@ pub(super) fn start(parts: &mut Parts) {
             check_at: since,
         };
         handles::sync_everything(&mut parts.content_context());
-        locking::fail_lock_waits(parts);
+        locking::fail_lock_waits(parts, FsError::Io);
     }
 }
 

@@ -11,6 +11,7 @@ pub mod error;
 pub mod extensions;
 pub mod extents;
 pub mod finding;
+pub(crate) mod handover;
 pub mod handshake;
 pub mod header;
 pub mod heartbeat;

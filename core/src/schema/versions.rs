@@ -58,6 +58,8 @@ stored! {
     ReplicaId => "replica ID",
     ClusterId => "cluster ID",
     Option<ClusterId> => "waypoint state",
+    // Passed between the processes of a mount.
+    super::handover::ClientRecord => "client handover record",
 }
 
 impl<T: Field> Stored for node::VoteRecord<T> {

@@ -31,6 +31,9 @@ use crate::history::ClientId;
 /// Nobody was asked.
 const AT_ONCE: Duration = Duration::from_nanos(1);
 
+/// A handover that takes longer is given up.
+const SUSPEND_LIMIT: Duration = Duration::from_secs(3);
+
 /// A call under way.
 struct UnderWay {
     /// Which event of the history.
@@ -44,6 +47,7 @@ struct UnderWay {
 /// One mount.
 pub(super) struct Mount {
     client: Client,
+    config: ClientConfig,
     /// There once the mount is up.
     workload: Option<Workload>,
     next_call: u64,
@@ -123,11 +127,12 @@ impl World {
             read_only: false,
             write_back_bytes_max: 1 << 20,
         };
-        let mut client = Client::new(config, seed, self.now());
+        let mut client = Client::new(config.clone(), seed, self.now());
         client.set_level(Levels::BUILD.newest);
         client.delegate_locks_from(self.config.delegate_locks_from);
         let mount = Mount {
             client,
+            config,
             workload: None,
             next_call: 0,
             calls: BTreeMap::new(),
@@ -290,6 +295,10 @@ impl World {
                 }
             }
             let Some(output) = mount.client.poll_output() else {
+                if let Some(Ok(record)) = mount.client.poll_suspended() {
+                    self.finish_upgrade(id, &record);
+                    continue;
+                }
                 if let Some((at, _)) = mount.client.poll_timeout() {
                     self.schedule.arm(Timer::Client(id), at.0);
                 }
@@ -490,6 +499,34 @@ impl World {
             return self.schedule.after(AT_ONCE, ended);
         }
         self.give_client(client, Input::Call { id, call });
+        if id.0.is_multiple_of(self.upgrade_every) {
+            self.begin_upgrade(client);
+        }
+    }
+
+    /// Makes each mount hand its session to a new client after every `calls` calls.
+    pub const fn upgrade_mounts_every(&mut self, calls: u64) {
+        self.upgrade_every = calls;
+    }
+
+    fn begin_upgrade(&mut self, id: ClientId) {
+        let now = self.now();
+        let mount = self.clients.get_mut(&id).expect("a known client");
+        if mount.client.suspend(now, SUSPEND_LIMIT).is_ok() {
+            self.drain_client(id);
+        }
+    }
+
+    fn finish_upgrade(&mut self, id: ClientId, record: &[u8]) {
+        let (seed, now) = (self.random.next_u64(), self.now());
+        let mount = self.clients.get_mut(&id).expect("a known client");
+        let imported = Client::import(mount.config.clone(), seed, now, record);
+        (mount.client, _) = imported.expect("a build reads its own record");
+        mount
+            .client
+            .delegate_locks_from(self.config.delegate_locks_from);
+        mount.client.resume(now);
+        self.mark("mount upgraded");
     }
 
     /// The next call of a mount's workload, unless all are made.

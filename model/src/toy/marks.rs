@@ -92,6 +92,7 @@ pub const MARKS: &Table = &[
             "locks returned, none held",
             "locks returned, some held",
             "mount died",
+            "mount upgraded",
             "mount paused",
             "read without a round",
             "recall of a flush lost",

@@ -124,6 +124,8 @@ pub struct World {
     deaths_left: u32,
     /// The next mount dies when it has told of a successful fsync.
     pub(super) dies_synced: bool,
+    /// Each mount hands its session to a new client after this many calls; 0 for never.
+    pub(super) upgrade_every: u64,
     /// The next mount stands still when a lease is recalled from it.
     pauses_recalled: bool,
     root: Ino,
@@ -205,6 +207,7 @@ impl World {
             dead: BTreeSet::new(),
             deaths_left: DEATHS,
             dies_synced: false,
+            upgrade_every: 0,
             pauses_recalled: false,
             root,
         };

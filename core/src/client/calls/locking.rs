@@ -203,9 +203,9 @@ pub(super) fn cancel_waiting_lock(parts: &mut Parts, id: CallId) -> bool {
     found
 }
 
-/// At unmount: no call waits for a lock's holder any longer.
-pub(in crate::client) fn fail_lock_waits(parts: &mut Parts) {
+/// Fails every call that waits for a lock's holder.
+pub(in crate::client) fn fail_lock_waits(parts: &mut Parts, error: FsError) {
     for id in parts.locks.lock_calls(|_| true) {
-        runner::stop_lock_wait(parts, id, FsError::Io);
+        runner::stop_lock_wait(parts, id, error);
     }
 }

@@ -7,6 +7,7 @@ use super::file::{FileState, SyncWaiter};
 use super::leader_table::Leaders;
 use super::pending_read::PendingRead;
 use super::queued::ContentCall;
+use super::unsaved::UnsavedTracker;
 use crate::attr::{Attr, without_set_id};
 use crate::client::env::Env;
 use crate::client::ids::TaskId;
@@ -69,6 +70,7 @@ pub(in crate::client) struct ContentCache {
     /// Running lookups of `security.capability`.
     pub(super) capabilities: BTreeMap<CallId, Ino>,
     pub(super) closes: VecDeque<Close>,
+    pub(super) unsaved: UnsavedTracker,
     pub(super) last: u64,
 }
 
@@ -105,6 +107,7 @@ impl ContentCache {
     /// Records lost writes for all open handles and, until one of them calls fsync, for later ones.
     pub(super) fn lost_bytes(&mut self, ino: Ino, error: FsError) {
         self.barriers.record_loss(ino);
+        self.unsaved.touch(ino);
         for opened in self.handles.values_mut() {
             if opened.ino == ino {
                 opened.error.get_or_insert(error);
@@ -242,6 +245,7 @@ impl ContentCache {
         }
         if error.is_some() {
             self.unreported.remove(&ino);
+            self.unsaved.touch(ino);
             self.barriers.take_loss(ino);
         }
         error
@@ -385,6 +389,28 @@ impl ContentCache {
         self.by_ino.iter_mut().find_map(|(ino, file)| {
             let at = file.back.syncs.iter().position(&matches)?;
             Some((*ino, file.back.syncs.remove(at)))
+        })
+    }
+
+    pub(in crate::client) fn start_handles_at(&mut self, floor: u64) {
+        self.last = self.last.max(floor);
+    }
+
+    /// Records writes that a crashed predecessor lost. `UNREPORTED_MAX` does not apply.
+    pub(in crate::client) fn mark_lost(&mut self, ino: Ino) {
+        self.lost_bytes(ino, FsError::Io);
+        self.unreported.entry(ino).or_insert(FsError::Io);
+    }
+
+    pub(in crate::client) fn track_unsaved(&mut self) {
+        let known = self.by_ino.keys().chain(self.unreported.keys());
+        self.unsaved.enable(known.copied());
+    }
+
+    pub(in crate::client) fn poll_unsaved(&mut self) -> Option<(Ino, bool)> {
+        self.unsaved.poll(|ino| {
+            self.by_ino.get(&ino).is_some_and(FileState::has_bytes)
+                || self.unreported.contains_key(&ino)
         })
     }
 }

@@ -421,6 +421,7 @@ fn written_back(cx: &mut ContentContext<'_>, ino: Ino, upto: u64, error: Option<
         cx.env.timers.set(write_back_due(now), Wake::File(ino));
     }
     cx.files.dirty_bytes -= in_flight.len();
+    cx.files.unsaved.touch(ino);
     if let Some(error) = error.filter(|_| bytes) {
         cx.files.lost_bytes(ino, error);
         replies::fail_syncs(cx, ino, error);

@@ -305,3 +305,11 @@ pub(in crate::client) fn frame_undelivered(
     suspect_node(cx, frame.node);
     true
 }
+
+/// Keeps the leases alive at their leaders, without reasserting or returning any.
+pub(in crate::client) fn keep_alive(cx: &mut ContentContext<'_>) {
+    let nodes: BTreeSet<NodeId> = cx.files.leaders.led.values().map(|led| led.node).collect();
+    for node in nodes {
+        send_frame(cx, node, Vec::new());
+    }
+}

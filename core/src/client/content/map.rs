@@ -122,6 +122,10 @@ impl ChunkMap {
         }
         holes
     }
+
+    pub(super) fn runs(&self) -> Vec<Run> {
+        self.0.values().copied().collect()
+    }
 }
 
 /// One past the last chunk that `size` bytes touch.

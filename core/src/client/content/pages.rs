@@ -9,7 +9,7 @@ use core::time::Duration;
 
 use super::cache::ContentCache;
 use super::context::ContentContext;
-use super::file::DelayedInvalidation;
+use super::file::{DelayedInvalidation, FileState};
 use super::lease_state::RecallStage;
 use super::replies;
 use crate::attr::{Attr, FileKind};
@@ -98,8 +98,12 @@ pub(super) fn is_dropping_pages(files: &ContentCache, ino: Ino) -> bool {
 
 /// Makes the kernel drop its pages.
 pub(super) fn invalidate(files: &mut ContentCache, env: &mut Env, ino: Ino) {
-    let since = env.now.mono;
-    let file = files.file(ino);
+    schedule_invalidation(files.file(ino), env.now.mono);
+    invalidate_when_due(files, env, ino);
+}
+
+/// Prepares an invalidation for [`invalidate_when_due`] to send.
+pub(super) fn schedule_invalidation(file: &mut FileState, since: Instant) {
     if file.pages.delayed.is_none() {
         // Limited, or a program that keeps storing through a mapping would always have a page.
         let waits = file.reads > 0
@@ -109,7 +113,6 @@ pub(super) fn invalidate(files: &mut ContentCache, env: &mut Env, ino: Ino) {
         file.pages.dropping += 1;
         file.pages.delayed = Some(DelayedInvalidation { since, until });
     }
-    invalidate_when_due(files, env, ino);
 }
 
 /// Sends a delayed invalidation once it is due.

@@ -76,6 +76,7 @@ pub(super) fn buffer(cx: &mut ContentContext<'_>, ino: Ino, call: &ContentCall) 
         return Started::Yes;
     }
     cx.files.writes += 1;
+    cx.files.unsaved.touch(ino);
     let batch_bytes = WRITE_BACK_SOON.min(cx.requests.buffer_limit() / 4);
     let file = cx.files.file(ino);
     // The kernel may keep the page that it fills.

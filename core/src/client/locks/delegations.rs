@@ -230,6 +230,15 @@ impl Delegations {
         }
         waiting
     }
+
+    pub(in crate::client) const fn last_request(&self) -> u64 {
+        self.last_request
+    }
+
+    /// Continues a predecessor's numbering: a session never reuses a grant number.
+    pub(in crate::client) const fn continue_after(&mut self, last_request: u64) {
+        self.last_request = last_request;
+    }
 }
 
 impl Default for Delegations {

@@ -8,9 +8,10 @@ use crate::client::env::Env;
 use crate::client::port::CallId;
 use crate::client::session::Session;
 use crate::error::FsError;
-use crate::locks::Locks;
+use crate::locks::{HeldLock, Locks};
 use crate::place::Ino;
 use crate::planted;
+use crate::schema::handover::OwnerRecord;
 use crate::vfs::{Call, LockOwner, LockRange, Outcome};
 
 /// The locks that one owner was granted on a file.
@@ -177,5 +178,28 @@ impl LockTable {
             }
         }
         lost
+    }
+
+    pub(in crate::client) fn export(&self) -> Vec<OwnerRecord> {
+        let records = self.owners.iter().map(|(&(ino, owner), locks)| {
+            let ranges = match locks {
+                OwnerLocks::Has(locks) => Some(locks.iter().map(|held| held.range).collect()),
+                OwnerLocks::Lost => None,
+            };
+            OwnerRecord { ino, owner, ranges }
+        });
+        records.collect()
+    }
+
+    pub(in crate::client) fn import(&mut self, records: Vec<OwnerRecord>) {
+        for OwnerRecord { ino, owner, ranges } in records {
+            let locks = ranges.map_or(OwnerLocks::Lost, |ranges| {
+                let held = ranges
+                    .into_iter()
+                    .map(|range| HeldLock { owner: (), range });
+                OwnerLocks::Has(held.collect::<Vec<_>>().into())
+            });
+            self.owners.insert((ino, owner), locks);
+        }
     }
 }

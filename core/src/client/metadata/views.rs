@@ -606,6 +606,15 @@ impl Views {
             self.complete.pop_first();
         }
     }
+
+    pub(in crate::client) const fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// Continues a predecessor's numbering, so that a late return of its views does not cover new ones.
+    pub(in crate::client) const fn set_generation(&mut self, generation: u64) {
+        self.generation = generation;
+    }
 }
 
 impl Default for Views {

@@ -69,6 +69,18 @@ impl Slots {
         self.free.push_back(slot);
         self.used.remove(&slot)
     }
+
+    /// Free slots that continue after these sequence numbers.
+    pub(super) fn after(reached: BTreeMap<u8, u64>) -> Self {
+        Self {
+            reached,
+            ..Self::default()
+        }
+    }
+
+    pub(super) const fn sequences(&self) -> &BTreeMap<u8, u64> {
+        &self.reached
+    }
 }
 
 impl Default for Slots {

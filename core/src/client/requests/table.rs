@@ -405,4 +405,15 @@ impl Requests {
         };
         !session.is_valid(now) || self.open.values().any(is_stalled)
     }
+
+    pub(in crate::client) fn export_slots(&self) -> BTreeMap<u8, u64> {
+        self.slots.sequences().clone()
+    }
+
+    /// Regions would take a reused sequence number for a retry, and not apply the operation (P6).
+    pub(in crate::client) fn import_slots(&mut self, sequences: BTreeMap<u8, u64>) {
+        if !planted!("handover_resets_slots") {
+            self.slots = Slots::after(sequences);
+        }
+    }
 }

@@ -13,6 +13,7 @@ mod cut;
 mod deadlines;
 mod foresight;
 mod handles;
+mod handover;
 mod harness;
 mod held;
 mod interrupts;
