@@ -120,7 +120,10 @@ impl Requests {
 
     /// Records open files and unsaved writes in `files` from now on.
     pub(crate) fn track(&self, files: Arc<OpenFiles>) {
-        self.files.get_or_init(|| files);
+        let files = Arc::clone(self.files.get_or_init(|| files));
+        self.client.on_unsaved(Box::new(move |ino, is_unsaved| {
+            files.set_unsaved(ino, is_unsaved)
+        }));
     }
 
     /// See [`OpenFiles::admit_lock`].
@@ -156,6 +159,7 @@ impl Requests {
             Verdict::Fail => done(Err(FsError::Io)),
             Verdict::Lose(ino) => {
                 files.set_unsaved(ino, true);
+                self.client.mark_lost(&[ino]);
                 done(Err(FsError::Io));
             }
             Verdict::PassAndFail => {

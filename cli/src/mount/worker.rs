@@ -13,6 +13,7 @@ use nix::sys::prctl;
 use nix::sys::signal::{SigSet, Signal};
 use polyfs_fuse::Mounted;
 use polyfs_fuse::worker::{Connection, Handover, Record, Worker};
+use polyfs_node::client;
 use tokio::task::spawn_blocking;
 
 use super::channel::{Attached, Channel, Command, Failure, Inheritance, Report};
@@ -205,8 +206,8 @@ async fn adopt(
     let mut bytes = Vec::new();
     File::from(record).read_to_end(&mut bytes)?;
     let record = Record::decode(&bytes).context("cannot read the running worker's state")?;
-    ensure!(!record.client().is_empty(), "upgrades are not supported");
-    let (client, _) = super::open_session(options, &access, Instant::now()).await?;
+    let (client, _) =
+        client::import_through(access, super::client_config(options), record.client())?;
     options.mounting.apply(&client);
     Ok(Worker::adopt(
         &client,

@@ -131,7 +131,15 @@ impl Handover {
         self.poll("buffered writes", || Ok(synced.try_recv().ok()))?
             .map_err(io::Error::other)?;
         self.drain()?;
-        Ok(self.state.export(Vec::new()))
+        let (sender, suspended) = mpsc::channel();
+        client.suspend(
+            PHASE_LIMIT,
+            Box::new(move |result| drop(sender.send(result))),
+        );
+        let record = self.poll("leases to be returned", || Ok(suspended.try_recv().ok()))?;
+        Ok(self
+            .state
+            .export(record.map_err(|error| io::Error::other(error.to_string()))?))
     }
 
     /// Makes [`Self::suspend`] return early.
@@ -142,6 +150,7 @@ impl Handover {
     /// Serves requests. Must not be called during [`Self::suspend`], or after a successor has begun to serve.
     pub fn resume(&self) {
         self.cancelled.store(false, Ordering::Relaxed);
+        self.state.client.resume();
         self.state.requests.release_lock_waits();
         self.state.readers.unpark();
     }

@@ -131,7 +131,9 @@ impl Worker {
     }
 
     fn apply_crash(&self, files: &OpenFiles) {
-        let damage = files.recover();
+        let (client, damage) = (self.mounted.client(), files.recover());
+        client.start_handles_at(files.first_handle.0);
+        client.mark_lost(&damage.lost);
         let mount = self.mounted.path().display();
         for ino in damage.lost {
             tracing::error!(target: polyfs_node::client::LOSS_LOG_TARGET, %mount, ino = ino.0, "writes may have been lost in a worker crash; `find -inum` shows the file");
