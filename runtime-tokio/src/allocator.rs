@@ -11,6 +11,8 @@ use std::ptr;
 
 /// From so many bytes on a table is mapped.
 const TABLE_BYTES_MIN: usize = 64 << 10;
+/// Any larger block is mapped too. fuser reserves that much for each thread, and calloc(3) would make all of it resident.
+const HEAP_BYTES_MAX: usize = 16 << 20;
 
 /// The allocator of a process that holds many replicas.
 #[derive(Debug)]
@@ -19,6 +21,10 @@ pub struct Allocator;
 /// Of structs, as their alignment tells. File data is bytes, or aligned to blocks: it needs pages that are there already.
 fn is_table(layout: Layout) -> bool {
     layout.size() >= TABLE_BYTES_MIN && matches!(layout.align(), 8 | 16)
+}
+
+fn is_mapped(layout: Layout) -> bool {
+    is_table(layout) || layout.size() > HEAP_BYTES_MAX
 }
 
 /// Zeroed pages; null when the host has none.
@@ -35,7 +41,7 @@ fn map(bytes: usize) -> *mut u8 {
 // SAFETY: a block is freed with the layout that it was allocated with, so by who made it; pages are aligned enough for tables.
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        match is_table(layout) {
+        match is_mapped(layout) {
             true => map(layout.size()),
             // SAFETY: the caller's promises are passed on.
             false => unsafe { System.alloc(layout) },
@@ -43,7 +49,7 @@ unsafe impl GlobalAlloc for Allocator {
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        match is_table(layout) {
+        match is_mapped(layout) {
             true => map(layout.size()),
             // SAFETY: as in `alloc`.
             false => unsafe { System.alloc_zeroed(layout) },
@@ -53,7 +59,7 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         // SAFETY: the layout says where the block came from. What the host can't unmap is lost, and harms nobody.
         unsafe {
-            if is_table(layout) {
+            if is_mapped(layout) {
                 libc::munmap(block.cast(), layout.size());
             } else {
                 System.dealloc(block, layout);
@@ -65,7 +71,7 @@ unsafe impl GlobalAlloc for Allocator {
         // SAFETY: the caller promises that the new size makes a layout; both blocks hold what is copied.
         unsafe {
             let new = Layout::from_size_align_unchecked(bytes, old.align());
-            if !is_table(old) && !is_table(new) {
+            if !is_mapped(old) && !is_mapped(new) {
                 return System.realloc(block, old, bytes);
             }
             let moved = self.alloc(new);
