@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
@@ -134,9 +133,7 @@ impl Helper {
     fn mount(&self, words: &[OsString]) -> anyhow::Result<ExitCode> {
         let binary = std::env::current_exe().context("cannot find the polyfs binary")?;
         let mut command = Command::new(&binary);
-        command
-            .arg0(binary.with_file_name("polyfs"))
-            .args(&words[1..]);
+        command.args(&words[1..]);
         if !self.verbose {
             command.stdout(Stdio::null());
         }
@@ -170,7 +167,9 @@ fn mount_flags() -> BTreeMap<String, bool> {
 /// Whether this process was started as the helper.
 pub(crate) fn is_invoked() -> bool {
     let program = std::env::args_os().next().unwrap_or_default();
-    Path::new(&program).ends_with(NAME)
+    // If the helper is a copy rather than a symbolic link, its children have its name too.
+    let is_child = std::env::args_os().any(|word| word.as_bytes().starts_with(b"--source="));
+    Path::new(&program).ends_with(NAME) && !is_child
 }
 
 /// Runs the helper.
