@@ -1,7 +1,4 @@
-//! Every type of this crate that somebody decodes from bytes that others sent or stored.
-//!
-//! Owns the table, for the tests that hand each decoder what nobody would send: whoever decodes a new type enters it
-//! here, or in [`region`] when it is private there. Deliberately holds no test and no bytes.
+//! The table of this crate's decoders, for fuzzing. Add every type that is decoded from stored or received bytes.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -10,6 +7,9 @@ use serde::de::{DeserializeOwned, Visitor};
 use serde::{Deserializer, Serialize};
 
 use crate::codec::{self, DecodeError};
+use crate::ids::SessionId;
+use crate::schema::records;
+use crate::time::Timestamp;
 use crate::{client, master, region, request, txn, waypoint};
 
 /// One type that is decoded.
@@ -59,11 +59,26 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<region::command::Descriptor>("descriptor"),
     Decoder::of::<region::split::Split>("split"),
     Decoder::of::<txn::TxnRecord>("transaction"),
+    Decoder::of::<region::command::LoggedCommand>("command with level"),
+    Decoder::of::<region::command::RegionRecord>("descriptor with level"),
+    Decoder::of::<records::Inode>("inode"),
+    Decoder::of::<records::Entry>("entry"),
+    Decoder::of::<records::Fragment>("fragment"),
+    Decoder::of::<records::FenceRecord>("fences"),
+    Decoder::of::<records::Intent>("intent"),
+    Decoder::of::<records::LockRecord>("locks"),
+    Decoder::of::<records::SlotRecord>("slot"),
+    Decoder::of::<records::Life>("session"),
+    Decoder::of::<records::RunRecord>("run"),
+    Decoder::of::<records::GarbageRecord>("garbage"),
+    Decoder::of::<records::Chunk>("chunk"),
+    Decoder::of::<Vec<SessionId>>("orphan"),
+    Decoder::of::<Timestamp>("clock or tombstone"),
 ];
 
 /// All of them.
 pub fn all() -> impl Iterator<Item = &'static Decoder> {
-    DECODERS.iter().chain(region::RECORDS)
+    DECODERS.iter()
 }
 
 /// Asks a type for its variants, and tells it nothing.

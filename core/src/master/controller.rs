@@ -34,7 +34,6 @@ use core::time::Duration;
 pub use self::mounts::MountInfo;
 use super::entry::{Entry, Role};
 use super::state::MasterState;
-use super::status::Vitals;
 use crate::ids::{GroupId, NodeId, ReplicaId, SessionId};
 use crate::limits::DEAD_AFTER;
 use crate::planted;
@@ -43,6 +42,7 @@ pub use crate::schema::heartbeat::{
     Directive, LeaderReport, MemberReport, NodeReport, ReplicaReport, ReplicaTerms, Weight,
 };
 pub use crate::schema::split::Measure;
+use crate::schema::status::Vitals;
 use crate::time::{Instant, Now};
 #[cfg(test)]
 use crate::{ids::Epoch, place::Places, request::Space, schema::split::Birth};

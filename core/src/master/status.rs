@@ -6,11 +6,11 @@
 use alloc::format;
 use alloc::vec::Vec;
 
-use super::controller::health::Verdict;
 use super::controller::{Controller, Liveness};
 use super::state::MasterState;
 use crate::ids::{GroupId, NodeId};
 use crate::request::Space;
+use crate::schema::status::Verdict;
 pub use crate::schema::status::{
     ClusterStatus, LevelStatus, MoveLine, MrgStatus, NodeLine, NodeState, RegionCounts, Vitals,
 };

@@ -4,11 +4,11 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-use super::ReplicaSummary;
 use crate::place::{PLACES, Places};
 use crate::planted;
 use crate::request::Space;
 use crate::schema::command::Descriptor;
+use crate::schema::recovery::ReplicaSummary;
 
 /// A range of places, and the replicas that cover it.
 #[derive(Clone, Debug, PartialEq, Eq)]

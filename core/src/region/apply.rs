@@ -6,11 +6,12 @@
 use alloc::vec::Vec;
 use bytes::Bytes;
 
+use super::clock::Here;
 use super::command::{Applied, Command, CommandBody, Descriptor};
 use super::kv::{Kv, KvError};
 use super::plan::{Plan, plan};
+use super::record;
 use super::session::Standing;
-use super::step::Here;
 use super::{
     attributes, content, data, garbage, inode, lock, orphan, session, slot, touch, txn, xattr,
 };
@@ -33,7 +34,7 @@ pub fn apply_at(
     command: &Command,
     payload: &Bytes,
 ) -> Result<Applied, KvError> {
-    super::raise_level(state, level)?;
+    record::raise_level(state, level)?;
     apply(state, command, payload)
 }
 
@@ -42,7 +43,7 @@ pub fn apply_at(
 /// # Errors
 /// Only when the state can't be read or written: the replica stops.
 pub fn apply(state: &mut dyn Kv, command: &Command, payload: &Bytes) -> Result<Applied, KvError> {
-    let descriptor = super::descriptor(state)?;
+    let descriptor = record::descriptor(state)?;
     if let Some(refusal) = not_for_here(&descriptor, command) {
         return Ok(Applied::Answer(Answer::Refused(refusal)));
     }

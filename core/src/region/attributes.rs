@@ -2,10 +2,10 @@
 
 use alloc::vec::Vec;
 
+use super::clock::Here;
 use super::entry::{self, Fragment};
 use super::inode::{self, Inode};
 use super::kv::{Kv, KvError, KvRead};
-use super::step::Here;
 use super::xattr;
 use crate::attr::{FileKind, MODE_ALL, MODE_SGID, SetAttr, SetTime};
 use crate::error::FsError;

@@ -4,12 +4,33 @@
 
 use super::key;
 use super::kv::{Kv, KvError};
+use super::record;
+use crate::place::Places;
 use crate::time::Timestamp;
 
 /// The stamp for an entry accepted at `time`; it is noted as the last.
 pub(super) fn stamp(state: &mut dyn Kv, time: Timestamp) -> Result<Timestamp, KvError> {
-    let last: Timestamp = super::read(state, "clock", &key::clock())?.unwrap_or_default();
+    let last: Timestamp = record::read(state, "clock", &key::clock())?.unwrap_or_default();
     let stamp = if time > last { time } else { last.next() };
-    super::write(state, &key::clock(), &stamp)?;
+    record::write(state, &key::clock(), &stamp)?;
     Ok(stamp)
+}
+
+/// The context in which a log entry is applied.
+#[derive(Clone, Copy)]
+pub(super) struct Here {
+    /// The region's range.
+    pub(super) places: Places,
+    /// The entry's timestamp.
+    pub(super) time: Timestamp,
+}
+
+impl Here {
+    /// Where and when an entry accepted at `time` takes place.
+    pub(super) fn at(state: &mut dyn Kv, places: Places, time: Timestamp) -> Result<Self, KvError> {
+        Ok(Self {
+            places,
+            time: stamp(state, time)?,
+        })
+    }
 }

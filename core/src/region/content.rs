@@ -5,13 +5,13 @@
 use alloc::vec::Vec;
 use bytes::Bytes;
 
+use super::clock::Here;
 use super::fences;
 use super::garbage;
 use super::inode::{self, Inode};
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
 use super::runs::{self, Piece};
-use super::step::Here;
 use super::xattr;
 use crate::attr::FileKind;
 use crate::error::FsError;

@@ -9,6 +9,7 @@ use core::time::Duration;
 
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
+use super::record;
 use crate::error::FsError;
 use crate::ids::Fence;
 use crate::limits::{EXTENT_PAYLOAD_BYTES_MIN, SESSION_RENEWAL, SESSION_TERM};
@@ -24,7 +25,7 @@ const TOMBSTONES_PER_NEW: usize = 2;
 const TOMBSTONES_PER_STEP: usize = 64;
 
 pub(super) fn chunk(state: &dyn KvRead, name: &ChunkName) -> Result<Option<Chunk>, KvError> {
-    super::read(state, "chunk", &key::chunk(Kind::Chunk, name))
+    record::read(state, "chunk", &key::chunk(Kind::Chunk, name))
 }
 
 /// How long nothing that was asked before a deletion can still be on its way: two renewals of a session, and its term.
@@ -82,7 +83,7 @@ pub(super) fn apply(
             for name in chunks {
                 state.delete_chunk(name)?;
                 state.delete(&key::chunk(Kind::Chunk, name))?;
-                super::write(state, &key::chunk(Kind::Tombstone, name), &time)?;
+                record::write(state, &key::chunk(Kind::Tombstone, name), &time)?;
             }
             let limit = TOMBSTONES_PER_STEP + chunks.len() * TOMBSTONES_PER_NEW;
             drop_old_tombstones(state, time, limit)?;
@@ -92,7 +93,7 @@ pub(super) fn apply(
 }
 
 fn put(state: &mut dyn Kv, name: &ChunkName, chunk: Chunk) -> Result<(), KvError> {
-    super::write(state, &key::chunk(Kind::Chunk, name), &chunk)
+    record::write(state, &key::chunk(Kind::Chunk, name), &chunk)
 }
 
 /// The pieces of a scattered write, each with its offset; none when the payload is not that of these parts.

@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use super::inode::Inode;
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
+use super::record;
 use crate::attr::MODE_SGID;
 use crate::place::{Cookie, Ino, NameHash, Place, Places, Salt};
 use crate::planted;
@@ -47,7 +48,7 @@ pub(super) fn fragment(
     if places.overlap(dir.bucket().places()).is_none() {
         return Ok(None);
     }
-    super::read(state, "fragment", &key::fragment(dir, places))
+    record::read(state, "fragment", &key::fragment(dir, places))
 }
 
 pub(super) fn put_fragment(
@@ -56,7 +57,7 @@ pub(super) fn put_fragment(
     dir: Ino,
     fragment: &Fragment,
 ) -> Result<(), KvError> {
-    super::write(state, &key::fragment(dir, places), fragment)
+    record::write(state, &key::fragment(dir, places), fragment)
 }
 
 /// A region that holds `places` is cut at a place: each directory of a bucket that this cuts gets a second fragment, and
@@ -149,7 +150,7 @@ pub(super) fn insert(
     let taken = of_hash(state, dir, hash)?;
     let free = (0..128).find(|tie| taken.iter().all(|(cookie, _)| *cookie != hash.cookie(*tie)));
     let Some(tie) = free else { return Ok(false) };
-    super::write(state, &key::entry(dir, hash.cookie(tie)), entry)?;
+    record::write(state, &key::entry(dir, hash.cookie(tie)), entry)?;
     Ok(true)
 }
 

@@ -7,11 +7,12 @@
 
 use super::key;
 use super::kv::{Kv, KvError, KvRead};
+use super::record;
 use crate::ids::Fence;
 pub(super) use crate::schema::records::FenceRecord as Record;
 
 fn record(state: &dyn KvRead) -> Result<Record, KvError> {
-    Ok(super::read(state, "fences", &key::fences())?.unwrap_or_default())
+    Ok(record::read(state, "fences", &key::fences())?.unwrap_or_default())
 }
 
 /// The last fence drawn: no inode has a higher one.
@@ -28,7 +29,7 @@ pub(super) fn sure_from(state: &dyn KvRead) -> Result<Fence, KvError> {
 pub(super) fn draw(state: &mut dyn Kv) -> Result<Fence, KvError> {
     let mut record = record(state)?;
     record.last.0 += 1;
-    super::write(state, &key::fences(), &record)?;
+    record::write(state, &key::fences(), &record)?;
     Ok(record.last)
 }
 
@@ -41,5 +42,5 @@ pub(super) fn doubt_all(state: &mut dyn Kv) -> Result<(), KvError> {
 pub(super) fn doubt_all_above(state: &mut dyn Kv, floor: Fence) -> Result<(), KvError> {
     let last = Fence(last(state)?.max(floor).0 + 1);
     let sure_from = last;
-    super::write(state, &key::fences(), &Record { last, sure_from })
+    record::write(state, &key::fences(), &Record { last, sure_from })
 }

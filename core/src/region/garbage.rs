@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
+use super::record;
 use crate::place::Ino;
 use crate::planted;
 use crate::request::{ChunkName, Run};
@@ -32,7 +33,7 @@ pub(super) fn add(state: &mut dyn Kv, ino: Ino, runs: &[Run]) -> Result<(), KvEr
 
 fn put(state: &mut dyn Kv, ino: Ino, run: &Run) -> Result<(), KvError> {
     let key = key::garbage(ino, run.version, run.first);
-    super::write(state, &key, &Record { count: run.count })
+    record::write(state, &key, &Record { count: run.count })
 }
 
 pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<(Ino, Run), KvError> {

@@ -8,6 +8,7 @@ use super::entry::{self, Fragment};
 use super::fences;
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
+use super::record;
 use crate::attr::{self, Attr, FileKind, NewInode};
 use crate::ids::{Fence, VolumeId};
 use crate::limits::CHUNK_BYTES;
@@ -124,7 +125,7 @@ impl Inode {
 }
 
 pub(super) fn get(state: &dyn KvRead, ino: Ino) -> Result<Option<Inode>, KvError> {
-    super::read(state, "inode", &key::of_inode(Kind::Inode, ino))
+    record::read(state, "inode", &key::of_inode(Kind::Inode, ino))
 }
 
 /// An inode as it is made here: whatever is in doubt, it is not.
@@ -148,7 +149,7 @@ pub(super) fn expect(state: &dyn KvRead, ino: Ino) -> Result<Inode, KvError> {
 }
 
 pub(super) fn put(state: &mut dyn Kv, ino: Ino, inode: &Inode) -> Result<(), KvError> {
-    super::write(state, &key::of_inode(Kind::Inode, ino), inode)
+    record::write(state, &key::of_inode(Kind::Inode, ino), inode)
 }
 
 pub(super) fn delete(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
@@ -191,13 +192,13 @@ pub(super) fn claim_number(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> 
     let next =
         next.ok_or_else(|| KvError::Failed("a bucket has run out of inode numbers".to_string()))?;
     if counter(state, ino.bucket())? < next {
-        super::write(state, &key::counter(ino.bucket()), &next)?;
+        record::write(state, &key::counter(ino.bucket()), &next)?;
     }
     Ok(())
 }
 
 fn counter(state: &dyn KvRead, bucket: Bucket) -> Result<u32, KvError> {
-    Ok(super::read(state, "counter", &key::counter(bucket))?.unwrap_or(1))
+    Ok(record::read(state, "counter", &key::counter(bucket))?.unwrap_or(1))
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead, Pair};
+use super::record;
 use crate::attr::FileKind;
 use crate::footprint::{EntryKey, StepKey};
 use crate::place::{Bucket, Ino, NameHash, Places, Salt};
@@ -98,7 +99,7 @@ fn on_names(state: &dyn KvRead, places: Places, dir: Ino) -> Result<Vec<Intent>,
 }
 
 fn exactly(state: &dyn KvRead, guarded: &[u8]) -> Result<Option<Intent>, KvError> {
-    super::read(state, "intent", &key::intent(guarded))
+    record::read(state, "intent", &key::intent(guarded))
 }
 
 /// Whose intent is in the way of reading an inode.
@@ -278,7 +279,7 @@ pub(super) fn put(
     step: &Step,
 ) -> Result<(), KvError> {
     let key = key::intent(&guarded(step, places, txn));
-    super::write(
+    record::write(
         state,
         &key,
         &Intent {

@@ -33,8 +33,6 @@ pub mod orphan;
 mod plan;
 pub mod query;
 mod record;
-#[cfg(feature = "testing")]
-mod records;
 mod runs;
 pub mod session;
 mod slot;
@@ -49,8 +47,6 @@ pub use crate::schema::command;
 pub use apply::{apply, apply_at};
 pub use lock::delegated_to;
 pub use record::{descriptor, level, raise_level};
-#[cfg(feature = "testing")]
-pub(crate) use records::RECORDS;
 pub use session::is_over;
 pub use volume::volume_of;
 
@@ -61,7 +57,7 @@ use crate::time::Timestamp;
 use command::{Descriptor, RegionRecord};
 use inode::Inode;
 use kv::{Kv, KvError};
-use record::{read, write};
+use record::write;
 
 /// The version of the records that tests encode by hand.
 #[cfg(test)]

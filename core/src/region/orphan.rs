@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use super::inode;
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
+use super::record;
 use super::{garbage, lock, runs, session, xattr};
 use crate::ids::SessionId;
 use crate::place::Ino;
@@ -28,13 +29,13 @@ fn put(state: &mut dyn Kv, ino: Ino, sessions: &Vec<SessionId>) -> Result<(), Kv
         state.delete(&key)?;
         return free(state, ino);
     }
-    super::write(state, &key, sessions)
+    record::write(state, &key, sessions)
 }
 
 /// A session does not hold an orphan open (any more).
 pub(super) fn strike(state: &mut dyn Kv, ino: Ino, session: SessionId) -> Result<(), KvError> {
     let key = key::of_inode(Kind::Orphan, ino);
-    let Some(mut sessions) = super::read::<Vec<SessionId>>(state, "orphan", &key)? else {
+    let Some(mut sessions) = record::read::<Vec<SessionId>>(state, "orphan", &key)? else {
         return Ok(());
     };
     sessions.retain(|holder| *holder != session);
@@ -48,7 +49,7 @@ pub(super) fn is_lost_to(
     session: SessionId,
 ) -> Result<bool, KvError> {
     let key = key::of_inode(Kind::Orphan, ino);
-    let keepers = super::read::<Vec<SessionId>>(state, "orphan", &key)?;
+    let keepers = record::read::<Vec<SessionId>>(state, "orphan", &key)?;
     Ok(keepers.is_some_and(|keepers| !keepers.contains(&session)))
 }
 

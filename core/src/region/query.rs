@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::kv::{KvError, KvRead};
+use super::record;
 use super::{content, data, entry, inode, intent, lock, orphan, runs, xattr};
 use crate::attr::{Attr, DirPart, FileKind};
 use crate::error::FsError;
@@ -73,7 +74,7 @@ pub fn meta(
     past: &[TxnId],
     session: SessionId,
 ) -> Replied<MetaReply> {
-    let places = super::descriptor(state)?.places;
+    let places = record::descriptor(state)?.places;
     Reader {
         state,
         places,
@@ -316,7 +317,7 @@ impl Reader<'_> {
 
 /// Whether a directory lives that has names here.
 pub(super) fn is_directory_here(state: &dyn KvRead, dir: Ino) -> Result<bool, KvError> {
-    let places = super::descriptor(state)?.places;
+    let places = record::descriptor(state)?.places;
     Ok(entry::fragment(state, places, dir)?.is_some())
 }
 
@@ -384,14 +385,14 @@ pub fn data(state: &dyn KvRead, query: &DataQuery) -> Result<DataFound, KvError>
             absent_is_hole,
             led: _,
         } => {
-            let places = super::descriptor(state)?.places;
+            let places = record::descriptor(state)?.places;
             if !places.contains(chunk.place()) {
                 return Ok(DataFound::Refused(Refusal::NoRegion));
             }
             read(state, chunk, *fence, (*offset, *len), *absent_is_hole)
         }
         DataQuery::List { after, limit } => {
-            let places = super::descriptor(state)?.places;
+            let places = record::descriptor(state)?.places;
             let limit = usize::try_from((*limit).min(LISTED_MAX)).unwrap_or(usize::MAX);
             let after = after.as_ref().map(|(_, name)| name);
             let names = data::list(state, places, after, limit)?;

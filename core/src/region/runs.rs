@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 
 use super::key;
 use super::kv::{Kv, KvError, KvRead};
+use super::record;
 use crate::place::Ino;
 use crate::request::Run;
 pub(super) use crate::schema::records::RunRecord;
@@ -71,7 +72,7 @@ fn put(state: &mut dyn Kv, ino: Ino, run: &Run) -> Result<(), KvError> {
         version: run.version,
         written: run.written,
     };
-    super::write(state, &key::run(ino, last(run)), &stored)
+    record::write(state, &key::run(ino, last(run)), &stored)
 }
 
 /// Rewrites the runs in `from..to`: each chunk there becomes what `change` makes of what it was. Neighbours alike are

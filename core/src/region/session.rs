@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
+use super::record;
 use super::{fences, lock, orphan};
 use crate::ids::SessionId;
 use crate::planted;
@@ -45,7 +46,7 @@ pub(super) fn standing(state: &dyn KvRead, session: SessionId) -> Result<Standin
 }
 
 fn life(state: &dyn KvRead, session: SessionId) -> Result<Option<Life>, KvError> {
-    super::read(state, "session", &key::session(session))
+    record::read(state, "session", &key::session(session))
 }
 
 /// The first record of a session from this one on.
@@ -61,7 +62,7 @@ fn next(state: &dyn KvRead, from: SessionId) -> Result<Option<(SessionId, Life)>
 
 /// Notes that a session that is [`Standing::New`] does things here: it may hold open what it unlinks.
 pub(super) fn note_seen(state: &mut dyn Kv, session: SessionId) -> Result<(), KvError> {
-    super::write(state, &key::session(session), &Life::Seen)
+    record::write(state, &key::session(session), &Life::Seen)
 }
 
 /// The leader may give leases to a session from now on.
@@ -69,7 +70,7 @@ pub(super) fn admit(state: &mut dyn Kv, session: SessionId) -> Result<(), KvErro
     if standing(state, session)? == Standing::New {
         note_seen(state, session)?;
     }
-    super::write(state, &key::admitted(session), &())
+    record::write(state, &key::admitted(session), &())
 }
 
 /// The sessions seen that are not over.
@@ -141,7 +142,7 @@ fn note_over(state: &mut dyn Kv, session: SessionId) -> Result<(), KvError> {
     } else {
         Life::OverFrom(first)
     };
-    super::write(state, &key::session(last), &life)
+    record::write(state, &key::session(last), &life)
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 
 use super::key;
 use super::kv::{Kv, KvError, KvRead};
+use super::record;
 use crate::ids::SessionId;
 use crate::planted;
 use crate::request::{Answer, Refusal, SlotUse};
@@ -19,7 +20,7 @@ pub(super) fn earlier(
     let Some(SlotUse { slot, sequence }) = slot else {
         return Ok(None);
     };
-    let record: Option<Record> = super::read(state, "slot", &key::slot(session, slot))?;
+    let record: Option<Record> = record::read(state, "slot", &key::slot(session, slot))?;
     Ok(match record {
         Some(record) if record.sequence == sequence && !planted!("slot_repeat") => {
             Some(record.answer)
@@ -49,7 +50,7 @@ pub(super) fn remember(
     if !is_final || (planted!("failure_forgotten") && !matches!(answer, Answer::Meta(Ok(_)))) {
         return Ok(());
     }
-    super::write(
+    record::write(
         state,
         &key::slot(session, slot),
         &Record {
@@ -66,7 +67,7 @@ pub(super) fn remember_late(
     used: SlotUse,
     answer: &Answer,
 ) -> Result<(), KvError> {
-    let record: Option<Record> = super::read(state, "slot", &key::slot(session, used.slot))?;
+    let record: Option<Record> = record::read(state, "slot", &key::slot(session, used.slot))?;
     if record.is_some_and(|record| record.sequence > used.sequence) {
         return Ok(());
     }
@@ -79,14 +80,14 @@ pub(super) fn note_carried_out(state: &mut dyn Kv, txn: &TxnId) -> Result<(), Kv
         return Ok(());
     }
     let SlotUse { slot, sequence } = txn.slot;
-    super::write(state, &key::carried_out(txn.session, slot), &sequence)
+    record::write(state, &key::carried_out(txn.session, slot), &sequence)
 }
 
 /// Whether a transaction, or a later one of its slot, was carried out here: what still comes of it is a late copy. Its
 /// preconditions may hold again, and as long as other participants have to be told its coordinator says "committed".
 pub(super) fn is_past(state: &dyn KvRead, txn: &TxnId) -> Result<bool, KvError> {
     let key = key::carried_out(txn.session, txn.slot.slot);
-    let last: Option<u64> = super::read(state, "carried out", &key)?;
+    let last: Option<u64> = record::read(state, "carried out", &key)?;
     Ok(last.is_some_and(|last| last >= txn.slot.sequence)
         || super::session::is_over(state, txn.session)?)
 }

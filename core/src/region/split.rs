@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 use super::command::{Descriptor, RegionRecord};
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead, Pair};
+use super::record;
 use super::{entry, intent};
 use crate::ids::Epoch;
 use crate::place::{Bucket, Place, Places};
@@ -65,7 +66,7 @@ impl Split {
 /// # Errors
 /// As [`KvError`].
 pub fn last(state: &dyn KvRead) -> Result<Option<Split>, KvError> {
-    super::read(state, "split", &key::last_split())
+    record::read(state, "split", &key::last_split())
 }
 
 /// Applies a split. `None`, and nothing is changed, when it is of another epoch, does not fit the region's places, or has
@@ -74,7 +75,7 @@ pub fn last(state: &dyn KvRead) -> Result<Option<Split>, KvError> {
 /// # Errors
 /// Only when the state can't be read or written: the replica stops.
 pub fn apply(state: &mut dyn Kv, split: &Split) -> Result<Option<Pieces>, KvError> {
-    let before = super::descriptor(state)?;
+    let before = record::descriptor(state)?;
     let pieces = split.pieces(before.places);
     let Some((kept, cut_off)) = pieces.filter(|_| split.epoch == before.epoch) else {
         return Ok(None);
@@ -88,7 +89,7 @@ pub fn apply(state: &mut dyn Kv, split: &Split) -> Result<Option<Pieces>, KvErro
         true => before.epoch,
         false => split.next_epoch(),
     };
-    let level = super::level(state)?;
+    let level = record::level(state)?;
     let describe = |places| {
         let descriptor = Descriptor {
             space: before.space,
@@ -125,7 +126,7 @@ pub fn apply(state: &mut dyn Kv, split: &Split) -> Result<Option<Pieces>, KvErro
         state.delete(&key)?;
     }
     state.put(&key::descriptor(), &describe(kept))?;
-    super::write(state, &key::last_split(), split)?;
+    record::write(state, &key::last_split(), split)?;
     Ok(Some(Pieces { kept, born }))
 }
 

@@ -3,18 +3,19 @@
 //! Owns the precondition and the effect of each [`Step`], one function each. The order of checks against other
 //! transactions and the intents belong to `intent` and `txn`.
 
+use super::attributes;
+pub(super) use super::clock::Here;
 use super::entry::{self, Entry, Fragment};
 use super::inode::{self, Inode};
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
 use super::orphan;
-use super::{attributes, clock};
+use super::record;
 use crate::attr::FileKind;
 use crate::error::FsError;
 use crate::limits::LINKS_MAX;
 use crate::place::{Ino, Places};
 use crate::planted;
-use crate::time::Timestamp;
 use crate::txn::Step;
 
 /// What stands against a step.
@@ -24,15 +25,6 @@ pub(super) enum Against {
     Error(FsError),
     /// What the client had seen is no longer so.
     Changed,
-}
-
-/// The part of a region that steps work on.
-#[derive(Clone, Copy)]
-pub(super) struct Here {
-    /// What the region holds.
-    pub(super) places: Places,
-    /// The time of the entry.
-    pub(super) time: Timestamp,
 }
 
 /// What stands against a step in this state, if anything.
@@ -172,7 +164,7 @@ pub(super) fn effect(state: &mut dyn Kv, here: Here, step: &Step) -> Result<(), 
         } => {
             if let Some((cookie, mut entry)) = entry::find(state, *dir, *salt, name)? {
                 (entry.child, entry.kind) = (*child, *kind);
-                super::write(state, &key::entry(*dir, cookie), &entry)?;
+                record::write(state, &key::entry(*dir, cookie), &entry)?;
             }
             changed_names(state, here, *dir, |_| {})
         }
@@ -246,14 +238,4 @@ fn changed_names(
     change(&mut fragment);
     (fragment.mtime, fragment.ctime) = (here.time, here.time);
     entry::put_fragment(state, here.places, dir, &fragment)
-}
-
-impl Here {
-    /// Where and when an entry accepted at `time` takes place.
-    pub(super) fn at(state: &mut dyn Kv, places: Places, time: Timestamp) -> Result<Self, KvError> {
-        Ok(Self {
-            places,
-            time: clock::stamp(state, time)?,
-        })
-    }
 }

@@ -8,6 +8,7 @@ use super::command::{Applied, Command, TxnFailure};
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
 use super::plan::{Plan, plan, refusal};
+use super::record;
 use super::session;
 use super::slot;
 use super::step::{self, Against, Here};
@@ -25,7 +26,7 @@ use crate::txn::{Decision, Step, TxnId, TxnRecord, TxnReply};
 /// # Errors
 /// As [`KvError`].
 pub fn record(state: &dyn KvRead, txn: &TxnId) -> Result<Option<TxnRecord>, KvError> {
-    let record: Option<TxnRecord> = super::read(state, "transaction", &key::txn(txn))?;
+    let record: Option<TxnRecord> = record::read(state, "transaction", &key::txn(txn))?;
     Ok(record.filter(|record| record.txn == *txn))
 }
 
@@ -116,7 +117,7 @@ pub(super) fn begin(
             reply,
             decision: None,
         };
-        super::write(state, &key::txn(txn), &record)?;
+        record::write(state, &key::txn(txn), &record)?;
     }
     Ok(Applied::Txn(prepared))
 }
@@ -204,7 +205,7 @@ pub(super) fn decide(
             if planted!("decision_forgotten") {
                 state.delete(&key::txn(txn))?;
             } else {
-                super::write(state, &key::txn(txn), &record)?;
+                record::write(state, &key::txn(txn), &record)?;
             }
             Answer::Meta(Ok(reply))
         }

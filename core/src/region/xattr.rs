@@ -3,10 +3,10 @@
 use alloc::vec::Vec;
 use bytes::Bytes;
 
+use super::clock::Here;
 use super::inode;
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
-use super::step::Here;
 use crate::attr::Name;
 use crate::error::FsError;
 use crate::limits::{XATTR_INODE_BYTES_MAX, XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX};

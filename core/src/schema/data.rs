@@ -3,8 +3,8 @@
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
+use super::header::Leadership;
 use super::ids::Fence;
-use super::lease::Leadership;
 use super::place::{Ino, Place};
 use crate::limits::CHUNK_BYTES;
 

@@ -54,3 +54,20 @@ pub struct SlotUse {
     /// Increases with each new operation in the slot. A retry keeps its number.
     pub sequence: u64,
 }
+
+/// A region and a leader's term. A lease is valid only while the granting leadership renews it (P8).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Leadership {
+    /// The region.
+    pub group: GroupId,
+    /// The Raft term plus [`Leadership::before`] of the epoch, so that terms increase across splits.
+    pub term: u64,
+}
+
+impl Leadership {
+    /// A term above those of earlier epochs and below those of this epoch.
+    #[must_use]
+    pub const fn before(epoch: Epoch) -> u64 {
+        epoch.0.saturating_sub(1).saturating_mul(1 << 40)
+    }
+}

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::attr::{Attr, DirPart, FileKind, Name};
 use super::data::Run;
+use super::header::Leadership;
 use super::ids::{Epoch, Fence, GroupId, Renewal, SessionId};
 use super::place::{Ino, Places};
 
@@ -48,23 +49,6 @@ pub struct Claim {
     pub fence: Fence,
     /// Whether the lease is unexpired. Otherwise it expired with uncommitted changes.
     pub lasts: bool,
-}
-
-/// A region and a leader's term. A lease is valid only while the granting leadership renews it (P8).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Leadership {
-    /// The region.
-    pub group: GroupId,
-    /// The Raft term plus [`Leadership::before`] of the epoch, so that terms increase across splits.
-    pub term: u64,
-}
-
-impl Leadership {
-    /// A term above those of earlier epochs and below those of this epoch.
-    #[must_use]
-    pub const fn before(epoch: Epoch) -> u64 {
-        epoch.0.saturating_sub(1).saturating_mul(1 << 40)
-    }
 }
 
 /// A client's lease on one file, granted by an earlier leader.

@@ -15,7 +15,7 @@ use super::survey::{Held, Survey};
 use super::{Ailment, Controller, Liveness, MasterState, NAMED_MAX, abridged};
 use crate::ids::NodeId;
 use crate::master::entry::Role;
-use crate::master::status::MoveLine;
+use crate::schema::status::MoveLine;
 pub use crate::schema::status::{Health, Verdict};
 use crate::time::Instant;
 

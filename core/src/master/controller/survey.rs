@@ -16,8 +16,8 @@ use crate::limits::FIRST_REGIONS_PER_KIND;
 use crate::master::entry::Role;
 use crate::master::settings::Settings;
 use crate::master::state::{Group, MasterState, Move};
-use crate::master::status::Vitals;
 use crate::planted;
+use crate::schema::status::Vitals;
 use crate::time::Instant;
 
 /// How many voters a group should have: the largest odd number of at most `goal` and of usable nodes (P2).

@@ -8,11 +8,11 @@ use alloc::vec::Vec;
 
 use super::{Group, MasterState, Move, Replica};
 use crate::ids::{Epoch, GroupId, NodeId, ReplicaId};
-use crate::master::controller::Measure;
 use crate::master::entry::{Reply, Role, Why};
 use crate::master::events::Topic;
 use crate::planted;
 use crate::region::split::{Birth, Seat, Split};
+use crate::schema::split::Measure;
 
 /// New regions that one split makes at most.
 pub const BIRTHS_MAX: usize = 16;

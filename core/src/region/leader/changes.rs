@@ -3,10 +3,10 @@
 //! Owns the proposals that wait, for views that are recalled and for what an earlier leader may have granted. Who holds
 //! which view is the table's business (`views`), what an entry changes `region::touch`'s.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
+use super::pending::Change;
 use super::port::{Output, Token};
 use super::views::{Held, Party};
 use super::{Job, Leader};
@@ -15,21 +15,6 @@ use crate::place::Ino;
 use crate::region::command::Command;
 use crate::request::{Aside, LeaseKind, LeaseSerial, Recall, RecallKind};
 use crate::time::{Instant, Now};
-
-/// A proposal that waits.
-#[derive(Debug)]
-struct Change {
-    command: Command,
-    payload: Bytes,
-    /// Views that are recalled for it.
-    recalled: BTreeSet<Held>,
-    /// It waits for what earlier leaders may have granted, too.
-    inherits: bool,
-}
-
-/// All that wait.
-#[derive(Debug, Default)]
-pub(super) struct Changes(BTreeMap<Token, Change>);
 
 impl Leader {
     /// Proposes a change of these inodes as soon as nobody but its maker, who says so, can show what they were. Until it

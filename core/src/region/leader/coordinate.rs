@@ -15,9 +15,9 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::time::Duration;
 
-use super::operations::{Operation, Waiting};
+use super::pending::Query;
+use super::pending::{Operation, Waiting};
 use super::port::{Asker, Output, Token};
-use super::queries::Query;
 use super::transaction::{Stage, Txn, is_lock, is_old, is_overdue, likelier, walks};
 use super::{Job, Leader};
 use crate::error::FsError;

@@ -3,12 +3,13 @@
 //! Owns who waits, and the recalls. Whose the locks are to give is the state's to say, and is asked again whenever an entry
 //! has been applied. Nothing here outlives the leadership: who waits asks again, and so is the recall sent again.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::operations::Waiting;
-use super::port::{Output, Token};
-use super::{Job, Leader, operations, queries};
+use super::pending;
+use super::pending::Awaited;
+use super::pending::Waiting;
+use super::port::Output;
+use super::{Job, Leader};
 use crate::limits::LOCKS_AWAITED;
 use crate::locks::Delegation;
 use crate::place::Ino;
@@ -18,24 +19,11 @@ use crate::region::{lock, slot};
 use crate::request::{LeaseKind, LeaseSerial, MetaOp, Recall, RecallKind, Refusal};
 use crate::time::{Instant, Now};
 
-/// Those who wait for one inode's locks.
-#[derive(Debug)]
-struct Awaited {
-    /// By whom they are to be given back.
-    by: Delegation,
-    /// Each with when it began to wait.
-    waiting: Vec<(Token, Instant)>,
-}
-
-/// All that wait.
-#[derive(Debug, Default)]
-pub(super) struct AwaitedLocks(BTreeMap<Ino, Awaited>);
-
 impl Leader {
     /// Whom an operation that has not been proposed would have to wait for, as far as is known here: a proposal is saved.
     pub(super) fn awaits_locks(
         state: &dyn KvRead,
-        operation: &operations::Operation,
+        operation: &pending::Operation,
     ) -> Result<Option<(Ino, Delegation)>, KvError> {
         let CommandBody::Meta(MetaOp::SetLock { ino, .. }) = &operation.body else {
             return Ok(None);
@@ -116,11 +104,11 @@ impl Leader {
         });
         for token in late {
             let asker = match self.jobs.remove(&token) {
-                Some(Job::Operation(operations::Operation {
-                    waiting: Waiting::Client(asker) | Waiting::Query(queries::Query { asker, .. }),
+                Some(Job::Operation(pending::Operation {
+                    waiting: Waiting::Client(asker) | Waiting::Query(pending::Query { asker, .. }),
                     ..
                 }))
-                | Some(Job::Query(queries::Query { asker, .. })) => asker,
+                | Some(Job::Query(pending::Query { asker, .. })) => asker,
                 Some(job) => panic!("only requests wait for locks, not {job:?}"),
                 None => continue,
             };

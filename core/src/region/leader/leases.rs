@@ -11,8 +11,8 @@ use core::time::Duration;
 
 use super::inherit::Wait;
 use super::lease::{LeaseTable, RecallOut, Ticket};
+use super::pending::Query;
 use super::port::{Asker, Output};
-use super::queries::Query;
 use super::{Job, Leader};
 use crate::ids::{Fence, SessionId};
 use crate::limits::{LEASE_RENEWAL, LEASE_TERM, PROGRESS_ROUND, RAFT_HEARTBEAT};

@@ -20,6 +20,7 @@ mod inherit;
 mod lease;
 mod leases;
 mod operations;
+mod pending;
 pub mod port;
 mod queries;
 mod reclaim;
@@ -72,11 +73,11 @@ pub struct Config {
 #[derive(Debug)]
 enum Job {
     /// A query waits for its read index.
-    Query(queries::Query),
+    Query(pending::Query),
     /// An operation waits to be applied.
-    Operation(operations::Operation),
+    Operation(pending::Operation),
     /// An operation lacks its lease here; whether this is the place to say so waits for a read index.
-    Unleased(operations::Operation),
+    Unleased(pending::Operation),
     /// A lease frame waits for its read index.
     Renew {
         asker: Asker,
@@ -124,8 +125,8 @@ pub struct Leader {
     ending: BTreeSet<SessionId>,
     leases: leases::Leases,
     views: views::ViewTable,
-    changes: changes::Changes,
-    locks: delegations::AwaitedLocks,
+    changes: pending::Changes,
+    locks: pending::AwaitedLocks,
     /// Transactions this region coordinates.
     txns: BTreeMap<TxnId, Txn>,
     /// Requests that met an intent, by the transaction in the way.
@@ -162,8 +163,8 @@ impl Leader {
                 fences::sure_from(state)?,
             ),
             views: views::ViewTable::new(now.mono, config.term),
-            changes: changes::Changes::default(),
-            locks: delegations::AwaitedLocks::default(),
+            changes: pending::Changes::default(),
+            locks: pending::AwaitedLocks::default(),
             txns: BTreeMap::new(),
             blocked: BTreeMap::new(),
             reclaim: reclaim::Reclaim::new(now.mono),
@@ -329,7 +330,7 @@ impl Leader {
                 self.refuse(asker, Refusal::Busy);
             }
             RequestBody::DataQuery(DataQuery::Read { led: Some(led), .. }) if self.is(led) => {
-                return self.run_query(now, state, queries::Query::new(asker, request));
+                return self.run_query(now, state, pending::Query::new(asker, request));
             }
             RequestBody::MetaQuery(_) | RequestBody::DataQuery(_) => {
                 self.start_query(asker, request);

@@ -6,8 +6,10 @@
 use alloc::vec::Vec;
 use bytes::Bytes;
 
+use super::pending;
+use super::pending::{Operation, Waiting};
 use super::port::{Asker, Output, Token};
-use super::{Job, Leader, queries};
+use super::{Job, Leader};
 use crate::ids::SessionId;
 use crate::place::Ino;
 use crate::planted;
@@ -20,27 +22,6 @@ use crate::request::{
 };
 use crate::time::Now;
 use crate::txn::{TxnId, TxnReply};
-
-/// An operation under way.
-#[derive(Debug)]
-pub(super) struct Operation {
-    pub(super) waiting: Waiting,
-    pub(super) header: Header,
-    pub(super) body: CommandBody,
-    pub(super) payload: Bytes,
-    /// Its asker is not the first one: when it asked, this leadership may have been over already, or it was carried out
-    /// before this one, so nothing is granted that lasts from then on.
-    pub(super) joined: bool,
-}
-
-/// Who waits for it.
-#[derive(Debug)]
-pub(super) enum Waiting {
-    /// A client; the last to ask under this slot and sequence.
-    Client(Asker),
-    /// A data query that needed a fence raised first.
-    Query(queries::Query),
-}
 
 fn wanted_lease(body: &CommandBody) -> Option<LeaseKind> {
     let CommandBody::Meta(op) = body else {
@@ -321,7 +302,7 @@ impl Leader {
         &mut self,
         now: Now,
         state: &dyn KvRead,
-        query: queries::Query,
+        query: pending::Query,
         op: DataOp,
     ) -> Result<(), KvError> {
         let operation = Operation {
@@ -423,10 +404,10 @@ impl Leader {
                 ..
             })
             | Job::Operation(Operation {
-                waiting: Waiting::Query(queries::Query { asker, .. }),
+                waiting: Waiting::Query(pending::Query { asker, .. }),
                 ..
             })
-            | Job::Query(queries::Query { asker, .. }) = job
+            | Job::Query(pending::Query { asker, .. }) = job
             {
                 self.refuse(asker, Refusal::Busy);
             }

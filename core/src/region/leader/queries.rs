@@ -2,11 +2,11 @@
 //!
 //! Owns the order of these steps. What a query reads is `region::query`'s business.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::leases::Wish;
+use super::pending::{Query, Unsure};
 use super::port::{Asker, Output};
 use super::{Job, Leader};
 use crate::attr::{Attr, FileKind};
@@ -18,41 +18,8 @@ use crate::request::{
     Answer, DataOp, DataQuery, DataReply, LeaseKind, MetaQuery, MetaReply, Refusal, Request,
     RequestBody,
 };
-use crate::time::{Instant, Now};
+use crate::time::Now;
 use crate::txn::{TxnId, TxnRequest};
-
-/// A query under way.
-#[derive(Debug)]
-pub(super) struct Query {
-    pub(super) asker: Asker,
-    pub(super) request: Request,
-    /// Intents were in the way of the last reading: what was read past them, until all are known to be undecided.
-    unsure: Option<Unsure>,
-    /// Inodes whose exclusive holder was asked to commit what it had since this query arrived, each as it looked then.
-    flushed: BTreeMap<Ino, Attr>,
-    /// When it last began to wait for a flush.
-    pub(super) flush_since: Option<Instant>,
-}
-
-/// What a query has read past intents. It held at that moment if none of their transactions was decided by then: so each
-/// coordinator is asked afterwards, and nothing that was read later is mixed with it (P7).
-#[derive(Debug)]
-struct Unsure {
-    reply: Result<MetaReply, Miss>,
-    ask: Vec<TxnId>,
-}
-
-impl Query {
-    pub(super) const fn new(asker: Asker, request: Request) -> Self {
-        Self {
-            asker,
-            request,
-            unsure: None,
-            flushed: BTreeMap::new(),
-            flush_since: None,
-        }
-    }
-}
 
 impl Leader {
     pub(super) fn start_query(&mut self, asker: Asker, request: Request) {

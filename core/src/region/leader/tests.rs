@@ -10,8 +10,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::time::Duration;
 
+use super::pending::Query;
 use super::port::{Asker, Input, Output, Token};
-use super::queries::Query;
 use super::transaction::{Stage, Txn};
 use super::{Config, Leader};
 use crate::attr::{FileKind, NewInode};

@@ -7,8 +7,8 @@
 use bytes::Bytes;
 
 use super::Leader;
+use super::pending::Query;
 use super::port::{Asker, Output};
-use super::queries::Query;
 use crate::limits::CLIENT_RETRY;
 use crate::place::Ino;
 use crate::request::{Answer, Refusal};

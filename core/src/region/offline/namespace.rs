@@ -13,12 +13,12 @@ use bytes::Bytes;
 use super::repair::{Draft, Repairs, at};
 use super::{Paths, all, decode, ino_in};
 use crate::attr::{FileKind, NewInode};
-use crate::master::state::Volume;
 use crate::place::{Ino, NameHash, Place, Places, Salt};
 use crate::region::entry::{self, Entry, Fragment};
 use crate::region::inode::{self, Inode};
 use crate::region::key::Kind;
 use crate::region::kv::{Kv as _, KvError};
+use crate::schema::master_state::Volume;
 
 struct Tree<'d, 'a> {
     meta: &'d mut [Draft<'a>],

@@ -8,7 +8,6 @@ use alloc::vec::Vec;
 
 use super::{Edits, Extract, Patch, Paths, all, decode, ino_in, namespace, number_in};
 use crate::ids::Fence;
-use crate::master::state::Volume;
 use crate::place::{Ino, Place, Salt};
 use crate::planted;
 use crate::region::command::Descriptor;
@@ -16,6 +15,7 @@ use crate::region::key::{self, Kind};
 use crate::region::kv::{Kv as _, KvError, KvRead as _};
 use crate::region::{self, data, fences, garbage, inode, runs, session};
 use crate::request::{ChunkName, Run, Space};
+use crate::schema::master_state::Volume;
 use crate::time::Timestamp;
 
 /// A region of the recovered cluster, while it is repaired.
@@ -74,7 +74,7 @@ pub fn repair(drafts: &mut [Draft<'_>], volumes: &[Volume], seed: u64) -> Result
     let (mut repairs, mut decided, mut gaps) = (Repairs::default(), BTreeMap::new(), Vec::new());
     for Draft { region, state } in drafts.iter() {
         decided.extend(super::decisions(state, region.places)?);
-        let clock: Option<Timestamp> = region::read(state, "clock", &key::clock())?;
+        let clock: Option<Timestamp> = region::record::read(state, "clock", &key::clock())?;
         repairs.last_change = repairs.last_change.max(clock.unwrap_or_default());
     }
     for Draft { region, state } in drafts.iter_mut() {
