@@ -7,6 +7,7 @@
 mod dependencies;
 mod exceptions;
 mod names;
+mod schema;
 mod source;
 
 use std::fmt;
@@ -86,6 +87,7 @@ pub(crate) fn check(workspace: &Workspace) -> Result<()> {
     let mut exceptions = Exceptions::load(&workspace.root)?;
     let mut findings = dependencies::check(workspace);
     for source in sources(workspace)? {
+        schema::check(&source, &mut findings);
         names::check(&source, &mut findings);
         source::check(&source, &mut exceptions, &mut findings);
     }
