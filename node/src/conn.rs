@@ -21,6 +21,9 @@ use polyfs_core::congestion::Window;
 use polyfs_core::level::Level;
 use polyfs_core::limits::{BULK_BYTES_MIN, CLIENT_RETRY, ROUND_TRIP_MAX, SILENCE_MAX};
 use polyfs_core::master::controller::MountInfo;
+use polyfs_core::request::Request;
+use polyfs_core::schema::batch::{self, BatchedRequest};
+use polyfs_core::schema::extensions::Extensions;
 use polyfs_core::time::Instant;
 
 pub use self::fragment::Reassembler;
@@ -290,7 +293,7 @@ impl Conn {
         let mut out = self.out.lock();
         let out = out.as_mut().ok_or(Refused::Stopping)?;
         out.outbox.push(message, frame)?;
-        if matches!(message, Message::Call { .. }) {
+        if matches!(message, Message::Call { .. } | Message::Batch(_)) {
             if !out.awaits_peer() {
                 self.begin_waiting(out);
             }
@@ -338,23 +341,68 @@ impl Conn {
     /// Asks; `answer` is called once, with a refusal when the connection ends first. It is called before anything that
     /// arrives after the answer is looked at: a recall must not overtake its grant. It must not wait.
     pub fn ask(&self, body: Call, payload: Vec<Bytes>, answer: Answerer) {
-        let id = self.next.fetch_add(1, Ordering::Relaxed);
-        let unasked = {
-            let mut calls = self.calls.lock();
-            match calls.as_mut() {
-                Some(calls) => {
-                    calls.insert(id, answer);
-                    None
+        if let Some(id) = self.register(answer)
+            && let Err(refused) = self.send(&Message::Call { id, body }, payload)
+        {
+            self.fail(id, refused);
+        }
+    }
+
+    /// Sends requests in one frame, whose size limits the caller must respect. Each is answered as in [`Self::ask`]. A peer
+    /// below [`Level::VOLUMES`] gets single calls without extensions, and no request that has a critical one.
+    pub fn ask_batch(&self, requests: Vec<OutgoingRequest>) {
+        let (mut batch, mut payloads) = (Vec::new(), Vec::new());
+        for OutgoingRequest {
+            request,
+            extensions,
+            payload,
+            answer,
+        } in requests
+        {
+            if !self.peer_knows(Level::VOLUMES) {
+                match extensions.unknown_critical(&[]) {
+                    Some(_) => answer(Reply::Refused(Refused::UnknownExtension), Bytes::new()),
+                    None => self.ask(Call::Request(request), vec![payload], answer),
                 }
-                None => Some((Refused::Stopping, answer)),
+            } else if let Some(id) = self.register(answer) {
+                batch.push(BatchedRequest {
+                    id,
+                    extensions,
+                    request,
+                    payload_bytes: payload.len(),
+                });
+                payloads.push(payload);
             }
-        };
-        let unasked = unasked.or_else(|| {
-            let refused = self.send(&Message::Call { id, body }, payload).err()?;
-            let answer = self.calls.lock().as_mut()?.remove(&id)?;
-            Some((refused, answer))
-        });
-        if let Some((refused, answer)) = unasked {
+        }
+        let ids: Vec<u64> = batch.iter().map(|it| it.id).collect();
+        if !ids.is_empty()
+            && let Err(refused) = self.send(&Message::Batch(batch), payloads)
+        {
+            for id in ids {
+                self.fail(id, refused);
+            }
+        }
+    }
+
+    /// Allocates a call ID for `answer`, or refuses the call if the connection has ended.
+    fn register(&self, answer: Answerer) -> Option<u64> {
+        let id = self.next.fetch_add(1, Ordering::Relaxed);
+        if let Some(calls) = self.calls.lock().as_mut() {
+            calls.insert(id, answer);
+            return Some(id);
+        }
+        answer(Reply::Refused(Refused::Stopping), Bytes::new());
+        None
+    }
+
+    /// Refuses a call that could not be sent.
+    fn fail(&self, id: u64, refused: Refused) {
+        let answer = self
+            .calls
+            .lock()
+            .as_mut()
+            .and_then(|calls| calls.remove(&id));
+        if let Some(answer) = answer {
             answer(Reply::Refused(refused), Bytes::new());
         }
     }
@@ -620,6 +668,23 @@ impl Conn {
                     answer(body, payload);
                 }
             }
+            // Each request takes the path of a single call, including its authorisation.
+            Message::Batch(requests) => {
+                self.heard();
+                let Ok(requests) = batch::unpack(requests, payload) else {
+                    tracing::warn!("received an invalid request batch; closing the connection");
+                    return self.close();
+                };
+                for (batched, payload) in requests {
+                    let (id, body) = (batched.id, Call::Request(batched.request));
+                    match batched.extensions.unknown_critical(&[]) {
+                        Some(_) => {
+                            self.reply(id, Reply::Refused(Refused::UnknownExtension), Bytes::new())
+                        }
+                        None => self.arrived(Message::Call { id, body }, payload, incoming),
+                    }
+                }
+            }
             Message::Appended { stream, result } => {
                 self.heard();
                 let streams = self.streams.lock();
@@ -633,6 +698,18 @@ impl Conn {
             }
         }
     }
+}
+
+/// One request for [`Conn::ask_batch`].
+pub struct OutgoingRequest {
+    /// The fixed header and the body.
+    pub request: Request,
+    /// Optional header fields.
+    pub extensions: Extensions,
+    /// Bulk data.
+    pub payload: Bytes,
+    /// Receives the reply.
+    pub answer: Answerer,
 }
 
 /// Stops waiting for an answer.

@@ -278,6 +278,7 @@ impl<R: Runtime> Incoming for Server<R> {
             Message::Reply { .. }
             | Message::Appended { .. }
             | Message::Fragment(_)
+            | Message::Batch(_)
             | Message::Ping
             | Message::Ack { .. } => {
                 unreachable!("a connection keeps answers to itself")

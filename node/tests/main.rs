@@ -14,6 +14,7 @@ mod ailing;
 mod bursts;
 mod digests;
 mod failures;
+mod formats;
 mod fsck;
 mod groups;
 mod growth;

@@ -14,7 +14,7 @@ use crate::codec::{self, DecodeError};
 pub struct Tag(pub u16);
 
 impl Tag {
-    /// In a request header: the `VolumeId` that the request addresses. It grants no access.
+    /// Reserved in request headers for the `VolumeId` that the request addresses. It grants no access.
     pub const VOLUME: Self = Self(0x01);
 
     /// Whether a receiver that does not know this tag must reject the message.

@@ -5,6 +5,7 @@
 
 pub mod admin;
 pub mod attr;
+pub mod batch;
 pub mod command;
 pub mod data;
 pub mod error;
@@ -34,6 +35,8 @@ pub mod scrub;
 pub mod split;
 pub mod status;
 pub mod stored;
+#[cfg(test)]
+mod tests;
 pub mod time;
 pub mod txn;
 mod versions;

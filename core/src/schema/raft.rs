@@ -62,6 +62,9 @@ pub enum Refused {
     /// The group is quiescent and its leader is alive.
     #[error("the group has a leader")]
     Led,
+    /// The request has a critical extension that the receiver does not know. Level 4.
+    #[error("the node does not support a required request extension: upgrade it")]
+    UnknownExtension,
 }
 
 /// A request between replicas.

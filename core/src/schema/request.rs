@@ -2,7 +2,7 @@
 
 use alloc::boxed::Box;
 use alloc::string::String;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::data::{DataOp, DataQuery, DataReply};
 use super::error::FsError;
@@ -63,7 +63,10 @@ pub enum Answer {
     /// The request had no effect.
     Refused(Refusal),
     /// Another response, with views that the client may cache. See [`Self::with_views`].
-    Viewed(Box<Self>, Views),
+    Viewed(
+        #[serde(deserialize_with = "without_views")] Box<Self>,
+        Views,
+    ),
 }
 
 /// The reason that a request was not executed, which determines the sender's next step.
@@ -103,4 +106,23 @@ pub enum Refusal {
     Unavailable(String),
     /// Like [`Self::Epoch`], for a client that is exactly one split behind and can update its map from this.
     Split(Box<Split>),
+}
+
+/// The variants of [`Answer`] that can have views attached, with the same numbers.
+#[derive(Deserialize)]
+enum PlainAnswer {
+    Meta(Result<MetaReply, FsError>),
+    Data(Result<DataReply, FsError>),
+    Txn(TxnReply),
+    Refused(Refusal),
+}
+
+/// Rejects nested views, with which a malformed frame could overflow the decoder's stack.
+fn without_views<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<Answer>, D::Error> {
+    Ok(Box::new(match PlainAnswer::deserialize(deserializer)? {
+        PlainAnswer::Meta(result) => Answer::Meta(result),
+        PlainAnswer::Data(result) => Answer::Data(result),
+        PlainAnswer::Txn(reply) => Answer::Txn(reply),
+        PlainAnswer::Refused(refusal) => Answer::Refused(refusal),
+    }))
 }

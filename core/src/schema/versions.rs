@@ -19,6 +19,11 @@ macro_rules! stored {
         $(impl Stored for $type {
             const NAME: &'static str = $name;
         })*
+
+        #[cfg(test)]
+        pub(super) fn sample_first_versions(sampler: &mut super::tests::sampler::Sampler) {
+            $(super::tests::golden::record::<$type>(sampler);)*
+        }
     };
 }
 

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::batch::BatchedRequest;
 use super::handshake::{Hello, HelloRefusal, NodeIdentity};
 use super::heartbeat::{Directive, Heard, Heartbeat, ReplicaTerms};
 use super::ids::{Epoch, GroupId, NodeId, SessionId};
@@ -123,6 +124,8 @@ pub enum Message<R: RaftTypes> {
     },
     /// The sender's rollback alerts, repeated while there are any. Level 3.
     Alerts(Alerts),
+    /// Region requests with extensible headers. Sent only if both ends support level 4.
+    Batch(Vec<BatchedRequest>),
 }
 
 impl<R: RaftTypes> Message<R> {

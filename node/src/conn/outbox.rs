@@ -101,7 +101,9 @@ impl Outbox {
                     },
                 ..
             } => Some(Channel::Snapshots),
-            Message::Call { .. } if payload >= BULK_BYTES_MIN => Some(Channel::Calls),
+            Message::Call { .. } | Message::Batch(_) if payload >= BULK_BYTES_MIN => {
+                Some(Channel::Calls)
+            }
             Message::Reply { .. } if payload >= BULK_BYTES_MIN => Some(Channel::Replies),
             _ => None,
         }

@@ -1,0 +1,87 @@
+//! Older versions of stored types, from literal bytes, and the feature level of a region.
+
+use alloc::vec;
+use bytes::Bytes;
+
+use crate::codec::DecodeError;
+use crate::ids::{Epoch, GroupId, SessionId};
+use crate::level::{Level, Levels};
+use crate::place::{Ino, Place};
+use crate::region::kv::KvRead as _;
+use crate::region::mem::MemKv;
+use crate::region::{self, key};
+use crate::schema::command::{CommandBody, LoggedCommand, RegionRecord};
+use crate::schema::records::LockRecord;
+use crate::schema::split::{Birth, Split};
+use crate::schema::stored::Stored;
+
+/// Epoch 1, session 2, renewal 3, no slot, time 2 s + 5 ns, `Unleased` of inode 9.
+const COMMAND_V1: &[u8] = &[1, 1, 2, 3, 0, 4, 5, 0, 7, 9];
+/// Metadata, places 0..512, epoch 1.
+const DESCRIPTOR_V1: &[u8] = &[1, 0, 0, 251, 0, 2, 1];
+
+#[test]
+fn a_command_keeps_version_1_below_level_4() {
+    let mut logged = LoggedCommand::from_stored(COMMAND_V1).unwrap();
+    assert_eq!(logged.level, Level::FIRST);
+    assert_eq!(logged.command.body, CommandBody::Unleased { ino: Ino(9) });
+    logged.level = Level::RESILIENCE;
+    assert_eq!(logged.to_stored(), COMMAND_V1);
+    logged.level = Level::VOLUMES;
+    assert_eq!(logged.to_stored(), [&[2, 4], &COMMAND_V1[1..]].concat());
+    assert_eq!(LoggedCommand::from_stored(&logged.to_stored()), Ok(logged));
+}
+
+#[test]
+fn a_version_1_lock_record_is_upgraded() {
+    let record = LockRecord::from_stored(&[1, 1, 7, 8, 10, 20, 1, 99]).unwrap();
+    let lock = record.held.iter().next().unwrap();
+    assert_eq!((lock.owner.0, lock.range.end), (SessionId(7), 20));
+    assert_eq!(record.to_stored(), [2, 1, 7, 8, 10, 20, 1, 99, 0, 0]);
+}
+
+#[test]
+fn newer_versions_are_distinguished_from_damage() {
+    let newer = LockRecord::from_stored(&[3]);
+    assert!(matches!(newer, Err(DecodeError::Newer { found: 3, .. })));
+    for damaged in [&[][..], &[0, 0], &[1], &[2, 0]] {
+        assert_eq!(
+            LockRecord::from_stored(damaged),
+            Err(DecodeError::Invalid(LockRecord::NAME))
+        );
+    }
+}
+
+#[test]
+fn a_region_keeps_the_highest_level_of_its_commands() {
+    let descriptor = RegionRecord::from_stored(DESCRIPTOR_V1).unwrap().descriptor;
+    let command = LoggedCommand::from_stored(COMMAND_V1).unwrap().command;
+    let apply = |state: &mut MemKv, level| region::apply_at(state, level, &command, &Bytes::new());
+    let mut state = MemKv::default();
+    region::found(&mut state, &descriptor, None).unwrap();
+    apply(&mut state, Level::RESILIENCE).unwrap();
+    assert_eq!(
+        state.get(&key::descriptor()).unwrap().unwrap(),
+        DESCRIPTOR_V1
+    );
+
+    apply(&mut state, Level::VOLUMES).unwrap();
+    apply(&mut state, Level::FIRST).unwrap();
+    assert_eq!(region::level(&state), Ok(Level::VOLUMES), "the level fell");
+    assert!(apply(&mut state, Level(Levels::BUILD.newest.0 + 1)).is_err());
+
+    // Recovery and splits both rewrite the descriptor.
+    region::found(&mut state, &descriptor, None).unwrap();
+    let child = Birth {
+        group: GroupId(9),
+        seats: vec![],
+    };
+    let split = Split {
+        epoch: Epoch(1),
+        cuts: vec![(Place(256), child)],
+    };
+    let pieces = region::split::apply(&mut state, &split).unwrap().unwrap();
+    let child = RegionRecord::from_stored(&pieces.born[0].records[0].1).unwrap();
+    assert_eq!(child.level, Level::VOLUMES);
+    assert_eq!(region::level(&state), Ok(Level::VOLUMES));
+}
