@@ -14,6 +14,7 @@ use polyfs_core::ids::NodeId;
 use super::docker_options::DockerCommand;
 use super::mount_options::MountOptions;
 use super::security_options::{CredentialOptions, SecretCommand};
+use super::volume_options::{MountTree, VolumeCommand};
 use super::{configuration, recovery_options, values};
 
 /// What was asked for.
@@ -70,6 +71,9 @@ pub(crate) enum Command {
     /// Show or change cluster-wide settings.
     #[command(subcommand)]
     Settings(SettingsCommand),
+    /// Create, list, limit, remove and restore volumes.
+    #[command(subcommand)]
+    Volume(VolumeCommand),
     /// Check the consistency of all metadata and file data.
     Fsck(Ask),
     /// Verify the checksums of all replicas and compare them with each other; bad ones are replaced.
@@ -317,6 +321,8 @@ pub(crate) struct Mount {
     pub(crate) mountpoint: PathBuf,
     #[command(flatten)]
     pub(crate) cluster: Cluster,
+    #[command(flatten)]
+    pub(crate) tree: MountTree,
     /// Mount read-only.
     #[arg(long)]
     pub(crate) read_only: bool,

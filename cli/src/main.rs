@@ -38,6 +38,8 @@ mod timeout;
 mod units;
 mod up;
 mod values;
+mod volume;
+mod volume_options;
 mod waypoint;
 mod wording;
 
@@ -96,6 +98,7 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         Command::Up(options) => up::run(&options)?,
         Command::Node(Node::Run(options)) => node::run(&options)?,
         Command::Node(Node::Order(command)) => operator::node(&command)?,
+        Command::Volume(command) => volume::run(&command)?,
         Command::Settings(command) => operator::settings(&command)?,
         Command::Secret(security_options::SecretCommand::New) => {
             credentials::print_private(&polyfs_runtime_tokio::new_secret())?;

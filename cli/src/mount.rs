@@ -50,7 +50,10 @@ pub(crate) fn run(options: &Mount) -> anyhow::Result<()> {
 }
 
 fn client_config(options: &Mount) -> ClientConfig {
-    up::client_config(options.read_only)
+    ClientConfig {
+        volume: options.tree.volume().into(),
+        ..up::client_config(options.read_only)
+    }
 }
 
 /// The first worker's client, and the directory to mount. Later workers inherit the directory.
@@ -58,6 +61,7 @@ async fn open(options: &Mount) -> anyhow::Result<(Reached, ClientHandle, Ino)> {
     let end = Instant::now() + options.wait;
     let access = reach(&options.cluster, end).await?;
     let (client, root) = open_session(options, &access, end).await?;
+    let root = crate::volume::resolve_subdir(&client, root, &options.tree).await?;
     Ok((access, client, root))
 }
 

@@ -42,7 +42,7 @@ pub(crate) struct Recover {
 
 #[derive(clap::Args, Debug)]
 #[command(
-    after_help = "Each volume is copied to OUT/VOLUME/ (today OUT/default/), from the freshest replica of each region.
+    after_help = "Each volume is copied to OUT/VOLUME/, from the freshest replica of each region.
 Whatever is missing is listed by path, and the exit code is then 1. Run it as root to keep owners.
 
 Example:  polyfs salvage --data /disk1/polyfs /disk2/polyfs --to /backup/rescued"

@@ -12,13 +12,14 @@ use polyfs_core::ids::NodeId;
 use polyfs_core::master::controller::health::Verdict;
 use polyfs_core::master::entry::Why;
 use polyfs_core::master::status::{ClusterStatus, LevelStatus, MoveLine, NodeLine, NodeState};
+use polyfs_core::volume::VolumeInfo;
 use polyfs_node::find::FindError;
 use polyfs_node::status::{Headless, Known, look};
 use serde_json::{Value, json};
 
 use crate::arguments::{Ask, Status};
 use crate::wording::for_terminal;
-use crate::{cluster, output};
+use crate::{cluster, output, volume};
 
 /// Between two looks of `--watch`.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
@@ -43,11 +44,12 @@ async fn watch(options: &Ask) -> anyhow::Result<()> {
         access => access?,
     };
     loop {
-        let known = look(&access).await;
+        let (known, volumes) = look_with_volumes(&access).await;
+        let (json, text) = present(&known, volumes.as_deref());
         let is_read = match (options.json, std::io::stdout().is_terminal()) {
-            (true, _) => output::print_to_reader(&to_json(&known).to_string()),
-            (false, true) => output::redraw(&for_people(&known)),
-            (false, false) => output::print_to_reader(&format!("{}\n", for_people(&known))),
+            (true, _) => output::print_to_reader(&json.to_string()),
+            (false, true) => output::redraw(&text),
+            (false, false) => output::print_to_reader(&format!("{text}\n")),
         };
         if !is_read? {
             return Ok(());
@@ -57,17 +59,20 @@ async fn watch(options: &Ask) -> anyhow::Result<()> {
 }
 
 fn once(options: &Ask) -> anyhow::Result<ExitCode> {
-    let known = cluster::block_on(async {
+    let (known, volumes) = cluster::block_on(async {
         match cluster::reach(&options.cluster).await {
-            Ok(access) => Ok(look(&access).await),
+            Ok(access) => Ok(look_with_volumes(&access).await),
             // The waypoints know the cluster, and none of it is left: that is an answer.
-            Err(FindError::NoMember { cluster, addresses }) => Ok(Known::Headless(Headless {
-                cluster,
-                reachable: Default::default(),
-                unreachable: Default::default(),
-                nobody_at: addresses,
-                unled: Default::default(),
-            })),
+            Err(FindError::NoMember { cluster, addresses }) => Ok((
+                Known::Headless(Headless {
+                    cluster,
+                    reachable: Default::default(),
+                    unreachable: Default::default(),
+                    nobody_at: addresses,
+                    unled: Default::default(),
+                }),
+                None,
+            )),
             Err(error) => {
                 if options.json {
                     output::print(&format!("{:#}", not_found_json(&error)))?;
@@ -76,16 +81,38 @@ fn once(options: &Ask) -> anyhow::Result<ExitCode> {
             }
         }
     })?;
+    let (json, text) = present(&known, volumes.as_deref());
     let text = if options.json {
-        format!("{:#}", to_json(&known))
+        format!("{json:#}")
     } else {
-        for_people(&known)
+        text
     };
     output::print(&text)?;
     Ok(match &known {
         Known::Cluster(status) if status.health != Verdict::Unavailable => ExitCode::SUCCESS,
         Known::Cluster(_) | Known::Headless(_) => ExitCode::FAILURE,
     })
+}
+
+/// The volumes are left out if they would delay the status, as they do just after a failover.
+async fn look_with_volumes(access: &cluster::Reached) -> (Known, Option<Vec<VolumeInfo>>) {
+    let known = look(access).await;
+    if matches!(known, Known::Headless(_)) {
+        return (known, None);
+    }
+    let timeout = access.links().deadline(polyfs_core::limits::CLIENT_RETRY);
+    let listed = tokio::time::timeout(timeout, polyfs_node::volume::list(access)).await;
+    (known, listed.ok().and_then(Result::ok))
+}
+
+/// The status as JSON and as text.
+fn present(known: &Known, volumes: Option<&[VolumeInfo]>) -> (Value, String) {
+    let mut json = to_json(known);
+    json["volumes"] = volumes.map_or(Value::Null, |all| all.iter().map(volume::to_json).collect());
+    (
+        json,
+        for_people(known) + &volume::status_text(volumes.unwrap_or_default()),
+    )
 }
 
 const fn word(verdict: Verdict) -> &'static str {
@@ -348,7 +375,7 @@ pub(crate) fn table(header: &[&str]) -> Table {
 }
 
 /// Bytes as people say them.
-fn bytes(count: u64) -> String {
+pub(crate) fn bytes(count: u64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
     let mut unit = 0;
     let mut scaled = count;

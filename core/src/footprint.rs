@@ -203,6 +203,7 @@ impl MetaOp {
             Self::Reclaimed { chunks } => {
                 Footprint::reading(chunks.iter().map(|chunk| chunk.ino).collect(), Access::Cluster)
             }
+            Self::Volume(op) => Footprint { level: Level::VOLUMES, ..Footprint::new(Some(op.place), Access::Cluster) },
             Self::Takeover { ino, .. } => Footprint { access: Access::Cluster, ..Footprint::changing(*ino) },
             Self::AdmitSession { .. } | Self::EndSession { .. } => Footprint::new(None, Access::Cluster),
         }
@@ -261,6 +262,8 @@ impl Step {
             Self::DropDir { dir } | Self::SetAttr { dir, .. } => StepKey::Inode(*dir),
             Self::Subdirs { dir, .. } => StepKey::Subdirs(*dir),
             Self::Kill { dir } | Self::Inherit { dir, .. } => StepKey::Fragments(*dir),
+            Self::InVolume { ino, entry: Some((salt, name)), .. } => StepKey::Entry(EntryKey { dir: *ino, salt: *salt, name }),
+            Self::InVolume { ino, entry: None, .. } => StepKey::Inode(*ino),
             Self::RenameLock { volume } => StepKey::RenameLock(*volume),
         }
     }

@@ -18,7 +18,6 @@ use fuser::{
 };
 use polyfs_core::attr::{FileKind, NewInode, SetAttr};
 use polyfs_core::error::FsError;
-use polyfs_core::limits::NAME_BYTES_MAX;
 use polyfs_core::vfs::{AllocateMode, Call, Handle, Reply, SeekWhat};
 
 use crate::calls::{Adapter, KEEP, failure, handle, new_inode, owner, too_long};
@@ -514,22 +513,9 @@ impl Filesystem for Adapter {
         let Some(reply) = self.readers.park_if_requested(request.pid(), reply) else {
             return;
         };
+        let client = self.client.clone();
         self.call(request, Call::StatFs, move |outcome| match outcome {
-            Ok(Reply::Stats(stats)) => {
-                let (total, free) = (stats.bytes_total / 4096, stats.bytes_free / 4096);
-                let room = u64::from(u32::MAX);
-                let name = u32::try_from(NAME_BYTES_MAX).expect("names are short");
-                reply.statfs(
-                    total,
-                    free,
-                    free,
-                    stats.inodes_used + room,
-                    room,
-                    4096,
-                    name,
-                    4096,
-                );
-            }
+            Ok(Reply::Stats(stats)) => crate::space::statfs(reply, stats, client.volume_stats()),
             other => reply.error(failure(other)),
         });
     }

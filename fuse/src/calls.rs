@@ -368,6 +368,7 @@ impl Adapter {
         reply: ReplyEmpty,
     ) {
         let (requests, caller) = (Arc::clone(&self.requests), request.into());
+        let client = self.client.clone();
         self.call(request, Call::GetAttr { ino }, move |outcome| {
             let held = match outcome {
                 Ok(Reply::Attr(attr)) => attr.allocated,
@@ -375,10 +376,12 @@ impl Adapter {
             };
             let then = Arc::clone(&requests);
             let asked = move |outcome| match outcome {
-                Ok(Reply::Stats(stats)) if lacks(len, held, stats) => {
-                    reply.error(errno(FsError::NoSpace));
-                }
-                Ok(Reply::Stats(_)) => {
+                Ok(Reply::Stats(stats)) => {
+                    let (stats, error) =
+                        crate::space::for_allocation(len, stats, client.volume_stats());
+                    if lacks(len, held, stats) {
+                        return reply.error(errno(error));
+                    }
                     let done = move |outcome: Outcome| match outcome {
                         Ok(_) => reply.ok(),
                         Err(error) => reply.error(errno(error)),

@@ -28,6 +28,7 @@ pub(crate) fn errno(error: FsError) -> Errno {
         FsError::Deadlock => Errno::EDEADLK,
         FsError::Interrupted => Errno::EINTR,
         FsError::Stale => Errno::ESTALE,
+        FsError::QuotaExceeded => Errno::EDQUOT,
         FsError::BadHandle => Errno::EBADF,
         FsError::Loop => Errno::ELOOP,
         FsError::Unsupported => Errno::EOPNOTSUPP,

@@ -31,6 +31,7 @@ mod readers;
 mod requests;
 mod session;
 mod signals;
+mod space;
 mod syncfs;
 mod unshown;
 mod users;

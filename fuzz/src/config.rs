@@ -28,6 +28,9 @@ mod security_options;
 mod units;
 #[path = "../../cli/src/values.rs"]
 mod values;
+#[path = "../../cli/src/volume_options.rs"]
+#[expect(dead_code, reason = "only the binary runs the commands")]
+mod volume_options;
 
 /// One file may serve several commands.
 const TYPED: &[&[&str]] = &[
@@ -35,6 +38,7 @@ const TYPED: &[&[&str]] = &[
     &["polyfs", "waypoint"],
     &["polyfs", "up", "/mnt/polyfs"],
     &["polyfs", "mount", "/mnt/polyfs"],
+    &["polyfs", "volume", "create", "v"],
 ];
 
 pub(crate) fn run(input: &[u8]) {

@@ -28,6 +28,7 @@ use polyfs_core::place::Ino;
 use polyfs_core::request::Request;
 use polyfs_core::time::{Instant, Now};
 use polyfs_core::vfs::{Call, Handle, Outcome};
+use polyfs_core::volume::VolumeStats;
 use thiserror::Error;
 
 pub use self::losses::LOSS_LOG_TARGET;
@@ -36,6 +37,7 @@ use crate::access::{Access, way_to};
 use crate::node::Node;
 use crate::notify::Bell;
 use crate::runtime::Runtime;
+use crate::volume::statfs::Statfs;
 use crate::wire::{Message, Reply};
 
 /// A machine that wants nothing is asked again after this.
@@ -64,6 +66,7 @@ trait Calls: Send + Sync {
     fn update(&self, change: &mut dyn FnMut(&mut Inner, Now));
     fn inner(&self) -> &Mutex<Inner>;
     fn losses(&self) -> &Losses;
+    fn statfs(&self) -> &Statfs;
     fn interrupt(&self, call: CallId, signal: Signal);
     fn level(&self) -> Level;
     fn now(&self) -> Instant;
@@ -93,6 +96,12 @@ impl ClientHandle {
     /// once they have been stuck for a while.
     pub fn interrupt(&self, call: CallId, signal: Signal) {
         self.0.interrupt(call, signal);
+    }
+
+    /// The quota and usage behind the latest [`Call::StatFs`]; `None` if that showed the whole cluster.
+    #[must_use]
+    pub fn volume_stats(&self) -> Option<VolumeStats> {
+        self.0.statfs().last()
     }
 
     /// The runtime's monotonic clock.
@@ -327,6 +336,7 @@ fn start<R: Runtime>(
         invalidate: Mutex::new(None),
         lost: Mutex::new(None),
         losses: Losses::default(),
+        statfs: Statfs::default(),
         bell: Bell::default(),
         session: AtomicU64::new(SessionId::CLUSTER.0),
     });
@@ -358,6 +368,7 @@ struct Driver<R: Runtime> {
     invalidate: Mutex<Option<Told>>,
     lost: Mutex<Option<Told>>,
     losses: Losses,
+    statfs: Statfs,
     bell: Bell,
     /// The session that nodes know this mount by.
     session: AtomicU64,
@@ -511,7 +522,9 @@ impl<R: Runtime> Driver<R> {
     fn send_master(self: &Arc<Self>, message: MessageId, request: MasterRequest) {
         let mount = Arc::clone(self);
         self.access.runtime().spawn(async move {
-            match mount.access.ask_master(request).await {
+            let request = mount.statfs.outgoing(request, mount.level());
+            let reply = mount.access.ask_master(request).await;
+            match reply.map(|reply| mount.statfs.incoming(reply)) {
                 Some(reply) => mount.feed(Input::MasterAnswer { message, reply }),
                 None => mount.feed(Input::MasterSilent { message }),
             }
@@ -638,6 +651,10 @@ impl<R: Runtime> Calls for Arc<Driver<R>> {
 
     fn inner(&self) -> &Mutex<Inner> {
         &self.inner
+    }
+
+    fn statfs(&self) -> &Statfs {
+        &self.statfs
     }
 
     fn losses(&self) -> &Losses {

@@ -24,6 +24,7 @@ use crate::heartbeat::{Heard, Heartbeat};
 use crate::master::Master;
 use crate::node::Peers;
 use crate::runtime::Runtime;
+use crate::volume::service::VolumeView;
 use crate::wire::{Call, Reply};
 
 /// How often the controller is asked what is to be done.
@@ -34,6 +35,7 @@ const ENDS_AT_ONCE: usize = 256;
 /// What one leadership knows of the nodes.
 pub(crate) struct Steering {
     controller: Controller,
+    pub(crate) volumes: VolumeView,
     /// Which regions hold an ended session to be over.
     over_at: BTreeMap<SessionId, BTreeSet<GroupId>>,
 }
@@ -42,6 +44,7 @@ impl Steering {
     pub(crate) fn new(now: Now) -> Self {
         Self {
             controller: Controller::new(now),
+            volumes: VolumeView::default(),
             over_at: BTreeMap::new(),
         }
     }

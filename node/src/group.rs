@@ -47,6 +47,7 @@ use crate::raft::types::{GroupApplied, GroupCommand};
 use crate::router::Router;
 use crate::runtime::{Lane, Runtime};
 use crate::sessions::Sessions;
+use crate::volume::quotas::Quotas;
 use crate::wire::{Message, Refused, Reply};
 
 /// Requests of one group that wait for answers at a time; more are refused.
@@ -74,6 +75,8 @@ pub trait Leading: Send {
     fn update_level(&mut self, _level: Level) -> Level {
         Level::FIRST
     }
+    /// Sets where quotas are looked up.
+    fn set_quotas(&mut self, _source: Arc<dyn polyfs_core::volume::QuotaSource>) {}
     /// Whether the group's state is no longer one that it may be given: another takes its place then.
     ///
     /// # Errors
@@ -162,6 +165,7 @@ impl<R: Runtime> Group<R> {
         links: Links<R>,
         sessions: Arc<Sessions>,
         full_nodes: Arc<FullNodes>,
+        quotas: Arc<Quotas>,
         router: Router<R>,
     ) -> Self {
         let (inbox, events) = mpsc::unbounded();
@@ -173,6 +177,7 @@ impl<R: Runtime> Group<R> {
             links,
             sessions,
             full_nodes,
+            quotas,
             router,
             inbox: inbox.clone(),
             leading: None,
@@ -319,6 +324,7 @@ struct Driver<R: Runtime> {
     links: Links<R>,
     sessions: Arc<Sessions>,
     full_nodes: Arc<FullNodes>,
+    quotas: Arc<Quotas>,
     router: Router<R>,
     inbox: mpsc::UnboundedSender<Event>,
     leading: Option<Box<dyn Leading>>,
@@ -489,7 +495,10 @@ impl<R: Runtime> Driver<R> {
                 .state()
                 .read(|state| self.machine.lead(leadership, vacancy, seed, now, state));
             match made {
-                Ok(leading) => {
+                Ok(mut leading) => {
+                    if let Some(leading) = &mut leading {
+                        leading.set_quotas(self.quotas.clone());
+                    }
                     self.leadership += 1;
                     self.leading = leading;
                     self.term = term;

@@ -40,6 +40,7 @@ pub mod store;
 #[cfg(feature = "testing")]
 pub mod testing;
 
+pub mod volume;
 pub mod waypoint;
 pub mod wire;
 pub mod zone;

@@ -85,6 +85,10 @@ impl Leading for Leader {
         self.level()
     }
 
+    fn set_quotas(&mut self, source: Arc<dyn polyfs_core::volume::QuotaSource>) {
+        Self::set_quotas(self, source);
+    }
+
     fn is_outlived(&self, state: &dyn KvRead) -> Result<bool, KvError> {
         Self::is_outlived(self, state)
     }
@@ -161,6 +165,7 @@ fn key(piece: &Piece) -> Vec<u8> {
         Piece::Node(id, _) => (0x02, id.0.to_be_bytes().to_vec()),
         Piece::Group(id, _) => (0x03, id.0.to_be_bytes().to_vec()),
         Piece::Volume(name, _) => (0x04, name.as_bytes().to_vec()),
+        Piece::VolumeRecord(id, _) => (0x0f, id.0.to_be_bytes().to_vec()),
         Piece::Session(id, _) => (0x05, id.0.to_be_bytes().to_vec()),
         Piece::Setting(name, _) => (0x06, name.as_bytes().to_vec()),
         Piece::Move(id, _) => (0x07, id.0.to_be_bytes().to_vec()),

@@ -22,6 +22,7 @@ use polyfs_core::master::settings;
 use polyfs_core::master::state::MasterState;
 use polyfs_core::planted;
 use polyfs_core::time::{Instant, Now};
+use polyfs_core::volume::VolumeRequest;
 
 use crate::controller::Steering;
 use crate::group::Answerer;
@@ -31,6 +32,7 @@ use crate::raft::read_index::read_index;
 use crate::raft::replica::Replica;
 use crate::raft::types::{GroupApplied, GroupCommand, LogId};
 use crate::runtime::Runtime;
+use crate::volume::service as volumes;
 use crate::wire::Reply;
 
 /// How often lives are looked at.
@@ -75,6 +77,7 @@ impl<R: Runtime> Master<R> {
         });
         node.runtime().spawn(Arc::clone(&master).watch_lives());
         node.runtime().spawn(Arc::clone(&master).steer());
+        node.runtime().spawn(volumes::maintain(Arc::clone(&master)));
         master
     }
 
@@ -145,12 +148,14 @@ impl<R: Runtime> Master<R> {
                 }
             }
             MasterRequest::Renew { session, .. } => {
+                volumes::note_host(self, session, &mount.address);
                 self.notify_controller(ControllerInput::Mount(session, mount))?;
                 Some(match self.renew(session).await? {
                     Some(renewal) => MasterReply::Renewed {
                         renewal,
                         map: self.state()?.header.map_version,
-                        low_on_space: self.is_low_on_space()?,
+                        low_on_space: self.is_low_on_space()?
+                            || volumes::is_near_quota(self, session),
                     },
                     None => MasterReply::SessionOver,
                 })
@@ -185,6 +190,7 @@ impl<R: Runtime> Master<R> {
     /// writes: it retries, and the next handshake tells it to upgrade. Later raises see the session and wait for it.
     async fn admit(self: &Arc<Self>, session: SessionId, mount: MountInfo) -> Option<Renewal> {
         let newest = mount.newest;
+        volumes::note_host(self, session, &mount.address);
         self.notify_controller(ControllerInput::Mount(session, mount))?;
         let announced = *self.raising.lock();
         // Its read index also covers a raise that has finished, or that an earlier master proposed.
@@ -194,9 +200,16 @@ impl<R: Runtime> Master<R> {
     }
 
     async fn operate(&self, request: Request) -> Option<Answer> {
-        self.read_index().await?;
+        // Usage reports and statfs are frequent, and need no confirmed leadership.
+        if !matches!(
+            request,
+            Request::Volume(VolumeRequest::Report(_) | VolumeRequest::Stats { .. })
+        ) {
+            self.read_index().await?;
+        }
         let state = self.state()?;
         match request {
+            Request::Volume(request) => volumes::respond(self, request).await.map(Answer::Volume),
             Request::Settings => Some(Answer::Settings(settings::lines(&state.settings))),
             Request::Events => Some(Answer::Events(state.events.values().cloned().collect())),
             Request::Order(order) => self.order(&order).await,

@@ -58,6 +58,7 @@ use crate::runtime::{Net, NetError, Runtime};
 use crate::server::Server;
 use crate::sessions::Sessions;
 use crate::store::Store;
+use crate::volume;
 use crate::wire::{Members, NodeIdentity, Reply};
 
 /// The name of the record that keeps what is known of the others.
@@ -85,6 +86,7 @@ struct Inner<R: Runtime> {
     groups: Mutex<BTreeMap<GroupId, Group<R>>>,
     sessions: Arc<Sessions>,
     full_nodes: Arc<FullNodes>,
+    quotas: Arc<volume::quotas::Quotas>,
     master: OnceLock<Arc<Master<R>>>,
     router: OnceLock<Router<R>>,
     peers: Mutex<Peers>,
@@ -260,6 +262,7 @@ impl<R: Runtime> Node<R> {
             groups: Mutex::default(),
             sessions: Arc::default(),
             full_nodes,
+            quotas: Arc::default(),
             master: OnceLock::new(),
             router: OnceLock::new(),
             peers: Mutex::default(),
@@ -300,6 +303,8 @@ impl<R: Runtime> Node<R> {
         runtime.spawn(node.clone().attend_births());
         runtime.spawn(node.clone().scrub_often());
         runtime.spawn(node.clone().pulse_often());
+        let quotas = Arc::clone(&node.inner.quotas);
+        runtime.spawn(volume::reporter::run(node.clone(), quotas));
         Ok(node)
     }
 
@@ -539,7 +544,7 @@ impl<R: Runtime> Node<R> {
     }
 
     /// The way of its regions to others.
-    fn router(&self) -> Router<R> {
+    pub(crate) fn router(&self) -> Router<R> {
         self.inner
             .router
             .get_or_init(|| Router::new(self.clone()))
@@ -557,6 +562,7 @@ impl<R: Runtime> Node<R> {
             links,
             sessions,
             full,
+            Arc::clone(&self.inner.quotas),
             router,
         );
         self.inner.groups.lock().insert(group, started);

@@ -16,10 +16,12 @@ use polyfs_core::ids::{GroupId, NodeId, Renewal, SessionId};
 use polyfs_core::limits::REQUEST_DEADLINE;
 use polyfs_core::place::{Place, Places};
 use polyfs_core::request::{
-    Answer, Aside, ChunkName, DataOp, Header, MetaQuery, Refusal, Request, RequestBody, Space,
+    Answer, Aside, ChunkName, DataOp, Header, MetaOp, MetaQuery, MetaReply, Refusal, Request,
+    RequestBody, Space,
 };
 use polyfs_core::time::Timestamp;
 use polyfs_core::txn::{Decision, TxnReply, TxnRequest};
+use polyfs_core::volume::VolumeOp;
 
 use crate::node::Node;
 use crate::runtime::Runtime;
@@ -89,6 +91,15 @@ impl<R: Runtime> Router<R> {
     pub async fn query(&self, place: Place, query: MetaQuery) -> Option<Answer> {
         let body = |_| RequestBody::MetaQuery(query.clone());
         Some(self.ask(Space::Meta, place, body).await?.0)
+    }
+
+    /// Runs a volume operation. On success, returns the reply and the places of the region that applied it.
+    pub(crate) async fn volume_op(&self, op: VolumeOp) -> Option<(MetaReply, Places)> {
+        let body = |_| RequestBody::MetaOp(MetaOp::Volume(op.clone()));
+        match self.ask(Space::Meta, op.place, body).await? {
+            (Answer::Meta(Ok(reply)), held) => Some((reply, held)),
+            _ => None,
+        }
     }
 
     /// Deletes chunks in the data regions that hold them.

@@ -31,6 +31,7 @@ use crate::planted;
 use crate::request::Space;
 pub use crate::schema::master_state::{Group, Header, Move, Node, Piece, Replica, Session, Volume};
 use crate::time::Timestamp;
+use crate::volume::{Catalog, Phase, VolumeEntry};
 
 /// The longest name, address, zone or setting, in bytes.
 pub const TEXT_BYTES_MAX: usize = 512;
@@ -48,8 +49,10 @@ pub struct MasterState {
     pub nodes: BTreeMap<NodeId, Node>,
     /// Group 0 and all regions.
     pub groups: BTreeMap<GroupId, Group>,
-    /// By name.
+    /// The volumes that can be mounted, by name.
     pub volumes: BTreeMap<String, Volume>,
+    /// All volumes, in every phase.
+    pub catalog: Catalog,
     /// Alive, and over but not forgotten.
     pub sessions: BTreeMap<SessionId, Session>,
     /// By name.
@@ -141,13 +144,14 @@ impl MasterState {
         state
     }
 
-    const fn empty(header: Header) -> Self {
+    fn empty(header: Header) -> Self {
         Self {
             header,
             level: Level::FIRST,
             nodes: BTreeMap::new(),
             groups: BTreeMap::new(),
             volumes: BTreeMap::new(),
+            catalog: Catalog::default(),
             sessions: BTreeMap::new(),
             settings: BTreeMap::new(),
             moves: BTreeMap::new(),
@@ -278,6 +282,7 @@ impl MasterState {
                 by,
             } => self.draw_split(group, epoch, births, by),
             Entry::Split { group, split } => self.split(group, &split),
+            Entry::Volume(entry) => self.change_volume(entry),
             Entry::CreateVolume { name, root } => self.create_volume(name, root),
             Entry::RemoveVolume { name } => match self.volumes.remove(&name) {
                 Some(_) => Reply::Done,
@@ -367,6 +372,60 @@ impl MasterState {
             self.header.map_version += 1;
         }
         Reply::Joined(id)
+    }
+
+    fn change_volume(&mut self, entry: VolumeEntry) -> Reply {
+        if let Some(other) = self.header.dissolved {
+            return Reply::Dissolved(other);
+        }
+        let is_mounted = |id| {
+            self.sessions
+                .values()
+                .any(|it| it.volume == id && !it.ended)
+        };
+        let now = self.applying_at.unwrap_or_default();
+        let result = self
+            .catalog
+            .apply(entry, now, &mut self.header.last_volume, &is_mounted);
+        Reply::VolumeChanged(result.map(|outcome| {
+            let (id, record) = (outcome.id, outcome.record);
+            self.header.wrote = true;
+            if id != VolumeId::DEFAULT {
+                self.volumes.retain(|_, volume| volume.id != id);
+                if record.phase == Phase::Ready {
+                    self.volumes.insert(
+                        record.name.clone(),
+                        Volume {
+                            id,
+                            root: id.root(),
+                        },
+                    );
+                }
+            }
+            if let Some(event) = outcome.event {
+                self.tell(Topic::Operator, event, nodes::ORDERED);
+            }
+            (id, record)
+        }))
+    }
+
+    /// The volumes whose data is kept, removed ones included, each with a unique label.
+    #[must_use]
+    pub fn trees(&self) -> Vec<(String, Volume)> {
+        let removed = self
+            .catalog
+            .iter()
+            .filter(|(_, it)| it.phase.purge_at().is_some());
+        let removed = removed.map(|(id, it)| {
+            (
+                it.label(id),
+                Volume {
+                    id,
+                    root: id.root(),
+                },
+            )
+        });
+        self.volumes.clone().into_iter().chain(removed).collect()
     }
 
     fn create_volume(&mut self, name: String, root: Ino) -> Reply {
@@ -496,6 +555,11 @@ impl MasterState {
             .chain(nodes)
             .chain(groups)
             .chain(volumes)
+            .chain(
+                self.catalog
+                    .stored()
+                    .map(|(id, v)| Piece::VolumeRecord(id, v.clone())),
+            )
             .chain(sessions)
             .chain(settings)
             .chain(moves)
@@ -521,6 +585,7 @@ impl MasterState {
                 Piece::Level(level) => state.level = level,
                 Piece::Node(id, value) => drop(state.nodes.insert(id, value)),
                 Piece::Group(id, value) => drop(state.groups.insert(id, value)),
+                Piece::VolumeRecord(id, value) => state.catalog.insert(id, value),
                 Piece::Volume(id, value) => drop(state.volumes.insert(id, value)),
                 Piece::Session(id, value) => drop(state.sessions.insert(id, value)),
                 Piece::Setting(id, value) => drop(state.settings.insert(id, value)),

@@ -8,6 +8,7 @@ mod plan;
 #[cfg(test)]
 mod tests;
 mod tiling;
+mod volumes;
 
 use alloc::vec::Vec;
 #[cfg(test)]

@@ -121,12 +121,14 @@ pub fn plan(inventories: &[Inventory], root: Ino) -> Result<(Plan, Loss), PlanEr
     };
     planner.rebuild(GroupId::MASTER, None, &masters);
     let (empty, mut drafts, mut groups) = (Extract::default(), Vec::new(), Vec::new());
+    let mut held = alloc::collections::BTreeSet::new();
     let summaries: Vec<_> = all.iter().map(|it| it.summary).collect();
     for space in [Space::Meta, Space::Data] {
         for tile in tiles(space, &summaries) {
             let sources: Vec<_> = tile.sources.iter().map(|index| all[*index]).collect();
             let (group, descriptor) = planner.region(space, tile.places, &sources);
             let extract = sources.first().map_or(&empty, |it| it.extract);
+            held.extend(super::volumes::held_by(extract)?);
             drafts.push(Draft::new(descriptor, extract));
             groups.push(group);
         }
@@ -140,8 +142,9 @@ pub fn plan(inventories: &[Inventory], root: Ino) -> Result<(Plan, Loss), PlanEr
         lost,
         ..
     } = planner;
-    let volumes: Vec<_> = state.volumes.values().cloned().collect();
-    let repairs = offline::repair(
+    let is_stale = lost.iter().any(|it| it.space.is_none());
+    let volumes = super::volumes::reconcile(&mut state, &held, is_stale);
+    let repairs = offline::repair_labelled(
         &mut drafts,
         &volumes,
         super::digest(&cluster.0.to_le_bytes()),

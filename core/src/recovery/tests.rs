@@ -90,6 +90,31 @@ fn a_split_that_a_later_leader_overwrote_is_ignored() {
 }
 
 #[test]
+fn a_volume_that_the_master_has_lost_gets_a_name_and_keeps_its_id() {
+    use crate::region::{self, Root, mem::MemKv};
+
+    let (volume, mut state) = (VolumeId(6), MemKv::default());
+    let root = Root {
+        ino: volume.root(),
+        salt: Default::default(),
+        mode: 0o700,
+        uid: 0,
+        gid: 0,
+        volume,
+        time: Default::default(),
+    };
+    let mut only = survivor(1, 1, PLACES, (1, 1));
+    let (summary, extract) = &mut only.replicas[0];
+    let descriptor = summary.region.as_mut().unwrap();
+    descriptor.space = Space::Meta;
+    region::found(&mut state, descriptor, Some(&root)).unwrap();
+    *extract = Extract::of(&state).unwrap();
+    let master = MasterState::from_pieces(plan(&[only], ROOT).unwrap().0.master).unwrap();
+    assert_eq!(master.volumes["recovered-6"].root, volume.root());
+    assert_eq!(master.header.last_volume, volume);
+}
+
+#[test]
 fn copies_and_other_clusters_are_refused() {
     let mut all = [
         survivor(1, 1, PLACES, (1, 1)),

@@ -12,6 +12,7 @@ use super::kv::{Kv, KvError};
 use super::plan::{Plan, plan};
 use super::record;
 use super::session::Standing;
+use super::volume::lifecycle;
 use super::{
     attributes, content, data, garbage, inode, lock, orphan, session, slot, touch, txn, xattr,
 };
@@ -262,6 +263,7 @@ fn operation(
             garbage::strike(state, chunks)?;
             done(MetaReply::Done)
         }
+        MetaOp::Volume(op) => lifecycle::apply(state, here, &op.action).map(Applied::Answer),
         MetaOp::Takeover { ino, .. } => {
             content::take_over(state, *ino)?;
             done(MetaReply::Done)

@@ -77,7 +77,7 @@ impl Inode {
 
     /// Bytes of storage: the mapped chunks, but no more than the size for a file without holes. A small file shows about
     /// its size, a sparse one its chunks.
-    fn allocated(&self) -> u64 {
+    pub(super) fn allocated(&self) -> u64 {
         let mapped = self.mapped.saturating_mul(CHUNK_BYTES);
         match self.kind {
             FileKind::Regular if self.mapped == 0 => self.size.min(4096).next_multiple_of(512),

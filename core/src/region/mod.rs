@@ -48,7 +48,8 @@ pub use apply::{apply, apply_at};
 pub use lock::delegated_to;
 pub use record::{descriptor, level, raise_level};
 pub use session::is_over;
-pub use volume::volume_of;
+pub use volume::boundary::volume_of;
+pub use volume::charge::inode_usage;
 
 use crate::attr::FileKind;
 use crate::ids::{Fence, VolumeId};

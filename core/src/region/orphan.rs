@@ -96,7 +96,7 @@ pub fn list_after(
 }
 
 /// Nobody names it, nobody holds it open: everything of it goes, its chunks' names become garbage.
-fn free(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
+pub(super) fn free(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
     let freed = runs::rewrite(state, ino, 0, u64::MAX, |_| None)?;
     if !planted!("freed_chunks_forgotten") {
         garbage::add(state, ino, &freed)?;

@@ -54,6 +54,19 @@ pub(super) fn plan(
     op: &MetaOp,
     time: Timestamp,
 ) -> Result<Plan, KvError> {
+    let mut plan = plan_effects(state, places, op, time)?;
+    if let Plan::Steps { steps, .. } = &mut plan {
+        super::volume::boundary::confine(state, op, steps)?;
+    }
+    Ok(plan)
+}
+
+fn plan_effects(
+    state: &dyn KvRead,
+    places: Places,
+    op: &MetaOp,
+    time: Timestamp,
+) -> Result<Plan, KvError> {
     match op {
         MetaOp::Make {
             dir,

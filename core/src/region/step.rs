@@ -11,6 +11,7 @@ use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
 use super::orphan;
 use super::record;
+use super::volume::boundary;
 use crate::attr::FileKind;
 use crate::error::FsError;
 use crate::limits::LINKS_MAX;
@@ -68,6 +69,9 @@ pub(super) fn check(
             let taken = inode::get(state, *ino)?.is_some();
             taken.then_some(Against::Error(FsError::Stale))
         }
+        Step::InVolume { ino, volume, .. } => boundary::volume_of(state, *ino)?
+            .is_some_and(|found| found != *volume)
+            .then_some(Against::Error(FsError::CrossVolume)),
         Step::AddLink { ino } => match inode::get(state, *ino)? {
             None => Some(Against::Error(FsError::NotFound)),
             Some(inode) if inode.nlink == 0 => Some(Against::Error(FsError::NotFound)),
@@ -204,7 +208,7 @@ pub(super) fn effect(state: &mut dyn Kv, here: Here, step: &Step) -> Result<(), 
             change(state, here, *dir, |inode| inode.nlink = 0)?;
             orphan::if_unnamed(state, *dir)
         }
-        Step::RenameLock { .. } | Step::Refuse { .. } => Ok(()),
+        Step::RenameLock { .. } | Step::Refuse { .. } | Step::InVolume { .. } => Ok(()),
         Step::SetAttr { dir, set } => attributes::set(state, here, *dir, set).map(drop),
         Step::Inherit { dir, gid, mtime } => attributes::inherit(state, here, *dir, *gid, *mtime),
     }

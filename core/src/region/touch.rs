@@ -34,7 +34,7 @@ pub(super) fn by_op(state: &dyn KvRead, op: &MetaOp) -> Result<Vec<Ino>, KvError
 pub(super) fn by_steps(steps: &[Step]) -> Vec<Ino> {
     let mut inos: Vec<Ino> = steps
         .iter()
-        .filter(|step| !matches!(step, Step::Refuse { .. }))
+        .filter(|step| !matches!(step, Step::Refuse { .. } | Step::InVolume { .. }))
         .map(Step::key)
         .filter(|key| !matches!(key, StepKey::NewInode(_)))
         .filter_map(StepKey::ino)

@@ -156,7 +156,10 @@ fn prepare(
             return Ok(replied(against));
         }
     }
-    for step in steps {
+    for step in steps
+        .iter()
+        .filter(|step| !matches!(step, Step::InVolume { .. }))
+    {
         intent::put(state, places, txn, step)?;
     }
     Ok(TxnReply::Prepared)
@@ -242,6 +245,7 @@ fn carry_out(state: &mut dyn Kv, here: Here, txn: &TxnId) -> Result<(), KvError>
         | Step::SetAttr { .. }
         | Step::Inherit { .. }
         | Step::RenameLock { .. }
+        | Step::InVolume { .. }
         | Step::Refuse { .. } => 3,
         Step::Kill { .. } => 4,
         Step::DropDir { .. } => 5,

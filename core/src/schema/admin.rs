@@ -16,6 +16,8 @@ pub enum Request {
     Events,
     /// Changes the cluster.
     Order(Order),
+    /// A request about volumes. Level 4.
+    Volume(super::volume::VolumeRequest),
 }
 
 /// An idempotent admin command.
@@ -63,6 +65,8 @@ pub enum Answer {
     },
     /// Nothing was changed, for this reason.
     Refused(String),
+    /// The response to [`Request::Volume`].
+    Volume(super::volume::VolumeReply),
 }
 
 /// The category of an event.

@@ -89,4 +89,7 @@ pub enum FsError {
     /// EIO: the cluster did not answer in time, or data is damaged or lost.
     #[error("input/output error")]
     Io,
+    /// EDQUOT. Level 4.
+    #[error("disk quota exceeded")]
+    QuotaExceeded,
 }

@@ -56,6 +56,8 @@ pub enum Finding {
     ChunkUnclaimed { chunk: ChunkName },
     /// Unreachable directories that form a cycle, sorted by inode number.
     Cycle { dirs: Vec<Ino> },
+    /// An entry names an inode of another volume.
+    WrongVolume { dir: Ino, child: Ino },
 }
 
 impl Finding {
@@ -79,6 +81,7 @@ impl Finding {
             Self::ChunkMissing { .. } => "chunk-missing",
             Self::ChunkDamaged { .. } => "chunk-damaged",
             Self::ChunkUnclaimed { .. } => "chunk-unclaimed",
+            Self::WrongVolume { .. } => "wrong-volume",
             Self::Cycle { .. } => "cycle",
         }
     }
@@ -87,7 +90,9 @@ impl Finding {
     #[must_use]
     pub fn subjects(&self) -> Vec<Ino> {
         match self {
-            Self::EntryWithoutInode { dir, child } | Self::KindDiffers { dir, child, .. } => {
+            Self::EntryWithoutInode { dir, child }
+            | Self::WrongVolume { dir, child }
+            | Self::KindDiffers { dir, child, .. } => {
                 alloc::vec![*dir, *child]
             }
             Self::WrongParent { ino, parent } => alloc::vec![*ino, *parent],
@@ -153,6 +158,10 @@ impl fmt::Display for Finding {
             Self::Cycle { dirs } => write!(
                 f,
                 "directories {dirs:?} are inside each other: no path leads to them"
+            ),
+            Self::WrongVolume { dir, child } => write!(
+                f,
+                "{child:?} is named in {dir:?}, which is in another volume"
             ),
             Self::NoFragment { dir } => write!(f, "directory {dir:?} has entries but no fragment"),
             Self::Forgotten { ino } => {

@@ -245,6 +245,8 @@ pub enum Entry {
         /// The boot number with which each node reported support for it.
         known_by: BTreeMap<NodeId, BootNumber>,
     },
+    /// Creates or changes a volume. Level 4.
+    Volume(super::volume::VolumeEntry),
 }
 
 impl Entry {
@@ -304,4 +306,6 @@ pub enum Reply {
     TooLarge,
     /// The store belongs to a removed node.
     Removed,
+    /// The result of [`Entry::Volume`].
+    VolumeChanged(Result<(VolumeId, super::volume::VolumeRecord), super::volume::VolumeError>),
 }

@@ -141,4 +141,6 @@ pub enum Piece {
     Event(u64, Event),
     /// The feature level.
     Level(Level),
+    /// A volume's record in the catalog. Level 4.
+    VolumeRecord(VolumeId, super::volume::VolumeRecord),
 }

@@ -170,6 +170,8 @@ pub enum MetaOp {
         locks: Option<Vec<HeldLock<LockOwner>>>,
         recalled: bool,
     },
+    /// A step in creating or purging a volume, or a refusal by its quota. Level 4.
+    Volume(super::volume::VolumeOp),
 }
 
 impl MetaOp {
@@ -206,6 +208,7 @@ impl MetaOp {
             | Self::Content { ino, .. }
             | Self::Takeover { ino, .. } => ino.place(),
             Self::NotOpen { inos } => inos.first().map_or(Place(0), |ino| ino.place()),
+            Self::Volume(op) => op.place,
             Self::Reclaimed { chunks } => chunks.first().map_or(Place(0), |name| name.ino.place()),
             Self::AdmitSession { .. } | Self::EndSession { .. } => Place(0),
         }

@@ -42,5 +42,6 @@ pub mod txn;
 mod versions;
 pub mod vfs;
 mod viewed;
+pub mod volume;
 pub mod waypoint;
 pub mod wire;

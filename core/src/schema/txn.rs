@@ -94,6 +94,13 @@ pub enum Step {
         named: Option<Ino>,
         error: FsError,
     },
+    /// Fails with EXDEV if the inode is in another volume; leaves no intent. With `entry`, the region of that name checks
+    /// its part of the directory. Level 4.
+    InVolume {
+        ino: Ino,
+        entry: Option<(Salt, Name)>,
+        volume: VolumeId,
+    },
 }
 
 impl Step {
@@ -119,6 +126,11 @@ impl Step {
             | Self::Moved { ino, .. } => ino.place(),
             Self::Subdirs { dir, .. } | Self::DropDir { dir } | Self::SetAttr { dir, .. } => {
                 dir.place()
+            }
+            Self::InVolume { ino, entry, .. } => {
+                entry.as_ref().map_or(ino.place(), |(salt, name)| {
+                    NameHash::of(*salt, name).place(*ino)
+                })
             }
             Self::RenameLock { volume } => rename_lock_place(*volume),
             Self::Kill { dir } | Self::Inherit { dir, .. } => return dir.bucket().places(),

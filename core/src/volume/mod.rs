@@ -1,5 +1,20 @@
 //! Volumes: named directory trees that share the regions, each with an optional quota.
+//!
+//! The master keeps the [`Catalog`] and sums reported usage in a [`UsageLedger`]. A [`Sweep`] takes a creation or a purge
+//! through the metadata regions. See docs/volumes.md.
 
+mod catalog;
+mod ledger;
 mod naming;
+mod options;
+mod sweep;
+mod usage;
 
+pub use catalog::{Catalog, DEFAULT_NAME, RETENTION};
+pub use ledger::UsageLedger;
 pub(crate) use naming::{change_number, chunk_version};
+pub use options::{VolumeOptions, check_name};
+pub use sweep::Sweep;
+pub use usage::{Allowance, QuotaSource, Tally};
+
+pub use crate::schema::volume::*;

@@ -12,6 +12,7 @@
 //! than the chunk's.
 
 mod reader;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -169,6 +170,10 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         let subjects: BTreeSet<Ino> = report.findings.iter().flat_map(Finding::subjects).collect();
         if !(subjects.is_empty() && skipped.is_empty()) {
             self.tell("looking up paths", 0, None);
+            for (root, label) in self.reader.volumes().await?.roots() {
+                paths.label_root(root, &label);
+                inodes.extend(depends_on(&skipped, root, FileKind::Directory).then_some(root));
+            }
             let is_unchecked =
                 |ino, kind| self.unchecked.contains(&ino) || depends_on(&skipped, ino, kind);
             let mut take = |(key, value): &Record| {
@@ -208,7 +213,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
             chunks: chunks.len() as u64,
             ..Report::default()
         };
-        let mut suspects = census.judge();
+        let mut suspects = self.judge(&census).await?;
         suspects.retain(|found| self.is_certain(found));
         let unclaimed = chunks.into_iter().filter(|chunk| !census.claims(chunk));
         let mut unclaimed: Vec<ChunkName> = unclaimed.collect();
@@ -233,6 +238,21 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         report.findings.sort();
         report.findings.dedup();
         Ok(report)
+    }
+
+    /// The findings of a census, apart from those in volumes that are being purged.
+    async fn judge(&self, census: &Census) -> Result<Vec<Finding>, FsckError> {
+        let mut findings = census.judge();
+        if !findings.is_empty() {
+            let purging = self.reader.volumes().await?.purging();
+            let is_purging = |ino| {
+                census
+                    .volume_of(ino)
+                    .is_some_and(|it| purging.contains(&it))
+            };
+            findings.retain(|found| !found.subjects().into_iter().any(is_purging));
+        }
+        Ok(findings)
     }
 
     async fn verify(
@@ -322,7 +342,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
                 unsettled.insert(subject);
             }
         }
-        Ok((census.judge(), unsettled))
+        Ok((self.judge(&census).await?, unsettled))
     }
 
     async fn map_of(&mut self, ino: Ino) -> Result<Census, FsckError> {

@@ -17,6 +17,7 @@ use polyfs_core::request::{
 use polyfs_core::time::Timestamp;
 
 use super::FsckError;
+use super::volumes::Volumes;
 use crate::access::Access;
 use crate::runtime::Runtime;
 use crate::wire::Reply;
@@ -57,6 +58,12 @@ impl<R: Runtime> Reader<R> {
         };
         reader.fetch_map().await?;
         Ok(reader)
+    }
+
+    pub(super) async fn volumes(&self) -> Result<Volumes, FsckError> {
+        Volumes::fetch(&self.access)
+            .await
+            .ok_or(FsckError::NoMaster)
     }
 
     pub(super) fn regions(&self) -> usize {

@@ -132,7 +132,7 @@ fn volumes<K: Disk>(sources: &[Source<'_, K>]) -> BTreeMap<String, Ino> {
         masters.filter_map(|it| Some((it.summary.last, machines::master_state(&it.state).ok()?)));
     match states.max_by_key(|(last, _)| *last) {
         Some((_, state)) => state
-            .volumes
+            .trees()
             .into_iter()
             .map(|(name, it)| (name, it.root))
             .collect(),

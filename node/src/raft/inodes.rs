@@ -1,13 +1,14 @@
-//! How many inodes a replica's state holds.
+//! The inodes and bytes of each volume in a replica's state.
 //!
-//! Owns a number that nothing on disk keeps: counted once, when somebody first wants to know, and from then on changed with
-//! every batch that is applied. Deliberately no part of the replicated state: it costs no entry a write.
+//! They are counted once, on first use, and then updated with every applied batch. Nothing is stored or replicated, so
+//! accounting costs no write and cannot drift across a restart.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
-
+use polyfs_core::region::inode_usage;
 use polyfs_core::region::key::{self, Kind};
+use polyfs_core::volume::Tally;
 use polyfs_store::disk::Dir;
 use polyfs_store::state::{StateView, StoreError};
 
@@ -18,56 +19,68 @@ use crate::runtime::{Lane, Runtime};
 /// Records read at once.
 const AT_ONCE: usize = 1024;
 
-/// The number, as far as it is known.
+/// One replica's counter.
 #[derive(Debug, Default)]
-pub(super) struct Inodes {
-    /// What was counted; none before.
-    counted: Mutex<Option<i64>>,
-    /// What has changed since the view that was counted in.
-    since: AtomicI64,
-    /// Somebody counts, or has tried in vain.
-    begun: AtomicBool,
+pub(crate) struct Inodes(Mutex<Count>);
+
+#[derive(Debug, Default)]
+struct Count {
+    /// Until the scan is complete, only the changes since its view was taken.
+    tally: Tally,
+    is_begun: bool,
+    is_complete: bool,
+    /// Identifies the one scan whose result still applies.
+    scan: u64,
 }
 
 impl Inodes {
-    /// The number, if it is known.
-    pub(super) fn get(&self) -> Option<u64> {
-        let counted = (*self.counted.lock())?;
-        Some(u64::try_from(counted + self.since.load(Ordering::Acquire)).unwrap_or(0))
+    /// Reads the tally, if the scan is complete.
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&Tally) -> T) -> Option<T> {
+        let count = self.0.lock();
+        count.is_complete.then(|| read(&count.tally))
     }
 
-    /// Whether the caller is to count: the first one who asks.
-    pub(super) fn begin(&self) -> bool {
-        !self.begun.swap(true, Ordering::AcqRel)
+    /// A batch was committed. The caller has the store's turn.
+    pub(super) fn changed(&self, by: &Tally) {
+        self.0.lock().tally.merge(by);
     }
 
-    /// The view in which is counted has been taken; under the same turn as commits.
-    pub(super) fn view_taken(&self) {
-        self.since.store(0, Ordering::Release);
-    }
-
-    /// So many there were in that view.
-    pub(super) fn set(&self, counted: i64) {
-        *self.counted.lock() = Some(counted);
-    }
-
-    /// A batch was committed; under the same turn.
-    pub(super) fn changed(&self, by: i64) {
-        self.since.fetch_add(by, Ordering::AcqRel);
-    }
-
-    /// The whole state was replaced: it must be counted again.
+    /// A snapshot or a split replaced the state: it must be counted again.
     pub(super) fn forget(&self) {
-        *self.counted.lock() = None;
-        self.begun.store(false, Ordering::Release);
+        self.reset(false);
+    }
+
+    fn reset(&self, is_begun: bool) -> u64 {
+        let mut count = self.0.lock();
+        *count = Count {
+            is_begun,
+            scan: count.scan + 1,
+            ..Count::default()
+        };
+        count.scan
+    }
+
+    fn complete(&self, scan: u64, found: &Tally) {
+        let mut count = self.0.lock();
+        if count.scan == scan {
+            count.tally.merge(found);
+            count.is_complete = true;
+        }
     }
 }
 
 impl<R: Runtime> GroupState<R> {
-    /// How many inodes it holds; when that is not known yet, whoever asks first has it counted.
+    /// How many inodes it holds; `None` until they are counted.
     #[must_use]
     pub fn inodes(&self) -> Option<u64> {
-        if self.inodes.begin() {
+        self.inode_counter()
+            .read(|tally| tally.volumes().map(|(_, usage)| usage.files).sum())
+    }
+
+    /// The counter. The first call starts the scan.
+    pub(crate) fn inode_counter(&self) -> &Arc<Inodes> {
+        let was_begun = std::mem::replace(&mut self.inodes.0.lock().is_begun, true);
+        if !was_begun {
             let state = self.clone();
             self.log.runtime().spawn(async move {
                 if let Err(error) = state.count_inodes().await {
@@ -75,39 +88,39 @@ impl<R: Runtime> GroupState<R> {
                 }
             });
         }
-        self.inodes.get()
+        &self.inodes
     }
 
     async fn count_inodes(&self) -> Result<(), StoreError> {
-        let (view, holding) = {
+        let (view, holding, scan) = {
             let _turn = self.shared.turn().await;
-            let view = self.shared.db().view()?;
-            self.inodes.view_taken();
-            (view, self.holding())
+            (
+                self.shared.db().view()?,
+                self.holding(),
+                self.inodes.reset(true),
+            )
         };
         let counted = self
             .log
             .runtime()
             .blocking(Lane::Read, move || count(&view, holding));
         let counted = counted.await?;
-        // Another state came meanwhile: that one is counted when it is asked for.
-        if self.holding() == holding {
-            self.inodes.set(counted);
-        }
+        self.inodes.complete(scan, &counted);
         Ok(())
     }
 }
 
-/// Counts the inodes of a replica.
-fn count<D: Dir>(view: &StateView<D>, holding: Holding) -> Result<i64, StoreError> {
+fn count<D: Dir>(view: &StateView<D>, holding: Holding) -> Result<Tally, StoreError> {
     let (mut from, to) = key::all_of(Kind::Inode);
-    let mut all = 0;
+    let mut tally = Tally::default();
     loop {
         let rows = holding.scan(view, (&from, Some(&to)), AT_ONCE)?;
         let Some((last, _)) = rows.last() else {
-            return Ok(all);
+            return Ok(tally);
         };
-        all += i64::try_from(rows.len()).expect("no more than were asked for");
+        for (_, record) in &rows {
+            tally.replace(None, Some(inode_usage(record)));
+        }
         from.clone_from(last);
         from.push(0);
     }

@@ -7,9 +7,11 @@ use std::cell::{RefCell, RefMut};
 
 use bytes::Bytes;
 use polyfs_core::place::Places;
+use polyfs_core::region::inode_usage;
 use polyfs_core::region::key::{self, Kind};
 use polyfs_core::region::kv::{Kv, KvError, KvRead, Pair};
 use polyfs_core::request::ChunkName;
+use polyfs_core::volume::Tally;
 use polyfs_store::disk::Dir;
 use polyfs_store::extent_ref::ExtentRef;
 use polyfs_store::state::{LineageState, RegionKv, StateView, StoreError};
@@ -61,8 +63,8 @@ pub(crate) struct BatchKv<'b, D: Dir> {
     holding: Holding,
     /// Where the log keeps the payload of the entry being applied, if in an extent.
     extent: Option<ExtentRef>,
-    /// Inodes made less inodes deleted.
-    inodes: i64,
+    /// The batch's change to each volume's usage.
+    inodes: Tally,
 }
 
 impl<'b, D: Dir> BatchKv<'b, D> {
@@ -72,7 +74,7 @@ impl<'b, D: Dir> BatchKv<'b, D> {
             told: Told::default(),
             state: RefCell::new(state),
             extent: None,
-            inodes: 0,
+            inodes: Tally::default(),
         }
     }
 
@@ -99,9 +101,19 @@ impl<'b, D: Dir> BatchKv<'b, D> {
         change(&mut state).map_err(|error| self.told.note(error))
     }
 
-    /// How many inodes more there are after it, or fewer.
-    pub(super) fn inodes(&self) -> i64 {
-        self.inodes
+    /// Takes the batch's change to each volume's usage.
+    pub(super) fn inodes(&mut self) -> Tally {
+        std::mem::take(&mut self.inodes)
+    }
+
+    /// Counts a coming change to a key, if it is an inode's.
+    fn count(&mut self, key: &[u8], after: Option<&[u8]>) -> Result<(), KvError> {
+        if is_inode(key) {
+            let before = self.get(key)?;
+            self.inodes
+                .replace(before.as_deref().map(inode_usage), after.map(inode_usage));
+        }
+        Ok(())
     }
 
     /// What the store failed with, if it did.
@@ -151,12 +163,8 @@ impl<D: Dir> KvRead for BatchKv<'_, D> {
 
 impl<D: Dir> Kv for BatchKv<'_, D> {
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), KvError> {
-        let is_made = self.change(key, |state| {
-            let is_made = is_inode(key) && !state.has(key)?;
-            state.put(key, value).map(|()| is_made)
-        })?;
-        self.inodes += i64::from(is_made);
-        Ok(())
+        self.count(key, Some(value))?;
+        self.change(key, |state| state.put(key, value))
     }
 
     fn delete(&mut self, key: &[u8]) -> Result<(), KvError> {
@@ -164,12 +172,8 @@ impl<D: Dir> Kv for BatchKv<'_, D> {
         if self.holding.lineage_of(key).is_none() {
             return Ok(());
         }
-        let is_gone = self.change(key, |state| {
-            let is_gone = is_inode(key) && state.has(key)?;
-            state.delete(key).map(|()| is_gone)
-        })?;
-        self.inodes -= i64::from(is_gone);
-        Ok(())
+        self.count(key, None)?;
+        self.change(key, |state| state.delete(key))
     }
 
     fn write_chunk(

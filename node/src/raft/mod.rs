@@ -19,7 +19,7 @@ pub mod fork_guard;
 pub mod history;
 mod hold;
 pub mod holding;
-mod inodes;
+pub(crate) mod inodes;
 pub(crate) mod kv;
 pub mod log;
 pub mod log_driver;

@@ -18,6 +18,7 @@ mod plan;
 mod programs;
 pub mod shaped;
 mod story;
+pub mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -43,6 +43,7 @@ mod suites;
 mod tree;
 mod up;
 mod upgrade;
+mod volumes;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -102,6 +103,7 @@ const TABLE: &[&Line] = &[
     &locks::LOCKS,
     &locks::OUTAGE,
     &sharing::CONTENDED,
+    &volumes::VOLUMES,
     &kernel::PAGE_CACHE,
     &kernel::MOUNT_CRASH,
     &keeper::CRASH,

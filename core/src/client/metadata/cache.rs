@@ -166,6 +166,7 @@ impl MetadataCache {
             | MetaOp::NotOpen { .. }
             | MetaOp::Reclaimed { .. }
             | MetaOp::Takeover { .. }
+            | MetaOp::Volume(_)
             | MetaOp::AdmitSession { .. }
             | MetaOp::EndSession { .. } => Vec::new(),
         };

@@ -25,6 +25,7 @@ use super::{garbage, runs};
 use crate::attr::FileKind;
 #[cfg(test)]
 use crate::codec;
+use crate::ids::VolumeId;
 use crate::place::Ino;
 use crate::request::{ChunkName, Run};
 use crate::schema::stored::Stored;
@@ -60,6 +61,7 @@ struct Counted {
     nlink: u32,
     mapped: u64,
     parent: Ino,
+    volume: VolumeId,
 }
 
 /// What one region, or several together, hold.
@@ -201,6 +203,7 @@ impl Census {
                     nlink: inode.nlink,
                     mapped: inode.mapped,
                     parent: inode.parent,
+                    volume: inode.volume,
                 };
                 self.inodes.insert(ino, counted);
             }
@@ -308,6 +311,9 @@ impl Census {
                         entry,
                         inode: inode.kind,
                     }),
+                    Some(inode) if self.volume_of(dir).is_some_and(|it| it != inode.volume) => {
+                        findings.push(Finding::WrongVolume { dir, child });
+                    }
                     Some(_) => {}
                 }
             }
@@ -393,6 +399,12 @@ impl Census {
     #[must_use]
     pub const fn moving(&self) -> &BTreeSet<Ino> {
         &self.moving
+    }
+
+    /// The volume of a counted inode.
+    #[must_use]
+    pub fn volume_of(&self, ino: Ino) -> Option<VolumeId> {
+        self.inodes.get(&ino).map(|inode| inode.volume)
     }
 
     /// How many inodes were counted.

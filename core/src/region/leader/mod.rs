@@ -23,6 +23,7 @@ mod operations;
 mod pending;
 pub mod port;
 mod queries;
+mod quota;
 mod reclaim;
 mod show;
 #[cfg(test)]
@@ -132,6 +133,7 @@ pub struct Leader {
     /// Requests that met an intent, by the transaction in the way.
     blocked: BTreeMap<TxnId, Vec<Token>>,
     reclaim: reclaim::Reclaim,
+    quota: quota::QuotaGate,
     /// The longest round trip to another replica.
     round_trip: Duration,
     level: Level,
@@ -168,6 +170,7 @@ impl Leader {
             txns: BTreeMap::new(),
             blocked: BTreeMap::new(),
             reclaim: reclaim::Reclaim::new(now.mono),
+            quota: quota::QuotaGate::default(),
             round_trip: Duration::ZERO,
             level: crate::region::level(state)?,
         };
@@ -189,6 +192,11 @@ impl Leader {
     #[must_use]
     pub const fn level(&self) -> Level {
         self.level
+    }
+
+    /// Enforces the quotas that `source` reports.
+    pub fn set_quotas(&mut self, source: alloc::sync::Arc<dyn crate::volume::QuotaSource>) {
+        self.quota.source = Some(source);
     }
 
     /// Takes one input; `state` is the replica's applied state. Outputs are to be drained afterwards.
@@ -420,6 +428,7 @@ impl Leader {
         token: Token,
         applied: Applied,
     ) -> Result<(), KvError> {
+        self.quota.release(token);
         self.views.applied(token);
         self.job_applied(now, state, token, applied)?;
         self.locks_may_be_back(now, state)
@@ -468,6 +477,7 @@ impl Leader {
 
     /// Leadership was lost or the engine gave the proposal up: it may still happen.
     fn unknown(&mut self, now: Instant, token: Token) {
+        self.quota.release(token);
         self.views.unknown(token, Token(self.next_token));
         match self.jobs.remove(&token) {
             Some(Job::Operation(operation)) => self.operation_unknown(operation),

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::pending;
 use super::pending::{Operation, Waiting};
 use super::port::{Asker, Output, Token};
+use super::quota::Verdict;
 use super::{Job, Leader};
 use crate::ids::SessionId;
 use crate::place::Ino;
@@ -22,6 +23,7 @@ use crate::request::{
 };
 use crate::time::Now;
 use crate::txn::{TxnId, TxnReply};
+use crate::volume::{VolumeAction, VolumeOp};
 
 fn wanted_lease(body: &CommandBody) -> Option<LeaseKind> {
     let CommandBody::Meta(op) = body else {
@@ -139,7 +141,24 @@ impl Leader {
             | CommandBody::Forget { .. }
             | CommandBody::Unleased { .. } => {}
         }
-        let command = self.command(now, &operation.header, operation.body.clone());
+        let mut command = self.command(now, &operation.header, operation.body.clone());
+        if let (CommandBody::Meta(op), Waiting::Client(asker)) =
+            (&operation.body, &operation.waiting)
+        {
+            command.unseen.clone_from(&inos);
+            match self.quota.check(now.mono, state, &command)? {
+                // The proposal below takes the next token.
+                Verdict::Admit(growth) => self.quota.reserve(Token(self.next_token + 1), growth),
+                Verdict::Retry => {
+                    self.refuse(*asker, Refusal::Busy);
+                    return Ok(());
+                }
+                Verdict::Refuse => {
+                    let (place, action) = (op.first_place(), VolumeAction::RefuseOverQuota);
+                    command.body = CommandBody::Meta(MetaOp::Volume(VolumeOp { place, action }));
+                }
+            }
+        }
         let payload = operation.payload.clone();
         let aside = operation.header.aside.clone();
         self.propose_change(

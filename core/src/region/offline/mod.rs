@@ -14,6 +14,7 @@ use alloc::vec::Vec;
 
 pub use self::patch::{Edits, Extract, Patch};
 pub use self::paths::Paths;
+pub(crate) use self::repair::repair_labelled;
 pub use self::repair::{Draft, Repairs, repair};
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead, Pair};

@@ -34,13 +34,19 @@ struct Tree<'d, 'a> {
 /// Repairs the tree, and returns its paths. `gaps` are the ranges without a surviving replica.
 pub(super) fn repair(
     meta: &mut [Draft<'_>],
-    volumes: &[Volume],
+    volumes: &[(String, Volume)],
     gaps: &[Places],
     salt: Salt,
     repairs: &mut Repairs,
 ) -> Result<Paths, KvError> {
     let (mut inodes, mut entries) = (BTreeMap::new(), Vec::new());
-    let mut paths = Paths::new(volumes.iter().map(|volume| volume.root).collect());
+    let mut paths = Paths::new(volumes.iter().map(|(_, volume)| volume.root).collect());
+    for (label, volume) in volumes
+        .iter()
+        .filter(|(_, it)| it.id != crate::ids::VolumeId::DEFAULT)
+    {
+        paths.label_root(volume.root, label);
+    }
     for Draft { region, state } in meta.iter() {
         for (key, value) in all(state, Kind::Inode, region.places)? {
             inodes.insert(ino_in(&key)?, decode::<Inode>(&value)?);
@@ -63,7 +69,7 @@ pub(super) fn repair(
     };
     tree.remove_dangling(entries)?;
     tree.break_cycles()?;
-    for volume in volumes {
+    for (_, volume) in volumes {
         if !tree.inodes.contains_key(&volume.root) {
             tree.make_directory(volume, volume.root, 0o755)?;
         }

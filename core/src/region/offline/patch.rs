@@ -73,6 +73,10 @@ impl<'a> Patch<'a> {
         let edits = Edits::new();
         Self { base, edits }
     }
+
+    pub(crate) fn into_edits(self) -> Edits {
+        self.edits
+    }
 }
 
 impl KvRead for Patch<'_> {

@@ -12,6 +12,7 @@ use crate::region::entry::Entry;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Paths {
     roots: Vec<Ino>,
+    labels: BTreeMap<Ino, Name>,
     names: BTreeMap<Ino, (Ino, Name)>,
 }
 
@@ -20,7 +21,16 @@ impl Paths {
     #[must_use]
     pub const fn new(roots: Vec<Ino>) -> Self {
         let names = BTreeMap::new();
-        Self { roots, names }
+        Self {
+            roots,
+            labels: BTreeMap::new(),
+            names,
+        }
+    }
+
+    /// Paths below `root` are shown as `LABEL:/path`.
+    pub fn label_root(&mut self, root: Ino, label: &str) {
+        self.labels.insert(root, format!("{label}:").into_bytes());
     }
 
     /// Remembers a stored entry if it names a directory or a `wanted` inode. Returns the inode if it is wanted.
@@ -46,7 +56,7 @@ impl Paths {
     #[must_use]
     pub fn of(&self, ino: Ino) -> Vec<u8> {
         match self.prefix(ino) {
-            root if root.is_empty() => b"/".to_vec(),
+            root if root.is_empty() || self.labels.contains_key(&ino) => [&root[..], b"/"].concat(),
             path => path,
         }
     }
@@ -61,9 +71,10 @@ impl Paths {
             parts.push(name.clone());
             ino = *dir;
         }
-        parts.push(match self.roots.contains(&ino) {
-            true => Vec::new(),
-            false => format!("<inode {}>", ino.0).into_bytes(),
+        parts.push(match self.labels.get(&ino) {
+            Some(label) => label.clone(),
+            None if self.roots.contains(&ino) => Vec::new(),
+            None => format!("<inode {}>", ino.0).into_bytes(),
         });
         parts.reverse();
         parts.join(&b'/')

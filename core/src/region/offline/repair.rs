@@ -4,6 +4,7 @@
 //! holds: a new file would show old bytes, or its writes would be refused. All three are moved past what survives.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
 
 use super::{Edits, Extract, Patch, Paths, all, decode, ino_in, namespace, number_in};
@@ -71,6 +72,16 @@ pub(super) fn at<'d, 'a>(
 /// # Errors
 /// When a record cannot be decoded.
 pub fn repair(drafts: &mut [Draft<'_>], volumes: &[Volume], seed: u64) -> Result<Repairs, KvError> {
+    let labelled = volumes.iter().map(|it| (it.id.to_string(), it.clone()));
+    repair_labelled(drafts, &labelled.collect::<Vec<_>>(), seed)
+}
+
+/// As [`repair`], with each volume's label for the reported paths.
+pub(crate) fn repair_labelled(
+    drafts: &mut [Draft<'_>],
+    volumes: &[(String, Volume)],
+    seed: u64,
+) -> Result<Repairs, KvError> {
     let (mut repairs, mut decided, mut gaps) = (Repairs::default(), BTreeMap::new(), Vec::new());
     for Draft { region, state } in drafts.iter() {
         decided.extend(super::decisions(state, region.places)?);

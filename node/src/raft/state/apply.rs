@@ -180,7 +180,7 @@ impl<R: Runtime> GroupState<R> {
         let set = batch.set_group(self.group, record.applied_index(), &bytes);
         set.map_err(failed)?;
         batch.commit().map_err(failed)?;
-        self.inodes.changed(inodes);
+        self.inodes.changed(&inodes);
         self.scale.note(entries.iter().map(entry_bytes).sum());
         for (due, is_born) in due.into_iter().zip(born) {
             self.announce_birth(record, due, is_born);

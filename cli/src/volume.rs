@@ -1,0 +1,272 @@
+//! `polyfs volume`: runs the commands and prints their results. Also resolves `polyfs mount --subdir`.
+
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Component;
+
+use anyhow::bail;
+use polyfs_core::attr::FileKind;
+use polyfs_core::error::FsError;
+use polyfs_core::place::Ino;
+use polyfs_core::vfs::{Call, Reply};
+use polyfs_core::volume::{Quota, VolumeError, VolumeInfo};
+use polyfs_node::client::ClientHandle;
+use polyfs_node::volume;
+use serde_json::{Value, json};
+
+use crate::arguments::Ask;
+use crate::cluster::{self, Reached};
+use crate::operator::utc;
+use crate::output::{self, usage};
+use crate::status::{bytes, table};
+use crate::volume_options::{Create, Limits, MountTree, VolumeCommand};
+
+pub(crate) fn run(command: &VolumeCommand) -> anyhow::Result<()> {
+    let ask = match command {
+        VolumeCommand::Set {
+            limits: Limits {
+                size: None,
+                files: None,
+            },
+            ..
+        } => {
+            return Err(usage("nothing to set: give --size, --files or both"));
+        }
+        VolumeCommand::List { ask, .. } => ask,
+        VolumeCommand::Create(Create { target, .. })
+        | VolumeCommand::Set { target, .. }
+        | VolumeCommand::Remove { target, .. }
+        | VolumeCommand::Restore { target, .. } => &target.ask,
+    };
+    match cluster::block_on(execute(command, ask)) {
+        Ok((json, _)) if ask.json => output::print(&format!("{json:#}")),
+        Ok((_, text)) => output::print(&text),
+        Err(error) => {
+            if ask.json {
+                let json = json!({ "done": false, "code": code(&error), "why": error.to_string() });
+                output::print(&format!("{json:#}"))?;
+            }
+            Err(error)
+        }
+    }
+}
+
+/// Returns the result as JSON and as text.
+async fn execute(command: &VolumeCommand, ask: &Ask) -> anyhow::Result<(Value, String)> {
+    let access = &cluster::reach(&ask.cluster).await?;
+    let changed = match command {
+        VolumeCommand::List { all, .. } => {
+            let mut volumes = volume::list(access).await?;
+            volumes.retain(|it| *all || it.is_live());
+            volumes.sort_by(|a, b| a.record.name.cmp(&b.record.name));
+            return Ok((volumes.iter().map(to_json).collect(), to_table(&volumes)));
+        }
+        VolumeCommand::Create(options) => create(access, options).await?,
+        VolumeCommand::Set { target, limits } => {
+            let found = volume::find(access, &target.name).await?;
+            let quota = Quota {
+                bytes: limits
+                    .size
+                    .map_or(found.record.quota.bytes, |limit| limit.0),
+                files: limits
+                    .files
+                    .map_or(found.record.quota.files, |limit| limit.0),
+            };
+            volume::set_quota(access, &found, quota).await?
+        }
+        VolumeCommand::Remove { target, now } => volume::remove(access, &target.name, *now).await?,
+        VolumeCommand::Restore { target, new_name } => {
+            volume::restore(
+                access,
+                &target.name,
+                new_name.as_ref().unwrap_or(&target.name),
+            )
+            .await?
+        }
+    };
+    if let Some(warning) = quota_warning(&changed) {
+        output::notice(&warning);
+    }
+    Ok((
+        json!({ "done": true, "volume": to_json(&changed) }),
+        summary(&changed),
+    ))
+}
+
+/// A new root belongs to the caller, as a new directory would.
+async fn create(access: &Reached, create: &Create) -> Result<VolumeInfo, VolumeError> {
+    let (name, mut options) = (&create.target.name, create.options());
+    match volume::find(access, name).await {
+        Ok(_) => {}
+        Err(VolumeError::NotFound(_)) => {
+            let caller = std::fs::metadata("/proc/self").ok();
+            options.uid = options.uid.or(caller.as_ref().map(|it| it.uid()));
+            options.gid = options.gid.or(caller.as_ref().map(|it| it.gid()));
+        }
+        Err(error) => return Err(error),
+    }
+    volume::create(access, name, &options).await
+}
+
+fn code(error: &anyhow::Error) -> &'static str {
+    match error.downcast_ref() {
+        Some(VolumeError::NotFound(_)) => "not_found",
+        Some(VolumeError::Mounted { .. }) => "mounted",
+        Some(VolumeError::Exists(_) | VolumeError::NameTaken(_)) => "exists",
+        Some(VolumeError::Unavailable) | None => "unavailable",
+        Some(_) => "refused",
+    }
+}
+
+fn limits(quota: Quota) -> [String; 2] {
+    [
+        quota.bytes.map(bytes),
+        quota.files.map(|count| count.to_string()),
+    ]
+    .map(|limit| limit.unwrap_or_else(|| "none".into()))
+}
+
+fn summary(volume: &VolumeInfo) -> String {
+    let (name, [size, files]) = (&volume.record.name, limits(volume.record.quota));
+    match volume.record.phase.purge_at() {
+        Some(at) => format!(
+            "volume {name} is removed; `polyfs volume restore {name}` brings it back until {}",
+            utc(at)
+        ),
+        None if volume.is_live() => {
+            format!("volume {name} is ready (size limit: {size}, file limit: {files})")
+        }
+        None => format!("volume {name} is removed, and its data is being deleted"),
+    }
+}
+
+/// A warning for a volume that has used 90% of either limit.
+fn quota_warning(volume: &VolumeInfo) -> Option<String> {
+    let (name, quota, usage) = (&volume.record.name, volume.record.quota, volume.usage);
+    let percent =
+        |used: u64, limit: Option<u64>| (u128::from(used) * 100).checked_div(limit?.into());
+    let used = percent(usage.bytes, quota.bytes).max(percent(usage.files, quota.files))?;
+    (used >= 90 && volume.is_live()).then(|| {
+        format!("warning: volume {name} uses {used}% of its quota; delete files, or raise it with `polyfs volume set`")
+    })
+}
+
+pub(crate) fn to_json(
+    VolumeInfo {
+        id,
+        record,
+        usage,
+        mounts,
+    }: &VolumeInfo,
+) -> Value {
+    json!({
+        "name": record.name,
+        "id": id.0,
+        "state": record.phase.word(),
+        "size": record.quota.bytes,
+        "files": record.quota.files,
+        "used_bytes": usage.bytes,
+        "used_files": usage.files,
+        "mounts": mounts,
+        "created": record.created.map(utc),
+        "purge_at": record.phase.purge_at().map(utc),
+    })
+}
+
+fn to_table(volumes: &[VolumeInfo]) -> String {
+    let mut table = table(&[
+        "name",
+        "state",
+        "used",
+        "size limit",
+        "files",
+        "file limit",
+        "mounted on",
+    ]);
+    for VolumeInfo {
+        record,
+        usage,
+        mounts,
+        ..
+    } in volumes
+    {
+        let state = match record.phase.purge_at() {
+            Some(at) => format!("removed, kept until {}", utc(at)),
+            None => record.phase.word().into(),
+        };
+        let [size, files] = limits(record.quota);
+        table.add_row([
+            record.name.clone(),
+            state,
+            bytes(usage.bytes),
+            size,
+            usage.files.to_string(),
+            files,
+            mounts.join(", "),
+        ]);
+    }
+    table.to_string()
+}
+
+/// The lines of `polyfs status`, each after a newline. Empty if there is only `default` and it has room.
+pub(crate) fn status_text(volumes: &[VolumeInfo]) -> String {
+    let (live, removed): (Vec<_>, Vec<_>) = volumes.iter().partition(|it| it.is_live());
+    let mut text = String::new();
+    if volumes.len() > 1 {
+        let mounted = live.iter().filter(|it| !it.mounts.is_empty()).count();
+        text += &format!("\nvolumes: {}, {mounted} mounted", live.len());
+    }
+    if !removed.is_empty() {
+        let held = removed
+            .iter()
+            .map(|it| it.usage.bytes)
+            .fold(0, u64::saturating_add);
+        text += &format!(
+            "; {} removed, still holding {} (see `polyfs volume list --all`)",
+            removed.len(),
+            bytes(held)
+        );
+    }
+    volumes
+        .iter()
+        .filter_map(quota_warning)
+        .fold(text, |text, line| text + "\n" + &line)
+}
+
+/// The directory to mount. Symlinks are not followed. On failure the session is closed, so that it cannot block a removal.
+pub(crate) async fn resolve_subdir(
+    client: &ClientHandle,
+    root: Ino,
+    tree: &MountTree,
+) -> anyhow::Result<Ino> {
+    let Some(path) = &tree.subdir else {
+        return Ok(root);
+    };
+    let mut dir = root;
+    for part in path.components() {
+        let Component::Normal(name) = part else {
+            continue;
+        };
+        let (done, outcome) = tokio::sync::oneshot::channel();
+        let lookup = Call::Lookup {
+            dir,
+            name: name.as_bytes().to_vec(),
+        };
+        client.call(lookup, Box::new(move |outcome| drop(done.send(outcome))));
+        dir = match outcome.await? {
+            Ok(Reply::Attr(attr)) if attr.kind == FileKind::Directory => attr.ino,
+            other => {
+                let (done, closed) = tokio::sync::oneshot::channel();
+                client.unmount(Box::new(move || done.send(()).unwrap_or(())));
+                closed.await?;
+                let error = other.err().unwrap_or(FsError::NotDirectory);
+                bail!(
+                    "cannot mount --subdir {}: {}: {error}",
+                    path.display(),
+                    name.display()
+                );
+            }
+        };
+    }
+    Ok(dir)
+}

@@ -1,0 +1,260 @@
+//! The arguments of `polyfs volume` and `polyfs mount --volume`, and the parsers for volume options.
+
+use std::path::{Component, PathBuf};
+
+use clap::builder::{PathBufValueParser, TypedValueParser as _};
+use clap::{Args, Subcommand};
+use polyfs_core::attr::MODE_ALL;
+use polyfs_core::volume::{DEFAULT_NAME, VolumeOptions, check_name};
+
+use super::arguments::Ask;
+use super::units;
+
+/// A smaller quota is almost certainly a number without its unit.
+const SIZE_MIN: u64 = 8 << 10;
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum VolumeCommand {
+    /// Create a volume. Succeeds if it already exists with the given options.
+    Create(Create),
+    /// List the volumes with their usage, quotas and mounts.
+    #[command(visible_alias = "ls")]
+    List {
+        /// Include removed volumes.
+        #[arg(long, short)]
+        all: bool,
+        #[command(flatten)]
+        ask: Ask,
+    },
+    /// Change a volume's quota, also while it is mounted.
+    Set {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        limits: Limits,
+    },
+    /// Remove an unmounted volume. It can be restored for 24 hours; then its data is deleted.
+    #[command(visible_alias = "rm")]
+    Remove {
+        #[command(flatten)]
+        target: Target,
+        /// Delete the data now. This cannot be undone.
+        #[arg(long)]
+        now: bool,
+    },
+    /// Bring back the volume that was last removed under a name.
+    Restore {
+        #[command(flatten)]
+        target: Target,
+        /// Restore it under this name.
+        #[arg(long = "as", value_name = "NAME", value_parser = name)]
+        new_name: Option<String>,
+    },
+}
+
+/// The volume that a command applies to.
+#[derive(Args, Debug)]
+pub(crate) struct Target {
+    /// The volume's name: letters, digits, '_', '.' and '-'.
+    #[arg(value_parser = name)]
+    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+}
+
+/// `polyfs volume create`.
+#[derive(Args, Debug)]
+pub(crate) struct Create {
+    #[command(flatten)]
+    pub(crate) target: Target,
+    #[command(flatten)]
+    limits: Limits,
+    /// The numeric owner of the root directory [default: the user who runs this command].
+    #[arg(long, allow_hyphen_values = true, value_parser = id)]
+    uid: Option<u32>,
+    /// The numeric group of the root directory [default: that user's group].
+    #[arg(long, allow_hyphen_values = true, value_parser = id)]
+    gid: Option<u32>,
+    /// The permissions of the root directory, such as 750, 1777 or u=rwx,g=rx [default: 755].
+    #[arg(long, allow_hyphen_values = true, value_parser = mode)]
+    mode: Option<u16>,
+}
+
+impl Create {
+    pub(crate) fn options(&self) -> VolumeOptions {
+        VolumeOptions {
+            size: self.limits.size.and_then(|limit| limit.0),
+            files: self.limits.files.and_then(|limit| limit.0),
+            uid: self.uid,
+            gid: self.gid,
+            mode: self.mode,
+        }
+    }
+}
+
+/// The quota flags.
+#[derive(Args, Debug)]
+pub(crate) struct Limits {
+    /// Limit the space that files use, before replication: such as 10G, 1.5TiB or `none`.
+    #[arg(long, allow_hyphen_values = true, value_parser = size)]
+    pub(crate) size: Option<Limit>,
+    /// Limit the number of files, directories and symlinks: such as 5000, 100k, 2M or `none`.
+    #[arg(long, value_name = "N", allow_hyphen_values = true, value_parser = files)]
+    pub(crate) files: Option<Limit>,
+}
+
+/// A limit that was typed; `None` is unlimited.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Limit(pub(crate) Option<u64>);
+
+/// Which directory tree `polyfs mount` shows.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct MountTree {
+    /// The volume to mount [default: default].
+    #[arg(long, value_name = "NAME", value_parser = name)]
+    pub(crate) volume: Option<String>,
+    /// Mount only this existing directory of the volume.
+    #[arg(long, value_name = "PATH", value_parser = PathBufValueParser::new().try_map(subdir))]
+    pub(crate) subdir: Option<PathBuf>,
+}
+
+impl MountTree {
+    pub(crate) fn volume(&self) -> &str {
+        self.volume.as_deref().unwrap_or(DEFAULT_NAME)
+    }
+}
+
+fn name(text: &str) -> Result<String, String> {
+    check_name(text)
+        .map(|()| text.into())
+        .map_err(|error| error.to_string())
+}
+
+fn subdir(path: PathBuf) -> Result<PathBuf, String> {
+    match path.components().any(|part| part == Component::ParentDir) {
+        true => Err("write a path from the volume's root, without `..`".into()),
+        false => Ok(path),
+    }
+}
+
+fn is_unlimited(text: &str) -> bool {
+    ["none", "unlimited", "off"]
+        .iter()
+        .any(|word| text.trim().eq_ignore_ascii_case(word))
+}
+
+fn size(text: &str) -> Result<Limit, String> {
+    if is_unlimited(text) {
+        return Ok(Limit(None));
+    }
+    match units::size(text)? {
+        ..SIZE_MIN => Err(
+            "the smallest quota is 8KiB; write a size such as 10G, or `none` for no limit".into(),
+        ),
+        bytes => Ok(Limit(Some(bytes))),
+    }
+}
+
+fn files(text: &str) -> Result<Limit, String> {
+    if is_unlimited(text) {
+        return Ok(Limit(None));
+    }
+    let has_multiplier = text.trim().ends_with(['k', 'K', 'm', 'M', 'g', 'G']);
+    match if has_multiplier {
+        units::size(text)
+    } else {
+        units::count(text)
+    } {
+        Ok(count @ 1..) => Ok(Limit(Some(count))),
+        _ => Err("write a positive number such as 5000, 100k or 2M, or `none` for no limit".into()),
+    }
+}
+
+/// Names are refused: they mean different IDs on different hosts and inside containers.
+fn id(text: &str) -> Result<u32, String> {
+    let id = text.trim().parse().ok().filter(|id| *id != u32::MAX);
+    id.ok_or_else(|| "write a numeric ID from 0 to 4294967294; `id NAME` shows it".into())
+}
+
+/// Octal, as `ls` shows it, or as chmod's assignments.
+fn mode(text: &str) -> Result<u16, String> {
+    let text = text.trim();
+    let octal = u16::from_str_radix(text.strip_prefix("0o").unwrap_or(text), 8).ok();
+    let mode = octal
+        .or_else(|| listed_mode(text))
+        .or_else(|| assigned_mode(text));
+    mode.filter(|mode| *mode <= MODE_ALL).ok_or_else(|| {
+        "write an octal mode up to 7777, such as 750 (quoted in YAML), or u=rwx,g=rx".into()
+    })
+}
+
+fn listed_mode(text: &str) -> Option<u16> {
+    let letters = Some(text.strip_prefix('d').unwrap_or(text)).filter(|it| it.len() == 9)?;
+    letters
+        .chars()
+        .zip("rwx".chars().cycle())
+        .try_fold(0, |mode, (letter, set)| {
+            (letter == set || letter == '-').then(|| mode << 1 | u16::from(letter == set))
+        })
+}
+
+fn assigned_mode(text: &str) -> Option<u16> {
+    let bits = |letters: &str, known: &str, masks: &[u16]| {
+        letters
+            .chars()
+            .try_fold(0, |bits, letter| Some(bits | masks[known.find(letter)?]))
+    };
+    text.split(',').try_fold(0, |mode: u16, clause| {
+        let (who, what) = clause.split_once('=').filter(|(who, _)| !who.is_empty())?;
+        let who: u16 = bits(who, "ugoa", &[0o4700, 0o2070, 0o1007, 0o7777])?;
+        let what: u16 = bits(
+            what,
+            "rwxXst",
+            &[0o444, 0o222, 0o111, 0o111, 0o6000, 0o1000],
+        )?;
+        Some((mode & !who) | (who & what))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_are_accepted_as_people_type_them() {
+        for text in [
+            "750",
+            "0750",
+            "0o750",
+            " 750 ",
+            "rwxr-x---",
+            "drwxr-x---",
+            "u=rwx,g=rx",
+            "a=rx,u=rwx,o=",
+        ] {
+            assert_eq!(mode(text), Ok(0o750), "{text}");
+        }
+        assert_eq!(mode("a=rwxt"), Ok(0o1777));
+        assert_eq!(size("None"), Ok(Limit(None)));
+        assert_eq!(size("1.5 gb"), Ok(Limit(Some(1_500_000_000))));
+        assert_eq!(files("100k"), Ok(Limit(Some(100_000))));
+    }
+
+    #[test]
+    fn a_bad_option_is_named_in_the_error() {
+        for (flag, values) in [
+            ("--size", &["", "0", "10", "-1G", "big", "99EB"][..]),
+            ("--files", &["0", "-1", "1.5", "10MB", "k"]),
+            ("--uid", &["", "-1", "4294967295", "postgres"]),
+            ("--mode", &["", "888", "17777", "rwx", "g+w", "u=é"]),
+            ("--sise", &["10G"]),
+        ] {
+            for value in values {
+                let words = ["polyfs", "volume", "create", "v", flag, value];
+                let error =
+                    super::super::arguments::parse(words.map(Into::into).into()).expect_err(value);
+                assert!(error.to_string().contains(flag), "{error}");
+            }
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! What inodes and operations count against a quota.
+
+use bytes::Bytes;
+
+use crate::footprint::StepKey;
+use crate::ids::VolumeId;
+use crate::level::Level;
+use crate::region::apply::apply_at;
+use crate::region::command::{Applied, Command};
+use crate::region::inode::Inode;
+use crate::region::key::Kind;
+use crate::region::kv::{KvError, KvRead};
+use crate::region::offline::Patch;
+use crate::schema::stored::Stored as _;
+use crate::volume::{Tally, Usage};
+
+/// The volume and the usage of a stored inode record. An undecodable one counts as an empty file; fsck reports it.
+#[must_use]
+pub fn inode_usage(record: &[u8]) -> (VolumeId, Usage) {
+    let (volume, bytes) = Inode::from_stored(record).map_or((VolumeId::DEFAULT, 0), |inode| {
+        (inode.volume, inode.allocated())
+    });
+    (volume, Usage { bytes, files: 1 })
+}
+
+/// How much a command would add to a volume. A dry run gives the exact figure, and zero for a command that is a
+/// duplicate or fails anyway.
+pub(in crate::region) fn growth(
+    state: &dyn KvRead,
+    command: &Command,
+    volume: VolumeId,
+) -> Result<Usage, KvError> {
+    let mut trial = Patch::new(state);
+    if let Applied::Distributed(steps) =
+        apply_at(&mut trial, Level::VOLUMES, command, &Bytes::new())?
+    {
+        let created = steps
+            .iter()
+            .filter(|step| matches!(step.key(), StepKey::NewInode(_)));
+        // Almost always a directory, which takes one page.
+        let each = Usage {
+            bytes: crate::limits::PAGE_BYTES as u64,
+            files: 1,
+        };
+        return Ok(created.fold(Usage::default(), |sum, _| sum.plus(each)));
+    }
+    let mut change = Tally::default();
+    for (key, after) in trial.into_edits() {
+        if key.first() == Some(&(Kind::Inode as u8)) {
+            change.replace(
+                state.get(&key)?.as_deref().map(inode_usage),
+                after.as_deref().map(inode_usage),
+            );
+        }
+    }
+    Ok(change.of(volume))
+}

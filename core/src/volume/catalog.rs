@@ -1,0 +1,373 @@
+//! The master's replicated table of volumes, and the rules of their life cycle.
+//!
+//! ```text
+//!  Creating ──▶ Ready ◀──▶ Removed ──▶ Purging ──▶ forgotten
+//! ```
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use super::options::{VolumeOptions, check_name};
+use crate::ids::VolumeId;
+use crate::place::Salt;
+use crate::planted;
+use crate::schema::volume::{
+    Phase, VolumeChange, VolumeEntry, VolumeError, VolumeInfo, VolumeRecord,
+};
+use crate::time::Timestamp;
+
+/// The name of [`VolumeId::DEFAULT`].
+pub const DEFAULT_NAME: &str = "default";
+/// How long a removed volume can be restored.
+pub const RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
+/// The list of all volumes must fit in one frame.
+const VOLUMES_MAX: usize = 4096;
+
+impl Phase {
+    /// Whether the volume holds its name.
+    #[must_use]
+    pub const fn is_live(self) -> bool {
+        matches!(self, Self::Creating | Self::Ready)
+    }
+
+    /// The end of the retention period, if the volume is in it.
+    #[must_use]
+    pub const fn purge_at(self) -> Option<Timestamp> {
+        match self {
+            Self::Removed { purge_at } => Some(purge_at),
+            Self::Creating | Self::Ready | Self::Purging => None,
+        }
+    }
+
+    /// The word for it in listings and events.
+    #[must_use]
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::Creating => "creating",
+            Self::Ready => "ready",
+            Self::Removed { .. } => "removed",
+            Self::Purging => "purging",
+        }
+    }
+}
+
+impl VolumeInfo {
+    /// Whether it has not been removed.
+    #[must_use]
+    pub const fn is_live(&self) -> bool {
+        self.record.phase.is_live()
+    }
+}
+
+impl VolumeRecord {
+    /// A ready volume without a quota.
+    #[must_use]
+    pub fn plain(name: String) -> Self {
+        let options = VolumeOptions::default();
+        Self {
+            name,
+            phase: Phase::Ready,
+            quota: options.quota(),
+            root: options.root(Salt(0)),
+            created: None,
+            revision: 0,
+        }
+    }
+
+    /// A unique name for reports and salvage: removed volumes may share theirs.
+    #[must_use]
+    pub fn label(&self, id: VolumeId) -> String {
+        match self.phase.is_live() {
+            true => self.name.clone(),
+            false => format!("{:.200}+{}-{}", self.name, self.phase.word(), id.0),
+        }
+    }
+}
+
+/// The result of an accepted entry.
+pub(crate) struct Outcome {
+    pub(crate) id: VolumeId,
+    pub(crate) record: VolumeRecord,
+    /// For `polyfs events`; `None` if there is nothing to report.
+    pub(crate) event: Option<String>,
+}
+
+/// All volumes that have not been purged completely.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Catalog(BTreeMap<VolumeId, VolumeRecord>);
+
+impl Default for Catalog {
+    fn default() -> Self {
+        Self([(VolumeId::DEFAULT, VolumeRecord::plain(DEFAULT_NAME.into()))].into())
+    }
+}
+
+impl Catalog {
+    /// One volume.
+    #[must_use]
+    pub fn get(&self, id: VolumeId) -> Option<&VolumeRecord> {
+        self.0.get(&id)
+    }
+
+    /// All volumes, oldest first.
+    pub fn iter(&self) -> impl Iterator<Item = (VolumeId, &VolumeRecord)> {
+        self.0.iter().map(|(id, record)| (*id, record))
+    }
+
+    /// The records to store. That of `default` is implied until it changes, which needs feature level 4.
+    pub(crate) fn stored(&self) -> impl Iterator<Item = (VolumeId, &VolumeRecord)> {
+        self.iter()
+            .filter(|(id, record)| *id != VolumeId::DEFAULT || record.revision > 0)
+    }
+
+    pub(crate) fn insert(&mut self, id: VolumeId, record: VolumeRecord) {
+        self.0.insert(id, record);
+    }
+
+    /// The volume that holds a name.
+    pub(crate) fn named(&self, name: &str) -> Option<(VolumeId, &VolumeRecord)> {
+        self.iter()
+            .find(|(_, record)| record.name == name && record.phase.is_live())
+    }
+
+    /// Applies an entry. `last` is the highest ID issued. A repeated entry succeeds and changes nothing.
+    pub(crate) fn apply(
+        &mut self,
+        entry: VolumeEntry,
+        now: Timestamp,
+        last: &mut VolumeId,
+        is_mounted: &dyn Fn(VolumeId) -> bool,
+    ) -> Result<Outcome, VolumeError> {
+        match entry {
+            VolumeEntry::Create { name, quota, root } => {
+                let (phase, created) = (Phase::Creating, Some(now));
+                let record = VolumeRecord {
+                    name,
+                    phase,
+                    quota,
+                    root,
+                    created,
+                    revision: 1,
+                };
+                let id = self.create(record, last)?;
+                Ok(Outcome {
+                    id,
+                    record: self.0[&id].clone(),
+                    event: None,
+                })
+            }
+            VolumeEntry::Change {
+                id,
+                revision,
+                change,
+            } => self.change(id, revision, &change, now, is_mounted(id)),
+        }
+    }
+
+    fn create(&mut self, new: VolumeRecord, last: &mut VolumeId) -> Result<VolumeId, VolumeError> {
+        check_name(&new.name)?;
+        let repeated = self
+            .iter()
+            .find(|(_, old)| old.root == new.root && old.name == new.name);
+        if let Some((id, _)) = repeated.or_else(|| self.named(&new.name)) {
+            return Ok(id);
+        }
+        if self.0.len() >= VOLUMES_MAX || *last >= VolumeId::MAX {
+            return Err(VolumeError::TooMany);
+        }
+        last.0 += 1;
+        self.0.insert(*last, new);
+        Ok(*last)
+    }
+
+    fn change(
+        &mut self,
+        id: VolumeId,
+        revision: u64,
+        change: &VolumeChange,
+        now: Timestamp,
+        is_mounted: bool,
+    ) -> Result<Outcome, VolumeError> {
+        let old = self
+            .get(id)
+            .ok_or_else(|| VolumeError::NotFound(format!("with ID {}", id.0)))?;
+        let (mut record, verb) = transition(old, change, now)?;
+        let (name, forgets) = (record.name.clone(), *change == VolumeChange::Forget);
+        if record == *old && !forgets {
+            return Ok(Outcome {
+                id,
+                record,
+                event: None,
+            });
+        }
+        if revision != old.revision && !planted!("volume_revision_unchecked") {
+            return Err(VolumeError::Conflict(name));
+        }
+        if record.phase.is_live() {
+            if self.named(&name).is_some_and(|(holder, _)| holder != id) {
+                return Err(VolumeError::NameTaken(name));
+            }
+        } else if id == VolumeId::DEFAULT {
+            return Err(VolumeError::IsDefault);
+        } else if is_mounted && !planted!("mounted_volume_removed") {
+            // Hosts are not replicated: the master that responds adds them.
+            return Err(VolumeError::Mounted {
+                name,
+                hosts: Vec::new(),
+            });
+        }
+        record.revision += 1;
+        match forgets {
+            true => self.0.remove(&id),
+            false => self.0.insert(id, record.clone()),
+        };
+        Ok(Outcome {
+            id,
+            record,
+            event: Some(format!("volume {name} {verb}")),
+        })
+    }
+}
+
+/// The record after a change, and the words for its event.
+fn transition(
+    old: &VolumeRecord,
+    change: &VolumeChange,
+    now: Timestamp,
+) -> Result<(VolumeRecord, &'static str), VolumeError> {
+    let mut new = old.clone();
+    let (phase, verb) = match (change, old.phase) {
+        (VolumeChange::Activate, Phase::Creating | Phase::Ready) => (Phase::Ready, "was created"),
+        (VolumeChange::SetQuota(quota), Phase::Creating | Phase::Ready) => {
+            new.quota = *quota;
+            (old.phase, "has a new quota")
+        }
+        (VolumeChange::Remove, Phase::Ready) => (
+            Phase::Removed {
+                purge_at: now + RETENTION,
+            },
+            "was removed",
+        ),
+        (VolumeChange::Remove, Phase::Removed { .. }) => (old.phase, "was removed"),
+        // A volume that was never ready has nothing to restore.
+        (VolumeChange::Remove | VolumeChange::Purge, _) => (Phase::Purging, "is being purged"),
+        (VolumeChange::Restore(name), Phase::Removed { .. } | Phase::Ready) => {
+            check_name(name)?;
+            new.name.clone_from(name);
+            (Phase::Ready, "was restored")
+        }
+        (VolumeChange::Restore(_), Phase::Purging) => return Err(VolumeError::Purging(new.name)),
+        (VolumeChange::Forget, Phase::Purging) => (old.phase, "was purged"),
+        _ => return Err(VolumeError::Conflict(new.name)),
+    };
+    Ok((VolumeRecord { phase, ..new }, verb))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use VolumeChange::{Activate, Forget, Purge, Remove, Restore};
+
+    #[derive(Default)]
+    struct Master {
+        catalog: Catalog,
+        last: VolumeId,
+        is_mounted: bool,
+    }
+
+    impl Master {
+        fn apply(&mut self, entry: VolumeEntry) -> Result<Outcome, VolumeError> {
+            self.last = self.last.max(VolumeId::DEFAULT);
+            self.catalog
+                .apply(entry, Timestamp::default(), &mut self.last, &|_| {
+                    self.is_mounted
+                })
+        }
+
+        fn create(&mut self, salt: u64) -> VolumeId {
+            let options = VolumeOptions::default();
+            let (name, quota, root) = ("db".into(), options.quota(), options.root(Salt(salt)));
+            self.apply(VolumeEntry::Create { name, quota, root })
+                .unwrap()
+                .id
+        }
+
+        /// Sends every change twice.
+        fn change(
+            &mut self,
+            id: VolumeId,
+            revision: u64,
+            change: VolumeChange,
+        ) -> Result<&'static str, VolumeError> {
+            let entry = VolumeEntry::Change {
+                id,
+                revision,
+                change,
+            };
+            let first = self.apply(entry.clone())?.record;
+            if self.catalog.get(id).is_some() {
+                assert_eq!(self.apply(entry).unwrap().record, first);
+            }
+            Ok(first.phase.word())
+        }
+    }
+
+    #[test]
+    fn a_removed_volume_frees_its_name_and_can_be_restored_until_purged() {
+        let mut master = Master::default();
+        assert_eq!(master.catalog.stored().count(), 0);
+        let old = master.create(1);
+        assert_eq!(master.create(2), old);
+        assert_eq!(master.change(old, 1, Activate), Ok("ready"));
+        assert_eq!(master.change(old, 2, Remove), Ok("removed"));
+        assert_eq!(master.create(1), old, "a late duplicate creates nothing");
+        assert_ne!(master.create(3), old);
+        assert_eq!(
+            master.change(old, 3, Restore("db".into())),
+            Err(VolumeError::NameTaken("db".into()))
+        );
+        assert_eq!(master.change(old, 3, Restore("old".into())), Ok("ready"));
+        assert!(master.change(old, 4, Forget).is_err());
+        assert_eq!(master.change(old, 4, Purge), Ok("purging"));
+        assert_eq!(
+            master.change(old, 5, Restore("old".into())),
+            Err(VolumeError::Purging("old".into()))
+        );
+        master.change(old, 5, Forget).unwrap();
+        assert_eq!(master.catalog.get(old), None);
+    }
+
+    #[test]
+    fn a_delayed_purge_does_not_undo_a_restore() {
+        let mut master = Master::default();
+        let id = master.create(1);
+        for (revision, change) in (1..).zip([Activate, Remove, Restore("db".into())]) {
+            master.change(id, revision, change).unwrap();
+        }
+        assert_eq!(
+            master.change(id, 3, Purge),
+            Err(VolumeError::Conflict("db".into()))
+        );
+    }
+
+    #[test]
+    fn default_and_mounted_volumes_cannot_be_removed() {
+        let mut master = Master::default();
+        let id = master.create(1);
+        master.change(id, 1, Activate).unwrap();
+        master.is_mounted = true;
+        for change in [Remove, Purge] {
+            assert_eq!(
+                master.change(VolumeId::DEFAULT, 0, change.clone()),
+                Err(VolumeError::IsDefault)
+            );
+            assert!(matches!(
+                master.change(id, 2, change),
+                Err(VolumeError::Mounted { .. })
+            ));
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! What fsck needs to know about volumes: their roots for paths, and which of them are half purged.
+
+use std::collections::BTreeSet;
+
+use polyfs_core::ids::VolumeId;
+use polyfs_core::place::Ino;
+use polyfs_core::volume::{Phase, VolumeError, VolumeInfo};
+
+use crate::access::Access;
+use crate::runtime::Runtime;
+
+/// The master's catalog at one moment.
+pub(super) struct Volumes(Vec<VolumeInfo>);
+
+impl Volumes {
+    /// `None` if the master is unavailable.
+    pub(super) async fn fetch<R: Runtime>(access: &Access<R>) -> Option<Self> {
+        match crate::volume::list(access).await {
+            Err(VolumeError::Unsupported) => Some(Self(Vec::new())),
+            listed => listed.ok().map(Self),
+        }
+    }
+
+    /// A purge deletes names before inodes, which looks like damage.
+    pub(super) fn purging(&self) -> BTreeSet<VolumeId> {
+        self.0
+            .iter()
+            .filter(|it| it.record.phase == Phase::Purging)
+            .map(|it| it.id)
+            .collect()
+    }
+
+    /// The root and the label of each volume but `default`.
+    pub(super) fn roots(&self) -> impl Iterator<Item = (Ino, String)> {
+        let others = self.0.iter().filter(|it| it.id != VolumeId::DEFAULT);
+        others.map(|it| (it.id.root(), it.record.label(it.id)))
+    }
+}

@@ -1,0 +1,11 @@
+//! Volumes at run time: the admin commands, the master's service, and each node's usage reports.
+//!
+//! The rules are in [`polyfs_core::volume`].
+
+mod admin;
+pub(crate) mod quotas;
+pub(crate) mod reporter;
+pub(crate) mod service;
+pub(crate) mod statfs;
+
+pub use admin::{create, find, list, remove, restore, set_quota};

@@ -1,0 +1,271 @@
+//! The master's side of volumes: it answers requests, and finishes creations and purges in the background.
+//!
+//! Throughout, `None` means that the caller must retry, usually because this node is not the master.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use polyfs_core::ids::{SessionId, VolumeId};
+use polyfs_core::level::Level;
+use polyfs_core::master::entry::{Entry, Reply};
+use polyfs_core::master::state::MasterState;
+use polyfs_core::request::Space;
+use polyfs_core::time::Instant;
+use polyfs_core::volume::{
+    Phase, Sweep, UsageLedger, VolumeChange, VolumeEntry, VolumeError, VolumeInfo, VolumeRecord,
+    VolumeReply, VolumeRequest, VolumeStats,
+};
+
+use crate::master::Master;
+use crate::runtime::Runtime;
+
+/// The time between checks for unfinished work.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+type Changed = Result<(VolumeId, VolumeRecord), VolumeError>;
+
+/// What one master knows about volumes beyond the replicated state.
+#[derive(Default)]
+pub(crate) struct VolumeView {
+    ledger: UsageLedger,
+    /// The version of the region map that the ledger has.
+    map_version: u64,
+    hosts: BTreeMap<SessionId, String>,
+}
+
+impl VolumeView {
+    fn follow(&mut self, state: &MasterState) {
+        if self.map_version < state.header.map_version {
+            self.map_version = state.header.map_version;
+            let groups = state.groups.iter();
+            let meta = groups.filter(|(_, group)| matches!(group.region, Some((Space::Meta, _))));
+            self.ledger
+                .set_regions(meta.map(|(id, group)| (*id, group.epoch)).collect());
+        }
+    }
+
+    fn mounts(&self, state: &MasterState, volume: VolumeId) -> Vec<String> {
+        let live = state
+            .sessions
+            .iter()
+            .filter(|(_, it)| it.volume == volume && !it.ended);
+        let hosts =
+            live.map(|(id, _)| self.hosts.get(id).map_or("an unknown host", String::as_str));
+        BTreeSet::from_iter(hosts)
+            .into_iter()
+            .map(String::from)
+            .collect()
+    }
+
+    fn describe(&self, state: &MasterState, id: VolumeId, record: &VolumeRecord) -> VolumeInfo {
+        VolumeInfo {
+            id,
+            record: record.clone(),
+            usage: self.ledger.total(id),
+            mounts: self.mounts(state, id),
+        }
+    }
+
+    fn list(&self, state: &MasterState, name: Option<&str>) -> VolumeReply {
+        let wanted = state
+            .catalog
+            .iter()
+            .filter(|(_, it)| name.is_none_or(|name| it.name == name));
+        VolumeReply::Volumes(
+            wanted
+                .map(|(id, it)| self.describe(state, id, it))
+                .collect(),
+        )
+    }
+
+    fn changed(&self, state: &MasterState, mut result: Changed) -> VolumeReply {
+        if let Err(VolumeError::Mounted { name, hosts }) = &mut result
+            && let Some(volume) = state.volumes.get(name)
+        {
+            *hosts = self.mounts(state, volume.id);
+        }
+        VolumeReply::Changed(result.map(|(id, record)| self.describe(state, id, &record)))
+    }
+}
+
+fn with_view<R: Runtime, T>(
+    master: &Master<R>,
+    read: impl FnOnce(&mut VolumeView, &MasterState, Instant) -> T,
+) -> Option<T> {
+    let state = master.state()?;
+    master.steering(|steering, now| {
+        steering.volumes.follow(&state);
+        read(&mut steering.volumes, &state, now.mono)
+    })
+}
+
+/// Records the host of a session's mount. A peer without a network address runs on the master's host.
+pub(crate) fn note_host<R: Runtime>(master: &Master<R>, session: SessionId, peer: &str) {
+    let own = master.node.address();
+    let host = match peer.parse::<SocketAddr>() {
+        Ok(address) => address.ip().to_canonical().to_string(),
+        Err(_) => own
+            .rsplit_once(':')
+            .map_or(&own[..], |(host, _)| host)
+            .to_owned(),
+    };
+    with_view(master, |view, _, _| view.hosts.insert(session, host));
+}
+
+/// Whether a session's volume is so close to its quota that buffered writes may not fit.
+pub(crate) fn is_near_quota<R: Runtime>(master: &Master<R>, session: SessionId) -> bool {
+    let is_low = with_view(master, |view, state, now| {
+        let volume = state.sessions.get(&session)?.volume;
+        let quota = state.catalog.get(volume)?.quota;
+        quota.bytes?;
+        Some(
+            quota.is_low(
+                view.ledger
+                    .is_settled(now)
+                    .then(|| view.ledger.total(volume)),
+            ),
+        )
+    });
+    is_low.flatten() == Some(true)
+}
+
+pub(crate) async fn respond<R: Runtime>(
+    master: &Master<R>,
+    request: VolumeRequest,
+) -> Option<VolumeReply> {
+    if master.state()?.level < Level::VOLUMES {
+        return None;
+    }
+    match request {
+        VolumeRequest::List => with_view(master, |view, state, now| {
+            view.ledger.is_settled(now).then(|| view.list(state, None))
+        })?,
+        VolumeRequest::Find(name) => {
+            with_view(master, |view, state, _| view.list(state, Some(&name)))
+        }
+        VolumeRequest::Propose(entry) => {
+            let result = match propose(master, entry).await? {
+                Ok((id, record)) if record.phase == Phase::Creating => {
+                    activate(master, id, &record).await?
+                }
+                result => result,
+            };
+            with_view(master, |view, state, _| view.changed(state, result))
+        }
+        VolumeRequest::Stats { session } => stats(master, session),
+        VolumeRequest::Report(report) => with_view(master, |view, state, now| {
+            let last = state.header.last_volume;
+            VolumeReply::Quotas(view.ledger.report(now, report, &state.catalog, last))
+        }),
+    }
+}
+
+/// Without a quota, `default` shows the whole cluster.
+fn stats<R: Runtime>(master: &Master<R>, session: SessionId) -> Option<VolumeReply> {
+    let cluster = master.cluster_stats()?;
+    with_view(master, |view, state, now| {
+        let volume = state.sessions.get(&session)?.volume;
+        let quota = state.catalog.get(volume)?.quota;
+        if volume == VolumeId::DEFAULT && !quota.is_limited() {
+            return Some(VolumeReply::ClusterStats(cluster));
+        }
+        let stats = VolumeStats {
+            quota,
+            usage: view.ledger.total(volume),
+            cluster_free: cluster.bytes_free,
+        };
+        view.ledger
+            .is_settled(now)
+            .then_some(VolumeReply::Stats(stats))
+    })?
+}
+
+async fn propose<R: Runtime>(master: &Master<R>, entry: VolumeEntry) -> Option<Changed> {
+    match master.propose_dated(&[Entry::Volume(entry)]).await? {
+        Reply::VolumeChanged(result) => Some(result),
+        _ => None,
+    }
+}
+
+async fn change<R: Runtime>(
+    master: &Master<R>,
+    id: VolumeId,
+    record: &VolumeRecord,
+    change: VolumeChange,
+) -> Option<Changed> {
+    let revision = record.revision;
+    propose(
+        master,
+        VolumeEntry::Change {
+            id,
+            revision,
+            change,
+        },
+    )
+    .await
+}
+
+async fn activate<R: Runtime>(
+    master: &Master<R>,
+    id: VolumeId,
+    record: &VolumeRecord,
+) -> Option<Changed> {
+    run(master, &mut Sweep::create(id, record.root)).await?;
+    change(master, id, record, VolumeChange::Activate).await
+}
+
+/// Continues a sweep until it ends or an operation fails.
+async fn run<R: Runtime>(master: &Master<R>, sweep: &mut Sweep) -> Option<()> {
+    while let Some(op) = sweep.operation() {
+        master.steering(|_, _| ())?;
+        let (reply, held) = master.node.router().volume_op(op).await?;
+        sweep.advance(&reply, held);
+    }
+    Some(())
+}
+
+/// Finishes interrupted creations, and purges removed volumes. Runs until the node stops.
+pub(crate) async fn maintain<R: Runtime>(master: Arc<Master<R>>) {
+    let mut purge = None;
+    while !master.node.is_stopped() {
+        master.node.runtime().rest(CHECK_INTERVAL).await;
+        if master.steering(|_, _| ()).is_some() {
+            maintain_once(&master, &mut purge).await;
+        }
+    }
+}
+
+async fn maintain_once<R: Runtime>(
+    master: &Master<R>,
+    purge: &mut Option<(BTreeSet<VolumeId>, Sweep)>,
+) -> Option<()> {
+    with_view(master, |view, state, _| {
+        view.hosts.retain(|id, _| state.sessions.contains_key(id))
+    })?;
+    let (state, now) = (master.state()?, master.node.runtime().now().wall);
+    let mut due = BTreeSet::new();
+    for (id, record) in state.catalog.iter() {
+        match record.phase {
+            Phase::Creating => drop(activate(master, id, record).await),
+            Phase::Removed { purge_at } if purge_at <= now => {
+                drop(change(master, id, record, VolumeChange::Purge).await)
+            }
+            // The master forgets a session once every region refuses it.
+            Phase::Purging if state.sessions.values().all(|it| it.volume != id) => {
+                drop(due.insert(id))
+            }
+            Phase::Ready | Phase::Removed { .. } | Phase::Purging => {}
+        }
+    }
+    if due.is_empty() {
+        return None;
+    }
+    let (_, sweep) = purge.get_or_insert_with(|| (due.clone(), Sweep::purge(&due)));
+    run(master, sweep).await?;
+    for id in purge.take()?.0 {
+        change(master, id, state.catalog.get(id)?, VolumeChange::Forget).await;
+    }
+    Some(())
+}

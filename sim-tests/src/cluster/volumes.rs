@@ -1,0 +1,99 @@
+//! Tenants create, fill, remove, restore and purge volumes, beside the usual workload, faults and splits.
+//!
+//! Tenants check what a user sees. At the end, the regions must hold exactly the volumes that were kept.
+
+mod tenant;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use futures::future::select;
+use polyfs_core::ids::{GroupId, VolumeId};
+use polyfs_core::place::Ino;
+use polyfs_core::region::inode_usage;
+use polyfs_core::region::key::{self, Kind};
+use polyfs_core::request::ChunkName;
+use polyfs_runtime_sim::World;
+
+use self::tenant::Board;
+use super::{Course, Plan, Run, Witnesses, programs};
+use crate::workload::Seat;
+
+const TENANTS: Seat = Seat(200);
+
+/// Runs a seed.
+///
+/// # Panics
+/// When isolation, accounting or a quota is violated, or the cluster stops making progress.
+#[must_use]
+pub fn run(seed: u64) -> Run {
+    World::run(seed, async move |world| {
+        let plan = Plan {
+            bulk: false,
+            fills: false,
+            ..Plan::draw(&world).made_elastic(&world)
+        };
+        let course = Course::begin(world, plan, Witnesses::default());
+        let _listening = course.shared.seen.listen();
+        let formed = course.form().await;
+        // Their writes beyond the quota are logged as lost.
+        course.disturbed.lock().insert(TENANTS);
+        let board = Arc::new(Board::default());
+        let (theirs, waypoints) = (Arc::clone(&board), programs::waypoints(&course.plan));
+        let machine = course.world.machine("tenants");
+        machine
+            .start(move |runtime| tenant::run_all(runtime, waypoints.clone(), Arc::clone(&theirs)));
+        select(Box::pin(course.work()), Box::pin(course.operate())).await;
+        board.stop.store(true, Ordering::Release);
+        course.come_to_rest().await;
+        course
+            .until("do the tenants finish", |_| board.kept.get().is_some())
+            .await;
+        let kept = BTreeSet::from_iter(board.kept.get().copied());
+        let is_purged = |course: &Course| {
+            [Kind::Inode, Kind::Chunk]
+                .iter()
+                .all(|kind| stored(course, *kind).as_ref() == Some(&kept))
+        };
+        course
+            .until(
+                "do the regions hold exactly the volumes that were kept",
+                is_purged,
+            )
+            .await;
+        let served = course.recover().await;
+        course.end(formed, served).await
+    })
+}
+
+/// The volumes other than `default` that have inodes, or chunks; `None` while a region has no leader.
+fn stored(course: &Course, kind: Kind) -> Option<BTreeSet<VolumeId>> {
+    let (mut volumes, (from, to)) = (BTreeSet::new(), key::all_of(kind));
+    for group in course
+        .shared
+        .groups()
+        .into_iter()
+        .filter(|group| *group != GroupId::MASTER)
+    {
+        let leader = course.shared.leader(group)?;
+        let replica = course.shared.nodes.lock()[&leader].replica(group)?;
+        for (key, value) in replica
+            .state()
+            .read(|state| state.scan(&from, &to, usize::MAX))
+            .ok()?
+        {
+            volumes.insert(match kind {
+                Kind::Inode => inode_usage(&value).0,
+                _ => ChunkName {
+                    ino: Ino(0),
+                    version: key::number(&key, 2)?,
+                    number: 0,
+                }
+                .volume(),
+            });
+        }
+    }
+    volumes.remove(&VolumeId::DEFAULT);
+    Some(volumes)
+}
