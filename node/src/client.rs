@@ -597,6 +597,10 @@ impl Inner {
                             .map(|told| Deed::Mounted(told, Ok(root))),
                     );
                 }
+                Output::Refused { volume } if self.mounted.is_none() => {
+                    let volume = String::from_utf8_lossy(&volume);
+                    tracing::warn!(%volume, "the volume was removed or the token was revoked; all calls fail until it is mounted again");
+                }
                 Output::Refused { volume } => {
                     deeds.extend(
                         self.mounted

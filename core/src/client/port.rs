@@ -161,7 +161,7 @@ pub enum Output {
         /// The root of the volume.
         root: Ino,
     },
-    /// The mount can't be made.
+    /// The master refused a session. If the client was mounted, its calls fail from now on.
     Refused {
         /// Why: no such volume.
         volume: Name,

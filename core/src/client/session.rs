@@ -46,6 +46,8 @@ enum Stage {
     Open(Live),
     /// All leases are returned, and the master is being notified.
     Closing(SessionId),
+    /// A mounted client was refused a new session.
+    Denied,
     Gone,
 }
 
@@ -105,7 +107,7 @@ impl Session {
     pub(super) const fn live(&self) -> Option<Live> {
         match self.stage {
             Stage::Open(live) => Some(live),
-            Stage::Opening | Stage::Closing(_) | Stage::Gone => None,
+            Stage::Opening | Stage::Closing(_) | Stage::Denied | Stage::Gone => None,
         }
     }
 
@@ -162,7 +164,7 @@ impl Session {
                 env.timers.set(self.valid_until, Wake::Session);
                 self.send_once(env, Purpose::Close, MasterRequest::CloseSession { session });
             }
-            Stage::Gone => return,
+            Stage::Denied | Stage::Gone => return,
         }
         if self.map_wanted {
             self.send_once(env, Purpose::Map, MasterRequest::Map);
@@ -270,7 +272,11 @@ impl Session {
                 }
             }
             MasterReply::NoVolume => {
-                self.stage = Stage::Gone;
+                self.stage = if self.mounted {
+                    Stage::Denied
+                } else {
+                    Stage::Gone
+                };
                 let volume = env.config.volume.clone().into_bytes();
                 env.out.push_back(Output::Refused { volume });
             }
@@ -340,7 +346,7 @@ impl Session {
                 self.map_wanted = false;
                 self.drive(env);
             }
-            Stage::Opening => self.on_closed(env),
+            Stage::Denied | Stage::Opening => self.on_closed(env),
             Stage::Closing(_) | Stage::Gone => {}
         }
     }
@@ -363,6 +369,11 @@ impl Session {
         let SessionRecord { id, renewal, root } = record;
         self.stage = Stage::Open(Live { id, renewal, root });
         self.mounted = true;
+    }
+
+    /// Whether the volume was removed, or the token revoked, while it was mounted.
+    pub(super) const fn is_denied(&self) -> bool {
+        matches!(self.stage, Stage::Denied)
     }
 }
 

@@ -7,6 +7,7 @@ use crate::client::parts::Parts;
 use crate::client::requests::pending::Owner;
 use crate::client::requests::{admission, receive, send};
 use crate::client::routing::Route;
+use crate::error::FsError;
 use crate::place::Ino;
 use crate::planted;
 use crate::request::{self, Answer, MetaOp, RequestBody};
@@ -14,6 +15,11 @@ use crate::request::{self, Answer, MetaOp, RequestBody};
 /// Sends every request that is ready.
 pub(in crate::client) fn send_ready(parts: &mut Parts) {
     runner::run_deferred(parts);
+    while parts.session.is_denied()
+        && let Some(id) = parts.requests.oldest()
+    {
+        finish(parts, id, Answer::Meta(Err(FsError::Access)), None);
+    }
     admission::assign_slots(&mut parts.request_context());
     admission::admit_transfers(&mut parts.request_context());
     while let Some(id) = parts.requests.next_ready() {

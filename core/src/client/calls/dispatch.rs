@@ -228,6 +228,9 @@ fn name_call(parts: &mut Parts, id: CallId, call: Call) {
             handles::release(&mut parts.content_context(), handle);
             replies::send(&mut parts.content_context(), id, Ok(Reply::Done));
         }
+        Call::StatFs if parts.session.is_denied() => {
+            replies::send(&mut parts.content_context(), id, Err(FsError::Access));
+        }
         Call::StatFs => {
             let until = parts.env.now.mono + parts.env.deadlines.timeout();
             runner::start_call(parts, id, Stats { until });

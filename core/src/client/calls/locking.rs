@@ -65,7 +65,7 @@ pub(super) fn on_returned(parts: &mut Parts, ino: Ino, grant: u64, op: MetaOp, o
     for task in parts.locks.delegations.take_waiting(ino) {
         runner::step_waiting(parts, task, OpEvent::Meta(Err(FsError::Io)));
     }
-    if parts.unmount == Unmount::No {
+    if parts.unmount == Unmount::No && !parts.session.is_denied() {
         send_return(parts, ino, grant, op);
     }
 }

@@ -25,7 +25,7 @@ pub(in crate::client) fn on_response(
     route: Option<Route>,
 ) {
     cx.files.file(ino).lease.acquiring = None;
-    if route.is_none() {
+    if route.is_none() && !cx.session.is_denied() {
         return on_not_granted(cx, ino);
     }
     match answer {

@@ -416,4 +416,8 @@ impl Requests {
             self.slots = Slots::after(sequences);
         }
     }
+
+    pub(in crate::client) fn oldest(&self) -> Option<RequestId> {
+        self.open.keys().next().copied()
+    }
 }

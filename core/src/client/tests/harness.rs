@@ -8,7 +8,7 @@ use core::time::Duration;
 
 use super::cluster::{Cluster, Sent};
 use super::slow_links::Bottleneck;
-use crate::client::port::{CallId, Input, MessageId, Output};
+use crate::client::port::{CallId, Input, MasterReply, MessageId, Output};
 use crate::client::rng::Rng;
 use crate::client::{Client, ClientConfig};
 use crate::ids::{NodeId, SessionId};
@@ -34,6 +34,8 @@ pub(super) struct Net {
     pub silent: bool,
     /// The master answers nothing.
     pub master_silent: bool,
+    /// The master refuses new sessions.
+    pub volume_removed: bool,
     /// Nothing reaches this node.
     pub dead: Option<NodeId>,
     /// How many requests that node was sent.
@@ -64,6 +66,7 @@ impl Net {
             bottleneck: Bottleneck::default(),
             silent: false,
             master_silent: false,
+            volume_removed: false,
             dead: None,
             sent_to_the_dead: 0,
             outcomes: BTreeMap::new(),
@@ -162,7 +165,12 @@ impl Net {
                     let input = if self.master_silent {
                         Input::MasterSilent { message }
                     } else {
-                        let reply = self.cluster.master(request);
+                        let reply = match self.cluster.master(request) {
+                            MasterReply::Opened { .. } if self.volume_removed => {
+                                MasterReply::NoVolume
+                            }
+                            reply => reply,
+                        };
                         Input::MasterAnswer { message, reply }
                     };
                     self.at(delay, Event::Input(client, input));
@@ -188,7 +196,7 @@ impl Net {
                 }
                 Output::LocksLost { ino } => self.locks_lost.push((client, ino)),
                 Output::Mounted { .. } | Output::Lost { .. } | Output::DropAttr { .. } => {}
-                Output::Refused { .. } => panic!("refused"),
+                Output::Refused { .. } => assert!(self.volume_removed, "refused"),
                 Output::Gone => self.gone.push(client),
             }
         }

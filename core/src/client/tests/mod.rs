@@ -11,6 +11,7 @@ mod cluster;
 mod content;
 mod cut;
 mod deadlines;
+mod denied;
 mod foresight;
 mod handles;
 mod handover;
