@@ -266,13 +266,13 @@ mod tests {
             Some(ClusterId(7))
         );
         let mut image = dir.image("state");
-        image[0] = VERSION + 1;
+        image[0] = <Option<ClusterId>>::VERSION + 1;
         dir.put_image("state", image.clone());
         let error = read(&dir, "state").expect_err("it is newer").to_string();
         assert!(error.contains("newer polyfs"), "{error}");
         assert!(!error.contains("remove"), "{error}");
         image.truncate(1);
-        image[0] = VERSION;
+        image[0] = <Option<ClusterId>>::VERSION;
         dir.put_image("state", image);
         let error = read(&dir, "state").expect_err("it is damaged").to_string();
         assert!(

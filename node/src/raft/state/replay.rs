@@ -71,7 +71,7 @@ pub(crate) fn unused_lineage<D: Dir>(
     let view = db.view()?;
     let (mut lineage, gone) = (
         Lineage(after.0 + 1),
-        super::gone::decode(view.get_node(super::Gone::NAME)?)?,
+        gone::decode(view.get_node(super::Gone::NAME)?)?,
     );
     while gone.lineages.contains(&lineage)
         || !view.keys(lineage, &[], None, 1)?.is_empty()
