@@ -9,9 +9,9 @@ use alloc::vec::Vec;
 use crate::attr::{FileKind, Name};
 use crate::ids::VolumeId;
 use crate::level::Level;
-use crate::place::{Ino, NameHash, Place, Salt};
+use crate::place::{Ino, NameHash, Place, Places, Salt};
 use crate::request::{ContentOp, LeaseKind, MetaOp};
-use crate::txn::Step;
+use crate::txn::{Step, rename_lock_place};
 use crate::vfs::LockKind;
 
 /// The key of a directory entry.
@@ -146,6 +146,12 @@ impl<'a> Footprint<'a> {
         self.recalls().chain(self.reads.iter().copied())
     }
 
+    /// Whether its response may carry a content lease or views.
+    #[must_use]
+    pub fn is_cached(&self) -> bool {
+        self.wants_lease.is_some() || self.recalls().next().is_some()
+    }
+
     /// Whether it is a program's change to entries or attributes, rather than to content or locks.
     #[must_use]
     pub fn changes_namespace(&self) -> bool {
@@ -156,6 +162,12 @@ impl<'a> Footprint<'a> {
 }
 
 impl MetaOp {
+    /// The place of the operation's first key. Its region executes the operation and remembers the response.
+    #[must_use]
+    pub fn first_place(&self) -> Place {
+        self.footprint().place.unwrap_or(Place(0))
+    }
+
     /// What the operation reads, changes and needs.
     #[must_use]
     #[rustfmt::skip]
@@ -250,6 +262,21 @@ impl StepKey<'_> {
 }
 
 impl Step {
+    /// The places whose regions take part in the step: one place, or a directory's whole bucket.
+    #[must_use]
+    pub fn places(&self) -> Places {
+        let Place(start) = match self.key() {
+            StepKey::Entry(entry) => entry.place(),
+            StepKey::Inode(ino) | StepKey::NewInode(ino) | StepKey::Subdirs(ino) => ino.place(),
+            StepKey::RenameLock(volume) => rename_lock_place(volume),
+            StepKey::Fragments(dir) => return dir.bucket().places(),
+        };
+        Places {
+            start,
+            end: start.saturating_add(1),
+        }
+    }
+
     #[rustfmt::skip]
     pub(crate) const fn key(&self) -> StepKey<'_> {
         match self {

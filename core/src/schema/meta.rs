@@ -9,7 +9,7 @@ use super::data::{ChunkName, Run};
 use super::ids::{Fence, SessionId};
 use super::lease::{Claim, Grant, LeaseKind, Seen};
 use super::locks::HeldLock;
-use super::place::{Bucket, Cookie, Ino, Place, Salt};
+use super::place::{Bucket, Cookie, Ino, Salt};
 use super::time::Timestamp;
 use super::vfs::{DirEntry, LockOwner, LockRange, RenameMode, XattrMode};
 
@@ -172,47 +172,6 @@ pub enum MetaOp {
     },
     /// A step in creating or purging a volume, or a refusal by its quota. Level 4.
     Volume(super::volume::VolumeOp),
-}
-
-impl MetaOp {
-    /// The place of the first key, computed from the arguments alone. Its region receives the operation and caches the
-    /// response (P6).
-    #[must_use]
-    pub fn first_place(&self) -> Place {
-        let entry = |dir: &Ino, salt: &Salt, name: &[u8]| {
-            crate::place::NameHash::of(*salt, name).place(*dir)
-        };
-        match self {
-            Self::Reserve { buckets } => buckets
-                .first()
-                .map_or(Place(0), |bucket| Place::new(*bucket, 0)),
-            Self::Make {
-                dir, salt, name, ..
-            }
-            | Self::Unlink { dir, salt, name }
-            | Self::RemoveDir {
-                dir, salt, name, ..
-            }
-            | Self::Rename {
-                dir, salt, name, ..
-            }
-            | Self::Link {
-                dir, salt, name, ..
-            } => entry(dir, salt, name),
-            Self::SetAttr { ino, .. }
-            | Self::SetXattr { ino, .. }
-            | Self::RemoveXattr { ino, .. }
-            | Self::SetLock { ino, .. }
-            | Self::Unlock { ino, .. }
-            | Self::ReturnLocks { ino, .. }
-            | Self::Content { ino, .. }
-            | Self::Takeover { ino, .. } => ino.place(),
-            Self::NotOpen { inos } => inos.first().map_or(Place(0), |ino| ino.place()),
-            Self::Volume(op) => op.place,
-            Self::Reclaimed { chunks } => chunks.first().map_or(Place(0), |name| name.ino.place()),
-            Self::AdmitSession { .. } | Self::EndSession { .. } => Place(0),
-        }
-    }
 }
 
 /// Changes of a regular file's content map (P9). The sender holds the exclusive content lease and names its fence.

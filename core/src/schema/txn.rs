@@ -11,7 +11,7 @@ use super::error::FsError;
 use super::header::SlotUse;
 use super::ids::{SessionId, VolumeId};
 use super::meta::MetaReply;
-use super::place::{Ino, NameHash, Place, Places, Salt};
+use super::place::{Ino, Place, Places, Salt};
 use super::time::Timestamp;
 
 /// Identifies one attempt at a transaction.
@@ -101,45 +101,6 @@ pub enum Step {
         entry: Option<(Salt, Name)>,
         volume: VolumeId,
     },
-}
-
-impl Step {
-    /// The places whose regions take part in the step: one place, but for [`Step::Kill`] and [`Step::Inherit`] a whole bucket.
-    #[must_use]
-    pub fn places(&self) -> Places {
-        let place = match self {
-            Self::Insert {
-                dir, salt, name, ..
-            }
-            | Self::Remove {
-                dir, salt, name, ..
-            }
-            | Self::Replace {
-                dir, salt, name, ..
-            }
-            | Self::Refuse {
-                dir, salt, name, ..
-            } => NameHash::of(*salt, name).place(*dir),
-            Self::Create { ino, .. }
-            | Self::AddLink { ino }
-            | Self::DropLink { ino }
-            | Self::Moved { ino, .. } => ino.place(),
-            Self::Subdirs { dir, .. } | Self::DropDir { dir } | Self::SetAttr { dir, .. } => {
-                dir.place()
-            }
-            Self::InVolume { ino, entry, .. } => {
-                entry.as_ref().map_or(ino.place(), |(salt, name)| {
-                    NameHash::of(*salt, name).place(*ino)
-                })
-            }
-            Self::RenameLock { volume } => rename_lock_place(*volume),
-            Self::Kill { dir } | Self::Inherit { dir, .. } => return dir.bucket().places(),
-        };
-        Places {
-            start: place.0,
-            end: place.0 + 1,
-        }
-    }
 }
 
 /// Where a volume's rename lock is kept.

@@ -11,6 +11,7 @@ use crate::client::env::Env;
 use crate::client::routing::RegionMap;
 use crate::client::session::Session;
 use crate::error::FsError;
+use crate::footprint::EntryKey;
 use crate::place::{Cookie, Ino, NameHash, Place, Salt};
 use crate::request::{Answer, MetaOp, MetaQuery, MetaReply, RequestBody};
 use crate::vfs::DirEntry;
@@ -90,86 +91,31 @@ impl MetadataCache {
         env: &Env,
         op: &MetaOp,
     ) -> Vec<ViewKey> {
-        let mut keys = match op {
-            MetaOp::Make {
-                dir,
-                salt,
-                name,
-                new,
-                ..
-            } => affected_by_entry(
+        let footprint = op.footprint();
+        let inodes = footprint.changes.iter().chain(&footprint.moves);
+        let mut keys: Vec<ViewKey> = inodes.copied().map(ViewKey::Attr).collect();
+        for &EntryKey { dir, salt, name } in &footprint.entries {
+            keys.extend(affected_by_entry(
                 regions,
-                (*dir, *salt, name),
-                new.kind == FileKind::Directory,
-            ),
-            MetaOp::Unlink { dir, salt, name }
-            | MetaOp::RemoveDir {
-                dir, salt, name, ..
-            } => {
-                let seen = self.views.name(*dir, name, env.now.mono);
-                let seen = seen.or_else(|| self.hints.name(*dir, name)).flatten();
-                let counts = matches!(op, MetaOp::RemoveDir { .. });
-                let mut keys = affected_by_entry(regions, (*dir, *salt, name), counts);
+                (dir, salt, name),
+                footprint.counts_subdirs,
+            ));
+            if footprint.unlinks {
+                let seen = self.views.name(dir, name, env.now.mono);
+                let seen = seen.or_else(|| self.hints.name(dir, name)).flatten();
                 keys.extend(seen.map(|seen| ViewKey::Attr(seen.ino)));
-                keys
             }
-            MetaOp::Rename {
-                dir,
-                salt,
-                name,
-                source,
-                to_dir,
-                to_salt,
-                to_name,
-                target,
-                ..
-            } => {
-                let moved = target.iter().chain([source]);
-                let counts = moved.clone().any(|seen| seen.kind == FileKind::Directory);
-                let mut keys = affected_by_entry(regions, (*dir, *salt, name), counts);
-                keys.extend(affected_by_entry(
-                    regions,
-                    (*to_dir, *to_salt, to_name),
-                    counts,
-                ));
-                keys.extend(moved.map(|seen| ViewKey::Attr(seen.ino)));
-                keys
-            }
-            MetaOp::Link {
-                dir,
-                salt,
-                name,
-                target,
-            } => {
-                let mut keys = affected_by_entry(regions, (*dir, *salt, name), false);
-                keys.push(ViewKey::Attr(target.ino));
-                keys
-            }
-            // For a directory, the fragment stored with the inode changes too.
-            MetaOp::SetAttr { ino, .. }
-                if self
+        }
+        for &ino in &footprint.changes {
+            if footprint.changes_fragments
+                && self
                     .hints
-                    .kind(*ino)
-                    .is_none_or(|kind| kind == FileKind::Directory) =>
+                    .kind(ino)
+                    .is_none_or(|kind| kind == FileKind::Directory)
             {
-                let cells = regions.part_at(ino.place());
-                alloc::vec![ViewKey::Attr(*ino), ViewKey::Part(*ino, cells)]
+                keys.push(ViewKey::Part(ino, regions.part_at(ino.place())));
             }
-            MetaOp::SetAttr { ino, .. }
-            | MetaOp::SetXattr { ino, .. }
-            | MetaOp::RemoveXattr { ino, .. }
-            | MetaOp::Content { ino, .. } => alloc::vec![ViewKey::Attr(*ino)],
-            MetaOp::Reserve { .. }
-            | MetaOp::SetLock { .. }
-            | MetaOp::Unlock { .. }
-            | MetaOp::ReturnLocks { .. }
-            | MetaOp::NotOpen { .. }
-            | MetaOp::Reclaimed { .. }
-            | MetaOp::Takeover { .. }
-            | MetaOp::Volume(_)
-            | MetaOp::AdmitSession { .. }
-            | MetaOp::EndSession { .. } => Vec::new(),
-        };
+        }
         keys.sort_unstable();
         keys.dedup();
         keys

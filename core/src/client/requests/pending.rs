@@ -152,7 +152,7 @@ pub(super) struct RetryState {
 }
 
 /// Whether the response may carry a lease or views, which registers the session with the region.
-pub(super) const fn wants_lease(body: &RequestBody) -> bool {
+pub(super) fn wants_lease(body: &RequestBody) -> bool {
     matches!(
         body,
         RequestBody::MetaQuery(
@@ -161,31 +161,16 @@ pub(super) const fn wants_lease(body: &RequestBody) -> bool {
                 | MetaQuery::GetAttr { .. }
                 | MetaQuery::ReadDir { .. }
                 | MetaQuery::Part { .. }
-        ) | RequestBody::MetaOp(
-            MetaOp::Content { .. }
-                | MetaOp::SetLock {
-                    delegate: Some(_),
-                    ..
-                }
-        )
-    ) || is_unfenced(body)
+        ) | RequestBody::MetaOp(MetaOp::SetLock {
+            delegate: Some(_),
+            ..
+        })
+    ) || matches!(body, RequestBody::MetaOp(op) if op.footprint().is_cached())
 }
 
 /// Whether it is a mutation that no fence guards. A program may rely on a lock, on any file, to make it safe.
-pub(super) const fn is_unfenced(body: &RequestBody) -> bool {
-    matches!(
-        body,
-        RequestBody::MetaOp(
-            MetaOp::Make { .. }
-                | MetaOp::Unlink { .. }
-                | MetaOp::RemoveDir { .. }
-                | MetaOp::Rename { .. }
-                | MetaOp::Link { .. }
-                | MetaOp::SetAttr { .. }
-                | MetaOp::SetXattr { .. }
-                | MetaOp::RemoveXattr { .. }
-        )
-    )
+pub(super) fn is_unfenced(body: &RequestBody) -> bool {
+    matches!(body, RequestBody::MetaOp(op) if op.footprint().changes_namespace())
 }
 
 /// Whether the response may wait for another mount's lease.
