@@ -32,7 +32,7 @@ use crate::locks::Locks;
 use crate::old_names::OldNames;
 use crate::page_cache::{OpenMode, PageCache};
 use crate::readers::Readers;
-use crate::requests::Requests;
+use crate::requests::{Caller, Requests};
 use crate::session::Stale;
 use crate::syncfs::{self, MountSync};
 use crate::unshown::{self, Unshown};
@@ -120,7 +120,7 @@ impl Adapter {
     /// the name was missing; after ESTALE the kernel walks the path again.
     pub(crate) fn call(
         &self,
-        request: &Request,
+        request: impl Into<Caller>,
         call: Call,
         done: impl FnOnce(Outcome) + Send + 'static,
     ) {
@@ -151,7 +151,7 @@ impl Adapter {
 
     pub(crate) fn make(
         &self,
-        request: &Request,
+        request: impl Into<Caller>,
         dir: INodeNo,
         name: &OsStr,
         new: NewInode,
@@ -246,7 +246,7 @@ impl Adapter {
     }
 
     /// A call that is answered with attributes.
-    pub(crate) fn attr(&self, request: &Request, call: Call, reply: ReplyAttr) {
+    pub(crate) fn attr(&self, request: impl Into<Caller>, call: Call, reply: ReplyAttr) {
         let numbers = self.numbers;
         self.call(request, call, move |outcome| match outcome {
             Ok(Reply::Attr(attr)) => reply.attr(&KEEP, &numbers.attr(&attr)),

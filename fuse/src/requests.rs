@@ -13,7 +13,7 @@ use polyfs_core::client::port::{CallId, Signal};
 use polyfs_core::error::FsError;
 use polyfs_core::limits::INTERRUPT_AFTER;
 use polyfs_core::place::Ino;
-use polyfs_core::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
+use polyfs_core::vfs::{Call, CallContext, Handle, OpenFlags, Outcome, Reply};
 use polyfs_node::client::{ClientHandle, Done};
 
 use crate::activity::Activity;
@@ -26,6 +26,21 @@ pub(crate) struct Caller {
     pub(crate) request: RequestId,
     /// The calling thread; 0 if it is outside the mount's PID namespace.
     pub(crate) tid: u32,
+    pub(crate) uid: Option<u32>,
+    pub(crate) gid: Option<u32>,
+    pub(crate) context: CallContext,
+}
+
+impl Caller {
+    pub(crate) fn with_umask(mut self, umask: u32) -> Self {
+        self.context.umask = crate::convert::permissions(umask, 0);
+        self
+    }
+
+    pub(crate) const fn keeping_set_id(mut self, keeps: bool) -> Self {
+        self.context.keeps_set_id = keeps;
+        self
+    }
 }
 
 impl From<&Request> for Caller {
@@ -33,6 +48,9 @@ impl From<&Request> for Caller {
         Self {
             request: request.request_id(),
             tid: request.pid(),
+            uid: request.uid(),
+            gid: request.gid(),
+            context: CallContext::default(),
         }
     }
 }
@@ -270,7 +288,7 @@ impl Requests {
                 outcome => outcome,
             });
         };
-        let id = self.client.call(call, Box::new(done));
+        let id = self.client.call_with(caller.context, call, Box::new(done));
         if let Some(waiting) = self.waiting.lock().get_mut(&caller.request) {
             // The entry may already belong to the request's next call, whose ID is higher.
             waiting.call = waiting.call.max(Some(id));

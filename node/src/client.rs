@@ -27,7 +27,7 @@ use polyfs_core::level::Level;
 use polyfs_core::place::Ino;
 use polyfs_core::request::Request;
 use polyfs_core::time::{Instant, Now};
-use polyfs_core::vfs::{Call, Handle, Outcome};
+use polyfs_core::vfs::{Call, CallContext, Handle, Outcome};
 use polyfs_core::volume::VolumeStats;
 use thiserror::Error;
 
@@ -60,7 +60,7 @@ pub struct ClientHandle(Arc<dyn Calls>);
 
 /// What a handle stands for.
 trait Calls: Send + Sync {
-    fn call(&self, call: Call, done: Done) -> CallId;
+    fn call(&self, context: CallContext, call: Call, done: Done) -> CallId;
     fn feed(&self, input: Input);
     /// Changes the client under its lock, then carries out its output.
     fn update(&self, change: &mut dyn FnMut(&mut Inner, Now));
@@ -84,7 +84,12 @@ trait Calls: Send + Sync {
 impl ClientHandle {
     /// Makes a call; `done` is called once, on any thread, possibly before this returns.
     pub fn call(&self, call: Call, done: Done) -> CallId {
-        self.0.call(call, done)
+        self.call_with(CallContext::default(), call, done)
+    }
+
+    /// [`Self::call`] for a process with this umask and privilege.
+    pub fn call_with(&self, context: CallContext, call: Call, done: Done) -> CallId {
+        self.0.call(context, call, done)
     }
 
     /// The caller of a waiting call has died or was interrupted.
@@ -630,12 +635,13 @@ impl Inner {
 }
 
 impl<R: Runtime> Calls for Arc<Driver<R>> {
-    fn call(&self, call: Call, done: Done) -> CallId {
+    fn call(&self, context: CallContext, call: Call, done: Done) -> CallId {
         let mut name = CallId(0);
         self.drive(|inner| {
             inner.next_call += 1;
             name = CallId(inner.next_call);
             inner.waiting.insert(name, done);
+            inner.client.set_context(name, context);
             Input::Call { id: name, call }
         });
         name

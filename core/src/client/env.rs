@@ -1,6 +1,6 @@
 //! The environment of the client's parts: time, randomness, settings and output. It holds no protocol state.
 
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 
 use super::deadlines::Deadlines;
@@ -9,9 +9,10 @@ use super::links::LinkEstimates;
 use super::notices::Notice;
 use super::rng::Rng;
 use super::timers::Timers;
-use crate::client::port::{MessageId, Output};
+use crate::client::port::{CallId, MessageId, Output};
 use crate::level::Level;
 use crate::time::Now;
+use crate::vfs::CallContext;
 
 /// A mount's settings.
 #[derive(Clone, Debug)]
@@ -37,6 +38,8 @@ pub(super) struct Env {
     pub(super) links: LinkEstimates,
     pub(super) timers: Timers,
     pub(super) deadlines: Deadlines,
+    /// The contexts of running calls, where they differ from the default.
+    pub(super) contexts: BTreeMap<CallId, CallContext>,
     /// Requests and messages are numbered in one sequence.
     last_id: u64,
 }
@@ -53,8 +56,15 @@ impl Env {
             links: LinkEstimates::default(),
             timers: Timers::default(),
             deadlines: Deadlines::default(),
+            contexts: BTreeMap::new(),
             last_id: 0,
         }
+    }
+
+    pub(super) fn context(&self, id: CallId) -> CallContext {
+        let mut context = self.contexts.get(&id).copied().unwrap_or_default();
+        context.keeps_set_id &= self.level >= Level::VOLUMES;
+        context
     }
 
     pub(super) const fn next_request(&mut self) -> RequestId {

@@ -58,7 +58,7 @@ use crate::attr::Attr;
 use crate::level::Level;
 use crate::place::Ino;
 use crate::time::{Instant, Now};
-use crate::vfs::Handle;
+use crate::vfs::{CallContext, Handle};
 
 /// A mount's state machine. After each input the driver drains the outputs and rearms its timer.
 #[derive(Debug)]
@@ -122,6 +122,13 @@ impl Client {
     /// Takes a measurement of a connection. A driver reports several per second.
     pub fn observe_link(&mut self, now: Now, sample: LinkSample) {
         self.parts.env.links.observe(now.mono, sample);
+    }
+
+    /// Describes the process behind the [`Input::Call`] with this ID, which must follow.
+    pub fn set_context(&mut self, id: CallId, context: CallContext) {
+        if context != CallContext::default() {
+            self.parts.env.contexts.insert(id, context);
+        }
     }
 
     /// Handles one input.

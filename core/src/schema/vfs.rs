@@ -272,6 +272,15 @@ pub enum Call {
     },
 }
 
+/// What the kernel reports about the process behind a [`Call`]. The default is an unprivileged one with umask 0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CallContext {
+    /// Permission bits to remove from a new inode, unless its directory has a default ACL.
+    pub umask: u16,
+    /// A change of content keeps set-user-ID and set-group-ID (CAP_FSETID). Needs feature level 4.
+    pub keeps_set_id: bool,
+}
+
 impl Call {
     /// syncfs(2), written as a sync of inode 0, which no file has. Waits until every earlier write through this mount is
     /// durable or lost; [`crate::client::Client::write_losses`] tells which.

@@ -100,6 +100,7 @@ pub(in crate::client) fn step(parts: &mut Parts, id: TaskId, event: OpEvent, rou
         return;
     };
     let mut cx = OpContext {
+        level: parts.env.level,
         hints: &mut parts.metadata.hints,
         rng: &mut parts.env.rng,
         regions: &parts.regions,

@@ -122,6 +122,7 @@ fn notify(metadata: &MetadataCache, env: &mut Env, ino: Ino, loss: Option<LossCa
 /// Replies to a call. Attributes include uncommitted writes.
 pub(in crate::client) fn send(cx: &mut ContentContext<'_>, id: CallId, outcome: Outcome) {
     cx.env.deadlines.ended(id);
+    cx.env.contexts.remove(&id);
     if let Some(ino) = cx.files.capabilities.remove(&id) {
         cx.files
             .note_capability(ino, outcome == Err(FsError::NoData));

@@ -8,6 +8,7 @@ use crate::client::metadata::hints::Hints;
 use crate::client::rng::Rng;
 use crate::client::routing::RegionMap;
 use crate::error::FsError;
+use crate::level::Level;
 use crate::place::{Ino, Place, Places};
 use crate::request::{Answer, Grant, MetaReply, Refusal, RequestBody};
 use crate::time::Instant;
@@ -78,6 +79,7 @@ pub(in crate::client) struct OpContext<'a> {
     pub(in crate::client) session_valid: bool,
     /// The range of the region that sent the response.
     pub(in crate::client) answered: Option<Places>,
+    pub(in crate::client) level: Level,
 }
 
 /// A call's state machine.
