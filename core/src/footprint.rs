@@ -188,7 +188,9 @@ impl MetaOp {
             Self::RemoveDir { dir, salt, name, .. } => {
                 Footprint { unlinks: true, counts_subdirs: true, ..Footprint::entry(*dir, *salt, name) }
             }
-            Self::Rename { dir, salt, name, source, to_dir, to_salt, to_name, target, .. } => Footprint {
+            Self::Rename { dir, salt, name, source, to_dir, to_salt, to_name, target, mode } => Footprint {
+                creates: mode.whiteout().is_some(),
+                level: mode.whiteout().map_or(Level::FIRST, |_| Level::VOLUMES),
                 moves: target.iter().chain([source]).map(|seen| seen.ino).collect(),
                 counts_subdirs: target.iter().chain([source]).any(|seen| seen.kind == FileKind::Directory),
                 needs_space: true,

@@ -224,10 +224,10 @@ impl Filesystem for Adapter {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
-        _creator: Option<Owner>,
+        creator: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        let Some(mode) = convert::rename_mode(flags) else {
+        let Some(mode) = convert::rename_mode(flags, creator) else {
             return reply.error(Errno::EINVAL);
         };
         let (from, to) = ((parent, name.to_owned()), (newparent, newname.to_owned()));

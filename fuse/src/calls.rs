@@ -216,7 +216,7 @@ impl Adapter {
         mode: RenameMode,
         reply: ReplyEmpty,
     ) {
-        let replaces = mode == RenameMode::Replace;
+        let replaces = mode.for_target() == RenameMode::Replace;
         let victim = self.victim(request.pid(), &to).filter(|_| replaces);
         // The kernel asks only if it has found two inodes there, one after the other: it would give up the second, which stays.
         if from == to && victim.is_some() {

@@ -161,13 +161,20 @@ pub(crate) fn past_the_cache(flags: OpenFlags, maps: bool) -> FopenFlags {
 }
 
 /// What renameat2(2) is to do; none for flags nobody supports.
-pub(crate) fn rename_mode(flags: fuser::RenameFlags) -> Option<RenameMode> {
+pub(crate) fn rename_mode(
+    flags: fuser::RenameFlags,
+    creator: Option<fuser::Owner>,
+) -> Option<RenameMode> {
     if flags.is_empty() {
         Some(RenameMode::Replace)
     } else if flags == fuser::RenameFlags::RENAME_NOREPLACE {
         Some(RenameMode::NoReplace)
     } else if flags == fuser::RenameFlags::RENAME_EXCHANGE {
         Some(RenameMode::Exchange)
+    } else if flags - fuser::RenameFlags::RENAME_NOREPLACE == fuser::RenameFlags::RENAME_WHITEOUT {
+        let replace = !flags.contains(fuser::RenameFlags::RENAME_NOREPLACE);
+        let owner = creator.map(|it| (it.uid, it.gid))?;
+        Some(RenameMode::Whiteout { replace, owner })
     } else {
         None
     }

@@ -147,6 +147,10 @@ impl Descriptors {
                     RenameMode::Replace => RenameFlags::empty(),
                     RenameMode::NoReplace => RenameFlags::RENAME_NOREPLACE,
                     RenameMode::Exchange => RenameFlags::RENAME_EXCHANGE,
+                    RenameMode::Whiteout { replace: true, .. } => RenameFlags::RENAME_WHITEOUT,
+                    RenameMode::Whiteout { .. } => {
+                        RenameFlags::RENAME_WHITEOUT | RenameFlags::RENAME_NOREPLACE
+                    }
                 };
                 let (from, to) = (self.inode(*dir)?, self.inode(*to_dir)?);
                 nix::fcntl::renameat2(from, name(of), to, name(to_name), flags)?;

@@ -664,7 +664,7 @@ impl Tree {
             return Err(FsError::Invalid);
         }
         self.directory(to.0)?;
-        match (mode, target) {
+        match (mode.for_target(), target) {
             (RenameMode::NoReplace, Some(_)) => return Err(FsError::Exists),
             (RenameMode::Exchange, None) => return Err(FsError::NotFound),
             _ => {}
@@ -699,6 +699,9 @@ impl Tree {
         }
         self.remove(from.0, from.1);
         self.insert(to.0, to.1, source);
+        if let Some(whiteout) = mode.whiteout() {
+            self.make(from.0, from.1, &whiteout, None)?;
+        }
         if let Some(target) = target {
             if is_dir(self, target) {
                 self.drop_dir(target)

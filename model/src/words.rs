@@ -112,6 +112,7 @@ impl Names {
                 match mode {
                     RenameMode::Replace => format!("rename {from} to {to}"),
                     RenameMode::NoReplace => format!("rename {from} to {to}, if free"),
+                    RenameMode::Whiteout { .. } => format!("rename {from} to {to}, with whiteout"),
                     RenameMode::Exchange => format!("exchange {from} and {to}"),
                 }
             }

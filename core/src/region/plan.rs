@@ -244,47 +244,13 @@ fn make(
         Err(FsError::NotFound) => {}
         Err(error) => return fail(error),
     }
-    let Some(fragment) = entry::fragment(state, places, at.dir)? else {
-        return fail(FsError::NotFound);
+    let (attr, mut planned) = match create(state, places, at, new, home, time)? {
+        Ok(created) => created,
+        Err(error) => return fail(error),
     };
-    let is_dir = new.kind == FileKind::Directory;
-    let mut new = new.clone();
-    if let Some(gid) = fragment.gid {
-        new.gid = gid;
-        if is_dir {
-            new.mode |= MODE_SGID;
-        }
-    }
-    let (ino, salt) = match (is_dir, home) {
-        (true, Some(home)) => home,
-        (true, None) => return fail(FsError::Invalid),
-        (false, _) => {
-            let place = crate::place::NameHash::of(at.salt, at.name).place(at.dir);
-            match inode::next_number(state, place)? {
-                Some(ino) => (ino, Salt::default()),
-                // Numbers are never reused (P4): this directory has had four billion files.
-                None => return fail(FsError::NoSpace),
-            }
-        }
-    };
-    let seen = Seen {
-        ino,
-        kind: new.kind,
-    };
-    let volume = fragment.volume;
-    let made = inode::made(state, &new, salt, (at.dir, volume), time)?;
-    let attr = made.attr(ino, None);
-    let mut planned = vec![
-        at.insert(seen),
-        Step::Create {
-            ino,
-            new,
-            salt,
-            parent: at.dir,
-            volume,
-        },
-    ];
-    if is_dir {
+    let (ino, kind) = (attr.ino, attr.kind);
+    planned.insert(0, at.insert(Seen { ino, kind }));
+    if kind == FileKind::Directory {
         planned.push(Step::Subdirs {
             dir: at.dir,
             delta: 1,
@@ -298,6 +264,50 @@ fn make(
             grant: None,
         },
     )
+}
+
+/// A new inode with what it inherits from its directory, and the steps that store it. They add no entry.
+fn create(
+    state: &dyn KvRead,
+    places: Places,
+    at: Named<'_>,
+    new: &NewInode,
+    home: Option<(Ino, Salt)>,
+    time: Timestamp,
+) -> Result<Result<(Attr, Vec<Step>), FsError>, KvError> {
+    let Some(fragment) = entry::fragment(state, places, at.dir)? else {
+        return Ok(Err(FsError::NotFound));
+    };
+    let is_dir = new.kind == FileKind::Directory;
+    let mut new = new.clone();
+    if let Some(gid) = fragment.gid {
+        new.gid = gid;
+        if is_dir {
+            new.mode |= MODE_SGID;
+        }
+    }
+    let (ino, salt) = match (is_dir, home) {
+        (true, Some(home)) => home,
+        (true, None) => return Ok(Err(FsError::Invalid)),
+        (false, _) => {
+            let place = crate::place::NameHash::of(at.salt, at.name).place(at.dir);
+            match inode::next_number(state, place)? {
+                Some(ino) => (ino, Salt::default()),
+                // Numbers are never reused (P4): this directory has had four billion files.
+                None => return Ok(Err(FsError::NoSpace)),
+            }
+        }
+    };
+    let (parent, volume) = (at.dir, fragment.volume);
+    let attr = inode::made(state, &new, salt, (parent, volume), time)?.attr(ino, None);
+    let planned = vec![Step::Create {
+        ino,
+        new,
+        salt,
+        parent,
+        volume,
+    }];
+    Ok(Ok((attr, planned)))
 }
 
 /// The name is there: opened by a non-exclusive create, in the way of everything else.
@@ -386,6 +396,7 @@ struct Rename<'a> {
     source: Seen,
     target: Option<Seen>,
     mode: RenameMode,
+    whiteout: Option<NewInode>,
 }
 
 impl<'a> Rename<'a> {
@@ -414,7 +425,8 @@ impl<'a> Rename<'a> {
             to: named(to_dir, to_salt, to_name),
             source: *source,
             target: *target,
-            mode: *mode,
+            mode: mode.for_target(),
+            whiteout: mode.whiteout(),
         })
     }
 
@@ -538,7 +550,10 @@ impl<'a> Rename<'a> {
                 }
                 _ => {}
             }
-            steps.push(self.from.remove(self.source.ino));
+            match self.vacate(state, places)? {
+                Ok(vacated) => steps.extend(vacated),
+                Err(error) => return fail(error),
+            }
             match self.target {
                 None => steps.push(self.to.insert(self.source)),
                 Some(target) => {
@@ -577,6 +592,22 @@ impl<'a> Rename<'a> {
             ino: seen.ino,
             parent: reparents.then_some(dir),
         }
+    }
+
+    /// The steps that remove the old name, or give it to a whiteout.
+    fn vacate(
+        &self,
+        state: &dyn KvRead,
+        places: Places,
+    ) -> Result<Result<Vec<Step>, FsError>, KvError> {
+        let Some(new) = &self.whiteout else {
+            return Ok(Ok(vec![self.from.remove(self.source.ino)]));
+        };
+        let created = create(state, places, self.from, new, None, Timestamp::default())?;
+        Ok(created.map(|(Attr { ino, kind, .. }, mut steps)| {
+            steps.push(self.from.replace(self.source.ino, Seen { ino, kind }));
+            steps
+        }))
     }
 
     /// Subdirectories that the two directories lose or gain; one step when they are the same.

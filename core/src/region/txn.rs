@@ -14,6 +14,7 @@ use super::slot;
 use super::step::{self, Against, Here};
 use super::touch;
 use super::{inode, intent};
+use crate::attr::FileKind;
 use crate::place::{Ino, Places};
 use crate::planted;
 use crate::request::{Answer, MetaOp, MetaReply, Refusal};
@@ -161,6 +162,12 @@ fn prepare(
         .filter(|step| !matches!(step, Step::InVolume { .. }))
     {
         intent::put(state, places, txn, step)?;
+        // A directory's number is reserved already. A whiteout's must not be given out again before the decision.
+        if let Step::Create { ino, new, .. } = step
+            && new.kind != FileKind::Directory
+        {
+            inode::claim_number(state, *ino)?;
+        }
     }
     Ok(TxnReply::Prepared)
 }

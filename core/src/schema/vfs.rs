@@ -57,6 +57,44 @@ pub enum RenameMode {
     NoReplace,
     /// Swap the two (RENAME_EXCHANGE).
     Exchange,
+    /// Leave a whiteout, a character device 0:0, under the old name (RENAME_WHITEOUT). Needs feature level 4.
+    Whiteout {
+        /// Replace the target, rather than fail.
+        replace: bool,
+        /// The whiteout's user and group.
+        owner: (u32, u32),
+    },
+}
+
+impl RenameMode {
+    /// What happens to the target: the same mode without a whiteout.
+    #[must_use]
+    pub const fn for_target(self) -> Self {
+        match self {
+            Self::Replace | Self::Whiteout { replace: true, .. } => Self::Replace,
+            Self::NoReplace | Self::Whiteout { replace: false, .. } => Self::NoReplace,
+            Self::Exchange => Self::Exchange,
+        }
+    }
+
+    /// The inode that takes the old name, if any.
+    #[must_use]
+    pub const fn whiteout(self) -> Option<NewInode> {
+        let Self::Whiteout {
+            owner: (uid, gid), ..
+        } = self
+        else {
+            return None;
+        };
+        Some(NewInode {
+            kind: FileKind::CharDevice,
+            mode: 0,
+            uid,
+            gid,
+            rdev: 0,
+            target: Bytes::new(),
+        })
+    }
 }
 
 /// How an extended attribute is set (setxattr(2)).

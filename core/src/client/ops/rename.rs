@@ -7,6 +7,7 @@ use core::time::Duration;
 use super::machine::{Next, Op, OpContext, OpEvent};
 use crate::attr::Name;
 use crate::error::FsError;
+use crate::level::Level;
 use crate::place::{Ino, Salt};
 use crate::planted;
 use crate::request::{MetaOp, MetaQuery, MetaReply, RequestBody, Seen};
@@ -69,6 +70,9 @@ impl Rename {
 
     /// Sends the rename, after looking up any name that is not cached.
     fn request(&mut self, cx: &OpContext<'_>) -> Next {
+        if self.mode.whiteout().is_some() && cx.level < Level::VOLUMES {
+            return Next::fail(FsError::Invalid);
+        }
         let Some(salt) = cx.hints.salt(self.from.0) else {
             return Next::Salt(self.from.0);
         };
@@ -123,8 +127,9 @@ impl Rename {
         }
         self.saved.clone_from(&files);
         self.stage = Stage::WriteBack;
-        let fail_on_loss =
-            target.is_some() && !self.is_one_file && self.mode != RenameMode::NoReplace;
+        let fail_on_loss = target.is_some()
+            && !self.is_one_file
+            && self.mode.for_target() != RenameMode::NoReplace;
         Some(Next::Barrier {
             files,
             fail_on_loss,
@@ -162,7 +167,7 @@ impl Rename {
             }
         }
         self.forget(cx);
-        let is_needless = self.is_one_file && self.mode != RenameMode::NoReplace;
+        let is_needless = self.is_one_file && self.mode.for_target() != RenameMode::NoReplace;
         match result {
             Err(FsError::Exists) if is_needless => Next::Done(Ok(Reply::Done)),
             Ok(()) | Err(_) => Next::Done(result.map(|()| Reply::Done)),
