@@ -6,6 +6,7 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
+use crate::acl::AclKind;
 use crate::attr::{FileKind, Name};
 use crate::ids::VolumeId;
 use crate::level::Level;
@@ -177,7 +178,9 @@ impl MetaOp {
                 let place = buckets.first().map_or(Place(0), |bucket| Place::new(*bucket, 0));
                 Footprint { needs_space: true, ..Footprint::new(Some(place), Access::Write) }
             }
-            Self::Make { dir, salt, name, new, lease, .. } => Footprint {
+            Self::Make { dir, salt, name, new, lease, .. }
+            | Self::MakeWithUmask { dir, salt, name, new, lease, .. } => Footprint {
+                level: if matches!(self, Self::Make { .. }) { Level::FIRST } else { Level::VOLUMES },
                 counts_subdirs: new.kind == FileKind::Directory,
                 creates: true,
                 needs_space: true,
@@ -200,8 +203,11 @@ impl MetaOp {
                 Footprint { changes: vec![target.ino], needs_space: true, ..Footprint::entry(*dir, *salt, name) }
             }
             Self::SetAttr { ino, .. } => Footprint { changes_fragments: true, ..Footprint::changing(*ino) },
-            Self::SetXattr { ino, .. } => Footprint { needs_space: true, ..Footprint::changing(*ino) },
-            Self::RemoveXattr { ino, .. } => Footprint::changing(*ino),
+            Self::SetXattr { ino, name, .. } | Self::RemoveXattr { ino, name } => Footprint {
+                needs_space: matches!(self, Self::SetXattr { .. }),
+                level: AclKind::of_xattr(name).map_or(Level::FIRST, |_| Level::VOLUMES),
+                ..Footprint::changing(*ino)
+            },
             Self::Content { ino, change, .. } => Footprint {
                 needs_space: needs_space(change),
                 needs_lease: Some(*ino),
@@ -243,6 +249,8 @@ pub(crate) enum StepKey<'a> {
     Inode(Ino),
     /// An inode that the step creates. No client has a view of it yet.
     NewInode(Ino),
+    /// The extended attributes of such an inode.
+    NewXattrs(Ino),
     /// A directory's link count. Changes to it commute.
     Subdirs(Ino),
     /// A directory's fragments in all regions of its bucket.
@@ -255,9 +263,11 @@ impl StepKey<'_> {
     pub(crate) const fn ino(self) -> Option<Ino> {
         match self {
             Self::Entry(entry) => Some(entry.dir),
-            Self::Inode(ino) | Self::NewInode(ino) | Self::Subdirs(ino) | Self::Fragments(ino) => {
-                Some(ino)
-            }
+            Self::Inode(ino)
+            | Self::NewInode(ino)
+            | Self::NewXattrs(ino)
+            | Self::Subdirs(ino)
+            | Self::Fragments(ino) => Some(ino),
             Self::RenameLock(_) => None,
         }
     }
@@ -269,7 +279,10 @@ impl Step {
     pub fn places(&self) -> Places {
         let Place(start) = match self.key() {
             StepKey::Entry(entry) => entry.place(),
-            StepKey::Inode(ino) | StepKey::NewInode(ino) | StepKey::Subdirs(ino) => ino.place(),
+            StepKey::Inode(ino)
+            | StepKey::NewInode(ino)
+            | StepKey::NewXattrs(ino)
+            | StepKey::Subdirs(ino) => ino.place(),
             StepKey::RenameLock(volume) => rename_lock_place(volume),
             StepKey::Fragments(dir) => return dir.bucket().places(),
         };
@@ -287,10 +300,11 @@ impl Step {
             | Self::Replace { dir, salt, name, .. }
             | Self::Refuse { dir, salt, name, .. } => StepKey::Entry(EntryKey { dir: *dir, salt: *salt, name }),
             Self::Create { ino, .. } => StepKey::NewInode(*ino),
+            Self::InheritAcl { ino, .. } => StepKey::NewXattrs(*ino),
             Self::AddLink { ino } | Self::DropLink { ino } | Self::Moved { ino, .. } => StepKey::Inode(*ino),
             Self::DropDir { dir } | Self::SetAttr { dir, .. } => StepKey::Inode(*dir),
             Self::Subdirs { dir, .. } => StepKey::Subdirs(*dir),
-            Self::Kill { dir } | Self::Inherit { dir, .. } => StepKey::Fragments(*dir),
+            Self::Kill { dir } | Self::Inherit { dir, .. } | Self::DefaultAcl { dir, .. } => StepKey::Fragments(*dir),
             Self::InVolume { ino, entry: Some((salt, name)), .. } => StepKey::Entry(EntryKey { dir: *ino, salt: *salt, name }),
             Self::InVolume { ino, entry: None, .. } => StepKey::Inode(*ino),
             Self::RenameLock { volume } => StepKey::RenameLock(*volume),

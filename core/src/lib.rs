@@ -12,6 +12,7 @@ extern crate alloc;
 #[cfg(any(test, planted = "any"))]
 extern crate std;
 
+pub mod acl;
 pub mod client;
 pub mod codec;
 pub mod congestion;

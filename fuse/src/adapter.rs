@@ -24,6 +24,7 @@ use crate::calls::{Adapter, KEEP, failure, handle, new_inode, owner, too_long};
 use crate::convert;
 use crate::errno::errno;
 use crate::export::HandleLookup;
+use crate::requests::Caller;
 use crate::syncfs::IOCTL_SYNC;
 use crate::writes::Write;
 use crate::{capabilities, directories, xattrs};
@@ -119,7 +120,7 @@ impl Filesystem for Adapter {
         reply: ReplyAttr,
     ) {
         let set = SetAttr {
-            mode: mode.map(|mode| convert::permissions(mode, 0)),
+            mode: mode.map(convert::permissions),
             uid,
             gid,
             atime: atime.map(convert::set_time),
@@ -165,9 +166,10 @@ impl Filesystem for Adapter {
         };
         let new = NewInode {
             rdev,
-            ..new_inode(creator, kind, convert::permissions(mode, umask))
+            ..new_inode(creator, kind, convert::permissions(mode))
         };
-        self.make(request, parent, name, new, reply);
+        let caller = Caller::from(request).with_umask(umask);
+        self.make(caller, parent, name, new, reply);
     }
 
     fn mkdir(
@@ -180,9 +182,10 @@ impl Filesystem for Adapter {
         creator: Owner,
         reply: ReplyEntry,
     ) {
-        let mode = convert::permissions(mode, umask);
+        let mode = convert::permissions(mode);
+        let caller = Caller::from(request).with_umask(umask);
         self.make(
-            request,
+            caller,
             parent,
             name,
             new_inode(creator, FileKind::Directory, mode),
@@ -300,16 +303,13 @@ impl Filesystem for Adapter {
         let call = Call::Create {
             dir: numbers.ino(parent),
             name: name.as_bytes().to_vec(),
-            new: new_inode(
-                creator,
-                FileKind::Regular,
-                convert::permissions(mode, umask),
-            ),
+            new: new_inode(creator, FileKind::Regular, convert::permissions(mode)),
             flags,
         };
         let way = self.way_of(flags);
         let (pages, mode) = (Arc::clone(&self.pages), self.open_mode(flags));
-        self.call(request, call, move |outcome| match outcome {
+        let caller = Caller::from(request).with_umask(umask);
+        self.call(caller, call, move |outcome| match outcome {
             Ok(Reply::Created(attr, Handle(fh))) => {
                 let (attr, fh) = (numbers.attr(&attr), FileHandle(fh));
                 pages.opened(attr.ino, fh, mode);

@@ -13,6 +13,7 @@ use fuser::{
     Errno, FileHandle, FopenFlags, Generation, INodeNo, LockOwner, Owner, ReplyAttr, ReplyData,
     ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyXattr, Request,
 };
+use polyfs_core::acl::AclKind;
 use polyfs_core::attr::{FileKind, NewInode};
 use polyfs_core::error::FsError;
 use polyfs_core::limits::NAME_BYTES_MAX;
@@ -298,7 +299,8 @@ impl Adapter {
                     });
                 }
                 // What the kernel may not know yet it could not be told to drop.
-                let keep = if known.contains(numbers.number(attr.ino)) {
+                // A LOOKUP under a new name leaves a cached ACL in place; the GETATTR that follows drops it.
+                let keep = if known.contains(number) && attr.mode & AclKind::Access.flag() == 0 {
                     client.keep_attr(&attr)
                 } else {
                     KEEP

@@ -6,7 +6,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::{FileAttr, FileType, FopenFlags, INodeNo, TimeOrNow};
-use polyfs_core::attr::{Attr, FileKind, SetTime};
+use polyfs_core::attr::{Attr, FileKind, MODE_ALL, SetTime};
 use polyfs_core::place::Ino;
 use polyfs_core::time::Timestamp;
 use polyfs_core::vfs::{AllocateMode, LockKind, LockRange, OpenFlags, RenameMode, XattrMode};
@@ -44,7 +44,7 @@ impl Numbers {
             ctime: system_time(attr.ctime),
             crtime: system_time(attr.btime),
             kind: file_type(attr.kind),
-            perm: attr.mode,
+            perm: attr.mode & MODE_ALL,
             nlink: attr.nlink,
             uid: attr.uid,
             gid: attr.gid,
@@ -82,9 +82,9 @@ pub(crate) fn kind_of_mode(mode: u32) -> Option<FileKind> {
     }
 }
 
-/// The permission bits of a mode, less the umask.
-pub(crate) fn permissions(mode: u32, umask: u32) -> u16 {
-    u16::try_from(mode & !umask & 0o7777).expect("twelve bits fit sixteen")
+/// The permission bits of a mode.
+pub(crate) fn permissions(mode: u32) -> u16 {
+    u16::try_from(mode & 0o7777).expect("twelve bits fit sixteen")
 }
 
 fn system_time(time: Timestamp) -> SystemTime {

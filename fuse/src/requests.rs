@@ -33,7 +33,7 @@ pub(crate) struct Caller {
 
 impl Caller {
     pub(crate) fn with_umask(mut self, umask: u32) -> Self {
-        self.context.umask = crate::convert::permissions(umask, 0);
+        self.context.umask = crate::convert::permissions(umask);
         self
     }
 

@@ -5,6 +5,7 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use bytes::Bytes;
 use fuser::{Errno, INodeNo, ReplyEmpty, ReplyXattr, Request};
+use polyfs_core::acl::AclKind;
 use polyfs_core::error::FsError;
 use polyfs_core::vfs::Call;
 
@@ -69,8 +70,7 @@ pub(crate) fn remove(
     adapter.empty(request, Call::RemoveXattr { ino, name }, reply);
 }
 
-/// Whether an extended attribute can have this name (xattr(7)). Nobody checks who may change those of `system.`, and POSIX ACLs,
-/// which are among them, would look as if they protected something.
+/// Whether an extended attribute can have this name (xattr(7)). Of `system.`, the kernel guards only the ACLs.
 fn check_xattr(name: &OsStr) -> Result<(), Errno> {
     let name = name.as_bytes();
     let within = |space: &&[u8]| name.strip_prefix(*space);
@@ -78,6 +78,7 @@ fn check_xattr(name: &OsStr) -> Result<(), Errno> {
         .iter()
         .find_map(within)
     {
+        None if AclKind::of_xattr(name).is_some() => Ok(()),
         None => Err(errno(FsError::Unsupported)),
         Some([]) => Err(Errno::EINVAL),
         Some(_) => Ok(()),

@@ -11,6 +11,7 @@ mod expected;
 mod locks;
 mod node;
 mod questions;
+mod xattrs;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,9 +19,7 @@ use polyfs_core::attr::{FileKind, MODE_SGID, Name, NewInode, SetAttr};
 use polyfs_core::error::FsError;
 use polyfs_core::limits::NAME_BYTES_MAX;
 use polyfs_core::place::{Cookie, Ino};
-use polyfs_core::vfs::{
-    AllocateMode, Call, Handle, OpenFlags, Outcome, RenameMode, Reply, XattrMode,
-};
+use polyfs_core::vfs::{AllocateMode, Call, Handle, OpenFlags, Outcome, RenameMode, Reply};
 
 use crate::history::ClientId;
 use calls::{drawn_number, either, subject};
@@ -313,23 +312,9 @@ impl Tree {
                 name,
                 value,
                 mode,
-            } => {
-                let xattrs = &mut self.node_mut(*ino)?.xattrs;
-                match (mode, xattrs.contains_key(name)) {
-                    (XattrMode::Create, true) => Err(FsError::Exists),
-                    (XattrMode::Replace, false) => Err(FsError::NoData),
-                    _ => {
-                        xattrs.insert(name.clone(), value.to_vec());
-                        Ok(Expected::Done)
-                    }
-                }
-            }
+            } => xattrs::set(self.node_mut(*ino)?, name, value, *mode).map(|()| Expected::Done),
             Call::RemoveXattr { ino, name } => {
-                self.node_mut(*ino)?
-                    .xattrs
-                    .remove(name)
-                    .ok_or(FsError::NoData)?;
-                Ok(Expected::Done)
+                xattrs::remove(self.node_mut(*ino)?, name).map(|()| Expected::Done)
             }
             Call::TestLock { ino, owner, lock } => {
                 let free = self.lock_in_the_way(client, *ino, *owner, *lock)?.is_none();
@@ -447,13 +432,14 @@ impl Tree {
             new.mode
         };
         let ino = drawn.unwrap_or_else(|| self.stand_in(dir, name));
-        let node = Node {
+        let mut node = Node {
             mode,
             uid: new.uid,
             gid,
             target: new.target.to_vec(),
             ..Node::new(new.kind, dir)
         };
+        xattrs::inherit(&mut node, home);
         if self.nodes.contains_key(&ino) {
             // A number that is in use can't have been drawn.
             return Err(FsError::Io);
@@ -563,7 +549,7 @@ impl Tree {
             node.drop_set_id();
         }
         if let Some(mode) = set.mode {
-            node.mode = mode;
+            xattrs::chmod(node, mode);
         }
         match size {
             Some(_) => self.expect_attr(ino),

@@ -14,7 +14,7 @@ use super::record;
 use super::session::Standing;
 use super::volume::lifecycle;
 use super::{
-    attributes, content, data, garbage, inode, lock, orphan, session, slot, touch, txn, xattr,
+    acl, attributes, content, data, garbage, inode, lock, orphan, session, slot, touch, txn, xattr,
 };
 use crate::error::FsError;
 use crate::ids::SessionId;
@@ -211,6 +211,7 @@ fn operation(
     let here = Here::at(state, places, command.time)?;
     match op {
         MetaOp::Make { .. }
+        | MetaOp::MakeWithUmask { .. }
         | MetaOp::Unlink { .. }
         | MetaOp::RemoveDir { .. }
         | MetaOp::Rename { .. }
@@ -241,12 +242,16 @@ fn operation(
             name,
             value,
             mode,
-        } => on_inode(state, *ino, |state| {
-            xattr::set(state, here, *ino, name, value, *mode)
-        }),
-        MetaOp::RemoveXattr { ino, name } => {
-            on_inode(state, *ino, |state| xattr::remove(state, here, *ino, name))
-        }
+        } => match acl::kind(state, name)? {
+            Some(kind) => acl::set(state, here, *ino, kind, Some(value)),
+            None => on_inode(state, *ino, |state| {
+                xattr::set(state, here, *ino, name, value, *mode)
+            }),
+        },
+        MetaOp::RemoveXattr { ino, name } => match acl::kind(state, name)? {
+            Some(kind) => acl::set(state, here, *ino, kind, None),
+            None => on_inode(state, *ino, |state| xattr::remove(state, here, *ino, name)),
+        },
         MetaOp::SetLock { .. } | MetaOp::Unlock { .. } | MetaOp::ReturnLocks { .. } => {
             locks(state, here, command.session, op)
         }

@@ -97,7 +97,7 @@ fn change(inode: &mut Inode, time: Timestamp, set: &SetAttr) {
         inode.drop_set_id();
     }
     if let Some(mode) = set.mode {
-        inode.mode = mode & MODE_ALL;
+        inode.mode = (inode.mode & !MODE_ALL) | (mode & MODE_ALL);
     }
     if set.clear_sgid {
         inode.mode &= !MODE_SGID;

@@ -29,6 +29,7 @@ impl Fragment {
             entries: 0,
             volume: inode.volume,
             gid: None,
+            default_acl: None,
         };
         fragment.inherit(inode);
         fragment

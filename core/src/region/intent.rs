@@ -23,6 +23,7 @@ fn guarded(step: &Step, places: Places, txn: &TxnId) -> Vec<u8> {
     match step.key() {
         StepKey::Entry(at) => name_key(at.dir, at.salt, at.name),
         StepKey::Inode(ino) | StepKey::NewInode(ino) => key::of_inode(Kind::Inode, ino),
+        StepKey::NewXattrs(ino) => key::of_inode(Kind::Xattr, ino),
         StepKey::Fragments(dir) => key::fragment(dir, places),
         StepKey::RenameLock(volume) => {
             let place = crate::txn::rename_lock_place(volume);
@@ -227,7 +228,7 @@ pub(super) fn blocks_step(
                 found.extend(exactly(state, &guarded(step, places, own))?);
             }
         }
-        StepKey::Inode(ino) | StepKey::NewInode(ino) => {
+        StepKey::Inode(ino) | StepKey::NewInode(ino) | StepKey::NewXattrs(ino) => {
             let all = on_inode(state, ino)?;
             let counting = |held: &Intent| {
                 matches!(held.step, Step::Subdirs { .. }) && matches!(step, Step::Moved { .. })

@@ -10,6 +10,7 @@
 //!                                            └─ txn:     intents, records, decisions
 //! ```
 
+mod acl;
 mod apply;
 mod attributes;
 pub mod audit;

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use super::entry::{self, Entry};
 use super::kv::{KvError, KvRead};
 use super::step::Against;
-use super::{attributes, inode, intent};
+use super::{acl, attributes, inode, intent};
 use crate::attr::{Attr, FileKind, MODE_SGID, Name, NewInode, SetAttr};
 use crate::error::FsError;
 use crate::limits::{NAME_BYTES_MAX, SYMLINK_BYTES_MAX};
@@ -76,13 +76,26 @@ fn plan_effects(
             home,
             exclusive,
             ..
+        }
+        | MetaOp::MakeWithUmask {
+            dir,
+            salt,
+            name,
+            new,
+            home,
+            exclusive,
+            ..
         } => {
+            let umask = match op {
+                MetaOp::MakeWithUmask { umask, .. } => *umask,
+                _ => 0,
+            };
             let at = Named {
                 dir: *dir,
                 salt: *salt,
                 name,
             };
-            make(state, places, at, new, *home, *exclusive, time)
+            make(state, places, at, new, umask, *home, *exclusive, time)
         }
         MetaOp::Unlink { dir, salt, name } => {
             let at = Named {
@@ -129,6 +142,11 @@ fn plan_effects(
         ),
         MetaOp::Rename { .. } => Rename::of(op).expect("a rename").plan(state, places),
         MetaOp::SetAttr { ino, set } => set_attr(state, places, *ino, set),
+        // Of all extended attributes, only a default ACL spans regions.
+        MetaOp::SetXattr { ino, value, .. } => {
+            steps(acl::steps(*ino, Some(value)), MetaReply::Done)
+        }
+        MetaOp::RemoveXattr { ino, .. } => steps(acl::steps(*ino, None), MetaReply::Done),
         _ => panic!("only what may span regions is planned"),
     }
 }
@@ -225,6 +243,7 @@ fn make(
     places: Places,
     at: Named<'_>,
     new: &NewInode,
+    umask: u16,
     home: Option<(Ino, Salt)>,
     exclusive: bool,
     time: Timestamp,
@@ -244,7 +263,7 @@ fn make(
         Err(FsError::NotFound) => {}
         Err(error) => return fail(error),
     }
-    let (attr, mut planned) = match create(state, places, at, new, home, time)? {
+    let (attr, mut planned) = match create(state, places, at, new, umask, home, time)? {
         Ok(created) => created,
         Err(error) => return fail(error),
     };
@@ -272,6 +291,7 @@ fn create(
     places: Places,
     at: Named<'_>,
     new: &NewInode,
+    umask: u16,
     home: Option<(Ino, Salt)>,
     time: Timestamp,
 ) -> Result<Result<(Attr, Vec<Step>), FsError>, KvError> {
@@ -280,6 +300,7 @@ fn create(
     };
     let is_dir = new.kind == FileKind::Directory;
     let mut new = new.clone();
+    let inherited = acl::limit_mode(&mut new, fragment.default_acl.as_ref(), umask);
     if let Some(gid) = fragment.gid {
         new.gid = gid;
         if is_dir {
@@ -300,13 +321,14 @@ fn create(
     };
     let (parent, volume) = (at.dir, fragment.volume);
     let attr = inode::made(state, &new, salt, (parent, volume), time)?.attr(ino, None);
-    let planned = vec![Step::Create {
+    let mut planned = vec![Step::Create {
         ino,
         new,
         salt,
         parent,
         volume,
     }];
+    planned.extend(inherited.map(|acl| Step::InheritAcl { ino, acl }));
     Ok(Ok((attr, planned)))
 }
 
@@ -603,7 +625,7 @@ impl<'a> Rename<'a> {
         let Some(new) = &self.whiteout else {
             return Ok(Ok(vec![self.from.remove(self.source.ino)]));
         };
-        let created = create(state, places, self.from, new, None, Timestamp::default())?;
+        let created = create(state, places, self.from, new, 0, None, Timestamp::default())?;
         Ok(created.map(|(Attr { ino, kind, .. }, mut steps)| {
             steps.push(self.from.replace(self.source.ino, Seen { ino, kind }));
             steps

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::kv::{KvError, KvRead};
 use super::record;
-use super::{content, data, entry, inode, intent, lock, orphan, runs, xattr};
+use super::{acl, content, data, entry, inode, intent, lock, orphan, runs, xattr};
 use crate::attr::{Attr, DirPart, FileKind};
 use crate::error::FsError;
 use crate::ids::{Fence, SessionId};
@@ -114,7 +114,7 @@ impl Reader<'_> {
                 plus,
             } => self.read_dir(*dir, *cookie, *limit, *plus),
             MetaQuery::GetXattr { ino, name } => self.on_inode(*ino, |state| {
-                Ok(xattr::get(state, *ino, name)?
+                Ok(acl::read_xattr(state, *ino, name)?
                     .map(MetaReply::Bytes)
                     .ok_or(FsError::NoData))
             }),

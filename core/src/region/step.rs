@@ -3,6 +3,7 @@
 //! Owns the precondition and the effect of each [`Step`], one function each. The order of checks against other
 //! transactions and the intents belong to `intent` and `txn`.
 
+use super::acl;
 use super::attributes;
 pub(super) use super::clock::Here;
 use super::entry::{self, Entry, Fragment};
@@ -109,7 +110,11 @@ pub(super) fn check(
                 Some(_) => Against::Changed,
             })
         }
-        Step::RenameLock { .. } | Step::SetAttr { .. } | Step::Inherit { .. } => None,
+        Step::RenameLock { .. }
+        | Step::SetAttr { .. }
+        | Step::Inherit { .. }
+        | Step::InheritAcl { .. }
+        | Step::DefaultAcl { .. } => None,
     })
 }
 
@@ -210,6 +215,8 @@ pub(super) fn effect(state: &mut dyn Kv, here: Here, step: &Step) -> Result<(), 
         }
         Step::RenameLock { .. } | Step::Refuse { .. } | Step::InVolume { .. } => Ok(()),
         Step::SetAttr { dir, set } => attributes::set(state, here, *dir, set).map(drop),
+        Step::InheritAcl { ino, acl } => acl::inherit(state, here.places, *ino, acl),
+        Step::DefaultAcl { dir, acl } => acl::set_default(state, here.places, *dir, acl.as_ref()),
         Step::Inherit { dir, gid, mtime } => attributes::inherit(state, here, *dir, *gid, *mtime),
     }
 }

@@ -36,7 +36,7 @@ pub(super) fn by_steps(steps: &[Step]) -> Vec<Ino> {
         .iter()
         .filter(|step| !matches!(step, Step::Refuse { .. } | Step::InVolume { .. }))
         .map(Step::key)
-        .filter(|key| !matches!(key, StepKey::NewInode(_)))
+        .filter(|key| !matches!(key, StepKey::NewInode(_) | StepKey::NewXattrs(_)))
         .filter_map(StepKey::ino)
         .collect();
     inos.sort_unstable();

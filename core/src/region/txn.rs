@@ -200,7 +200,7 @@ pub(super) fn decide(
             if record
                 .steps
                 .iter()
-                .any(|step| matches!(step, Step::Inherit { .. }))
+                .any(|step| matches!(step, Step::Inherit { .. } | Step::DefaultAcl { .. }))
             {
                 slot::note_carried_out(state, txn)?;
             }
@@ -251,6 +251,8 @@ fn carry_out(state: &mut dyn Kv, here: Here, txn: &TxnId) -> Result<(), KvError>
         | Step::Moved { .. }
         | Step::SetAttr { .. }
         | Step::Inherit { .. }
+        | Step::InheritAcl { .. }
+        | Step::DefaultAcl { .. }
         | Step::RenameLock { .. }
         | Step::InVolume { .. }
         | Step::Refuse { .. } => 3,

@@ -67,6 +67,7 @@ pub struct Attr {
     /// The file type.
     pub kind: FileKind,
     /// Permission, set-id and sticky bits: 0..=0o7777.
+    /// Higher bits tell which ACLs it has: see [`crate::acl::AclKind::flag`].
     pub mode: u16,
     /// The link count. For a directory, 2 plus its subdirectories; 0 for an open, unlinked file.
     pub nlink: u32,

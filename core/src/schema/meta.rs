@@ -172,6 +172,17 @@ pub enum MetaOp {
     },
     /// A step in creating or purging a volume, or a refusal by its quota. Level 4.
     Volume(super::volume::VolumeOp),
+    /// [`Self::Make`] with a umask, which applies unless the directory has a default ACL. Level 4.
+    MakeWithUmask {
+        dir: Ino,
+        salt: Salt,
+        name: Name,
+        new: NewInode,
+        home: Option<(Ino, Salt)>,
+        exclusive: bool,
+        lease: Option<LeaseKind>,
+        umask: u16,
+    },
 }
 
 /// Changes of a regular file's content map (P9). The sender holds the exclusive content lease and names its fence.

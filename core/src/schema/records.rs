@@ -1,5 +1,6 @@
 //! The stored records of a region. Their keys are defined in `region::key`.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::attr::{FileKind, Name};
@@ -55,6 +56,9 @@ pub(crate) struct Fragment {
     pub(crate) volume: VolumeId,
     /// The group that new entries inherit in a set-group-id directory.
     pub(crate) gid: Option<u32>,
+    /// The ACL that new entries inherit. Version 2 appends it.
+    #[serde(skip)]
+    pub(crate) default_acl: Option<Bytes>,
 }
 
 /// A chunk's metadata.

@@ -23,6 +23,14 @@ pub trait Stored: Serialize + DeserializeOwned {
         Err(DecodeError::Invalid(Self::NAME))
     }
 
+    /// Decodes the body of [`Self::VERSION`].
+    ///
+    /// # Errors
+    /// If the body is invalid.
+    fn decode_newest(body: &[u8]) -> Result<Self, DecodeError> {
+        codec::decode(Self::NAME, body)
+    }
+
     /// Encodes the value in a version that every build at `level` can read. Nothing may be lost, so callers set a field only
     /// at the level that introduced it.
     fn encode_at(&self, _level: Level) -> Vec<u8> {
@@ -44,7 +52,7 @@ pub trait Stored: Serialize + DeserializeOwned {
         };
         match version.cmp(&Self::VERSION) {
             Ordering::Less => Self::upgrade(version, body),
-            Ordering::Equal => codec::decode(Self::NAME, body),
+            Ordering::Equal => Self::decode_newest(body),
             Ordering::Greater => Err(DecodeError::Newer {
                 what: Self::NAME,
                 found: version,

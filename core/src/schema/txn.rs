@@ -4,6 +4,7 @@
 //! log entry applies them. Otherwise the region of the first key coordinates a transaction.
 
 use alloc::vec::Vec;
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::attr::{FileKind, Name, NewInode, SetAttr, SetTime};
@@ -101,6 +102,10 @@ pub enum Step {
         entry: Option<(Salt, Name)>,
         volume: VolumeId,
     },
+    /// The inode that this transaction creates inherits its directory's default ACL. Level 4.
+    InheritAcl { ino: Ino, acl: Bytes },
+    /// Sets or removes a directory's default ACL, in all regions of its bucket. Level 4.
+    DefaultAcl { dir: Ino, acl: Option<Bytes> },
 }
 
 /// Where a volume's rename lock is kept.

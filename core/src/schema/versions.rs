@@ -30,7 +30,6 @@ macro_rules! stored {
 stored! {
     // Region state.
     records::Inode => "inode",
-    records::Fragment => "directory fragment",
     records::Entry => "directory entry",
     records::Chunk => "chunk",
     records::FenceRecord => "fence record",
@@ -66,6 +65,35 @@ stored! {
     // Passed between the processes of a mount.
     super::handover::ClientRecord => "client handover record",
 }
+
+/// Declares a type whose version 2 is version 1 followed by a field that serde skips. Version 1 is written while that
+/// field has its default, as it always does below [`Level::VOLUMES`].
+macro_rules! extended {
+    ($type:ty => $name:literal, $field:ident: $default:expr) => {
+        impl Stored for $type {
+            const NAME: &'static str = $name;
+            const VERSION: u8 = 2;
+
+            fn upgrade(_: u8, body: &[u8]) -> Result<Self, DecodeError> {
+                codec::decode(Self::NAME, body)
+            }
+
+            fn decode_newest(body: &[u8]) -> Result<Self, DecodeError> {
+                let (rest, $field) = codec::decode(Self::NAME, body)?;
+                Ok(Self { $field, ..rest })
+            }
+
+            fn encode_at(&self, _: Level) -> Vec<u8> {
+                if self.$field == $default {
+                    return codec::encode_versioned(1, self);
+                }
+                codec::encode_versioned(Self::VERSION, &(self, &self.$field))
+            }
+        }
+    };
+}
+
+extended!(records::Fragment => "directory fragment", default_acl: None);
 
 impl<T: Field> Stored for node::VoteRecord<T> {
     const NAME: &'static str = "vote";

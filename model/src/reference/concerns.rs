@@ -64,7 +64,9 @@ impl<'a> Places<'a> {
             | Call::ListXattr { ino }
             | Call::TestLock { ino, .. }
             | Call::Seek { ino, .. } => self.look_at(*ino, &mut found),
-            Call::SetAttr { ino, .. } => {
+            Call::SetAttr { ino, .. }
+            | Call::SetXattr { ino, .. }
+            | Call::RemoveXattr { ino, .. } => {
                 self.look_at(*ino, &mut found);
                 found.changes.insert(Part::Inode(*ino));
                 // What is made in a directory inherits one thing before this, and another after.
@@ -75,8 +77,6 @@ impl<'a> Places<'a> {
             | Call::Allocate { ino, .. }
             | Call::Flush { ino, .. }
             | Call::Release { ino, .. }
-            | Call::SetXattr { ino, .. }
-            | Call::RemoveXattr { ino, .. }
             | Call::SetLock { ino, .. }
             | Call::Unlock { ino, .. } => {
                 self.look_at(*ino, &mut found);

@@ -8,7 +8,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Index;
 use std::sync::Arc;
 
-use polyfs_core::attr::{Attr, FileKind, MODE_GROUP_EXEC, MODE_SGID, MODE_SUID, Name};
+use polyfs_core::attr::{Attr, FileKind, MODE_ALL, MODE_GROUP_EXEC, MODE_SGID, MODE_SUID, Name};
 use polyfs_core::place::Ino;
 use polyfs_core::vfs::{LockOwner, LockRange};
 
@@ -57,7 +57,7 @@ impl Shown {
     pub(super) fn is(&self, attr: &Attr) -> bool {
         self.ino.is_none_or(|ino| ino == attr.ino)
             && (self.kind, self.mode, self.uid, self.gid)
-                == (attr.kind, attr.mode, attr.uid, attr.gid)
+                == (attr.kind, attr.mode & MODE_ALL, attr.uid, attr.gid)
             && self.nlink == attr.nlink
             && self.size.is_none_or(|size| size == attr.size)
     }

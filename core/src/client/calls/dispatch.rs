@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 
 use super::{locking, runner};
+use crate::acl::AclKind;
 use crate::attr::Name;
 use crate::client::content::handles::lease_for;
 use crate::client::content::{handles, io, replies};
@@ -10,10 +11,12 @@ use crate::client::ops::directory::{Make, ReadDir};
 use crate::client::ops::rename::Rename;
 use crate::client::ops::single::{Link, Lookup, Single, Stats};
 use crate::client::ops::sync_mount::SyncMount;
+use crate::client::ops::xattr::GetAcl;
 use crate::client::parts::Parts;
 use crate::client::port::CallId;
 use crate::client::tasks::{Continuation, Opening};
 use crate::error::FsError;
+use crate::level::Level;
 use crate::limits::{NAME_BYTES_MAX, XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use crate::request::{MetaOp, MetaQuery};
 use crate::vfs::{Call, Reply};
@@ -163,6 +166,7 @@ fn name_call(parts: &mut Parts, id: CallId, call: Call) {
                 dir,
                 name,
                 new,
+                umask: parts.env.context(id).umask,
                 exclusive: true,
                 lease: None,
                 draws: 0,
@@ -257,6 +261,7 @@ fn content_call(parts: &mut Parts, id: CallId, call: Call) {
                 dir,
                 name,
                 new,
+                umask: parts.env.context(id).umask,
                 exclusive: flags.exclusive,
                 lease: Some(lease_for(flags)),
                 draws: 0,
@@ -343,7 +348,22 @@ fn content_call(parts: &mut Parts, id: CallId, call: Call) {
 #[expect(clippy::wildcard_enum_match_arm, reason = "`call` has sorted them")]
 fn xattr_call(parts: &mut Parts, id: CallId, call: Call) {
     match call {
+        Call::SetXattr { name, .. } | Call::RemoveXattr { name, .. }
+            if parts.env.level < Level::VOLUMES && AclKind::of_xattr(&name).is_some() =>
+        {
+            replies::send(&mut parts.content_context(), id, Err(FsError::Unsupported));
+        }
         Call::GetXattr { ino, name } => {
+            if let Some(kind) = AclKind::of_xattr(&name) {
+                let now = parts.env.now.mono;
+                let view = parts
+                    .metadata
+                    .views
+                    .attr(ino, now)
+                    .filter(|_| parts.session.is_valid(now));
+                let view = view.map(|attr| (attr.mode, attr.change));
+                return runner::start_call(parts, id, GetAcl { ino, kind, view });
+            }
             if name == CAPABILITY {
                 if parts.files.has_no_capability(&parts.env, ino) {
                     return replies::send(&mut parts.content_context(), id, Err(FsError::NoData));

@@ -4,9 +4,11 @@
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use bytes::Bytes;
 
 use super::open_predictor::OpenPredictor;
 use super::paths::Paths;
+use crate::acl::AclKind;
 use crate::attr::{Attr, FileKind, Name};
 use crate::place::{Ino, Salt};
 use crate::request::{MetaReply, Seen};
@@ -20,6 +22,8 @@ const ENTRIES_MAX: usize = 16_384;
 pub(in crate::client) struct Hints {
     salts: BTreeMap<Ino, Salt>,
     kinds: BTreeMap<Ino, FileKind>,
+    /// Each is valid while its inode has this change number.
+    acls: BTreeMap<(Ino, AclKind), (u64, Bytes)>,
     names: BTreeMap<(Ino, Name), Option<Seen>>,
     pub(in crate::client) open_predictor: OpenPredictor,
     pub(in crate::client) paths: Paths,
@@ -75,6 +79,17 @@ impl Hints {
     /// An inode's kind.
     pub(in crate::client) fn kind(&self, ino: Ino) -> Option<FileKind> {
         self.kinds.get(&ino).copied()
+    }
+
+    /// An inode's ACL as of a change number.
+    pub(in crate::client) fn acl(&self, key: (Ino, AclKind), change: u64) -> Option<Bytes> {
+        let (cached_at, acl) = self.acls.get(&key)?;
+        (*cached_at == change).then(|| acl.clone())
+    }
+
+    pub(in crate::client) fn note_acl(&mut self, key: (Ino, AclKind), change: u64, acl: &Bytes) {
+        bound(&mut self.acls);
+        self.acls.insert(key, (change, acl.clone()));
     }
 
     /// The inode last seen under a name; `Some(None)` if the name did not exist.

@@ -140,7 +140,7 @@ pub(in crate::client) struct Views {
 
 impl Views {
     /// An inode's attributes, if they are known.
-    pub(super) fn attr(&self, ino: Ino, now: Instant) -> Option<&Attr> {
+    pub(in crate::client) fn attr(&self, ino: Ino, now: Instant) -> Option<&Attr> {
         self.known(self.attrs.get(&ino)?, now)
     }
 

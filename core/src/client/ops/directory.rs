@@ -6,6 +6,7 @@ use core::time::Duration;
 use super::machine::{Next, Op, OpContext, OpEvent};
 use crate::attr::{Attr, FileKind, Name, NewInode};
 use crate::error::FsError;
+use crate::level::Level;
 use crate::place::{Cookie, Ino, Place, Places, Salt};
 use crate::request::{LeaseKind, MetaOp, MetaQuery, MetaReply, RequestBody, Seen};
 use crate::vfs::{DirEntry, Reply};
@@ -21,6 +22,7 @@ pub(in crate::client) struct Make {
     pub(in crate::client) dir: Ino,
     pub(in crate::client) name: Name,
     pub(in crate::client) new: NewInode,
+    pub(in crate::client) umask: u16,
     pub(in crate::client) exclusive: bool,
     /// The lease that a create requests.
     pub(in crate::client) lease: Option<LeaseKind>,
@@ -48,15 +50,38 @@ impl Make {
             };
             home = Some((ino, Salt(cx.rng.next())));
         }
-        Next::Request(RequestBody::MetaOp(MetaOp::Make {
-            dir: self.dir,
-            salt,
-            name: self.name.clone(),
-            new: self.new.clone(),
-            home,
-            exclusive: self.exclusive,
-            lease: self.lease,
-        }))
+        let (name, mut new) = (self.name.clone(), self.new.clone());
+        let Self {
+            dir,
+            exclusive,
+            lease,
+            umask,
+            ..
+        } = *self;
+        let op = if new.mode & umask != 0 && cx.level >= Level::VOLUMES {
+            MetaOp::MakeWithUmask {
+                dir,
+                salt,
+                name,
+                new,
+                home,
+                exclusive,
+                lease,
+                umask,
+            }
+        } else {
+            new.mode &= !umask;
+            MetaOp::Make {
+                dir,
+                salt,
+                name,
+                new,
+                home,
+                exclusive,
+                lease,
+            }
+        };
+        Next::Request(RequestBody::MetaOp(op))
     }
 
     fn reserve(&mut self, cx: &mut OpContext<'_>) -> Next {

@@ -6,3 +6,4 @@ pub(super) mod machine;
 pub(super) mod rename;
 pub(super) mod single;
 pub(super) mod sync_mount;
+pub(super) mod xattr;

@@ -1,0 +1,39 @@
+//! Reads of extended attributes that depend on cached state.
+
+use super::machine::{Next, Op, OpContext, OpEvent};
+use super::single::Single;
+use crate::acl::AclKind;
+use crate::error::FsError;
+use crate::place::Ino;
+use crate::request::MetaQuery;
+use crate::vfs::Reply;
+
+/// Reads an ACL. The kernel does so in most permission checks, so the inode's view answers where it can.
+#[derive(Debug)]
+pub(in crate::client) struct GetAcl {
+    pub(in crate::client) ino: Ino,
+    pub(in crate::client) kind: AclKind,
+    /// The inode's mode and change number, if it has a valid view.
+    pub(in crate::client) view: Option<(u16, u64)>,
+}
+
+impl Op for GetAcl {
+    fn next(&mut self, cx: &mut OpContext<'_>, event: OpEvent) -> Next {
+        let Self { ino, kind, view } = *self;
+        if let (OpEvent::Start, Some((mode, change))) = (&event, view) {
+            if mode & kind.flag() == 0 {
+                return Next::fail(FsError::NoData);
+            }
+            if let Some(acl) = cx.hints.acl((ino, kind), change) {
+                return Next::Done(Ok(Reply::Data(acl)));
+            }
+        }
+        let name = kind.xattr().into();
+        let next = Single::query(MetaQuery::GetXattr { ino, name }).next(cx, event);
+        // If the ACL is newer than the view, no later view has that change number.
+        if let (Next::Done(Ok(Reply::Data(acl))), Some((_, change))) = (&next, view) {
+            cx.hints.note_acl((ino, kind), change, acl);
+        }
+        next
+    }
+}
