@@ -187,6 +187,14 @@ impl MetaOp {
                 wants_lease: *lease,
                 ..Footprint::entry(*dir, *salt, name)
             },
+            Self::MakeTemporary { dir, salt, lease, .. } => Footprint {
+                place: Some(NameHash::of(*salt, b"").place(*dir)),
+                creates: true,
+                needs_space: true,
+                wants_lease: *lease,
+                level: Level::VOLUMES,
+                ..Footprint::reading(vec![*dir], Access::Write)
+            },
             Self::Unlink { dir, salt, name } => Footprint { unlinks: true, ..Footprint::entry(*dir, *salt, name) },
             Self::RemoveDir { dir, salt, name, .. } => {
                 Footprint { unlinks: true, counts_subdirs: true, ..Footprint::entry(*dir, *salt, name) }

@@ -85,19 +85,28 @@ impl Filesystem for Adapter {
         reply.error(Errno::ENOSYS);
     }
 
-    /// The program gets EOPNOTSUPP; as with `statx`, without a warning.
     fn tmpfile(
         &self,
-        _request: &Request,
-        _parent: INodeNo,
-        _mode: u32,
-        _umask: u32,
-        _flags: i32,
-        _kill_suid_gid: bool,
-        _creator: Owner,
+        request: &Request,
+        parent: INodeNo,
+        mode: u32,
+        umask: u32,
+        flags: i32,
+        kill_suid_gid: bool,
+        creator: Owner,
         reply: ReplyCreate,
     ) {
-        reply.error(Errno::ENOSYS);
+        self.create(
+            request,
+            parent,
+            OsStr::new(""),
+            mode,
+            umask,
+            flags,
+            kill_suid_gid,
+            creator,
+            reply,
+        );
     }
 
     fn setattr(

@@ -508,6 +508,12 @@ impl Tree {
                 }
                 ino
             }
+            Err(FsError::NotFound) if name.is_empty() => {
+                let ino = self.make(dir, name, new, drawn)?;
+                self.unlink(dir, name)?;
+                self.node_mut(ino)?.linkable = !flags.exclusive;
+                ino
+            }
             Err(FsError::NotFound) => self.make(dir, name, new, drawn)?,
             Err(error) => return Err(error),
         };
@@ -603,7 +609,7 @@ impl Tree {
         if node.kind == FileKind::Directory {
             return Err(FsError::NotPermitted);
         }
-        let orphan = node.nlink == 0;
+        let orphan = node.nlink == 0 && !node.linkable;
         match self.find(dir, name) {
             Ok(_) => return Err(FsError::Exists),
             Err(FsError::NotFound) => {}
@@ -615,6 +621,7 @@ impl Tree {
         }
         self.insert(dir, name, ino);
         self.node_mut(ino)?.nlink += 1;
+        self.node_mut(ino)?.linkable = false;
         // link(2) shows no attributes. Those in the reply may have been asked for afterwards, of the region that has the
         // inode: they hold at a later moment than the link.
         Ok(Expected::Linked(ino))

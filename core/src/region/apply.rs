@@ -14,7 +14,8 @@ use super::record;
 use super::session::Standing;
 use super::volume::lifecycle;
 use super::{
-    acl, attributes, content, data, garbage, inode, lock, orphan, session, slot, touch, txn, xattr,
+    acl, attributes, content, data, garbage, inode, lock, orphan, session, slot, temporary, touch,
+    txn, xattr,
 };
 use crate::error::FsError;
 use crate::ids::SessionId;
@@ -216,6 +217,22 @@ fn operation(
         | MetaOp::RemoveDir { .. }
         | MetaOp::Rename { .. }
         | MetaOp::Link { .. } => names(state, here, op, &command.unseen),
+        MetaOp::MakeTemporary {
+            dir,
+            salt,
+            new,
+            umask,
+            linkable,
+            ..
+        } => temporary::create(
+            state,
+            here,
+            command.session,
+            (*dir, *salt),
+            new,
+            *umask,
+            *linkable,
+        ),
         MetaOp::Reserve { buckets } => {
             let mut numbers = Vec::with_capacity(buckets.len());
             for bucket in buckets

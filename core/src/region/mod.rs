@@ -39,6 +39,7 @@ pub mod session;
 mod slot;
 pub mod split;
 mod step;
+mod temporary;
 mod touch;
 pub mod txn;
 mod volume;

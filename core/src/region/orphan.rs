@@ -4,15 +4,18 @@
 
 use alloc::vec::Vec;
 
-use super::inode;
+use super::clock::Here;
+use super::inode::{self, Inode};
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
 use super::record;
-use super::{garbage, lock, runs, session, xattr};
+use super::{garbage, intent, lock, runs, session, xattr};
+use crate::attr::FileKind;
 use crate::ids::SessionId;
 use crate::place::Ino;
 use crate::planted;
 use crate::schema::stored::Stored;
+use crate::txn::Step;
 
 /// Keeps an inode without names for the sessions that are alive; frees it when there are none.
 pub(super) fn if_unnamed(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
@@ -23,9 +26,48 @@ pub(super) fn if_unnamed(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
     put(state, ino, &alive)
 }
 
-fn put(state: &mut dyn Kv, ino: Ino, sessions: &Vec<SessionId>) -> Result<(), KvError> {
+/// Whether it is a temporary file that may get its first link. Until then it is its own parent, a field that regular
+/// files do not otherwise use.
+pub(super) fn is_linkable(ino: Ino, inode: &Inode) -> bool {
+    inode.kind == FileKind::Regular && inode.parent == ino
+}
+
+/// Adds a link. The first one makes a temporary file permanent.
+pub(super) fn link(state: &mut dyn Kv, here: Here, ino: Ino) -> Result<(), KvError> {
+    let mut inode = inode::expect(state, ino)?;
+    if is_linkable(ino, &inode) {
+        inode.parent = Ino(0);
+        state.delete(&key::of_inode(Kind::Orphan, ino))?;
+    }
+    inode.nlink += 1;
+    inode.touch(here.time);
+    inode::put(state, ino, &inode)
+}
+
+/// A prepared link may already be committed in another region, so it keeps a temporary file alive.
+fn is_being_linked(state: &dyn KvRead, ino: Ino) -> Result<bool, KvError> {
+    Ok(
+        inode::get(state, ino)?.is_some_and(|inode| is_linkable(ino, &inode))
+            && intent::blocks_inode(state, ino, &[])?.is_some()
+            && !planted!("temporary_freed_while_linked"),
+    )
+}
+
+/// Frees the temporary files that only these aborted steps kept alive.
+pub(super) fn after_abort(state: &mut dyn Kv, steps: &[Step]) -> Result<(), KvError> {
+    for ino in steps.iter().filter_map(|step| step.key().ino()) {
+        let sessions =
+            record::read::<Vec<SessionId>>(state, "orphan", &key::of_inode(Kind::Orphan, ino))?;
+        if let Some(sessions) = sessions.filter(Vec::is_empty) {
+            put(state, ino, &sessions)?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn put(state: &mut dyn Kv, ino: Ino, sessions: &Vec<SessionId>) -> Result<(), KvError> {
     let key = key::of_inode(Kind::Orphan, ino);
-    if sessions.is_empty() {
+    if sessions.is_empty() && !is_being_linked(state, ino)? {
         state.delete(&key)?;
         return free(state, ino);
     }
@@ -50,7 +92,7 @@ pub(super) fn is_lost_to(
 ) -> Result<bool, KvError> {
     let key = key::of_inode(Kind::Orphan, ino);
     let keepers = record::read::<Vec<SessionId>>(state, "orphan", &key)?;
-    Ok(keepers.is_some_and(|keepers| !keepers.contains(&session)))
+    Ok(keepers.is_some_and(|keepers| !keepers.contains(&session)) && !is_being_linked(state, ino)?)
 }
 
 /// A session is over: it holds nothing open.

@@ -174,14 +174,14 @@ fn set_attr(state: &dyn KvRead, places: Places, dir: Ino, set: &SetAttr) -> Resu
 
 /// A name in a directory.
 #[derive(Clone, Copy)]
-struct Named<'a> {
-    dir: Ino,
-    salt: Salt,
-    name: &'a Name,
+pub(super) struct Named<'a> {
+    pub(super) dir: Ino,
+    pub(super) salt: Salt,
+    pub(super) name: &'a Name,
 }
 
 impl Named<'_> {
-    fn insert(self, seen: Seen) -> Step {
+    pub(super) fn insert(self, seen: Seen) -> Step {
         let (dir, salt, name) = (self.dir, self.salt, self.name.clone());
         Step::Insert {
             dir,
@@ -286,7 +286,7 @@ fn make(
 }
 
 /// A new inode with what it inherits from its directory, and the steps that store it. They add no entry.
-fn create(
+pub(super) fn create(
     state: &dyn KvRead,
     places: Places,
     at: Named<'_>,

@@ -75,7 +75,9 @@ pub(super) fn check(
             .then_some(Against::Error(FsError::CrossVolume)),
         Step::AddLink { ino } => match inode::get(state, *ino)? {
             None => Some(Against::Error(FsError::NotFound)),
-            Some(inode) if inode.nlink == 0 => Some(Against::Error(FsError::NotFound)),
+            Some(inode) if inode.nlink == 0 && !orphan::is_linkable(*ino, &inode) => {
+                Some(Against::Error(FsError::NotFound))
+            }
             Some(inode) if inode.kind == FileKind::Directory => {
                 Some(Against::Error(FsError::NotPermitted))
             }
@@ -195,7 +197,7 @@ pub(super) fn effect(state: &mut dyn Kv, here: Here, step: &Step) -> Result<(), 
             }
             Ok(())
         }
-        Step::AddLink { ino } => change(state, here, *ino, |inode| inode.nlink += 1),
+        Step::AddLink { ino } => orphan::link(state, here, *ino),
         Step::DropLink { ino } => {
             change(state, here, *ino, |inode| {
                 inode.nlink = inode.nlink.saturating_sub(1)

@@ -13,7 +13,7 @@ use super::session;
 use super::slot;
 use super::step::{self, Against, Here};
 use super::touch;
-use super::{inode, intent};
+use super::{inode, intent, orphan};
 use crate::attr::FileKind;
 use crate::place::{Ino, Places};
 use crate::planted;
@@ -233,8 +233,13 @@ pub(super) fn decide(
 }
 
 fn abort(state: &mut dyn Kv, places: Places, txn: &TxnId) -> Result<(), KvError> {
-    intent::take(state, places, txn)?;
+    drop_intents(state, places, txn)?;
     state.delete(&key::txn(txn))
+}
+
+fn drop_intents(state: &mut dyn Kv, places: Places, txn: &TxnId) -> Result<(), KvError> {
+    let steps = intent::take(state, places, txn)?;
+    orphan::after_abort(state, &steps)
 }
 
 /// Carries a transaction's intents here out. A directory loses its fragment before its inode, and gains entries after
@@ -294,7 +299,7 @@ pub(super) fn finish(
             carry_out(state, here, txn)?;
             slot::note_carried_out(state, txn)?;
         }
-        Decision::Abort => drop(intent::take(state, own, txn)?),
+        Decision::Abort => drop_intents(state, own, txn)?,
     }
     Ok(TxnReply::Finished)
 }

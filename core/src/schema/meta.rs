@@ -183,6 +183,16 @@ pub enum MetaOp {
         lease: Option<LeaseKind>,
         umask: u16,
     },
+    /// Creates a regular file without an entry, which lives while the sender has it open (O_TMPFILE). If `linkable`, a
+    /// link makes it permanent. It is placed like a file with the empty name. Level 4.
+    MakeTemporary {
+        dir: Ino,
+        salt: Salt,
+        new: NewInode,
+        umask: u16,
+        linkable: bool,
+        lease: Option<LeaseKind>,
+    },
 }
 
 /// Changes of a regular file's content map (P9). The sender holds the exclusive content lease and names its fence.

@@ -205,6 +205,7 @@ pub enum Call {
     /// open(2) of an existing file.
     Open { ino: Ino, flags: OpenFlags },
     /// open(2) with O_CREAT.
+    /// With an empty name it is O_TMPFILE (feature level 4), and `flags.exclusive` forbids linking the file.
     Create {
         dir: Ino,
         name: Name,

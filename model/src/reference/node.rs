@@ -22,6 +22,8 @@ pub(super) struct Node {
     pub(super) uid: u32,
     pub(super) gid: u32,
     pub(super) nlink: u32,
+    /// A temporary file that may get its first link.
+    pub(super) linkable: bool,
     pub(super) parent: Ino,
     pub(super) entries: BTreeMap<Name, Ino>,
     pub(super) content: Content,
@@ -75,6 +77,7 @@ impl Node {
             entries: BTreeMap::new(),
             content: Content::default(),
             lost: false,
+            linkable: false,
             target: Vec::new(),
             xattrs: BTreeMap::new(),
             locks: BTreeSet::new(),

@@ -11,6 +11,7 @@ use crate::client::port::CallId;
 use crate::client::routing::Route;
 use crate::client::tasks::{Continuation, Opening};
 use crate::error::FsError;
+use crate::level::Level;
 use crate::place::Ino;
 use crate::request::{Grant, LeaseKind};
 use crate::vfs::{Handle, LockOwner, OpenFlags, Outcome, Reply};
@@ -75,6 +76,13 @@ pub(in crate::client) fn open_file(
     flags: OpenFlags,
 ) {
     if cx.files.reporting_orphans.contains(&ino) {
+        // A temporary file may have been linked since the leader listed it as an orphan.
+        if cx.env.level >= Level::VOLUMES {
+            let then = Continuation::Open(call, Opening::of(Some(ino), flags));
+            return cx
+                .tasks
+                .spawn(then, Single::open(ino, lease_for(flags)).if_linked());
+        }
         return replies::send(cx, call, Err(FsError::Stale));
     }
     cx.metadata.hints.open_predictor.opened(ino, flags.write);

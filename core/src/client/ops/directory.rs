@@ -58,7 +58,19 @@ impl Make {
             umask,
             ..
         } = *self;
-        let op = if new.mode & umask != 0 && cx.level >= Level::VOLUMES {
+        let op = if name.is_empty() && lease.is_some() {
+            if cx.level < Level::VOLUMES {
+                return Next::fail(FsError::Unsupported);
+            }
+            MetaOp::MakeTemporary {
+                dir,
+                salt,
+                new,
+                umask,
+                linkable: !exclusive,
+                lease,
+            }
+        } else if new.mode & umask != 0 && cx.level >= Level::VOLUMES {
             MetaOp::MakeWithUmask {
                 dir,
                 salt,
