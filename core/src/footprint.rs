@@ -216,7 +216,8 @@ impl MetaOp {
                 level: AclKind::of_xattr(name).map_or(Level::FIRST, |_| Level::VOLUMES),
                 ..Footprint::changing(*ino)
             },
-            Self::Content { ino, change, .. } => Footprint {
+            Self::Content { ino, change, .. } | Self::TrackedContent { ino, change, .. } => Footprint {
+                level: if matches!(self, Self::Content { .. }) { Level::FIRST } else { Level::VOLUMES },
                 needs_space: needs_space(change),
                 needs_lease: Some(*ino),
                 ..Footprint::changing(*ino)

@@ -93,6 +93,8 @@ pub const INTERRUPT_OUTAGE_HANDLED: Duration = Duration::from_secs(5);
 pub const CHUNK_BYTES: u64 = 1 << 20;
 /// A whole file of up to this many bytes is kept with its inode.
 pub const INLINE_BYTES_MAX: usize = 4096;
+/// The unit in which a file's allocated space is counted.
+pub const BLOCK_BYTES: u64 = 4096;
 /// A chunk's content is kept in pieces of this many bytes.
 pub const PAGE_BYTES: usize = 4096;
 /// A payload of at least this many bytes is written once, to an extent (P10).

@@ -275,6 +275,14 @@ fn operation(
         MetaOp::Content { ino, fence, change } => on_inode(state, *ino, |state| {
             content::change(state, here, *ino, *fence, change)
         }),
+        MetaOp::TrackedContent {
+            ino,
+            fence,
+            change,
+            effects,
+        } => on_inode(state, *ino, |state| {
+            content::change_with(state, here, *ino, *fence, change, Some(effects))
+        }),
         MetaOp::NotOpen { inos } => {
             for ino in inos {
                 orphan::strike(state, *ino, command.session)?;

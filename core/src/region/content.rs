@@ -5,6 +5,7 @@
 use alloc::vec::Vec;
 use bytes::Bytes;
 
+use super::blocks;
 use super::clock::Here;
 use super::fences;
 use super::garbage;
@@ -19,7 +20,8 @@ use crate::ids::Fence;
 use crate::limits::{CHUNK_BYTES, FILE_BYTES_MAX, INLINE_BYTES_MAX};
 use crate::place::Ino;
 use crate::planted;
-use crate::request::{Answer, ContentOp, MetaReply, Refusal, Run};
+use crate::request::{Answer, ContentEffects, ContentOp, MetaReply, Refusal, Run};
+use crate::schema::records::Blocks;
 use crate::time::Timestamp;
 
 /// Chunks that one entry may name, free or mark at most.
@@ -33,6 +35,18 @@ pub(super) fn change(
     fence: Fence,
     change: &ContentOp,
 ) -> Result<Answer, KvError> {
+    change_with(state, here, ino, fence, change, None)
+}
+
+/// [`change`], with the effects that a client reports at level 4.
+pub(super) fn change_with(
+    state: &mut dyn Kv,
+    here: Here,
+    ino: Ino,
+    fence: Fence,
+    change: &ContentOp,
+    effects: Option<&ContentEffects>,
+) -> Result<Answer, KvError> {
     let Some(mut inode) = inode::get(state, ino)? else {
         return Ok(Answer::Meta(Err(FsError::NotFound)));
     };
@@ -45,6 +59,9 @@ pub(super) fn change(
     if grows(&inode, change) && inode.cut.is_some() && !planted!("cut_forgotten") {
         // What lies beyond the cut would come back as content: the holder carries the cut out first.
         return Ok(Answer::Refused(Refusal::NoLease));
+    }
+    if effects.is_some() {
+        blocks::track(state, ino, &mut inode)?;
     }
     match change {
         // What is written back was written when the mount says.
@@ -62,8 +79,14 @@ pub(super) fn change(
     inode.content = inode.change;
     let shown = match carry_out(state, here, ino, &mut inode, change)? {
         Ok(shown) => shown,
-        Err(error) => return Ok(Answer::Meta(Err(error))),
+        Err(error) => {
+            if effects.is_some() && inode::expect(state, ino)?.blocks == Blocks::Untracked {
+                blocks::drop_all(state, ino)?;
+            }
+            return Ok(Answer::Meta(Err(error)));
+        }
     };
+    count_blocks(state, ino, &mut inode, effects)?;
     inode::put(state, ino, &inode)?;
     xattr::drop_capability(state, ino)?;
     let attr = inode.attr(ino, None);
@@ -80,6 +103,28 @@ fn grows(inode: &Inode, change: &ContentOp) -> bool {
         | ContentOp::CutDone { .. }
         | ContentOp::Free { .. } => false,
     }
+}
+
+fn count_blocks(
+    state: &mut dyn Kv,
+    ino: Ino,
+    inode: &mut Inode,
+    effects: Option<&ContentEffects>,
+) -> Result<(), KvError> {
+    let Some(effects) = effects else {
+        // The client has not learned of level 4 yet, so the count is unknown again.
+        if let Blocks::Sparse(_) = core::mem::take(&mut inode.blocks) {
+            blocks::drop_all(state, ino)?;
+        }
+        return Ok(());
+    };
+    if let Some((start, end)) = effects.punched {
+        blocks::punch(state, ino, inode, start..end)?;
+    }
+    effects
+        .filled
+        .iter()
+        .try_for_each(|&(start, end)| blocks::fill(state, ino, inode, start..end))
 }
 
 /// The runs to show with the answer.
@@ -122,6 +167,7 @@ fn carry_out(
             }
             state.put(&key::of_inode(Kind::Inline, ino), content)?;
             inode.size = content.len() as u64;
+            blocks::fill(state, ino, inode, 0..inode.size)?;
             Ok(Ok(Vec::new()))
         }
         ContentOp::ToChunks => {
@@ -145,6 +191,9 @@ fn carry_out(
         }
         ContentOp::Free { first, count } => {
             free(state, ino, inode, *first, first.saturating_add(*count))?;
+            let [start, end] =
+                [*first, first.saturating_add(*count)].map(|it| it.saturating_mul(CHUNK_BYTES));
+            blocks::punch(state, ino, inode, start..end)?;
             wrote(inode, here.time);
             Ok(Ok(Vec::new()))
         }
@@ -225,12 +274,15 @@ pub(super) fn take_over(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
     }
     let from = if stays { at + 1 } else { at };
     free(state, ino, &mut inode, from, u64::MAX)?;
+    let beyond = inode.size..u64::MAX;
+    blocks::punch(state, ino, &mut inode, beyond)?;
     inode::put(state, ino, &inode)
 }
 
 fn truncate(state: &mut dyn Kv, ino: Ino, inode: &mut Inode, size: u64) -> Result<(), KvError> {
     let whole = size.div_ceil(CHUNK_BYTES);
     free(state, ino, inode, whole, u64::MAX)?;
+    blocks::punch(state, ino, inode, size..u64::MAX)?;
     if size < inode.size {
         let inside = !size.is_multiple_of(CHUNK_BYTES);
         let last = runs::list(state, ino, size / CHUNK_BYTES, size / CHUNK_BYTES + 1, 1)?;

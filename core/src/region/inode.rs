@@ -11,9 +11,10 @@ use super::kv::{Kv, KvError, KvRead};
 use super::record;
 use crate::attr::{self, Attr, FileKind, NewInode};
 use crate::ids::{Fence, VolumeId};
-use crate::limits::CHUNK_BYTES;
+use crate::limits::{BLOCK_BYTES, CHUNK_BYTES};
 use crate::place::{Bucket, Ino, Place, Places, Salt};
 use crate::planted;
+use crate::schema::records::Blocks;
 pub(super) use crate::schema::records::Inode;
 use crate::time::Timestamp;
 
@@ -46,6 +47,7 @@ impl Inode {
             salt,
             parent,
             cut: None,
+            blocks: Blocks::Untracked,
         }
     }
 
@@ -75,9 +77,15 @@ impl Inode {
         self.mode = attr::without_set_id(self.kind, self.mode);
     }
 
-    /// Bytes of storage: the mapped chunks, but no more than the size for a file without holes. A small file shows about
-    /// its size, a sparse one its chunks.
+    /// Bytes of storage. Inline content counts in sectors. Without a block count, the chunk map gives an estimate.
     pub(super) fn allocated(&self) -> u64 {
+        if let Blocks::Dense(count) | Blocks::Sparse(count) = self.blocks {
+            let bytes = count.saturating_mul(BLOCK_BYTES);
+            return match self.mapped {
+                0 => bytes.min(self.size.next_multiple_of(512)),
+                _ => bytes,
+            };
+        }
         let mapped = self.mapped.saturating_mul(CHUNK_BYTES);
         match self.kind {
             FileKind::Regular if self.mapped == 0 => self.size.min(4096).next_multiple_of(512),

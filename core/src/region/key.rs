@@ -22,6 +22,7 @@
 //! | 0x16 | locks | place, ino | meta |
 //! | 0x17 | orphan | place, ino | meta |
 //! | 0x18 | garbage | place, ino, version, first chunk | meta |
+//! | 0x19 | block bitmap | place, ino, last chunk | meta |
 //! | 0x20 | intent | place, ino, rest of the guarded key | meta |
 //! | 0x21 | transaction record | place, session, slot, sequence | meta |
 //! | 0x30 | chunk | place, ino, chunk number, version | data |
@@ -59,6 +60,7 @@ pub enum Kind {
     Locks = 0x16,
     Orphan = 0x17,
     Garbage = 0x18,
+    Blocks = 0x19,
     Intent = 0x20,
     Txn = 0x21,
     Chunk = 0x30,
@@ -194,6 +196,12 @@ pub fn xattr(ino: Ino, name: &[u8]) -> Vec<u8> {
 #[must_use]
 pub fn run(ino: Ino, first: u64) -> Vec<u8> {
     Key::at(Kind::Run, ino.place()).u64(ino.0).u64(first).0
+}
+
+/// The block bitmap of a run of chunks.
+#[must_use]
+pub fn blocks(ino: Ino, last: u64) -> Vec<u8> {
+    Key::at(Kind::Blocks, ino.place()).u64(ino.0).u64(last).0
 }
 
 /// A run of freed chunk names.

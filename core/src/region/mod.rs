@@ -14,6 +14,7 @@ mod acl;
 mod apply;
 mod attributes;
 pub mod audit;
+mod blocks;
 mod clock;
 mod content;
 pub mod cuts;
@@ -126,6 +127,7 @@ pub fn found(
         salt: root.salt,
         parent: root.ino,
         cut: None,
+        blocks: crate::schema::records::Blocks::Untracked,
     };
     inode::put(state, root.ino, &inode)?;
     entry::put_fragment(

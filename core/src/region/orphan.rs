@@ -9,7 +9,7 @@ use super::inode::{self, Inode};
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
 use super::record;
-use super::{garbage, intent, lock, runs, session, xattr};
+use super::{blocks, garbage, intent, lock, runs, session, xattr};
 use crate::attr::FileKind;
 use crate::ids::SessionId;
 use crate::place::Ino;
@@ -145,6 +145,7 @@ pub(super) fn free(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
     }
     xattr::drop_all(state, ino)?;
     lock::drop_all(state, ino)?;
+    blocks::drop_all(state, ino)?;
     state.delete(&key::of_inode(Kind::Inline, ino))?;
     inode::delete(state, ino)
 }

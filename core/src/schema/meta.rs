@@ -193,6 +193,13 @@ pub enum MetaOp {
         linkable: bool,
         lease: Option<LeaseKind>,
     },
+    /// [`Self::Content`] that also keeps the file's block count exact. Level 4.
+    TrackedContent {
+        ino: Ino,
+        fence: Fence,
+        change: ContentOp,
+        effects: ContentEffects,
+    },
 }
 
 /// Changes of a regular file's content map (P9). The sender holds the exclusive content lease and names its fence.
@@ -225,6 +232,15 @@ pub enum ContentOp {
     CutDone { size: u64 },
     /// Frees whole chunks, to punch a hole or zero a range.
     Free { first: u64, count: u64 },
+}
+
+/// The effects of a [`ContentOp`] on the inode that only the client knows. Ranges are in bytes, as start and end.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ContentEffects {
+    /// The ranges that were written or preallocated.
+    pub filled: Vec<(u64, u64)>,
+    /// The range that became a hole.
+    pub punched: Option<(u64, u64)>,
 }
 
 /// A successful result from a metadata region.

@@ -37,6 +37,28 @@ pub(crate) struct Inode {
     pub(crate) parent: Ino,
     /// A pending truncation: the chunk that contains this offset must be truncated there before the file grows (P9).
     pub(crate) cut: Option<u64>,
+    /// Version 2 appends it.
+    #[serde(skip)]
+    pub(crate) blocks: Blocks,
+}
+
+/// How many blocks a regular file has allocated.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Blocks {
+    /// Unknown: its content has not changed at level 4.
+    #[default]
+    Untracked,
+    /// Exactly the first so many.
+    Dense(u64),
+    /// So many, which its [`BlockRun`]s list.
+    Sparse(u64),
+}
+
+/// The allocated blocks of each chunk from `first` to the one in the record's key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BlockRun {
+    pub(crate) first: u64,
+    pub(crate) bitmap: [u64; 4],
 }
 
 /// A stored directory entry.

@@ -29,7 +29,7 @@ macro_rules! stored {
 
 stored! {
     // Region state.
-    records::Inode => "inode",
+    records::BlockRun => "block bitmap",
     records::Entry => "directory entry",
     records::Chunk => "chunk",
     records::FenceRecord => "fence record",
@@ -94,6 +94,7 @@ macro_rules! extended {
 }
 
 extended!(records::Fragment => "directory fragment", default_acl: None);
+extended!(records::Inode => "inode", blocks: records::Blocks::Untracked);
 
 impl<T: Field> Stored for node::VoteRecord<T> {
     const NAME: &'static str = "vote";

@@ -183,7 +183,7 @@ fn of_request(body: &RequestBody) -> Option<&'static str> {
 
 fn of_command(body: &CommandBody) -> Option<&'static str> {
     match body {
-        CommandBody::Meta(MetaOp::Content { change, .. }) => Some(match change {
+        CommandBody::Meta(MetaOp::TrackedContent { change, .. }) => Some(match change {
             ContentOp::ToChunks => "inline to chunks",
             ContentOp::CutDone { .. } => "cut carried out",
             ContentOp::Truncate { .. } => "truncated",
@@ -332,7 +332,7 @@ fn of_refusal(body: &CommandBody, applied: &Applied) -> Option<&'static str> {
         (
             Refusal::Fenced | Refusal::NoLease,
             CommandBody::Data(DataOp::Zero { .. })
-            | CommandBody::Meta(MetaOp::Content {
+            | CommandBody::Meta(MetaOp::TrackedContent {
                 change: ContentOp::Truncate { .. } | ContentOp::CutDone { .. },
                 ..
             }),

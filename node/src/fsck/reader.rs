@@ -276,6 +276,7 @@ impl<R: Runtime> Reader<R> {
             Kind::Xattr,
             Kind::Inline,
             Kind::Run,
+            Kind::Blocks,
             Kind::Locks,
             Kind::Orphan,
             Kind::Garbage,

@@ -272,7 +272,8 @@ impl ContentCache {
             // Sparse-aware copy tools treat a file without blocks as one hole.
             let unsaved = file.back.dirty.len() + file.back.in_flight.len();
             let unsaved = u64::try_from(unsaved).expect("a length fits u64");
-            attr.allocated = attr.allocated.max(unsaved.next_multiple_of(BLOCK));
+            let estimate = attr.allocated.saturating_add(unsaved).min(attr.size);
+            attr.allocated = attr.allocated.max(estimate.next_multiple_of(BLOCK));
             // An explicitly set future mtime ends with the next write.
             let is_set = attr.mtime > attr.ctime;
             attr.mtime = attr.mtime.max(file.content.mtime);

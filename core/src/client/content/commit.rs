@@ -7,6 +7,7 @@ use core::time::Duration;
 
 use super::cache::ContentCache;
 use super::context::ContentContext;
+use super::effects;
 use super::file::{FileState, write_back_due};
 use super::inode::Content;
 use super::job::{Failed, Finish, Job};
@@ -25,6 +26,7 @@ use crate::client::tasks::Continuation;
 use crate::client::timers::Wake;
 use crate::error::FsError;
 use crate::ids::Fence;
+use crate::level::Level;
 use crate::place::Ino;
 use crate::planted;
 use crate::request::{
@@ -203,7 +205,17 @@ fn submit_change(cx: &mut ContentContext<'_>, ino: Ino, fence: Fence, change: Co
     running.op = Some(change.clone());
     running.outstanding += 1;
     let owner = running.owner(ino);
-    let op = MetaOp::Content { ino, fence, change };
+    let op = if cx.env.level >= Level::VOLUMES {
+        let effects = effects::of(cx.files.file(ino), &change);
+        MetaOp::TrackedContent {
+            ino,
+            fence,
+            change,
+            effects,
+        }
+    } else {
+        MetaOp::Content { ino, fence, change }
+    };
     send::submit(
         &mut cx.request_context(),
         owner,

@@ -8,6 +8,7 @@ pub(super) mod cache;
 pub(super) mod commit;
 pub(super) mod context;
 mod dirty;
+mod effects;
 mod file;
 mod fsync_predictor;
 pub(super) mod grant;

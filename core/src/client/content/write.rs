@@ -13,6 +13,7 @@ use crate::client::notices::LossCause;
 use crate::client::requests::table::Requests;
 use crate::client::timers::Wake;
 use crate::error::FsError;
+use crate::level::Level;
 use crate::limits::FILE_BYTES_MAX;
 use crate::place::Ino;
 use crate::planted;
@@ -195,7 +196,13 @@ pub(super) fn start_write_back(cx: &mut ContentContext<'_>, ino: Ino) -> bool {
     file.back.in_flight = file.back.dirty.take();
     file.back.since = None;
     let upto = file.back.writes;
-    let may_defer_times = file.times_within(file.times_behind());
+    // An overwrite in a sparse file may fill a hole, which its commit must report.
+    let may_fill = cx.env.level >= Level::VOLUMES
+        && file
+            .content
+            .latest()
+            .is_some_and(|attr| attr.allocated < attr.size);
+    let may_defer_times = !may_fill && file.times_within(file.times_behind());
     let plan = plan::write_back(&file.content, &file.back.in_flight, may_defer_times);
     if plan::leaves_time(&plan) && file.is_behind() {
         // Count the deferred mtime now, so that a concurrent sync or flush can wait for it.

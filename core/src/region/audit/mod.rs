@@ -40,6 +40,7 @@ pub const KINDS: &[Kind] = &[
     Kind::Inline,
     Kind::Run,
     Kind::Locks,
+    Kind::Blocks,
     Kind::Orphan,
     Kind::Garbage,
     Kind::Intent,
@@ -50,6 +51,7 @@ pub const KEYS_ONLY: &[Kind] = &[
     Kind::Xattr,
     Kind::Inline,
     Kind::Locks,
+    Kind::Blocks,
     Kind::Orphan,
     Kind::Txn,
 ];
@@ -225,6 +227,7 @@ impl Census {
             }
             Kind::Xattr => self.keep(ino, "an extended attribute"),
             Kind::Inline => self.keep(ino, "content"),
+            Kind::Blocks => self.keep(ino, "a block bitmap"),
             Kind::Locks => self.keep(ino, "locks"),
             Kind::Entry | Kind::Intent | Kind::Txn => unreachable!("counted above"),
             Kind::Descriptor
