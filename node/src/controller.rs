@@ -71,7 +71,9 @@ impl Steering {
         }
         let copies = u64::try_from(state.chosen().replicas.min(state.nodes.len())).ok()?;
         (total > 0).then(|| FsStats {
-            bytes_total: total / copies.max(1),
+            // Nodes report file data plus free space, which leaves out what metadata occupies.
+            bytes_total: (total / copies.max(1))
+                .saturating_add(self.controller.metadata_bytes(state)),
             bytes_free: (total - used) / copies.max(1),
             inodes_used: inodes,
         })

@@ -38,6 +38,7 @@ use crate::ids::{GroupId, NodeId, ReplicaId, SessionId};
 use crate::limits::DEAD_AFTER;
 use crate::planted;
 use crate::region::split::Split;
+use crate::request::Space;
 pub use crate::schema::heartbeat::{
     Directive, LeaderReport, MemberReport, NodeReport, ReplicaReport, ReplicaTerms, Weight,
 };
@@ -45,7 +46,7 @@ pub use crate::schema::split::Measure;
 use crate::schema::status::Vitals;
 use crate::time::{Instant, Now};
 #[cfg(test)]
-use crate::{ids::Epoch, place::Places, request::Space, schema::split::Birth};
+use crate::{ids::Epoch, place::Places, schema::split::Birth};
 
 /// A node heard within this is alive: it may get replicas and votes.
 pub const ALIVE_WITHIN: Duration = Duration::from_secs(5);
@@ -357,6 +358,18 @@ impl Controller {
     #[must_use]
     pub const fn vitals(&self) -> &BTreeMap<NodeId, Vitals> {
         &self.vitals
+    }
+
+    /// The bytes in one replica of all metadata regions, as last reported. They include the content of small files.
+    #[must_use]
+    pub fn metadata_bytes(&self, state: &MasterState) -> u64 {
+        let regions = state
+            .groups
+            .iter()
+            .filter(|(_, group)| matches!(group.region, Some((Space::Meta, _))));
+        regions
+            .filter_map(|(id, _)| Some(self.weights.get(id)?.bytes))
+            .fold(0, u64::saturating_add)
     }
 
     /// The fresh report of a group's leader, of the highest term that was ever heard: one that was deposed knows nothing of
