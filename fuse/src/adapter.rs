@@ -27,12 +27,15 @@ use crate::export::HandleLookup;
 use crate::requests::Caller;
 use crate::syncfs::IOCTL_SYNC;
 use crate::writes::Write;
-use crate::{capabilities, directories, xattrs};
+use crate::{capabilities, directories, privileges, xattrs};
 
 impl Filesystem for Adapter {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
         self.readers.negotiate(config);
         self.maps_past_cache = capabilities::negotiate(config);
+        self.marks_unprivileged = config
+            .capabilities()
+            .contains(fuser::InitFlags::FUSE_HANDLE_KILLPRIV_V2);
         Ok(())
     }
 
@@ -125,7 +128,7 @@ impl Filesystem for Adapter {
         _chgtime: Option<SystemTime>,
         _bkuptime: Option<SystemTime>,
         _flags: Option<BsdFileFlags>,
-        _kill_suid_gid: bool,
+        kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let set = SetAttr {
@@ -137,8 +140,11 @@ impl Filesystem for Adapter {
             clear_sgid: false,
         };
         let ino = self.numbers.ino(ino);
+        if set == SetAttr::default() && size.is_none() {
+            return privileges::set_nothing(self, request.into(), ino, reply);
+        }
         self.attr(
-            request,
+            self.writer(request, kill_suid_gid),
             Call::SetAttr {
                 ino,
                 set,
@@ -271,7 +277,7 @@ impl Filesystem for Adapter {
         request: &Request,
         ino: INodeNo,
         flags: OpenFlags,
-        _kill_suid_gid: bool,
+        kill_suid_gid: bool,
         reply: ReplyOpen,
     ) {
         let (raw_flags, flags) = (flags, convert::open_flags(flags.0));
@@ -281,18 +287,24 @@ impl Filesystem for Adapter {
         };
         let (client, way) = (self.client.clone(), self.way_of(flags));
         let (pages, mode) = (Arc::clone(&self.pages), self.open_mode(flags));
-        self.open_call(request, raw_flags, call, move |outcome| match outcome {
-            Ok(Reply::Opened(opened)) => {
-                pages.opened(ino, FileHandle(opened.0), mode);
-                let keep = if client.keeps_pages(opened) {
-                    FopenFlags::FOPEN_KEEP_CACHE
-                } else {
-                    FopenFlags::empty()
-                };
-                reply.opened(FileHandle(opened.0), keep | way);
-            }
-            other => reply.error(failure(other)),
-        });
+        self.open_call(
+            request,
+            raw_flags,
+            kill_suid_gid,
+            call,
+            move |outcome| match outcome {
+                Ok(Reply::Opened(opened)) => {
+                    pages.opened(ino, FileHandle(opened.0), mode);
+                    let keep = if client.keeps_pages(opened) {
+                        FopenFlags::FOPEN_KEEP_CACHE
+                    } else {
+                        FopenFlags::empty()
+                    };
+                    reply.opened(FileHandle(opened.0), keep | way);
+                }
+                other => reply.error(failure(other)),
+            },
+        );
     }
 
     fn create(
@@ -303,7 +315,7 @@ impl Filesystem for Adapter {
         mode: u32,
         umask: u32,
         flags: i32,
-        _kill_suid_gid: bool,
+        kill_suid_gid: bool,
         creator: Owner,
         reply: ReplyCreate,
     ) {
@@ -317,7 +329,7 @@ impl Filesystem for Adapter {
         };
         let way = self.way_of(flags);
         let (pages, mode) = (Arc::clone(&self.pages), self.open_mode(flags));
-        let caller = Caller::from(request).with_umask(umask);
+        let caller = self.writer(request, kill_suid_gid).with_umask(umask);
         self.call(caller, call, move |outcome| match outcome {
             Ok(Reply::Created(attr, Handle(fh))) => {
                 let (attr, fh) = (numbers.attr(&attr), FileHandle(fh));
@@ -374,7 +386,14 @@ impl Filesystem for Adapter {
         reply: ReplyWrite,
     ) {
         let write = Write {
-            caller: request.into(),
+            caller: match write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
+                // A store through a mapping clears no bits.
+                true => Caller::from(request).keeping_set_id(true),
+                false => self.writer(
+                    request,
+                    write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
+                ),
+            },
             ino,
             fh,
             offset,
@@ -474,6 +493,7 @@ impl Filesystem for Adapter {
         self.open_call(
             request,
             flags,
+            false,
             Call::OpenDir {
                 ino: self.numbers.ino(ino),
             },
@@ -633,12 +653,14 @@ impl Filesystem for Adapter {
             len: length,
             mode,
         };
+        let caller =
+            Caller::from(request).keeping_set_id(privileges::is_privileged(request.into()));
         match mode {
-            AllocateMode::Punch => self.empty(request, call, reply),
+            AllocateMode::Punch => self.empty(caller, call, reply),
             AllocateMode::Extend
             | AllocateMode::KeepSize
             | AllocateMode::Zero
-            | AllocateMode::ZeroKeepSize => self.allocate(request, ino, length, call, reply),
+            | AllocateMode::ZeroKeepSize => self.allocate(caller, ino, length, call, reply),
         }
     }
 

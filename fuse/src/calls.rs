@@ -66,6 +66,8 @@ pub(crate) struct Adapter {
     pub(crate) readers: Arc<Readers>,
     /// Whether what is read past the page cache can be mapped as well (Linux 6.6).
     pub(crate) maps_past_cache: bool,
+    /// Whether the kernel marks the requests of callers without CAP_FSETID (Linux 5.11).
+    pub(crate) marks_unprivileged: bool,
 }
 
 impl Adapter {
@@ -80,6 +82,12 @@ impl Adapter {
             readable: flags.read,
             synchronous: flags.sync || flags.direct,
         }
+    }
+
+    /// The caller of a request that changes content. `unprivileged` is the kernel's mark.
+    pub(crate) fn writer(&self, request: &Request, unprivileged: bool) -> Caller {
+        let keeps = !unprivileged && (self.marks_unprivileged || request.uid() == Some(0));
+        Caller::from(request).keeping_set_id(keeps)
     }
 
     pub(crate) fn new(
@@ -114,6 +122,7 @@ impl Adapter {
             locks,
             readers: Arc::default(),
             maps_past_cache: false,
+            marks_unprivileged: false,
         }
     }
 
@@ -140,13 +149,14 @@ impl Adapter {
         &self,
         request: &Request,
         flags: fuser::OpenFlags,
+        unprivileged: bool,
         call: Call,
         done: impl FnOnce(Outcome) + Send + 'static,
     ) {
         if syncfs::precedes_syncfs(request.pid(), flags.0) {
             self.mount_sync.before(request, call, done);
         } else {
-            self.call(request, call, done);
+            self.call(self.writer(request, unprivileged), call, done);
         }
     }
 
@@ -352,7 +362,7 @@ impl Adapter {
     }
 
     /// A call that is answered with nothing but success.
-    pub(crate) fn empty(&self, request: &Request, call: Call, reply: ReplyEmpty) {
+    pub(crate) fn empty(&self, request: impl Into<Caller>, call: Call, reply: ReplyEmpty) {
         self.call(request, call, move |outcome| match outcome {
             Ok(_) => reply.ok(),
             Err(error) => reply.error(errno(error)),
@@ -363,15 +373,15 @@ impl Adapter {
     /// file lacks of them. Chunks are only named when they are allocated, so nothing else would say so before the writes.
     pub(crate) fn allocate(
         &self,
-        request: &Request,
+        caller: Caller,
         ino: Ino,
         len: u64,
         call: Call,
         reply: ReplyEmpty,
     ) {
-        let (requests, caller) = (Arc::clone(&self.requests), request.into());
+        let requests = Arc::clone(&self.requests);
         let client = self.client.clone();
-        self.call(request, Call::GetAttr { ino }, move |outcome| {
+        self.call(caller, Call::GetAttr { ino }, move |outcome| {
             let held = match outcome {
                 Ok(Reply::Attr(attr)) => attr.allocated,
                 other => return reply.error(failure(other)),

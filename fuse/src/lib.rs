@@ -25,6 +25,7 @@ mod notifier;
 mod old_names;
 mod page_cache;
 mod preempted;
+mod privileges;
 mod probe;
 mod proc_files;
 mod readers;

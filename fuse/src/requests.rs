@@ -17,6 +17,7 @@ use polyfs_core::vfs::{Call, CallContext, Handle, OpenFlags, Outcome, Reply};
 use polyfs_node::client::{ClientHandle, Done};
 
 use crate::activity::Activity;
+use crate::privileges;
 use crate::signals;
 use crate::worker::open_files::{OpenFiles, Verdict};
 
@@ -158,7 +159,26 @@ impl Requests {
         call: Call,
         done: impl FnOnce(Outcome) + Send + 'static,
     ) {
-        self.admit(caller, call, Box::new(done));
+        match privileges::prerequisite(&self.client, caller, &call) {
+            Some(first) => self.call_after(caller, first, call, done),
+            None => self.admit(caller, call, Box::new(done)),
+        }
+    }
+
+    /// Makes `call` once `first` has succeeded.
+    pub(crate) fn call_after(
+        self: &Arc<Self>,
+        caller: Caller,
+        first: Call,
+        call: Call,
+        done: impl FnOnce(Outcome) + Send + 'static,
+    ) {
+        let this = Arc::clone(self);
+        let then = move |outcome: Outcome| match outcome {
+            Ok(_) => this.admit(caller, call, Box::new(done)),
+            Err(_) => done(outcome),
+        };
+        self.admit(caller, first, Box::new(then));
     }
 
     fn admit(self: &Arc<Self>, caller: Caller, mut call: Call, done: Done) {

@@ -41,6 +41,11 @@ pub(crate) fn pending(tid: u32) -> Signal {
     read(tid, "status").map_or(Signal::Unknown, |status| classify(&status))
 }
 
+/// A thread's status, unless it is outside this PID namespace.
+pub(crate) fn status(tid: u32) -> Option<procfs::process::Status> {
+    procfs::FromRead::from_read(read(tid, "status")?.as_bytes()).ok()
+}
+
 /// Whether a thread is in read(2) or a similar call, rather than in a page fault.
 pub(crate) fn is_reading(tid: u32) -> bool {
     is_in(tid, &READS)

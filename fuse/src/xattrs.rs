@@ -7,11 +7,13 @@ use bytes::Bytes;
 use fuser::{Errno, INodeNo, ReplyEmpty, ReplyXattr, Request};
 use polyfs_core::acl::AclKind;
 use polyfs_core::error::FsError;
+use polyfs_core::level::Level;
 use polyfs_core::vfs::Call;
 
 use crate::calls::Adapter;
 use crate::convert;
 use crate::errno::errno;
+use crate::privileges;
 
 pub(crate) fn set(
     adapter: &Adapter,
@@ -29,16 +31,18 @@ pub(crate) fn set(
         return reply.error(error);
     }
     let (ino, name) = (adapter.numbers.ino(ino), name.as_bytes().to_vec());
-    adapter.empty(
-        request,
-        Call::SetXattr {
-            ino,
-            name,
-            value: Bytes::copy_from_slice(value),
-            mode,
-        },
-        reply,
-    );
+    let (acl, value) = (AclKind::of_xattr(&name), Bytes::copy_from_slice(value));
+    let call = Call::SetXattr {
+        ino,
+        name,
+        value,
+        mode,
+    };
+    if acl == Some(AclKind::Access) && adapter.client.level() >= Level::VOLUMES {
+        privileges::set_access_acl(adapter, request.into(), ino, call, reply);
+    } else {
+        adapter.empty(request, call, reply);
+    }
 }
 
 pub(crate) fn get(

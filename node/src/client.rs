@@ -92,6 +92,12 @@ impl ClientHandle {
         self.0.call(context, call, done)
     }
 
+    /// An inode's attributes as this mount last received them, if it still has them. They may be outdated.
+    #[must_use]
+    pub fn cached_attr(&self, ino: Ino) -> Option<Attr> {
+        self.0.inner().lock().client.cached_attr(ino)
+    }
+
     /// The caller of a waiting call has died or was interrupted.
     pub fn cancel(&self, call: CallId) {
         self.0.feed(Input::Cancel { id: call });

@@ -180,6 +180,13 @@ impl Client {
         self.parts.files.cached_size(ino)
     }
 
+    /// An inode's attributes as this mount last received them, if it still has them. They may be outdated.
+    #[must_use]
+    pub fn cached_attr(&self, ino: Ino) -> Option<Attr> {
+        let view = self.parts.metadata.views.attr(ino, self.parts.env.now.mono);
+        view.or_else(|| self.parts.files.cached_attr(ino)).cloned()
+    }
+
     /// How often this mount has had to discard buffered writes.
     #[must_use]
     pub const fn write_losses(&self) -> u64 {

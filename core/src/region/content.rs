@@ -63,6 +63,7 @@ pub(super) fn change_with(
     if effects.is_some() {
         blocks::track(state, ino, &mut inode)?;
     }
+    let mode = inode.mode;
     match change {
         // What is written back was written when the mount says.
         ContentOp::Times { mtime }
@@ -87,6 +88,9 @@ pub(super) fn change_with(
         }
     };
     count_blocks(state, ino, &mut inode, effects)?;
+    if effects.is_some_and(|it| it.keeps_set_id) {
+        inode.mode = mode;
+    }
     inode::put(state, ino, &inode)?;
     xattr::drop_capability(state, ino)?;
     let attr = inode.attr(ino, None);

@@ -241,6 +241,8 @@ pub struct ContentEffects {
     pub filled: Vec<(u64, u64)>,
     /// The range that became a hole.
     pub punched: Option<(u64, u64)>,
+    /// Every process behind the change has CAP_FSETID, so set-user-ID and set-group-ID stay.
+    pub keeps_set_id: bool,
 }
 
 /// A successful result from a metadata region.

@@ -11,7 +11,7 @@ use crate::client::ops::directory::{Make, ReadDir};
 use crate::client::ops::rename::Rename;
 use crate::client::ops::single::{Link, Lookup, Single, Stats};
 use crate::client::ops::sync_mount::SyncMount;
-use crate::client::ops::xattr::GetAcl;
+use crate::client::ops::xattr::{GetAcl, ListXattrs};
 use crate::client::parts::Parts;
 use crate::client::port::CallId;
 use crate::client::tasks::{Continuation, Opening};
@@ -373,7 +373,11 @@ fn xattr_call(parts: &mut Parts, id: CallId, call: Call) {
             runner::start_call(parts, id, Single::query(MetaQuery::GetXattr { ino, name }));
         }
         Call::ListXattr { ino } => {
-            runner::start_call(parts, id, Single::query(MetaQuery::ListXattr { ino }));
+            let removed = parts
+                .files
+                .has_no_capability(&parts.env, ino)
+                .then_some(CAPABILITY);
+            runner::start_call(parts, id, ListXattrs { ino, removed });
         }
         Call::SetXattr {
             ino,

@@ -142,14 +142,22 @@ impl ContentCache {
     /// Whether the inode is known to have no `security.capability` (P11).
     pub(in crate::client) fn has_no_capability(&self, env: &Env, ino: Ino) -> bool {
         self.by_ino.get(&ino).is_some_and(|file| {
-            file.content.no_capability && file.allows(LeaseKind::Shared, env.now.mono)
+            // A write removes it; any other change of the inode may have set it.
+            let (content, change) = (&file.content, file.content.latest().map(|attr| attr.change));
+            let is_absent = content.no_capability.is_some()
+                && [content.no_capability, Some(content.number)].contains(&change);
+            (is_absent || file.is_dirty()) && file.allows(LeaseKind::Shared, env.now.mono)
         })
     }
 
     /// Caches the absence of `security.capability` while a lease is held.
     pub(in crate::client) fn note_capability(&mut self, ino: Ino, none: bool) {
         if let Some(file) = self.by_ino.get_mut(&ino) {
-            file.content.no_capability = none && file.lease.held.is_some();
+            file.content.no_capability = file
+                .content
+                .latest()
+                .map(|attr| attr.change)
+                .filter(|_| none && file.lease.held.is_some());
         }
     }
 
@@ -281,7 +289,9 @@ impl ContentCache {
                 attr.mtime = file.content.mtime;
             }
             attr.ctime = attr.ctime.max(file.content.mtime);
-            attr.mode = without_set_id(attr.kind, attr.mode);
+            if !file.keeps_set_id {
+                attr.mode = without_set_id(attr.kind, attr.mode);
+            }
         }
         attr
     }
@@ -347,6 +357,10 @@ impl ContentCache {
     /// The size of a file in use as this mount last knew it, buffered writes included.
     pub(in crate::client) fn cached_size(&self, ino: Ino) -> Option<u64> {
         Some(self.by_ino.get(&ino)?.content.size)
+    }
+
+    pub(in crate::client) fn cached_attr(&self, ino: Ino) -> Option<&Attr> {
+        self.by_ino.get(&ino)?.content.latest()
     }
 
     /// Records attributes that are returned to a call.

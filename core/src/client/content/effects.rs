@@ -45,7 +45,11 @@ pub(super) fn of(file: &FileState, change: &ContentOp) -> ContentEffects {
         }
         _ => {}
     }
-    ContentEffects { filled, punched }
+    ContentEffects {
+        filled,
+        punched,
+        keeps_set_id: file.keeps_set_id,
+    }
 }
 
 /// The written ranges below `size`, widened to multiples of `unit` and merged.

@@ -101,6 +101,8 @@ pub(super) struct FileState {
     pub(super) saved: Instant,
     /// A program on this mount has locked the file.
     pub(super) uses_locks: bool,
+    /// Every process behind the uncommitted changes may keep the set-id bits.
+    pub(super) keeps_set_id: bool,
 }
 
 impl FileState {

@@ -151,7 +151,7 @@ fn install(cx: &mut ContentContext<'_>, ino: Ino, grant: Grant, route: &Route) {
         // The previous holder may have observed it.
         seen: mtime,
         led: BTreeMap::new(),
-        no_capability: false,
+        no_capability: None,
         fence_is_new: is_fenced || file.content.fence_is_new,
     };
     file.lease.mapping = !grant.map_complete;

@@ -32,8 +32,8 @@ pub(super) struct Content {
     /// The terms of data region leaders that have confirmed a read index under this lease. A local write clears them,
     /// because it may reach a newer leader.
     pub(super) led: BTreeMap<GroupId, u64>,
-    /// The inode has no `security.capability`.
-    pub(super) no_capability: bool,
+    /// The inode has no `security.capability` at this change number.
+    pub(super) no_capability: Option<u64>,
     /// This mount has not raised the content number under this fence. Its next write must: that is how a mount that was
     /// fenced out with dirty data detects the conflict.
     pub(super) fence_is_new: bool,

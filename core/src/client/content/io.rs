@@ -107,7 +107,10 @@ pub(in crate::client) fn set_after_writes(
     if file.is_some_and(|file| file.is_dirty()) {
         queue::enqueue(cx, ino, ContentCall::SetXattr { id, op });
     } else {
-        cx.tasks.spawn(Continuation::Reply(id), Single::op(op));
+        cx.tasks.spawn(
+            Continuation::Reply(id),
+            Single::op(op).after_writes_of_others(ino),
+        );
     }
 }
 

@@ -170,6 +170,7 @@ fn start_change(cx: &mut ContentContext<'_>, ino: Ino, call: &ContentCall) -> St
             unreachable!("the caller tells these apart")
         }
     };
+    file.keeps_set_id = cx.env.context(call.id()).keeps_set_id;
     commit::start_job(cx, ino, plan, Finish::Call(call.clone()));
     Started::Yes
 }

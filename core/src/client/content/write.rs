@@ -82,6 +82,7 @@ pub(super) fn buffer(cx: &mut ContentContext<'_>, ino: Ino, call: &ContentCall) 
     let file = cx.files.file(ino);
     // The kernel may keep the page that it fills.
     file.has_pages();
+    file.keeps_set_id = cx.env.context(*id).keeps_set_id && (file.keeps_set_id || !file.is_dirty());
     let before = file.back.dirty.len();
     file.back.dirty.put(at, data.clone());
     let after = file.back.dirty.len();

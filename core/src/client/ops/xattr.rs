@@ -37,3 +37,20 @@ impl Op for GetAcl {
         next
     }
 }
+
+/// Lists extended attributes, without one that a buffered write is about to remove.
+#[derive(Debug)]
+pub(in crate::client) struct ListXattrs {
+    pub(in crate::client) ino: Ino,
+    pub(in crate::client) removed: Option<&'static [u8]>,
+}
+
+impl Op for ListXattrs {
+    fn next(&mut self, cx: &mut OpContext<'_>, event: OpEvent) -> Next {
+        let mut next = Single::query(MetaQuery::ListXattr { ino: self.ino }).next(cx, event);
+        if let Next::Done(Ok(Reply::Names(names))) = &mut next {
+            names.retain(|name| Some(&name[..]) != self.removed);
+        }
+        next
+    }
+}
