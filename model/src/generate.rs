@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use rand::{Rng, RngExt as _};
 
+use polyfs_core::acl::AclKind;
 use polyfs_core::attr::{FileKind, MODE_SGID, NewInode, SetAttr, SetTime};
 use polyfs_core::place::{Cookie, Ino};
 use polyfs_core::vfs::{
@@ -34,6 +35,8 @@ pub enum Mix {
     Directories,
     /// What is in open files.
     Content,
+    /// ACLs, temporary files and whiteouts among the rest. Needs feature level 4, so [`Self::draw`] omits it.
+    Extensions,
 }
 
 impl Mix {
@@ -149,7 +152,8 @@ impl Workload {
             Mix::Content if !self.open.is_empty() && random.random_ratio(2, 3) => {
                 return self.on_open_file(random);
             }
-            Mix::Even | Mix::Names | Mix::Content => {}
+            Mix::Extensions if random.random_ratio(1, 3) => return self.on_extensions(random),
+            Mix::Even | Mix::Names | Mix::Content | Mix::Extensions => {}
         }
         if !self.open.is_empty() && random.random_ratio(1, 2) {
             return self.on_open_file(random);
@@ -208,6 +212,59 @@ impl Workload {
             set,
             size: None,
             handle: None,
+        }
+    }
+
+    fn on_extensions(&self, random: &mut impl Rng) -> Call {
+        let (dir, to_dir, to_name) = (self.dir(random), self.dir(random), name(random));
+        let file = self.files.last().copied();
+        let (ino, kind) = match (random.random_range(0..4), file) {
+            (0 | 1, Some(file)) => (file, AclKind::Access),
+            (2, _) => (dir, AclKind::Access),
+            _ => (dir, AclKind::Default),
+        };
+        let name = kind.xattr().to_vec();
+        match (random.random_range(0..12), file) {
+            (0 | 1, _) => {
+                let flags = OpenFlags {
+                    exclusive: random.random_ratio(1, 4),
+                    ..OpenFlags::READ_WRITE
+                };
+                Call::Create {
+                    dir,
+                    name: Vec::new(),
+                    new: new(FileKind::Regular, random),
+                    flags,
+                }
+            }
+            (2 | 3, Some(ino)) => Call::Link {
+                ino,
+                to_dir,
+                to_name,
+            },
+            (4, _) => {
+                let mode = RenameMode::Whiteout {
+                    replace: random.random(),
+                    owner: (1, 7),
+                };
+                Call::Rename {
+                    dir,
+                    name: self::name(random),
+                    to_dir,
+                    to_name,
+                    mode,
+                    victim: None,
+                }
+            }
+            (5, _) => Call::Unlink { dir, name: to_name },
+            (6 | 7, _) => Call::SetXattr {
+                ino,
+                name,
+                value: acl(random),
+                mode: XattrMode::Set,
+            },
+            (8, _) => Call::RemoveXattr { ino, name },
+            _ => Call::GetXattr { ino, name },
         }
     }
 
@@ -462,6 +519,19 @@ fn name_of(number: u32) -> Vec<u8> {
 
 fn bytes(random: &mut impl Rng, len: u64) -> Bytes {
     (0..len).map(|_| random.random::<u8>()).collect()
+}
+
+/// A minimal ACL, or one with a named user and a mask.
+fn acl(random: &mut impl Rng) -> Bytes {
+    let tags: &[u8] = if random.random_ratio(1, 4) {
+        &[1, 4, 32]
+    } else {
+        &[1, 2, 4, 16, 32]
+    };
+    let entries = tags
+        .iter()
+        .flat_map(|tag| [*tag, 0, random.random_range(0..8), 0, 9, 0, 0, 0]);
+    [2, 0, 0, 0].into_iter().chain(entries).collect()
 }
 
 fn open_flags(random: &mut impl Rng) -> OpenFlags {

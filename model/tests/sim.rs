@@ -182,7 +182,7 @@ fn nothing_hurt(world: &World, weather: Weather) -> Result<(), Failure> {
 }
 
 /// In a directory that is cut these are transactions, which take no turns.
-const fn changes_names(call: &Call) -> bool {
+fn changes_names(call: &Call) -> bool {
     matches!(
         call,
         Call::Make { .. }
@@ -192,7 +192,7 @@ const fn changes_names(call: &Call) -> bool {
             | Call::Unlink { .. }
             | Call::RemoveDir { .. }
             | Call::SetAttr { size: None, .. }
-    )
+    ) || matches!(call, Call::SetXattr { name, .. } | Call::RemoveXattr { name, .. } if name.ends_with(b"acl_default"))
 }
 
 /// Whatever goes wrong, a call ends, and in EIO only at its deadline or after its mount said what it lost.
@@ -438,6 +438,28 @@ fn part_passes(part: u64, weather: Weather) {
         failed[0]
     );
     all_marked(&marks, weather);
+}
+
+#[test]
+fn acls_temporary_files_and_whiteouts_are_linearizable() {
+    let is_chosen = ["POLYFS_SEED", "POLYFS_SEEDS"]
+        .iter()
+        .any(|name| std::env::var(name).is_ok());
+    for weather in [Weather::Crowded, Weather::Stormy, Weather::Regrown] {
+        for seed in if is_chosen { seeds(weather) } else { 0..25 } {
+            let mut world = World::new(
+                Config {
+                    mix: Mix::Extensions,
+                    ..config(seed, weather)
+                },
+                seed,
+            );
+            if let Err(failure) = judge(&mut world, weather) {
+                tell(&world);
+                panic!("seed {seed} ({}) failed: {}", weather.name(), failure.text);
+            }
+        }
+    }
 }
 
 /// 3691: a rename said EINVAL of a target that had changed, and changed back. 1499: a false alarm of the checker.

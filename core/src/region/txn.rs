@@ -381,6 +381,52 @@ mod tests {
         crate::region::write(state, &key::txn(&txn), &record).expect("memory");
     }
 
+    /// The link's coordinator may have committed before the mount died.
+    #[test]
+    fn a_prepared_link_decides_the_fate_of_a_temporary_file() {
+        let commit = Decision::Commit(Timestamp::default());
+        for (decision, links) in [
+            (None, None),
+            (Some(Decision::Abort), None),
+            (Some(commit), Some(1)),
+        ] {
+            let mut state = region();
+            let new = crate::attr::NewInode {
+                kind: FileKind::Regular,
+                mode: 0o600,
+                uid: 0,
+                gid: 0,
+                rdev: 0,
+                target: Bytes::new(),
+            };
+            let here = Here::at(&mut state, Places::ALL, Timestamp::default()).unwrap();
+            crate::region::temporary::create(
+                &mut state,
+                here,
+                SESSION,
+                (root(), Salt(1)),
+                &new,
+                0,
+                true,
+            )
+            .unwrap();
+            let ino = orphan::list(&state, 1).unwrap()[0].0;
+            if decision.is_some() {
+                assert_eq!(
+                    take_part(&mut state, Places::ALL, &txn(1), &[Step::AddLink { ino }]),
+                    Ok(TxnReply::Prepared)
+                );
+            }
+            session::end(&mut state, SESSION, false).unwrap();
+            if let Some(decision) = decision {
+                finish(&mut state, Places::ALL, &txn(1), decision, Places::ALL)
+                    .expect("the file still exists");
+            }
+            assert_eq!(inode::get(&state, ino).unwrap().map(|it| it.nlink), links);
+            assert_eq!(orphan::list(&state, 1), Ok(Vec::new()));
+        }
+    }
+
     /// P8: whoever has taken over a dead session's locks sees nothing more of it.
     #[test]
     fn what_a_session_began_is_not_committed_after_its_end() {

@@ -29,6 +29,7 @@ mod load;
 mod locks;
 mod outage;
 mod packages;
+mod posix;
 mod powercut;
 mod recovery;
 mod rollback;
@@ -104,6 +105,7 @@ const TABLE: &[&Line] = &[
     &locks::OUTAGE,
     &sharing::CONTENDED,
     &volumes::VOLUMES,
+    &posix::EXTENSIONS,
     &kernel::PAGE_CACHE,
     &kernel::MOUNT_CRASH,
     &keeper::CRASH,

@@ -23,6 +23,7 @@ mod lost;
 mod names;
 mod outages;
 mod pages;
+mod posix;
 mod real;
 mod slow_links;
 mod times;

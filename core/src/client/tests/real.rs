@@ -12,6 +12,7 @@ use crate::client::port::{
 };
 use crate::client::{Client, ClientConfig};
 use crate::ids::{Epoch, GroupId, NodeId, Renewal, ReplicaId, SessionId, VolumeId};
+use crate::level::Level;
 use crate::place::{Bucket, Ino, Place, Places, Salt};
 use crate::region::command::Descriptor;
 use crate::region::leader::port::{Asker, Input, Output, Token};
@@ -22,7 +23,7 @@ use crate::region::{self, Root};
 use crate::request::{Answer, Aside, Header, Renewed, Request, RequestBody, Space};
 use crate::time::{Instant, Now, Timestamp};
 use crate::txn::TxnRequest;
-use crate::vfs::{Call, Outcome};
+use crate::vfs::{Call, CallContext, Outcome};
 
 pub(super) const ROOT: Ino = Ino::new(Place::new(Bucket(1), 0), 1);
 pub(super) const SALT: Salt = Salt(7);
@@ -196,6 +197,19 @@ impl Real {
         self.now.wall = self.now.wall + Duration::from_millis(1);
         let id = self.start(call);
         self.outcomes.remove(&id).expect("it waits for nothing")
+    }
+
+    pub(super) fn call_with(&mut self, context: CallContext, call: Call) -> Outcome {
+        self.client.set_context(CallId(self.calls + 1), context);
+        self.call(call)
+    }
+
+    pub(super) fn set_level(&mut self, level: Level) {
+        self.client.set_level(level);
+        for (state, leader) in self.regions.values_mut() {
+            region::raise_level(state, level).unwrap();
+            leader.set_level(level);
+        }
     }
 
     pub(super) fn pass(&mut self, span: Duration) {
