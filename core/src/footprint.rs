@@ -67,6 +67,8 @@ pub struct Footprint<'a> {
     pub changes_fragments: bool,
     /// It may create an inode.
     pub creates: bool,
+    /// The inode number that the sender chose for a new directory.
+    pub home: Option<Ino>,
     /// It is refused when the disk is full.
     pub needs_space: bool,
     /// The file whose exclusive content lease the sender must hold.
@@ -91,6 +93,7 @@ impl<'a> Footprint<'a> {
             counts_subdirs: false,
             changes_fragments: false,
             creates: false,
+            home: None,
             needs_space: false,
             needs_lease: None,
             wants_lease: None,
@@ -178,12 +181,13 @@ impl MetaOp {
                 let place = buckets.first().map_or(Place(0), |bucket| Place::new(*bucket, 0));
                 Footprint { needs_space: true, ..Footprint::new(Some(place), Access::Write) }
             }
-            Self::Make { dir, salt, name, new, lease, .. }
-            | Self::MakeWithUmask { dir, salt, name, new, lease, .. } => Footprint {
+            Self::Make { dir, salt, name, new, home, lease, .. }
+            | Self::MakeWithUmask { dir, salt, name, new, home, lease, .. } => Footprint {
                 level: if matches!(self, Self::Make { .. }) { Level::FIRST } else { Level::VOLUMES },
                 counts_subdirs: new.kind == FileKind::Directory,
                 creates: true,
                 needs_space: true,
+                home: home.map(|(ino, _)| ino),
                 wants_lease: *lease,
                 ..Footprint::entry(*dir, *salt, name)
             },

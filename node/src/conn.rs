@@ -24,6 +24,7 @@ use polyfs_core::master::controller::MountInfo;
 use polyfs_core::request::Request;
 use polyfs_core::schema::batch::{self, BatchedRequest};
 use polyfs_core::schema::extensions::Extensions;
+use polyfs_core::security::Principal;
 use polyfs_core::time::Instant;
 
 pub use self::fragment::Reassembler;
@@ -118,6 +119,7 @@ impl Out {
 /// A living or dead connection.
 pub struct Conn {
     peer: Peer,
+    principal: Principal,
     mount_info: OnceLock<MountInfo>,
     number: u64,
     out: Mutex<Option<Out>>,
@@ -184,6 +186,7 @@ impl Conn {
         };
         let conn = Arc::new(Self {
             peer,
+            principal: receiver.principal(),
             mount_info: OnceLock::new(),
             number,
             out: Mutex::new(Some(out)),
@@ -211,6 +214,12 @@ impl Conn {
     #[must_use]
     pub fn peer(&self) -> Peer {
         self.peer
+    }
+
+    /// What the peer proved in the TLS handshake.
+    #[must_use]
+    pub fn principal(&self) -> Principal {
+        self.principal
     }
 
     /// The peer's feature level and address; set by the side that accepted the connection.

@@ -33,6 +33,7 @@ use polyfs_core::region::leader::port::{Asker, Input, Output, Token};
 use polyfs_core::request::{
     Answer, Assertion, DataQuery, Leadership, Refusal, Request, RequestBody,
 };
+use polyfs_core::security::Rights;
 use polyfs_core::time::{Instant, Now};
 
 use self::load::Load;
@@ -96,6 +97,7 @@ pub type Answerer = Box<dyn FnOnce(Reply, Bytes) + Send>;
 
 /// A request, and who asks.
 struct Asked {
+    rights: Option<Rights>,
     request: Request,
     payload: Bytes,
     answer: Answerer,
@@ -210,10 +212,22 @@ impl<R: Runtime> Group<R> {
 
     /// Puts a request to the group; `answer` is called once.
     pub fn request(&self, request: Request, payload: Bytes, answer: Answerer) {
+        self.request_as(None, request, payload, answer);
+    }
+
+    /// As [`Self::request`], limited to the rights of a token.
+    pub(crate) fn request_as(
+        &self,
+        rights: Option<Rights>,
+        request: Request,
+        payload: Bytes,
+        answer: Answerer,
+    ) {
         self.load().note(&request.body);
         *self.stirred.lock() = Some(self.runtime.now().mono);
         let part = part_read(&request).filter(|part| self.replica.state().read_waits(part));
         let asked = Asked {
+            rights,
             request,
             payload,
             answer,
@@ -546,11 +560,7 @@ impl<R: Runtime> Driver<R> {
                         answer(Reply::Answer(refusal), Bytes::new());
                     } else if let Some(asker) = self.admit(answer) {
                         fetched.extend(asked.fetched);
-                        inputs.push(Input::Request {
-                            asker,
-                            request,
-                            payload,
-                        });
+                        inputs.push(Input::request(asker, asked.rights, request, payload));
                     }
                 }
                 Event::Renew {

@@ -32,9 +32,10 @@ use crate::log_event::LogEvent;
 use crate::node::Node;
 use crate::runtime::{Lane, Runtime};
 use crate::sealed_file;
+use crate::security::handshake::warn_if_denied;
 use crate::standing::Standing;
 use crate::store::Store;
-use crate::waypoint::ask;
+use crate::waypoint::{AskError, Client};
 
 /// A founder's claim lies here until the founding is through.
 const FOUNDING: &str = "founding";
@@ -118,6 +119,7 @@ struct Driver<R: Runtime> {
     config: JoinConfig,
     process: u128,
     machine: Join,
+    waypoints: Vec<Arc<Client<R>>>,
     inbox: mpsc::UnboundedSender<Input>,
     inputs: mpsc::UnboundedReceiver<Input>,
 }
@@ -156,7 +158,9 @@ pub async fn join<R: Runtime>(
         record,
     };
     let (inbox, inputs) = mpsc::unbounded();
+    let client = |address: &String| Arc::new(Client::new(runtime.clone(), address));
     let mut driver = Driver {
+        waypoints: config.waypoints.iter().map(client).collect(),
         machine: Join::new(machine, runtime.random(), runtime.now()),
         runtime: runtime.clone(),
         dir,
@@ -239,12 +243,15 @@ impl<R: Runtime> Driver<R> {
     }
 
     fn ask(&self, waypoint: usize, number: u64, request: polyfs_core::waypoint::Request) {
-        let (runtime, inbox) = (self.runtime.clone(), self.inbox.clone());
+        let (client, inbox) = (Arc::clone(&self.waypoints[waypoint]), self.inbox.clone());
         let address = self.config.waypoints[waypoint].clone();
         self.runtime.spawn(async move {
-            let reply = match ask(&runtime, &address, request).await {
-                Ok(reply) => Some(reply),
+            let reply = match client.ask(request).await {
+                Ok(response) => Some(response.reply),
                 Err(error) => {
+                    if let AskError::Net(error) = &error {
+                        warn_if_denied(&address, error);
+                    }
                     tracing::info!(waypoint = address, %error, "waypoint is unreachable");
                     None
                 }

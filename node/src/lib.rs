@@ -32,6 +32,7 @@ pub mod router;
 pub mod runtime;
 pub mod scrub;
 mod sealed_file;
+pub mod security;
 pub mod server;
 pub mod sessions;
 mod standing;

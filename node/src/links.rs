@@ -4,6 +4,7 @@
 //! what is said over a connection.
 
 mod gate;
+mod plaintext;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,11 +20,16 @@ use polyfs_core::level::{Level, Levels, UnknownLevel};
 use polyfs_core::limits::{GREETING_BYTES_MAX, GREETINGS_MAX, REQUEST_DEADLINE};
 use polyfs_core::master::controller::MountInfo;
 use polyfs_core::planted;
+use polyfs_core::security::{Principal, SecurityReport, TlsMode};
 use polyfs_core::time::Instant;
 
 pub use self::gate::Gate;
+use self::plaintext::PlaintextPeers;
 use crate::conn::{Conn, Incoming, LinkStats, Negotiated, Peer};
-use crate::runtime::{Frame, FrameReceiver, FrameSender, Listener, Net, NetError, Runtime};
+use crate::runtime::{
+    Frame, FrameReceiver, FrameSender, Listener, Net, NetError, Runtime, with_handshake,
+};
+use crate::security::handshake::{self, PeerInfo};
 use crate::wire::{Dialler, Hello, HelloRefusal, Message, NodeIdentity, WIRE_VERSION};
 
 /// The pause after the first failed dial; it doubles up to [`BACKOFF_MAX`].
@@ -50,6 +56,7 @@ struct Inner<R: Runtime> {
     cluster: ClusterId,
     me: Option<NodeIdentity>,
     gate: Gate,
+    plaintext: PlaintextPeers,
     peers: Mutex<BTreeMap<NodeId, PeerLink>>,
     replicas: Mutex<BTreeMap<(GroupId, ReplicaId), NodeId>>,
     incoming: Mutex<Option<Arc<dyn Incoming>>>,
@@ -107,6 +114,7 @@ impl<R: Runtime> Links<R> {
             cluster,
             me,
             gate: Gate::new(known),
+            plaintext: PlaintextPeers::default(),
             peers: Mutex::default(),
             replicas: Mutex::default(),
             incoming: Mutex::new(None),
@@ -161,6 +169,33 @@ impl<R: Runtime> Links<R> {
             self.stop();
         }
         is_superseded
+    }
+
+    /// This process's TLS state, after ending plaintext if `enforce` is set.
+    pub(crate) async fn security(&self, enforce: bool) -> SecurityReport {
+        if enforce {
+            handshake::enforce_tls(&self.inner.runtime).await;
+            self.inner.plaintext.close();
+        }
+        let net = self.inner.runtime.net();
+        SecurityReport {
+            mode: net.tls_mode(),
+            cluster_keys: net.cluster_keys(),
+            plaintext_peers: self.inner.plaintext.descriptions(),
+        }
+    }
+
+    fn handshake_timeout(&self) -> Duration {
+        with_handshake(self.inner.runtime.net(), GREETING)
+    }
+
+    /// Records a new connection that `polyfs secure` would close.
+    fn track(&self, conn: &Arc<Conn>, address: &str, info: Option<PeerInfo>) {
+        let is_migrating = self.inner.runtime.net().tls_mode() == TlsMode::Optional;
+        if is_migrating && conn.principal() == Principal::Plaintext {
+            let host = info.and_then(|info| info.host);
+            self.inner.plaintext.add(conn, address, host.as_deref());
+        }
     }
 
     fn is_me(&self, node: NodeId) -> bool {
@@ -319,8 +354,11 @@ impl<R: Runtime> Links<R> {
         peer.dialling = true;
         let links = self.clone();
         self.inner.runtime.spawn(async move {
-            let dialled =
-                R::Async::timeout(links.deadline(GREETING), links.dial(node, &address)).await;
+            let dialled = R::Async::timeout(
+                links.deadline(links.handshake_timeout()),
+                links.dial(node, &address),
+            )
+            .await;
             let dialled = dialled.unwrap_or(Err(NetError::Failed("handshake timed out".into())));
             links.dialled(node, &address, dialled.err());
         });
@@ -333,6 +371,7 @@ impl<R: Runtime> Links<R> {
         match error {
             None => peer.failures = 0,
             Some(error) => {
+                handshake::warn_if_denied(address, &error);
                 tracing::info!(%node, address, %error, "could not connect");
                 let pause = BACKOFF_MIN * 2_u32.pow(peer.failures.min(10));
                 peer.failures += 1;
@@ -354,7 +393,8 @@ impl<R: Runtime> Links<R> {
     /// # Errors
     /// When nobody answers there in time, or somebody of another cluster.
     pub async fn introduce(&self, address: &str) -> Result<NodeId, NetError> {
-        let greeted = R::Async::timeout(GREETING, self.greet_at(address, None)).await;
+        let greeted =
+            R::Async::timeout(self.handshake_timeout(), self.greet_at(address, None)).await;
         let node = greeted.unwrap_or(Err(NetError::Failed("handshake timed out".into())))?;
         self.set_address(node, address);
         Ok(node)
@@ -371,7 +411,8 @@ impl<R: Runtime> Links<R> {
             level: self.gate().level(),
         };
         let sent = self.inner.runtime.now().mono;
-        let (identity, level) = exchange(&mut sender, &mut receiver, hello).await?;
+        let (identity, level, info) =
+            exchange(self.inner.runtime.net(), &mut sender, &mut receiver, hello).await?;
         let negotiated = Negotiated {
             level: level.and_then(|level| self.common_level(level)),
             round_trip: Some(self.inner.runtime.now().mono.since(sent)),
@@ -398,7 +439,10 @@ impl<R: Runtime> Links<R> {
             return Err(refused(HelloRefusal::OtherNode(identity.node)));
         }
         self.admit(identity).map_err(refused)?;
-        self.begin((sender, receiver), Peer::Node(identity), negotiated);
+        handshake::adopt(&self.inner.runtime, receiver.principal(), info.as_ref()).await;
+        if let Some(conn) = self.begin((sender, receiver), Peer::Node(identity), negotiated) {
+            self.track(&conn, address, info);
+        }
         Ok(identity.node)
     }
 
@@ -421,9 +465,10 @@ impl<R: Runtime> Links<R> {
                         let runtime = links.inner.runtime.clone();
                         runtime.spawn(async move {
                             let greeted = links.greet(sender, receiver, &from);
-                            match R::Async::timeout(GREETING, greeted).await {
+                            match R::Async::timeout(links.handshake_timeout(), greeted).await {
                                 Ok(Ok(())) => {}
                                 Ok(Err(error)) => {
+                                    handshake::warn_if_denied(&from, &error);
                                     tracing::info!(from, %error, "handshake failed");
                                 }
                                 Err(_) => tracing::info!(from, "handshake timed out"),
@@ -447,14 +492,18 @@ impl<R: Runtime> Links<R> {
         from: &str,
     ) -> Result<(), NetError> {
         receiver.expect_small(GREETING_BYTES_MAX);
-        let hello = match Message::of(receiver.receive().await?) {
-            Ok((Message::Hello(hello), _)) => hello,
+        let (hello, info) = match Message::of(receiver.receive().await?) {
+            Ok((Message::Hello(hello), payload)) => (hello, PeerInfo::decode(&payload)?),
             Ok((Message::Ask { .. }, _)) => {
                 let told = Message::Told(Err(HelloRefusal::IsNode));
                 return sender.send(vec![told.frame(vec![])]).await;
             }
             Ok(_) | Err(_) => return Err(NetError::Garbage("expected a handshake")),
         };
+        let principal = receiver.principal();
+        if matches!(principal, Principal::Token(_)) && hello.from != Dialler::Mount {
+            return Err(NetError::Denied("a token cannot act as a node"));
+        }
         let judged = self.judge(&hello);
         let welcome = Message::Welcome(judged.clone().map(|_| self.me()));
         let negotiated = Negotiated {
@@ -462,10 +511,12 @@ impl<R: Runtime> Links<R> {
             round_trip: None,
         };
         let level = negotiated.level.filter(|_| judged.is_ok());
-        let level = level.map(|level| codec::encode(&level).into());
-        sender
-            .send(vec![welcome.frame(Vec::from_iter(level))])
-            .await?;
+        let mut payload = Vec::from_iter(level.map(|level| codec::encode(&level).into()));
+        if level.is_some() && info.is_some() {
+            handshake::adopt(&self.inner.runtime, principal, info.as_ref()).await;
+            payload.push(PeerInfo::own(self.inner.runtime.net()).encode());
+        }
+        sender.send(vec![welcome.frame(payload)]).await?;
         match judged {
             Ok(peer) => {
                 if let Some(conn) = self.begin((sender, receiver), peer, negotiated) {
@@ -473,6 +524,7 @@ impl<R: Runtime> Links<R> {
                     conn.mount_info()
                         .get_or_init(|| MountInfo { newest, address });
                     self.gate().watch(&conn, hello.levels);
+                    self.track(&conn, from, info);
                 }
             }
             // They are told ours; what is logged here is theirs.
@@ -597,12 +649,15 @@ pub async fn cluster_at<R: Runtime>(runtime: &R, address: &str) -> Result<Cluste
             levels: Levels::BUILD,
             level: None,
         };
-        match exchange(&mut sender, &mut receiver, hello).await?.0 {
+        match exchange(runtime.net(), &mut sender, &mut receiver, hello)
+            .await?
+            .0
+        {
             Ok(NodeIdentity { cluster, .. }) | Err(HelloRefusal::Cluster(cluster)) => Ok(cluster),
             Err(refusal) => Err(refused(refusal)),
         }
     };
-    let asked = R::Async::timeout(GREETING, asked).await;
+    let asked = R::Async::timeout(with_handshake(runtime.net(), GREETING), asked).await;
     asked.unwrap_or(Err(NetError::Failed("handshake timed out".into())))
 }
 
@@ -610,18 +665,29 @@ fn refused(refusal: HelloRefusal) -> NetError {
     NetError::Failed(refusal.to_string())
 }
 
+/// The response to a `Hello`, the negotiated level, and the extensions.
+type Welcome = (
+    Result<NodeIdentity, HelloRefusal>,
+    Option<Level>,
+    Option<PeerInfo>,
+);
+
 async fn exchange(
+    net: &impl Net,
     sender: &mut impl FrameSender,
     receiver: &mut impl FrameReceiver,
     hello: Hello,
-) -> Result<(Result<NodeIdentity, HelloRefusal>, Option<Level>), NetError> {
+) -> Result<Welcome, NetError> {
     sender
-        .send(vec![Message::Hello(hello).frame(vec![])])
+        .send(vec![
+            Message::Hello(hello).frame(vec![PeerInfo::own(net).encode()]),
+        ])
         .await?;
     let frame: Frame = receiver.receive().await?;
     match Message::of(frame) {
-        Ok((Message::Welcome(welcome), level)) => {
-            Ok((welcome, codec::decode("level", &level).ok()))
+        Ok((Message::Welcome(welcome), payload)) => {
+            let (level, info) = PeerInfo::decode_welcome(&payload)?;
+            Ok((welcome, level, info))
         }
         _ => Err(NetError::Garbage("expected a handshake")),
     }

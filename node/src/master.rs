@@ -21,6 +21,7 @@ use polyfs_core::master::sessions::{Input, Output, Sessions};
 use polyfs_core::master::settings;
 use polyfs_core::master::state::MasterState;
 use polyfs_core::planted;
+use polyfs_core::security::{PublicKey, TokenEntry};
 use polyfs_core::time::{Instant, Now};
 use polyfs_core::volume::VolumeRequest;
 
@@ -85,19 +86,20 @@ impl<R: Runtime> Master<R> {
     pub fn request(self: &Arc<Self>, request: MasterRequest, answer: Answerer) {
         // A mount inside a node's process needs no limit of its own: the node holds the level back.
         let (newest, address) = (Levels::BUILD.newest, String::new());
-        self.request_from(MountInfo { newest, address }, request, answer);
+        self.request_as(None, MountInfo { newest, address }, request, answer);
     }
 
-    /// As [`Self::request`], from a process that is not a node.
-    pub(crate) fn request_from(
+    /// As [`Self::request`], from a process that is not a node. A session that it opens belongs to `token`.
+    pub(crate) fn request_as(
         self: &Arc<Self>,
+        token: Option<PublicKey>,
         mount: MountInfo,
         request: MasterRequest,
         answer: Answerer,
     ) {
         let master = Arc::clone(self);
         self.node.runtime().spawn(async move {
-            let reply = match master.reply(mount, request).await {
+            let reply = match master.reply(token, mount, request).await {
                 Some(reply) => Reply::Master(reply),
                 None => Reply::NotMaster {
                     leader: master.node.master_node(),
@@ -114,6 +116,7 @@ impl<R: Runtime> Master<R> {
     /// `None` when this node does not lead.
     async fn reply(
         self: &Arc<Self>,
+        token: Option<PublicKey>,
         mount: MountInfo,
         request: MasterRequest,
     ) -> Option<MasterReply> {
@@ -123,10 +126,18 @@ impl<R: Runtime> Master<R> {
                 read_only,
                 nonce,
             } => {
-                let entry = Entry::CreateSession {
-                    volume,
-                    read_only,
-                    nonce,
+                let entry = match token {
+                    Some(token) => Entry::Token(TokenEntry::OpenSession {
+                        token,
+                        volume,
+                        read_only,
+                        nonce,
+                    }),
+                    None => Entry::CreateSession {
+                        volume,
+                        read_only,
+                        nonce,
+                    },
                 };
                 match self.propose(entry).await? {
                     Applied::Session(session, root) => {
@@ -212,6 +223,9 @@ impl<R: Runtime> Master<R> {
             Request::Volume(request) => volumes::respond(self, request).await.map(Answer::Volume),
             Request::Settings => Some(Answer::Settings(settings::lines(&state.settings))),
             Request::Events => Some(Answer::Events(state.events.values().cloned().collect())),
+            Request::Token(request) => {
+                crate::security::tokens::respond(self, &state, request).await
+            }
             Request::Order(order) => self.order(&order).await,
         }
     }
@@ -393,12 +407,17 @@ impl<R: Runtime> Master<R> {
     /// Ends a session: in group 0 first, then in every region.
     async fn end(self: &Arc<Self>, session: SessionId) -> Option<()> {
         self.propose(Entry::EndSession { session }).await?;
-        self.lives(|sessions, now, _| sessions.handle_input(now, Input::Ended(session)));
+        self.stop_renewing(session);
         let master = Arc::clone(self);
         self.node
             .runtime()
             .spawn(async move { master.spread_ends().await });
         Some(())
+    }
+
+    /// The end of a session was applied.
+    pub(crate) fn stop_renewing(&self, session: SessionId) -> Option<()> {
+        self.lives(|sessions, now, _| sessions.handle_input(now, Input::Ended(session)))
     }
 
     async fn watch_lives(self: Arc<Self>) {

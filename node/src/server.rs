@@ -10,6 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use polyfs_core::client::port::{Joiner, MasterRequest};
 use polyfs_core::planted;
+use polyfs_core::security::Principal;
 
 use crate::conn::{Conn, Incoming, Peer};
 use crate::log_event::LogEvent;
@@ -19,6 +20,7 @@ use crate::raft::replica::{AppendSender, Replica};
 use crate::rollback::quarantine;
 use crate::runtime::Runtime;
 use crate::scrub;
+use crate::security::gateway::{Gateway, TokenCall};
 use crate::sessions::Way;
 use crate::wire::{AppendHead, AppendStop, Call, Ends, Message, Refused, Reply};
 
@@ -27,6 +29,7 @@ type AppendStream<R> = (AppendSender<R>, Replica<R>);
 /// Takes what arrives at a node.
 pub struct Server<R: Runtime> {
     node: Node<R>,
+    gateway: Arc<Gateway<R>>,
     /// Open append streams, by connection and stream.
     streams: Mutex<BTreeMap<(u64, u64), AppendStream<R>>>,
 }
@@ -36,6 +39,7 @@ impl<R: Runtime> Server<R> {
     #[must_use]
     pub fn new(node: Node<R>) -> Self {
         Self {
+            gateway: Gateway::new(node.clone()),
             node,
             streams: Mutex::default(),
         }
@@ -102,6 +106,19 @@ impl<R: Runtime> Server<R> {
     }
 
     fn call(&self, from: &Arc<Conn>, id: u64, body: Call, payload: Bytes) {
+        if let Principal::Token(token) = from.principal() {
+            let (from, conn) = (Arc::clone(from), Arc::clone(from));
+            let answer = Box::new(move |reply, payload| conn.reply(id, reply, payload));
+            return self.gateway.call(
+                token,
+                TokenCall {
+                    from,
+                    body,
+                    payload,
+                    answer,
+                },
+            );
+        }
         match body {
             Call::Raft { ends, body } => match self.replica(from, &ends) {
                 Ok(replica) => {
@@ -161,6 +178,13 @@ impl<R: Runtime> Server<R> {
                     Reply::Released(released.map_err(|error| error.to_string()))
                 });
             }
+            Call::Security { enforce } => {
+                let enforce = enforce && from.principal() == Principal::Cluster;
+                let links = self.node.links().clone();
+                self.reply_later(from, id, async move {
+                    Reply::Security(links.security(enforce).await)
+                });
+            }
             Call::CheckPosition(_) => self.cluster_call(from, id, body),
             Call::Members => {
                 let level = self.node.links().gate().announcement(from);
@@ -192,7 +216,7 @@ impl<R: Runtime> Server<R> {
             return self.node.master(request, answer);
         }
         match self.node.master_service().zip(from.mount_info().get()) {
-            Some((master, mount)) => master.request_from(mount.clone(), request, answer),
+            Some((master, mount)) => master.request_as(None, mount.clone(), request, answer),
             None => answer(Reply::NotMaster { leader: None }, Bytes::new()),
         }
     }
@@ -231,6 +255,8 @@ impl<R: Runtime> Incoming for Server<R> {
     fn incoming(&self, from: &Arc<Conn>, message: Message, payload: Bytes) {
         match message {
             Message::Call { id, body } => self.call(from, id, body, payload),
+            // All other messages are between nodes.
+            _ if matches!(from.principal(), Principal::Token(_)) => from.close(),
             Message::Append { ends, stream, head } => {
                 if let Err(refused) = self.append(from, ends, stream, head, payload) {
                     self.streams.lock().remove(&(from.number(), stream));

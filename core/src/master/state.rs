@@ -8,6 +8,7 @@ mod level;
 mod nodes;
 #[cfg(test)]
 mod tests;
+pub mod tokens;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -30,6 +31,7 @@ use crate::place::{Ino, PLACES, Places};
 use crate::planted;
 use crate::request::Space;
 pub use crate::schema::master_state::{Group, Header, Move, Node, Piece, Replica, Session, Volume};
+use crate::security::{PublicKey, TokenRecord};
 use crate::time::Timestamp;
 use crate::volume::{Catalog, Phase, VolumeEntry};
 
@@ -57,6 +59,8 @@ pub struct MasterState {
     pub sessions: BTreeMap<SessionId, Session>,
     /// By name.
     pub settings: BTreeMap<String, String>,
+    /// Volume tokens, by their keys.
+    pub tokens: BTreeMap<PublicKey, TokenRecord>,
     /// Moves under way: one of a group at most.
     pub moves: BTreeMap<GroupId, Move>,
     /// Nodes that a master has given up, and none has heard since.
@@ -154,6 +158,7 @@ impl MasterState {
             catalog: Catalog::default(),
             sessions: BTreeMap::new(),
             settings: BTreeMap::new(),
+            tokens: BTreeMap::new(),
             moves: BTreeMap::new(),
             dead: BTreeSet::new(),
             removed: BTreeMap::new(),
@@ -309,6 +314,7 @@ impl MasterState {
                 None => Reply::Done,
             },
             Entry::Set { name, value } => self.set(name, value),
+            Entry::Token(entry) => tokens::apply(self, entry),
             Entry::Dissolve { in_favour_of } => self.dissolve(in_favour_of),
             Entry::Tell { topic, what, why } => {
                 self.tell(topic, what, &why);
@@ -562,6 +568,7 @@ impl MasterState {
             )
             .chain(sessions)
             .chain(settings)
+            .chain(self.tokens.iter().map(|(k, v)| Piece::Token(*k, v.clone())))
             .chain(moves)
             .chain(dead)
             .chain(removed)
@@ -589,6 +596,7 @@ impl MasterState {
                 Piece::Volume(id, value) => drop(state.volumes.insert(id, value)),
                 Piece::Session(id, value) => drop(state.sessions.insert(id, value)),
                 Piece::Setting(id, value) => drop(state.settings.insert(id, value)),
+                Piece::Token(key, value) => drop(state.tokens.insert(key, value)),
                 Piece::Move(id, value) => drop(state.moves.insert(id, value)),
                 Piece::Dead(id) => drop(state.dead.insert(id)),
                 Piece::Removed(id, value) => drop(state.removed.insert(id, value)),

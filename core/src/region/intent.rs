@@ -252,6 +252,17 @@ fn making(state: &dyn KvRead, dir: Ino) -> Result<Option<Intent>, KvError> {
         .find(|held| matches!(held.step, Step::Create { .. })))
 }
 
+/// The volume of a directory that a transaction is creating.
+pub(super) fn volume_of_pending(
+    state: &dyn KvRead,
+    dir: Ino,
+) -> Result<Option<crate::ids::VolumeId>, KvError> {
+    Ok(match making(state, dir)?.map(|intent| intent.step) {
+        Some(Step::Create { volume, .. }) => Some(volume),
+        _ => None,
+    })
+}
+
 /// Whether an intent here concerns a directory in all cells of its bucket that the region holds: a cut through the bucket
 /// would leave it on one side.
 pub(super) fn spans_bucket(

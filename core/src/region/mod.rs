@@ -15,6 +15,7 @@ mod apply;
 mod attributes;
 pub mod audit;
 mod blocks;
+mod authorize;
 mod clock;
 mod content;
 pub mod cuts;
@@ -48,6 +49,7 @@ mod xattr;
 
 pub use crate::schema::command;
 pub use apply::{apply, apply_at};
+pub use authorize::restrict_assertion;
 pub use lock::delegated_to;
 pub use record::{descriptor, level, raise_level};
 pub use session::is_over;

@@ -18,6 +18,8 @@ pub enum Request {
     Order(Order),
     /// A request about volumes. Level 4.
     Volume(super::volume::VolumeRequest),
+    /// A token request. Level 4.
+    Token(super::security::TokenRequest),
 }
 
 /// An idempotent admin command.
@@ -67,6 +69,8 @@ pub enum Answer {
     Refused(String),
     /// The response to [`Request::Volume`].
     Volume(super::volume::VolumeReply),
+    /// The response to [`Request::Token`].
+    Token(super::security::TokenResponse),
 }
 
 /// The category of an event.

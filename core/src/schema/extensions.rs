@@ -16,6 +16,10 @@ pub struct Tag(pub u16);
 impl Tag {
     /// Reserved in request headers for the `VolumeId` that the request addresses. It grants no access.
     pub const VOLUME: Self = Self(0x01);
+    /// In a handshake: the sender's host name, a `String`, for diagnostics.
+    pub const HOST_NAME: Self = Self(0x10);
+    /// In a handshake, without a value: `polyfs secure` was run, so the receiver must refuse plaintext too.
+    pub const TLS_ENFORCED: Self = Self(0x11);
 
     /// Whether a receiver that does not know this tag must reject the message.
     #[must_use]

@@ -247,6 +247,8 @@ pub enum Entry {
     },
     /// Creates or changes a volume. Level 4.
     Volume(super::volume::VolumeEntry),
+    /// A change to the token table. Level 4.
+    Token(super::security::TokenEntry),
 }
 
 impl Entry {

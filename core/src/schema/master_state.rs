@@ -143,4 +143,6 @@ pub enum Piece {
     Level(Level),
     /// A volume's record in the catalog. Level 4.
     VolumeRecord(VolumeId, super::volume::VolumeRecord),
+    /// A token. Level 4.
+    Token(super::security::PublicKey, super::security::TokenRecord),
 }

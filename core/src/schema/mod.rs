@@ -32,6 +32,7 @@ pub mod recovery;
 pub mod request;
 pub mod rollback;
 pub mod scrub;
+pub mod security;
 pub mod split;
 pub mod status;
 pub mod stored;

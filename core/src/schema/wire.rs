@@ -214,6 +214,11 @@ pub enum Call<R: RaftTypes> {
     Compare(CompareRequest),
     /// To any node: delete the replicas that are set aside. Level 3.
     ReleaseSetAside,
+    /// To any node: its TLS state. Sent only over TLS, which no earlier release supports.
+    Security {
+        /// End plaintext first.
+        enforce: bool,
+    },
 }
 
 /// A node's cached view of the cluster.
@@ -264,4 +269,6 @@ pub enum Reply<R: RaftTypes> {
     Compare(Option<CompareResponse<R>>),
     /// How many set-aside replicas were released, or the error.
     Released(Result<usize, String>),
+    /// The response to [`Call::Security`].
+    Security(super::security::SecurityReport),
 }

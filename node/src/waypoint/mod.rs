@@ -1,9 +1,10 @@
-//! Waypoints on the wire: one question and one answer for each connection.
+//! Waypoints on the wire: one request per plaintext connection, several per TLS connection.
 //!
 //! Owns how core's waypoint is served and asked. What a waypoint answers is core's business.
 
 mod ask;
 mod service;
 
-pub use ask::{AskError, ask};
+pub(crate) use ask::Client;
+pub use ask::{AskError, Response, ask, probe};
 pub use service::{StateFile, WaypointError, serve};

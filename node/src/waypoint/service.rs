@@ -1,6 +1,6 @@
 //! Serving a waypoint.
 //!
-//! Owns its connections, its clock and its state file. A connection that says anything but one question ends, and
+//! Owns its connections, its clock and its state file. A connection that says anything but a request ends, and
 //! nothing else does.
 
 use std::collections::BTreeMap;
@@ -15,15 +15,22 @@ use polyfs_core::ids::ClusterId;
 use polyfs_core::level::Levels;
 use polyfs_core::limits::{GREETING_BYTES_MAX, GREETINGS_MAX};
 use polyfs_core::schema::stored::Stored;
+use polyfs_core::security::Principal;
+use polyfs_core::security::policy::waypoint_permits;
 use polyfs_core::waypoint::{Config, Input, Output, Reply, Request, Token, Waypoint, WaypointId};
 use polyfs_store::disk::{Dir, Disk as _, DiskError, OpenMode};
 use thiserror::Error;
 
-use crate::runtime::{FrameReceiver, FrameSender, Lane, Listener, Net, NetError, Runtime};
+use crate::runtime::{
+    FrameReceiver, FrameSender, Lane, Listener, Net, NetError, Runtime, with_handshake,
+};
+use crate::security::handshake::{self, PeerInfo};
 use crate::wire::{HelloRefusal, Message};
 
 /// A question must be there within this.
 const PATIENCE: Duration = Duration::from_secs(2);
+/// After this many, a node reconnects, and so resolves the waypoint's name again.
+const REQUESTS_PER_CONNECTION: usize = 20;
 /// The machine is ticked this often: it only forgets.
 const TICK: Duration = Duration::from_secs(1);
 
@@ -147,16 +154,8 @@ impl<R: Runtime> Service<R> {
                     tracing::warn!("too many connections; closing one");
                 }
                 Ok((sender, receiver, from)) => {
-                    let (service, open) = (Arc::clone(&self), Arc::clone(&open));
-                    self.runtime.spawn(async move {
-                        let served = R::Async::timeout(PATIENCE, service.serve(sender, receiver));
-                        match served.await {
-                            Ok(Ok(())) => {}
-                            Ok(Err(error)) => tracing::info!(from, %error, "connection closed"),
-                            Err(_) => tracing::info!(from, "timed out waiting for a request"),
-                        }
-                        drop(open);
-                    });
+                    let served = Arc::clone(&self).serve(sender, receiver, from, Arc::clone(&open));
+                    self.runtime.spawn(served);
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept connections");
@@ -166,26 +165,71 @@ impl<R: Runtime> Service<R> {
         }
     }
 
+    /// `pending` counts the connection against the limit until its first request is answered.
     async fn serve(
-        self: &Arc<Self>,
+        self: Arc<Self>,
         mut sender: impl FrameSender,
         mut receiver: impl FrameReceiver,
+        from: String,
+        pending: Arc<()>,
+    ) {
+        let mut pending = Some(pending);
+        let timeout = with_handshake(self.runtime.net(), PATIENCE);
+        for _ in 0..REQUESTS_PER_CONNECTION {
+            let served =
+                R::Async::timeout(timeout, self.serve_one(&mut sender, &mut receiver)).await;
+            match (served, pending.take()) {
+                (Ok(Ok(())), _) if receiver.principal() == Principal::Cluster => continue,
+                (Ok(Ok(())), _) | (_, None) => {}
+                (Ok(Err(error)), _) => {
+                    handshake::warn_if_denied(&from, &error);
+                    tracing::info!(from, %error, "connection closed");
+                }
+                (Err(_), _) => tracing::info!(from, "timed out waiting for a request"),
+            }
+            return;
+        }
+    }
+
+    async fn serve_one(
+        self: &Arc<Self>,
+        sender: &mut impl FrameSender,
+        receiver: &mut impl FrameReceiver,
     ) -> Result<(), NetError> {
         receiver.expect_small(GREETING_BYTES_MAX);
-        let first = Message::of(receiver.receive().await?).map(|(message, _)| message);
-        let answer = match first {
-            Ok(Message::Ask {
-                version,
-                levels,
-                request,
-            }) => match HelloRefusal::check(Levels::BUILD, version, levels) {
-                Ok(()) => Message::Told(Ok(self.answer(request).await.ok_or(NetError::Closed)?)),
-                Err(refusal) => Message::Told(Err(refusal)),
-            },
-            Ok(Message::Hello(_)) => Message::Welcome(Err(HelloRefusal::IsWaypoint)),
+        let (request, info) = match Message::of(receiver.receive().await?) {
+            Ok((
+                Message::Ask {
+                    version,
+                    levels,
+                    request,
+                },
+                payload,
+            )) => {
+                let checked = HelloRefusal::check(Levels::BUILD, version, levels);
+                (checked.map(|()| request), PeerInfo::decode(&payload)?)
+            }
+            Ok((Message::Hello(_), _)) => {
+                let refusal = Message::Welcome(Err(HelloRefusal::IsWaypoint));
+                return sender.send(vec![refusal.frame(vec![])]).await;
+            }
             Ok(_) | Err(_) => return Err(NetError::Garbage("invalid request")),
         };
-        sender.send(vec![answer.frame(vec![])]).await
+        let principal = receiver.principal();
+        handshake::adopt(&self.runtime, principal, info.as_ref()).await;
+        let reply = match request {
+            Ok(request)
+                if matches!(principal, Principal::Token(_)) && !waypoint_permits(&request) =>
+            {
+                return Err(NetError::Denied("a token may only locate the cluster"));
+            }
+            Ok(request) => Ok(self.answer(request).await.ok_or(NetError::Closed)?),
+            Err(refusal) => Err(refusal),
+        };
+        let own = info.map(|_| PeerInfo::own(self.runtime.net()).encode());
+        sender
+            .send(vec![Message::Told(reply).frame(Vec::from_iter(own))])
+            .await
     }
 
     /// `None` when the state file can't be written: an answer that might be forgotten is none.

@@ -5,7 +5,7 @@ use crate::place::Place;
 use std::string::ToString;
 use std::vec;
 
-fn founded() -> MasterState {
+pub(super) fn founded() -> MasterState {
     let founder = Founder {
         store: StoreId(1),
         boot: BootNumber(1),

@@ -25,6 +25,7 @@ pub mod port;
 mod queries;
 mod quota;
 mod reclaim;
+mod restricted;
 mod show;
 #[cfg(test)]
 mod tests;
@@ -55,6 +56,7 @@ use crate::time::{Instant, Now};
 use crate::txn::{TxnId, TxnRequest};
 
 use port::{Asker, Input, Output, Token};
+use restricted::Restricted;
 use transaction::{Stage, Txn};
 
 /// What a leader is told once.
@@ -79,6 +81,10 @@ enum Job {
     Operation(pending::Operation),
     /// An operation lacks its lease here; whether this is the place to say so waits for a read index.
     Unleased(pending::Operation),
+    /// A token's request for a missing inode waits for a read index.
+    Authorize(Restricted),
+    /// A read-only token's read waits for confirmation of its fence.
+    VerifyFence(Restricted, crate::ids::Fence),
     /// A lease frame waits for its read index.
     Renew {
         asker: Asker,
@@ -221,6 +227,20 @@ impl Leader {
                 request,
                 payload,
             } => self.admit(now, state, asker, request, payload),
+            Input::TokenRequest {
+                asker,
+                rights,
+                request,
+                payload,
+            } => {
+                let request = Restricted {
+                    asker,
+                    rights,
+                    request,
+                    payload,
+                };
+                request.authorize(self, now, state, false)
+            }
             Input::Applied { token, applied } => self.applied(now, state, token, applied),
             Input::Unknown { token } => {
                 self.unknown(now.mono, token);
@@ -233,6 +253,9 @@ impl Leader {
             }
             Input::TxnAnswer { token, answer } => self.txn_answer(now, state, token, answer),
             Input::QueryAnswer { token, answer } => {
+                if let Some((read, fence)) = Restricted::awaiting(self, token) {
+                    return read.verify_fence(self, now, state, fence, answer);
+                }
                 self.ancestor_answer(now, token, answer);
                 Ok(())
             }
@@ -466,6 +489,8 @@ impl Leader {
             Some(
                 job @ (Job::Query(_)
                 | Job::Unleased(_)
+                | Job::Authorize(_)
+                | Job::VerifyFence(..)
                 | Job::Renew { .. }
                 | Job::Resolve { .. }
                 | Job::Reclaim { .. }),
@@ -487,6 +512,7 @@ impl Leader {
             Some(Job::Takeover { ino, dead }) => self.leases.takeover_failed(now, ino, dead),
             Some(Job::Settle { ino }) => self.settling_failed(ino),
             Some(Job::Query(_) | Job::Unleased(_) | Job::Renew { .. } | Job::Resolve { .. })
+            | Some(Job::Authorize(_) | Job::VerifyFence(..))
             | Some(Job::Reclaim { .. } | Job::End { .. } | Job::Unawaited)
             | None => {}
         }
@@ -496,6 +522,7 @@ impl Leader {
         self.leases.confirmed(now.mono);
         match self.jobs.remove(&token) {
             Some(Job::Query(query)) => self.run_query(now, state, query),
+            Some(Job::Authorize(request)) => request.authorize(self, now, state, true),
             Some(Job::Unleased(operation)) => self.unleased(now, state, operation),
             Some(Job::Renew {
                 asker,
@@ -518,6 +545,9 @@ impl Leader {
     fn read_failed(&mut self, token: Token) {
         match self.jobs.remove(&token) {
             Some(Job::Query(query)) => self.query_failed(query),
+            Some(Job::Authorize(request)) => {
+                self.refuse(request.asker, Refusal::NotLeader { leader: None });
+            }
             Some(Job::Unleased(operation)) => self.operation_unknown(operation),
             Some(Job::Renew { asker, .. }) => {
                 let renewed = None;

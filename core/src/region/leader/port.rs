@@ -10,6 +10,7 @@ use crate::ids::{Renewal, SessionId};
 use crate::place::{Ino, Place, Places};
 use crate::region::command::{Applied, Command};
 use crate::request::{Answer, Assertion, ChunkName, MetaQuery, Recall, Renewed, Request};
+use crate::security::Rights;
 use crate::txn::{TxnReply, TxnRequest};
 
 /// The driver's name for one request that waits for an answer: each gets exactly one.
@@ -87,6 +88,42 @@ pub enum Input {
     },
     /// Time has passed. Spurious ones do nothing.
     Tick,
+    /// A request from a token that owns the request's session.
+    TokenRequest {
+        /// Whom to answer.
+        asker: Asker,
+        /// What the token permits.
+        rights: Rights,
+        /// The request.
+        request: Request,
+        /// The bytes beside it.
+        payload: Bytes,
+    },
+}
+
+impl Input {
+    /// A request that is limited to `rights`, if there are any.
+    #[must_use]
+    pub const fn request(
+        asker: Asker,
+        rights: Option<Rights>,
+        request: Request,
+        payload: Bytes,
+    ) -> Self {
+        match rights {
+            Some(rights) => Self::TokenRequest {
+                asker,
+                rights,
+                request,
+                payload,
+            },
+            None => Self::Request {
+                asker,
+                request,
+                payload,
+            },
+        }
+    }
 }
 
 /// What a leader wants done.

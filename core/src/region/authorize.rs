@@ -1,0 +1,144 @@
+//! Checks a token's requests against a region's state.
+//!
+//! An inode never changes its volume, so a check at receipt still holds when the request is executed. A request for an inode
+//! that does not exist is never passed on: another volume could create it meanwhile.
+
+use super::kv::{KvError, KvRead};
+use super::{data, intent, session, slot, volume_of};
+use crate::error::FsError;
+use crate::footprint::Access;
+use crate::ids::{Fence, VolumeId};
+use crate::place::Ino;
+use crate::planted;
+use crate::request::{
+    Answer, Assertion, ChunkName, DataQuery, LeaseKind, Refusal, Request, RequestBody,
+};
+use crate::security::Rights;
+use crate::security::policy::{Target, requirement};
+
+/// The numbers that a token may give a new directory. Zero is for volume roots, and a higher one could use up the numbers of
+/// a bucket that other volumes share.
+const DIRECTORY_NUMBERS: core::ops::Range<u64> = 1..1 << 31;
+
+/// The result of a check.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Allow,
+    /// The request gets this response and is not executed.
+    Respond(Answer),
+    /// Its inode does not exist, provided that this state is current.
+    Missing,
+    /// Allowed if the file's fence is at least this. A read raises its chunk's fence, and a false one would lock out all mounts.
+    VerifyFence(Ino, Fence),
+}
+
+pub(super) fn check(
+    state: &dyn KvRead,
+    rights: Rights,
+    request: &Request,
+) -> Result<Verdict, KvError> {
+    if session::is_over(state, request.header.session)? {
+        return Ok(Verdict::Respond(Answer::Refused(Refusal::SessionEnded)));
+    }
+    match requirement(&request.body) {
+        (Access::Cluster, _) => Ok(deny(request, FsError::NotPermitted)),
+        (Access::Write, _) if rights.read_only && !planted!("read_only_token_writes") => {
+            Ok(deny(request, FsError::ReadOnly))
+        }
+        (_, Target::None) => Ok(Verdict::Allow),
+        (_, Target::Chunk(chunk)) => check_chunk(state, rights, request, chunk),
+        (_, Target::Inodes(inodes)) => check_inodes(state, rights, request, &inodes),
+    }
+}
+
+fn deny(request: &Request, error: FsError) -> Verdict {
+    let is_data = matches!(
+        request.body,
+        RequestBody::DataQuery(_) | RequestBody::DataOp(_)
+    );
+    Verdict::Respond(match is_data {
+        true => Answer::Data(Err(error)),
+        false => Answer::Meta(Err(error)),
+    })
+}
+
+fn is_foreign(rights: Rights, volume: VolumeId) -> bool {
+    volume != rights.volume && !planted!("token_crosses_volumes")
+}
+
+fn check_chunk(
+    state: &dyn KvRead,
+    rights: Rights,
+    request: &Request,
+    chunk: ChunkName,
+) -> Result<Verdict, KvError> {
+    if is_foreign(rights, chunk.volume()) {
+        return Ok(deny(request, FsError::Access));
+    }
+    if let RequestBody::DataQuery(DataQuery::Read { fence, .. }) = request.body
+        && rights.read_only
+        && fence > data::chunk(state, &chunk)?.map_or(Fence(0), |stored| stored.fence)
+    {
+        return Ok(Verdict::VerifyFence(chunk.ino, fence));
+    }
+    Ok(Verdict::Allow)
+}
+
+fn check_inodes(
+    state: &dyn KvRead,
+    rights: Rights,
+    request: &Request,
+    inodes: &[Ino],
+) -> Result<Verdict, KvError> {
+    let mut first_exists = false;
+    for (index, ino) in inodes.iter().enumerate() {
+        match owner(state, *ino)? {
+            Some(volume) if is_foreign(rights, volume) => {
+                return Ok(deny(request, FsError::Access));
+            }
+            Some(_) => first_exists |= index == 0,
+            None => {}
+        }
+    }
+    if !first_exists {
+        // A retried operation may have succeeded before its inode was deleted.
+        let earlier = slot::earlier(state, request.header.session, request.header.slot)?;
+        return Ok(earlier.map_or(Verdict::Missing, Verdict::Respond));
+    }
+    if let RequestBody::MetaOp(op) = &request.body
+        && let Some(home) = op.footprint().home
+        && !DIRECTORY_NUMBERS.contains(&(home.0 & u64::from(u32::MAX)))
+    {
+        // The client then reserves a number in another bucket.
+        return Ok(Verdict::Respond(Answer::Refused(Refusal::Changed)));
+    }
+    Ok(Verdict::Allow)
+}
+
+/// The volume of an inode here. A new directory counts from its intent on, because its mkdir may have returned already.
+fn owner(state: &dyn KvRead, ino: Ino) -> Result<Option<VolumeId>, KvError> {
+    match volume_of(state, ino)? {
+        None => intent::volume_of_pending(state, ino),
+        found => Ok(found),
+    }
+}
+
+/// Limits the leases that a token asserts to a new leader to those that it could have been granted.
+///
+/// # Errors
+/// When the state cannot be read.
+pub fn restrict_assertion(
+    state: &dyn KvRead,
+    rights: Rights,
+    assertion: &mut Assertion,
+) -> Result<(), KvError> {
+    for mut hold in core::mem::take(&mut assertion.holds) {
+        if rights.read_only {
+            hold.kind = LeaseKind::Shared;
+        }
+        if volume_of(state, hold.ino)? == Some(rights.volume) {
+            assertion.holds.push(hold);
+        }
+    }
+    Ok(())
+}

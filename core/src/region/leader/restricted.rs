@@ -1,0 +1,93 @@
+//! Admits the requests of tokens. Most are decided at once; a few need a read index or another region's response.
+
+use bytes::Bytes;
+
+use super::port::{Asker, Output, Token};
+use super::{Job, Leader};
+use crate::error::FsError;
+use crate::ids::Fence;
+use crate::region::authorize::{self, Verdict};
+use crate::region::kv::{KvError, KvRead};
+use crate::request::{Answer, MetaQuery, MetaReply, Refusal, Request};
+use crate::security::Rights;
+use crate::time::Now;
+
+/// A token's request that is not authorised yet.
+#[derive(Debug)]
+pub(super) struct Restricted {
+    pub(super) asker: Asker,
+    pub(super) rights: Rights,
+    pub(super) request: Request,
+    pub(super) payload: Bytes,
+}
+
+impl Restricted {
+    /// Passes the request on or responds to it. `is_current`: a read index was confirmed after it arrived.
+    pub(super) fn authorize(
+        self,
+        leader: &mut Leader,
+        now: Now,
+        state: &dyn KvRead,
+        is_current: bool,
+    ) -> Result<(), KvError> {
+        // After a split, an inode that is missing here may be in another region.
+        if self.request.header.epoch != leader.descriptor.epoch {
+            let refusal = leader.other_epoch(state, &self.request.header)?;
+            leader.refuse(self.asker, refusal);
+            return Ok(());
+        }
+        match authorize::check(state, self.rights, &self.request)? {
+            Verdict::Allow => return self.admit(leader, now, state),
+            Verdict::Respond(answer) => leader.answer(self.asker, answer),
+            Verdict::Missing if is_current => {
+                leader.answer(self.asker, Answer::Meta(Err(FsError::NotFound)))
+            }
+            Verdict::Missing => leader.read_index(Job::Authorize(self)),
+            Verdict::VerifyFence(ino, fence) => {
+                let token = leader.begin(Job::VerifyFence(self, fence));
+                let (place, query) = (ino.place(), MetaQuery::GetAttr { ino });
+                leader.outputs.push_back(Output::AskQuery {
+                    token,
+                    place,
+                    query,
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes the request that waits for the query `token`, with the fence that it claims.
+    pub(super) fn awaiting(leader: &mut Leader, token: Token) -> Option<(Self, Fence)> {
+        let job = leader.jobs.remove(&token)?;
+        if let Job::VerifyFence(request, claimed) = job {
+            return Some((request, claimed));
+        }
+        leader.jobs.insert(token, job);
+        None
+    }
+
+    /// Continues a read with the attributes of its file.
+    pub(super) fn verify_fence(
+        self,
+        leader: &mut Leader,
+        now: Now,
+        state: &dyn KvRead,
+        claimed: Fence,
+        attributes: Option<Answer>,
+    ) -> Result<(), KvError> {
+        match attributes.map(|answer| answer.and_its_views().0) {
+            Some(Answer::Meta(Ok(MetaReply::Inode { attr, .. })))
+                if attr.volume == self.rights.volume && claimed <= attr.fence =>
+            {
+                return self.admit(leader, now, state);
+            }
+            Some(_) => leader.refuse(self.asker, Refusal::Fenced),
+            None => leader.refuse(self.asker, Refusal::Busy),
+        }
+        Ok(())
+    }
+
+    fn admit(self, leader: &mut Leader, now: Now, state: &dyn KvRead) -> Result<(), KvError> {
+        leader.admit(now, state, self.asker, self.request, self.payload)
+    }
+}

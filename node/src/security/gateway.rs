@@ -1,0 +1,159 @@
+//! The only way in for a token's calls. Confirms with the master that the token owns the session that a call names.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use polyfs_core::ids::SessionId;
+use polyfs_core::region::restrict_assertion;
+use polyfs_core::request::{Answer, Refusal};
+use polyfs_core::schema::admin;
+use polyfs_core::schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_core::security::policy::{Permission, permission};
+use polyfs_core::security::{
+    Admission, PublicKey, Rights, SessionOwners, TokenRequest, TokenResponse,
+};
+
+use crate::conn::Conn;
+use crate::group::Answerer;
+use crate::node::Node;
+use crate::runtime::Runtime;
+use crate::sessions::Way;
+use crate::wire::{Call, Refused, Reply};
+
+/// A call from a token's connection.
+pub(crate) struct TokenCall {
+    pub(crate) from: Arc<Conn>,
+    pub(crate) body: Call,
+    pub(crate) payload: Bytes,
+    pub(crate) answer: Answerer,
+}
+
+impl TokenCall {
+    fn refuse(self, why: Refused) {
+        (self.answer)(Reply::Refused(why), Bytes::new());
+    }
+
+    /// To a token, every session but its own live ones has ended.
+    fn refuse_session(self) {
+        let reply = match self.body {
+            Call::Request(_) => Reply::Answer(Answer::Refused(Refusal::SessionEnded)),
+            Call::Master(_) => Reply::Master(MasterReply::SessionOver),
+            _ => Reply::Refused(Refused::NotYours),
+        };
+        (self.answer)(reply, Bytes::new());
+    }
+}
+
+/// The gateway of one node.
+pub(crate) struct Gateway<R: Runtime> {
+    node: Node<R>,
+    owners: Mutex<SessionOwners<TokenCall>>,
+}
+
+impl<R: Runtime> Gateway<R> {
+    pub(crate) fn new(node: Node<R>) -> Arc<Self> {
+        Arc::new(Self {
+            node,
+            owners: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn call(self: &Arc<Self>, token: PublicKey, call: TokenCall) {
+        let session = match permission(token, &call.body) {
+            Permission::Granted => return self.dispatch(token, None, call),
+            Permission::InSession(session) => session,
+            Permission::Denied => {
+                tracing::warn!(%token, "refused a request that needs the cluster secret");
+                return call.refuse(Refused::NotYours);
+            }
+        };
+        let admission = self
+            .owners
+            .lock()
+            .admit(token, session, call.payload.len(), call);
+        match admission {
+            Admission::Confirmed(rights, call) => self.dispatch(token, Some(rights), call),
+            Admission::AskMaster => self
+                .node
+                .runtime()
+                .spawn(Arc::clone(self).confirm(token, session)),
+            Admission::Queued => {}
+            Admission::Overloaded(call) => call.refuse(Refused::Overloaded),
+        }
+    }
+
+    async fn confirm(self: Arc<Self>, token: PublicKey, session: SessionId) {
+        let request = admin::Request::Token(TokenRequest::Rights {
+            token,
+            session: Some(session),
+        });
+        let response = match self.node.ask_master(MasterRequest::Operator(request)).await {
+            Some(MasterReply::Operator(admin::Answer::Token(TokenResponse::Rights(rights)))) => {
+                Some(rights)
+            }
+            _ => None,
+        };
+        let calls = self
+            .owners
+            .lock()
+            .resolve(token, session, response.flatten());
+        for call in calls.into_iter().filter(|call| call.from.is_open()) {
+            match response {
+                Some(Some(rights)) => self.dispatch(token, Some(rights), call),
+                Some(None) => call.refuse_session(),
+                // The master is unreachable, so the mount retries.
+                None => call.refuse(Refused::Overloaded),
+            }
+        }
+    }
+
+    fn dispatch(&self, token: PublicKey, rights: Option<Rights>, call: TokenCall) {
+        let TokenCall {
+            from,
+            body,
+            payload,
+            answer,
+        } = call;
+        let node = &self.node;
+        match (body, rights) {
+            (Call::Request(request), Some(rights)) => {
+                node.sessions()
+                    .heard(request.header.session, &Way::Conn(from));
+                match node.group(request.header.group) {
+                    Some(group) => group.request_as(Some(rights), request, payload, answer),
+                    None => answer(
+                        Reply::Answer(Answer::Refused(Refusal::NoRegion)),
+                        Bytes::new(),
+                    ),
+                }
+            }
+            (Call::RenewLeases(mut frame), Some(rights)) => {
+                node.sessions().heard(frame.session, &Way::Conn(from));
+                frame.assertions.retain_mut(|assertion| {
+                    node.replica(assertion.to.group).is_some_and(|replica| {
+                        let state = replica.state();
+                        state.descriptor().is_some()
+                            && state
+                                .read(|state| restrict_assertion(state, rights, assertion))
+                                .is_ok()
+                    })
+                });
+                node.renew_leases(&frame, answer);
+            }
+            (Call::Master(request), _) => {
+                match node.master_service().zip(from.mount_info().get()) {
+                    Some((master, mount)) => {
+                        master.request_as(Some(token), mount.clone(), request, answer)
+                    }
+                    None => answer(Reply::NotMaster { leader: None }, Bytes::new()),
+                }
+            }
+            (Call::Members, _) => answer(
+                Reply::Members(node.members()),
+                node.links().gate().announcement(&from),
+            ),
+            _ => answer(Reply::Refused(Refused::NotYours), Bytes::new()),
+        }
+    }
+}
