@@ -13,8 +13,8 @@ use polyfs_core::ids::NodeId;
 
 use super::docker_options::DockerCommand;
 use super::mount_options::MountOptions;
-use super::security_options::{CredentialOptions, SecretCommand};
 use super::volume_options::{MountTree, VolumeCommand};
+use super::security_options::{CredentialOptions, SecretCommand, Secure, TokenCommand};
 use super::{configuration, recovery_options, values};
 
 /// What was asked for.
@@ -68,6 +68,14 @@ pub(crate) enum Command {
     /// Create the secret that authenticates and encrypts a cluster's traffic.
     #[command(subcommand)]
     Secret(SecretCommand),
+    /// Manage tokens, which let a machine mount one volume without the cluster secret.
+    #[command(subcommand)]
+    Token(TokenCommand),
+    /// Finish a migration to a secret: make all nodes and waypoints refuse plaintext permanently.
+    ///
+    /// First create a secret with `polyfs secret new`. Then restart each waypoint, node and mount, one at a time, with
+    /// --secret-file FILE --allow-plaintext.
+    Secure(Secure),
     /// Show or change cluster-wide settings.
     #[command(subcommand)]
     Settings(SettingsCommand),

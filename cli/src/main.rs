@@ -28,6 +28,7 @@ mod recovery_options;
 mod rollback;
 mod salvage;
 mod scrub;
+mod secure;
 mod security_options;
 mod serving;
 mod setting_change;
@@ -35,6 +36,7 @@ mod signals;
 mod status;
 mod stopped;
 mod timeout;
+mod token;
 mod units;
 mod up;
 mod values;
@@ -100,12 +102,14 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         Command::Node(Node::Order(command)) => operator::node(&command)?,
         Command::Volume(command) => volume::run(&command)?,
         Command::Settings(command) => operator::settings(&command)?,
+        Command::Token(command) => token::run(&command)?,
+        Command::Secure(options) => secure::run(&options)?,
         Command::Secret(security_options::SecretCommand::New) => {
             credentials::print_private(&polyfs_runtime_tokio::new_secret())?;
         }
         Command::Events(options) => operator::events(&options)?,
         Command::Waypoint(options) => waypoint::run(&options)?,
-        Command::Mount(options) => mount::run(&options)?,
+        Command::Mount(options) => mount::run(&token::with_defaults(options))?,
         Command::Umount(options) => farewell::unmount(&options.mountpoint, options.lazy)?,
         Command::Reload { mountpoint } => mount::reload::run(&mountpoint)?,
         Command::Sync { mountpoint } => polyfs_fuse::sync(&mountpoint)

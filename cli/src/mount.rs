@@ -72,7 +72,10 @@ async fn open_session(
 ) -> anyhow::Result<(ClientHandle, Ino)> {
     let config = client_config(options);
     let deadline = access.links().deadline(MASTER_DEADLINE);
-    let opened = client::open_through(access.clone(), config);
+    let opened = async {
+        crate::token::check(access, &config).await?;
+        anyhow::Ok(client::open_through(access.clone(), config).await?)
+    };
     let left = end.saturating_duration_since(Instant::now());
     match tokio::time::timeout(deadline.max(left), opened).await {
         Ok(opened) => {
@@ -91,6 +94,7 @@ async fn reach(named: &Cluster, end: Instant) -> Result<Reached, FindError> {
     let mut told = String::new();
     loop {
         let error = match cluster::reach(named).await {
+            denied @ Err(FindError::Denied { .. }) => return denied,
             Err(error) if Instant::now() < end => error.to_string(),
             done => return done,
         };

@@ -99,7 +99,7 @@ fn ask(options: &Ask, request: &Request) -> anyhow::Result<Answer> {
     })
 }
 
-fn print(options: &Ask, json: &Value, text: &str) -> anyhow::Result<()> {
+pub(crate) fn print(options: &Ask, json: &Value, text: &str) -> anyhow::Result<()> {
     match options.json {
         true => output::print(&format!("{json:#}")),
         false => output::print(text),

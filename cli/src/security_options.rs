@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use clap::builder::BoolishValueParser;
 use clap::{Args, Subcommand};
 
+use super::arguments::Ask;
+
 // Flags of every command. A doc comment here would replace the description of `polyfs`.
 #[derive(Args, Debug)]
 pub(crate) struct CredentialOptions {
@@ -37,4 +39,38 @@ pub(crate) struct CredentialOptions {
 pub(crate) enum SecretCommand {
     /// Print a new random cluster secret. Save it in a file, and pass that to every command with --secret-file.
     New,
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum TokenCommand {
+    /// Print a new token for `polyfs mount --token-file`. It is shown only once.
+    Create {
+        /// The only volume that the token can mount.
+        volume: String,
+        /// Forbid all changes.
+        #[arg(long)]
+        read_only: bool,
+        #[command(flatten)]
+        ask: Ask,
+    },
+    /// List the tokens and their IDs.
+    #[command(alias = "ls")]
+    List(Ask),
+    /// Invalidate a token, and wait until its mounts have lost access.
+    Revoke {
+        /// The token's ID, from `polyfs token list`.
+        id: String,
+        #[command(flatten)]
+        ask: Ask,
+    },
+}
+
+/// `polyfs secure`.
+#[derive(Args, Debug)]
+pub(crate) struct Secure {
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+    /// Proceed even if some peers are unreachable or still use plaintext. Those are disconnected.
+    #[arg(long)]
+    pub(crate) force: bool,
 }

@@ -18,6 +18,7 @@ use polyfs_node::status::{Headless, Known, look};
 use serde_json::{Value, json};
 
 use crate::arguments::{Ask, Status};
+use crate::secure::Survey;
 use crate::wording::for_terminal;
 use crate::{cluster, output, volume};
 
@@ -45,7 +46,8 @@ async fn watch(options: &Ask) -> anyhow::Result<()> {
     };
     loop {
         let (known, volumes) = look_with_volumes(&access).await;
-        let (json, text) = present(&known, volumes.as_deref());
+        let survey = Survey::of(&access, &known).await;
+        let (json, text) = survey.annotate(present(&known, volumes.as_deref()));
         let is_read = match (options.json, std::io::stdout().is_terminal()) {
             (true, _) => output::print_to_reader(&json.to_string()),
             (false, true) => output::redraw(&text),
@@ -59,9 +61,14 @@ async fn watch(options: &Ask) -> anyhow::Result<()> {
 }
 
 fn once(options: &Ask) -> anyhow::Result<ExitCode> {
+    let mut survey = Survey::default();
     let (known, volumes) = cluster::block_on(async {
         match cluster::reach(&options.cluster).await {
-            Ok(access) => Ok(look_with_volumes(&access).await),
+            Ok(access) => {
+                let (known, volumes) = look_with_volumes(&access).await;
+                survey = Survey::of(&access, &known).await;
+                Ok((known, volumes))
+            }
             // The waypoints know the cluster, and none of it is left: that is an answer.
             Err(FindError::NoMember { cluster, addresses }) => Ok((
                 Known::Headless(Headless {
@@ -81,7 +88,7 @@ fn once(options: &Ask) -> anyhow::Result<ExitCode> {
             }
         }
     })?;
-    let (json, text) = present(&known, volumes.as_deref());
+    let (json, text) = survey.annotate(present(&known, volumes.as_deref()));
     let text = if options.json {
         format!("{json:#}")
     } else {
@@ -259,7 +266,7 @@ fn not_found_json(error: &FindError) -> Value {
         }
         _ => Value::Null,
     };
-    status
+    Survey::default().annotate_json(status)
 }
 
 const REACHED: &str = "reached";

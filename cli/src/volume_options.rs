@@ -110,7 +110,7 @@ pub(crate) struct Limit(pub(crate) Option<u64>);
 /// Which directory tree `polyfs mount` shows.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct MountTree {
-    /// The volume to mount [default: default].
+    /// The volume to mount [default: the token's volume, or `default`].
     #[arg(long, value_name = "NAME", value_parser = name)]
     pub(crate) volume: Option<String>,
     /// Mount only this existing directory of the volume.

@@ -10,6 +10,7 @@ use crate::place::Ino;
 use crate::request::{ChunkName, DataOp, DataQuery, LeaseKind, MetaOp, MetaQuery, RequestBody};
 use crate::schema::master_rpc::MasterRequest;
 use crate::schema::raft::RaftTypes;
+use crate::schema::volume::VolumeRequest;
 use crate::schema::wire::Call;
 use crate::schema::{admin, waypoint};
 
@@ -31,7 +32,8 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
         Call::Request(request) => Permission::InSession(request.header.session),
         Call::RenewLeases(frame) => Permission::InSession(frame.session),
         Call::Master(request) => match request {
-            MasterRequest::Renew { session, .. } | MasterRequest::CloseSession { session } => {
+            MasterRequest::Renew { session, .. } | MasterRequest::CloseSession { session }
+| MasterRequest::Operator(admin::Request::Volume(VolumeRequest::Stats { session })) => {
                 Permission::InSession(*session)
             }
             MasterRequest::OpenSession { .. } | MasterRequest::Map | MasterRequest::Stats => {

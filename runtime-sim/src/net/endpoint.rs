@@ -6,6 +6,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use polyfs_core::security::Principal;
 use polyfs_node::frame::{self, Decoder};
 use polyfs_node::runtime::{Frame, FrameReceiver, FrameSender, Listener, Net, NetError};
 
@@ -54,6 +55,7 @@ pub struct SimSender {
 /// The receiving half of a connection.
 pub struct SimReceiver {
     half: Half,
+    principal: Principal,
     ended: bool,
 }
 
@@ -74,7 +76,14 @@ fn halves(at: &Attachment, id: ConnectionId, side: Side) -> (SimSender, SimRecei
         half: half(),
         broken: false,
     };
+    // A connection that is already gone delivers nothing.
+    let principal = at
+        .fabric
+        .lock()
+        .peer_principal(id, side)
+        .unwrap_or_default();
     let receiver = SimReceiver {
+        principal,
         half: half(),
         ended: false,
     };
@@ -280,5 +289,9 @@ impl FrameReceiver for SimReceiver {
         .await;
         self.ended = received.is_err();
         received
+    }
+
+    fn principal(&self) -> Principal {
+        self.principal
     }
 }

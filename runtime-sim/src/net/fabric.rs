@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::{Mutex, MutexGuard};
+use polyfs_core::security::Principal;
 use polyfs_node::runtime::NetError;
 
 use super::LinkSettings;
@@ -105,6 +106,10 @@ impl Fabric {
     pub(crate) fn rewire(&self, what: &'static str, change: impl FnOnce(&mut Wiring<'_>)) {
         context::record(what, &[]);
         self.change(|state| change(&mut Wiring(&mut state.topology)));
+    }
+
+    pub(crate) fn set_principal(&self, id: MachineId, principal: Principal) {
+        self.lock().topology.host_mut(id).principal = principal;
     }
 
     pub(crate) fn set_uplink(&self, id: MachineId, bytes_per_second: Option<u64>) {
@@ -371,6 +376,11 @@ impl State {
         self.connections.insert(id, ends);
         context::record("connect", &[id.0, from.0.into(), to.0.into()]);
         Ok(id)
+    }
+
+    pub(super) fn peer_principal(&mut self, id: ConnectionId, side: Side) -> Option<Principal> {
+        let (_, peer) = two(self.connections.get_mut(&id)?, side);
+        Some(self.topology.host(peer.machine).principal)
     }
 
     pub(super) fn receive(&mut self, id: ConnectionId, side: Side, waker: &Waker) -> Received {

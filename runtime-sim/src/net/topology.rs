@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use polyfs_core::security::Principal;
 use polyfs_node::runtime::NetError;
 
 use super::LinkSettings;
@@ -26,6 +27,8 @@ pub(super) struct Host {
     pub(super) powered: bool,
     /// Raised by each start and each end of its program: sockets belong to one life.
     pub(super) life: u64,
+    /// What its connections prove to their peers.
+    pub(super) principal: Principal,
     next_port: u16,
 }
 
@@ -45,6 +48,7 @@ impl Topology {
             ip,
             powered: false,
             life: 0,
+            principal: Principal::default(),
             next_port: 40_000,
         };
         assert!(

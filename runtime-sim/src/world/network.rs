@@ -71,6 +71,11 @@ impl Network {
         self.0.set_uplink(machine.id(), bytes_per_second);
     }
 
+    /// Gives a machine the cluster secret or a token. Peers see the result of the TLS handshake, which is not simulated.
+    pub fn set_principal(&self, machine: &Machine, principal: polyfs_core::security::Principal) {
+        self.0.set_principal(machine.id(), principal);
+    }
+
     /// The bytes that a machine has sent to others so far.
     #[must_use]
     pub fn bytes_sent(&self, machine: &Machine) -> u64 {

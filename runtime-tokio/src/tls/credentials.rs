@@ -48,7 +48,7 @@ impl Credentials {
         })
     }
 
-    /// Reads a token. Later changes to the file take effect within a second.
+    /// Reads a token.
     ///
     /// # Errors
     /// When the file cannot be read, or does not hold a token.
@@ -163,6 +163,8 @@ impl Credentials {
     /// The keys for a new connection.
     pub(super) fn keys(&self) -> Arc<KeySet> {
         self.0.reloader.call_once(|| {
+// A session belongs to one token, so a mount keeps the one it started with.
+if self.token().is_some() { return; }
             let inner = Arc::downgrade(&self.0);
             let thread = std::thread::Builder::new().name("credentials".into());
             if let Err(error) = thread.spawn(move || watch_file(&inner)) {

@@ -83,6 +83,12 @@ impl Token {
         self.key.public()
     }
 
+    /// The cluster key that signed the token.
+    #[must_use]
+    pub fn issuer(&self) -> PublicKey {
+        self.cluster
+    }
+
     /// One line of text. The keys come last, so that a truncated line fails the signature check.
     #[must_use]
     pub fn encode(&self) -> Zeroizing<String> {

@@ -56,7 +56,7 @@ use crate::time::{Instant, Now};
 use crate::txn::{TxnId, TxnRequest};
 
 use port::{Asker, Input, Output, Token};
-use restricted::Restricted;
+use pending::Restricted;
 use transaction::{Stage, Txn};
 
 /// What a leader is told once.

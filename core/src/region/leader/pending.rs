@@ -12,6 +12,7 @@ use crate::place::Ino;
 use crate::region::command::{Command, CommandBody};
 use crate::region::query::Miss;
 use crate::request::{Header, MetaReply, Request};
+use crate::security::Rights;
 use crate::time::Instant;
 use crate::txn::TxnId;
 
@@ -96,3 +97,13 @@ pub(super) struct Awaited {
 /// All requests that wait for lock delegations, by inode.
 #[derive(Debug, Default)]
 pub(super) struct AwaitedLocks(pub(super) BTreeMap<Ino, Awaited>);
+
+/// A token's request that is not authorised yet.
+#[derive(Debug)]
+pub(super) struct Restricted {
+    pub(super) asker: Asker,
+    pub(super) rights: Rights,
+    pub(super) request: Request,
+    pub(super) payload: Bytes,
+}
+

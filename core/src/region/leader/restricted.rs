@@ -1,25 +1,14 @@
 //! Admits the requests of tokens. Most are decided at once; a few need a read index or another region's response.
 
-use bytes::Bytes;
-
-use super::port::{Asker, Output, Token};
+use super::pending::Restricted;
+use super::port::{Output, Token};
 use super::{Job, Leader};
 use crate::error::FsError;
 use crate::ids::Fence;
 use crate::region::authorize::{self, Verdict};
 use crate::region::kv::{KvError, KvRead};
-use crate::request::{Answer, MetaQuery, MetaReply, Refusal, Request};
-use crate::security::Rights;
+use crate::request::{Answer, MetaQuery, MetaReply, Refusal};
 use crate::time::Now;
-
-/// A token's request that is not authorised yet.
-#[derive(Debug)]
-pub(super) struct Restricted {
-    pub(super) asker: Asker,
-    pub(super) rights: Rights,
-    pub(super) request: Request,
-    pub(super) payload: Bytes,
-}
 
 impl Restricted {
     /// Passes the request on or responds to it. `is_current`: a read index was confirmed after it arrived.
