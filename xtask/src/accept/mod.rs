@@ -37,6 +37,7 @@ mod runner;
 mod scale;
 mod schedule;
 mod scrub;
+mod security;
 mod shaper;
 mod sharing;
 mod space;
@@ -100,6 +101,11 @@ const TABLE: &[&Line] = &[
     &formation::START,
     &formation::GROW,
     &formation::MEMBERS,
+    &security::SECRET,
+    &security::TOKENS,
+    &security::CAPTURE,
+    &security::MIGRATION,
+    &security::ROTATION,
     &sharing::SHARED,
     &locks::LOCKS,
     &locks::OUTAGE,
@@ -157,6 +163,7 @@ const LONG: &[&Line] = &[
     &keeper::IDLE,
     &damage::THREE,
     &space::FULL,
+    &security::COST,
     &suites::FSX,
     &suites::APPS,
     &sharing::LIMITS,

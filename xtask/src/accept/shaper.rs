@@ -33,13 +33,31 @@ pub(super) struct Shaper {
     is_on: Arc<AtomicBool>,
     /// For each connection, the bytes that its dialler has sent.
     sent: Arc<Mutex<Vec<Arc<AtomicU64>>>>,
+    /// The traffic of all connections, if it is recorded.
+    capture: Option<Arc<Mutex<Vec<u8>>>>,
 }
 
 impl Shaper {
     /// Its proxies are transparent until they are turned on.
     pub(super) fn new(shape: Shape) -> Self {
         let (is_on, sent) = Default::default();
-        Self { shape, is_on, sent }
+        Self {
+            shape,
+            is_on,
+            sent,
+            capture: None,
+        }
+    }
+
+    /// Its proxies keep a copy of all that they forward.
+    pub(super) fn recording(self) -> Self {
+        let capture = Some(Arc::default());
+        Self { capture, ..self }
+    }
+
+    pub(super) fn recorded(&self) -> Vec<u8> {
+        let capture = self.capture.as_ref().and_then(|bytes| bytes.lock().ok());
+        capture.map_or_else(Vec::new, |bytes| bytes.clone())
     }
 
     pub(super) fn turn(&self, on: bool) {
@@ -85,6 +103,7 @@ impl Shaper {
         to.set_nodelay(true)?;
         let (shape, is_on) = (self.shape, Arc::clone(&self.is_on));
         let round_trip = Duration::from_millis(shape.round_trip_ms);
+        let capture = self.capture.clone();
         let (queue, queued) = mpsc::channel();
         thread::spawn(move || {
             // TCP's handshake takes a round trip.
@@ -92,6 +111,9 @@ impl Shaper {
             let mut buffer = vec![0; 32 << 10];
             while let Ok(bytes @ 1..) = from.read(&mut buffer) {
                 sent.fetch_add(bytes as u64, Relaxed);
+                if let Some(Ok(mut capture)) = capture.as_ref().map(|bytes| bytes.lock()) {
+                    capture.extend_from_slice(&buffer[..bytes]);
+                }
                 let mut due = Instant::now();
                 if is_on.load(Relaxed) {
                     free_at = free_at.max(due) + shape.time_for(bytes as u64);
