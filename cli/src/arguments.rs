@@ -13,8 +13,8 @@ use polyfs_core::ids::NodeId;
 
 use super::docker_options::DockerCommand;
 use super::mount_options::MountOptions;
-use super::volume_options::{MountTree, VolumeCommand};
 use super::security_options::{CredentialOptions, SecretCommand, Secure, TokenCommand};
+use super::volume_options::{MountTree, VolumeCommand};
 use super::{configuration, recovery_options, values};
 
 /// What was asked for.

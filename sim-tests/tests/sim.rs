@@ -6,6 +6,7 @@ mod links;
 mod scenarios;
 mod sequences;
 mod support;
+mod tokens;
 mod volumes;
 
 use std::ops::Range;

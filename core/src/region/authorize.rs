@@ -4,8 +4,8 @@
 //! that does not exist is never passed on: another volume could create it meanwhile.
 
 use super::kv::{KvError, KvRead};
+use super::volume::boundary::volume_of;
 use super::{data, intent, session, slot};
-use super::volume::volume_of;
 use crate::error::FsError;
 use crate::footprint::Access;
 use crate::ids::{Fence, VolumeId};

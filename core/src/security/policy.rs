@@ -32,8 +32,9 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
         Call::Request(request) => Permission::InSession(request.header.session),
         Call::RenewLeases(frame) => Permission::InSession(frame.session),
         Call::Master(request) => match request {
-            MasterRequest::Renew { session, .. } | MasterRequest::CloseSession { session }
-| MasterRequest::Operator(admin::Request::Volume(VolumeRequest::Stats { session })) => {
+            MasterRequest::Renew { session, .. }
+            | MasterRequest::CloseSession { session }
+            | MasterRequest::Operator(admin::Request::Volume(VolumeRequest::Stats { session })) => {
                 Permission::InSession(*session)
             }
             MasterRequest::OpenSession { .. } | MasterRequest::Map | MasterRequest::Stats => {

@@ -38,7 +38,9 @@ impl TokenCall {
     fn refuse_session(self) {
         let reply = match self.body {
             Call::Request(_) => Reply::Answer(Answer::Refused(Refusal::SessionEnded)),
-            Call::Master(_) => Reply::Master(MasterReply::SessionOver),
+            Call::Master(MasterRequest::Renew { .. } | MasterRequest::CloseSession { .. }) => {
+                Reply::Master(MasterReply::SessionOver)
+            }
             _ => Reply::Refused(Refused::NotYours),
         };
         (self.answer)(reply, Bytes::new());

@@ -18,6 +18,7 @@ mod plan;
 mod programs;
 pub mod shaped;
 mod story;
+pub mod tokens;
 pub mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -348,6 +349,11 @@ impl Course {
         if self.plan.grows_at_work {
             *self.shared.phase.lock() = Phase::Work;
         }
+        self.start_nodes().await;
+        self.start_mounts().await
+    }
+
+    async fn start_nodes(&self) {
         for number in 0..self.plan.nodes {
             let (shared, plan) = (self.shared.clone(), Arc::clone(&self.plan));
             self.machines.nodes[number].start(move |runtime| {
@@ -356,6 +362,9 @@ impl Course {
             let pause = self.world.random() % self.plan.starts_apart;
             self.world.sleep(Duration::from_millis(pause)).await;
         }
+    }
+
+    async fn start_mounts(&self) -> Duration {
         for (number, machine) in self.machines.mounts.iter().enumerate() {
             let (shared, plan) = (self.shared.clone(), Arc::clone(&self.plan));
             machine.start(move |runtime| {

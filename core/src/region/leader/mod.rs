@@ -55,8 +55,8 @@ use crate::request::{
 use crate::time::{Instant, Now};
 use crate::txn::{TxnId, TxnRequest};
 
-use port::{Asker, Input, Output, Token};
 use pending::Restricted;
+use port::{Asker, Input, Output, Token};
 use transaction::{Stage, Txn};
 
 /// What a leader is told once.

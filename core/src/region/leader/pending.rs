@@ -106,4 +106,3 @@ pub(super) struct Restricted {
     pub(super) request: Request,
     pub(super) payload: Bytes,
 }
-
