@@ -65,7 +65,12 @@ fn main() -> ExitCode {
     }
     let invocation = match arguments::parse(std::env::args_os().collect()) {
         Ok(invocation) => invocation,
-        Err(error) => output::exit_with_usage(error),
+        Err(error) => {
+            let text = error.to_string();
+            let summary = text.lines().next().unwrap_or_default();
+            mount::worker::forward_error(&output::usage(summary.trim_start_matches("error: ")));
+            output::exit_with_usage(error)
+        }
     };
     let log_file = match &invocation.command {
         Command::Mount(options) if !mount::goes_to_background(options) => options.log_file.clone(),

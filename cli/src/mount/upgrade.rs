@@ -48,7 +48,7 @@ pub(super) async fn progress(worker: &mut WorkerProcess) -> anyhow::Result<()> {
             Some((Report::Finished(failure), _)) => Failure::check(failure)?,
             Some(_) => {}
             None => bail!(
-                "the new worker ended ({}); check the binary, the configuration file and the secret",
+                "the new worker ended ({}); check that the installed binary runs and has the `reload` command",
                 worker.kill().await
             ),
         }

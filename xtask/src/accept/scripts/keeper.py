@@ -110,7 +110,8 @@ class Database:
 
     def insert_and_reconnect(self) -> None:
         while not finished.is_set():
-            with contextlib.suppress(sqlite3.OperationalError):
+            # SQLite reports a read that fails with EIO as corruption; `verify` looks for the real thing.
+            with contextlib.suppress(sqlite3.DatabaseError):
                 self.insert()
 
     def await_commits(self) -> None:
