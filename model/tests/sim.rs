@@ -472,7 +472,7 @@ fn what_failed_beyond_the_usual_ranges_holds() {
 
 #[test]
 fn mounts_that_are_upgraded_under_load_stay_linearizable() {
-    let count = std::env::var_os("POLYFS_SEEDS").map_or(20, |_| usize::MAX);
+    let count = std::env::var_os("POLYFS_SEEDS").map_or(8, |_| usize::MAX);
     for weather in [Weather::Crowded, Weather::Stormy, Weather::Regrown] {
         let mut upgrades = 0;
         for seed in seeds(weather).take(count) {

@@ -67,8 +67,8 @@ pub(super) struct Session {
     low_on_space: bool,
     /// The latest known version of the region map.
     map_version: u64,
-    /// `Output::Mounted` has been sent.
-    mounted: bool,
+    /// The root of the mounted volume, once the first session has opened.
+    root: Option<Ino>,
 }
 
 impl Session {
@@ -83,7 +83,7 @@ impl Session {
             map_wanted: true,
             low_on_space: true,
             map_version: 0,
-            mounted: false,
+            root: None,
         }
     }
 
@@ -271,15 +271,7 @@ impl Session {
                     return Some(SessionEvent::Ended);
                 }
             }
-            MasterReply::NoVolume => {
-                self.stage = if self.mounted {
-                    Stage::Denied
-                } else {
-                    Stage::Gone
-                };
-                let volume = env.config.volume.clone().into_bytes();
-                env.out.push_back(Output::Refused { volume });
-            }
+            MasterReply::NoVolume => self.on_refused(env),
             MasterReply::Map { version, lines } => {
                 // A newer version may have been announced since.
                 self.map_wanted = version < self.map_version;
@@ -305,6 +297,11 @@ impl Session {
         if !matches!(self.stage, Stage::Opening) {
             return None;
         }
+        if self.root.is_some_and(|root| root != live.root) {
+            // The name now belongs to another volume. The unused session expires.
+            self.on_refused(env);
+            return None;
+        }
         self.stage = Stage::Open(live);
         // A retry returns the session that the first request opened.
         if let Some(sent) = self.opening_since.take() {
@@ -314,9 +311,7 @@ impl Session {
         self.renew_at = env.now.mono;
         env.timers.set(self.renew_at, Wake::Session);
 
-        if !self.mounted {
-            self.mounted = true;
-
+        if self.root.replace(live.root).is_none() {
             env.out.push_back(Output::Mounted { root: live.root });
         }
         Some(SessionEvent::Opened { root: live.root })
@@ -368,12 +363,18 @@ impl Session {
     pub(super) const fn import(&mut self, record: SessionRecord) {
         let SessionRecord { id, renewal, root } = record;
         self.stage = Stage::Open(Live { id, renewal, root });
-        self.mounted = true;
+        self.root = Some(root);
     }
 
     /// Whether the volume was removed, or the token revoked, while it was mounted.
     pub(super) const fn is_denied(&self) -> bool {
         matches!(self.stage, Stage::Denied)
+    }
+
+    fn on_refused(&mut self, env: &mut Env) {
+        self.stage = self.root.map_or(Stage::Gone, |_| Stage::Denied);
+        let volume = env.config.volume.clone().into_bytes();
+        env.out.push_back(Output::Refused { volume });
     }
 }
 

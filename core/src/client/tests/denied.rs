@@ -7,8 +7,11 @@ use super::held::end_session;
 use super::locks::{A, set};
 use super::names::make;
 use crate::attr::FileKind;
-use crate::client::port::Input;
+use crate::client::port::{Input, MasterReply, MasterRequest, Output};
+use crate::client::session_loss;
 use crate::error::FsError;
+use crate::ids::{Renewal, SessionId};
+use crate::place::Ino;
 use crate::vfs::{Call, Reply};
 
 #[test]
@@ -40,4 +43,27 @@ fn calls_fail_at_once_lost_writes_are_reported_and_the_unmount_completes() {
     assert_eq!(net.call(0, release), Ok(Reply::Done));
     net.input(0, Input::Unmount);
     assert_eq!((net.now, &net.gone[..]), (before, &[0][..]));
+}
+
+#[test]
+fn a_volume_that_was_recreated_under_the_same_name_is_refused() {
+    let mut net = Net::new(1, 1);
+    create(&mut net, 0);
+    let now = net.both();
+    let client = &mut net.clients[0];
+    session_loss::recover(&mut client.parts);
+    let Some(Output::SendMaster {
+        message,
+        request: MasterRequest::OpenSession { .. },
+    }) = client.poll_output()
+    else {
+        panic!("no new session was requested");
+    };
+    let reply = MasterReply::Opened {
+        session: SessionId(2),
+        renewal: Renewal(1),
+        root: Ino(ROOT.0 + 1),
+    };
+    client.handle_input(now, Input::MasterAnswer { message, reply });
+    assert!(client.parts.session.is_denied());
 }
