@@ -56,13 +56,13 @@ fn client_config(options: &Mount) -> ClientConfig {
     }
 }
 
-/// The first worker's client, and the directory to mount. Later workers inherit the directory.
-async fn open(options: &Mount) -> anyhow::Result<(Reached, ClientHandle, Ino)> {
+/// The first worker's client, the volume's root, and the directory to mount. Later workers inherit the directory.
+async fn open(options: &Mount) -> anyhow::Result<(Reached, ClientHandle, Ino, Ino)> {
     let end = Instant::now() + options.wait;
     let access = reach(&options.cluster, end).await?;
     let (client, root) = open_session(options, &access, end).await?;
-    let root = crate::volume::resolve_subdir(&client, root, &options.tree).await?;
-    Ok((access, client, root))
+    let directory = crate::volume::resolve_subdir(&client, root, &options.tree).await?;
+    Ok((access, client, root, directory))
 }
 
 async fn open_session(

@@ -11,6 +11,7 @@ use nix::sys::socket::{
     AddressFamily, ControlMessage, ControlMessageOwned, MsgFlags, SockFlag, SockType, recvmsg,
     sendmsg, socketpair,
 };
+use polyfs_core::place::Ino;
 use polyfs_fuse::worker::MountInfo;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -71,6 +72,8 @@ pub(super) struct Inheritance {
     pub(super) info: MountInfo,
     /// Names the cluster and the volume.
     pub(super) source: String,
+    /// Tells the volume from a later one of the same name.
+    pub(super) volume_root: Ino,
     /// The number of crashes so far.
     pub(super) generation: u32,
 }

@@ -124,7 +124,7 @@ fn leave_terminal() -> anyhow::Result<()> {
 }
 
 async fn mount(options: &Mount, keeper: &Keeper) -> anyhow::Result<()> {
-    let (access, client, root) = tokio::select! {
+    let (access, client, volume_root, root) = tokio::select! {
         biased;
         () = keeper.stopped() => return Ok(()),
         opened = super::open(options) => opened?,
@@ -145,6 +145,7 @@ async fn mount(options: &Mount, keeper: &Keeper) -> anyhow::Result<()> {
     let inheritance = Inheritance {
         info: connection.info().clone(),
         source: source(options, &access),
+        volume_root,
         generation: 0,
     };
     keeper
@@ -179,7 +180,13 @@ async fn recover(
     attached: Attached,
 ) -> anyhow::Result<Worker> {
     let access = reach_again(options, &inheritance).await?;
-    let (client, _) = super::open_session(options, &access, Instant::now() + CONNECT_LIMIT).await?;
+    let (client, root) =
+        super::open_session(options, &access, Instant::now() + CONNECT_LIMIT).await?;
+    ensure!(
+        root == inheritance.volume_root,
+        "{} was removed and created again; unmount and mount it again",
+        inheritance.source
+    );
     options.mounting.apply(&client);
     let connection = Connection::from_parts(inheritance.info, attached.pair()?);
     Ok(Worker::recover(

@@ -5,10 +5,21 @@ set -euo pipefail
 waypoint=$1
 shift
 
+keeper() {
+  local work pid
+  work=$(mktemp -d)
+  mkdir "$work/m" && ln -s /polyfs "$work/polyfs" && touch "$work/config"
+  "$work/polyfs" mount "$work/m" --waypoint "$waypoint" --config "$work/config" --daemon --log-file /tmp/mounts.log &&
+    pid=$(pgrep -f "^$work/polyfs mount") &&
+    python3 /scripts/keeper.py "$1" "$work/m" /tmp/b "$pid" "$work/polyfs" "$work/config" 0 &&
+    /polyfs umount "$work/m"
+}
+
 run() {
   case $1 in
     posix-tour) mkdir /tmp/a/tour && bash -euo pipefail /scripts/posix-tour.sh /tmp/a/tour ;;
     mount-crash) python3 /scripts/mount-crash.py /polyfs "$waypoint" "$(mktemp -d)" ;;
+    keeper-*) keeper "${1#keeper-}" ;;
     *) mkdir "/tmp/a/$1" && python3 "/scripts/$1.py" "/tmp/a/$1" "/tmp/b/$1" ;;
   esac
 }
@@ -19,7 +30,7 @@ for point in /tmp/a /tmp/b; do
   /polyfs mount "$point" --waypoint "$waypoint" --wait 120 --daemon --log-file /tmp/mounts.log
 done
 
-[ $# -gt 0 ] || set -- page-cache mount-crash locks timestamps posix-tour two-mounts
+[ $# -gt 0 ] || set -- page-cache mount-crash keeper-crash keeper-upgrade locks timestamps posix-tour two-mounts
 failed=0
 for test; do
   SECONDS=0

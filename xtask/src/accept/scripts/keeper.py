@@ -1,7 +1,8 @@
 """Crashes and upgrades the worker of a mount under running programs.
 
 Usage: keeper.py crash|upgrade MOUNT OTHER_MOUNT KEEPER_PID BINARY CONFIG NODE_PID
-BINARY is the symbolic link by which MOUNT was started, with --timeout 10s for `crash`.
+BINARY is the symbolic link by which MOUNT was started. `crash` waits once for its --timeout.
+NODE_PID is 0 if the node runs on another machine.
 """
 
 import contextlib
@@ -136,7 +137,7 @@ def losses_are_reported() -> None:
     assert mapping[:] == b"saved"
     pid, dirty = worker(), create(HERE / "dirty")
     os.write(dirty, b"perhaps saved")
-    with paused(NODE):
+    with paused(NODE) if NODE else contextlib.nullcontext():
         os.write(dirty, b"unsaved")
         crash(pid)
     fails(errno.EIO, os.fsync, dirty)
