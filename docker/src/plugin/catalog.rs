@@ -24,8 +24,8 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(25);
 const KNOWN_WAIT: Duration = Duration::from_secs(1);
 /// The same before a name is reported as missing: another host may just have created it.
 const UNKNOWN_WAIT: Duration = Duration::from_secs(5);
-/// How long creating a volume waits for a cluster that is starting.
-const CREATE_WAIT: Duration = Duration::from_secs(40);
+/// How long to wait for a cluster that is starting.
+const START_WAIT: Duration = Duration::from_secs(40);
 
 /// An element of `polyfs volume list --json`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -84,12 +84,14 @@ impl Catalog {
     }
 
     pub(super) async fn get(&self, name: &str) -> Option<Volume> {
-        self.await_refresh(if self.contains(name) {
-            KNOWN_WAIT
-        } else {
-            UNKNOWN_WAIT
-        })
-        .await;
+        // Every cluster has the volume `default`, so an empty list means that this host has never had one.
+        let is_new_host = self.state.borrow().volumes.is_empty();
+        let wait = match self.contains(name) {
+            true => KNOWN_WAIT,
+            false if is_new_host => START_WAIT,
+            false => UNKNOWN_WAIT,
+        };
+        self.await_refresh(wait).await;
         self.state.borrow().volumes.get(name).cloned()
     }
 
@@ -107,7 +109,7 @@ impl Catalog {
         let flags = flags(options)?;
         let mut arguments = vec!["volume", "create", "--json"];
         arguments.extend(flags.iter().map(String::as_str).chain(["--", name]));
-        let deadline = Instant::now() + CREATE_WAIT;
+        let deadline = Instant::now() + START_WAIT;
         while let Some(failure) = self.run(&arguments).await? {
             match failure.code.as_str() {
                 "exists" => break,

@@ -6,30 +6,30 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use procfs::process::{MountInfo, Process, all_processes};
+use procfs::process::{MountInfo, all_processes};
 
-/// The PolyFS mounts that a process sees; none if it has exited.
-fn mounts_of(pid: i32) -> Vec<MountInfo> {
-    let table = Process::new(pid).and_then(|process| process.mountinfo());
-    let mounts = table.into_iter().flatten();
-    mounts
-        .filter(|mount| {
-            mount.fs_type == "fuse.polyfs"
-                || mount.fs_type == "fuse" && mount.mount_source.as_deref() == Some("polyfs")
-        })
-        .collect()
+/// The PolyFS mounts that a process sees, or `None` if it has exited.
+fn mounts_of(pid: i32) -> Option<Vec<MountInfo>> {
+    let table = std::fs::read(format!("/proc/{pid}/mountinfo")).ok()?;
+    // One path that is not UTF-8 must not hide the other mounts.
+    let table = String::from_utf8_lossy(&table);
+    let mounts = table.lines().flat_map(MountInfo::from_line);
+    Some(mounts.filter(is_polyfs).collect())
+}
+
+fn is_polyfs(mount: &MountInfo) -> bool {
+    mount.fs_type == "fuse.polyfs"
+        || mount.fs_type == "fuse" && mount.mount_source.as_deref() == Some("polyfs")
 }
 
 pub(super) fn devices_of(pid: i32) -> BTreeSet<String> {
-    mounts_of(pid)
-        .into_iter()
-        .map(|mount| mount.majmin)
-        .collect()
+    let mounts = mounts_of(pid).into_iter().flatten();
+    mounts.map(|mount| mount.majmin).collect()
 }
 
 /// The device that this process has mounted at `path`.
 pub(super) fn device_at(path: &Path) -> Option<String> {
-    let mut mounts = mounts_of(std::process::id().cast_signed()).into_iter();
+    let mut mounts = mounts_of(std::process::id().cast_signed())?.into_iter();
     Some(mounts.find(|mount| mount.mount_point == path)?.majmin)
 }
 
@@ -38,14 +38,15 @@ pub(super) struct HostMounts(Vec<(String, PathBuf)>);
 
 impl HostMounts {
     pub(super) fn read() -> anyhow::Result<Self> {
-        let (mut namespaces, mut all) = (BTreeSet::new(), Vec::new());
+        let (mut namespaces, mut all) = (BTreeSet::<u64>::new(), Vec::new());
         for process in all_processes()?.flatten() {
             let namespace = std::fs::metadata(format!("/proc/{}/ns/mnt", process.pid));
-            if namespace
-                .ok()
-                .is_none_or(|namespace| namespaces.insert(namespace.ino()))
+            let namespace = namespace.ok().map(|namespace| namespace.ino());
+            if namespace.is_none_or(|namespace| !namespaces.contains(&namespace))
+                && let Some(mounts) = mounts_of(process.pid)
             {
-                let mounts = mounts_of(process.pid).into_iter();
+                namespaces.extend(namespace);
+                let mounts = mounts.into_iter();
                 all.extend(mounts.map(|mount| (mount.majmin, mount.mount_point)));
             }
         }

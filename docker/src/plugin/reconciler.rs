@@ -87,8 +87,7 @@ impl Reconciler {
         let is_member = self.node.uptime().is_ok();
         if needs_restart(&self.applied, wanted, is_member) {
             if is_member && !has_moved {
-                ensure!(upgraded, "upgrading the mounts");
-                self.check_restart().await?;
+                self.check_restart(upgraded).await?;
                 tracing::info!(release = wanted.release, "restarting the node");
             }
             self.node.stop().await;
@@ -103,14 +102,18 @@ impl Reconciler {
         Ok(())
     }
 
-    async fn check_restart(&mut self) -> Result<()> {
-        let status = Status::fetch(&self.dir).await?;
-        if status.is_available() {
+    async fn check_restart(&mut self, mounts_upgraded: bool) -> Result<()> {
+        let status = Status::fetch(&self.dir).await;
+        if status.as_ref().is_ok_and(Status::is_available) {
             self.outage_since = None;
-        } else if self.outage_since.get_or_insert_with(Instant::now).elapsed() > OUTAGE_TIME {
-            return Ok(());
+        } else {
+            let since = self.outage_since.get_or_insert_with(Instant::now);
+            if since.elapsed() > OUTAGE_TIME {
+                return Ok(());
+            }
         }
-        status.allows_restart()
+        ensure!(mounts_upgraded, "upgrading the mounts");
+        status?.allows_restart()
     }
 
     async fn supervise(&mut self) -> Result<()> {
