@@ -254,7 +254,7 @@ async fn maintain_once<R: Runtime>(
             }
             // The master forgets a session once every region refuses it.
             Phase::Purging if state.sessions.values().all(|it| it.volume != id) => {
-                drop(due.insert(id))
+                due.insert(id);
             }
             Phase::Ready | Phase::Removed { .. } | Phase::Purging => {}
         }
