@@ -87,9 +87,9 @@ fn batches_and_command_levels_are_used_only_at_level_4() {
     ] {
         once(async move {
             let mut cluster = Cluster::found_knowing(72, Levels::BUILD.up_to(newest)).await;
-            cluster.levels = Levels::BUILD;
             cluster.join().await;
-            cluster.until_ok(2).await;
+            cluster.join().await;
+            cluster.until_ok(3).await;
             let chunk = ChunkName {
                 ino: Ino(7),
                 version: 1,
@@ -106,7 +106,7 @@ fn batches_and_command_levels_are_used_only_at_level_4() {
                 })
                 .unwrap();
             let leader = cluster.leader(group).unwrap();
-            let conn = cluster.nodes[&(3 - leader)]
+            let conn = cluster.nodes[&(1 + leader % 3)]
                 .links()
                 .reach(NodeId(leader))
                 .await

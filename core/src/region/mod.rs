@@ -16,6 +16,7 @@ mod attributes;
 pub mod audit;
 mod authorize;
 mod blocks;
+mod bootstrap;
 mod clock;
 mod content;
 pub mod cuts;
@@ -50,93 +51,16 @@ mod xattr;
 pub use crate::schema::command;
 pub use apply::{apply, apply_at};
 pub use authorize::restrict_assertion;
+pub use bootstrap::{Root, found};
 pub use lock::delegated_to;
 pub use record::{descriptor, level, raise_level};
 pub use session::is_over;
 pub use volume::boundary::volume_of;
 pub use volume::charge::inode_usage;
 
-use crate::attr::FileKind;
-use crate::ids::{Fence, VolumeId};
-use crate::place::{Ino, Salt};
-use crate::time::Timestamp;
-use command::{Descriptor, RegionRecord};
-use inode::Inode;
-use kv::{Kv, KvError};
+#[cfg(test)]
 use record::write;
 
 /// The version of the records that tests encode by hand.
 #[cfg(test)]
 const VERSION: u8 = 1;
-
-/// The root directory of a volume, as it is founded.
-#[derive(Clone, Debug)]
-pub struct Root {
-    /// Its number.
-    pub ino: Ino,
-    /// Drawn at random.
-    pub salt: Salt,
-    /// Permission bits.
-    pub mode: u16,
-    /// The user who founded.
-    pub uid: u32,
-    /// Their group.
-    pub gid: u32,
-    /// Its volume.
-    pub volume: VolumeId,
-    /// When.
-    pub time: Timestamp,
-}
-
-/// Writes the first state of a region; with the root directory, if its place is here.
-///
-/// # Errors
-/// As [`KvError`].
-pub fn found(
-    state: &mut dyn Kv,
-    descriptor: &Descriptor,
-    root: Option<&Root>,
-) -> Result<(), KvError> {
-    // Recovery rewrites the descriptor of an existing region, which keeps its level.
-    let record = RegionRecord {
-        level: level(state)?,
-        descriptor: descriptor.clone(),
-    };
-    write(state, &key::descriptor(), &record)?;
-    let Some(root) = root.filter(|root| descriptor.places.contains(root.ino.place())) else {
-        return Ok(());
-    };
-    if descriptor.space != crate::request::Space::Meta {
-        return Ok(());
-    }
-    let inode = Inode {
-        kind: FileKind::Directory,
-        mode: root.mode,
-        nlink: 2,
-        uid: root.uid,
-        gid: root.gid,
-        rdev: 0,
-        size: 0,
-        mapped: 0,
-        atime: root.time,
-        mtime: root.time,
-        ctime: root.time,
-        btime: root.time,
-        change: 1,
-        content: 1,
-        fence: Fence(0),
-        volume: root.volume,
-        salt: root.salt,
-        parent: root.ino,
-        cut: None,
-        blocks: crate::schema::records::Blocks::Untracked,
-    };
-    inode::put(state, root.ino, &inode)?;
-    entry::put_fragment(
-        state,
-        descriptor.places,
-        root.ino,
-        &entry::Fragment::of(&inode),
-    )?;
-    inode::claim_number(state, root.ino)
-}

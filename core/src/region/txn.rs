@@ -320,8 +320,8 @@ mod tests {
     use crate::error::FsError;
     use crate::ids::{Epoch, Renewal, SessionId, VolumeId};
     use crate::place::{Bucket, Place, Salt};
-    use crate::region::Descriptor;
     use crate::region::command::CommandBody;
+    use crate::region::command::Descriptor;
     use crate::region::mem::MemKv;
     use crate::request::{SlotUse, Space};
 

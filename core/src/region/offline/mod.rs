@@ -18,7 +18,7 @@ pub(crate) use self::repair::repair_labelled;
 pub use self::repair::{Draft, Repairs, repair};
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead, Pair};
-use super::{data, entry, inode, intent, runs, session, txn, xattr};
+use super::{data, entry, inode, intent, record, runs, session, txn, xattr};
 use crate::attr::{Attr, Name};
 use crate::ids::SessionId;
 use crate::place::{Cookie, Ino, Places};
@@ -55,7 +55,7 @@ pub fn inode(state: &dyn KvRead, ino: Ino) -> Result<Option<InodeRecord>, KvErro
         xattrs.push((name, value.unwrap_or_default()));
     }
     Ok(Some(InodeRecord {
-        attr: inode::attr(state, super::descriptor(state)?.places, ino, &stored)?,
+        attr: inode::attr(state, record::descriptor(state)?.places, ino, &stored)?,
         inline: state
             .get(&key::of_inode(Kind::Inline, ino))?
             .unwrap_or_default(),
@@ -98,7 +98,7 @@ pub fn fragment_times(
     state: &dyn KvRead,
     dir: Ino,
 ) -> Result<Option<(Timestamp, Timestamp)>, KvError> {
-    let fragment = entry::fragment(state, super::descriptor(state)?.places, dir)?;
+    let fragment = entry::fragment(state, record::descriptor(state)?.places, dir)?;
     Ok(fragment.map(|it| (it.ctime, it.mtime)))
 }
 
@@ -137,7 +137,7 @@ pub fn finish_transactions(
     state: &mut dyn Kv,
     decided: &BTreeMap<TxnId, Decision>,
 ) -> Result<(), KvError> {
-    let places = super::descriptor(state)?.places;
+    let places = record::descriptor(state)?.places;
     for (_, value) in all(state, Kind::Intent, places)? {
         let id = decode::<intent::Intent>(&value)?.txn;
         let decision = decided.get(&id).copied().unwrap_or(Decision::Abort);

@@ -14,7 +14,7 @@ use crate::planted;
 use crate::region::command::Descriptor;
 use crate::region::key::{self, Kind};
 use crate::region::kv::{Kv as _, KvError, KvRead as _};
-use crate::region::{self, data, fences, garbage, inode, runs, session};
+use crate::region::{bootstrap, data, fences, garbage, inode, record, runs, session};
 use crate::request::{ChunkName, Run, Space};
 use crate::schema::master_state::Volume;
 use crate::time::Timestamp;
@@ -85,7 +85,7 @@ pub(crate) fn repair_labelled(
     let (mut repairs, mut decided, mut gaps) = (Repairs::default(), BTreeMap::new(), Vec::new());
     for Draft { region, state } in drafts.iter() {
         decided.extend(super::decisions(state, region.places)?);
-        let clock: Option<Timestamp> = region::record::read(state, "clock", &key::clock())?;
+        let clock: Option<Timestamp> = record::read(state, "clock", &key::clock())?;
         repairs.last_change = repairs.last_change.max(clock.unwrap_or_default());
     }
     for Draft { region, state } in drafts.iter_mut() {
@@ -94,7 +94,7 @@ pub(crate) fn repair_labelled(
         } else if region.space == Space::Meta {
             gaps.push(region.places);
         }
-        region::found(state, region, None)?;
+        bootstrap::found(state, region, None)?;
         state.delete(&key::last_split())?;
     }
     let count = drafts.partition_point(|it| it.region.space == Space::Meta);

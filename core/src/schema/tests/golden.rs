@@ -24,11 +24,13 @@ impl raft::RaftTypes for Raft {
     type ReplicaRecord = u128;
 }
 
-/// Samples a stored type and records its version.
+/// Samples a stored type and records its versions.
 pub(in crate::schema) fn record<T: Stored>(sampler: &mut Sampler) {
     sampler.visit::<T>();
-    let name = format!("version {} of {}", T::VERSION, name_of::<T>(true));
-    sampler.samples.insert(name, String::new());
+    for version in 1..=T::VERSION {
+        let name = format!("version {version} of {}", name_of::<T>(true));
+        sampler.samples.insert(name, String::new());
+    }
 }
 
 fn stored_types(sampler: &mut Sampler) {
@@ -43,12 +45,14 @@ fn stored_types(sampler: &mut Sampler) {
     record::<node::HistoryRecord<u8>>(sampler);
     record::<node::SetAsideList<u8>>(sampler);
     sampler.visit::<(node::Share, extents::ExtentRef, waypoint::JoinRecord)>();
+    sampler.visit::<records::Blocks>();
     sampler.visit::<(recovery::Inventory, recovery::Plan)>();
 }
 
 fn wire_types(sampler: &mut Sampler) {
     sampler.visit::<wire::Message<Raft>>();
     sampler.visit::<(command::GroupApplied, master_log::Reply)>();
+    sampler.visit::<(security::TlsMode, security::SecurityReport)>();
     sampler.visit::<(vfs::Call, vfs::Reply)>();
     sampler.visit::<(finding::Finding, status::Health, place::NameHash)>();
 }

@@ -11,7 +11,7 @@ use crate::region::kv::KvRead as _;
 use crate::region::mem::MemKv;
 use crate::region::{self, key};
 use crate::schema::command::{CommandBody, LoggedCommand, RegionRecord};
-use crate::schema::records::LockRecord;
+use crate::schema::records::{Blocks, Fragment, Inode, LockRecord};
 use crate::schema::split::{Birth, Split};
 use crate::schema::stored::Stored;
 
@@ -38,6 +38,30 @@ fn a_version_1_lock_record_is_upgraded() {
     let lock = record.held.iter().next().unwrap();
     assert_eq!((lock.owner.0, lock.range.end), (SessionId(7), 20));
     assert_eq!(record.to_stored(), [2, 1, 7, 8, 10, 20, 1, 99, 0, 0]);
+}
+
+#[test]
+fn inodes_and_fragments_keep_version_1_until_a_new_field_is_set() {
+    let body: &[u8] = &[
+        0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 0,
+    ];
+    let (first, second) = ([&[1], body].concat(), [&[2], body, &[2, 9]].concat());
+    let mut inode = Inode::from_stored(&first).unwrap();
+    assert_eq!((inode.size, inode.parent), (6, Ino(21)));
+    assert_eq!(inode.to_stored(), first);
+    inode.blocks = Blocks::Sparse(9);
+    assert_eq!(inode.to_stored(), second);
+    assert_eq!(Inode::from_stored(&second), Ok(inode));
+
+    let (first, second) = (
+        [1, 2, 3, 4, 5, 6, 7, 0],
+        [2, 2, 3, 4, 5, 6, 7, 0, 1, 1, b'a'],
+    );
+    let mut fragment = Fragment::from_stored(&first).unwrap();
+    assert_eq!(fragment.to_stored(), first);
+    fragment.default_acl = Some(Bytes::from("a"));
+    assert_eq!(fragment.to_stored(), second);
+    assert_eq!(Fragment::from_stored(&second), Ok(fragment));
 }
 
 #[test]
