@@ -42,8 +42,8 @@ pub(crate) fn pending(tid: u32) -> Signal {
 }
 
 /// A thread's status, unless it is outside this PID namespace.
-pub(crate) fn status(tid: u32) -> Option<procfs::process::Status> {
-    procfs::FromRead::from_read(read(tid, "status")?.as_bytes()).ok()
+pub(crate) fn status(tid: u32) -> Option<Status> {
+    read(tid, "status")
 }
 
 /// Whether a thread is in read(2) or a similar call, rather than in a page fault.
