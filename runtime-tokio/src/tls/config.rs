@@ -8,7 +8,7 @@ use std::sync::Arc;
 use polyfs_core::security::PublicKey;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
-use rustls::crypto::ring::{cipher_suite, default_provider};
+use rustls::crypto::ring::cipher_suite;
 use rustls::crypto::{CryptoProvider, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -92,6 +92,14 @@ impl KeySet {
 
 fn server_name(cluster: PublicKey) -> String {
     format!("{cluster}.polyfs.invalid")
+}
+
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but it builds far faster than aws-lc"
+)]
+fn default_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
 }
 
 fn provider() -> Arc<CryptoProvider> {

@@ -1,6 +1,5 @@
 //! A client without the mount's own checks, and the isolation checker: the requests that nodes must refuse a token.
 
-use bytes::Bytes;
 use polyfs_core::attr::{Attr, FileKind, SetAttr};
 use polyfs_core::client::port::{MasterReply, MasterRequest};
 use polyfs_core::error::FsError;
@@ -205,7 +204,7 @@ impl Probe {
             let response =
                 self.access
                     .request_once(node, Request { header, body }, REQUEST_DEADLINE);
-            if let Some(answer) = response.await.and_then(final_answer) {
+            if let Some(answer) = response.await.and_then(|(reply, _)| final_answer(reply)) {
                 return answer;
             }
             attempt += 1;
@@ -267,7 +266,7 @@ impl Probe {
     }
 }
 
-fn final_answer((reply, _): (Reply, Bytes)) -> Option<Answer> {
+fn final_answer(reply: Reply) -> Option<Answer> {
     match reply {
         Reply::Answer(
             answer @ Answer::Refused(Refusal::SessionEnded | Refusal::Fenced | Refusal::Changed),
