@@ -35,8 +35,6 @@ pub enum Mix {
     Directories,
     /// What is in open files.
     Content,
-    /// ACLs, temporary files and whiteouts among the rest. Needs feature level 4, so [`Self::draw`] omits it.
-    Extensions,
 }
 
 impl Mix {
@@ -62,6 +60,7 @@ pub struct Workload {
     size_max: u64,
     mix: Mix,
     sets_directories: bool,
+    uses_extensions: bool,
 }
 
 impl Workload {
@@ -75,6 +74,7 @@ impl Workload {
             size_max,
             mix: Mix::Even,
             sets_directories: false,
+            uses_extensions: false,
         }
     }
 
@@ -89,6 +89,15 @@ impl Workload {
     pub fn setting_directories(self, sets: bool) -> Self {
         Self {
             sets_directories: sets,
+            ..self
+        }
+    }
+
+    /// The same, with ACLs, temporary files and whiteouts if it `uses` them. They need feature level 4.
+    #[must_use]
+    pub fn using_extensions(self, uses: bool) -> Self {
+        Self {
+            uses_extensions: uses,
             ..self
         }
     }
@@ -146,14 +155,16 @@ impl Workload {
         if self.sets_directories && random.random_ratio(1, 12) {
             return self.on_directory(random);
         }
+        if self.uses_extensions && random.random_ratio(1, 3) {
+            return self.on_extensions(random);
+        }
         match self.mix {
             Mix::Directories => return self.on_directories(random),
             Mix::Names if random.random_ratio(2, 3) => return self.on_names(random),
             Mix::Content if !self.open.is_empty() && random.random_ratio(2, 3) => {
                 return self.on_open_file(random);
             }
-            Mix::Extensions if random.random_ratio(1, 3) => return self.on_extensions(random),
-            Mix::Even | Mix::Names | Mix::Content | Mix::Extensions => {}
+            Mix::Even | Mix::Names | Mix::Content => {}
         }
         if !self.open.is_empty() && random.random_ratio(1, 2) {
             return self.on_open_file(random);

@@ -447,13 +447,8 @@ fn acls_temporary_files_and_whiteouts_are_linearizable() {
         .any(|name| std::env::var(name).is_ok());
     for weather in [Weather::Crowded, Weather::Stormy, Weather::Regrown] {
         for seed in if is_chosen { seeds(weather) } else { 0..25 } {
-            let mut world = World::new(
-                Config {
-                    mix: Mix::Extensions,
-                    ..config(seed, weather)
-                },
-                seed,
-            );
+            let mut world = World::new(config(seed, weather), seed);
+            world.uses_extensions = true;
             if let Err(failure) = judge(&mut world, weather) {
                 tell(&world);
                 panic!("seed {seed} ({}) failed: {}", weather.name(), failure.text);

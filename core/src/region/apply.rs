@@ -21,7 +21,7 @@ use crate::error::FsError;
 use crate::ids::SessionId;
 use crate::level::Level;
 use crate::locks::Delegation;
-use crate::place::{Ino, Place, Places};
+use crate::place::{Bucket, Ino, Place, Places};
 use crate::planted;
 use crate::request::{Answer, DataOp, MetaOp, MetaReply, Refusal, Space};
 use crate::txn::TxnReply;
@@ -233,20 +233,7 @@ fn operation(
             *umask,
             *linkable,
         ),
-        MetaOp::Reserve { buckets } => {
-            let mut numbers = Vec::with_capacity(buckets.len());
-            for bucket in buckets
-                .iter()
-                .filter(|bucket| places.covers(bucket.places()))
-            {
-                let Some(ino) = inode::next_number(state, Place::new(*bucket, 0))? else {
-                    return Ok(Applied::Answer(Answer::Meta(Err(FsError::NoSpace))));
-                };
-                inode::claim_number(state, ino)?;
-                numbers.push(ino);
-            }
-            done(MetaReply::Reserved(numbers))
-        }
+        MetaOp::Reserve { buckets } => reserve(state, places, buckets),
         MetaOp::SetAttr { ino, set } => {
             let steps = attributes::steps(state, places, *ino, set)?;
             if !steps.is_empty() {
@@ -310,6 +297,21 @@ fn operation(
             done(MetaReply::Done)
         }
     }
+}
+
+fn reserve(state: &mut dyn Kv, places: Places, buckets: &[Bucket]) -> Result<Applied, KvError> {
+    let mut numbers = Vec::with_capacity(buckets.len());
+    for bucket in buckets
+        .iter()
+        .filter(|bucket| places.covers(bucket.places()))
+    {
+        let Some(ino) = inode::next_number(state, Place::new(*bucket, 0))? else {
+            return Ok(Applied::Answer(Answer::Meta(Err(FsError::NoSpace))));
+        };
+        inode::claim_number(state, ino)?;
+        numbers.push(ino);
+    }
+    done(MetaReply::Reserved(numbers))
 }
 
 /// An operation on an inode's locks.

@@ -47,7 +47,6 @@ fn steps(steps: Vec<Step>, reply: MetaReply) -> Result<Plan, KvError> {
 }
 
 /// Plans an operation on names; `time` is what its answer shows as the time of what it makes.
-#[expect(clippy::wildcard_enum_match_arm, reason = "`apply` dispatches")]
 pub(super) fn plan(
     state: &dyn KvRead,
     places: Places,
@@ -61,6 +60,7 @@ pub(super) fn plan(
     Ok(plan)
 }
 
+#[expect(clippy::wildcard_enum_match_arm, reason = "`apply` dispatches")]
 fn plan_effects(
     state: &dyn KvRead,
     places: Places,

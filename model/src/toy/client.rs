@@ -409,7 +409,9 @@ impl World {
 
     fn mounted(&mut self, client: ClientId, root: Ino, delay: Duration) {
         let workload = Workload::new(root, self.config.file_bytes_max).of(self.config.mix);
-        let workload = workload.setting_directories(self.config.split_every.is_some());
+        let workload = workload
+            .setting_directories(self.config.split_every.is_some())
+            .using_extensions(self.uses_extensions);
         if let Some(again) = self.course.again() {
             again.mounted(client, root);
         }

@@ -129,6 +129,8 @@ pub struct World {
     /// The next mount stands still when a lease is recalled from it.
     pauses_recalled: bool,
     root: Ino,
+    /// Workloads include ACLs, temporary files and whiteouts. Set it before the run.
+    pub uses_extensions: bool,
 }
 
 /// Mounts of one seed that may die.
@@ -207,6 +209,7 @@ impl World {
             dead: BTreeSet::new(),
             deaths_left: DEATHS,
             dies_synced: false,
+            uses_extensions: false,
             upgrade_every: 0,
             pauses_recalled: false,
             root,

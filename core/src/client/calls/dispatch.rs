@@ -162,16 +162,7 @@ fn name_call(parts: &mut Parts, id: CallId, call: Call) {
         Call::Make { dir, name, new } => runner::start_call(
             parts,
             id,
-            Make {
-                dir,
-                name,
-                new,
-                umask: parts.env.context(id).umask,
-                exclusive: true,
-                lease: None,
-                draws: 0,
-                found: false,
-            },
+            Make::new(dir, name, new, parts.env.context(id).umask),
         ),
         Call::Unlink { dir, name } => runner::start_call(
             parts,
@@ -258,14 +249,9 @@ fn content_call(parts: &mut Parts, id: CallId, call: Call) {
             parts,
             Continuation::Open(id, Opening::of(None, flags)),
             Make {
-                dir,
-                name,
-                new,
-                umask: parts.env.context(id).umask,
                 exclusive: flags.exclusive,
                 lease: Some(lease_for(flags)),
-                draws: 0,
-                found: false,
+                ..Make::new(dir, name, new, parts.env.context(id).umask)
             },
         ),
         Call::Read {

@@ -32,6 +32,20 @@ pub(in crate::client) struct Make {
 }
 
 impl Make {
+    /// Creates an inode without opening it.
+    pub(in crate::client) const fn new(dir: Ino, name: Name, new: NewInode, umask: u16) -> Self {
+        Self {
+            dir,
+            name,
+            new,
+            umask,
+            exclusive: true,
+            lease: None,
+            draws: 0,
+            found: false,
+        }
+    }
+
     /// Whether another user created the file after the kernel's lookup, so that permissions are unchecked. ESTALE makes
     /// the kernel retry.
     fn is_for_others(&self, attr: &Attr) -> bool {
