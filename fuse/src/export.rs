@@ -108,5 +108,5 @@ pub(crate) fn opens_deleted(
         outcome,
         Ok(Reply::Attr(Attr { nlink: 0, .. })) | Err(FsError::NotFound)
     ) && !pages.is_open(number)
-        && signals::is_in(tid, &[libc::SYS_open_by_handle_at])
+        && signals::waits_in(tid, &[libc::SYS_open_by_handle_at])
 }

@@ -106,7 +106,7 @@ pub(crate) fn set_access_acl(
 /// a write to a file with privileges, which is left to that write.
 pub(crate) fn set_nothing(adapter: &Adapter, caller: Caller, ino: Ino, reply: ReplyAttr) {
     let (requests, numbers) = (Arc::clone(&adapter.requests), adapter.numbers);
-    let is_chown = signals::is_in(caller.tid, CHOWNS);
+    let is_chown = signals::waits_in(caller.tid, CHOWNS);
     adapter.call(caller, Call::GetAttr { ino }, move |outcome| {
         let Ok(Reply::Attr(attr)) = outcome else {
             return reply.error(failure(outcome));

@@ -60,13 +60,24 @@ pub(crate) fn is_syncing(tid: u32) -> bool {
 }
 
 /// Whether a thread is known to be in one of these system calls.
-pub(crate) fn is_in(tid: u32, system_calls: &[libc::c_long]) -> bool {
+fn is_in(tid: u32, system_calls: &[libc::c_long]) -> bool {
     let Some(Syscall::Blocked { syscall_number, .. }) = read(tid, "syscall") else {
         return false;
     };
     system_calls
         .iter()
         .any(|number| i128::from(*number) == i128::from(syscall_number))
+}
+
+/// [`is_in`] for a request that has just arrived. Its thread may still be on its way to sleep, and shows no call until then.
+pub(crate) fn waits_in(tid: u32, system_calls: &[libc::c_long]) -> bool {
+    for doublings in 0..11 {
+        if !matches!(read(tid, "syscall"), Some(Syscall::Running)) {
+            break;
+        }
+        std::thread::sleep(std::time::Duration::from_micros(50 << doublings));
+    }
+    is_in(tid, system_calls)
 }
 
 fn classify(status: &Status) -> Signal {
