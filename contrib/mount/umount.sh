@@ -3,7 +3,8 @@
 # The kernel does not wait for a FUSE filesystem's buffered writes when it unmounts, so this saves them first.
 directory=$1
 shift
-save=yes status=0
+PATH=$(dirname "$(readlink -f "$0")")/../bin:$PATH
+save=yes
 while getopts flnrvN:t: flag; do
     case $flag in f | l | N) save=no ;; *) ;; esac
 done
@@ -13,8 +14,9 @@ if [ $save = yes ] && ! error=$(polyfs sync "$directory" 2>&1); then
     *"(os error 107)"* | *"(os error 13)"*) ;;
     *)
         echo "$error" >&2
-        status=32
+        echo "$directory is still mounted; try again, or detach it with umount --lazy" >&2
+        exit 32
         ;;
     esac
 fi
-umount --internal-only "$@" -- "$directory" && exit $status
+exec umount --internal-only "$@" -- "$directory"
