@@ -19,7 +19,7 @@ use crate::cluster::{self, Reached};
 use crate::operator::utc;
 use crate::output::{self, usage};
 use crate::status::{bytes, table};
-use crate::volume_options::{Create, Limits, MountTree, VolumeCommand};
+use crate::volume_options::{Create, Limits, MountTree, VolumeCommand, bare_name};
 
 pub(crate) fn run(command: &VolumeCommand) -> anyhow::Result<()> {
     let ask = match command {
@@ -79,7 +79,7 @@ async fn execute(command: &VolumeCommand, ask: &Ask) -> anyhow::Result<(Value, S
             volume::restore(
                 access,
                 &target.name,
-                new_name.as_ref().unwrap_or(&target.name),
+                new_name.as_deref().unwrap_or(bare_name(&target.name)),
             )
             .await?
         }
@@ -184,10 +184,10 @@ fn to_table(volumes: &[VolumeInfo]) -> String {
         "mounted on",
     ]);
     for VolumeInfo {
+        id,
         record,
         usage,
         mounts,
-        ..
     } in volumes
     {
         let state = match record.phase.purge_at() {
@@ -196,7 +196,7 @@ fn to_table(volumes: &[VolumeInfo]) -> String {
         };
         let [size, files] = limits(record.quota);
         table.add_row([
-            record.name.clone(),
+            record.label(*id),
             state,
             bytes(usage.bytes),
             size,

@@ -55,8 +55,8 @@ pub(crate) enum VolumeCommand {
 /// The volume that a command applies to.
 #[derive(Args, Debug)]
 pub(crate) struct Target {
-    /// The volume's name: letters, digits, '_', '.' and '-'.
-    #[arg(value_parser = name)]
+    /// The volume's name: letters, digits, '_', '.' and '-'. A removed one can also be named as `list --all` shows it.
+    #[arg(value_parser = name_or_label)]
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) ask: Ask,
@@ -128,6 +128,15 @@ fn name(text: &str) -> Result<String, String> {
     check_name(text)
         .map(|()| text.into())
         .map_err(|error| error.to_string())
+}
+
+/// The name in a removed volume's label.
+pub(crate) fn bare_name(text: &str) -> &str {
+    text.split_once("+removed-").map_or(text, |(name, _)| name)
+}
+
+fn name_or_label(text: &str) -> Result<String, String> {
+    name(bare_name(text)).map(|_| text.into())
 }
 
 fn subdir(path: PathBuf) -> Result<PathBuf, String> {

@@ -72,6 +72,8 @@ pub struct VolumeRecord {
     pub created: Option<Timestamp>,
     /// Rises with each change, so that a delayed command cannot undo a later one.
     pub revision: u64,
+    /// Another volume has held its name since its removal, so a command with the bare name may mean that one.
+    pub is_superseded: bool,
 }
 
 /// An entry in the master's log.
@@ -284,4 +286,9 @@ pub enum VolumeError {
         "the cluster is unavailable; run `polyfs status` for the cause. It is safe to retry this command"
     )]
     Unavailable,
+    /// A purge by bare name found only an older volume of that name. Holds its label.
+    #[error(
+        "only an older removed volume has that name; to delete it for good, run `polyfs volume remove {0} --now`"
+    )]
+    Superseded(String),
 }

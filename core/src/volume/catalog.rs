@@ -74,10 +74,11 @@ impl VolumeRecord {
             root: options.root(Salt(0)),
             created: None,
             revision: 0,
+            is_superseded: false,
         }
     }
 
-    /// A unique name for reports and salvage: removed volumes may share theirs.
+    /// A unique name for commands, reports and salvage: removed volumes may share theirs.
     #[must_use]
     pub fn label(&self, id: VolumeId) -> String {
         match self.phase.is_live() {
@@ -141,7 +142,7 @@ impl Catalog {
         last: &mut VolumeId,
         is_mounted: &dyn Fn(VolumeId) -> bool,
     ) -> Result<Outcome, VolumeError> {
-        match entry {
+        let outcome = match entry {
             VolumeEntry::Create { name, quota, root } => {
                 let (phase, created) = (Phase::Creating, Some(now));
                 let record = VolumeRecord {
@@ -151,6 +152,7 @@ impl Catalog {
                     root,
                     created,
                     revision: 1,
+                    is_superseded: false,
                 };
                 let id = self.create(record, last)?;
                 Ok(Outcome {
@@ -164,7 +166,17 @@ impl Catalog {
                 revision,
                 change,
             } => self.change(id, revision, &change, now, is_mounted(id)),
+        }?;
+        if outcome.record.phase.is_live() {
+            for other in self
+                .0
+                .values_mut()
+                .filter(|it| it.name == outcome.record.name && !it.phase.is_live())
+            {
+                other.is_superseded = true;
+            }
         }
+        Ok(outcome)
     }
 
     fn create(&mut self, new: VolumeRecord, last: &mut VolumeId) -> Result<VolumeId, VolumeError> {
@@ -257,6 +269,7 @@ fn transition(
         (VolumeChange::Restore(name), Phase::Removed { .. } | Phase::Ready) => {
             check_name(name)?;
             new.name.clone_from(name);
+            new.is_superseded = false;
             (Phase::Ready, "was restored")
         }
         (VolumeChange::Restore(_), Phase::Purging) => return Err(VolumeError::Purging(new.name)),
@@ -324,7 +337,9 @@ mod tests {
         assert_eq!(master.change(old, 1, Activate), Ok("ready"));
         assert_eq!(master.change(old, 2, Remove), Ok("removed"));
         assert_eq!(master.create(1), old, "a late duplicate creates nothing");
+        assert!(!master.catalog.get(old).unwrap().is_superseded);
         assert_ne!(master.create(3), old);
+        assert!(master.catalog.get(old).unwrap().is_superseded);
         assert_eq!(
             master.change(old, 3, Restore("db".into())),
             Err(VolumeError::NameTaken("db".into()))

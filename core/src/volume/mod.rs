@@ -4,6 +4,7 @@
 //! through the metadata regions. See docs/volumes.md.
 
 mod catalog;
+mod expiry;
 mod ledger;
 mod naming;
 mod options;
@@ -11,6 +12,7 @@ mod sweep;
 mod usage;
 
 pub use catalog::{Catalog, DEFAULT_NAME, RETENTION};
+pub use expiry::Expiry;
 pub use ledger::UsageLedger;
 pub(crate) use naming::{change_number, chunk_version};
 pub use options::{VolumeOptions, check_name};

@@ -82,7 +82,7 @@ pub async fn set_quota<R: Runtime>(
 }
 
 /// Removes a volume; `now` purges it without the retention period. If no volume holds the name, the command applies to
-/// the last one removed under it.
+/// the last one that held it. Older ones are named by their labels.
 ///
 /// # Errors
 /// As [`find`], and when the volume is mounted or is `default`.
@@ -92,8 +92,16 @@ pub async fn remove<R: Runtime>(
     now: bool,
 ) -> Result<VolumeInfo, VolumeError> {
     let all = named(access, name).await?.into_iter();
-    let volume = all.max_by_key(|it| (it.is_live(), it.record.phase.purge_at()));
+    let volume = all.max_by_key(|it| (!it.record.is_superseded, it.record.phase.purge_at()));
     let mut volume = volume.ok_or_else(|| VolumeError::NotFound(name.into()))?;
+    // Repeating the purge of a newer volume must not destroy an older one.
+    if now
+        && volume.record.is_superseded
+        && volume.record.name == name
+        && volume.record.phase != Phase::Purging
+    {
+        return Err(VolumeError::Superseded(volume.record.label(volume.id)));
+    }
     let wanted = if now {
         VolumeChange::Purge
     } else {
@@ -127,6 +135,11 @@ pub async fn restore<R: Runtime>(
 }
 
 async fn named<R: Runtime>(access: &Access<R>, name: &str) -> Result<Vec<VolumeInfo>, VolumeError> {
+    if name.contains('+') {
+        let mut all = list(access).await?;
+        all.retain(|it| it.record.label(it.id) == name);
+        return Ok(all);
+    }
     check_name(name)?;
     volumes_in(request(access, VolumeRequest::Find(name.into())).await?)
 }

@@ -14,8 +14,8 @@ use polyfs_core::master::state::MasterState;
 use polyfs_core::request::Space;
 use polyfs_core::time::Instant;
 use polyfs_core::volume::{
-    Phase, Sweep, UsageLedger, VolumeChange, VolumeEntry, VolumeError, VolumeInfo, VolumeRecord,
-    VolumeReply, VolumeRequest, VolumeStats,
+    Expiry, Phase, Sweep, UsageLedger, VolumeChange, VolumeEntry, VolumeError, VolumeInfo,
+    VolumeRecord, VolumeReply, VolumeRequest, VolumeStats,
 };
 
 use crate::master::Master;
@@ -228,28 +228,30 @@ async fn run<R: Runtime>(master: &Master<R>, sweep: &mut Sweep) -> Option<()> {
 
 /// Finishes interrupted creations, and purges removed volumes. Runs until the node stops.
 pub(crate) async fn maintain<R: Runtime>(master: Arc<Master<R>>) {
-    let mut purge = None;
+    let (mut expiry, mut purge) = (Expiry::default(), None);
     while !master.node.is_stopped() {
         master.node.runtime().rest(CHECK_INTERVAL).await;
         if master.steering(|_, _| ()).is_some() {
-            maintain_once(&master, &mut purge).await;
+            maintain_once(&master, &mut expiry, &mut purge).await;
         }
     }
 }
 
 async fn maintain_once<R: Runtime>(
     master: &Master<R>,
+    expiry: &mut Expiry,
     purge: &mut Option<(BTreeSet<VolumeId>, Sweep)>,
 ) -> Option<()> {
     with_view(master, |view, state, _| {
         view.hosts.retain(|id, _| state.sessions.contains_key(id))
     })?;
-    let (state, now) = (master.state()?, master.node.runtime().now().wall);
+    let (state, now) = (master.state()?, master.node.runtime().now());
     let mut due = BTreeSet::new();
     for (id, record) in state.catalog.iter() {
+        let has_expired = expiry.is_due(now, id, record);
         match record.phase {
             Phase::Creating => drop(activate(master, id, record).await),
-            Phase::Removed { purge_at } if purge_at <= now => {
+            Phase::Removed { .. } if has_expired => {
                 drop(change(master, id, record, VolumeChange::Purge).await)
             }
             // The master forgets a session once every region refuses it.

@@ -52,6 +52,9 @@ used=$(du -sB1 a | cut -f1)
 soon '[ $(df -B1 --output=used a | tail -1) = $used ]'
 rm a/big
 soon 'dd if=/dev/zero of=a/big bs=1M count=30 status=none'
+truncate -s 1G a/sparse
+for at in 10 20 30 40 50 60; do fails 1 'quota exceeded' dd if=/dev/zero of=a/sparse bs=1M count=3 seek=$at conv=notrunc; done
+soon '[ $("$polyfs" fsck --json | grep "\"chunks\":" | tr -dc 0-9) -lt 40 ]'
 touch b/1 b/2 b/3
 fails 1 'quota exceeded' touch b/4
 "$polyfs" status >said; grep -q 'volume b uses 100%' said
@@ -62,7 +65,10 @@ fails 1 'mounted on 127' volume remove a
 "$polyfs" umount a; "$polyfs" umount b
 volume remove a; volume create a
 fails 1 '--as' volume restore a
-volume restore a --as old
+volume remove a --now
+soon '[ $(volume list --all | grep -c purging) = 0 ]'
+fails 1 'a+removed-2 --now' volume remove a --now
+volume restore a+removed-2 --as old
 mount a --volume old; cmp kept a/dir/kept; "$polyfs" umount a
 volume remove b
 volume remove old --now
@@ -72,7 +78,7 @@ soon '[ $("$polyfs" fsck --json | grep -c "\"chunks\": 0") = 1 ]'
 echo "$used""#;
 
 const SALVAGE: &str = r#""$1" salvage --data n1 n2 n3 --to out
-[ "$(echo out/* out/b*/4)" = 'out/a out/b+removed-3 out/default out/b+removed-3/4' ]"#;
+[ "$(echo out/* out/b*/4)" = 'out/b+removed-3 out/default out/b+removed-3/4' ]"#;
 
 fn run(context: &Context) -> Result<Figure> {
     let mut cluster = Cluster::whole(&context.binary, &context.scratch, 3)?;

@@ -12,6 +12,7 @@ use crate::limits::CALL_DEADLINE;
 use crate::planted;
 use crate::region::command::{Command, CommandBody};
 use crate::region::kv::{KvError, KvRead};
+use crate::region::volume::charge::HoleWrite;
 use crate::region::volume::{boundary, charge};
 use crate::request::SlotUse;
 use crate::time::Instant;
@@ -44,6 +45,9 @@ pub(super) struct QuotaGate {
     waiting: BTreeMap<(SessionId, Option<SlotUse>), Instant>,
     /// The last refusal in each volume.
     refused: BTreeMap<VolumeId, Instant>,
+    /// The bytes left when a write into holes was last refused. Its chunks stay stored but uncharged, so no more holes are
+    /// allocated in that volume until it has more room.
+    stranded: BTreeMap<VolumeId, u64>,
 }
 
 impl QuotaGate {
@@ -74,8 +78,19 @@ impl QuotaGate {
             Allowance::Unlimited => FREE,
             Allowance::Unknown => Ok(Verdict::Retry),
             Allowance::Left(left) => {
-                let growth = charge::growth(state, command, volume)?;
-                Ok(self.decide(now, (command.session, command.slot), volume, growth, left))
+                let mut growth = charge::growth(state, command, volume)?;
+                let step = charge::hole_write(state, op)?;
+                self.stranded
+                    .retain(|of, then| *of != volume || left.bytes <= *then);
+                if step == Some(HoleWrite::Allocate) && self.stranded.contains_key(&volume) {
+                    growth.bytes = u64::MAX;
+                }
+                let verdict =
+                    self.decide(now, (command.session, command.slot), volume, growth, left);
+                if step == Some(HoleWrite::Commit) && verdict == Verdict::Refuse {
+                    self.stranded.insert(volume, left.bytes);
+                }
+                Ok(verdict)
             }
         }
     }

@@ -5,12 +5,14 @@ use bytes::Bytes;
 use crate::footprint::StepKey;
 use crate::ids::VolumeId;
 use crate::level::Level;
+use crate::limits::CHUNK_BYTES;
 use crate::region::apply::apply_at;
 use crate::region::command::{Applied, Command};
-use crate::region::inode::Inode;
+use crate::region::inode::{self, Inode};
 use crate::region::key::Kind;
 use crate::region::kv::{KvError, KvRead};
 use crate::region::offline::Patch;
+use crate::request::{ContentOp, MetaOp};
 use crate::schema::stored::Stored as _;
 use crate::volume::{Tally, Usage};
 
@@ -54,4 +56,36 @@ pub(in crate::region) fn growth(
         }
     }
     Ok(change.of(volume))
+}
+
+/// The two metadata steps of writing into a sparse file's holes. The data is stored between them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::region) enum HoleWrite {
+    Allocate,
+    Commit,
+}
+
+/// Which of them an operation is, if it stays below the end of its file.
+pub(in crate::region) fn hole_write(
+    state: &dyn KvRead,
+    op: &MetaOp,
+) -> Result<Option<HoleWrite>, KvError> {
+    let (MetaOp::Content { ino, change, .. } | MetaOp::TrackedContent { ino, change, .. }) = op
+    else {
+        return Ok(None);
+    };
+    let (step, chunk) = if let ContentOp::Allocate {
+        first, size: None, ..
+    } = change
+    {
+        (HoleWrite::Allocate, Some(*first))
+    } else if let ContentOp::Commit { written, .. } = change {
+        (HoleWrite::Commit, written.first().map(|(first, _)| *first))
+    } else {
+        return Ok(None);
+    };
+    let whole_chunks = inode::get(state, *ino)?.map_or(0, |inode| inode.size / CHUNK_BYTES);
+    Ok(chunk
+        .is_some_and(|chunk| chunk < whole_chunks)
+        .then_some(step))
 }
