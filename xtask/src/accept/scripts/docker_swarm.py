@@ -300,6 +300,9 @@ def managers(hosts: list[Host]) -> None:
     until(
         "the old manager is demoted", lambda: new.poll(f"docker node demote {old.name}")
     )
+    role = "docker info -f '{{.Swarm.ControlAvailable}}'"
+    until("it has stepped down", lambda: old.poll(role) == "false")
+    until("the new one leads", lambda: "Leader" in new.poll("docker node ls"))
     listed = "docker info -f '{{len .Swarm.RemoteManagers}}'"
     until("one manager is left", lambda: new.poll(listed) == "1")
     sh(f"ip link set {old.name} nomaster")
