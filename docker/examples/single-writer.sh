@@ -11,23 +11,25 @@ trap 'exit 1' INT TERM
 exec 9>>"$lock"
 flock 9 &
 wait $!
-if [ -s "$lock" ]; then
+if [ "$(<"$lock")" = running ]; then
     echo "the previous instance did not stop cleanly; waiting 20 s"
     sleep 20
 fi
 
-# A write through the locked descriptor fails if the lock was lost.
-heartbeat() { timeout -s KILL 20 dd if=/dev/zero bs=1 count=1 conv=fsync status=none >&9; }
+# Overwriting works even on a full volume. An fsync of the locked descriptor fails if the lock was lost.
+mark() {
+    timeout -s KILL 20 sh -ec "echo $1 | dd of=\"\$0\" conv=notrunc,fsync status=none
+        dd count=0 conv=fsync status=none >&9" "$lock"
+}
 
-heartbeat
+mark running
 env --default-signal "$@" 9>&- &
 child=$!
 trap 'kill -INT $child' INT
 trap 'kill -TERM $child' TERM
 while kill -0 $child 2>/dev/null; do
-    heartbeat
+    mark running
     sleep 1
 done
 wait $child
-heartbeat
-: >"$lock"
+mark stopped

@@ -21,6 +21,8 @@ pub(crate) enum Entry {
     Wrapper,
     Secret,
     Settings,
+    /// The current waypoints, which each new mount worker reads.
+    MountConfig,
     /// A random ID, which identifies this directory in the bootstrap claim.
     HostId,
     /// Exists once this host's node has been a member of a cluster.
@@ -47,6 +49,7 @@ impl HostDir {
             Entry::Wrapper => "polyfs",
             Entry::Secret => "secret",
             Entry::Settings => "settings.json",
+            Entry::MountConfig => "mount.toml",
             Entry::HostId => "host-id",
             Entry::Joined => "joined",
             Entry::Catalog => "volumes.json",

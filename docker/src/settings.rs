@@ -34,6 +34,9 @@ impl Settings {
     }
 
     pub(crate) fn save(&self, dir: &HostDir) -> Result<()> {
+        // A JSON array of strings is valid TOML.
+        let waypoints = serde_json::to_string(&self.waypoints)?;
+        dir.write(Entry::MountConfig, &format!("waypoint = {waypoints}\n"))?;
         dir.write(Entry::Settings, &serde_json::to_string_pretty(self)?)
     }
 

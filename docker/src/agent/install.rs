@@ -34,14 +34,25 @@ pub(super) fn generate_secret() -> Result<String> {
 /// Installs the secret, unless that would disconnect this host's node from its cluster.
 pub(super) fn secret(dir: &HostDir, new: &str) -> Result<()> {
     if let Some(old) = dir.read(Entry::Secret)?.filter(|_| dir.has_joined()) {
-        let is_kept = |secret| new.split_whitespace().any(|other| other == secret);
         ensure!(
-            old.split_whitespace().any(is_kept),
-            "the secret differs from this cluster's, which is in {}/secret on the host; deploy with that one, or delete that file to replace it",
+            accepts(&old, new) && accepts(new, &old),
+            "the secret differs from this cluster's, which is in {}/secret on the host; deploy with that one, rotate it step by step, or delete that file to replace it",
             host_dir::NAME
         );
     }
     dir.write(Entry::Secret, new)
+}
+
+/// Whether a host with the secret file `server` accepts one with `client`, which presents its first secret.
+fn accepts(server: &str, client: &str) -> bool {
+    let presented = secrets(client).next();
+    secrets(server).any(|secret| Some(secret) == presented)
+}
+
+fn secrets(file: &str) -> impl Iterator<Item = &str> {
+    let lines = file.trim_start_matches('\u{feff}').lines().map(str::trim);
+    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
+    lines.map(|line| line.trim_matches(['"', '\'']))
 }
 
 /// Installs the script by which operators run commands.
@@ -62,7 +73,9 @@ mod tests {
         secret(&dir, "mistyped\n").unwrap();
         secret(&dir, "first\n").unwrap();
         dir.write(Entry::Joined, "").unwrap();
-        assert!(secret(&dir, "second\n").is_err());
+        for wrong in ["second\n", "second\nfirst\n", "# first\nsecond"] {
+            assert!(secret(&dir, wrong).is_err(), "{wrong}");
+        }
         assert_eq!(dir.read(Entry::Secret).unwrap().unwrap(), "first\n");
         for step in ["first\nsecond\n", "second\nfirst\n", "second"] {
             secret(&dir, step).unwrap();

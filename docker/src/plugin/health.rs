@@ -15,9 +15,15 @@ pub(super) struct Status {
     health: String,
     why: Vec<String>,
     nodes: Vec<Node>,
+    regions: Regions,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+struct Regions {
+    under_replicated: u64,
+}
+
+#[derive(Clone, Deserialize)]
 struct Node {
     id: Option<u64>,
     address: String,
@@ -61,6 +67,15 @@ impl Status {
                 node.id.unwrap_or_default(),
                 node.address
             ),
+            // Fewer than three nodes are always under-replicated.
+            None if self.regions.under_replicated > 0
+                && self.nodes.iter().filter(|node| node.is_up()).count() >= 3 =>
+            {
+                bail!(
+                    "waiting for full replication before this node restarts: {}",
+                    self.why.join("; ")
+                )
+            }
             None => Ok(()),
         }
     }
@@ -99,8 +114,18 @@ mod tests {
         Status {
             health: health.into(),
             why: Vec::new(),
-            nodes: vec![node],
+            nodes: vec![node; 3],
+            regions: Regions::default(),
         }
+    }
+
+    #[test]
+    fn a_restart_waits_for_repairs_that_can_finish() {
+        let mut status = status("degraded", "alive", 3);
+        status.regions.under_replicated = 1;
+        assert!(status.allows_restart().is_err());
+        status.nodes.pop();
+        assert!(status.allows_restart().is_ok());
     }
 
     #[test]

@@ -23,7 +23,7 @@ use super::mount_table::{self, HostMounts};
 use super::process::Process;
 use crate::command;
 use crate::control::Container;
-use crate::host_dir::HostDir;
+use crate::host_dir::{Entry, HostDir};
 use crate::settings::Settings;
 
 /// Docker abandons a mount request after 120 s.
@@ -242,6 +242,9 @@ impl Mounts {
         fs::create_dir(&directory.0)?;
         let mut command = command::polyfs(&self.dir, &settings);
         command.args(["mount", WAIT_FLAG, &format!("--volume={name}")]);
+        command
+            .arg("--config")
+            .arg(self.dir.path(Entry::MountConfig));
         command.args(&settings.mount_flags).arg(&directory.0);
         let keeper = Process::spawn(&format!("mount {name}"), &mut command)?;
         keeper.printed(1).await?;

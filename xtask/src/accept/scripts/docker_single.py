@@ -133,8 +133,13 @@ def outage(host: Host) -> None:
         "the list is saved",
         lambda: "elsewhere" in (host.state / "volumes.json").read_text(),
     )
-    host.sh("docker exec late sh -c 'echo kept >/data/file'")
-    host.kill("polyfs", "node", how=signal.SIGSTOP)
+    [node] = host.processes("polyfs", "node")
+    [mounted] = host.sh("docker volume inspect -f '{{.Mountpoint}}' late").split()
+    [plugin] = host.processes("polyfs", "docker", "plugin")
+    with open(f"/proc/{plugin}/root/mnt/{Path(mounted).name}/file", "wb", 0) as file:
+        file.write(b"ke")
+        os.kill(node, signal.SIGSTOP)
+        file.write(b"pt")  # Buffered under the lease that the first write took.
     with timed("volume ls in an outage", limit=2):
         assert "elsewhere" in host.sh("docker volume ls")
     host.sh("docker stop late")

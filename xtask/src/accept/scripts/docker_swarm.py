@@ -95,7 +95,7 @@ def deploy(manager: Host) -> None:
     create = (
         "docker service create -d --no-resolve-image --restart-condition on-failure"
     )
-    with timed("deploy to first write"):
+    with timed("deploy to first write", limit=60):
         manager.sh(f"{SECRET}; {STACK}; {create} --name hello {SHARED} app {write}")
         until(
             "a service writes",
