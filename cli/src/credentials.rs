@@ -10,6 +10,7 @@ use polyfs_node::find::{FindError, Finder};
 use polyfs_runtime_tokio::{Credentials, TokioRuntime};
 
 use crate::arguments::{Command, Invocation};
+use crate::mount::{self, kept_secret};
 use crate::output::{self, usage};
 
 /// The file by which a data directory records `polyfs secure`; also the suffix of that file beside a waypoint's state.
@@ -36,9 +37,18 @@ pub(crate) fn install(invocation: &Invocation) -> anyhow::Result<()> {
         )
         | (_, None, None) => return Ok(()),
         // Only the worker connects, and a pipe can be read only once.
-        (Command::Mount(_), ..) if !crate::mount::worker::is_worker() => return Ok(()),
-        (Command::Mount(_), _, Some(token)) => Credentials::from_token_file(token)?,
-        (_, Some(secret), _) => Credentials::from_secret_file(secret)?,
+        (Command::Mount(command), secret, token) if !mount::worker::is_worker() => {
+            if let Some(path) = token.as_ref().or(secret.as_ref())
+                && !mount::goes_to_background(command)
+            {
+                kept_secret::keep(path);
+            }
+            return Ok(());
+        }
+        (Command::Mount(_), _, Some(token)) => {
+            Credentials::from_token_file(kept_secret::resolve(token))?
+        }
+        (_, Some(secret), _) => Credentials::from_secret_file(kept_secret::resolve(secret))?,
         (_, None, Some(_)) => {
             return Err(usage(
                 "a token only permits `polyfs mount`; this command needs --secret-file",

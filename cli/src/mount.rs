@@ -4,6 +4,7 @@
 
 mod channel;
 mod keeper;
+pub(crate) mod kept_secret;
 mod pause;
 mod process;
 pub(crate) mod reload;

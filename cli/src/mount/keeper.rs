@@ -22,6 +22,8 @@ use crate::{background, output, timeout};
 
 /// Workers are restarted at most this often.
 const RESTART_INTERVAL: Duration = Duration::from_secs(1);
+/// A restarted worker that takes longer is replaced. It gives up sooner by itself, unless it hangs.
+const START_LIMIT: Duration = Duration::from_secs(60);
 /// How often a keeper checks on a mount that lacks a worker or a socket.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -334,7 +336,10 @@ async fn restart(
                 &Command::Recover(inheritance.clone()),
                 &connection.descriptors(),
             );
-            upgrade::progress(&mut worker).await.map(|()| worker)
+            let ready = tokio::time::timeout(START_LIMIT, upgrade::progress(&mut worker)).await;
+            ready
+                .unwrap_or_else(|_| Err(anyhow!("the new worker did not start in time")))
+                .map(|()| worker)
         };
         match attempt.await {
             Ok(worker) => return worker,

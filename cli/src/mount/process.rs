@@ -82,6 +82,7 @@ impl Launcher {
                 .get()
                 .map(|text| (configuration::PIPED_VARIABLE, text)),
         );
+        super::kept_secret::offer(&mut command);
         // Entering the mount would wait for the worker that is being started.
         let usable = |directory: &&PathBuf| {
             mountpoint != Some(directory.as_path()) && directory.join(".").is_dir()

@@ -14,6 +14,7 @@ use nix::sys::signal::{SigSet, Signal};
 use polyfs_fuse::Mounted;
 use polyfs_fuse::worker::{Connection, Handover, Record, Worker};
 use polyfs_node::client;
+use polyfs_runtime_tokio::Credentials;
 use tokio::task::spawn_blocking;
 
 use super::channel::{Attached, Channel, Command, Failure, Inheritance, Report};
@@ -163,6 +164,10 @@ fn source(options: &Mount, access: &Reached) -> String {
     )
 }
 
+fn own_token() -> Option<String> {
+    Some(Credentials::installed()?.token()?.public_key().to_string())
+}
+
 /// The settings may have changed, but the kernel's inode numbers mean something in one volume only.
 async fn reach_again(options: &Mount, inheritance: &Inheritance) -> anyhow::Result<Reached> {
     let access = super::reach(&options.cluster, Instant::now() + CONNECT_LIMIT).await?;
@@ -182,11 +187,16 @@ async fn recover(
     let access = reach_again(options, &inheritance).await?;
     let (client, root) =
         super::open_session(options, &access, Instant::now() + CONNECT_LIMIT).await?;
-    ensure!(
-        root == inheritance.volume_root,
-        "{} was removed and created again; unmount and mount it again",
-        inheritance.source
-    );
+    if root != inheritance.volume_root {
+        // An open session would prevent the removal of the new volume.
+        let (sender, closed) = std::sync::mpsc::channel::<()>();
+        client.unmount(Box::new(move || drop(sender)));
+        let _ = spawn_blocking(move || closed.recv()).await;
+        bail!(
+            "{} was removed and created again; unmount and mount it again",
+            inheritance.source
+        );
+    }
     options.mounting.apply(&client);
     let connection = Connection::from_parts(inheritance.info, attached.pair()?);
     Ok(Worker::recover(
@@ -213,6 +223,10 @@ async fn adopt(
     let mut bytes = Vec::new();
     File::from(record).read_to_end(&mut bytes)?;
     let record = Record::decode(&bytes).context("cannot read the running worker's state")?;
+    ensure!(
+        record.token == own_token(),
+        "the mount's session cannot pass to another token, or between a token and a secret; unmount and mount again"
+    );
     let (client, _) =
         client::import_through(access, super::client_config(options), record.client())?;
     options.mounting.apply(&client);
@@ -253,7 +267,9 @@ async fn suspend(handover: &Arc<Handover>, keeper: &Keeper, attempt: u64) {
     let shared = Arc::clone(handover);
     let mut suspending = spawn_blocking(move || -> anyhow::Result<File> {
         let mut file = File::from(memfd_create(c"polyfs-upgrade", MFdFlags::MFD_CLOEXEC)?);
-        file.write_all(&shared.suspend()?.encode())?;
+        let mut record = shared.suspend()?;
+        record.token = own_token();
+        file.write_all(&record.encode())?;
         file.rewind()?;
         Ok(file)
     });

@@ -60,6 +60,7 @@ impl AdapterState {
     fn export(&self, client: Vec<u8>) -> Record {
         Record {
             client,
+            token: None,
             handles: self.pages.export(),
             locks: self.locks.export(),
             files: self.files.export(),

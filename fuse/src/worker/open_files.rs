@@ -1,7 +1,7 @@
 //! The crash rule: what happens to the handles of a worker that has died.
 //!
 //! A handle that can write fails with EIO, because its program may rely on locks or writes that were lost, on any file. So
-//! does each handle of an inode that had locks or unsaved writes. Other file handles are reopened on first use, which keeps
+//! does each handle of an inode that had locks or unsaved writes. Other file handles are reopened, which keeps
 //! programs running whose code is on the mount. Directory handles have no state and keep working.
 
 use std::collections::BTreeSet;
@@ -40,6 +40,8 @@ pub(super) struct Damage {
     pub(super) locked: BTreeSet<Ino>,
     /// Inodes whose cached pages no lease covers any more.
     pub(super) open: BTreeSet<Ino>,
+    /// Handles that can be reopened.
+    pub(super) readers: Vec<(Ino, Handle)>,
 }
 
 /// Keeps the journal up to date, and checks each call against it.
@@ -73,13 +75,22 @@ impl OpenFiles {
             .filter(|(_, file)| file.locked)
             .map(|(_, file)| file.ino)
             .collect();
+        let mut readers = Vec::new();
         for &(handle, mut file) in &files {
             file.damaged |= locked.contains(&file.ino) || lost.binary_search(&file.ino).is_ok();
             file.reopened = None;
+            if !file.damaged && !file.writable {
+                readers.push((file.ino, handle));
+            }
             journal.put_file(handle, file);
         }
         let open = files.iter().map(|(_, file)| file.ino).collect();
-        Damage { lost, locked, open }
+        Damage {
+            lost,
+            locked,
+            open,
+            readers,
+        }
     }
 
     pub(crate) fn set_unsaved(&self, ino: Ino, is_unsaved: bool) {
@@ -239,6 +250,7 @@ mod tests {
         for generation in 1..=2 {
             let (files, damage) = restart(&memory, generation);
             assert!(damage.lost.is_empty() && damage.open.contains(&INO));
+            assert_eq!(damage.readers, [(INO, READER)]);
             assert_eq!(files.admit(&mut sync(WRITER)), Verdict::Fail);
             assert_eq!(
                 files.admit(&mut sync(Handle(3))),

@@ -55,6 +55,8 @@ pub struct Record {
     pub(super) directories: Vec<(u64, u64, Vec<u8>)>,
     /// The losses that `polyfs sync` has reported.
     pub(super) reported_losses: u64,
+    /// Names the token that owns the session, if one does. The caller sets and checks it.
+    pub token: Option<String>,
 }
 
 /// How an open file uses the page cache.
@@ -138,7 +140,7 @@ mod tests {
         r#"{"client":[9],"handles":[{"ino":5,"handle":6,"synchronous":true,"uses_cache":true,"has_direct_writer":false}],"#,
         r#""locks":{"owners":[[5,6,18446744073709551615]],"flocks":[{"handle":6,"independent":true,"held":false}],"closing":[[5,6]],"#,
         r#""waits":[{"request":8,"tid":3,"ino":5,"handle":6,"owner":7,"lock":[0,9,1,3],"is_flock":false}]},"#,
-        r#""files":[5],"directories":[[4,1,[255]]],"reported_losses":2}"#
+        r#""files":[5],"directories":[[4,1,[255]]],"reported_losses":2,"token":null}"#
     );
 
     #[test]

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use fuser::{Session, SessionACL};
 use nix::fcntl::OFlag;
 use polyfs_core::place::Ino;
+use polyfs_core::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
 use polyfs_node::client::ClientHandle;
 
 use super::connection::Connection;
@@ -130,7 +131,7 @@ impl Worker {
         Ok((self.mounted, self.handover, self.connection))
     }
 
-    fn apply_crash(&self, files: &OpenFiles) {
+    fn apply_crash(&self, files: &Arc<OpenFiles>) {
         let (client, damage) = (self.mounted.client(), files.recover());
         client.start_handles_at(files.first_handle.0);
         client.mark_lost(&damage.lost);
@@ -144,6 +145,39 @@ impl Worker {
         for ino in damage.open {
             let _ = self.parts.drops.send(Stale::Inherited(ino));
         }
+        for (ino, old) in damage.readers {
+            self.reopen(Arc::clone(files), ino, old);
+        }
+    }
+
+    /// Does not wait for the first use, because the file must survive an unlink. If this fails, that use tries again.
+    fn reopen(&self, files: Arc<OpenFiles>, ino: Ino, old: Handle) {
+        let (client, step) = (
+            self.parts.client.clone(),
+            self.parts.requests.activity.begin(),
+        );
+        let opened = move |outcome: Outcome| {
+            if let Ok(Reply::Opened(handle)) = outcome
+                && !files.reopened(old, handle)
+            {
+                client.call(
+                    Call::Release {
+                        ino,
+                        handle,
+                        owner: None,
+                    },
+                    Box::new(drop),
+                );
+            }
+            drop(step);
+        };
+        let flags = OpenFlags {
+            read: true,
+            ..OpenFlags::default()
+        };
+        self.parts
+            .client
+            .call(Call::Open { ino, flags }, Box::new(opened));
     }
 
     /// `record` is `None` in the first worker, which narrows the kernel's offer to what it has accepted.

@@ -164,6 +164,8 @@ def losses_are_reported() -> None:
 
 def sqlite_recovers_and_calls_time_out_without_a_worker() -> None:
     database, settings = Database("delete"), CONFIG.read_text()
+    (THERE / "rotated").write_bytes(b"kept")
+    idle = os.open(HERE / "rotated", os.O_RDONLY)
     with load(database.insert_and_reconnect):
         database.await_commits()
         CONFIG.write_text("not TOML")
@@ -171,8 +173,10 @@ def sqlite_recovers_and_calls_time_out_without_a_worker() -> None:
         fails(errno.EIO, os.statvfs, HERE)
         CONFIG.write_text(settings)
         database.await_commits()
+    os.unlink(THERE / "rotated")
     database.verify()
     fcntl.flock(create(THERE / "locked"), fcntl.LOCK_EX)
+    assert os.pread(idle, 9, 0) == b"kept"
 
 
 def a_blocked_invalidation_does_not_hang_the_mount() -> None:
