@@ -329,7 +329,10 @@ pub(super) fn finish(parts: &mut Parts, id: TaskId, outcome: Outcome) {
         Continuation::Returned(ino, grant, op) => {
             locking::on_returned(parts, ino, grant, op, &outcome)
         }
-        Continuation::OrphansReported(inos) => parts.files.orphans_reported(&inos),
+        Continuation::OrphansReported(inos) => {
+            parts.files.orphans_reported(&inos);
+            handles::resume_opens(&mut parts.content_context(), &inos, outcome.is_ok());
+        }
     }
 }
 
@@ -373,7 +376,9 @@ fn report_orphans(parts: &mut Parts) {
     };
     let inos: Vec<Ino> = inos
         .into_iter()
-        .filter(|ino| !parts.files.is_open(&parts.tasks, *ino))
+        .filter(|ino| {
+            !parts.files.is_open(&parts.tasks, *ino) && !parts.files.is_being_reported(*ino)
+        })
         .collect();
     if !inos.is_empty() {
         handles::forget_orphans(&mut parts.content_context(), &inos);

@@ -60,6 +60,8 @@ pub(in crate::client) struct ContentCache {
     pub(super) unreported: BTreeMap<Ino, FsError>,
     /// Unlinked inodes that are being reported as closed, and must not be opened again.
     pub(super) reporting_orphans: BTreeSet<Ino>,
+    /// Opens that wait for such a report to end.
+    pub(super) parked_opens: Vec<(CallId, Ino, OpenFlags)>,
     pub(super) dirty_bytes: usize,
     /// Counts local writes and truncations.
     pub(super) writes: u64,
@@ -186,6 +188,10 @@ impl ContentCache {
         for ino in inos {
             self.reporting_orphans.remove(ino);
         }
+    }
+
+    pub(in crate::client) fn is_being_reported(&self, ino: Ino) -> bool {
+        self.reporting_orphans.contains(&ino)
     }
 
     /// Whether a descriptor of a file is open here.

@@ -78,10 +78,7 @@ pub(in crate::client) fn open_file(
     if cx.files.reporting_orphans.contains(&ino) {
         // A temporary file may have been linked since the leader listed it as an orphan.
         if cx.env.level >= Level::VOLUMES {
-            let then = Continuation::Open(call, Opening::of(Some(ino), flags));
-            return cx
-                .tasks
-                .spawn(then, Single::open(ino, lease_for(flags)).if_linked());
+            return cx.files.parked_opens.push((call, ino, flags));
         }
         return replies::send(cx, call, Err(FsError::Stale));
     }
@@ -147,6 +144,26 @@ pub(in crate::client) fn forget_orphans(cx: &mut ContentContext<'_>, inos: &[Ino
         if cx.files.by_ino.contains_key(ino) {
             lease::release(cx, *ino);
             cx.files.by_ino.remove(ino);
+        }
+    }
+}
+
+/// Continues the opens that waited for a report. If it failed it may still arrive, so they fail too.
+pub(in crate::client) fn resume_opens(
+    cx: &mut ContentContext<'_>,
+    inos: &[Ino],
+    is_reported: bool,
+) {
+    let parked = cx
+        .files
+        .parked_opens
+        .extract_if(.., |(_, ino, _)| inos.contains(ino));
+    let parked: alloc::vec::Vec<_> = parked.collect();
+    for (call, ino, flags) in parked {
+        if is_reported {
+            open_file(cx, call, ino, flags);
+        } else {
+            replies::send(cx, call, Err(FsError::Stale));
         }
     }
 }

@@ -23,8 +23,6 @@ pub(in crate::client) struct Single {
     /// The name that changes.
     name: Option<(Ino, Name)>,
     opens: bool,
-    /// The open fails if the inode has no links.
-    needs_link: bool,
     /// An inode to stat first, which makes other mounts commit their writes to it.
     settles: Option<Ino>,
 }
@@ -47,7 +45,6 @@ impl Single {
             attr_of: None,
             name: None,
             opens: false,
-            needs_link: false,
             settles: None,
         }
     }
@@ -79,7 +76,6 @@ impl Single {
             attr_of: None,
             name: Some(key),
             opens: false,
-            needs_link: false,
             settles: None,
         }
     }
@@ -98,13 +94,6 @@ impl Single {
         }
     }
 
-    pub(in crate::client) fn if_linked(self) -> Self {
-        Self {
-            needs_link: true,
-            ..self
-        }
-    }
-
     fn answered(&self, reply: MetaReply) -> Next {
         let reply = match reply {
             MetaReply::Done => match self.attr_of {
@@ -119,9 +108,6 @@ impl Single {
                     grant: Some(grant),
                     created: None,
                 };
-            }
-            MetaReply::Inode { attr, .. } if self.needs_link && attr.nlink == 0 => {
-                return Next::fail(FsError::Stale);
             }
             MetaReply::Inode { attr, grant } if self.opens => {
                 return Next::Opened {
