@@ -5,6 +5,7 @@ use alloc::boxed::Box;
 use super::machine::{Next, Op, OpContext, OpEvent};
 use crate::attr::{Attr, FileKind, Name};
 use crate::error::FsError;
+use crate::level::Level;
 use crate::place::{Ino, Salt};
 use crate::planted;
 use crate::request::{LeaseKind, MetaOp, MetaQuery, MetaReply, RequestBody, Seen};
@@ -294,7 +295,7 @@ impl Link {
             ino,
             dir,
             name,
-            stage: LinkStage::Kind,
+            stage: LinkStage::Start,
         }
     }
 
@@ -324,8 +325,24 @@ impl Link {
 }
 
 impl Op for Link {
+    fn cancel(&mut self, _waiting: bool) -> Option<Next> {
+        (self.stage == LinkStage::WriteBack).then(|| Next::fail(FsError::Interrupted))
+    }
+
     fn next(&mut self, cx: &mut OpContext<'_>, event: OpEvent) -> Next {
         match (event, self.stage) {
+            // A link publishes a temporary file, whose content must be durable before its name is.
+            (_, LinkStage::Start) if cx.level >= Level::VOLUMES => {
+                self.stage = LinkStage::WriteBack;
+                Next::Barrier {
+                    files: alloc::vec![self.ino],
+                    fail_on_loss: true,
+                }
+            }
+            (OpEvent::Meta(Ok(_)), LinkStage::WriteBack) => {
+                self.stage = LinkStage::Kind;
+                self.next(cx, OpEvent::Start)
+            }
             (OpEvent::Start | OpEvent::Changed | OpEvent::Woken, _) => self.request(cx),
             // The link succeeded, although all names have been removed since.
             (OpEvent::Meta(Err(FsError::NotFound)), LinkStage::Attr(kind)) => {
@@ -356,6 +373,8 @@ impl Op for Link {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LinkStage {
+    Start,
+    WriteBack,
     Kind,
     Link(FileKind),
     Attr(FileKind),

@@ -9,6 +9,7 @@ use crate::attr::{Attr, FileKind, MODE_ALL, NewInode, SetAttr};
 use crate::error::FsError;
 use crate::level::Level;
 use crate::place::Ino;
+use crate::request::{MetaOp, RequestBody};
 use crate::vfs::{Call, CallContext, Handle, OpenFlags, Outcome, RenameMode, Reply, XattrMode};
 
 fn cluster() -> Real {
@@ -186,6 +187,31 @@ fn a_temporary_file_can_be_linked_once_unless_it_is_exclusive() {
     })
     .unwrap();
     assert_eq!(link(real, file.ino), Err(FsError::NotFound));
+}
+
+#[test]
+fn a_temporary_file_is_written_back_before_it_is_linked() {
+    let real = &mut cluster();
+    let (Attr { ino, .. }, handle) = create(real, "", false).unwrap();
+    real.call(Call::Write {
+        ino,
+        handle,
+        offset: None,
+        data: "x".into(),
+        mapped: false,
+    })
+    .unwrap();
+    real.call(Call::Link {
+        ino,
+        to_dir: ROOT,
+        to_name: "f".into(),
+    })
+    .unwrap();
+    let mut before = real
+        .asked
+        .iter()
+        .take_while(|body| !matches!(body, RequestBody::MetaOp(MetaOp::Link { .. })));
+    assert!(before.any(|body| matches!(body, RequestBody::MetaOp(MetaOp::TrackedContent { .. }))));
 }
 
 #[test]

@@ -230,6 +230,9 @@ impl Real {
     fn carry(&mut self, output: port::Output) {
         match output {
             port::Output::Reply { id, outcome } => drop(self.outcomes.insert(id, outcome)),
+            port::Output::Invalidate { ino } => {
+                self.inbox.push_back(port::Input::Invalidated { ino })
+            }
             port::Output::SendMaster { message, request } => {
                 let reply = master(&request);
                 self.inbox
