@@ -53,6 +53,8 @@ pub(crate) struct Adapter {
     pub(crate) known: Arc<Known>,
     /// What LOOKUP has found, but for directories. FORGET takes nothing away: it may come after a later LOOKUP.
     pub(crate) files: Arc<Known>,
+    /// Inodes whose access ACL the kernel has read and may still cache.
+    acls: Arc<Known>,
     pub(crate) listings: Arc<Listings>,
     pub(crate) pages: Arc<PageCache>,
     pub(crate) writes: Arc<Writes>,
@@ -113,6 +115,7 @@ impl Adapter {
             numbers,
             known,
             files: Arc::default(),
+            acls: Arc::default(),
             listings: Arc::default(),
             whereabouts: Arc::default(),
             old_names: Arc::default(),
@@ -275,6 +278,7 @@ impl Adapter {
         let (files, here) = (Arc::clone(&self.files), name.to_owned());
         let (old_names, activity) = (Arc::clone(&self.old_names), self.requests.activity.clone());
         let pages = Arc::clone(&self.pages);
+        let acls = Arc::clone(&self.acls);
         let call = Call::Lookup {
             dir: numbers.ino(dir),
             name: name.as_bytes().to_vec(),
@@ -310,7 +314,10 @@ impl Adapter {
                 }
                 // What the kernel may not know yet it could not be told to drop.
                 // A LOOKUP under a new name leaves a cached ACL in place; the GETATTR that follows drops it.
-                let keep = if known.contains(number) && attr.mode & AclKind::Access.flag() == 0 {
+                let keep = if known.contains(number)
+                    && attr.mode & AclKind::Access.flag() == 0
+                    && !acls.contains(number)
+                {
                     client.keep_attr(&attr)
                 } else {
                     KEEP
@@ -334,6 +341,7 @@ impl Adapter {
     ) {
         let numbers = self.numbers;
         self.known.named(ino);
+        self.acls.forgotten(ino);
         let client = self.client.clone();
         let (pages, number, reader) = (Arc::clone(&self.pages), ino, fh.map(|_| request.pid()));
         let ino = numbers.ino(ino);
@@ -417,11 +425,22 @@ impl Adapter {
     /// A call that is answered as xattr calls are: with the length when `size` is 0.
     /// Who is not root is not shown names of `trusted.` (xattr(7)): the kernel refuses him their values itself.
     pub(crate) fn xattr(&self, request: &Request, call: Call, size: u32, reply: ReplyXattr) {
+        let acl = match &call {
+            Call::GetXattr { ino, name } if name == AclKind::Access.xattr() => {
+                Some((Arc::clone(&self.acls), self.numbers.number(*ino)))
+            }
+            _ => None,
+        };
         let is_root = request.uid() == Some(0);
         let shows = move |name: &Vec<u8>| is_root || !name.starts_with(b"trusted.");
         self.call(request, call, move |outcome| {
             let bytes = match outcome {
-                Ok(Reply::Data(bytes)) => bytes,
+                Ok(Reply::Data(bytes)) => {
+                    if let Some((acls, number)) = acl {
+                        acls.named(number);
+                    }
+                    bytes
+                }
                 Ok(Reply::Names(names)) => names
                     .into_iter()
                     .filter(shows)

@@ -51,7 +51,7 @@ pub fn inode(state: &dyn KvRead, ino: Ino) -> Result<Option<InodeRecord>, KvErro
     };
     let mut xattrs = Vec::new();
     for name in xattr::names(state, ino)? {
-        let value = state.get(&key::xattr(ino, &name))?;
+        let value = super::acl::read_xattr(state, ino, &name)?.map(Vec::from);
         xattrs.push((name, value.unwrap_or_default()));
     }
     Ok(Some(InodeRecord {

@@ -213,6 +213,13 @@ impl Tree<'_, '_> {
     }
 
     fn recount(&mut self) -> Result<(), KvError> {
+        // The fragment beside a directory's inode has the default ACL that programs see.
+        let mut acls = BTreeMap::new();
+        for (dir, _) in self.inodes.iter().filter(|(_, inode)| is_directory(inode)) {
+            let home = at(self.meta, dir.place())?;
+            let fragment = entry::fragment(&home.state, home.region.places, *dir)?;
+            acls.extend(fragment.and_then(|it| Some((*dir, it.default_acl?))));
+        }
         let (mut links, mut parents) = (BTreeMap::<Ino, u32>::new(), BTreeMap::new());
         for draft in self.meta.iter_mut() {
             let mut counts = BTreeMap::new();
@@ -226,7 +233,7 @@ impl Tree<'_, '_> {
                     *links.entry(entry.child).or_default() += 1;
                 }
             }
-            recount_fragments(draft, &self.inodes, &counts)?;
+            recount_fragments(draft, &self.inodes, &counts, &acls)?;
         }
         for (ino, inode) in &mut self.inodes {
             let nlink = links.get(ino).copied().unwrap_or(0) + 2 * u32::from(is_directory(inode));
@@ -245,6 +252,7 @@ fn recount_fragments(
     draft: &mut Draft<'_>,
     inodes: &BTreeMap<Ino, Inode>,
     counts: &BTreeMap<Ino, u64>,
+    acls: &BTreeMap<Ino, Bytes>,
 ) -> Result<(), KvError> {
     let (state, places) = (&mut draft.state, draft.region.places);
     for (key, _) in all(state, Kind::Fragment, places)? {
@@ -259,9 +267,14 @@ fn recount_fragments(
     for (dir, inode) in near.filter(|(_, inode)| is_directory(inode)) {
         let entries = counts.get(dir).copied().unwrap_or(0);
         let stored = entry::fragment(state, places, *dir)?;
-        if stored.as_ref().is_none_or(|it| it.entries != entries) {
+        let default_acl = acls.get(dir).cloned();
+        if stored
+            .as_ref()
+            .is_none_or(|it| it.entries != entries || it.default_acl != default_acl)
+        {
             let fragment = Fragment {
                 entries,
+                default_acl,
                 ..stored.unwrap_or_else(|| Fragment::of(inode))
             };
             entry::put_fragment(state, places, *dir, &fragment)?;
