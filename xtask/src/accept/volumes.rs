@@ -25,7 +25,7 @@ fails() {
     local code=0; "${@:3}" >said 2>&1 || code=$?
     [ $code = "$1" ] && grep -q -- "$2" said || { echo "${*:3}: exit code $code"; cat said; exit 1; }
 }
-soon() { for _ in $(seq 300); do eval "$1" && return; sleep 0.2; done; echo "never: $1"; exit 1; }
+soon() { local end=$((SECONDS + 60)); while [ $SECONDS -lt $end ]; do eval "$1" && return; sleep 0.2; done; echo "never: $1"; exit 1; }
 mount() { mkdir -p "$1"; "$polyfs" mount "$@" --daemon --log-file "$PWD/mount.log"; }
 trap 'echo "failed: $BASH_COMMAND"' ERR
 trap 'for point in a b sub; do "$polyfs" umount $point >/dev/null 2>&1 || true; done' EXIT
