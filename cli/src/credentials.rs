@@ -2,19 +2,23 @@
 
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use polyfs_core::security::TlsMode;
 use polyfs_node::find::{FindError, Finder};
+use polyfs_node::runtime::Net as _;
 use polyfs_runtime_tokio::{Credentials, TokioRuntime};
 
 use crate::arguments::{Command, Invocation};
 use crate::mount::{self, kept_secret};
 use crate::output::{self, usage};
 
-/// The file by which a data directory records `polyfs secure`; also the suffix of that file beside a waypoint's state.
-pub(crate) const MARKER: &str = "tls-required";
+/// The marker file of a node or waypoint that has run with TLS only. A forgotten flag must not open it to everyone.
+const SECRET_REQUIRED: &str = "secret-required";
+/// The marker file of `polyfs secure`, which also overrides `--allow-plaintext`.
+const TLS_REQUIRED: &str = "tls-required";
 
 /// Makes all connections of this process use the given credentials.
 pub(crate) fn install(invocation: &Invocation) -> anyhow::Result<()> {
@@ -75,17 +79,28 @@ pub(crate) fn print_private(text: &str) -> anyhow::Result<()> {
     output::print(text)
 }
 
-/// Applies and records `polyfs secure` by the file `marker`.
-pub(crate) fn persist_mode_in(marker: &Path) -> anyhow::Result<()> {
-    if let Some(credentials) = Credentials::installed() {
-        let persisted = credentials.persist_mode_in(marker);
-        return persisted.with_context(|| format!("cannot access {}", marker.display()));
+/// Applies and maintains the marker files. `path_of` locates one by its name.
+pub(crate) fn persist_mode(path_of: impl Fn(&str) -> PathBuf) -> anyhow::Result<()> {
+    let [enforced, used] = [TLS_REQUIRED, SECRET_REQUIRED].map(path_of);
+    let Some(credentials) = Credentials::installed() else {
+        for marker in [enforced, used] {
+            ensure!(
+                !marker.exists(),
+                "the cluster requires a secret; pass --secret-file or set POLYFS_SECRET_FILE. To allow plaintext on purpose, delete {}",
+                marker.display()
+            );
+        }
+        return Ok(());
+    };
+    let persisted = credentials.persist_mode_in(&enforced);
+    persisted.with_context(|| format!("cannot access {}", enforced.display()))?;
+    // A full disk must not keep a node from starting.
+    if credentials.tls_mode() == TlsMode::Required
+        && !used.exists()
+        && let Err(error) = std::fs::File::create(&used).and_then(|file| file.sync_all())
+    {
+        tracing::warn!(%error, file = %used.display(), "cannot record that a secret is required");
     }
-    ensure!(
-        !marker.exists(),
-        "the cluster requires a secret, as recorded in {}; pass --secret-file or set POLYFS_SECRET_FILE",
-        marker.display()
-    );
     Ok(())
 }
 

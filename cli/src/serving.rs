@@ -85,7 +85,7 @@ impl Ground {
         let store = Store::open(runtime, Arc::clone(&dir), StoreConfig::default())
             .await
             .with_context(|| what_of(data))?;
-        credentials::persist_mode_in(&data.join(credentials::MARKER))?;
+        credentials::persist_mode(|marker| data.join(marker))?;
         Ok(Self {
             runtime: runtime.clone(),
             data: data.to_path_buf(),

@@ -109,7 +109,7 @@ fn state_file(path: &Path) -> anyhow::Result<((Arc<TokioDir>, String), Lock)> {
         .with_context(|| format!("cannot create {}", parent.display()))?;
     let dir = TokioDir::open(parent).with_context(|| parent.display().to_string())?;
     let lock = lock_file(path)?;
-    credentials::persist_mode_in(&path.with_added_extension(credentials::MARKER))?;
+    credentials::persist_mode(|marker| path.with_added_extension(marker))?;
     Ok(((Arc::new(dir), name.to_owned()), lock))
 }
 

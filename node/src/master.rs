@@ -19,7 +19,7 @@ use polyfs_core::master::entry::{Entry, Reply as Applied};
 use polyfs_core::master::operator::{Answer, Request};
 use polyfs_core::master::sessions::{Input, Output, Sessions};
 use polyfs_core::master::settings;
-use polyfs_core::master::state::MasterState;
+use polyfs_core::master::state::{MasterState, tokens};
 use polyfs_core::planted;
 use polyfs_core::security::{PublicKey, TokenEntry};
 use polyfs_core::time::{Instant, Now};
@@ -126,6 +126,13 @@ impl<R: Runtime> Master<R> {
                 read_only,
                 nonce,
             } => {
+                if let Some(token) = token {
+                    // An invalid token must not cause log entries. Below level 4 there is no valid one.
+                    self.read_index().await?;
+                    if tokens::rights(&*self.state()?, token, None).is_none() {
+                        return Some(MasterReply::NoVolume);
+                    }
+                }
                 let entry = match token {
                     Some(token) => Entry::Token(TokenEntry::OpenSession {
                         token,

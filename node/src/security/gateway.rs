@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use polyfs_core::ids::SessionId;
+use polyfs_core::master::state::tokens;
 use polyfs_core::region::restrict_assertion;
 use polyfs_core::request::{Answer, Refusal};
 use polyfs_core::schema::admin;
@@ -85,17 +86,29 @@ impl<R: Runtime> Gateway<R> {
         }
     }
 
-    async fn confirm(self: Arc<Self>, token: PublicKey, session: SessionId) {
-        let request = admin::Request::Token(TokenRequest::Rights {
-            token,
-            session: Some(session),
-        });
-        let response = match self.node.ask_master(MasterRequest::Operator(request)).await {
-            Some(MasterReply::Operator(admin::Answer::Token(TokenResponse::Rights(rights)))) => {
+    /// The token's rights in the session; `None` if the master is unreachable.
+    async fn look_up(&self, token: PublicKey, session: SessionId) -> Option<Option<Rights>> {
+        // Ownership never changes, so a follower's state can confirm it while the master fails over.
+        let local = self.node.master_service().and_then(|master| master.state());
+        let session = Some(session);
+        if let Some(rights) = local.and_then(|state| tokens::rights(&state, token, session)) {
+            return Some(Some(rights));
+        }
+        let request = admin::Request::Token(TokenRequest::Rights { token, session });
+        match self
+            .node
+            .ask_master(MasterRequest::Operator(request))
+            .await?
+        {
+            MasterReply::Operator(admin::Answer::Token(TokenResponse::Rights(rights))) => {
                 Some(rights)
             }
             _ => None,
-        };
+        }
+    }
+
+    async fn confirm(self: Arc<Self>, token: PublicKey, session: SessionId) {
+        let response = self.look_up(token, session).await;
         let calls = self
             .owners
             .lock()

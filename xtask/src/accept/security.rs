@@ -117,7 +117,7 @@ fn refused(command: &mut Command, cause: &str) -> Result<()> {
 }
 
 fn secret(context: &Context) -> Result<Figure> {
-    let cluster = Cluster::secured(&context.binary, &context.scratch, 1)?;
+    let mut cluster = Cluster::secured(&context.binary, &context.scratch, 1)?;
     let (waypoint, node) = (cluster.waypoint.as_str(), cluster.address(0));
     let silent = [TcpStream::connect(waypoint)?, TcpStream::connect(node)?];
     let wrong = save(context, "wrong", &new_secret(context)?)?;
@@ -160,7 +160,11 @@ fn secret(context: &Context) -> Result<Figure> {
         let read = connection.read(&mut [0]);
         ensure!(matches!(read, Ok(0)), "a silent connection got {read:?}");
     }
-    Ok(Figure::count(commands.len() * 2, "refusals", ""))
+    let refusals = commands.len() * 2;
+    cluster.stop(0)?;
+    let mut restart = polyfs(context, &["node", "--listen", cluster.address(0), "--data"]);
+    refused(restart.arg(cluster.data(0)), "requires a secret")?;
+    Ok(Figure::count(refusals, "refusals", ""))
 }
 
 fn tokens(context: &Context) -> Result<Figure> {

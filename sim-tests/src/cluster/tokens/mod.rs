@@ -37,19 +37,26 @@ const OTHER: &str = "other";
 struct Secured {
     course: Course,
     console: Machine,
+    /// Kept from the course until their tokens exist, because it restarts every machine that is not running.
+    mounts: Vec<Machine>,
 }
 
 impl Secured {
     fn begin(world: World, plan: Plan) -> Self {
         let console = world.machine("console");
-        let course = Course::begin(world, plan, Witnesses::default());
+        let mut course = Course::begin(world, plan, Witnesses::default());
         for machine in course.machines.all() {
             course
                 .world
                 .network()
                 .set_principal(machine, Principal::Cluster);
         }
-        Self { course, console }
+        let mounts = std::mem::take(&mut course.machines.mounts);
+        Self {
+            course,
+            console,
+            mounts,
+        }
     }
 
     /// Runs `work` in a new process that authenticates as `principal`.
@@ -135,7 +142,8 @@ pub fn scenario(seed: u64, plan: Plan) -> Run {
         let cluster = Secured::begin(world, plan);
         let _listening = cluster.course.shared.seen.listen();
         cluster.form().await;
-        let course = cluster.course;
+        let mut course = cluster.course;
+        course.machines.mounts = cluster.mounts;
         for mount in &course.machines.mounts[1..] {
             course
                 .world
