@@ -191,9 +191,10 @@ class Host:
 
 
 def build_app() -> None:
-    """An image with busybox, and a directory for Docker to copy into an empty volume."""
+    """An image with busybox, flock, and a directory for Docker to copy into an empty volume."""
     sh("""mkdir -p app/{bin,seed}; cp /bin/busybox app/bin
         for name in $(busybox --list); do [ -e app/bin/$name ] || ln -s busybox app/bin/$name; done
+        cp -L --parents -t app /usr/bin/flock $(ldd /usr/bin/flock | grep -o '/lib[^ ]*')
         echo seeded >app/seed/file; chown -R 999:999 app/seed; chmod 700 app/seed""")
 
 
