@@ -58,7 +58,12 @@ fn run_script(context: &Context, steps: &str, timeout: &str) -> Result<Figure> {
     std::fs::write(&script, include_str!("scripts/keeper.py"))?;
     let mut command = process::command(&binary);
     command
-        .args(cluster.command(&["mount"]).get_args())
+        .args(
+            cluster
+                .command(&["mount"])
+                .get_args()
+                .skip_while(|word| *word != "mount"),
+        )
         .arg(&point)
         .arg("--config")
         .arg(&config);
