@@ -116,8 +116,19 @@ fn refused(command: &mut Command, cause: &str) -> Result<()> {
     Ok(())
 }
 
+fn single_node(context: &Context) -> Result<Cluster> {
+    let options = Options {
+        secure: true,
+        ..Options::default()
+    };
+    let mut cluster = Cluster::new(&context.binary, &context.scratch, options)?;
+    cluster.add(1)?;
+    cluster.until("the node serves", |status| status.health == "degraded")?;
+    Ok(cluster)
+}
+
 fn secret(context: &Context) -> Result<Figure> {
-    let mut cluster = Cluster::secured(&context.binary, &context.scratch, 1)?;
+    let mut cluster = single_node(context)?;
     let (waypoint, node) = (cluster.waypoint.as_str(), cluster.address(0));
     let silent = [TcpStream::connect(waypoint)?, TcpStream::connect(node)?];
     let wrong = save(context, "wrong", &new_secret(context)?)?;
@@ -168,7 +179,7 @@ fn secret(context: &Context) -> Result<Figure> {
 }
 
 fn tokens(context: &Context) -> Result<Figure> {
-    let cluster = Cluster::secured(&context.binary, &context.scratch, 1)?;
+    let cluster = single_node(context)?;
     cluster.ask(&["volume", "create", "app"], LIMIT)?;
     refused(
         &mut cluster.command(&["token", "create", "absent"]),
