@@ -95,7 +95,7 @@ impl GroupCommand {
         }
     }
 
-    /// Decodes it again.
+    /// Decodes the command, without its feature level.
     ///
     /// # Errors
     /// When the head is no such command, or a newer one.
@@ -103,6 +103,11 @@ impl GroupCommand {
         &self,
         what: &'static str,
     ) -> Result<T, DecodeError> {
+        if self.head.first() > Some(&COMMAND_VERSION) {
+            let (_, command): (Level, T) =
+                codec::decode_versioned(what, LoggedCommand::VERSION, &self.head)?;
+            return Ok(command);
+        }
         codec::decode_versioned(what, COMMAND_VERSION, &self.head)
     }
 
@@ -292,6 +297,15 @@ mod tests {
             };
             let (head, payload) = split_entry(&entry);
             assert_eq!(join_entry(id, head, payload), Ok(entry));
+        }
+    }
+
+    #[test]
+    fn a_command_decodes_at_every_level() {
+        let command: Command = codec::decode("command", &[1, 2, 3, 0, 4, 5, 0, 7, 9]).unwrap();
+        for level in [Level::SPLITS, Level::VOLUMES] {
+            let entry = GroupCommand::at_level(level, command.clone(), Bytes::new());
+            assert_eq!(entry.decode("command"), Ok(command.clone()));
         }
     }
 
