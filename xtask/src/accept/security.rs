@@ -133,6 +133,7 @@ fn secret(context: &Context) -> Result<Figure> {
     let silent = [TcpStream::connect(waypoint)?, TcpStream::connect(node)?];
     let wrong = save(context, "wrong", &new_secret(context)?)?;
     context.directory("mnt")?;
+    let listen = super::cluster::free_address()?;
     let commands: [&[&str]; 5] = [
         &["status", "--waypoint", waypoint],
         &["fsck", "--node", node],
@@ -143,7 +144,7 @@ fn secret(context: &Context) -> Result<Figure> {
             "--data",
             "new",
             "--listen",
-            "127.0.0.1:0",
+            &listen,
             "--waypoint",
             waypoint,
         ],
