@@ -305,14 +305,15 @@ def managers(hosts: list[Host]) -> None:
     until("the new one leads", lambda: "Leader" in new.poll("docker node ls"))
     listed = "docker info -f '{{len .Swarm.RemoteManagers}}'"
     until("one manager is left", lambda: new.poll(listed) == "1")
-    sh(f"ip link set {old.name} nomaster")
+    firewall = "INPUT -i eth0 -p tcp --dport 7790:7791 -j DROP"
+    old.sh(f"on_host iptables -A {firewall}")
     new.load_images()
     until("its node starts", lambda: new.processes("polyfs", "node"))
     assert len(json.loads((new.state / "settings.json").read_text())["waypoints"]) == 1
     time.sleep(20)  # Several times as long as a bootstrap takes.
     assert new.status()["cluster_id"] is None
     passed("an empty sole manager does not bootstrap")
-    sh(f"ip link set {old.name} master switch")
+    old.sh(f"on_host iptables -D {firewall}")
     until("it joins when the cluster is reachable", new.agent_is_healthy)
 
     third.power_on()
