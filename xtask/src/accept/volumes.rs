@@ -47,7 +47,8 @@ fails 1 'not a directory' mount sub --volume a --subdir dir/kept
 mount sub --volume a --subdir /dir/; cmp kept sub/kept; "$polyfs" umount sub
 
 fails 1 'quota exceeded' fallocate -l 1G a/big
-fails 1 'quota exceeded' dd if=/dev/zero of=a/big bs=1M count=48
+fails 1 'error writing.*quota exceeded' dd if=/dev/zero of=a/big bs=1M count=1000
+[ $(stat -c %s a/big) -le $((32 << 20)) ]
 used=$(du -sB1 a | cut -f1)
 soon '[ $(df -B1 --output=used a | tail -1) = $used ]'
 rm a/big

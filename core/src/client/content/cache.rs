@@ -42,6 +42,8 @@ pub(super) struct OpenHandle {
     pub(super) error: Option<FsError>,
     /// The same for close(2). It is separate because a child process may close an inherited descriptor.
     pub(super) error_at_close: Option<FsError>,
+    /// The quota refused a write-back, and no write(2) has returned that yet.
+    pub(super) over_quota: bool,
 }
 
 /// All files in use.
@@ -115,6 +117,7 @@ impl ContentCache {
                 opened.error.get_or_insert(error);
                 if opened.flags.write {
                     opened.error_at_close.get_or_insert(error);
+                    opened.over_quota |= error == FsError::QuotaExceeded;
                 }
             }
         }
@@ -268,6 +271,18 @@ impl ContentCache {
     /// Makes close(2) of every descriptor that writes wait until its file is durable.
     pub(in crate::client) const fn set_sync_on_close(&mut self, enabled: bool) {
         self.sync_on_close = enabled;
+    }
+
+    /// Fails one write(2) after each refusal by the quota, unless fsync has reported it. Otherwise a program that writes
+    /// until it gets an error would never stop.
+    pub(super) fn check_quota(&mut self, handle: Handle) -> Result<(), FsError> {
+        let is_due = |opened: &mut OpenHandle| {
+            core::mem::take(&mut opened.over_quota) && opened.error.is_some()
+        };
+        match self.handles.get_mut(&handle).is_some_and(is_due) {
+            true => Err(FsError::QuotaExceeded),
+            false => Ok(()),
+        }
     }
 
     /// Takes the error that close(2) has yet to report.

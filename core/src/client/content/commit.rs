@@ -387,7 +387,13 @@ fn job_failed(cx: &mut ContentContext<'_>, ino: Ino, finish: Finish, error: FsEr
     };
     replies::report_loss(cx.metadata, cx.env, ino, cause);
     match finish {
-        Finish::WriteBack(upto) => written_back(cx, ino, upto, Some(error)),
+        Finish::WriteBack(upto) => {
+            let upto = match error == FsError::QuotaExceeded {
+                true => refuse_appends(cx, ino).unwrap_or(upto),
+                false => upto,
+            };
+            written_back(cx, ino, upto, Some(error));
+        }
         Finish::Call(call) => replies::fail_waiting(cx, &call, error),
     }
     let Some(held) = held else {
@@ -400,6 +406,24 @@ fn job_failed(cx: &mut ContentContext<'_>, ino: Ino, finish: Finish, error: FsEr
     } else {
         lease::send_return(cx, ino, held.serial);
     }
+}
+
+/// The quota refused a write-back. Appends behind it fail too, so that the file ends where the saved data does.
+/// Returns the last write that was added to the refused ones.
+fn refuse_appends(cx: &mut ContentContext<'_>, ino: Ino) -> Option<u64> {
+    let is_write =
+        |call: &mut ContentCall| matches!(call, ContentCall::Write { mapped: false, .. });
+    while let Some(call) = cx.files.file(ino).queue.pop_front_if(is_write) {
+        replies::fail_waiting(cx, &call, FsError::QuotaExceeded);
+    }
+    let file = cx.files.file(ino);
+    let (first, _) = file.back.dirty.pieces().next()?;
+    if first < file.content.attr.as_ref()?.size {
+        return None;
+    }
+    let (dropped, last) = (file.back.dirty.take().len(), file.back.writes);
+    cx.files.dirty_bytes -= dropped;
+    Some(last)
 }
 
 /// Abandons a lease with a failed write once the file is clean. The new fence keeps stray data beyond the end from

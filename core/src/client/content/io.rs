@@ -45,7 +45,11 @@ pub(in crate::client) fn write(
         data,
         mapped,
     };
-    match cx.files.check_access(handle, ino, true) {
+    let mut allowed = cx.files.check_access(handle, ino, true);
+    if allowed.is_ok() && !mapped {
+        allowed = cx.files.check_quota(handle);
+    }
+    match allowed {
         Err(error) => {
             if mapped {
                 cx.files.barriers.record_loss(ino);

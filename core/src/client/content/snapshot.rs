@@ -165,6 +165,7 @@ pub(in crate::client) fn import(cx: &mut ContentContext<'_>, root: Ino, record: 
             generation: open.generation,
             error: open.error,
             error_at_close: open.error_at_close,
+            over_quota: open.error == Some(crate::error::FsError::QuotaExceeded),
         };
         cx.files.handles.insert(handle, open);
     }
