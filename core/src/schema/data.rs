@@ -23,7 +23,7 @@ impl ChunkName {
     /// Where the chunk lives among the data regions.
     #[must_use]
     pub fn place(&self) -> Place {
-        crate::place::data_place(self.ino, self.number)
+        super::place::data_place(self.ino, self.number)
     }
 
     /// Whether a range of bytes lies inside a chunk.

@@ -111,7 +111,7 @@ pub enum Step {
 /// Where a volume's rename lock is kept.
 #[must_use]
 pub fn rename_lock_place(volume: VolumeId) -> Place {
-    crate::place::data_place(Ino(u64::from(volume.0)), 0)
+    super::place::data_place(Ino(u64::from(volume.0)), 0)
 }
 
 impl TxnId {
