@@ -184,7 +184,7 @@ MODIFICATIONS: dict[str, Callable[[Path], object]] = {
 def set_id_bits(a: Path, b: Path) -> Observations:
     (a / "f").touch()
     callers = [(0, (), 0o6777), (USER, (), 0o6777), (USER, (), 0o6766), (USER, (GROUP,), 0o6766)]
-    actions = {**MODIFICATIONS, "mmap": partial(with_file, 0, store)}
+    actions: dict[str, Callable[[Path], object]] = {**MODIFICATIONS, "mmap": partial(with_file, 0, store)}
     for (name, action), (uid, groups, mode) in itertools.product(actions.items(), callers):
         os.chown(b / "f", USER, GROUP)
         os.removexattr(b / "f", "system.posix_acl_access")
