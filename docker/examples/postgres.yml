@@ -4,6 +4,9 @@
 #   docker stack deploy -c postgres.yml db
 #
 # Services on the network db_default reach it at postgres:5432.
+#
+# KEEP THE ENTRYPOINT if you adapt this file. During a partition Swarm starts a second instance while the first is still
+# running, and without single-writer.sh the two can corrupt the database.
 version: "3.8"
 
 services:

@@ -15,7 +15,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("polyfs-runtime-tokio", &["node", "store", "core"]),
     ("polyfs-runtime-sim", &["node", "store", "core"]),
     ("polyfs-fuse", &["node", "core"]),
-    ("polyfs-docker", &["node", "core"]),
+    ("polyfs-docker", &[]),
     (
         "polyfs-cli",
         &["core", "store", "node", "runtime-tokio", "fuse", "docker"],
