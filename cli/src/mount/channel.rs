@@ -207,6 +207,27 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn a_command_keeps_its_encoding_and_its_mutations_are_refused_or_round_trip() {
+        const GOLDEN: &str = concat!(
+            r#"{"Upgrade":{"info":{"path":[47],"device":"0:50","root":5,"protocol":{"minor":38,"capabilities":3}},"#,
+            r#""source":"s","volume_root":4,"generation":1}}"#
+        );
+        let recode = |bytes: &[u8]| {
+            serde_json::to_string(&serde_json::from_slice::<Command>(bytes).ok()?).ok()
+        };
+        assert_eq!(recode(GOLDEN.as_bytes()).unwrap(), GOLDEN);
+        for index in 0..GOLDEN.len() {
+            for byte in *b"\0\xff9-e,\"\\[]{}" {
+                let mut bytes = GOLDEN.as_bytes().to_vec();
+                bytes[index] = byte;
+                if let Some(text) = recode(&bytes) {
+                    assert_eq!(recode(text.as_bytes()).unwrap(), text);
+                }
+            }
+        }
+    }
+
     #[tokio::test]
     async fn a_dead_workers_messages_arrive_and_unknown_ones_are_skipped() {
         let (keeper, socket) = Channel::pair().unwrap();

@@ -170,6 +170,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_journal_of_arbitrary_bytes_loads_and_takes_changes() {
+        for byte in 0..=u8::MAX {
+            let memory = create().unwrap();
+            memory
+                .write_all_at(&vec![byte; usize::from(byte)], 0)
+                .unwrap();
+            Journal::load(&memory).unwrap().set_unsaved(Ino(7), true);
+            assert!(Journal::load(&memory).unwrap().unsaved().contains(&Ino(7)));
+        }
+    }
+
+    #[test]
     fn every_change_survives_and_slots_are_reused() {
         let memory = create().unwrap();
         let mut journal = Journal::load(&memory).unwrap();

@@ -152,6 +152,19 @@ mod tests {
     }
 
     #[test]
+    fn a_mutated_record_is_refused_or_round_trips() {
+        for index in 0..GOLDEN.len() {
+            for byte in *b"\0\xff9-e,\"\\[]{}" {
+                let mut bytes = GOLDEN.as_bytes().to_vec();
+                bytes[index] = byte;
+                if let Ok(record) = Record::decode(&bytes) {
+                    assert_eq!(Record::decode(&record.encode()).unwrap(), record);
+                }
+            }
+        }
+    }
+
+    #[test]
     fn newer_and_truncated_records_are_refused() {
         let newer = Record::decode(GOLDEN.replace('\x01', "\x02").as_bytes());
         assert!(newer.unwrap_err().to_string().contains("version 2"));
