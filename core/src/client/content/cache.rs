@@ -42,8 +42,12 @@ pub(super) struct OpenHandle {
     pub(super) error: Option<FsError>,
     /// The same for close(2). It is separate because a child process may close an inherited descriptor.
     pub(super) error_at_close: Option<FsError>,
-    /// The quota refused a write-back, and no write(2) has returned that yet.
-    pub(super) over_quota: bool,
+    /// A write-back failed with ENOSPC or EDQUOT, and no write(2) has returned that yet.
+    pub(super) out_of_space: bool,
+}
+
+pub(super) const fn is_out_of_space(error: FsError) -> bool {
+    matches!(error, FsError::NoSpace | FsError::QuotaExceeded)
 }
 
 /// All files in use.
@@ -117,7 +121,7 @@ impl ContentCache {
                 opened.error.get_or_insert(error);
                 if opened.flags.write {
                     opened.error_at_close.get_or_insert(error);
-                    opened.over_quota |= error == FsError::QuotaExceeded;
+                    opened.out_of_space |= is_out_of_space(error);
                 }
             }
         }
@@ -273,16 +277,14 @@ impl ContentCache {
         self.sync_on_close = enabled;
     }
 
-    /// Fails one write(2) after each refusal by the quota, unless fsync has reported it. Otherwise a program that writes
+    /// Fails one write(2) after each refusal for lack of space, unless fsync has reported it. Otherwise a program that writes
     /// until it gets an error would never stop.
-    pub(super) fn check_quota(&mut self, handle: Handle) -> Result<(), FsError> {
-        let is_due = |opened: &mut OpenHandle| {
-            core::mem::take(&mut opened.over_quota) && opened.error.is_some()
+    pub(super) fn check_space(&mut self, handle: Handle) -> Result<(), FsError> {
+        let Some(opened) = self.handles.get_mut(&handle) else {
+            return Ok(());
         };
-        match self.handles.get_mut(&handle).is_some_and(is_due) {
-            true => Err(FsError::QuotaExceeded),
-            false => Ok(()),
-        }
+        let is_due = core::mem::take(&mut opened.out_of_space);
+        opened.error.filter(|_| is_due).map_or(Ok(()), Err)
     }
 
     /// Takes the error that close(2) has yet to report.

@@ -48,7 +48,7 @@ fn allocate(cx: &mut ContentContext<'_>, ino: Ino, flags: OpenFlags, directory: 
         generation: file.map_or(0, |file| file.pages.generation),
         error: cx.files.unreported.get(&ino).copied(),
         error_at_close: None,
-        over_quota: false,
+        out_of_space: false,
     };
     cx.files.handles.insert(handle, opened);
     if !directory {

@@ -47,7 +47,7 @@ pub(in crate::client) fn write(
     };
     let mut allowed = cx.files.check_access(handle, ino, true);
     if allowed.is_ok() && !mapped {
-        allowed = cx.files.check_quota(handle);
+        allowed = cx.files.check_space(handle);
     }
     match allowed {
         Err(error) => {

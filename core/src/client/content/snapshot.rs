@@ -165,7 +165,7 @@ pub(in crate::client) fn import(cx: &mut ContentContext<'_>, root: Ino, record: 
             generation: open.generation,
             error: open.error,
             error_at_close: open.error_at_close,
-            over_quota: open.error == Some(crate::error::FsError::QuotaExceeded),
+            out_of_space: open.error.is_some_and(super::cache::is_out_of_space),
         };
         cx.files.handles.insert(handle, open);
     }

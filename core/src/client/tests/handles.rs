@@ -170,3 +170,28 @@ fn a_write_that_finds_no_room_fails_soon_though_an_earlier_copy_is_on_its_way() 
     net.pass(Duration::from_secs(6));
     assert_eq!(net.outcomes.get(&(0, sync)), Some(&Err(FsError::NoSpace)));
 }
+
+#[test]
+fn a_write_reports_that_an_earlier_one_found_no_space() {
+    let mut net = Net::new(1, 7);
+    let (ino, handle) = create(&mut net, 0);
+    net.cluster.no_room = true;
+    write(&mut net, 0, (ino, handle), 0, &[1; 9000]);
+    net.pass(Duration::from_secs(3));
+    net.cluster.no_room = false;
+    let next = Call::Write {
+        ino,
+        handle,
+        offset: Some(0),
+        data: "x".into(),
+        mapped: false,
+    };
+    assert_eq!(net.call(0, next.clone()), Err(FsError::NoSpace));
+    assert_eq!(net.call(0, next), Ok(Reply::Written(1)));
+    let fsync = Call::Sync {
+        ino,
+        handle: Some(handle),
+        data_only: false,
+    };
+    assert_eq!(net.call(0, fsync), Err(FsError::NoSpace));
+}
