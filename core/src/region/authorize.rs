@@ -9,7 +9,7 @@ use super::{data, intent, session, slot};
 use crate::error::FsError;
 use crate::footprint::Access;
 use crate::ids::{Fence, VolumeId};
-use crate::place::Ino;
+use crate::place::{Ino, Places};
 use crate::planted;
 use crate::request::{
     Answer, Assertion, ChunkName, DataQuery, LeaseKind, Refusal, Request, RequestBody,
@@ -108,12 +108,18 @@ fn check_inodes(
     }
     if let RequestBody::MetaOp(op) = &request.body
         && let Some(home) = op.footprint().home
-        && !DIRECTORY_NUMBERS.contains(&(home.0 & u64::from(u32::MAX)))
+        && !is_reservable(home)
     {
         // The client then reserves a number in another bucket.
         return Ok(Verdict::Respond(Answer::Refused(Refusal::Changed)));
     }
     Ok(Verdict::Allow)
+}
+
+/// Whether `MetaOp::Reserve` could have returned this number: it uses only the first cell of a bucket.
+fn is_reservable(home: Ino) -> bool {
+    let (place, number) = (home.place(), home.0 & u64::from(u32::MAX));
+    Places::ALL.contains(place) && !place.cuts_bucket() && DIRECTORY_NUMBERS.contains(&number)
 }
 
 /// The volume of an inode here. A new directory counts from its intent on, because its mkdir may have returned already.
@@ -142,4 +148,18 @@ pub fn restrict_assertion(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::place::{PLACES, Place};
+
+    #[test]
+    fn a_new_directory_needs_a_reservable_number() {
+        assert!(is_reservable(Ino::new(Place(256), 1)));
+        for (place, number) in [(256, 0), (256, u32::MAX), (257, 1), (PLACES, 1)] {
+            assert!(!is_reservable(Ino::new(Place(place), number)));
+        }
+    }
 }

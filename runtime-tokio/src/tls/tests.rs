@@ -140,6 +140,27 @@ fn a_token_may_be_wrapped_but_not_truncated() {
     assert!((0..text.len()).all(|end| parse_token(&text.as_bytes()[..end]).is_err()));
 }
 
+#[test]
+fn a_damaged_file_never_yields_another_token_or_the_same_secret() {
+    let issued = secret(OLD).issue_token("data", true).unwrap();
+    for (text, is_token) in [(issued.encode().as_str(), true), (OLD, false)] {
+        for index in 0..text.len() {
+            for byte in [0, b'\n', b'#', b'A', 0xc3, 0xff] {
+                let mut bytes = text.as_bytes().to_vec();
+                bytes[index] = byte;
+                if let Ok(token) = parse_token(&bytes) {
+                    assert!(is_token && token.public_key() == issued.public_key());
+                }
+                for key in parse_secrets(&bytes).unwrap_or_default() {
+                    assert_ne!(*key.seed, *Key::derive(OLD).seed);
+                }
+            }
+        }
+    }
+    // A lone surrogate, and half a code unit.
+    assert!(parse_secrets(&[0xff, 0xfe, 0, 0xd8, 1]).is_err());
+}
+
 #[tokio::test]
 async fn both_ends_learn_the_principal() {
     let token = token(OLD);
