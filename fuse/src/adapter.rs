@@ -329,7 +329,9 @@ impl Filesystem for Adapter {
         };
         let way = self.way_of(flags);
         let (pages, mode) = (Arc::clone(&self.pages), self.open_mode(flags));
-        let caller = self.writer(request, kill_suid_gid).with_umask(umask);
+        let mut caller = self.writer(request, kill_suid_gid).with_umask(umask);
+        // Only `tmpfile` passes an empty name.
+        caller.context.temporary = name.is_empty();
         self.call(caller, call, move |outcome| match outcome {
             Ok(Reply::Created(attr, Handle(fh))) => {
                 let (attr, fh) = (numbers.attr(&attr), FileHandle(fh));

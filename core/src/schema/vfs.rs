@@ -205,7 +205,7 @@ pub enum Call {
     /// open(2) of an existing file.
     Open { ino: Ino, flags: OpenFlags },
     /// open(2) with O_CREAT.
-    /// With an empty name it is O_TMPFILE (feature level 4), and `flags.exclusive` forbids linking the file.
+    /// With [`CallContext::temporary`] the name is empty, and `flags.exclusive` forbids linking the file.
     Create {
         dir: Ino,
         name: Name,
@@ -318,6 +318,8 @@ pub struct CallContext {
     pub umask: u16,
     /// A change of content keeps set-user-ID and set-group-ID (CAP_FSETID). Needs feature level 4.
     pub keeps_set_id: bool,
+    /// A [`Call::Create`] makes a temporary file (O_TMPFILE). Needs feature level 4.
+    pub temporary: bool,
 }
 
 impl Call {

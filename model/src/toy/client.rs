@@ -18,7 +18,7 @@ use polyfs_core::limits::CALL_DEADLINE;
 use polyfs_core::place::Ino;
 use polyfs_core::request::{Answer, Renewed};
 use polyfs_core::time::Now;
-use polyfs_core::vfs::{Call, Outcome, Reply};
+use polyfs_core::vfs::{Call, CallContext, Outcome, Reply};
 use rand::{Rng as _, RngExt as _};
 
 use super::account::Party;
@@ -490,6 +490,14 @@ impl World {
             since: now,
         };
         mount.calls.insert(id, under_way);
+        let temporary = matches!(&call, Call::Create { name, .. } if name.is_empty());
+        mount.client.set_context(
+            id,
+            CallContext {
+                temporary,
+                ..CallContext::default()
+            },
+        );
         if let Some(attr) = mount.keeps(&call, now) {
             self.mark("answered by the kernel");
             let outcome = Ok(Reply::Attr(attr));

@@ -249,6 +249,7 @@ fn content_call(parts: &mut Parts, id: CallId, call: Call) {
             parts,
             Continuation::Open(id, Opening::of(None, flags)),
             Make {
+                temporary: parts.env.context(id).temporary,
                 exclusive: flags.exclusive,
                 lease: Some(lease_for(flags)),
                 ..Make::new(dir, name, new, parts.env.context(id).umask)

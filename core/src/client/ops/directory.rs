@@ -23,6 +23,7 @@ pub(in crate::client) struct Make {
     pub(in crate::client) name: Name,
     pub(in crate::client) new: NewInode,
     pub(in crate::client) umask: u16,
+    pub(in crate::client) temporary: bool,
     pub(in crate::client) exclusive: bool,
     /// The lease that a create requests.
     pub(in crate::client) lease: Option<LeaseKind>,
@@ -39,6 +40,7 @@ impl Make {
             name,
             new,
             umask,
+            temporary: false,
             exclusive: true,
             lease: None,
             draws: 0,
@@ -72,7 +74,7 @@ impl Make {
             umask,
             ..
         } = *self;
-        let op = if name.is_empty() && lease.is_some() {
+        let op = if self.temporary && name.is_empty() {
             if cx.level < Level::VOLUMES {
                 return Next::fail(FsError::Unsupported);
             }

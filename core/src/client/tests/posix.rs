@@ -34,6 +34,7 @@ fn create(real: &mut Real, name: &str, exclusive: bool) -> Result<(Attr, Handle)
     };
     let context = CallContext {
         umask: 0o077,
+        temporary: name.is_empty(),
         keeps_set_id: false,
     };
     match real.call_with(
@@ -249,6 +250,7 @@ fn one_unprivileged_write_in_a_batch_clears_set_id_bits() {
             real.call_with(
                 CallContext {
                     umask: 0,
+                    temporary: false,
                     keeps_set_id,
                 },
                 write,
