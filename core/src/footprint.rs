@@ -7,7 +7,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use crate::acl::AclKind;
-use crate::attr::{FileKind, Name};
+use crate::attr::{FileKind, Name, SetAttr};
 use crate::ids::VolumeId;
 use crate::level::Level;
 use crate::place::{Ino, NameHash, Place, Places, Salt};
@@ -214,7 +214,11 @@ impl MetaOp {
             Self::Link { dir, salt, name, target } => {
                 Footprint { changes: vec![target.ino], needs_space: true, ..Footprint::entry(*dir, *salt, name) }
             }
-            Self::SetAttr { ino, .. } => Footprint { changes_fragments: true, ..Footprint::changing(*ino) },
+            Self::SetAttr { ino, set } => Footprint {
+                changes_fragments: true,
+                level: if set.gid == Some(SetAttr::SAME_GROUP) { Level::VOLUMES } else { Level::FIRST },
+                ..Footprint::changing(*ino)
+            },
             Self::SetXattr { ino, name, .. } | Self::RemoveXattr { ino, name } => Footprint {
                 needs_space: matches!(self, Self::SetXattr { .. }),
                 level: AclKind::of_xattr(name).map_or(Level::FIRST, |_| Level::VOLUMES),

@@ -6,7 +6,8 @@
 use std::sync::Arc;
 
 use fuser::{Errno, ReplyAttr, ReplyEmpty};
-use polyfs_core::attr::{Attr, FileKind, MODE_ALL, MODE_SGID, SetAttr, without_set_id};
+use polyfs_core::attr::{Attr, FileKind, MODE_SGID, SetAttr, without_set_id};
+use polyfs_core::level::Level;
 use polyfs_core::place::Ino;
 use polyfs_core::vfs::{Call, Outcome, Reply};
 use polyfs_node::client::ClientHandle;
@@ -46,9 +47,9 @@ fn loses_sgid(caller: Caller, attr: &Attr) -> bool {
         && has_foreign_sgid(caller, without_set_id(attr.kind, attr.mode), attr.gid)
 }
 
-fn chmod(ino: Ino, mode: Option<u16>, clear_sgid: bool) -> Call {
+fn clear(ino: Ino, like_chown: bool, clear_sgid: bool) -> Call {
     let set = SetAttr {
-        mode,
+        gid: like_chown.then_some(SetAttr::SAME_GROUP),
         clear_sgid,
         ..SetAttr::default()
     };
@@ -73,7 +74,7 @@ pub(crate) fn prerequisite(client: &ClientHandle, caller: Caller, call: &Call) -
         Call::Open { ino, flags } if flags.truncate => ino,
         _ => return None,
     };
-    loses_sgid(caller, &client.cached_attr(*ino)?).then(|| chmod(*ino, None, true))
+    loses_sgid(caller, &client.cached_attr(*ino)?).then(|| clear(*ino, false, true))
 }
 
 /// Sets an access ACL. Like chmod, this clears set-group-ID unless the caller is in the group.
@@ -94,7 +95,7 @@ pub(crate) fn set_access_acl(
         Call::GetAttr { ino },
         move |outcome| match outcome {
             Ok(Reply::Attr(attr)) if has_foreign_sgid(caller, attr.mode, attr.gid) => {
-                requests.call_after(caller, chmod(ino, None, true), call, done);
+                requests.call_after(caller, clear(ino, false, true), call, done);
             }
             Ok(_) => requests.call(caller, call, done),
             Err(_) => done(outcome),
@@ -106,20 +107,20 @@ pub(crate) fn set_access_acl(
 /// a write to a file with privileges, which is left to that write.
 pub(crate) fn set_nothing(adapter: &Adapter, caller: Caller, ino: Ino, reply: ReplyAttr) {
     let (requests, numbers) = (Arc::clone(&adapter.requests), adapter.numbers);
-    let is_chown = signals::waits_in(caller.tid, CHOWNS);
+    let is_chown =
+        adapter.client.level() >= Level::VOLUMES && signals::waits_in(caller.tid, CHOWNS);
     adapter.call(caller, Call::GetAttr { ino }, move |outcome| {
         let Ok(Reply::Attr(attr)) = outcome else {
             return reply.error(failure(outcome));
         };
-        let cleared = without_set_id(attr.kind, attr.mode);
-        let mode = (is_chown && cleared != attr.mode).then_some(cleared & MODE_ALL);
+        let like_chown = is_chown && without_set_id(attr.kind, attr.mode) != attr.mode;
         let clear_sgid = is_chown && loses_sgid(caller, &attr);
-        if (mode.is_some() || clear_sgid) && ![Some(0), Some(attr.uid)].contains(&caller.uid) {
+        if (like_chown || clear_sgid) && ![Some(0), Some(attr.uid)].contains(&caller.uid) {
             return reply.error(Errno::EPERM);
         }
         requests.call(
             caller,
-            chmod(ino, mode, clear_sgid),
+            clear(ino, like_chown, clear_sgid),
             move |outcome| match outcome {
                 Ok(Reply::Attr(attr)) => reply.attr(&KEEP, &numbers.attr(&attr)),
                 other => reply.error(failure(other)),

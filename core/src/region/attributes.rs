@@ -9,6 +9,7 @@ use super::kv::{Kv, KvError, KvRead};
 use super::xattr;
 use crate::attr::{FileKind, MODE_ALL, MODE_SGID, SetAttr, SetTime};
 use crate::error::FsError;
+use crate::level::Level;
 use crate::place::{Ino, Places};
 use crate::planted;
 use crate::request::{Answer, MetaReply};
@@ -25,7 +26,14 @@ pub(super) fn set(
     let Some(mut inode) = inode::get(state, ino)? else {
         return Ok(Answer::Meta(Err(FsError::NotFound)));
     };
+    let gid = inode.gid;
     change(&mut inode, here.time, set);
+    if set.gid == Some(SetAttr::SAME_GROUP)
+        && inode.kind != FileKind::Directory
+        && super::record::level(state)? >= Level::VOLUMES
+    {
+        inode.gid = gid;
+    }
     if set.uid.is_some() || set.gid.is_some() {
         xattr::drop_capability(state, ino)?;
     }

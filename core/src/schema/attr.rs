@@ -205,3 +205,8 @@ pub struct SetAttr {
     /// Clear set-group-id, because the caller is neither privileged nor a member of the group.
     pub clear_sgid: bool,
 }
+
+impl SetAttr {
+    /// As [`Self::gid`] of a file: keep the group, but clear privileges like any chown. Needs feature level 4.
+    pub const SAME_GROUP: u32 = u32::MAX;
+}
