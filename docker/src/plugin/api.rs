@@ -24,6 +24,15 @@ struct Request {
     opts: Option<BTreeMap<String, String>>,
 }
 
+impl Request {
+    fn parse(body: &[u8]) -> Result<Self> {
+        Ok(match body.trim_ascii() {
+            b"" | b"null" => Self::default(),
+            body => serde_json::from_slice(body).context("invalid request")?,
+        })
+    }
+}
+
 #[derive(Clone)]
 struct Driver {
     catalog: Arc<Catalog>,
@@ -50,10 +59,7 @@ async fn handle(State(driver): State<Driver>, uri: Uri, body: Bytes) -> (StatusC
 
 impl Driver {
     async fn call(&self, method: &str, body: &[u8]) -> Result<Value> {
-        let Request { name, id, opts } = match body.trim_ascii() {
-            b"" | b"null" => Request::default(),
-            body => serde_json::from_slice(body).context("invalid request")?,
-        };
+        let Request { name, id, opts } = Request::parse(body)?;
         Ok(match method {
             "/Plugin.Activate" => json!({"Implements": ["VolumeDriver"]}),
             // `docker volume prune` leaves global volumes alone.
@@ -95,5 +101,24 @@ impl Driver {
             "CreatedAt": volume.created,
             "Status": volume.details,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn damaged_requests_are_refused_without_a_panic() {
+        let valid = br#"{"Name":"db","ID":"1f","Opts":{"size":"1G"}}"#;
+        assert_eq!(Request::parse(valid).unwrap().id, "1f");
+        for index in 1..valid.len() {
+            assert!(Request::parse(&valid[..index]).is_err());
+            for byte in 0..=u8::MAX {
+                let mut damaged = *valid;
+                damaged[index] = byte;
+                assert!(Request::parse(&damaged).is_err() || byte.is_ascii());
+            }
+        }
     }
 }
