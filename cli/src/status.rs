@@ -266,6 +266,7 @@ fn not_found_json(error: &FindError) -> Value {
         }
         _ => Value::Null,
     };
+    status["volumes"] = Value::Null;
     Survey::default().annotate_json(status)
 }
 

@@ -545,12 +545,13 @@ impl SocketReceiver {
         if self.buffer.is_empty() {
             self.read_more().await?;
         }
-        if self.buffer.starts_with(&[HANDSHAKE_RECORD]) {
+        // A record begins with its type and the major version.
+        if self.buffer.starts_with(&[HANDSHAKE_RECORD, 3]) {
             way.refuse(PLAINTEXT_ONLY).await;
             Err(NetError::Denied(
                 "the peer uses TLS, but this process has no --secret-file",
             ))
-        } else if self.buffer.starts_with(&[ALERT_RECORD]) {
+        } else if self.buffer.starts_with(&[ALERT_RECORD, 3]) {
             Err(NetError::Denied(
                 "the cluster requires a secret; pass --secret-file or set POLYFS_SECRET_FILE (a mount can use --token-file)",
             ))

@@ -4,7 +4,7 @@ use openraft_rt::AsyncRuntime;
 use parking_lot::Mutex;
 use polyfs_core::level::Levels;
 use polyfs_core::limits::REQUEST_DEADLINE;
-use polyfs_core::security::Principal;
+use polyfs_core::security::{Principal, TlsMode};
 use polyfs_core::waypoint::{Reply, Request};
 use thiserror::Error;
 
@@ -83,7 +83,10 @@ impl<R: Runtime> Client<R> {
             levels: Levels::BUILD,
             request,
         };
-        let frame = message.frame(vec![PeerInfo::own(self.runtime.net()).encode()]);
+        // Waypoints use extensions only for TLS.
+        let net = self.runtime.net();
+        let extensions = (net.tls_mode() != TlsMode::Off).then(|| PeerInfo::own(net).encode());
+        let frame = message.frame(Vec::from_iter(extensions));
         let idle = self.idle.lock().take();
         let asked = async {
             // The waypoint may have closed it. All requests are idempotent.
