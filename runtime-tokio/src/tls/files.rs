@@ -171,12 +171,29 @@ fn text_of(bytes: &[u8]) -> Option<Zeroizing<String>> {
     text.ok().map(Zeroizing::new)
 }
 
-/// The lines that are neither blank nor comments, without surrounding spaces, quotes and byte order marks.
+/// The values of the lines that are neither blank nor comments.
 fn lines(text: &str) -> impl Iterator<Item = &str> {
-    let is_padding = |c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '"' | '\'');
     text.split(['\r', '\n'])
-        .map(move |line| line.trim_matches(is_padding))
-        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .map(value_of)
+        .filter(|line| !line.is_empty())
+}
+
+/// A line without its comment, its padding, and a `NAME=` before a generated secret or token.
+fn value_of(line: &str) -> &str {
+    let is_padding = |c: char| {
+        c.is_whitespace() || matches!(c, '\u{feff}' | '"' | '\'' | '\u{2018}'..='\u{201f}')
+    };
+    let line = line.trim_matches(is_padding);
+    let mut hashes = line.match_indices('#').map(|(at, _)| &line[..at]);
+    let uncommented =
+        hashes.find(|before| before.is_empty() || before.ends_with(char::is_whitespace));
+    let line = uncommented.unwrap_or(line).trim_matches(is_padding);
+    let assigned = line
+        .split_once('=')
+        .map(|(_, value)| value.trim_matches(is_padding));
+    assigned
+        .filter(|value| value.starts_with("polyfs-"))
+        .unwrap_or(line)
 }
 
 /// Reads and parses a file.

@@ -85,6 +85,8 @@ fn a_secret_is_accepted_as_editors_save_it() {
     for saved in [
         text.clone().into_bytes(),
         format!("# production\n\n \t\"{text}\"\u{a0} \r").into_bytes(),
+        format!("export POLYFS_SECRET='{text}' # prod").into_bytes(),
+        format!("\u{201c}{text}\u{201d}").into_bytes(),
         windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
         windows.encode_utf16().flat_map(u16::to_be_bytes).collect(),
         windows.into_bytes(),
