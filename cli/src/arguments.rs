@@ -52,6 +52,9 @@ pub(crate) enum Command {
     /// Unmount a filesystem. If `polyfs up` mounted it, its node and waypoint stop too.
     Umount(Umount),
     /// Switch a running `polyfs mount` to the installed binary and reread its configuration, without failing any call.
+    ///
+    /// The mount keeps its original flags. --config, --secret-file and --token-file have no effect here: change the files
+    /// that the mount was started with.
     Reload {
         /// The mount point.
         mountpoint: PathBuf,

@@ -45,7 +45,10 @@ pub(crate) fn run(mountpoint: &Path) -> anyhow::Result<()> {
         read.is_ok_and(|len| len > 0),
         "the keeper of {shown} did not respond; it may be paused or have ended"
     );
-    ensure!(response == SUCCESS, "cannot reload {shown}: {response}");
+    ensure!(
+        response == SUCCESS,
+        "cannot reload {shown}: {response} (see also the mount's log)"
+    );
     output::print(&format!("upgraded {shown}"))
 }
 

@@ -174,7 +174,7 @@ async fn reach_again(options: &Mount, inheritance: &Inheritance) -> anyhow::Resu
     let (found, mounted) = (source(options, &access), &inheritance.source);
     ensure!(
         found == *mounted,
-        "the settings now lead to {found}, but {mounted} is mounted"
+        "the configuration selects {found}, but {mounted} is mounted; restore it, or unmount and mount again"
     );
     Ok(access)
 }
