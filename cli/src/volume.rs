@@ -118,9 +118,22 @@ fn code(error: &anyhow::Error) -> &'static str {
     }
 }
 
+/// A limit in the largest unit that divides it, so that it reads much as it was typed.
+fn exact_size(size: u64) -> String {
+    let mut best: (u64, String) = (1, String::new());
+    for (power, prefix) in (1_u32..).zip(["K", "M", "G", "T", "P"]) {
+        for (unit, infix) in [(1000_u64.pow(power), ""), (1024_u64.pow(power), "i")] {
+            if size.is_multiple_of(unit) {
+                best = (unit, format!("{prefix}{infix}"));
+            }
+        }
+    }
+    format!("{} {}B", size / best.0, best.1)
+}
+
 fn limits(quota: Quota) -> [String; 2] {
     [
-        quota.bytes.map(bytes),
+        quota.bytes.map(exact_size),
         quota.files.map(|count| count.to_string()),
     ]
     .map(|limit| limit.unwrap_or_else(|| "none".into()))
@@ -269,4 +282,14 @@ pub(crate) async fn resolve_subdir(
         };
     }
     Ok(dir)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn limits_are_printed_exactly() {
+        for text in ["20 GB", "32 MiB", "1500 MB", "2 TiB", "9001 B"] {
+            assert_eq!(super::exact_size(crate::units::size(text).unwrap()), text);
+        }
+    }
 }

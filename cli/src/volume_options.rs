@@ -34,7 +34,7 @@ pub(crate) enum VolumeCommand {
         limits: Limits,
     },
     /// Remove an unmounted volume. It can be restored for 24 hours; then its data is deleted.
-    #[command(visible_alias = "rm")]
+    #[command(visible_aliases = ["rm", "delete"])]
     Remove {
         #[command(flatten)]
         target: Target,
