@@ -100,7 +100,7 @@ pub(crate) fn listening_here(text: &str) -> Result<SocketAddr, String> {
 /// `HOST:PORT` that somebody dials.
 pub(crate) fn dialled(text: &str) -> Result<String, String> {
     if text.is_empty() {
-        return Err("it is empty; use HOST:PORT, and check for a stray comma or an empty environment variable".into());
+        return Err("it is empty; use HOST:PORT, remove a stray comma, or unset the empty environment variable".into());
     }
     let host = split(text)?;
     match host.parse::<IpAddr>() {
