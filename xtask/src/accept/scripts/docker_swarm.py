@@ -86,6 +86,15 @@ def await_health(hosts: list[Host]) -> None:
         status = hosts[0].status()
         return status.get("health") == "ok" and len(status["nodes"]) == len(hosts)
 
+    def has_settled() -> bool:
+        """A manager that returns can force Swarm into an election."""
+        views = "".join(host.poll("docker node ls") + "\n" for host in hosts)
+        count = views.count("HOSTNAME")
+        has_all_managers = views.count("Reachable") == count * (count - 1)
+        is_ready = views.count("Ready") == count * len(hosts) > 0
+        return is_ready and has_all_managers and "Unreachable" not in views
+
+    until("the swarm has settled", has_settled)
     until(f"{len(hosts)} nodes are healthy", is_healthy)
     until("all agents are healthy", lambda: all(map(Host.agent_is_healthy, hosts)))
 
