@@ -216,6 +216,7 @@ impl<R: Runtime> Finder<R> {
     /// What the last round came to.
     pub async fn find(&self) -> Result<Found, FindError> {
         let give_up = self.runtime.now().mono + FIND_DEADLINE;
+        let mut previous: Option<FindError> = None;
         loop {
             let left = give_up.since(self.runtime.now().mono);
             let error = match self.round(left).await {
@@ -223,12 +224,17 @@ impl<R: Runtime> Finder<R> {
                 Err(error @ (FindError::NobodyToAsk | FindError::Denied { .. })) => {
                     return Err(error);
                 }
+                // A round that the deadline cut short does not show that the waypoints are down.
+                Err(error @ FindError::NoWaypoint(_)) if left < ASK_DEADLINE => {
+                    previous.take().unwrap_or(error)
+                }
                 Err(error) => error,
             };
             if self.runtime.now().mono + PAUSE >= give_up {
                 return Err(error);
             }
             tracing::info!(%error, "no cluster was found yet");
+            previous = Some(error);
             self.runtime.sleep(PAUSE).await;
         }
     }
