@@ -38,6 +38,10 @@ async fn empty_all_logs(cluster: &Cluster) {
 
 /// Three nodes whose many regions have gone quiet, and a directory that lies in them.
 async fn many_at_rest() -> (Cluster, Mount, Ino) {
+    at_rest_with(FILES).await
+}
+
+async fn at_rest_with(files: usize) -> (Cluster, Mount, Ino) {
     let mut cluster = Cluster::found(70).await;
     cluster.join().await;
     cluster.join().await;
@@ -52,7 +56,7 @@ async fn many_at_rest() -> (Cluster, Mount, Ino) {
         .await;
     let mount = cluster.mount(1).await;
     let dir = mount.make_dir("dir").await;
-    for number in 0..FILES {
+    for number in 0..files {
         mount
             .write(dir, &format!("before {number}"), b"small")
             .await;
@@ -65,7 +69,8 @@ async fn many_at_rest() -> (Cluster, Mount, Ino) {
 #[test]
 fn a_shelved_leader_with_an_empty_log_copies_nothing() {
     once(async {
-        let (cluster, mount, dir) = many_at_rest().await;
+        // A mount keeps its regions awake unless it uses more than eight.
+        let (cluster, mount, dir) = at_rest_with(2 * FILES).await;
         empty_all_logs(&cluster).await;
         tokio::time::sleep(REST).await;
         let is_bare = |group: &_| {
@@ -83,7 +88,7 @@ fn a_shelved_leader_with_an_empty_log_copies_nothing() {
         for number in 0..FILES {
             mount.write(dir, &format!("after {number}"), b"small").await;
         }
-        assert_eq!(mount.names(dir).await, 2 * FILES);
+        assert_eq!(mount.names(dir).await, 3 * FILES);
     });
 }
 
