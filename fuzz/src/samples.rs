@@ -23,9 +23,19 @@ fn byte(dice: &mut Dice) -> u8 {
     }
 }
 
+/// Only 0 and 1, which every flag, option and length accepts. Large records need this.
+fn bit(dice: &mut Dice) -> u8 {
+    u8::from(dice.below(2) == 0)
+}
+
 /// Random bytes that are a value, of this variant if any is given.
-fn sample(dice: &mut Dice, decoder: &Decoder, variant: Option<u8>) -> Option<Vec<u8>> {
-    let mut bytes: Vec<u8> = (0..BYTES).map(|_| byte(dice)).collect();
+fn sample(
+    dice: &mut Dice,
+    decoder: &Decoder,
+    variant: Option<u8>,
+    draw: fn(&mut Dice) -> u8,
+) -> Option<Vec<u8>> {
+    let mut bytes: Vec<u8> = (0..BYTES).map(|_| draw(dice)).collect();
     if let Some(variant) = variant {
         bytes[0] = variant;
     }
@@ -47,7 +57,9 @@ fn sample(dice: &mut Dice, decoder: &Decoder, variant: Option<u8>) -> Option<Vec
 pub fn of_each_variant(dice: &mut Dice, decoder: &Decoder) -> Vec<Vec<u8>> {
     let of_variant = |variant: usize| {
         let variant = u8::try_from(variant).expect("few variants");
-        let found = (0..TRIES_FOR_VARIANT).find_map(|_| sample(dice, decoder, Some(variant)));
+        let found = [byte, bit].into_iter().find_map(|draw| {
+            (0..TRIES_FOR_VARIANT).find_map(|_| sample(dice, decoder, Some(variant), draw))
+        });
         found.unwrap_or_else(|| panic!("{}: no variant {variant}", decoder.name))
     };
     (0..(decoder.variants)()).map(of_variant).collect()
@@ -60,11 +72,13 @@ pub fn of_each_variant(dice: &mut Dice, decoder: &Decoder) -> Vec<Vec<u8>> {
 #[must_use]
 pub fn of(dice: &mut Dice, decoder: &Decoder) -> Vec<Vec<u8>> {
     let mut samples = of_each_variant(dice, decoder);
-    for _ in 0..TRIES {
-        if samples.len() >= SAMPLES {
-            break;
+    for draw in [byte, bit] {
+        for _ in 0..TRIES {
+            if samples.len() >= SAMPLES {
+                break;
+            }
+            samples.extend(sample(dice, decoder, None, draw));
         }
-        samples.extend(sample(dice, decoder, None));
     }
     assert!(
         !samples.is_empty(),
