@@ -63,7 +63,7 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<region::command::RegionRecord>("descriptor with level"),
     Decoder::of::<records::Inode>("inode"),
     Decoder::of::<(records::Inode, records::Blocks)>("inode with blocks"),
-    Decoder::of::<(records::Fragment, Option<bytes::Bytes>)>("fragment with ACL"),
+    Decoder::of::<(records::Fragment, Option<bytes::Bytes>)>("ACL fragment"),
     Decoder::of::<records::BlockRun>("block bitmap"),
     Decoder::of::<records::Entry>("entry"),
     Decoder::of::<records::Fragment>("fragment"),
