@@ -93,7 +93,7 @@ pub enum Message<R: RaftTypes> {
     },
     /// The single request on a connection to a waypoint.
     Ask {
-        /// [`WIRE_VERSION`].
+        /// The sender's wire version.
         version: u16,
         /// The feature levels that the sender supports.
         levels: Levels,
