@@ -20,6 +20,8 @@ impl Level {
     pub const RESILIENCE: Self = Self(3);
     /// Request and command headers, ACLs and the other new file operations, volumes and tokens.
     pub const VOLUMES: Self = Self(4);
+    /// Batched and deferred metadata operations, prefetching, follower reads and server-side copies.
+    pub const BATCHES: Self = Self(5);
 }
 
 impl fmt::Display for Level {
@@ -41,7 +43,7 @@ impl Levels {
     /// The levels that this build supports.
     pub const BUILD: Self = Self {
         oldest: Level::FIRST,
-        newest: Level::VOLUMES,
+        newest: Level::BATCHES,
     };
 
     /// Caps the range at `newest`, keeping at least the oldest level.
