@@ -183,7 +183,8 @@ impl MetaOp {
             }
             Self::Make { dir, salt, name, new, home, lease, .. }
             | Self::MakeWithUmask { dir, salt, name, new, home, lease, .. } => Footprint {
-                level: if matches!(self, Self::Make { .. }) { Level::FIRST } else { Level::VOLUMES },
+                level: if new.kind == FileKind::Directory && home.is_none() { Level::BATCHES }
+                    else if matches!(self, Self::Make { .. }) { Level::FIRST } else { Level::VOLUMES },
                 counts_subdirs: new.kind == FileKind::Directory,
                 creates: true,
                 needs_space: true,

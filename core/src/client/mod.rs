@@ -113,6 +113,11 @@ impl Client {
         self.parts.locks.delegations.set_threshold(call);
     }
 
+    /// Places every new directory in a random region. By default, only those in the volume's root leave their parent's.
+    pub const fn scatter_directories(&mut self, enabled: bool) {
+        self.parts.metadata.hints.scatters_dirs = enabled;
+    }
+
     /// Declares that the driver loses no message silently: each [`Output::Send`] ends in a response or in
     /// [`Input::Undelivered`]. The client then never repeats a read or write of file data on a live connection.
     pub const fn use_reliable_transport(&mut self) {

@@ -16,6 +16,9 @@ use crate::region::split::{Seat, Split};
 use crate::request::Space;
 use crate::time::Instant;
 
+/// A region with fewer whole buckets scatters its subdirectories. They would share buckets, which a split must then cut.
+const SPARE_BUCKETS_MIN: usize = 1024;
+
 /// Where and when the message that produced a response was sent.
 #[derive(Clone, Debug)]
 pub(super) struct Route {
@@ -226,6 +229,12 @@ impl RegionMap {
         nodes.get(after).copied()
     }
 
+    /// Whether the region of this place is wide enough to keep its own subdirectories.
+    pub(super) fn has_spare_buckets(&self, place: Place) -> bool {
+        self.find(Space::Meta, place)
+            .is_some_and(|line| line.places.whole_buckets().len() >= SPARE_BUCKETS_MIN)
+    }
+
     /// Buckets for new directories: whole ones of one meta region drawn at random.
     pub(super) fn draw_buckets(&self, rng: &mut Rng, count: usize) -> Vec<Bucket> {
         let regions: Vec<_> = self
@@ -267,6 +276,23 @@ mod tests {
     use alloc::vec;
 
     use super::*;
+
+    #[test]
+    fn a_narrow_region_scatters_its_subdirectories() {
+        for (buckets, keeps) in [(1023, false), (1024, true)] {
+            let end = Bucket(buckets).places().start;
+            let mut map = RegionMap::default();
+            map.replace(vec![RegionLine {
+                group: GroupId(1),
+                space: Space::Meta,
+                places: Places { start: 0, end },
+                epoch: Epoch(1),
+                replicas: Vec::new(),
+                leader: None,
+            }]);
+            assert_eq!(map.has_spare_buckets(Place(0)), keeps);
+        }
+    }
 
     #[test]
     fn who_has_served_outlasts_one_word_of_the_master_and_no_more() {

@@ -24,6 +24,7 @@ mod data;
 mod entry;
 mod fences;
 pub mod garbage;
+mod home;
 mod inode;
 mod intent;
 pub mod key;

@@ -12,6 +12,7 @@ use super::step::Against;
 use super::{acl, attributes, inode, intent};
 use crate::attr::{Attr, FileKind, MODE_SGID, Name, NewInode, SetAttr};
 use crate::error::FsError;
+use crate::level::Level;
 use crate::limits::{NAME_BYTES_MAX, SYMLINK_BYTES_MAX};
 use crate::place::{Ino, Places, Salt};
 use crate::planted;
@@ -244,7 +245,7 @@ fn make(
     at: Named<'_>,
     new: &NewInode,
     umask: u16,
-    home: Option<(Ino, Salt)>,
+    mut home: Option<(Ino, Salt)>,
     exclusive: bool,
     time: Timestamp,
 ) -> Result<Plan, KvError> {
@@ -262,6 +263,13 @@ fn make(
         }
         Err(FsError::NotFound) => {}
         Err(error) => return fail(error),
+    }
+    if new.kind == FileKind::Directory && home.is_none() && super::level(state)? >= Level::BATCHES {
+        home = super::home::choose(state, places, at, time)?;
+        if home.is_none() {
+            // The client then reserves a number in another region.
+            return Ok(Plan::Against(Against::Changed));
+        }
     }
     let (attr, mut planned) = match create(state, places, at, new, umask, home, time)? {
         Ok(created) => created,

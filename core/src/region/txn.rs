@@ -15,6 +15,7 @@ use super::step::{self, Against, Here};
 use super::touch;
 use super::{inode, intent, orphan};
 use crate::attr::FileKind;
+use crate::level::Level;
 use crate::place::{Ino, Places};
 use crate::planted;
 use crate::request::{Answer, MetaOp, MetaReply, Refusal};
@@ -162,9 +163,9 @@ fn prepare(
         .filter(|step| !matches!(step, Step::InVolume { .. }))
     {
         intent::put(state, places, txn, step)?;
-        // A directory's number is reserved already. A whiteout's must not be given out again before the decision.
+        // The number must not be given out again before the decision. Below level 5, a directory's is always reserved.
         if let Step::Create { ino, new, .. } = step
-            && new.kind != FileKind::Directory
+            && (new.kind != FileKind::Directory || record::level(state)? >= Level::BATCHES)
         {
             inode::claim_number(state, *ino)?;
         }

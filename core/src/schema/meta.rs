@@ -80,7 +80,7 @@ pub enum MetaOp {
     Reserve { buckets: Vec<Bucket> },
     /// Creates an inode and its entry. For a directory, `home` is a reserved number and a new salt; other inodes get a
     /// number at their entry's place during apply. Unless `exclusive`, an existing regular file is opened instead. `lease`
-    /// requests its content lease.
+    /// requests its content lease. From level 5, apply places a directory without a `home` in this region.
     Make {
         dir: Ino,
         salt: Salt,

@@ -129,6 +129,8 @@ impl World {
         };
         let mut client = Client::new(config.clone(), seed, self.now());
         client.set_level(Levels::BUILD.newest);
+        // Scattered directories need transactions.
+        client.scatter_directories(!seed.is_multiple_of(3));
         client.delegate_locks_from(self.config.delegate_locks_from);
         let mount = Mount {
             client,

@@ -23,6 +23,7 @@ pub const MARKS: &Table = &[
         "P4",
         &[
             "directory cut",
+            "directory placed with its parent",
             "name found, inode elsewhere",
             "part of a directory shown",
             "set in all fragments",
@@ -196,7 +197,20 @@ fn of_command(body: &CommandBody) -> Option<&'static str> {
         CommandBody::Meta(MetaOp::Rename {
             mode: RenameMode::Exchange,
             ..
-        }) => Some("exchange"),
+        })
+        | CommandBody::Begin {
+            op:
+                MetaOp::Rename {
+                    mode: RenameMode::Exchange,
+                    ..
+                },
+            ..
+        } => Some("exchange"),
+        CommandBody::Meta(op @ MetaOp::Make { home: None, .. })
+            if op.footprint().counts_subdirs =>
+        {
+            Some("directory placed with its parent")
+        }
         CommandBody::Meta(MetaOp::NotOpen { .. }) => Some("orphan disowned"),
         CommandBody::Meta(MetaOp::ReturnLocks {
             locks, recalled, ..

@@ -101,6 +101,7 @@ pub(in crate::client) fn step(parts: &mut Parts, id: TaskId, event: OpEvent, rou
     };
     let mut cx = OpContext {
         level: parts.env.level,
+        root: parts.session.live().map(|live| live.root),
         hints: &mut parts.metadata.hints,
         rng: &mut parts.env.rng,
         regions: &parts.regions,

@@ -29,6 +29,8 @@ pub(in crate::client) struct Hints {
     pub(in crate::client) paths: Paths,
     /// Reserved numbers for directories to be made.
     pub(in crate::client) reserved_dirs: Vec<Ino>,
+    /// Every new directory goes to a random region, not only those at the top level.
+    pub(in crate::client) scatters_dirs: bool,
     /// The highest file time this mount has seen.
     seen: Timestamp,
 }

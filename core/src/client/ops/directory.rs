@@ -1,4 +1,4 @@
-//! Creates inodes, using reserved numbers for directories (P4), and lists directories across regions.
+//! Creates inodes, using reserved numbers for scattered directories (P4), and lists directories across regions.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -7,7 +7,7 @@ use super::machine::{Next, Op, OpContext, OpEvent};
 use crate::attr::{Attr, FileKind, Name, NewInode};
 use crate::error::FsError;
 use crate::level::Level;
-use crate::place::{Cookie, Ino, Place, Places, Salt};
+use crate::place::{Cookie, Ino, NameHash, Place, Places, Salt};
 use crate::request::{LeaseKind, MetaOp, MetaQuery, MetaReply, RequestBody, Seen};
 use crate::vfs::{DirEntry, Reply};
 
@@ -55,12 +55,22 @@ impl Make {
         self.lease.is_some() && caller != 0 && caller != attr.uid
     }
 
+    /// Whether the entry's region places the new directory. The top level is scattered, to spread load.
+    fn stays_with_parent(&self, cx: &OpContext<'_>, salt: Salt) -> bool {
+        let place = NameHash::of(salt, &self.name).place(self.dir);
+        cx.level >= Level::BATCHES
+            && self.draws == 0
+            && !cx.hints.scatters_dirs
+            && cx.root != Some(self.dir)
+            && cx.regions.has_spare_buckets(place)
+    }
+
     fn request(&mut self, cx: &mut OpContext<'_>) -> Next {
         let Some(salt) = cx.hints.salt(self.dir) else {
             return Next::Salt(self.dir);
         };
         let mut home = None;
-        if self.new.kind == FileKind::Directory {
+        if self.new.kind == FileKind::Directory && !self.stays_with_parent(cx, salt) {
             let Some(ino) = cx.hints.reserved_dirs.pop() else {
                 return self.reserve(cx);
             };

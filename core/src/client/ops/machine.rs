@@ -80,6 +80,8 @@ pub(in crate::client) struct OpContext<'a> {
     /// The range of the region that sent the response.
     pub(in crate::client) answered: Option<Places>,
     pub(in crate::client) level: Level,
+    /// The root of the volume, while a session is open.
+    pub(in crate::client) root: Option<Ino>,
 }
 
 /// A call's state machine.

@@ -20,6 +20,7 @@ mod held;
 mod interrupts;
 mod locks;
 mod lost;
+mod mkdir;
 mod names;
 mod outages;
 mod pages;

@@ -36,6 +36,8 @@ pub(super) struct Real {
     pub now: Now,
     /// What the mount has asked of regions.
     pub asked: Vec<RequestBody>,
+    /// The entries of all regions, in order.
+    pub logged: Vec<region::command::CommandBody>,
     /// While there is one, answers wait here.
     pub held_back: Option<Vec<port::Input>>,
     /// No lease frame reaches this region.
@@ -129,6 +131,7 @@ impl Real {
             client: Client::new(config, 1, now),
             now,
             asked: Vec::new(),
+            logged: Vec::new(),
             held_back: None,
             mute: None,
             named: BTreeSet::new(),
@@ -304,6 +307,7 @@ impl Real {
                 } => {
                     let (state, _) = self.regions.get_mut(&group).unwrap();
                     let applied = region::apply(state, &command, &payload).unwrap();
+                    self.logged.push(command.body);
                     self.give(group, Input::Applied { token, applied });
                 }
                 Output::ReadIndex { token } => self.give(group, Input::ReadReady { token }),

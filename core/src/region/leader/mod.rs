@@ -27,6 +27,7 @@ mod quota;
 mod reclaim;
 mod restricted;
 mod show;
+mod spanning;
 #[cfg(test)]
 mod tests;
 mod transaction;

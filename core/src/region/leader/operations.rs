@@ -158,6 +158,16 @@ impl Leader {
                     command.body = CommandBody::Meta(MetaOp::Volume(VolumeOp { place, action }));
                 }
             }
+            if super::spanning::spans_regions(state, self.descriptor.places, self.level, &command)?
+                && command.slot.is_some()
+            {
+                return self.operation_applied(
+                    now,
+                    state,
+                    operation,
+                    Applied::Distributed(Vec::new()),
+                );
+            }
         }
         let payload = operation.payload.clone();
         let aside = operation.header.aside.clone();
