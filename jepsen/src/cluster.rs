@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::Signal;
 use polyfs_processes::cluster::{Cluster as Driver, Host, Hosts, Options};
+use polyfs_processes::metadata::Metadata;
 use polyfs_processes::mount::{Mount, unmount};
 
 use crate::client::Cache;
@@ -32,6 +33,7 @@ pub(crate) struct Plan {
     pub(crate) own_disks: bool,
     /// Use a secret, and so TLS.
     pub(crate) secure: bool,
+    pub(crate) metadata: Metadata,
     /// Whether clients use the page cache.
     pub(crate) cache: Cache,
 }
@@ -129,8 +131,18 @@ impl Cluster {
         };
         let mut driver = Driver::new(&plan.binary, &home, options)?;
         driver.add(nodes)?;
+        if plan.metadata == Metadata::Deferred {
+            driver.set_metadata(plan.metadata)?;
+        }
         let _spare = driver.define_node()?;
-        let seat = |mount| Arc::new(Seat::new(&home.join(mount_name(mount)), plan.cache, log));
+        let seat = |mount| {
+            Arc::new(Seat::new(
+                &home.join(mount_name(mount)),
+                plan.cache,
+                plan.metadata,
+                log,
+            ))
+        };
         let mut cluster = Self {
             mounts: (0..mounts).map(|_| None).collect(),
             seats: (0..mounts).map(seat).collect(),

@@ -17,6 +17,9 @@ use serde::{Deserialize, Serialize};
 use crate::log::{Noted, Timing};
 use crate::run::Outcome;
 
+/// Beside history.jsonl, if mounts of a deferred volume were killed.
+const LOSSES: &str = "losses.json";
+
 /// A line of history.jsonl.
 #[derive(Serialize, Deserialize)]
 struct Line {
@@ -39,6 +42,10 @@ pub(crate) fn write(home: &Path, outcome: &Outcome) -> Result<()> {
         writeln!(lines)?;
     }
     lines.flush()?;
+    let losses = noted.history.tail_losses();
+    if !losses.is_empty() {
+        std::fs::write(home.join(LOSSES), serde_json::to_vec_pretty(losses)?)?;
+    }
     std::fs::write(
         home.join("faults.json"),
         serde_json::to_vec_pretty(&noted.faults)?,
@@ -66,8 +73,12 @@ pub(crate) fn read(path: &Path) -> Result<(History, Ino)> {
         Call::Lookup { dir, .. } | Call::Make { dir, .. } | Call::Create { dir, .. } => Some(*dir),
         _ => None,
     });
+    let losses = match std::fs::read(path.with_file_name(LOSSES)) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+        bytes => serde_json::from_slice(&bytes.context(LOSSES)?).context(LOSSES)?,
+    };
     Ok((
-        History::of(events),
+        History::of(events).with_tail_losses(losses),
         root.context("nothing was done in the root directory")?,
     ))
 }

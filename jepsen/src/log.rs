@@ -184,6 +184,11 @@ impl Log {
         noted.history.locks_gone(mount);
     }
 
+    /// A killed mount may have lost its last metadata changes.
+    pub(crate) fn may_lose_tail(&self, mount: ClientId) {
+        self.noted.lock().history.may_lose_tail(mount, true);
+    }
+
     /// What a dead mount had not synced may be gone: the content of those files is not judged any more.
     pub(crate) fn lost_unsynced(&self, mount: ClientId) {
         self.noted.lock().history.died(mount);

@@ -29,6 +29,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use clap::{Parser, Subcommand};
 use nix::sys::stat::{Mode, umask};
+use polyfs_processes::metadata::Metadata;
 
 use client::Cache;
 use figures::Figures;
@@ -100,6 +101,9 @@ struct Run {
     /// Give the cluster a secret, so that every connection uses TLS
     #[arg(long)]
     secure: bool,
+    /// The volume's metadata mode: durable or deferred
+    #[arg(long, default_value = "durable", value_name = "MODE")]
+    metadata: Metadata,
     /// Leave the nodes' data of failed runs in place too: some GB each
     #[arg(long)]
     keep: bool,
@@ -235,6 +239,7 @@ fn one(
             Cache::Bypassed
         },
         secure: arguments.secure,
+        metadata: arguments.metadata,
         slack: arguments.slack,
         seed: arguments.seed,
     };

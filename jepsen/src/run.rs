@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use nix::sched::{CloneFlags, unshare};
+use polyfs_processes::metadata::Metadata;
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
@@ -41,6 +42,7 @@ pub(crate) struct Setup {
     pub(crate) cache: Cache,
     /// Use a secret, and so TLS.
     pub(crate) secure: bool,
+    pub(crate) metadata: Metadata,
     /// Gaps may be so many times as long as they should.
     pub(crate) slack: u32,
     /// What is drawn by chance: the same calls and faults, though not at the same moments.
@@ -73,6 +75,7 @@ pub(crate) fn run(setup: &Setup) -> Result<Outcome> {
         mounts: setup.mounts,
         own_disks: setup.nemesis.fills_disks(),
         secure: setup.secure,
+        metadata: setup.metadata,
         cache: setup.cache,
     };
     let mut cluster = Cluster::start(&plan, &log)?;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use parking_lot::RwLock;
 use polyfs_model::history::ClientId;
+use polyfs_processes::metadata::Metadata;
 use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 
@@ -30,6 +31,7 @@ pub(crate) struct Seat {
     leave: Arc<AtomicBool>,
     over: AtomicBool,
     cache: Cache,
+    metadata: Metadata,
     log: Log,
 }
 
@@ -41,13 +43,14 @@ fn next() -> ClientId {
 
 impl Seat {
     /// A place for a mount.
-    pub(crate) fn new(path: &Path, cache: Cache, log: &Log) -> Self {
+    pub(crate) fn new(path: &Path, cache: Cache, metadata: Metadata, log: &Log) -> Self {
         Self {
             path: path.to_owned(),
             mounted: RwLock::default(),
             leave: Arc::default(),
             over: AtomicBool::new(false),
             cache,
+            metadata,
             log: log.clone(),
         }
     }
@@ -96,6 +99,9 @@ impl Seat {
             // With O_DIRECT a write is committed when it returns (P9).
             if self.cache == Cache::Used {
                 self.log.lost_unsynced(dead);
+            }
+            if self.metadata == Metadata::Deferred {
+                self.log.may_lose_tail(dead);
             }
             self.log.died(dead);
         }

@@ -51,12 +51,24 @@ pub struct Event {
     pub ended: Option<(u64, Outcome)>,
 }
 
+/// A moment at which a mount of a deferred volume may have lost its last metadata changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TailLoss {
+    /// The mount.
+    pub client: ClientId,
+    /// When, in the history's steps.
+    pub step: u64,
+    /// The mount crashed; otherwise it reported the loss and went on.
+    pub crashed: bool,
+}
+
 /// Calls in the order in which they were made.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     events: Vec<Event>,
     steps: u64,
     cuts: cuts::Cuts,
+    tail_losses: Vec<TailLoss>,
 }
 
 impl History {
@@ -137,11 +149,37 @@ impl History {
     }
 
     /// Other events, of the same directories.
-    fn with(&self, events: Vec<Event>) -> Self {
+    pub(crate) fn with(&self, events: Vec<Event>) -> Self {
         Self {
             events,
             steps: self.steps,
             cuts: self.cuts.clone(),
+            tail_losses: self.tail_losses.clone(),
+        }
+    }
+
+    /// Records a [`TailLoss`]. Only [`crate::deferred`] takes it into account.
+    pub fn may_lose_tail(&mut self, client: ClientId, crashed: bool) {
+        self.steps += 1;
+        self.tail_losses.push(TailLoss {
+            client,
+            step: self.steps,
+            crashed,
+        });
+    }
+
+    /// The recorded losses, oldest first.
+    #[must_use]
+    pub fn tail_losses(&self) -> &[TailLoss] {
+        &self.tail_losses
+    }
+
+    /// The same events with these losses.
+    #[must_use]
+    pub fn with_tail_losses(self, tail_losses: Vec<TailLoss>) -> Self {
+        Self {
+            tail_losses,
+            ..self
         }
     }
 

@@ -4,7 +4,9 @@
 //! Owns the second opinion: what PolyFS should do, written down once more in the simplest way. Deliberately knows no
 //! async runtime, no disk and no real consensus.
 
+pub mod burst;
 mod content;
+pub mod deferred;
 pub mod failure;
 pub mod generate;
 pub mod history;

@@ -22,7 +22,8 @@ use polyfs_core::place::{Cookie, Ino};
 use polyfs_core::vfs::{AllocateMode, Call, Handle, OpenFlags, Outcome, RenameMode, Reply};
 
 use crate::history::ClientId;
-use calls::{drawn_number, either, subject};
+pub(crate) use calls::subject;
+use calls::{drawn_number, either};
 pub(crate) use concerns::Places;
 use expected::Expected;
 use node::{Node, Nodes, Shown};

@@ -10,6 +10,7 @@
 pub mod cluster;
 pub mod inspect;
 pub mod ledger;
+pub mod metadata;
 pub mod mount;
 pub mod orphans;
 

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum as _;
+use polyfs_processes::metadata::Metadata;
 use polyfs_processes::{self as process, Echo};
 
 use crate::sim::{self, Floor};
@@ -40,6 +41,14 @@ enum Part {
     Upgrade,
     /// The acceptance tests that `accept --list` marks as long
     Accept,
+    /// Deferred metadata: 4,000 seeds of core's machines in each weather
+    DeferredMachines,
+    /// Deferred metadata: 500 seeds of clusters
+    DeferredClusters,
+    /// Deferred metadata: every workload under every nemesis
+    DeferredJepsen,
+    /// Deferred metadata: the suites and mount tests
+    DeferredAccept,
 }
 
 /// `cargo xtask nightly`.
@@ -76,10 +85,14 @@ impl Part {
             Self::Sequences => swarm(Floor::Sequence, Some(3), 1..SEQUENCES_END),
             Self::Planted => planted::run(&planted::Arguments::ALL),
             Self::Fuzz => fuzz::run(&fuzz::Arguments::each(FUZZ_SECONDS)),
-            Self::Jepsen => real_clusters(),
+            Self::Jepsen => real_clusters(Metadata::Durable),
             Self::Kernels => kernels::run(&arguments.kernels),
             Self::Upgrade => upgrade(arguments),
             Self::Accept => accept::long(),
+            Self::DeferredMachines => sim::run(&sim::Arguments::deferred(Floor::Machine, 0..4_000)),
+            Self::DeferredClusters => sim::run(&sim::Arguments::deferred(Floor::Cluster, 0..500)),
+            Self::DeferredJepsen => real_clusters(Metadata::Deferred),
+            Self::DeferredAccept => accept::on_deferred_volumes(),
         }
     }
 }
@@ -116,7 +129,7 @@ fn upgrade(arguments: &Arguments) -> Result<()> {
     accept::rolling_upgrade(&workspace, old, arguments.kernels.binary.clone())
 }
 
-fn real_clusters() -> Result<()> {
+fn real_clusters(metadata: Metadata) -> Result<()> {
     let workspace = Workspace::load()?;
     let mut build = workspace.cargo(&["build", "--release", "--locked", "--package", "polyfs-cli"]);
     ensure!(
@@ -126,7 +139,7 @@ fn real_clusters() -> Result<()> {
     let place = (workspace.root.as_path(), workspace.target.as_path());
     let mut command = jepsen::scenario(place, ("all", "all"), JEPSEN_SECONDS)?;
     command
-        .args(["--jobs", "2"])
+        .args(["--jobs", "2", "--metadata", metadata.name()])
         .arg("--binary")
         .arg(workspace.target.join("release/polyfs"));
     ensure!(

@@ -17,6 +17,7 @@ use anyhow::{Context, Result, bail, ensure};
 use self::coverage::Coverage;
 use crate::test_binaries::{LIB, TestBinaries};
 use crate::workspace::Workspace;
+use polyfs_processes::metadata::Metadata;
 use polyfs_processes::{self as process, Echo, Finished};
 
 /// `cargo xtask sim`.
@@ -28,6 +29,9 @@ pub(crate) struct Arguments {
     /// Of the machine floor: how much goes wrong [default: each in turn]
     #[arg(long, value_enum)]
     weather: Option<Weather>,
+    /// The volume's metadata mode: durable or deferred
+    #[arg(long, default_value = "durable", value_name = "MODE")]
+    metadata: Metadata,
     /// Of the sequence floor: the most operations in one [default: 2]
     #[arg(long)]
     depth: Option<u8>,
@@ -64,6 +68,7 @@ impl Arguments {
         Self {
             floor,
             weather: None,
+            metadata: Metadata::Durable,
             depth,
             seed: None,
             seeds,
@@ -72,6 +77,14 @@ impl Arguments {
             fail_fast: false,
             explain: false,
             out: None,
+        }
+    }
+
+    /// Many seeds on a volume with deferred metadata.
+    pub(crate) fn deferred(floor: Floor, seeds: Range<u64>) -> Self {
+        Self {
+            metadata: Metadata::Deferred,
+            ..Self::many(floor, None, seeds)
         }
     }
 }
@@ -172,6 +185,7 @@ struct Finder {
     floor: Floor,
     weather: Option<Weather>,
     depth: Option<u8>,
+    metadata: Metadata,
     binary: PathBuf,
     /// Where a failing seed is drawn.
     picture: Option<PathBuf>,
@@ -213,7 +227,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         floor == Floor::Machine || arguments.weather.is_none(),
         "--weather is the machine floor's: the others draw their faults by the seed"
     );
+    ensure!(
+        arguments.metadata == Metadata::Durable
+            || (matches!(floor, Floor::Machine | Floor::Cluster) && !arguments.explain),
+        "--metadata deferred needs --floor machine or cluster, and does not support --explain"
+    );
     let finder = Finder {
+        metadata: arguments.metadata,
         floor,
         weather: arguments.weather,
         depth: arguments.depth,
@@ -374,9 +394,13 @@ impl Swarm {
         let weather = weather.map_or(String::new(), |of| format!(" --weather {}", of.name()));
         let depth = self.finder.depth;
         let depth = depth.map_or(String::new(), |depth| format!(" --depth {depth}"));
+        let metadata = match self.finder.metadata {
+            Metadata::Durable => "",
+            Metadata::Deferred => " --metadata deferred",
+        };
         for seed in seeds {
             println!(
-                "FAILED seed {seed} of {floor} at {}; replay: cargo xtask sim --floor {floor}{weather}{depth} --seed {seed}",
+                "FAILED seed {seed} of {floor} at {}; replay: cargo xtask sim --floor {floor}{weather}{depth}{metadata} --seed {seed}",
                 self.commit,
             );
         }
@@ -404,7 +428,13 @@ impl Finder {
     /// One process for a range.
     fn attempt(&self, seeds: &Range<u64>, echo: Echo) -> Result<Finished> {
         let mut command = process::command(&self.binary);
-        command.args(tests_of(self.floor, self.weather));
+        command.args(match self.metadata {
+            Metadata::Durable => tests_of(self.floor, self.weather),
+            Metadata::Deferred => vec![format!(
+                "deferred::crash_seeds_{}",
+                self.weather.map_or("", Weather::name)
+            )],
+        });
         command.args(["--include-ignored", "--nocapture", "--test-threads", "1"]);
         // Simulated machines come and go: glibc would give their memory back to the kernel each time.
         command.envs(

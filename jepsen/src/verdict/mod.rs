@@ -17,6 +17,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use polyfs_core::place::Ino;
+use polyfs_model::deferred;
 use polyfs_model::history::{Event, History, Kind};
 use polyfs_model::linearize::{self, Verdict, smallest};
 use polyfs_model::reference::Tree;
@@ -42,11 +43,18 @@ const SHRINK_LIMIT: Duration = Duration::from_secs(30);
 pub(crate) fn order(history: &History, root: Ino, order: Order) -> Vec<Anomaly> {
     let judged = excuses::left_to_judge(history, root, order);
     let judged = judged.with_parts_of_unknown_ends();
+    let start = Tree::new(root, 0o755, 0, 0);
+    // Workloads that are checked by file change no names after their preparation.
+    let judged = match history.tail_losses() {
+        losses @ [_, ..] if order != Order::ByFile => {
+            deferred::check(&start, &judged.with_tail_losses(losses.to_vec())).history
+        }
+        _ => judged,
+    };
     let parts = (order == Order::ByFile).then(|| judged.by_file());
     let parts = parts
         .filter(|parts| !parts.is_empty())
         .unwrap_or_else(|| vec![judged]);
-    let start = Tree::new(root, 0o755, 0, 0);
     parts
         .iter()
         .filter_map(|part| judge(&start, part))

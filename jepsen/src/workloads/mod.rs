@@ -11,6 +11,7 @@ mod ledger;
 mod locks;
 mod mix;
 pub(crate) mod mmap;
+mod prefix;
 mod registers;
 mod replace;
 mod resize;
@@ -71,6 +72,7 @@ pub(crate) const TABLE: &[&Workload] = &[
     &buffered::BUFFERED,
     &follow::FOLLOW,
     &mmap::MMAP,
+    &prefix::PREFIX,
 ];
 
 /// A write outside the history that a mount accepted.
@@ -97,14 +99,20 @@ impl Accepted {
     }
 }
 
-/// The findings common to the workloads that record [`Accepted`] writes: wrong bytes, and errors on a living mount.
-fn common_findings(noted: &Noted) -> Vec<String> {
+/// Findings outside the history: violations, and errors on a living mount.
+fn faults(noted: &Noted) -> Vec<String> {
     let mut findings = noted.violations.clone();
     for (mount, during, error) in &noted.failures {
         if !noted.met_kill(*mount, during) {
             findings.push(format!("a call failed on mount {}: {error}", mount.0));
         }
     }
+    findings
+}
+
+/// The findings common to the workloads that record [`Accepted`] writes.
+fn common_findings(noted: &Noted) -> Vec<String> {
+    let mut findings = faults(noted);
     if Accepted::required(noted).next().is_none() {
         findings.push("no write was acknowledged".to_owned());
     }

@@ -3,6 +3,7 @@
 use polyfs_core::attr::FileKind;
 use polyfs_core::place::Ino;
 use polyfs_core::vfs::Call;
+use polyfs_model::deferred::with_uncertain_tails;
 use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 
@@ -31,7 +32,7 @@ const KEPT: usize = 30;
 /// The last listing is judged with the others.
 fn finish(client: &mut Client, _: &Noted) -> Vec<String> {
     client.read_back(client.root);
-    listing::wrong(&client.noted().history)
+    listing::wrong(&with_uncertain_tails(&client.noted().history))
 }
 
 #[derive(Default)]

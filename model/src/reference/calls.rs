@@ -26,7 +26,7 @@ pub(super) fn drawn_number(outcome: &Outcome) -> Option<Ino> {
 }
 
 /// The inode that a call is about, when that is one.
-pub(super) fn subject(call: &Call) -> Option<Ino> {
+pub(crate) fn subject(call: &Call) -> Option<Ino> {
     match call {
         Call::GetAttr { ino }
         | Call::Revalidate { ino, .. }

@@ -19,6 +19,7 @@ use serde::de::DeserializeOwned;
 
 pub use self::hosts::{Host, Hosts, Loopback, free_address};
 pub use self::reports::{Damage, Event, FeatureLevel, Move, Mrg, NodeLine, Regions, Scrub, Status};
+use crate::metadata::Metadata;
 use crate::mount::{Mount, START_LIMIT, STOP_LIMIT, fresh_log};
 use crate::{Daemon, Echo, inspect};
 
@@ -219,7 +220,21 @@ impl Cluster {
             self.nodes[index].arguments = arguments(self.address(index))?;
             self.launch(index)?;
         }
-        (first..first + nodes).try_for_each(|index| self.ready(index))
+        (first..first + nodes).try_for_each(|index| self.ready(index))?;
+        if first == 0 && nodes > 0 && Metadata::from_environment() == Metadata::Deferred {
+            self.set_metadata(Metadata::Deferred)?;
+        }
+        Ok(())
+    }
+
+    /// Sets the metadata mode of the default volume. A new cluster takes it from [`Metadata::VARIABLE`].
+    pub fn set_metadata(&self, mode: Metadata) -> Result<()> {
+        self.await_level_above(0)?;
+        self.ask(
+            &["volume", "set", "default", "--metadata", mode.name()],
+            COMMAND_LIMIT,
+        )
+        .map(drop)
     }
 
     /// Starts a node without waiting for it.

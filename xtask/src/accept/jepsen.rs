@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use polyfs_processes as process;
+use polyfs_processes::metadata::Metadata;
 
 use super::{Context, Figure, Line, Needs};
 use crate::jepsen;
@@ -53,6 +54,7 @@ fn scenario(context: &Context, workload: &str, nemesis: &str, flags: &[&str]) ->
     // As all lines of CI, whose machine is shared: `cargo xtask nightly` allows none.
     command
         .args(["--slack", "3"])
+        .args(["--metadata", Metadata::from_environment().name()])
         .args(flags)
         .arg("--binary")
         .arg(&context.binary)

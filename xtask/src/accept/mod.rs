@@ -11,6 +11,7 @@ mod context;
 mod controller;
 mod damage;
 mod databases;
+mod deferred;
 mod docker;
 mod durability;
 mod elastic;
@@ -51,6 +52,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
+use polyfs_processes::metadata::Metadata;
 
 pub(crate) use context::{Context, Figure};
 pub(crate) use polyfs_processes::inspect::is_mounted;
@@ -111,6 +113,7 @@ const TABLE: &[&Line] = &[
     &locks::OUTAGE,
     &sharing::CONTENDED,
     &volumes::VOLUMES,
+    &deferred::CRASH,
     &posix::EXTENSIONS,
     &kernel::PAGE_CACHE,
     &kernel::MOUNT_CRASH,
@@ -186,6 +189,32 @@ const LONG: &[&Line] = &[
     &rollback::FORK,
 ];
 
+/// The tests that also run with `--metadata deferred`.
+const DEFERRED: &[&Line] = &[
+    &up::STOP,
+    &up::POSIX,
+    &up::OTHER_USER,
+    &databases::SQLITE,
+    &databases::POSTGRES,
+    &suites::PJDFSTEST,
+    &suites::FSX,
+    &suites::APPS,
+    &sharing::SHARED,
+    &sharing::CONTENDED,
+    &sharing::LIMITS,
+    &sharing::TREE,
+    &locks::LOCKS,
+    &locks::OUTAGE,
+    &posix::EXTENSIONS,
+    &kernel::PAGE_CACHE,
+    &keeper::UPGRADE,
+    &faults::KILL,
+    &live::POSTGRES,
+    &jepsen::KILL,
+    &jepsen::HALVES,
+    &jepsen::CLIENTS,
+];
+
 /// `cargo xtask accept`.
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
@@ -207,6 +236,9 @@ pub(crate) struct Arguments {
     /// How many tests run at a time
     #[arg(long, default_value_t = schedule::JOBS)]
     jobs: usize,
+    /// The volume's metadata mode: durable, or deferred, which runs only the suites and mount tests
+    #[arg(long, default_value = "durable", value_name = "MODE")]
+    metadata: Metadata,
 }
 
 /// The Debian packages that the lines use.
@@ -220,16 +252,29 @@ pub(crate) fn packages() -> Vec<&'static str> {
 
 /// Runs the long lines.
 pub(crate) fn long() -> Result<()> {
+    all_pass(LONG, Metadata::Durable)
+}
+
+/// Runs the suites and mount tests with deferred metadata.
+pub(crate) fn on_deferred_volumes() -> Result<()> {
+    all_pass(DEFERRED, Metadata::Deferred)
+}
+
+fn all_pass(lines: &[&'static Line], metadata: Metadata) -> Result<()> {
+    let options = runner::Options {
+        metadata,
+        ..runner::Options::default()
+    };
     let workspace = Workspace::load()?;
-    let outcomes = runner::run(&workspace, LONG, &runner::Options::default())?;
+    let outcomes = runner::run(&workspace, lines, &options)?;
     runner::print_table(&outcomes);
     let shared = workspace.shared();
     let available = |line: &&&Line| suites::absent(line.id, &shared).is_none();
     let (passed, all) = (
         runner::counts(&outcomes).passed,
-        LONG.iter().filter(available).count(),
+        lines.iter().filter(available).count(),
     );
-    ensure!(passed == all as u64, "{passed} of {all} long tests passed");
+    ensure!(passed == all as u64, "{passed} of {all} tests passed");
     Ok(())
 }
 
@@ -268,7 +313,11 @@ fn chosen(pattern: &str) -> Vec<&'static Line> {
 /// `cargo xtask accept`.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let pattern = arguments.only.as_deref().unwrap_or_default();
-    let lines = chosen(pattern);
+    let applies = |line: &&Line| {
+        arguments.metadata == Metadata::Durable || DEFERRED.iter().any(|it| it.id == line.id)
+    };
+    let mut lines = chosen(pattern);
+    lines.retain(applies);
     if lines.is_empty() {
         bail!("no such line; --list shows all");
     }
@@ -276,7 +325,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         for line in lines {
             println!("{:<16} {}", line.id, line.title);
         }
-        for line in LONG.iter().filter(|_| pattern.is_empty()) {
+        for line in LONG
+            .iter()
+            .filter(|line| pattern.is_empty() && applies(line))
+        {
             println!("{:<16} (long) {}", line.id, line.title);
         }
         return Ok(());
@@ -284,6 +336,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let options = runner::Options {
         binary: arguments.binary.clone(),
         old_binary: None,
+        metadata: arguments.metadata,
         keep: arguments.keep,
         quiet: arguments.json,
         // Long tests measure, so each needs the machine to itself.

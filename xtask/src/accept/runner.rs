@@ -14,6 +14,7 @@ use super::{Context, Figure, Line, Needs, find, schedule, suites};
 use crate::verify::Counts;
 use crate::workspace::Workspace;
 use crate::{install, jepsen};
+use polyfs_processes::metadata::Metadata;
 use polyfs_processes::{self as process, Echo, inspect, ledger, orphans};
 
 const RESULT: &str = "result.json";
@@ -29,6 +30,8 @@ pub(super) struct Options {
     pub(super) binary: Option<PathBuf>,
     /// The previous release, for the upgrade test.
     pub(super) old_binary: Option<PathBuf>,
+    /// The mode of each new default volume.
+    pub(super) metadata: Metadata,
     /// Leave work directories.
     pub(super) keep: bool,
     /// Print nothing while running.
@@ -255,6 +258,7 @@ fn attempt(line: &Line, binary: &Path, scratch: &Path, options: &Options) -> Res
         .arg(binary)
         .arg("--scratch")
         .arg(scratch)
+        .env(Metadata::VARIABLE, options.metadata.name())
         .env(orphans::MARK, scratch);
     if let Some(old) = &options.old_binary {
         command.arg("--old-binary").arg(old);

@@ -8,6 +8,7 @@ use super::cluster::free_address;
 use super::mount::{Mount, START_LIMIT};
 use super::{Context, Figure, Line, Needs, is_mounted};
 use polyfs_processes as process;
+use polyfs_processes::metadata::Metadata;
 
 /// From the command to a mount that takes a write, on an empty directory: what we aim at.
 const START_AIM: Duration = Duration::from_secs(2);
@@ -82,7 +83,22 @@ pub(super) const OTHER_USER: Line = Line {
 pub(super) fn up(context: &Context) -> Result<Mount> {
     let point = context.scratch.join("mnt");
     let data = context.directory("data")?;
-    Mount::up(&context.binary, &point, &data, &context.scratch)
+    let is_new = data.read_dir()?.next().is_none();
+    let start = || Mount::up(&context.binary, &point, &data, &context.scratch);
+    if is_new && Metadata::from_environment() == Metadata::Deferred {
+        // The command below finds its cluster by the default address, which must not be anybody else's.
+        ensure!(
+            super::schedule::can_isolate(),
+            "--metadata deferred needs network namespaces"
+        );
+        let first = start()?;
+        let mut set = process::command(&context.binary);
+        set.args(["volume", "set", "default", "--metadata", "deferred"])
+            .env_remove("POLYFS_WAYPOINT");
+        process::check("polyfs volume set", &mut set, START_LIMIT)?;
+        first.stop()?;
+    }
+    start()
 }
 
 fn start(context: &Context) -> Result<Figure> {

@@ -12,7 +12,8 @@ use crate::history::Event;
 type Span = (u64, u64);
 
 pub(super) fn check(world: &World) -> Vec<String> {
-    let events = world.history.events();
+    let history = crate::deferred::with_uncertain_tails(&world.history);
+    let events = history.events();
     let listings: Vec<_> = events.iter().filter_map(listed).collect();
     let mut found = Vec::new();
     for (dir, size, shown) in events.iter().filter_map(shown) {
