@@ -11,7 +11,7 @@ use crate::attr::{FileKind, Name, SetAttr};
 use crate::ids::VolumeId;
 use crate::level::Level;
 use crate::place::{Ino, NameHash, Place, Places, Salt};
-use crate::request::{ContentOp, LeaseKind, MetaOp};
+use crate::request::{ContentOp, FollowUp, LeaseKind, MetaOp, OpBatch};
 use crate::txn::{Step, rename_lock_place};
 use crate::vfs::LockKind;
 
@@ -134,6 +134,26 @@ impl<'a> Footprint<'a> {
         Self::reading(vec![ino], if writes { Access::Write } else { Access::Read })
     }
 
+    fn batch(batch: &'a OpBatch) -> Self {
+        let change = Self {
+            level: Level::BATCHES,
+            needs_space: needs_space(&batch.change),
+            needs_lease: Some(batch.ino),
+            ..Self::changing(batch.ino)
+        };
+        match &batch.follow_up {
+            None | Some(FollowUp::SetAttr(_)) => change,
+            Some(FollowUp::Create {
+                dir, salt, name, ..
+            }) => Self {
+                creates: true,
+                needs_space: true,
+                wants_lease: Some(LeaseKind::Exclusive),
+                ..change.and_entry(*dir, *salt, name)
+            },
+        }
+    }
+
     /// The directories of its entries.
     pub fn dirs(&self) -> impl Iterator<Item = Ino> {
         self.entries.iter().map(|entry| entry.dir)
@@ -231,6 +251,7 @@ impl MetaOp {
                 needs_lease: Some(*ino),
                 ..Footprint::changing(*ino)
             },
+            Self::Batch(batch) => Footprint::batch(batch),
             Self::SetLock { ino, lock, .. } => Footprint::locking(*ino, [lock.kind]),
             Self::Unlock { ino, .. } => Footprint::locking(*ino, []),
             Self::ReturnLocks { ino, locks, .. } => {

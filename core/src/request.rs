@@ -4,4 +4,5 @@ pub use crate::schema::data::*;
 pub use crate::schema::header::*;
 pub use crate::schema::lease::*;
 pub use crate::schema::meta::*;
+pub use crate::schema::op_batch::*;
 pub use crate::schema::request::*;

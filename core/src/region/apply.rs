@@ -14,16 +14,17 @@ use super::record;
 use super::session::Standing;
 use super::volume::lifecycle;
 use super::{
-    acl, attributes, content, data, garbage, inode, lock, orphan, session, slot, temporary, touch,
-    txn, xattr,
+    acl, attributes, batch, content, data, garbage, inode, lock, orphan, reservation, session,
+    slot, temporary, touch, txn, xattr,
 };
+use crate::attr::FileKind;
 use crate::error::FsError;
 use crate::ids::SessionId;
 use crate::level::Level;
 use crate::locks::Delegation;
 use crate::place::{Bucket, Ino, Place, Places};
 use crate::planted;
-use crate::request::{Answer, DataOp, MetaOp, MetaReply, Refusal, Space};
+use crate::request::{Answer, DataOp, LeaseKind, MetaOp, MetaReply, Refusal, Space};
 use crate::txn::TxnReply;
 
 /// Raises the region's feature level to the one that the entry carries, then applies the entry.
@@ -270,6 +271,9 @@ fn operation(
         } => on_inode(state, *ino, |state| {
             content::change_with(state, here, *ino, *fence, change, Some(effects))
         }),
+        MetaOp::Batch(ops) => batch::apply(state, places, ops, &|state, op| {
+            operation(state, places, command, op)
+        }),
         MetaOp::NotOpen { inos } => {
             for ino in inos {
                 orphan::strike(state, *ino, command.session)?;
@@ -399,6 +403,12 @@ fn names(state: &mut dyn Kv, here: Here, op: &MetaOp, unseen: &[Ino]) -> Result<
         }
     };
     let applied = txn::in_one_entry(state, here, &steps, reply)?;
+    if let Applied::Answer(Answer::Meta(Ok(MetaReply::Made { attr, .. }))) = &applied
+        && attr.kind == FileKind::Regular
+        && op.footprint().wants_lease == Some(LeaseKind::Exclusive)
+    {
+        reservation::reserve(state, attr.ino)?;
+    }
     // A link's answer shows the inode, when it is here.
     if let (MetaOp::Link { target, .. }, Applied::Answer(Answer::Meta(Ok(_)))) = (op, &applied) {
         let inode = inode::expect(state, target.ino)?;

@@ -12,7 +12,7 @@ use crate::ids::{Fence, VolumeId};
 use crate::place::{Ino, Places};
 use crate::planted;
 use crate::request::{
-    Answer, Assertion, ChunkName, DataQuery, LeaseKind, Refusal, Request, RequestBody,
+    Answer, Assertion, ChunkName, DataQuery, LeaseKind, MetaOp, Refusal, Request, RequestBody,
 };
 use crate::security::Rights;
 use crate::security::policy::{Target, requirement};
@@ -98,6 +98,10 @@ fn check_inodes(
                 return Ok(deny(request, FsError::Access));
             }
             Some(_) => first_exists |= index == 0,
+            // A batch's file and directory are each the first key of an operation.
+            None if matches!(request.body, RequestBody::MetaOp(MetaOp::Batch(_))) => {
+                first_exists = false
+            }
             None => {}
         }
     }

@@ -12,6 +12,7 @@ use super::garbage;
 use super::inode::{self, Inode};
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
+use super::reservation;
 use super::runs::{self, Piece};
 use super::xattr;
 use crate::attr::FileKind;
@@ -77,7 +78,6 @@ pub(super) fn change_with(
         | ContentOp::Truncate { .. }
         | ContentOp::Free { .. } => inode.touch(here.time),
     }
-    inode.content = inode.change;
     let shown = match carry_out(state, here, ino, &mut inode, change)? {
         Ok(shown) => shown,
         Err(error) => {
@@ -87,6 +87,11 @@ pub(super) fn change_with(
             return Ok(Answer::Meta(Err(error)));
         }
     };
+    // A client that has written the reserved chunk claims it first, so small files need no garbage record.
+    if !matches!(change, ContentOp::WriteInline { .. }) {
+        reservation::revoke(state, ino, &mut inode)?;
+    }
+    inode.content = inode.change;
     count_blocks(state, ino, &mut inode, effects)?;
     if effects.is_some_and(|it| it.keeps_set_id) {
         inode.mode = mode;
@@ -269,6 +274,7 @@ pub(super) fn take_over(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
         return Ok(());
     };
     inode.fence = fences::draw(state)?;
+    reservation::revoke(state, ino, &mut inode)?;
     let at = inode.size / CHUNK_BYTES;
     let inside = !inode.size.is_multiple_of(CHUNK_BYTES);
     let last = runs::list(state, ino, at, at + 1, 1)?;

@@ -9,7 +9,7 @@ use super::inode::{self, Inode};
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
 use super::record;
-use super::{blocks, garbage, intent, lock, runs, session, xattr};
+use super::{blocks, garbage, intent, lock, reservation, runs, session, xattr};
 use crate::attr::FileKind;
 use crate::ids::SessionId;
 use crate::place::Ino;
@@ -142,6 +142,9 @@ pub(super) fn free(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
     let freed = runs::rewrite(state, ino, 0, u64::MAX, |_| None)?;
     if !planted!("freed_chunks_forgotten") {
         garbage::add(state, ino, &freed)?;
+    }
+    if let Some(mut inode) = inode::get(state, ino)? {
+        reservation::revoke(state, ino, &mut inode)?;
     }
     xattr::drop_all(state, ino)?;
     lock::drop_all(state, ino)?;

@@ -132,7 +132,7 @@ pub struct Grant {
     /// The file's attributes, including its fence.
     pub attr: Attr,
     /// The change counter at the last content change. Writes buffered under an expired lease remain valid while it is
-    /// unchanged (P8).
+    /// unchanged (P8). A new file may have [`CONTENT_RESERVED`](super::op_batch::CONTENT_RESERVED).
     pub content: u64,
     /// The whole content, if stored inline.
     pub inline: Option<Bytes>,

@@ -1,5 +1,6 @@
 //! Queries, operations and replies of metadata regions.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -9,6 +10,7 @@ use super::data::{ChunkName, Run};
 use super::ids::{Fence, SessionId};
 use super::lease::{Claim, Grant, LeaseKind, Seen};
 use super::locks::HeldLock;
+use super::op_batch::{OpBatch, OpBatchReply};
 use super::place::{Bucket, Cookie, Ino, Salt};
 use super::time::Timestamp;
 use super::vfs::{DirEntry, LockOwner, LockRange, RenameMode, XattrMode};
@@ -200,6 +202,8 @@ pub enum MetaOp {
         change: ContentOp,
         effects: ContentEffects,
     },
+    /// A content change and the operations that share its log entry. Level 5.
+    Batch(Box<OpBatch>),
 }
 
 /// Changes of a regular file's content map (P9). The sender holds the exclusive content lease and names its fence.
@@ -290,4 +294,6 @@ pub enum MetaReply {
     LocksAreYours { grant: u64 },
     /// The region's part of a directory.
     Part(DirPart),
+    /// The result of [`MetaOp::Batch`].
+    Batch(Box<OpBatchReply>),
 }

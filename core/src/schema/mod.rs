@@ -25,6 +25,7 @@ pub mod master_rpc;
 pub mod master_state;
 pub mod meta;
 pub mod node;
+pub mod op_batch;
 pub mod place;
 pub mod raft;
 pub(crate) mod records;

@@ -29,7 +29,7 @@ pub(crate) struct Inode {
     pub(crate) ctime: Timestamp,
     pub(crate) btime: Timestamp,
     pub(crate) change: u64,
-    /// The value of `change` at the last content change.
+    /// The value of `change` at the last content change, or `CONTENT_RESERVED`.
     pub(crate) content: u64,
     pub(crate) fence: Fence,
     pub(crate) volume: VolumeId,

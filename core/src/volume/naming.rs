@@ -6,7 +6,7 @@
 use crate::ids::VolumeId;
 use crate::place::{Bucket, Ino, Place};
 use crate::planted;
-use crate::request::ChunkName;
+use crate::request::{ChunkName, Run};
 
 const TAGGED: u64 = 1 << 63;
 const CHANGE_BITS: u32 = 40;
@@ -45,6 +45,16 @@ pub(crate) fn chunk_version(volume: VolumeId, change: u64) -> u64 {
         return change;
     }
     TAGGED | u64::from(volume.0) << CHANGE_BITS | change & CHANGE_MASK
+}
+
+/// The chunk that is reserved for a new file. An allocation is itself a change, so it never has change number 1.
+pub(crate) fn reserved_run(volume: VolumeId) -> Run {
+    Run {
+        first: 0,
+        count: 1,
+        version: chunk_version(volume, 1),
+        written: false,
+    }
 }
 
 /// The change number in a chunk's version.

@@ -8,8 +8,8 @@ use polyfs_core::ids::SessionId;
 use polyfs_core::region::command::{Applied, Command, CommandBody};
 use polyfs_core::region::leader::port::Input;
 use polyfs_core::request::{
-    Answer, ContentOp, DataOp, DataQuery, LeaseDone, LeaseKind, MetaOp, MetaQuery, MetaReply,
-    RecallKind, Refusal, Renewed, RequestBody, SlotUse,
+    Answer, ContentOp, DataOp, DataQuery, FollowUp, LeaseDone, LeaseKind, MetaOp, MetaQuery,
+    MetaReply, RecallKind, Refusal, Renewed, RequestBody, SlotUse,
 };
 use polyfs_core::txn::{Decision, Step, TxnId};
 use polyfs_core::vfs::RenameMode;
@@ -115,6 +115,8 @@ pub const MARKS: &Table = &[
     (
         "P9",
         &[
+            "batch with a create",
+            "batch with attributes",
             "chunks committed",
             "chunks freed",
             "chunks named",
@@ -126,6 +128,7 @@ pub const MARKS: &Table = &[
             "mount died after fsync",
             "orphan asked after",
             "orphan disowned",
+            "reserved chunk claimed",
             "time told later",
             "truncated",
         ],
@@ -211,6 +214,11 @@ fn of_command(body: &CommandBody) -> Option<&'static str> {
         {
             Some("directory placed with its parent")
         }
+        CommandBody::Meta(MetaOp::Batch(batch)) => match batch.follow_up {
+            Some(FollowUp::Create { .. }) => Some("batch with a create"),
+            Some(FollowUp::SetAttr(_)) => Some("batch with attributes"),
+            None => batch.claims_chunk.then_some("reserved chunk claimed"),
+        },
         CommandBody::Meta(MetaOp::NotOpen { .. }) => Some("orphan disowned"),
         CommandBody::Meta(MetaOp::ReturnLocks {
             locks, recalled, ..

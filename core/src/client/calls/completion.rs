@@ -1,11 +1,11 @@
 //! Ends requests and delivers each response to the part that owns it.
 
-use super::{gather, locking, runner};
+use super::{batched, gather, locking, runner};
 use crate::client::content::{commit, grant, queue, view_leases};
 use crate::client::ids::RequestId;
 use crate::client::parts::Parts;
 use crate::client::requests::pending::Owner;
-use crate::client::requests::{admission, receive, send};
+use crate::client::requests::{admission, batching, receive, send};
 use crate::client::routing::Route;
 use crate::error::FsError;
 use crate::place::Ino;
@@ -35,17 +35,22 @@ pub(in crate::client) fn send_ready(parts: &mut Parts) {
     }
 }
 
-/// Fails a request that has no response.
+/// Fails a request that has no response. If a call shares it with a write-back, only the call fails.
 pub(in crate::client) fn give_up(parts: &mut Parts, id: RequestId) {
     if let Some(answer) = parts.requests.failure(id) {
-        finish(parts, id, answer, None);
+        match batching::detach(&mut parts.request_context(), id) {
+            Some(follower) => batched::fail(parts, &follower, &answer),
+            None => finish(parts, id, answer, None),
+        }
     }
 }
 
 /// Ends a file's job by failing its open requests.
 pub(in crate::client) fn give_up_job(parts: &mut Parts, ino: Ino) {
     for id in parts.requests.of_job(ino) {
-        give_up(parts, id);
+        if let Some(answer) = parts.requests.failure(id) {
+            finish(parts, id, answer, None);
+        }
     }
 }
 
@@ -87,7 +92,7 @@ pub(in crate::client) fn finish(
         Owner::Part(id, cells, _) => gather::on_response(parts, id, cells, &answer, route.as_ref()),
         Owner::Acquire(ino) => grant::on_response(&mut parts.content_context(), ino, answer, route),
         Owner::Map(ino) => grant::on_map(&mut parts.content_context(), ino, answer),
-        Owner::Job(ino, _) => commit::on_response(&mut parts.content_context(), ino, None, answer),
+        Owner::Job(ino, _) => batched::on_response(parts, ino, retired, answer, route),
         Owner::Batch(ino, batch) => {
             commit::on_response(&mut parts.content_context(), ino, Some(batch), answer)
         }

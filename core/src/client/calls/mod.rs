@@ -1,5 +1,6 @@
 //! The call layer: takes each filesystem call from its arrival to its reply, using the parts below.
 
+mod batched;
 pub(super) mod completion;
 pub(super) mod dispatch;
 mod gather;

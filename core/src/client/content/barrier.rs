@@ -42,7 +42,12 @@ pub(in crate::client) fn start(
 }
 
 fn start_saving(cx: &mut ContentContext<'_>, ino: Ino) -> Option<(Ino, u64)> {
-    let file = cx.files.by_ino.get(&ino).filter(|file| file.has_bytes())?;
+    let file = cx
+        .files
+        .by_ino
+        .get_mut(&ino)
+        .filter(|file| file.has_bytes())?;
+    file.back.closed = None;
     let target = file.back.last_data_write;
     queue::sync(cx, ino, None, false);
     Some((ino, target))

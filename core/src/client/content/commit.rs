@@ -1,5 +1,6 @@
 //! Runs jobs: sends the requests of a write-back, truncate or fallocate, and applies their results.
 
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -9,13 +10,13 @@ use super::cache::ContentCache;
 use super::context::ContentContext;
 use super::effects;
 use super::file::{FileState, write_back_due};
-use super::inode::Content;
+use super::inode::{Content, Reservation};
 use super::job::{Failed, Finish, Job};
 use super::lease_state::Held;
 use super::pipeline::{Pipeline, Watermark};
 use super::plan::{Piece, PieceWhat, Plan, Step, cut_up, join};
 use super::queued::ContentCall;
-use super::{lease, pages, queue, replies};
+use super::{follow_up, lease, pages, queue, replies};
 use crate::attr::SetAttr;
 use crate::client::notices::LossCause;
 use crate::client::ops::single::Single;
@@ -30,7 +31,8 @@ use crate::level::Level;
 use crate::place::Ino;
 use crate::planted;
 use crate::request::{
-    Answer, ChunkName, ContentOp, DataOp, LeaseKind, MetaOp, MetaReply, Refusal, RequestBody,
+    Answer, ChunkName, ContentOp, DataOp, LeaseKind, MetaOp, MetaReply, OpBatch, Refusal,
+    RequestBody,
 };
 use crate::vfs::Reply;
 
@@ -102,6 +104,7 @@ pub(super) fn start_job(cx: &mut ContentContext<'_>, ino: Ino, mut plan: Plan, f
         is_pipelining: false,
         pieces: VecDeque::new(),
         op: None,
+        sets_attr: false,
         outstanding: 0,
         finish,
         begun: false,
@@ -205,7 +208,17 @@ fn submit_change(cx: &mut ContentContext<'_>, ino: Ino, fence: Fence, change: Co
     running.op = Some(change.clone());
     running.outstanding += 1;
     let owner = running.owner(ino);
-    let op = if cx.env.level >= Level::VOLUMES {
+    let op = if cx.files.file(ino).content.reservation == Reservation::Unclaimed {
+        let effects = effects::of(cx.files.file(ino), &change);
+        MetaOp::Batch(Box::new(OpBatch {
+            ino,
+            fence,
+            claims_chunk: true,
+            change,
+            effects,
+            follow_up: None,
+        }))
+    } else if cx.env.level >= Level::VOLUMES {
         let effects = effects::of(cx.files.file(ino), &change);
         MetaOp::TrackedContent {
             ino,
@@ -222,6 +235,7 @@ fn submit_change(cx: &mut ContentContext<'_>, ino: Ino, fence: Fence, change: Co
         RequestBody::MetaOp(op),
         Bytes::new(),
     );
+    follow_up::on_submitted(cx, ino);
 }
 
 /// Handles the response to one of a job's requests.

@@ -54,6 +54,8 @@ pub(super) struct WriteBack {
     pub(super) timely: u64,
     /// Writes up to this one must commit with their exact mtime.
     pub(super) exact: u64,
+    /// The last write before a close(2) that did not wait for it.
+    pub(super) closed: Option<u64>,
     pub(super) since: Option<Instant>,
     /// The last write before the unmount, which waits for it while there is progress.
     pub(super) owed: u64,
@@ -274,13 +276,11 @@ impl FileState {
 
     /// Whether another mount has changed the content since this one last held the lease.
     pub(super) fn changed_elsewhere(&self, grant: &Grant) -> bool {
-        let unknown = self
-            .lease
-            .stranded
-            .as_ref()
-            .and_then(|it| it.unknown.as_ref());
+        let stranded = self.lease.stranded.as_ref();
+        let unknown = stranded.and_then(|it| it.unknown.as_ref());
+        let sets_attr = stranded.is_some_and(|it| it.sets_attr);
         grant.content != self.content.number
-            && !unknown.is_some_and(|op| self.content.is_followed_by(op, grant))
+            && !unknown.is_some_and(|op| self.content.is_followed_by(op, sets_attr, grant))
     }
 
     /// Whether the file is closed and its dirty data replaces no byte that another mount can have read.

@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::context::ContentContext;
-use super::inode::Content;
+use super::inode::{Content, Reservation};
 use super::lease_state::{Held, RecallStage};
 use super::map::ChunkMap;
 use super::{commit, leaders, lease, outage, pages, queue, replies};
@@ -15,7 +15,8 @@ use crate::error::FsError;
 use crate::place::Ino;
 use crate::planted;
 use crate::request::{
-    Answer, Grant, LeaseDone, LeaseKind, LeaseSerial, MetaQuery, MetaReply, RequestBody,
+    Answer, CONTENT_RESERVED, Grant, LeaseDone, LeaseKind, LeaseSerial, MetaQuery, MetaReply,
+    RequestBody,
 };
 
 pub(in crate::client) fn on_response(
@@ -77,7 +78,9 @@ fn on_not_granted(cx: &mut ContentContext<'_>, ino: Ino) {
 }
 
 /// Installs a grant, unless it is obsolete.
-fn install(cx: &mut ContentContext<'_>, ino: Ino, grant: Grant, route: &Route) {
+fn install(cx: &mut ContentContext<'_>, ino: Ino, mut grant: Grant, route: &Route) {
+    let is_reserved = grant.content == CONTENT_RESERVED;
+    grant.content = grant.content.max(1);
     let now = cx.env.now.mono;
     if !leaders::accept_grant(cx, route, grant.serial.term) {
         return;
@@ -101,6 +104,12 @@ fn install(cx: &mut ContentContext<'_>, ino: Ino, grant: Grant, route: &Route) {
     let before = file.lease.lapsed.take();
     file.lease.held = file.lease.held.or(before);
     if file.lease.held.is_some_and(|held| now < held.until) {
+        if !is_reserved
+            && file.job.is_none()
+            && core::mem::take(&mut file.content.reservation) == Reservation::Unclaimed
+        {
+            file.content.map = ChunkMap::of(&grant.map);
+        }
         // The lease never expired, so the content is unchanged.
         return extend(cx, ino, &grant, route);
     }
@@ -139,12 +148,18 @@ fn install(cx: &mut ContentContext<'_>, ino: Ino, grant: Grant, route: &Route) {
     if file.is_dirty() {
         mtime = mtime.max(file.content.mtime);
     }
+    let had_first_chunk = file.content.map.find(0).is_some();
     file.content = Content {
         attr: Some(grant.attr),
         shown: None,
         number: grant.content,
         inline: grant.inline,
         map: ChunkMap::of(&grant.map),
+        reservation: if is_reserved {
+            Reservation::Unused
+        } else {
+            Reservation::None
+        },
         cut: grant.cut,
         size,
         mtime,
@@ -154,6 +169,9 @@ fn install(cx: &mut ContentContext<'_>, ino: Ino, grant: Grant, route: &Route) {
         no_capability: None,
         fence_is_new: is_fenced || file.content.fence_is_new,
     };
+    if had_first_chunk {
+        file.content.use_reservation();
+    }
     file.lease.mapping = !grant.map_complete;
     supersede_recall(cx, ino, grant.serial);
     if !grant.map_complete {

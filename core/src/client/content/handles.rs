@@ -4,7 +4,7 @@ use super::cache::OpenHandle;
 use super::context::ContentContext;
 use super::file::SyncWaiter;
 use super::queued::ContentCall;
-use super::{grant, lease, pages, queue, replies, timeouts};
+use super::{follow_up, grant, lease, pages, queue, replies, timeouts};
 use crate::attr::{Attr, FileKind, SetAttr};
 use crate::client::ops::single::Single;
 use crate::client::port::CallId;
@@ -194,6 +194,11 @@ pub(in crate::client) fn flush(
 ) -> Option<Outcome> {
     pages::on_handle_used(cx.files, handle);
     let error = cx.files.take_error_at_close(handle);
+    if let Some(file) = cx.files.by_ino.get_mut(&ino)
+        && file.back.wanted < file.back.writes
+    {
+        file.back.closed = Some(file.back.writes);
+    }
     queue::sync(cx, ino, None, false);
     if let Some(error) = error {
         return Some(Err(error));
@@ -214,6 +219,7 @@ pub(in crate::client) fn flush(
                 by: Some(handle),
                 closes: Some(owner),
             });
+            follow_up::advance(cx, ino);
             timeouts::end_overdue(cx, ino);
             None
         }

@@ -10,6 +10,17 @@ use crate::limits::{CHUNK_BYTES, INLINE_BYTES_MAX};
 use crate::planted;
 use crate::request::{ChunkName, ContentOp, Grant, Run};
 use crate::time::Timestamp;
+use crate::volume::reserved_run;
+
+/// The state of the chunk that the region reserves for a new file (P9).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Reservation {
+    #[default]
+    None,
+    Unused,
+    /// The chunk is in the cached map and may hold data. The next content operation must claim it.
+    Unclaimed,
+}
 
 /// A file's content as granted with the lease, plus local changes.
 #[derive(Clone, Debug, Default)]
@@ -22,6 +33,7 @@ pub(super) struct Content {
     pub(super) number: u64,
     pub(super) inline: Option<Bytes>,
     pub(super) map: ChunkMap,
+    pub(super) reservation: Reservation,
     /// A truncation whose tail must be zeroed before the file grows.
     pub(super) cut: Option<u64>,
     /// Includes buffered writes.
@@ -56,6 +68,14 @@ impl Content {
             number,
         };
         Some((name, run.written))
+    }
+
+    /// Maps the reserved chunk, if there is one, so that it can be written without an allocation.
+    pub(super) fn use_reservation(&mut self) {
+        if let (Reservation::Unused, Some(attr)) = (self.reservation, &self.attr) {
+            self.map.set(reserved_run(attr.volume));
+            self.reservation = Reservation::Unclaimed;
+        }
     }
 
     /// The inline bytes, if there are any.
@@ -111,6 +131,7 @@ impl Content {
         self.mtime = self.mtime.max(attr.mtime);
         self.number = attr.change;
         self.fence_is_new = false;
+        self.reservation = Reservation::None;
         self.attr = Some(attr);
     }
 
@@ -152,12 +173,21 @@ impl Content {
         self.size = size;
     }
 
-    /// Whether the grant shows exactly one further change, which has the effect of `op`.
-    pub(super) fn is_followed_by(&self, op: &ContentOp, grant: &Grant) -> bool {
+    /// Whether a grant can show that `op` was applied although mtime was set afterwards: by the inline content, or by a
+    /// written chunk beyond the old end. A takeover frees such chunks, so another mount would need two changes for that.
+    pub(super) fn is_evident_without_mtime(&self, op: &ContentOp) -> bool {
+        let end = self.attr.as_ref().map_or(0, |attr| chunks_of(attr.size));
+        matches!(op, ContentOp::WriteInline { .. })
+            || matches!(op, ContentOp::Commit { size, .. } if chunks_of(*size) > end)
+    }
+
+    /// Whether the grant shows exactly one further change, which has the effect of `op`. With `sets_attr`, one change of
+    /// attributes may follow it.
+    pub(super) fn is_followed_by(&self, op: &ContentOp, sets_attr: bool, grant: &Grant) -> bool {
         let Some(before) = &self.attr else {
             return false;
         };
-        let expected = match op {
+        let (size, mtime) = match op {
             ContentOp::Commit { size, mtime, .. } => (before.size.max(*size), *mtime),
             ContentOp::WriteInline { content, mtime } => (content.len() as u64, *mtime),
             ContentOp::Times { mtime } => (before.size, *mtime),
@@ -166,9 +196,17 @@ impl Content {
             }
             ContentOp::Truncate { .. } | ContentOp::Free { .. } => return false,
         };
+        let has_data = if let ContentOp::WriteInline { content, .. } = op {
+            grant.inline.as_ref() == Some(content)
+        } else {
+            let last = ChunkMap::of(&grant.map).find(size.saturating_sub(1) / CHUNK_BYTES);
+            self.is_evident_without_mtime(op) && last.is_some_and(|run| run.written)
+        };
+        let attr_was_set = sets_attr && grant.attr.change == grant.content + 1;
         // A later attribute change could have set another writer's mtime back. A renewed grant may have shown `op` already.
         (before.change..=before.change + 1).contains(&grant.content)
-            && grant.attr.change == grant.content
-            && (grant.attr.size, grant.attr.mtime) == expected
+            && (grant.attr.change == grant.content || attr_was_set)
+            && grant.attr.size == size
+            && (grant.attr.mtime == mtime || (attr_was_set && has_data))
     }
 }

@@ -29,6 +29,8 @@ pub(super) struct Job {
     pub(super) is_pipelining: bool,
     pub(super) pieces: VecDeque<Piece>,
     pub(super) op: Option<ContentOp>,
+    /// A change of attributes was sent with that operation.
+    pub(super) sets_attr: bool,
     pub(super) outstanding: u32,
     pub(super) finish: Finish,
     /// At least one request has succeeded.

@@ -5,6 +5,7 @@ use bytes::Bytes;
 
 use super::cache::ContentCache;
 use super::context::ContentContext;
+use super::inode::Reservation;
 use super::lease_state::{Flush, RecallStage, Recalling};
 use super::pages;
 use crate::client::env::Env;
@@ -71,7 +72,11 @@ pub(in crate::client) fn introduce_session(cx: &mut ContentContext<'_>) {
 pub(super) fn send_return(cx: &mut ContentContext<'_>, ino: Ino, serial: LeaseSerial) {
     // `failed` stays set until a higher fence arrives, because a failover may lose this report.
     let file = cx.files.by_ino.get(&ino);
-    let needs_fence = file.is_some_and(|file| file.lease.failed || file.lease.stranded.is_some());
+    let needs_fence = file.is_some_and(|file| {
+        file.lease.failed
+            || file.lease.stranded.is_some()
+            || file.content.reservation == Reservation::Unclaimed
+    });
     send::report_lease(
         &mut cx.request_context(),
         if needs_fence {

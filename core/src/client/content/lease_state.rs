@@ -77,4 +77,6 @@ pub(super) struct LeaseState {
 pub(super) struct Stranded {
     /// The operation that was in flight. Its outcome was forgotten with the session.
     pub(super) unknown: Option<ContentOp>,
+    /// A change of attributes was sent with it.
+    pub(super) sets_attr: bool,
 }

@@ -10,6 +10,7 @@ pub(super) mod context;
 mod dirty;
 mod effects;
 mod file;
+pub(super) mod follow_up;
 mod fsync_predictor;
 pub(super) mod grant;
 pub(super) mod handles;

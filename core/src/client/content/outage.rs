@@ -23,6 +23,7 @@ pub(in crate::client) fn strand_dirty_files(files: &mut ContentCache) {
         let stranded = lease.stranded.get_or_insert_default();
         if let Some(job) = &mut file.job {
             stranded.unknown = job.interrupt_write_back();
+            stranded.sets_attr = job.sets_attr;
         }
     }
 }

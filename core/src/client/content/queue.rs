@@ -10,7 +10,7 @@ use super::job::Finish;
 use super::lease_state::RecallStage;
 use super::queued::ContentCall;
 use super::write::Started;
-use super::{commit, lease, pages, plan, read, replies, timeouts, write};
+use super::{commit, follow_up, lease, pages, plan, read, replies, timeouts, write};
 use crate::client::port::CallId;
 use crate::client::routing::Route;
 use crate::client::timers::Wake;
@@ -63,6 +63,7 @@ pub(in crate::client) fn advance(cx: &mut ContentContext<'_>, ino: Ino) {
     {
         lease::acquire(cx, ino, kind);
     }
+    follow_up::advance(cx, ino);
     forget_idle(cx, ino);
 }
 

@@ -14,7 +14,7 @@ use crate::client::requests::table::Requests;
 use crate::client::timers::Wake;
 use crate::error::FsError;
 use crate::level::Level;
-use crate::limits::FILE_BYTES_MAX;
+use crate::limits::{CHUNK_BYTES, FILE_BYTES_MAX, INLINE_BYTES_MAX};
 use crate::place::Ino;
 use crate::planted;
 use crate::request::LeaseKind;
@@ -204,6 +204,19 @@ pub(super) fn start_write_back(cx: &mut ContentContext<'_>, ino: Ino) -> bool {
             .latest()
             .is_some_and(|attr| attr.allocated < attr.size);
     let may_defer_times = !may_fill && file.times_within(file.times_behind());
+    let first = file
+        .back
+        .in_flight
+        .pieces()
+        .next()
+        .map(|(offset, _)| offset);
+    if cx.env.level >= Level::BATCHES
+        && file.content.size > INLINE_BYTES_MAX as u64
+        && first.is_some_and(|offset| offset < CHUNK_BYTES)
+        && file.allows(LeaseKind::Exclusive, now)
+    {
+        file.content.use_reservation();
+    }
     let plan = plan::write_back(&file.content, &file.back.in_flight, may_defer_times);
     if plan::leaves_time(&plan) && file.is_behind() {
         // Count the deferred mtime now, so that a concurrent sync or flush can wait for it.

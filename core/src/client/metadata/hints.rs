@@ -53,6 +53,12 @@ impl Hints {
             MetaReply::Inode { attr, .. }
             | MetaReply::Made { attr, .. }
             | MetaReply::Content { attr, .. } => self.learn(attr),
+            MetaReply::Batch(reply) => {
+                self.learn(&reply.attr);
+                if let Some(attr) = &reply.follow_up {
+                    self.learn(attr);
+                }
+            }
             MetaReply::Granted(grant) => self.learn(&grant.attr),
             MetaReply::Part(part) => self.seen = self.seen.max(part.ctime),
             MetaReply::Elsewhere { seen } => {

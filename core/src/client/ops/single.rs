@@ -126,6 +126,7 @@ impl Single {
             MetaReply::Lock(lock) => Reply::Lock(lock),
             MetaReply::Elsewhere { .. }
             | MetaReply::Reserved(_)
+            | MetaReply::Batch(_)
             | MetaReply::Map { .. }
             | MetaReply::Entries { .. }
             | MetaReply::Named(_)

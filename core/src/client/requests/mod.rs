@@ -3,6 +3,7 @@
 //! This part calls nothing above it. A response becomes a [`receive::RequestEvent`] for the caller to handle.
 
 pub(super) mod admission;
+pub(super) mod batching;
 pub(super) mod context;
 pub(super) mod pending;
 mod probes;

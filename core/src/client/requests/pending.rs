@@ -1,11 +1,13 @@
 //! One request, from submission until its response or timeout, and the messages sent for it.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::time::Duration;
 
 use super::window::BULK_BYTES_MIN;
+use crate::attr::SetAttr;
 use crate::client::ids::{RequestId, TaskId};
 use crate::client::metadata::views::ViewKey;
 use crate::client::port::{CallId, MessageId};
@@ -59,6 +61,21 @@ impl Owner {
     }
 }
 
+/// A call whose operation is the follow-up of a write-back's request.
+#[derive(Debug)]
+pub(in crate::client) enum Follower {
+    SetAttr(CallId, SetAttr),
+    /// With the operation to send if the batch does not apply it.
+    Create(TaskId, CallId, Box<MetaOp>),
+}
+
+impl Follower {
+    pub(super) const fn call(&self) -> CallId {
+        let (Self::SetAttr(call, _) | Self::Create(_, call, _)) = self;
+        *call
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Flight {
     pub(super) request: RequestId,
@@ -89,6 +106,7 @@ pub(super) struct PendingRequest {
     /// When the request was created.
     pub(super) submitted: Instant,
     pub(super) owner: Owner,
+    pub(super) follower: Option<Follower>,
     pub(super) space: Space,
     pub(super) place: Place,
     pub(super) body: RequestBody,
@@ -171,6 +189,7 @@ pub(super) fn wants_lease(body: &RequestBody) -> bool {
 /// Whether it is a mutation that no fence guards. A program may rely on a lock, on any file, to make it safe.
 pub(super) fn is_unfenced(body: &RequestBody) -> bool {
     matches!(body, RequestBody::MetaOp(op) if op.footprint().changes_namespace())
+        || matches!(body, RequestBody::MetaOp(MetaOp::Batch(batch)) if batch.follow_up.is_some())
 }
 
 /// Whether the response may wait for another mount's lease.

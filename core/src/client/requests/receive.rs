@@ -5,7 +5,7 @@ use bytes::Bytes;
 use core::time::Duration;
 
 use super::context::RequestContext;
-use super::pending::{Flight, Owner, wants_lease};
+use super::pending::{Flight, Follower, Owner, wants_lease};
 use super::{admission, transfers};
 use crate::client::ids::RequestId;
 use crate::client::metadata::views::ViewKey;
@@ -45,6 +45,7 @@ pub(in crate::client) enum RequestEvent {
 #[derive(Debug)]
 pub(in crate::client) struct Retired {
     pub(in crate::client) owner: Owner,
+    pub(in crate::client) follower: Option<Follower>,
     pub(in crate::client) body: RequestBody,
     /// The views that it may have changed.
     pub(in crate::client) affected: Vec<ViewKey>,
@@ -219,6 +220,7 @@ pub(in crate::client) fn retire(
         cx.requests.flights.remove(message);
     }
     cx.requests.parked.remove(&id);
+    cx.requests.lingering.retain(|_, other| *other != id);
     for queue in cx.requests.throttled.values_mut() {
         queue.retain(|other| *other != id);
     }
@@ -230,6 +232,7 @@ pub(in crate::client) fn retire(
     Some(Retired {
         is_settled: route.is_some() && (once || !matches!(answer, Answer::Refused(_))),
         owner: pending.owner,
+        follower: pending.follower,
         body: pending.body,
         affected: pending.aside,
     })

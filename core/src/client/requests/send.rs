@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::context::RequestContext;
 use super::pending::{Flight, Owner, PendingRequest, RetryState, is_patient, is_unfenced};
 use super::target::target;
-use super::{admission, transfers};
+use super::{admission, batching, transfers};
 use crate::client::env::Env;
 use crate::client::ids::RequestId;
 use crate::client::port::Output;
@@ -42,6 +42,9 @@ pub(in crate::client) fn submit_at(
     body: RequestBody,
     payload: Bytes,
 ) {
+    if batching::join_create(cx, owner, &body) {
+        return;
+    }
     let (space, _) = target(&body);
     let id = cx.env.next_request();
     // A data operation has a slot too: a late copy of one must not undo what was written after it.
@@ -68,6 +71,7 @@ pub(in crate::client) fn submit_at(
     }
     let pending = PendingRequest {
         owner,
+        follower: None,
         submitted: cx.env.now.mono,
         space,
         place,
@@ -93,6 +97,7 @@ pub(in crate::client) fn submit_at(
 pub(in crate::client) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
     cx.requests.uncount(id);
     cx.requests.parked.remove(&id);
+    cx.requests.lingering.retain(|_, other| *other != id);
     let now = cx.env.now.mono;
     let doubts_locks = cx.locks.may_be_lost(cx.session, cx.env);
     let Some(pending) = cx.requests.open.get_mut(&id) else {

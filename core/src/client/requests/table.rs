@@ -41,6 +41,8 @@ pub(in crate::client) struct Requests {
     pub(super) is_reliable: bool,
     pub(super) parked: BTreeSet<RequestId>,
     pub(super) ready: VecDeque<RequestId>,
+    /// Unsent write-back requests that wait for a follow-up, by file.
+    pub(super) lingering: BTreeMap<Ino, RequestId>,
     pub(super) slots: Slots,
 }
 
@@ -67,6 +69,10 @@ impl Requests {
 
     pub(in crate::client) fn is_idle(&self) -> bool {
         self.open.is_empty()
+    }
+
+    pub(in crate::client) fn is_lingering(&self, ino: Ino) -> bool {
+        self.lingering.contains_key(&ino)
     }
 
     pub(super) fn uncount(&mut self, id: RequestId) {

@@ -27,7 +27,7 @@ use crate::attr::FileKind;
 use crate::codec;
 use crate::ids::VolumeId;
 use crate::place::Ino;
-use crate::request::{ChunkName, Run};
+use crate::request::{CONTENT_RESERVED, ChunkName, Run};
 use crate::schema::stored::Stored;
 use crate::txn::Step;
 
@@ -62,6 +62,7 @@ struct Counted {
     kind: FileKind,
     nlink: u32,
     mapped: u64,
+    has_reservation: bool,
     parent: Ino,
     volume: VolumeId,
 }
@@ -204,6 +205,7 @@ impl Census {
                     kind: inode.kind,
                     nlink: inode.nlink,
                     mapped: inode.mapped,
+                    has_reservation: inode.content == CONTENT_RESERVED,
                     parent: inode.parent,
                     volume: inode.volume,
                 };
@@ -433,14 +435,19 @@ impl Census {
         self.runs.iter().flat_map(written)
     }
 
-    /// Whether a map names a chunk, or a garbage record says that it will be freed.
+    /// Whether a chunk is mapped, reserved or recorded as garbage.
     #[must_use]
     pub fn claims(&self, chunk: &ChunkName) -> bool {
+        let reserves = |inode: &Counted| {
+            inode.has_reservation && holds(&crate::volume::reserved_run(inode.volume), chunk)
+        };
         let holds = |runs: &BTreeMap<Ino, Vec<Run>>| {
             let of_file = runs.get(&chunk.ino).map_or(&[][..], Vec::as_slice);
             of_file.iter().any(|run| holds(run, chunk))
         };
-        holds(&self.runs) || holds(&self.garbage)
+        holds(&self.runs)
+            || holds(&self.garbage)
+            || self.inodes.get(&chunk.ino).is_some_and(reserves)
     }
 
     /// Whether a map says that a chunk was written.

@@ -308,6 +308,13 @@ impl Leader {
             }
             *grant = self.grant_if_free(now, state, attr.ino, header.session, kind)?;
         }
+        if let Some(kind) = lease
+            && let Answer::Meta(Ok(MetaReply::Batch(reply))) = &mut answer
+            && let Some(created) = &reply.follow_up
+        {
+            self.leases.all_known(created.ino);
+            reply.grant = self.grant_if_free(now, state, created.ino, header.session, kind)?;
+        }
         let views = match (body, &answer) {
             (CommandBody::Meta(op), Answer::Meta(Ok(_))) => {
                 self.views_after(now, state, header, op)?

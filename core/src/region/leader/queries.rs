@@ -263,6 +263,7 @@ fn shown(reply: &MetaReply) -> impl Iterator<Item = &Attr> + '_ {
         | MetaReply::Made { .. }
         | MetaReply::Reserved(_)
         | MetaReply::Granted(_)
+        | MetaReply::Batch(_)
         | MetaReply::Map { .. }
         | MetaReply::Content { .. }
         | MetaReply::Bytes(_)

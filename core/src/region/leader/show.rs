@@ -215,6 +215,7 @@ fn seen_in(reply: &MetaReply) -> Option<Seen> {
         | MetaReply::Made { .. }
         | MetaReply::Reserved(_)
         | MetaReply::Granted(_)
+        | MetaReply::Batch(_)
         | MetaReply::Map { .. }
         | MetaReply::Content { .. }
         | MetaReply::Bytes(_)

@@ -28,7 +28,8 @@ pub(in crate::region) fn volume_of_op(
     state: &dyn KvRead,
     op: &MetaOp,
 ) -> Result<Option<VolumeId>, KvError> {
-    let first = op.footprint().inodes().next();
+    let footprint = op.footprint();
+    let first = footprint.needs_lease.or(footprint.inodes().next());
     first.map_or(Ok(None), |ino| volume_of(state, ino))
 }
 

@@ -70,8 +70,13 @@ pub(in crate::region) fn hole_write(
     state: &dyn KvRead,
     op: &MetaOp,
 ) -> Result<Option<HoleWrite>, KvError> {
-    let (MetaOp::Content { ino, change, .. } | MetaOp::TrackedContent { ino, change, .. }) = op
-    else {
+    let (ino, change) = if let MetaOp::Content { ino, change, .. }
+    | MetaOp::TrackedContent { ino, change, .. } = op
+    {
+        (ino, change)
+    } else if let MetaOp::Batch(batch) = op {
+        (&batch.ino, &batch.change)
+    } else {
         return Ok(None);
     };
     let (step, chunk) = if let ContentOp::Allocate {
