@@ -21,6 +21,7 @@ pub mod decoders;
 pub mod escape;
 pub mod footprint;
 pub mod join;
+pub mod kernel_cache;
 pub mod limits;
 pub mod lock_layout;
 pub mod master;

@@ -248,6 +248,8 @@ const CALM_MARKS: [&str; 18] = [
     "locked without asking",
     "locks returned at close",
     "answered by the kernel",
+    "cached name verified",
+    "name resolved by the kernel",
     "view granted",
     "answered from a view",
     "read without a round",

@@ -173,6 +173,12 @@ impl Client {
         pages::keep_attr(&mut self.parts.content_context(), now, attr)
     }
 
+    /// Whether a directory's entries may lie in several regions. Its attributes then need not show every change.
+    #[must_use]
+    pub fn spans_regions(&self, dir: Ino) -> bool {
+        metadata::cache::sole_region(&self.parts.regions, dir).is_none()
+    }
+
     /// Whether the kernel may keep its cached pages of a file that is being opened.
     #[must_use]
     pub fn keeps_pages(&self, now: Now, handle: Handle) -> bool {

@@ -33,6 +33,12 @@ pub(super) fn names(state: &dyn KvRead, ino: Ino) -> Result<Vec<Name>, KvError> 
     Ok(all(state, ino)?.into_iter().map(|(name, _)| name).collect())
 }
 
+/// Whether an inode has no attribute.
+pub(super) fn has_none(state: &dyn KvRead, ino: Ino) -> Result<bool, KvError> {
+    let (from, to) = key::prefix(&key::of_inode(Kind::Xattr, ino));
+    Ok(state.scan(&from, &to, 1)?.is_empty())
+}
+
 /// One value.
 pub(super) fn get(state: &dyn KvRead, ino: Ino, name: &[u8]) -> Result<Option<Bytes>, KvError> {
     Ok(state.get(&key::xattr(ino, name))?.map(Bytes::from))

@@ -5,9 +5,22 @@
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 
+use super::attr::Attr;
 use super::lease::Views;
 use super::meta::MetaReply;
 use super::request::Answer;
+
+impl Views {
+    /// A mode bit that only [`Self::attrs`] carry: the inode has no extended attribute. Level 5.
+    pub const NO_XATTRS: u16 = 0o40000;
+}
+
+fn without_flag(attr: &Attr) -> Attr {
+    Attr {
+        mode: attr.mode & !Views::NO_XATTRS,
+        ..attr.clone()
+    }
+}
 
 impl Answer {
     /// Attaches views, if there are any.
@@ -17,9 +30,11 @@ impl Answer {
         if let Self::Meta(Ok(MetaReply::Entries { entries, .. })) = &mut self {
             let granted: BTreeMap<_, _> = views.attrs.iter().map(|attr| (attr.ino, attr)).collect();
             for entry in entries {
-                entry
-                    .attr
-                    .take_if(|attr| granted.get(&entry.ino) == Some(&&*attr));
+                entry.attr.take_if(|attr| {
+                    granted
+                        .get(&entry.ino)
+                        .is_some_and(|view| without_flag(view) == *attr)
+                });
             }
         }
         Self::Viewed(Box::new(self), views)
@@ -34,7 +49,7 @@ impl Answer {
         if let Self::Meta(Ok(MetaReply::Entries { entries, .. })) = &mut *answer {
             let granted: BTreeMap<_, _> = views.attrs.iter().map(|attr| (attr.ino, attr)).collect();
             for entry in entries.iter_mut().filter(|entry| entry.attr.is_none()) {
-                entry.attr = granted.get(&entry.ino).copied().cloned();
+                entry.attr = granted.get(&entry.ino).copied().map(without_flag);
             }
         }
         (*answer, Some(views))
@@ -46,7 +61,7 @@ mod tests {
     use alloc::vec;
 
     use super::*;
-    use crate::attr::{Attr, FileKind};
+    use crate::attr::FileKind;
     use crate::place::{Cookie, Ino};
     use crate::request::LeaseSerial;
     use crate::vfs::DirEntry;
@@ -73,7 +88,10 @@ mod tests {
         let views = Views {
             serial: LeaseSerial { term: 1, number: 1 },
             names: vec![],
-            attrs: vec![attr(2)],
+            attrs: vec![Attr {
+                mode: Views::NO_XATTRS,
+                ..attr(2)
+            }],
             parts: vec![],
         };
         let sent = listing(&[1, 2]).with_views(Some(views.clone()));

@@ -13,16 +13,18 @@ use polyfs_core::client::port::{
 };
 use polyfs_core::client::{Client, ClientConfig};
 use polyfs_core::ids::NodeId;
+use polyfs_core::kernel_cache::names::Thread;
 use polyfs_core::level::Levels;
 use polyfs_core::limits::CALL_DEADLINE;
 use polyfs_core::place::Ino;
 use polyfs_core::request::{Answer, Renewed};
-use polyfs_core::time::Now;
+use polyfs_core::time::{Instant, Now};
 use polyfs_core::vfs::{Call, CallContext, Outcome, Reply};
 use rand::{Rng as _, RngExt as _};
 
 use super::account::Party;
 use super::course::{Made, Next};
+use super::dentries::Dentries;
 use super::events::{Event, Origin, Timer};
 use super::world::World;
 use crate::generate::Workload;
@@ -58,6 +60,7 @@ pub(super) struct Mount {
     lost: bool,
     /// What its kernel keeps, and until when.
     kept: BTreeMap<Ino, (Attr, u64)>,
+    dentries: Dentries,
 }
 
 impl Mount {
@@ -82,23 +85,38 @@ impl Mount {
 
     /// What its kernel answers without asking.
     fn keeps(&self, call: &Call, now: u64) -> Option<Attr> {
-        let Call::GetAttr { ino } = call else {
-            return None;
+        let attr = |ino: Ino| {
+            let (attr, until) = self.kept.get(&ino)?;
+            (now < *until).then(|| attr.clone())
         };
-        let (attr, until) = self.kept.get(ino)?;
-        (now < *until).then(|| attr.clone())
+        match call {
+            Call::GetAttr { ino } => attr(*ino),
+            // A walk checks the directory's permissions first.
+            Call::Lookup { dir, name } => attr(*dir)
+                .and(self.dentries.get(*dir, name, Instant(now)))
+                .and_then(attr),
+            _ => None,
+        }
     }
 
     /// Its kernel is told attributes, and keeps them as long as it may.
     fn told(&mut self, call: &Call, outcome: &Outcome, now: Now) {
         if let Call::GetAttr { .. } | Call::Lookup { .. } = call
             && let Ok(Reply::Attr(attr)) = outcome
+            && self.dentries.admits(&self.client, attr, now.mono)
         {
-            let keep = self.client.keep_attr(now, attr);
-            if !keep.is_zero() {
-                let until = (now.mono + keep).0;
-                self.kept.insert(attr.ino, (attr.clone(), until));
-            }
+            self.keep(attr, now);
+        }
+        if let Call::Rename { dir, to_dir, .. } = call {
+            self.kept.retain(|ino, _| ino != dir && ino != to_dir);
+        }
+    }
+
+    fn keep(&mut self, attr: &Attr, now: Now) {
+        let keep = self.client.keep_attr(now, attr);
+        if !keep.is_zero() {
+            self.kept
+                .insert(attr.ino, (attr.clone(), (now.mono + keep).0));
         }
     }
 
@@ -141,6 +159,7 @@ impl World {
             frames: BTreeMap::new(),
             lost: false,
             kept: BTreeMap::new(),
+            dentries: Dentries::new(),
         };
         self.clients.insert(id, mount);
         self.drain_client(id);
@@ -501,7 +520,10 @@ impl World {
             },
         );
         if let Some(attr) = mount.keeps(&call, now) {
-            self.mark("answered by the kernel");
+            self.mark(match call {
+                Call::Lookup { .. } => "name resolved by the kernel",
+                _ => "answered by the kernel",
+            });
             let outcome = Ok(Reply::Attr(attr));
             let ended = Event::Ended {
                 client,
@@ -510,6 +532,7 @@ impl World {
             };
             return self.schedule.after(AT_ONCE, ended);
         }
+        mount.dentries.begin(Thread(thread), &call, Instant(now));
         self.give_client(client, Input::Call { id, call });
         if id.0.is_multiple_of(self.upgrade_every) {
             self.begin_upgrade(client);
@@ -558,9 +581,24 @@ impl World {
         })
     }
 
+    /// Makes the lookups that verify the kernel's cached names.
+    fn verify_names(&mut self, client: ClientId) {
+        let mount = self.clients.get_mut(&client).expect("a known client");
+        for (id, call) in std::mem::take(&mut mount.dentries.lookups) {
+            self.give_client(client, Input::Call { id, call });
+        }
+    }
+
     fn ended(&mut self, client: ClientId, id: CallId, outcome: Outcome) {
         let now = self.now();
         let mount = self.clients.get_mut(&client).expect("a known client");
+        if mount.dentries.awaits(id) {
+            if let Some(attr) = mount.dentries.verify(id, &outcome, now.mono) {
+                mount.keep(&attr, now);
+                self.mark("cached name verified");
+            }
+            return self.verify_names(client);
+        }
         let UnderWay {
             event,
             thread,
@@ -581,12 +619,21 @@ impl World {
         if !by_kernel {
             mount.told(&call, &outcome, now);
         }
+        mount
+            .dentries
+            .end(&mount.client, Thread(thread), &call, &outcome, now.mono);
+        self.verify_names(client);
         let took = Duration::from_nanos(self.schedule.now() - since);
         if took > self.slowest.0 {
             self.slowest = (took, event);
         }
         if took <= AT_ONCE && matches!(&call, Call::Lookup { .. } | Call::GetAttr { .. }) {
             self.mark("answered from a view");
+        }
+        match call {
+            Call::ReadDir { .. } if took <= AT_ONCE => self.mark("listed from views"),
+            Call::ListXattr { .. } if took <= AT_ONCE => self.mark("xattrs answered from a view"),
+            _ => {}
         }
         let locked = matches!((&call, &outcome), (Call::SetLock { .. }, Ok(_)));
         if took <= AT_ONCE && locked {

@@ -137,6 +137,10 @@ pub const MARKS: &Table = &[
         "P11",
         &[
             "answered by the kernel",
+            "cached name verified",
+            "name resolved by the kernel",
+            "listed from views",
+            "xattrs answered from a view",
             "the kernel dropped what it was told to keep",
             "the kernel waited for a call to drop its pages",
         ],

@@ -10,6 +10,7 @@ mod checkers;
 mod client;
 mod consensus;
 mod course;
+mod dentries;
 mod events;
 mod leaders;
 mod marks;

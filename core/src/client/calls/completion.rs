@@ -10,7 +10,7 @@ use crate::client::routing::Route;
 use crate::error::FsError;
 use crate::place::Ino;
 use crate::planted;
-use crate::request::{self, Answer, MetaOp, RequestBody};
+use crate::request::{self, Answer, MetaOp, MetaQuery, MetaReply, RequestBody};
 
 /// Sends every request that is ready.
 pub(in crate::client) fn send_ready(parts: &mut Parts) {
@@ -78,6 +78,13 @@ pub(in crate::client) fn finish(
     parts.metadata.views.changed(&retired.affected, last);
     if let Answer::Meta(Ok(reply)) = &answer {
         parts.metadata.hints.learn_reply(reply);
+    }
+    if let RequestBody::MetaQuery(MetaQuery::ReadDir { dir, .. }) = retired.body
+        && let Answer::Meta(Ok(MetaReply::Entries { end: true, .. })) = answer
+    {
+        parts
+            .metadata
+            .index_listing(&parts.regions, &parts.env, dir);
     }
     if let RequestBody::MetaOp(MetaOp::SetLock {
         ino,

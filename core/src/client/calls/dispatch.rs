@@ -351,7 +351,8 @@ fn xattr_call(parts: &mut Parts, id: CallId, call: Call) {
                 let view = view.map(|attr| (attr.mode, attr.change));
                 return runner::start_call(parts, id, GetAcl { ino, kind, view });
             }
-            if name == CAPABILITY {
+            // An answer from the view must not be cached under the content lease, which outlives it.
+            if name == CAPABILITY && !parts.metadata.views.has_no_xattrs(ino, parts.env.now.mono) {
                 if parts.files.has_no_capability(&parts.env, ino) {
                     return replies::send(&mut parts.content_context(), id, Err(FsError::NoData));
                 }

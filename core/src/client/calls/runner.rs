@@ -17,7 +17,7 @@ use crate::client::routing::Route;
 use crate::client::tasks::{AttrQuery, Continuation};
 use crate::client::timers::Wake;
 use crate::error::FsError;
-use crate::place::Ino;
+use crate::place::{Cookie, Ino};
 use crate::request::{Answer, MetaOp, MetaQuery, MetaReply, RequestBody};
 use crate::time::Instant;
 use crate::vfs::{Outcome, Reply};
@@ -118,6 +118,13 @@ fn perform(parts: &mut Parts, id: TaskId, next: Next, route: Option<Route>) {
     match next {
         Next::Request(body) => submit(parts, id, body),
         Next::RequestAt(place, body) => {
+            if let RequestBody::MetaQuery(MetaQuery::ReadDir { dir, cookie, .. }) = body
+                && cookie == Cookie::DOT_DOT
+            {
+                parts
+                    .metadata
+                    .index_listing(&parts.regions, &parts.env, dir);
+            }
             match parts
                 .metadata
                 .cached_response(&parts.regions, &parts.session, &parts.env, &body)

@@ -5,6 +5,7 @@
 use alloc::vec::Vec;
 
 use super::hints::Hints;
+use super::listings::{self, Listings};
 use super::views::{ViewKey, Views};
 use crate::attr::{FileKind, Name};
 use crate::client::env::Env;
@@ -12,6 +13,7 @@ use crate::client::routing::RegionMap;
 use crate::client::session::Session;
 use crate::error::FsError;
 use crate::footprint::EntryKey;
+use crate::ids::GroupId;
 use crate::place::{Cookie, Ino, NameHash, Place, Salt};
 use crate::request::{Answer, MetaOp, MetaQuery, MetaReply, RequestBody};
 use crate::vfs::DirEntry;
@@ -21,6 +23,7 @@ use crate::vfs::DirEntry;
 pub(in crate::client) struct MetadataCache {
     pub(in crate::client) hints: Hints,
     pub(in crate::client) views: Views,
+    listings: Listings,
 }
 
 impl MetadataCache {
@@ -72,6 +75,12 @@ impl MetadataCache {
                 let listed = self.cached_listing(regions, env, *dir, *cookie, *limit, *plus)?;
                 Some(Answer::Meta(Ok(listed)))
             }
+            MetaQuery::GetXattr { ino, .. } if self.views.has_no_xattrs(*ino, now) => {
+                Some(Answer::Meta(Err(FsError::NoData)))
+            }
+            MetaQuery::ListXattr { ino } if self.views.has_no_xattrs(*ino, now) => {
+                Some(Answer::Meta(Ok(MetaReply::Names(Vec::new()))))
+            }
             MetaQuery::Open { .. }
             | MetaQuery::Map { .. }
             | MetaQuery::ReadLink { .. }
@@ -121,6 +130,21 @@ impl MetadataCache {
         keys
     }
 
+    /// Marks a directory complete and indexes it, if views cover all its entries. It scans them, so call it only at the
+    /// start or end of a listing.
+    pub(in crate::client) fn index_listing(&mut self, regions: &RegionMap, env: &Env, dir: Ino) {
+        let now = env.now.mono;
+        if let Some(attr) = self.views.attr(dir, now).cloned()
+            && attr.kind == FileKind::Directory
+            && sole_region(regions, dir).is_some()
+            && self.listings.get(&attr).is_none()
+            && let Some(names) = self.views.mark_complete(dir, now)
+            && let Some(sorted) = listings::sort(attr.salt, names)
+        {
+            self.listings.insert(&attr, sorted);
+        }
+    }
+
     /// A directory listing, if it is fully cached.
     fn cached_listing(
         &self,
@@ -132,26 +156,19 @@ impl MetadataCache {
         plus: bool,
     ) -> Option<MetaReply> {
         let now = env.now.mono;
-        let places = dir.bucket().places();
-        let group = regions.group_at(Place(places.start))?;
-        if regions.group_at(Place(places.end - 1)) != Some(group) {
-            return None;
-        }
-        let salt = self.hints.salt(dir)?;
-        let mut entries = Vec::new();
-        for (name, seen) in self.views.listing(dir, group, now)? {
-            // Entries with equal hashes are ordered by creation, which only the region knows.
-            let cookie = NameHash::of(salt, name).cookie(0);
-            entries.push((cookie, name, seen));
-        }
-        entries.sort_unstable_by_key(|(cookie, ..)| *cookie);
-        if entries.windows(2).any(|two| two[0].0 == two[1].0) {
-            return None;
-        }
+        let group = sole_region(regions, dir)?;
+        let entries = match self
+            .views
+            .attr(dir, now)
+            .and_then(|attr| self.listings.get(attr))
+        {
+            Some(indexed) => indexed,
+            None => &listings::sort(self.hints.salt(dir)?, self.views.listing(dir, group, now)?)?,
+        };
         let limit = usize::try_from(limit).unwrap_or(usize::MAX).max(1);
         let mut listed = Vec::new();
-        let behind = entries.into_iter().filter(|(cookie, ..)| *cookie > after);
-        for (cookie, name, seen) in behind.take(limit) {
+        let first = entries.partition_point(|(cookie, ..)| *cookie <= after);
+        for (cookie, name, seen) in entries[first..].iter().take(limit) {
             let here = plus && regions.meta_group(seen.ino) == Some(group);
             let attr = if here {
                 Some(self.views.attr(seen.ino, now)?.clone())
@@ -159,7 +176,7 @@ impl MetadataCache {
                 None
             };
             listed.push(DirEntry {
-                cookie,
+                cookie: *cookie,
                 name: name.clone(),
                 ino: seen.ino,
                 kind: seen.kind,
@@ -172,6 +189,23 @@ impl MetadataCache {
             end,
         })
     }
+}
+
+/// The region that holds all of a directory's entries, if one does.
+pub(in crate::client) fn sole_region(regions: &RegionMap, dir: Ino) -> Option<GroupId> {
+    let places = dir.bucket().places();
+    let group = regions.group_at(Place(places.start))?;
+    (regions.group_at(Place(places.end - 1)) == Some(group)).then_some(group)
+}
+
+/// Whether a request is known neither to add an extended attribute nor to remove an inode.
+pub(in crate::client) const fn keeps_xattrs(body: &RequestBody) -> bool {
+    matches!(
+        body,
+        RequestBody::MetaOp(
+            MetaOp::SetAttr { .. } | MetaOp::Content { .. } | MetaOp::TrackedContent { .. }
+        )
+    )
 }
 
 /// The views of a directory that changing one entry affects. An entry outside the inode's region affects the attributes

@@ -1,7 +1,7 @@
-//! Tracks the attributes that the kernel may cache briefly, so that a path walk needs one call per component (P11).
+//! Tracks the attributes that the kernel may cache briefly (P11).
 //!
-//! They are invalidated before a recall is acknowledged and before this mount sends a change. The kernel caches no
-//! names.
+//! They are invalidated before a recall is acknowledged and before this mount sends a change. Cached names and
+//! listings depend on that ([`crate::kernel_cache`]).
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

@@ -3,6 +3,7 @@
 pub(super) mod cache;
 pub(super) mod hints;
 pub(super) mod kernel_attrs;
+mod listings;
 pub(super) mod open_predictor;
 pub(super) mod paths;
 pub(super) mod views;

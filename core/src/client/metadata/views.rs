@@ -4,8 +4,8 @@
 //! is known. A late response must not undo any of these: it is ignored for items changed since its request was sent,
 //! and entirely if its grant predates a recall.
 //!
-//! A directory that was seen empty is *complete* for as long as its view lasts: a name that is not cached does not
-//! exist.
+//! A directory that was seen empty or fully listed is *complete* for as long as its view lasts: a name that is not
+//! cached does not exist.
 //!
 //! A directory that spans regions has one part in each (P4). The region map may be stale, so a change invalidates every
 //! part that overlaps its cells.
@@ -50,6 +50,8 @@ pub(in crate::client) enum ViewKey {
 #[derive(Debug)]
 struct Item<T> {
     value: Option<T>,
+    /// The inode has no extended attribute. Unlike the value, this outlasts local writes and attribute changes.
+    no_xattrs: bool,
     /// Only responses to later messages may update it.
     after: MessageId,
     /// The region that granted it.
@@ -64,6 +66,7 @@ impl<T> Item<T> {
     const fn unknown(after: MessageId) -> Self {
         Self {
             value: None,
+            no_xattrs: false,
             after,
             group: GroupId(0),
             age: 0,
@@ -156,9 +159,30 @@ impl Views {
     }
 
     fn known<'a, T>(&self, item: &'a Item<T>, now: Instant) -> Option<&'a T> {
-        let lease = self.groups.get(&item.group)?;
-        let good = now < lease.until && item.age == lease.age && now < item.requested + life();
-        item.value.as_ref().filter(|_| good)
+        item.value.as_ref().filter(|_| self.is_leased(item, now))
+    }
+
+    fn is_leased<T>(&self, item: &Item<T>, now: Instant) -> bool {
+        self.groups.get(&item.group).is_some_and(|lease| {
+            now < lease.until && item.age == lease.age && now < item.requested + life()
+        })
+    }
+
+    /// Whether an inode is known to have no extended attribute.
+    pub(in crate::client) fn has_no_xattrs(&self, ino: Ino, now: Instant) -> bool {
+        let item = self.attrs.get(&ino);
+        item.is_some_and(|item| item.no_xattrs && self.is_leased(item, now))
+    }
+
+    /// A mutation begins that may give these inodes extended attributes, or remove the inodes.
+    pub(in crate::client) fn forget_xattrs(&mut self, keys: &[ViewKey]) {
+        for view_key in keys {
+            if let ViewKey::Attr(ino) = view_key
+                && let Some(item) = self.attrs.get_mut(ino)
+            {
+                item.no_xattrs &= planted!("no_xattrs_outlives_setxattr");
+            }
+        }
     }
 
     /// Records a leader. Views from earlier terms are invalidated, as any reassertion to it implies.
@@ -243,7 +267,7 @@ impl Views {
                 item.learn(view.seen, route, age);
             }
         }
-        for attr in views.attrs {
+        for mut attr in views.attrs {
             let view_key = ViewKey::Attr(attr.ino);
             if self.accepts(&view_key, route.message) {
                 self.update_complete(&attr, route, age, now);
@@ -251,6 +275,8 @@ impl Views {
                     self.order.push_back(view_key);
                     Item::unknown(MessageId(0))
                 });
+                item.no_xattrs = attr.mode & request::Views::NO_XATTRS != 0;
+                attr.mode &= !request::Views::NO_XATTRS;
                 item.learn(attr, route, age);
             }
         }
@@ -579,6 +605,39 @@ impl Views {
             }
         }
         Some(listing)
+    }
+
+    /// Marks a directory in one region complete if as many names are cached as it has entries, and returns them.
+    pub(super) fn mark_complete(&mut self, dir: Ino, now: Instant) -> Option<Vec<(&Name, Seen)>> {
+        let item = self.attrs.get(&dir)?;
+        let entries = self.known(item, now)?.size;
+        let (group, age, requested) = (item.group, item.age, item.requested);
+        let all = (dir, Name::new())..(Ino(dir.0.checked_add(1)?), Name::new());
+        let exists = |item: &Item<Option<Seen>>| {
+            let is_leased = (item.group, item.age) == (group, age) && now < item.requested + life();
+            item.value.flatten().filter(|_| is_leased)
+        };
+        let cached = self
+            .names
+            .range(all.clone())
+            .filter_map(|(_, item)| exists(item));
+        if cached.count() as u64 != entries {
+            return None;
+        }
+        self.complete.insert(
+            dir,
+            CompleteDir {
+                group,
+                age,
+                requested,
+            },
+        );
+        let names = self.names.range(all);
+        Some(
+            names
+                .filter_map(|((_, name), item)| Some((name, exists(item)?)))
+                .collect(),
+        )
     }
 
     /// Updates a directory's completeness from newly granted attributes.

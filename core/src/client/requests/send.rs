@@ -9,6 +9,7 @@ use super::target::target;
 use super::{admission, batching, transfers};
 use crate::client::env::Env;
 use crate::client::ids::RequestId;
+use crate::client::metadata::cache::keeps_xattrs;
 use crate::client::port::Output;
 use crate::client::routing::RegionMap;
 use crate::client::timers::Wake;
@@ -65,6 +66,9 @@ pub(in crate::client) fn submit_at(
         | RequestBody::Txn(_) => Vec::new(),
     };
     cx.metadata.views.begin_mutation(&aside);
+    if !keeps_xattrs(&body) {
+        cx.metadata.views.forget_xattrs(&aside);
+    }
     let deadline = request_deadline(cx.env, owner);
     if let Some(deadline) = deadline {
         cx.env.timers.set(deadline, Wake::Request(id));

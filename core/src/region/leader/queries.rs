@@ -146,7 +146,7 @@ impl Leader {
                             grant: Some(grant),
                         };
                         let views = if current {
-                            self.views_of(now, &header, asked, &reply)
+                            self.views_of(now, state, &header, asked, &reply)
                         } else {
                             None
                         };
@@ -164,7 +164,7 @@ impl Leader {
             return Ok(());
         };
         let views = if current {
-            self.views_of(now, &header, asked, &reply)
+            self.views_of(now, state, &header, asked, &reply)
         } else {
             None
         };

@@ -12,11 +12,13 @@ use crate::attr::{Attr, DirPart, FileKind, Name};
 use crate::error::FsError;
 use crate::footprint::EntryKey;
 use crate::ids::SessionId;
+use crate::level::Level;
 use crate::limits::LEASE_TERM;
 use crate::place::{Ino, NameHash, Salt};
 use crate::planted;
 use crate::region::kv::{KvError, KvRead};
 use crate::region::query::{self, Miss};
+use crate::region::xattr;
 use crate::request::{Answer, Header, MetaOp, MetaQuery, MetaReply, NameView, Seen, Views};
 use crate::time::Now;
 use crate::vfs::DirEntry;
@@ -34,6 +36,7 @@ impl Leader {
     pub(super) fn views_of(
         &mut self,
         now: Now,
+        state: &dyn KvRead,
         header: &Header,
         asked: &MetaQuery,
         reply: &MetaReply,
@@ -57,7 +60,7 @@ impl Leader {
             (_, MetaReply::Part(part)) => parts.push(*part),
             (_, _) => {}
         }
-        self.grant_views(now, header, found)
+        self.grant_views(now, state, header, found)
     }
 
     /// The view that there is no such name.
@@ -76,7 +79,7 @@ impl Leader {
         };
         let mut found = Found::default();
         self.look(state, header.session, (*dir, *salt, name), &mut found)?;
-        Ok(self.grant_views(now, header, found))
+        Ok(self.grant_views(now, state, header, found))
     }
 
     /// The views of what an operation has changed, as it is now: its maker used none of them meanwhile.
@@ -111,7 +114,7 @@ impl Leader {
                 found.attrs.push(attr);
             }
         }
-        Ok(self.grant_views(now, header, found))
+        Ok(self.grant_views(now, state, header, found))
     }
 
     /// Looks at a name that is kept here: adds what is there, if no intent is in the way.
@@ -148,7 +151,13 @@ impl Leader {
     }
 
     /// Grants what may be granted. Only who is among those that the next leader waits for gets views.
-    fn grant_views(&mut self, now: Now, header: &Header, found: Found) -> Option<Views> {
+    fn grant_views(
+        &mut self,
+        now: Now,
+        state: &dyn KvRead,
+        header: &Header,
+        found: Found,
+    ) -> Option<Views> {
         let Found {
             mut names,
             mut attrs,
@@ -172,6 +181,13 @@ impl Leader {
         parts.retain(|part| self.views.may_show(part.dir, to));
         if names.is_empty() && attrs.is_empty() && parts.is_empty() {
             return None;
+        }
+        for attr in attrs.iter_mut().filter(|_| self.level >= Level::BATCHES) {
+            attr.mode &= !Views::NO_XATTRS;
+            // After a read error the client's own query reports it.
+            if xattr::has_none(state, attr.ino).unwrap_or(false) {
+                attr.mode |= Views::NO_XATTRS;
+            }
         }
         let dirs = names.iter().map(|name| name.dir);
         let dirs = dirs.chain(parts.iter().map(|part| part.dir));
