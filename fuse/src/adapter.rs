@@ -492,15 +492,14 @@ impl Filesystem for Adapter {
     }
 
     fn opendir(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+        let (ino, listings) = (self.numbers.ino(ino), Arc::clone(&self.dirs.listings));
         self.open_call(
             request,
             flags,
             false,
-            Call::OpenDir {
-                ino: self.numbers.ino(ino),
-            },
+            Call::OpenDir { ino },
             move |outcome| match outcome {
-                Ok(Reply::Opened(Handle(fh))) => reply.opened(FileHandle(fh), FopenFlags::empty()),
+                Ok(Reply::Opened(opened)) => listings.open(ino, opened, reply),
                 other => reply.error(failure(other)),
             },
         );
@@ -531,12 +530,14 @@ impl Filesystem for Adapter {
     fn releasedir(
         &self,
         request: &Request,
-        _ino: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         _flags: OpenFlags,
         reply: ReplyEmpty,
     ) {
         self.listings.closed(fh);
+        let dir = self.numbers.ino(ino);
+        self.dirs.listings.table.lock().close(dir, handle(fh));
         self.empty(request, Call::ReleaseDir { handle: handle(fh) }, reply);
     }
 

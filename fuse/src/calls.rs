@@ -16,6 +16,7 @@ use fuser::{
 use polyfs_core::acl::AclKind;
 use polyfs_core::attr::{FileKind, NewInode};
 use polyfs_core::error::FsError;
+use polyfs_core::kernel_cache::names;
 use polyfs_core::limits::NAME_BYTES_MAX;
 use polyfs_core::place::{Cookie, Ino};
 use polyfs_core::vfs::{
@@ -23,7 +24,10 @@ use polyfs_core::vfs::{
 };
 use polyfs_node::client::ClientHandle;
 
+use crate::cached_listings::CachedListings;
+use crate::cached_names::CachedNames;
 use crate::convert::{self, Numbers};
+use crate::directory_cache::DirectoryCache;
 use crate::errno::errno;
 use crate::export;
 use crate::invalidator::Invalidator;
@@ -40,11 +44,10 @@ use crate::unshown::{self, Unshown};
 use crate::whereabouts::{Place, Whereabouts};
 use crate::writes::Writes;
 
-/// How long the kernel may keep entries, and most attributes: not at all. To forget an entry it would wait for the lock of
-/// a directory, which a create in flight holds (P11).
+/// The timeout of entries and attributes that the kernel may not cache (P11).
 pub(crate) const KEEP: Duration = Duration::ZERO;
 /// Entries fetched for one readdir: about what the kernel's buffer holds.
-const ENTRIES_PER_READ: u32 = 256;
+pub(crate) const ENTRIES_PER_READ: u32 = 256;
 
 /// What fuser calls.
 pub(crate) struct Adapter {
@@ -56,6 +59,7 @@ pub(crate) struct Adapter {
     /// Inodes whose access ACL the kernel has read and may still cache.
     acls: Arc<Known>,
     pub(crate) listings: Arc<Listings>,
+    pub(crate) dirs: Arc<DirectoryCache>,
     pub(crate) pages: Arc<PageCache>,
     pub(crate) writes: Arc<Writes>,
     pub(crate) mount_sync: MountSync,
@@ -99,9 +103,21 @@ impl Adapter {
         (requests, locks): (Arc<Requests>, Arc<Locks>),
         drops: mpsc::Sender<Stale>,
         invalidator: Invalidator,
+        names: Arc<CachedNames>,
     ) -> Self {
         let pages = Arc::<PageCache>::default();
         Self {
+            dirs: Arc::new(DirectoryCache {
+                names,
+                listings: Arc::new(CachedListings::new(
+                    client.clone(),
+                    numbers,
+                    invalidator.clone(),
+                )),
+                client: client.clone(),
+                numbers,
+                activity: requests.activity.clone(),
+            }),
             writes: Arc::new(Writes {
                 client: client.clone(),
                 requests: Arc::clone(&requests),
@@ -198,13 +214,21 @@ impl Adapter {
     /// its place since, it would be that one which is removed, and the first, which lives on elsewhere, in which nothing
     /// could be made any more through this mount. After ESTALE the kernel looks again and repeats the call.
     pub(crate) fn remove_dir(&self, request: &Request, at: Place, reply: ReplyEmpty) {
-        let call = Call::RemoveDir {
-            dir: self.numbers.ino(at.0),
-            name: at.1.as_bytes().to_vec(),
-            victim: self.victim(request.pid(), &at),
-        };
+        let (tid, entry) = (
+            request.pid(),
+            (self.numbers.ino(at.0), at.1.as_bytes().to_vec()),
+        );
+        // Without a LOOKUP of its own, the thread has used a cached name.
+        let victim = self
+            .whereabouts
+            .looked_up(tid, &at)
+            .map(|number| self.numbers.ino(number))
+            .or_else(|| self.dirs.names.last_granted(&entry).filter(|_| tid != 0))
+            .or_else(|| self.victim(tid, &at));
+        let (dir, name) = entry;
+        let call = Call::RemoveDir { dir, name, victim };
         let whereabouts = Arc::clone(&self.whereabouts);
-        self.call(request, call, move |outcome| {
+        self.change_name(request, call, move |outcome| {
             if matches!(outcome, Ok(_) | Err(FsError::Stale)) {
                 whereabouts.none_at(at);
             }
@@ -212,6 +236,20 @@ impl Adapter {
                 Ok(_) => reply.ok(),
                 Err(error) => reply.error(errno(error)),
             }
+        });
+    }
+
+    /// A call that removes or moves names which the kernel may cache.
+    fn change_name(
+        &self,
+        request: &Request,
+        call: Call,
+        done: impl FnOnce(Outcome) + Send + 'static,
+    ) {
+        let end = self.dirs.names.begin_change(request.pid(), &call);
+        self.call(request, call, move |outcome| {
+            end(&outcome);
+            done(outcome);
         });
     }
 
@@ -245,7 +283,7 @@ impl Adapter {
             victim,
         };
         let whereabouts = Arc::clone(&self.whereabouts);
-        self.call(request, call, move |outcome| match outcome {
+        self.change_name(request, call, move |outcome| match outcome {
             Ok(_) => {
                 whereabouts.renamed(from, to, mode == RenameMode::Exchange);
                 reply.ok();
@@ -279,11 +317,18 @@ impl Adapter {
         let (old_names, activity) = (Arc::clone(&self.old_names), self.requests.activity.clone());
         let pages = Arc::clone(&self.pages);
         let acls = Arc::clone(&self.acls);
+        let (dirs, entry) = (
+            Arc::clone(&self.dirs),
+            (numbers.ino(dir), name.as_bytes().to_vec()),
+        );
         let call = Call::Lookup {
-            dir: numbers.ino(dir),
-            name: name.as_bytes().to_vec(),
+            dir: entry.0,
+            name: entry.1.clone(),
         };
-        self.call(request, call, move |outcome| match outcome {
+        dirs.names.begin_lookup(tid, entry.0);
+        dirs.listings.looked_up(entry.0);
+        let answer = move |outcome: Outcome, dirs: &DirectoryCache, caches_name: bool| match outcome
+        {
             Ok(Reply::Attr(attr)) => {
                 if attr.kind != FileKind::Directory {
                     files.named(numbers.number(attr.ino));
@@ -291,6 +336,10 @@ impl Adapter {
                 } else {
                     let directory = numbers.number(attr.ino);
                     let old = whereabouts.found(directory, dir, &here);
+                    if old.is_some() {
+                        dirs.names
+                            .moved(attr.ino, &(numbers.ino(dir), here.as_bytes().to_vec()));
+                    }
                     whereabouts.shown(tid, directory, (dir, here));
                     if let Some(old) = old {
                         // Within one directory the kernel moves it even in the middle of rename(2).
@@ -312,11 +361,21 @@ impl Adapter {
                         enter(Ok(Reply::Attr(attr)), numbers, reply)
                     });
                 }
+                if caches_name {
+                    // The GETATTR that follows shows when the kernel has started the entry's timeout.
+                    return reply.entry_with_ttls(
+                        &KEEP,
+                        &names::TIMEOUT,
+                        &numbers.attr(&attr),
+                        Generation(0),
+                    );
+                }
                 // What the kernel may not know yet it could not be told to drop.
                 // A LOOKUP under a new name leaves a cached ACL in place; the GETATTR that follows drops it.
                 let keep = if known.contains(number)
                     && attr.mode & AclKind::Access.flag() == 0
                     && !acls.contains(number)
+                    && (attr.kind != FileKind::Directory || dirs.is_current(&attr))
                 {
                     client.keep_attr(&attr)
                 } else {
@@ -328,6 +387,11 @@ impl Adapter {
                 whereabouts.shown_none(tid, (dir, here));
                 reply.error(failure(other));
             }
+        };
+        self.call(request, call, move |outcome| {
+            let grant = dirs.names.end_lookup(tid, entry.0, &entry.1, &outcome);
+            answer(outcome, &dirs, grant.is_some());
+            dirs.names.replied(grant);
         });
     }
 
@@ -346,6 +410,8 @@ impl Adapter {
         let (pages, number, reader) = (Arc::clone(&self.pages), ino, fh.map(|_| request.pid()));
         let ino = numbers.ino(ino);
         let tid = request.pid();
+        let dirs = Arc::clone(&self.dirs);
+        dirs.names.confirm(tid);
         let call = match fh {
             None => Call::GetAttr { ino },
             Some(fh) => Call::Revalidate {
@@ -355,6 +421,9 @@ impl Adapter {
         };
         self.call(request, call, move |outcome| match outcome {
             _ if export::opens_deleted(&outcome, &pages, number, tid) => reply.error(Errno::ESTALE),
+            Ok(Reply::Attr(attr)) if attr.kind == FileKind::Directory => {
+                dirs.reply(attr, tid, reply)
+            }
             // Not cached, so that every read(2) of such a file announces its thread.
             Ok(Reply::Attr(attr)) if pages.is_mixed(number) => {
                 Arc::clone(&pages).when_size_is_safe(number, attr.size, move || {
@@ -536,6 +605,7 @@ impl Adapter {
         done: impl FnOnce(Result<Listed, Errno>) + Send + 'static,
     ) {
         let (ino, cookie) = (self.numbers.ino(ino), Cookie(offset));
+        self.dirs.listings.read(ino, handle(fh), offset);
         let listings = Arc::clone(&self.listings);
         let listed = move |batch| Listed {
             listings,

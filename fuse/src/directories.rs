@@ -48,6 +48,7 @@ pub(crate) fn read_plus(
     mut reply: ReplyDirectoryPlus,
 ) {
     let (numbers, whereabouts) = (adapter.numbers, Arc::clone(&adapter.whereabouts));
+    let names = Arc::clone(&adapter.dirs.names);
     let unshown = Arc::clone(&adapter.unshown);
     adapter.list(
         request,
@@ -63,7 +64,12 @@ pub(crate) fn read_plus(
                     if !full && is_shown(entry) && entry.kind == FileKind::Directory {
                         // The kernel moves what it has elsewhere: nothing that it does here keeps it from that.
                         let name = OsStr::from_bytes(&entry.name);
-                        whereabouts.found(numbers.number(entry.ino), ino, name);
+                        if whereabouts
+                            .found(numbers.number(entry.ino), ino, name)
+                            .is_some()
+                        {
+                            names.moved(entry.ino, &(numbers.ino(ino), entry.name.clone()));
+                        }
                     }
                     full
                 });

@@ -6,10 +6,13 @@
 mod abort_on_exit;
 mod activity;
 mod adapter;
+mod cached_listings;
+mod cached_names;
 mod calls;
 mod capabilities;
 mod convert;
 mod directories;
+mod directory_cache;
 mod errno;
 mod export;
 mod invalidator;

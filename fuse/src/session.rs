@@ -14,6 +14,7 @@ use polyfs_core::place::Ino;
 use polyfs_node::client::ClientHandle;
 
 use crate::abort_on_exit::AbortOnExit;
+use crate::cached_names::CachedNames;
 use crate::calls::Adapter;
 use crate::convert::Numbers;
 use crate::invalidator::Invalidator;
@@ -187,6 +188,7 @@ pub(crate) struct Parts {
     queued_drops: Arc<Mutex<mpsc::Receiver<Stale>>>,
     numbers: Numbers,
     locks: Arc<Locks>,
+    names: Arc<CachedNames>,
     invalidator: Invalidator,
 }
 
@@ -197,6 +199,7 @@ impl Parts {
         Ok(Self {
             client: client.clone(),
             locks: Locks::start(client.clone(), Arc::clone(&requests), numbers)?,
+            names: CachedNames::start(client.clone())?,
             invalidator: Invalidator::new(requests.activity.clone()),
             queued_drops: Arc::new(Mutex::new(queued)),
             requests,
@@ -213,6 +216,7 @@ impl Parts {
             (Arc::clone(&self.requests), Arc::clone(&self.locks)),
             self.drops.clone(),
             self.invalidator.clone(),
+            Arc::clone(&self.names),
         )
     }
 

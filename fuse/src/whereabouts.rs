@@ -78,10 +78,14 @@ impl Whereabouts {
     /// The directory that a thread's RMDIR or RENAME is about to give up: what it has just looked up, whatever other threads
     /// have found since, and whatever FORGET came late.
     pub(crate) fn meant(&self, tid: u32, place: &Place) -> Option<INodeNo> {
-        let last = self.0.lock().last.remove(&tid);
-        let last = last.filter(|(at, _)| at == place);
-        last.map(|(_, directory)| directory)
+        self.looked_up(tid, place)
             .or_else(|| self.at(place.0, &place.1))
+    }
+
+    /// Takes what a thread's last LOOKUP has found, if that was of this name.
+    pub(crate) fn looked_up(&self, tid: u32, place: &Place) -> Option<INodeNo> {
+        let (at, directory) = self.0.lock().last.remove(&tid)?;
+        (at == *place).then_some(directory)
     }
 
     /// The directory that the kernel takes to be at a name, as far as it was told.

@@ -243,7 +243,7 @@ fn tell(world: &World) {
 }
 
 /// What each part of the usual range must have exercised.
-const CALM_MARKS: [&str; 18] = [
+const CALM_MARKS: [&str; 20] = [
     "locks delegated",
     "locked without asking",
     "locks returned at close",

@@ -98,6 +98,12 @@ impl ClientHandle {
         self.0.inner().lock().client.cached_attr(ino)
     }
 
+    /// See [`Client::spans_regions`].
+    #[must_use]
+    pub fn spans_regions(&self, dir: Ino) -> bool {
+        self.0.inner().lock().client.spans_regions(dir)
+    }
+
     /// The caller of a waiting call has died or was interrupted.
     pub fn cancel(&self, call: CallId) {
         self.0.feed(Input::Cancel { id: call });

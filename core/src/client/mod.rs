@@ -176,7 +176,7 @@ impl Client {
     /// Whether a directory's entries may lie in several regions. Its attributes then need not show every change.
     #[must_use]
     pub fn spans_regions(&self, dir: Ino) -> bool {
-        metadata::cache::sole_region(&self.parts.regions, dir).is_none()
+        self.parts.regions.spans_regions(dir)
     }
 
     /// Whether the kernel may keep its cached pages of a file that is being opened.

@@ -162,7 +162,7 @@ impl RegionMap {
 
     /// Whether a directory may have entries in several regions. Always true once a region with only part of its bucket
     /// has served it.
-    fn spans_regions(&self, dir: Ino) -> bool {
+    pub(super) fn spans_regions(&self, dir: Ino) -> bool {
         let home = self.find(Space::Meta, dir.place());
         !home.is_some_and(|home| home.places.covers(dir.bucket().places()))
     }

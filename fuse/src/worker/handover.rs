@@ -14,6 +14,7 @@ use polyfs_node::client::ClientHandle;
 
 use super::record::{MountInfo, Record};
 use crate::calls::Adapter;
+use crate::directory_cache::DirectoryCache;
 use crate::known::Known;
 use crate::locks::Locks;
 use crate::mountpoint;
@@ -39,6 +40,7 @@ pub(super) struct AdapterState {
     pages: Arc<PageCache>,
     locks: Arc<Locks>,
     files: Arc<Known>,
+    dirs: Arc<DirectoryCache>,
     whereabouts: Arc<Whereabouts>,
     reported_losses: Arc<AtomicU64>,
 }
@@ -51,6 +53,7 @@ impl AdapterState {
             client: adapter.client.clone(),
             pages: Arc::clone(&adapter.pages),
             locks: Arc::clone(&adapter.locks),
+            dirs: Arc::clone(&adapter.dirs),
             files: Arc::clone(&adapter.files),
             whereabouts: Arc::clone(&adapter.whereabouts),
             reported_losses: Arc::clone(&adapter.mount_sync.reported),
@@ -64,6 +67,7 @@ impl AdapterState {
             handles: self.pages.export(),
             locks: self.locks.export(),
             files: self.files.export(),
+            listings: self.dirs.listings.table.lock().export(),
             directories: self.whereabouts.export(),
             reported_losses: self.reported_losses.load(Ordering::Relaxed),
         }
@@ -75,6 +79,7 @@ impl AdapterState {
         for &file in &record.files {
             self.files.named(INodeNo(file));
         }
+        self.dirs.listings.table.lock().import(&record.listings);
         self.whereabouts.import(&record.directories);
         self.reported_losses
             .store(record.reported_losses, Ordering::Relaxed);
@@ -123,6 +128,12 @@ impl Handover {
     /// If the cluster does not respond in time, if the mount is no longer at its path, and after [`Self::cancel`].
     pub fn suspend(&self) -> io::Result<Record> {
         let client = &self.state.client;
+        // The successor would not know which names the kernel caches.
+        let names = &self.state.dirs.names;
+        names.set_paused(true);
+        self.poll("cached names to expire", || {
+            Ok(names.is_empty().then_some(()))
+        })?;
         // While still serving: this shortens the pause.
         let (sender, synced) = mpsc::channel();
         client.call(
@@ -152,6 +163,7 @@ impl Handover {
     pub fn resume(&self) {
         self.cancelled.store(false, Ordering::Relaxed);
         self.state.client.resume();
+        self.state.dirs.names.set_paused(false);
         self.state.requests.release_lock_waits();
         self.state.readers.unpark();
     }

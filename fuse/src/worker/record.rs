@@ -9,6 +9,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use polyfs_core::place::Ino;
+use polyfs_core::vfs::Handle;
 use serde::{Deserialize, Serialize};
 
 const VERSION: u8 = 1;
@@ -53,6 +54,9 @@ pub struct Record {
     pub(super) files: Vec<u64>,
     /// Each directory that the kernel knows, with its parent and name.
     pub(super) directories: Vec<(u64, u64, Vec<u8>)>,
+    /// Open directories that use the kernel's cached listing, by the cluster's inode numbers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) listings: Vec<(Ino, Handle)>,
     /// The losses that `polyfs sync` has reported.
     pub(super) reported_losses: u64,
     /// Names the token that owns the session, if one does. The caller sets and checks it.

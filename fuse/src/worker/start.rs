@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use fuser::{Session, SessionACL};
 use nix::fcntl::OFlag;
+use polyfs_core::kernel_cache::names;
 use polyfs_core::place::Ino;
 use polyfs_core::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
 use polyfs_node::client::ClientHandle;
@@ -125,6 +126,8 @@ impl Worker {
         self.parts.requests.track(Arc::clone(&files));
         if self.follows_crash {
             self.apply_crash(&files);
+            // The crashed worker's cached names are unknown, so they must expire.
+            std::thread::sleep(names::LIFE_UNCONFIRMED);
         }
         self.handover.resume();
         self.mounted.take_charge();

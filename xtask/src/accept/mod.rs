@@ -109,6 +109,7 @@ const TABLE: &[&Line] = &[
     &security::MIGRATION,
     &security::ROTATION,
     &sharing::SHARED,
+    &sharing::KERNEL_CACHES,
     &locks::LOCKS,
     &locks::OUTAGE,
     &sharing::CONTENDED,

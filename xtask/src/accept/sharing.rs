@@ -23,6 +23,16 @@ pub(super) const SHARED: Line = Line {
     run: shared,
 };
 
+/// The kernel's caches are coherent.
+pub(super) const KERNEL_CACHES: Line = Line {
+    id: "kernel-caches",
+    title: "cached names, listings and xattrs follow another mount's changes at once",
+    needs: Needs::Mount,
+    packages: PACKAGES,
+    limit: Duration::from_secs(400),
+    run: kernel_caches,
+};
+
 /// Everybody wants the same.
 pub(super) const CONTENDED: Line = Line {
     id: "cluster-contended",
@@ -82,6 +92,13 @@ fn shared(context: &Context) -> Result<Figure> {
     let cluster = Cluster::whole(&context.binary, &context.scratch, 3)?;
     let script = include_str!("scripts/two-mounts.py");
     on_two_mounts(context, &cluster, script, "both done", LIMIT)
+}
+
+/// On one node, so that a change takes less time than a name stays cached.
+fn kernel_caches(context: &Context) -> Result<Figure> {
+    let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
+    let script = include_str!("scripts/kernel_caches.py");
+    on_two_mounts(context, &cluster, script, "all done", LIMIT)
 }
 
 /// On one node: it is not about replicas, and each of 100,000 entries would wait for their logs.

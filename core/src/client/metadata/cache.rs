@@ -192,7 +192,7 @@ impl MetadataCache {
 }
 
 /// The region that holds all of a directory's entries, if one does.
-pub(in crate::client) fn sole_region(regions: &RegionMap, dir: Ino) -> Option<GroupId> {
+fn sole_region(regions: &RegionMap, dir: Ino) -> Option<GroupId> {
     let places = dir.bucket().places();
     let group = regions.group_at(Place(places.start))?;
     (regions.group_at(Place(places.end - 1)) == Some(group)).then_some(group)

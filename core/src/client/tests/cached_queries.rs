@@ -139,14 +139,24 @@ fn the_absence_of_xattrs_ends_with_the_view_although_the_content_lease_stays() {
 fn a_local_setxattr_ends_the_absence() {
     let real = &mut cluster(Level::BATCHES);
     let (ino, value) = (create(real, "f"), Bytes::from_static(b"v"));
-    real.call(Call::SetXattr {
+    real.held_back = Some(Vec::new());
+    real.start(Call::SetXattr {
         ino,
         name: "user.a".into(),
         value: value.clone(),
         mode: XattrMode::Set,
-    })
-    .unwrap();
-    assert_eq!(get(real, ino, "user.a"), Ok(Reply::Data(value)));
+    });
+    let responses = real.held_back.take().unwrap();
+    let expected = Ok(Reply::Data(value));
+    assert_eq!(
+        get(real, ino, "user.a"),
+        expected,
+        "a running setxattr may have been applied"
+    );
+    for response in responses {
+        real.input(response);
+    }
+    assert_eq!(get(real, ino, "user.a"), expected);
 }
 
 #[test]
