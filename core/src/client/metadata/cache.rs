@@ -203,7 +203,10 @@ pub(in crate::client) const fn keeps_xattrs(body: &RequestBody) -> bool {
     matches!(
         body,
         RequestBody::MetaOp(
-            MetaOp::SetAttr { .. } | MetaOp::Content { .. } | MetaOp::TrackedContent { .. }
+            MetaOp::SetAttr { .. }
+                | MetaOp::Content { .. }
+                | MetaOp::TrackedContent { .. }
+                | MetaOp::Batch(_)
         )
     )
 }
