@@ -12,7 +12,6 @@ use polyfs_core::ids::NodeId;
 use polyfs_core::master::controller::health::Verdict;
 use polyfs_core::master::entry::Why;
 use polyfs_core::master::status::{ClusterStatus, LevelStatus, MoveLine, NodeLine, NodeState};
-use polyfs_core::volume::VolumeInfo;
 use polyfs_node::find::FindError;
 use polyfs_node::status::{Headless, Known, look};
 use serde_json::{Value, json};
@@ -47,7 +46,7 @@ async fn watch(options: &Ask) -> anyhow::Result<()> {
     loop {
         let (known, volumes) = look_with_volumes(&access).await;
         let survey = Survey::of(&access, &known).await;
-        let (json, text) = survey.annotate(present(&known, volumes.as_deref()));
+        let (json, text) = survey.annotate(present(&known, volumes.as_ref()));
         let is_read = match (options.json, std::io::stdout().is_terminal()) {
             (true, _) => output::print_to_reader(&json.to_string()),
             (false, true) => output::redraw(&text),
@@ -88,7 +87,7 @@ fn once(options: &Ask) -> anyhow::Result<ExitCode> {
             }
         }
     })?;
-    let (json, text) = survey.annotate(present(&known, volumes.as_deref()));
+    let (json, text) = survey.annotate(present(&known, volumes.as_ref()));
     let text = if options.json {
         format!("{json:#}")
     } else {
@@ -102,23 +101,23 @@ fn once(options: &Ask) -> anyhow::Result<ExitCode> {
 }
 
 /// The volumes are left out if they would delay the status, as they do just after a failover.
-async fn look_with_volumes(access: &cluster::Reached) -> (Known, Option<Vec<VolumeInfo>>) {
+async fn look_with_volumes(access: &cluster::Reached) -> (Known, Option<volume::Listing>) {
     let known = look(access).await;
     if matches!(known, Known::Headless(_)) {
         return (known, None);
     }
     let timeout = access.links().deadline(polyfs_core::limits::CLIENT_RETRY);
-    let listed = tokio::time::timeout(timeout, polyfs_node::volume::list(access)).await;
+    let listed = tokio::time::timeout(timeout, volume::Listing::fetch(access)).await;
     (known, listed.ok().and_then(Result::ok))
 }
 
 /// The status as JSON and as text.
-fn present(known: &Known, volumes: Option<&[VolumeInfo]>) -> (Value, String) {
+fn present(known: &Known, volumes: Option<&volume::Listing>) -> (Value, String) {
     let mut json = to_json(known);
-    json["volumes"] = volumes.map_or(Value::Null, |all| all.iter().map(volume::to_json).collect());
+    json["volumes"] = volumes.map_or(Value::Null, volume::Listing::to_json);
     (
         json,
-        for_people(known) + &volume::status_text(volumes.unwrap_or_default()),
+        for_people(known) + &volume::status_text(volumes.map_or(&[], |it| &it.volumes)),
     )
 }
 

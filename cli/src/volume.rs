@@ -1,5 +1,6 @@
 //! `polyfs volume`: runs the commands and prints their results. Also resolves `polyfs mount --subdir`.
 
+use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Component;
@@ -7,9 +8,10 @@ use std::path::Component;
 use anyhow::bail;
 use polyfs_core::attr::FileKind;
 use polyfs_core::error::FsError;
+use polyfs_core::ids::VolumeId;
 use polyfs_core::place::Ino;
 use polyfs_core::vfs::{Call, Reply};
-use polyfs_core::volume::{Quota, VolumeError, VolumeInfo};
+use polyfs_core::volume::{Quota, Setting, VolumeError, VolumeInfo, VolumeSettings};
 use polyfs_node::client::ClientHandle;
 use polyfs_node::volume;
 use serde_json::{Value, json};
@@ -19,7 +21,45 @@ use crate::cluster::{self, Reached};
 use crate::operator::utc;
 use crate::output::{self, usage};
 use crate::status::{bytes, table};
-use crate::volume_options::{Create, Limits, MountTree, VolumeCommand, bare_name};
+use crate::volume_options::{Create, Limits, Modes, MountTree, VolumeCommand, bare_name};
+
+type Settings = BTreeMap<VolumeId, VolumeSettings>;
+
+/// All volumes with their settings.
+pub(crate) struct Listing {
+    pub(crate) volumes: Vec<VolumeInfo>,
+    settings: Settings,
+}
+
+impl Listing {
+    pub(crate) async fn fetch(access: &Reached) -> Result<Self, VolumeError> {
+        Ok(Self {
+            volumes: volume::list(access).await?,
+            settings: volume::settings(access).await?,
+        })
+    }
+
+    pub(crate) fn to_json(&self) -> Value {
+        self.volumes
+            .iter()
+            .map(|it| to_json(it, &self.settings))
+            .collect()
+    }
+}
+
+fn is_deferred(settings: &Settings, id: VolumeId) -> bool {
+    settings
+        .get(&id)
+        .is_some_and(|it| it.has(Setting::DeferredMetadata))
+}
+
+fn metadata_mode(settings: &Settings, id: VolumeId) -> &'static str {
+    if is_deferred(settings, id) {
+        "deferred"
+    } else {
+        "durable"
+    }
+}
 
 pub(crate) fn run(command: &VolumeCommand) -> anyhow::Result<()> {
     let ask = match command {
@@ -28,9 +68,10 @@ pub(crate) fn run(command: &VolumeCommand) -> anyhow::Result<()> {
                 size: None,
                 files: None,
             },
+            modes: Modes { metadata: None },
             ..
         } => {
-            return Err(usage("nothing to set: give --size, --files or both"));
+            return Err(usage("nothing to set: give --size, --files or --metadata"));
         }
         VolumeCommand::List { ask, .. } => ask,
         VolumeCommand::Create(Create { target, .. })
@@ -56,14 +97,20 @@ async fn execute(command: &VolumeCommand, ask: &Ask) -> anyhow::Result<(Value, S
     let access = &cluster::reach(&ask.cluster).await?;
     let changed = match command {
         VolumeCommand::List { all, .. } => {
-            let mut volumes = volume::list(access).await?;
+            let mut listing = Listing::fetch(access).await?;
+            let volumes = &mut listing.volumes;
             volumes.retain(|it| *all || it.is_live());
             volumes.sort_by(|a, b| a.record.name.cmp(&b.record.name));
-            return Ok((volumes.iter().map(to_json).collect(), to_table(&volumes)));
+            return Ok((listing.to_json(), to_table(&listing)));
         }
         VolumeCommand::Create(options) => create(access, options).await?,
-        VolumeCommand::Set { target, limits } => {
+        VolumeCommand::Set {
+            target,
+            limits,
+            modes,
+        } => {
             let found = volume::find(access, &target.name).await?;
+            let found = volume::configure(access, &found, &modes.choices()).await?;
             let quota = Quota {
                 bytes: limits
                     .size
@@ -72,7 +119,10 @@ async fn execute(command: &VolumeCommand, ask: &Ask) -> anyhow::Result<(Value, S
                     .files
                     .map_or(found.record.quota.files, |limit| limit.0),
             };
-            volume::set_quota(access, &found, quota).await?
+            match limits.size.or(limits.files) {
+                Some(_) => volume::set_quota(access, &found, quota).await?,
+                None => found,
+            }
         }
         VolumeCommand::Remove { target, now } => volume::remove(access, &target.name, *now).await?,
         VolumeCommand::Restore { target, new_name } => {
@@ -87,9 +137,10 @@ async fn execute(command: &VolumeCommand, ask: &Ask) -> anyhow::Result<(Value, S
     if let Some(warning) = quota_warning(&changed) {
         output::notice(&warning);
     }
+    let settings = volume::settings(access).await?;
     Ok((
-        json!({ "done": true, "volume": to_json(&changed) }),
-        summary(&changed),
+        json!({ "done": true, "volume": to_json(&changed, &settings) }),
+        summary(&changed, &settings),
     ))
 }
 
@@ -105,7 +156,7 @@ async fn create(access: &Reached, create: &Create) -> Result<VolumeInfo, VolumeE
         }
         Err(error) => return Err(error),
     }
-    volume::create(access, name, &options).await
+    volume::create_with(access, name, &options, &create.modes.choices()).await
 }
 
 fn code(error: &anyhow::Error) -> &'static str {
@@ -139,7 +190,7 @@ fn limits(quota: Quota) -> [String; 2] {
     .map(|limit| limit.unwrap_or_else(|| "none".into()))
 }
 
-fn summary(volume: &VolumeInfo) -> String {
+fn summary(volume: &VolumeInfo, settings: &Settings) -> String {
     let (name, [size, files]) = (&volume.record.name, limits(volume.record.quota));
     match volume.record.phase.purge_at() {
         Some(at) => format!(
@@ -147,7 +198,12 @@ fn summary(volume: &VolumeInfo) -> String {
             utc(at)
         ),
         None if volume.is_live() => {
-            format!("volume {name} is ready (size limit: {size}, file limit: {files})")
+            let mode = if is_deferred(settings, volume.id) {
+                ", metadata: deferred"
+            } else {
+                ""
+            };
+            format!("volume {name} is ready (size limit: {size}, file limit: {files}{mode})")
         }
         None => format!("volume {name} is removed, and its data is being deleted"),
     }
@@ -164,13 +220,14 @@ fn quota_warning(volume: &VolumeInfo) -> Option<String> {
     })
 }
 
-pub(crate) fn to_json(
+fn to_json(
     VolumeInfo {
         id,
         record,
         usage,
         mounts,
     }: &VolumeInfo,
+    settings: &Settings,
 ) -> Value {
     json!({
         "name": record.name,
@@ -178,6 +235,7 @@ pub(crate) fn to_json(
         "state": record.phase.word(),
         "size": record.quota.bytes,
         "files": record.quota.files,
+        "metadata": metadata_mode(settings, *id),
         "used_bytes": usage.bytes,
         "used_files": usage.files,
         "mounts": mounts,
@@ -186,7 +244,7 @@ pub(crate) fn to_json(
     })
 }
 
-fn to_table(volumes: &[VolumeInfo]) -> String {
+fn to_table(Listing { volumes, settings }: &Listing) -> String {
     let mut table = table(&[
         "name",
         "state",
@@ -194,6 +252,7 @@ fn to_table(volumes: &[VolumeInfo]) -> String {
         "size limit",
         "files",
         "file limit",
+        "metadata",
         "mounted on",
     ]);
     for VolumeInfo {
@@ -215,6 +274,7 @@ fn to_table(volumes: &[VolumeInfo]) -> String {
             size,
             usage.files.to_string(),
             files,
+            metadata_mode(settings, *id).into(),
             mounts.join(", "),
         ]);
     }

@@ -3,9 +3,9 @@
 use std::path::{Component, PathBuf};
 
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use polyfs_core::attr::MODE_ALL;
-use polyfs_core::volume::{DEFAULT_NAME, VolumeOptions, check_name};
+use polyfs_core::volume::{DEFAULT_NAME, Setting, VolumeOptions, check_name};
 
 use super::arguments::Ask;
 use super::units;
@@ -26,12 +26,14 @@ pub(crate) enum VolumeCommand {
         #[command(flatten)]
         ask: Ask,
     },
-    /// Change a volume's quota, also while it is mounted.
+    /// Change a volume's quota or metadata mode, also while it is mounted.
     Set {
         #[command(flatten)]
         target: Target,
         #[command(flatten)]
         limits: Limits,
+        #[command(flatten)]
+        modes: Modes,
     },
     /// Remove an unmounted volume. It can be restored for 24 hours; then its data is deleted.
     #[command(visible_aliases = ["rm", "delete"])]
@@ -69,6 +71,8 @@ pub(crate) struct Create {
     pub(crate) target: Target,
     #[command(flatten)]
     limits: Limits,
+    #[command(flatten)]
+    pub(crate) modes: Modes,
     /// The numeric owner of the root directory [default: the user who runs this command].
     #[arg(long, allow_hyphen_values = true, value_parser = id)]
     uid: Option<u32>,
@@ -101,6 +105,31 @@ pub(crate) struct Limits {
     /// Limit the number of files, directories and symlinks: such as 5000, 100k, 2M or `none`.
     #[arg(long, value_name = "N", allow_hyphen_values = true, value_parser = files)]
     pub(crate) files: Option<Limit>,
+}
+
+/// The flags for a volume's settings.
+#[derive(Args, Debug)]
+pub(crate) struct Modes {
+    /// When creates, renames, deletes and attribute changes become durable.
+    #[arg(long, value_name = "MODE", ignore_case = true)]
+    pub(crate) metadata: Option<MetadataMode>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum MetadataMode {
+    /// Before the call returns. New volumes start with this.
+    Durable,
+    /// In order, and at the latest at an fsync, as on ext4. Faster for small files.
+    Deferred,
+}
+
+impl Modes {
+    pub(crate) fn choices(&self) -> Vec<(Setting, bool)> {
+        Vec::from_iter(
+            self.metadata
+                .map(|mode| (Setting::DeferredMetadata, mode == MetadataMode::Deferred)),
+        )
+    }
 }
 
 /// A limit that was typed; `None` is unlimited.
@@ -256,6 +285,7 @@ mod tests {
             ("--files", &["0", "-1", "1.5", "10MB", "k"]),
             ("--uid", &["", "-1", "4294967295", "postgres"]),
             ("--mode", &["", "888", "17777", "rwx", "g+w", "u=é"]),
+            ("--metadata", &["", "async", "true"]),
             ("--sise", &["10G"]),
         ] {
             for value in values {

@@ -70,6 +70,7 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<records::FenceRecord>("fences"),
     Decoder::of::<records::Intent>("intent"),
     Decoder::of::<records::LockRecord>("locks"),
+    Decoder::of::<crate::schema::deferred::DirLeaseRecord>("directory lease"),
     Decoder::of::<records::SlotRecord>("slot"),
     Decoder::of::<records::Life>("session"),
     Decoder::of::<records::RunRecord>("run"),

@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 
 use crate::acl::AclKind;
 use crate::attr::{FileKind, Name, SetAttr};
+use crate::deferred::{Change, DeferredOp};
 use crate::ids::VolumeId;
 use crate::level::Level;
 use crate::place::{Ino, NameHash, Place, Places, Salt};
@@ -154,6 +155,35 @@ impl<'a> Footprint<'a> {
         }
     }
 
+    /// Deferred changes are acknowledged already, so only their lease needs space and quota.
+    fn deferred(op: &'a DeferredOp) -> Self {
+        match op {
+            DeferredOp::Acquire { dir, .. } => Self {
+                needs_space: true,
+                ..Self::changing(*dir)
+            },
+            DeferredOp::Reserve { dir, .. } => Self {
+                needs_space: true,
+                ..Self::reading(vec![*dir], Access::Write)
+            },
+            DeferredOp::Release { leases } => {
+                Self::reading(leases.iter().map(|it| it.dir).collect(), Access::Write)
+            }
+            DeferredOp::Apply { changes, .. } => {
+                let all = || changes.iter().map(|it| &it.change);
+                let mut inodes: Vec<Ino> = all().flat_map(Change::inodes).collect();
+                inodes.dedup();
+                Self {
+                    entries: all().flat_map(Change::entries).collect(),
+                    changes: inodes,
+                    counts_subdirs: true,
+                    changes_fragments: true,
+                    ..Self::new(all().next().map(Change::place), Access::Write)
+                }
+            }
+        }
+    }
+
     /// The directories of its entries.
     pub fn dirs(&self) -> impl Iterator<Item = Ino> {
         self.entries.iter().map(|entry| entry.dir)
@@ -262,6 +292,7 @@ impl MetaOp {
             Self::Reclaimed { chunks } => {
                 Footprint::reading(chunks.iter().map(|chunk| chunk.ino).collect(), Access::Cluster)
             }
+            Self::Deferred(op) => Footprint { level: Level::BATCHES, ..Footprint::deferred(op) },
             Self::Volume(op) => Footprint { level: Level::VOLUMES, ..Footprint::new(Some(op.place), Access::Cluster) },
             Self::Takeover { ino, .. } => Footprint { access: Access::Cluster, ..Footprint::changing(*ino) },
             Self::AdmitSession { .. } | Self::EndSession { .. } => Footprint::new(None, Access::Cluster),

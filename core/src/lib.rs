@@ -18,6 +18,7 @@ pub mod codec;
 pub mod congestion;
 #[cfg(feature = "testing")]
 pub mod decoders;
+pub mod deferred;
 pub mod escape;
 pub mod footprint;
 pub mod join;

@@ -37,6 +37,7 @@ use crate::access::{Access, way_to};
 use crate::node::Node;
 use crate::notify::Bell;
 use crate::runtime::Runtime;
+use crate::volume::mount_settings;
 use crate::volume::statfs::Statfs;
 use crate::wire::{Message, Reply};
 
@@ -540,10 +541,20 @@ impl<R: Runtime> Driver<R> {
         let mount = Arc::clone(self);
         self.access.runtime().spawn(async move {
             let request = mount.statfs.outgoing(request, mount.level());
-            let reply = mount.access.ask_master(request).await;
+            let reply = mount.access.ask_master(request.clone()).await;
+            let next = reply
+                .as_ref()
+                .and_then(|reply| mount_settings::follow_up(&request, reply, mount.level()));
             match reply.map(|reply| mount.statfs.incoming(reply)) {
                 Some(reply) => mount.feed(Input::MasterAnswer { message, reply }),
                 None => mount.feed(Input::MasterSilent { message }),
+            }
+            if let Some(next) = next {
+                let settings = mount_settings::received(mount.access.ask_master(next).await);
+                mount.drive(|inner| {
+                    inner.client.set_volume_settings(settings);
+                    Input::Tick
+                });
             }
         });
     }

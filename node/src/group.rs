@@ -76,6 +76,8 @@ pub trait Leading: Send {
     fn update_level(&mut self, _level: Level) -> Level {
         Level::FIRST
     }
+    /// Reports whether this node's disk is down to its reserve.
+    fn set_disk_full(&mut self, _is_full: bool) {}
     /// Sets where quotas are looked up.
     fn set_quotas(&mut self, _source: Arc<dyn polyfs_core::volume::QuotaSource>) {}
     /// Whether the group's state is no longer one that it may be given: another takes its place then.
@@ -621,6 +623,7 @@ impl<R: Runtime> Driver<R> {
             return Ok(());
         };
         let now = self.runtime.now();
+        leading.set_disk_full(self.replica.state().reserve_only());
         leading.set_round_trip(self.replica.round_trip());
         let level = leading.update_level(self.links.gate().level().unwrap_or(Level::FIRST));
         let mut outputs = Vec::new();

@@ -76,6 +76,10 @@ impl Leading for Leader {
         Self::handle_input(self, now, state, input)
     }
 
+    fn set_disk_full(&mut self, is_full: bool) {
+        Self::set_disk_full(self, is_full);
+    }
+
     fn set_round_trip(&mut self, round_trip: Duration) {
         Self::set_round_trip(self, round_trip);
     }
@@ -166,6 +170,7 @@ fn key(piece: &Piece) -> Vec<u8> {
         Piece::Group(id, _) => (0x03, id.0.to_be_bytes().to_vec()),
         Piece::Volume(name, _) => (0x04, name.as_bytes().to_vec()),
         Piece::VolumeRecord(id, _) => (0x0f, id.0.to_be_bytes().to_vec()),
+        Piece::VolumeSettings(id, _) => (0x11, id.0.to_be_bytes().to_vec()),
         Piece::Session(id, _) => (0x05, id.0.to_be_bytes().to_vec()),
         Piece::Setting(name, _) => (0x06, name.as_bytes().to_vec()),
         Piece::Token(key, _) => (0x10, key.0.to_vec()),

@@ -13,6 +13,7 @@ use crate::client::port::{CallId, MessageId, Output};
 use crate::level::Level;
 use crate::time::Now;
 use crate::vfs::CallContext;
+use crate::volume::VolumeSettings;
 
 /// A mount's settings.
 #[derive(Clone, Debug)]
@@ -32,6 +33,7 @@ pub(super) struct Env {
     pub(super) now: Now,
     /// The feature level that the cluster is known to have reached.
     pub(super) level: Level,
+    pub(super) volume_settings: VolumeSettings,
     pub(super) rng: Rng,
     pub(super) out: VecDeque<Output>,
     pub(super) notices: VecDeque<Notice>,
@@ -50,6 +52,7 @@ impl Env {
             config,
             now,
             level: Level::FIRST,
+            volume_settings: VolumeSettings::default(),
             rng: Rng::new(seed),
             out: VecDeque::new(),
             notices: VecDeque::new(),

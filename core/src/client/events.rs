@@ -53,6 +53,7 @@ pub(super) fn handle(parts: &mut Parts, input: Input) {
                 recall.ino,
                 recall.serial,
             ),
+            RecallKind::Directory => {}
             RecallKind::Locks => locking::on_recall(parts, recall.ino, recall.round),
             RecallKind::Flush | RecallKind::Share | RecallKind::Release => {
                 recall::on_recall(&mut parts.content_context(), node, recall)

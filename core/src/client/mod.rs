@@ -59,6 +59,7 @@ use crate::level::Level;
 use crate::place::Ino;
 use crate::time::{Instant, Now};
 use crate::vfs::{CallContext, Handle};
+use crate::volume::VolumeSettings;
 
 /// A mount's state machine. After each input the driver drains the outputs and rearms its timer.
 #[derive(Debug)]
@@ -100,6 +101,17 @@ impl Client {
     #[must_use]
     pub const fn level(&self) -> Level {
         self.parts.env.level
+    }
+
+    /// Reports the volume's current settings. The driver follows it with an input.
+    pub const fn set_volume_settings(&mut self, settings: VolumeSettings) {
+        self.parts.env.volume_settings = settings;
+    }
+
+    /// The volume's settings as last reported.
+    #[must_use]
+    pub const fn volume_settings(&self) -> VolumeSettings {
+        self.parts.env.volume_settings
     }
 
     /// Makes close(2) of every descriptor that writes wait until its file is durable.

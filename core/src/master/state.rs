@@ -566,6 +566,11 @@ impl MasterState {
                     .stored()
                     .map(|(id, v)| Piece::VolumeRecord(id, v.clone())),
             )
+            .chain(
+                self.catalog
+                    .stored_settings()
+                    .map(|(id, v)| Piece::VolumeSettings(id, v)),
+            )
             .chain(sessions)
             .chain(settings)
             .chain(self.tokens.iter().map(|(k, v)| Piece::Token(*k, v.clone())))
@@ -593,6 +598,7 @@ impl MasterState {
                 Piece::Node(id, value) => drop(state.nodes.insert(id, value)),
                 Piece::Group(id, value) => drop(state.groups.insert(id, value)),
                 Piece::VolumeRecord(id, value) => state.catalog.insert(id, value),
+                Piece::VolumeSettings(id, value) => state.catalog.configure(id, value),
                 Piece::Volume(id, value) => drop(state.volumes.insert(id, value)),
                 Piece::Session(id, value) => drop(state.sessions.insert(id, value)),
                 Piece::Setting(id, value) => drop(state.settings.insert(id, value)),

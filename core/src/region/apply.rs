@@ -14,8 +14,8 @@ use super::record;
 use super::session::Standing;
 use super::volume::lifecycle;
 use super::{
-    acl, attributes, batch, content, data, garbage, inode, lock, orphan, reservation, session,
-    slot, temporary, touch, txn, xattr,
+    acl, attributes, batch, content, data, deferred, dir_lease, garbage, inode, lock, orphan,
+    reservation, session, slot, temporary, touch, txn, xattr,
 };
 use crate::attr::FileKind;
 use crate::error::FsError;
@@ -68,6 +68,9 @@ pub fn apply(state: &mut dyn Kv, command: &Command, payload: &Bytes) -> Result<A
             }
             Standing::New | Standing::Seen => {}
         }
+    }
+    if let Some(lease) = dir_lease::blocking(state, command)? {
+        return Ok(Applied::Leased(lease.dir, lease.holder));
     }
     let places = descriptor.places;
     match &command.body {
@@ -271,9 +274,17 @@ fn operation(
         } => on_inode(state, *ino, |state| {
             content::change_with(state, here, *ino, *fence, change, Some(effects))
         }),
-        MetaOp::Batch(ops) => batch::apply(state, places, ops, &|state, op| {
-            operation(state, places, command, op)
-        }),
+        MetaOp::Batch(ops) => {
+            batch::apply(
+                state,
+                places,
+                ops,
+                &|state, op| match dir_lease::blocking_op(state, command.session, op)? {
+                    Some(lease) => Ok(Applied::Leased(lease.dir, lease.holder)),
+                    None => operation(state, places, command, op),
+                },
+            )
+        }
         MetaOp::NotOpen { inos } => {
             for ino in inos {
                 orphan::strike(state, *ino, command.session)?;
@@ -284,6 +295,7 @@ fn operation(
             garbage::strike(state, chunks)?;
             done(MetaReply::Done)
         }
+        MetaOp::Deferred(op) => deferred::apply(state, places, command.session, op),
         MetaOp::Volume(op) => lifecycle::apply(state, here, &op.action).map(Applied::Answer),
         MetaOp::Takeover { ino, .. } => {
             content::take_over(state, *ino)?;

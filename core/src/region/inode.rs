@@ -205,7 +205,7 @@ pub(super) fn claim_number(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> 
     Ok(())
 }
 
-fn counter(state: &dyn KvRead, bucket: Bucket) -> Result<u32, KvError> {
+pub(super) fn counter(state: &dyn KvRead, bucket: Bucket) -> Result<u32, KvError> {
     Ok(record::read(state, "counter", &key::counter(bucket))?.unwrap_or(1))
 }
 

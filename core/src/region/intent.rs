@@ -283,6 +283,14 @@ pub(super) fn spans_bucket(
         .any(spans))
 }
 
+/// A transaction with an intent in a bucket.
+pub(super) fn blocks_bucket(state: &dyn KvRead, bucket: Bucket) -> Result<Option<TxnId>, KvError> {
+    let (from, to) = key::kind_in(Kind::Intent, bucket.places());
+    Ok(decode(state.scan(&from, &to, 1)?)?
+        .pop()
+        .map(|(_, intent)| intent.txn))
+}
+
 /// Leaves an intent.
 pub(super) fn put(
     state: &mut dyn Kv,

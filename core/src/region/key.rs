@@ -23,6 +23,7 @@
 //! | 0x17 | orphan | place, ino | meta |
 //! | 0x18 | garbage | place, ino, version, first chunk | meta |
 //! | 0x19 | block bitmap | place, ino, last chunk | meta |
+//! | 0x1a | directory lease | first place of the bucket | meta |
 //! | 0x20 | intent | place, ino, rest of the guarded key | meta |
 //! | 0x21 | transaction record | place, session, slot, sequence | meta |
 //! | 0x30 | chunk | place, ino, chunk number, version | data |
@@ -61,6 +62,7 @@ pub enum Kind {
     Orphan = 0x17,
     Garbage = 0x18,
     Blocks = 0x19,
+    DirLease = 0x1a,
     Intent = 0x20,
     Txn = 0x21,
     Chunk = 0x30,
@@ -163,6 +165,12 @@ pub fn place_of(key: &[u8]) -> Option<Place> {
 #[must_use]
 pub fn of_inode(kind: Kind, ino: Ino) -> Vec<u8> {
     Key::at(kind, ino.place()).u64(ino.0).0
+}
+
+/// A bucket's directory lease.
+#[must_use]
+pub fn dir_lease(bucket: Bucket) -> Vec<u8> {
+    Key::at(Kind::DirLease, Place::new(bucket, 0)).0
 }
 
 /// A directory entry.

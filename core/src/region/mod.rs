@@ -22,6 +22,8 @@ mod clock;
 mod content;
 pub mod cuts;
 mod data;
+mod deferred;
+mod dir_lease;
 mod entry;
 mod fences;
 pub mod garbage;

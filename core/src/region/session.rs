@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
 use super::record;
-use super::{fences, lock, orphan};
+use super::{dir_lease, fences, lock, orphan};
 use crate::ids::SessionId;
 use crate::planted;
 pub(super) use crate::schema::records::Life;
@@ -105,6 +105,7 @@ pub(super) fn end(state: &mut dyn Kv, session: SessionId, unheard: bool) -> Resu
         state.delete(&key::carried_out(session, slot))?;
     }
     lock::drop_session(state, session)?;
+    dir_lease::drop_session(state, session)?;
     orphan::strike_everywhere(state, session)
 }
 

@@ -10,7 +10,7 @@ use super::command::{Descriptor, RegionRecord};
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead, Pair};
 use super::record;
-use super::{entry, intent};
+use super::{dir_lease, entry, intent};
 use crate::ids::Epoch;
 use crate::place::{Bucket, Place, Places};
 use crate::planted;
@@ -70,7 +70,7 @@ pub fn last(state: &dyn KvRead) -> Result<Option<Split>, KvError> {
 }
 
 /// Applies a split. `None`, and nothing is changed, when it is of another epoch, does not fit the region's places, or has
-/// to wait for a transaction.
+/// to wait for a transaction. It also waits for directory leases, which it marks.
 ///
 /// # Errors
 /// Only when the state can't be read or written: the replica stops.
@@ -80,6 +80,9 @@ pub fn apply(state: &mut dyn Kv, split: &Split) -> Result<Option<Pieces>, KvErro
     let Some((kept, cut_off)) = pieces.filter(|_| split.epoch == before.epoch) else {
         return Ok(None);
     };
+    if dir_lease::delay_split(state, split.cuts.iter().map(|(at, _)| *at))? {
+        return Ok(None);
+    }
     for (at, _) in split.cuts.iter().filter(|(at, _)| at.cuts_bucket()) {
         if intent::spans_bucket(state, before.places, at.bucket())? {
             return Ok(None);

@@ -98,6 +98,8 @@ pub enum Applied {
     Delegated(Ino, Delegation),
     /// The result of a transaction command.
     Txn(TxnReply),
+    /// No effect: the leader must first recall the directory's lease. Level 5.
+    Leased(Ino, Delegation),
 }
 
 /// A region's replicated identity. Apply checks every command against it.

@@ -219,6 +219,8 @@ pub enum RecallKind {
     View,
     /// Return the lock delegation with `MetaOp::ReturnLocks`. Content leases are unaffected.
     Locks,
+    /// Commit all deferred changes and return the directory lease whose number is the round. Level 5.
+    Directory,
 }
 
 /// A client's periodic renewal of all its leases and views on one node (P8).

@@ -145,4 +145,6 @@ pub enum Piece {
     VolumeRecord(VolumeId, super::volume::VolumeRecord),
     /// A token. Level 4.
     Token(super::security::PublicKey, super::security::TokenRecord),
+    /// A volume's settings, unless all are off. Level 5.
+    VolumeSettings(VolumeId, super::volume::VolumeSettings),
 }

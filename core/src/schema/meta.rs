@@ -204,6 +204,8 @@ pub enum MetaOp {
     },
     /// A content change and the operations that share its log entry. Level 5.
     Batch(Box<OpBatch>),
+    /// An operation on or under directory leases. Level 5.
+    Deferred(super::deferred::DeferredOp),
 }
 
 /// Changes of a regular file's content map (P9). The sender holds the exclusive content lease and names its fence.
@@ -296,4 +298,6 @@ pub enum MetaReply {
     Part(DirPart),
     /// The result of [`MetaOp::Batch`].
     Batch(Box<OpBatchReply>),
+    /// The response to [`MetaOp::Deferred`]. Level 5.
+    Deferred(super::deferred::DeferredReply),
 }

@@ -8,6 +8,7 @@ pub mod attr;
 pub mod batch;
 pub mod command;
 pub mod data;
+pub mod deferred;
 pub mod error;
 pub mod extensions;
 pub mod extents;

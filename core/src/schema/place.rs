@@ -122,6 +122,12 @@ impl Ino {
         Self(((place.0 as u64) << 32) | number as u64)
     }
 
+    /// Its number within its bucket.
+    #[must_use]
+    pub const fn number(self) -> u32 {
+        (self.0 & 0xffff_ffff) as u32
+    }
+
     /// The inode's place.
     #[must_use]
     pub const fn place(self) -> Place {

@@ -5,6 +5,7 @@ use alloc::string::String;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::data::{DataOp, DataQuery, DataReply};
+use super::deferred::DeferredOp;
 use super::error::FsError;
 use super::header::Header;
 use super::ids::{Epoch, NodeId, ReplicaId};
@@ -46,7 +47,11 @@ impl RequestBody {
     pub const fn gives_back(&self) -> bool {
         matches!(
             self,
-            Self::LeaseDone(_) | Self::MetaOp(MetaOp::ReturnLocks { .. })
+            Self::LeaseDone(_)
+                | Self::MetaOp(
+                    MetaOp::ReturnLocks { .. }
+                        | MetaOp::Deferred(DeferredOp::Apply { .. } | DeferredOp::Release { .. })
+                )
         )
     }
 }

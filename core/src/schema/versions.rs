@@ -38,6 +38,7 @@ stored! {
     records::RunRecord => "chunk run",
     records::Life => "session record",
     records::SlotRecord => "slot",
+    super::deferred::DirLeaseRecord => "directory lease",
     txn::TxnRecord => "transaction",
     split::Split => "split",
     Vec<SessionId> => "orphan record",

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::ids::{Epoch, GroupId, SessionId, VolumeId};
+use super::level::Level;
 use super::place::{Place, Salt};
 use super::time::Timestamp;
 
@@ -27,6 +28,10 @@ pub struct Quota {
     /// The limit on inodes.
     pub files: Option<u64>,
 }
+
+/// The [settings](crate::volume::Setting) of a volume that are on, one bit each. Level 5.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeSettings(pub(crate) u64);
 
 /// The initial attributes of a volume's root directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,6 +102,17 @@ pub enum VolumeEntry {
         /// The change.
         change: VolumeChange,
     },
+    /// [`Self::Create`] with settings, which an existing volume does not take. Level 5.
+    CreateWith {
+        /// Its name.
+        name: String,
+        /// Its limits.
+        quota: Quota,
+        /// Its root.
+        root: RootSpec,
+        /// Its settings.
+        settings: VolumeSettings,
+    },
 }
 
 /// A change to a [`VolumeRecord`].
@@ -114,6 +130,8 @@ pub enum VolumeChange {
     Purge,
     /// No region holds an inode of it any more.
     Forget,
+    /// Replaces the settings. Level 5.
+    Configure(VolumeSettings),
 }
 
 /// A metadata operation that only the cluster itself proposes.
@@ -156,6 +174,31 @@ pub enum VolumeRequest {
     },
     /// A node's periodic report.
     Report(UsageReport),
+    /// The settings of a session's volume, or of all volumes. Level 5.
+    Settings(Option<SessionId>),
+}
+
+impl VolumeRequest {
+    /// The feature level that introduced it.
+    #[must_use]
+    pub const fn level(&self) -> Level {
+        let has_settings = matches!(
+            self,
+            Self::Settings(_)
+                | Self::Propose(
+                    VolumeEntry::CreateWith { .. }
+                        | VolumeEntry::Change {
+                            change: VolumeChange::Configure(_),
+                            ..
+                        }
+                )
+        );
+        if has_settings {
+            Level::BATCHES
+        } else {
+            Level::VOLUMES
+        }
+    }
 }
 
 /// The response to a [`VolumeRequest`].
@@ -171,6 +214,8 @@ pub enum VolumeReply {
     ClusterStats(super::vfs::FsStats),
     /// The response to a report.
     Quotas(QuotaUpdate),
+    /// The settings of each requested volume.
+    Settings(BTreeMap<VolumeId, VolumeSettings>),
 }
 
 /// A volume as an operator sees it.
@@ -248,7 +293,7 @@ pub enum VolumeError {
     NotFound(String),
     /// A create found the name in use.
     #[error(
-        "volume {0} already exists with different options; change its quota with `polyfs volume set`"
+        "volume {0} already exists with different options; change them with `polyfs volume set`"
     )]
     Exists(String),
     /// A restore found the name in use.
@@ -291,4 +336,9 @@ pub enum VolumeError {
         "only an older removed volume has that name; to delete it for good, run `polyfs volume remove {0} --now`"
     )]
     Superseded(String),
+    /// The cluster's feature level is too low for settings. It is never sent.
+    #[error(
+        "this volume option needs feature level 5; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
+    )]
+    SettingsUnsupported,
 }

@@ -4,6 +4,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::{PublicKey, TokenRequest};
+use crate::deferred::DeferredOp;
 use crate::footprint::Access;
 use crate::ids::SessionId;
 use crate::place::Ino;
@@ -34,9 +35,9 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
         Call::Master(request) => match request {
             MasterRequest::Renew { session, .. }
             | MasterRequest::CloseSession { session }
-            | MasterRequest::Operator(admin::Request::Volume(VolumeRequest::Stats { session })) => {
-                Permission::InSession(*session)
-            }
+            | MasterRequest::Operator(admin::Request::Volume(
+                VolumeRequest::Stats { session } | VolumeRequest::Settings(Some(session)),
+            )) => Permission::InSession(*session),
             MasterRequest::OpenSession { .. } | MasterRequest::Map | MasterRequest::Stats => {
                 Permission::Granted
             }
@@ -108,6 +109,10 @@ pub(crate) fn requirement(body: &RequestBody) -> (Access, Target) {
             MetaQuery::ReadDir { dir, .. } | MetaQuery::Part { dir } => inode(dir, None),
             MetaQuery::Named { .. } | MetaQuery::Audit { .. } => (Access::Cluster, Target::None),
         },
+        // Apply confines these to the leases of the session, which were checked when it acquired them.
+        RequestBody::MetaOp(MetaOp::Deferred(
+            DeferredOp::Apply { .. } | DeferredOp::Release { .. },
+        )) => (Access::Write, Target::None),
         // Leaders ask every session about every orphan, whatever its volume, and a locked file may be gone.
         RequestBody::MetaOp(
             op @ (MetaOp::NotOpen { .. }

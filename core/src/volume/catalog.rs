@@ -15,7 +15,7 @@ use crate::ids::VolumeId;
 use crate::place::Salt;
 use crate::planted;
 use crate::schema::volume::{
-    Phase, VolumeChange, VolumeEntry, VolumeError, VolumeInfo, VolumeRecord,
+    Phase, VolumeChange, VolumeEntry, VolumeError, VolumeInfo, VolumeRecord, VolumeSettings,
 };
 use crate::time::Timestamp;
 
@@ -98,11 +98,18 @@ pub(crate) struct Outcome {
 
 /// All volumes that have not been purged completely.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Catalog(BTreeMap<VolumeId, VolumeRecord>);
+pub struct Catalog {
+    records: BTreeMap<VolumeId, VolumeRecord>,
+    /// Only those that differ from the default.
+    settings: BTreeMap<VolumeId, VolumeSettings>,
+}
 
 impl Default for Catalog {
     fn default() -> Self {
-        Self([(VolumeId::DEFAULT, VolumeRecord::plain(DEFAULT_NAME.into()))].into())
+        Self {
+            records: [(VolumeId::DEFAULT, VolumeRecord::plain(DEFAULT_NAME.into()))].into(),
+            settings: BTreeMap::new(),
+        }
     }
 }
 
@@ -110,12 +117,12 @@ impl Catalog {
     /// One volume.
     #[must_use]
     pub fn get(&self, id: VolumeId) -> Option<&VolumeRecord> {
-        self.0.get(&id)
+        self.records.get(&id)
     }
 
     /// All volumes, oldest first.
     pub fn iter(&self) -> impl Iterator<Item = (VolumeId, &VolumeRecord)> {
-        self.0.iter().map(|(id, record)| (*id, record))
+        self.records.iter().map(|(id, record)| (*id, record))
     }
 
     /// The records to store. That of `default` is implied until it changes, which needs feature level 4.
@@ -125,7 +132,24 @@ impl Catalog {
     }
 
     pub(crate) fn insert(&mut self, id: VolumeId, record: VolumeRecord) {
-        self.0.insert(id, record);
+        self.records.insert(id, record);
+    }
+
+    /// A volume's settings.
+    #[must_use]
+    pub fn settings(&self, id: VolumeId) -> VolumeSettings {
+        self.settings.get(&id).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn stored_settings(&self) -> impl Iterator<Item = (VolumeId, VolumeSettings)> {
+        self.settings.iter().map(|(id, settings)| (*id, *settings))
+    }
+
+    pub(crate) fn configure(&mut self, id: VolumeId, settings: VolumeSettings) {
+        match settings == VolumeSettings::default() {
+            true => self.settings.remove(&id),
+            false => self.settings.insert(id, settings),
+        };
     }
 
     /// The volume that holds a name.
@@ -143,6 +167,24 @@ impl Catalog {
         is_mounted: &dyn Fn(VolumeId) -> bool,
     ) -> Result<Outcome, VolumeError> {
         let outcome = match entry {
+            VolumeEntry::CreateWith {
+                name,
+                quota,
+                root,
+                settings,
+            } => {
+                let before = *last;
+                let outcome = self.apply(
+                    VolumeEntry::Create { name, quota, root },
+                    now,
+                    last,
+                    is_mounted,
+                )?;
+                if outcome.id > before {
+                    self.configure(outcome.id, settings);
+                }
+                Ok(outcome)
+            }
             VolumeEntry::Create { name, quota, root } => {
                 let (phase, created) = (Phase::Creating, Some(now));
                 let record = VolumeRecord {
@@ -157,7 +199,7 @@ impl Catalog {
                 let id = self.create(record, last)?;
                 Ok(Outcome {
                     id,
-                    record: self.0[&id].clone(),
+                    record: self.records[&id].clone(),
                     event: None,
                 })
             }
@@ -169,7 +211,7 @@ impl Catalog {
         }?;
         if outcome.record.phase.is_live() {
             for other in self
-                .0
+                .records
                 .values_mut()
                 .filter(|it| it.name == outcome.record.name && !it.phase.is_live())
             {
@@ -187,11 +229,11 @@ impl Catalog {
         if let Some((id, _)) = repeated.or_else(|| self.named(&new.name)) {
             return Ok(id);
         }
-        if self.0.len() >= VOLUMES_MAX || *last >= VolumeId::MAX {
+        if self.records.len() >= VOLUMES_MAX || *last >= VolumeId::MAX {
             return Err(VolumeError::TooMany);
         }
         last.0 += 1;
-        self.0.insert(*last, new);
+        self.records.insert(*last, new);
         Ok(*last)
     }
 
@@ -208,7 +250,13 @@ impl Catalog {
             .ok_or_else(|| VolumeError::NotFound(format!("with ID {}", id.0)))?;
         let (mut record, verb) = transition(old, change, now)?;
         let (name, forgets) = (record.name.clone(), *change == VolumeChange::Forget);
-        if record == *old && !forgets {
+        let mut settings = self.settings(id);
+        if let VolumeChange::Configure(new) = change {
+            settings = *new;
+        } else if forgets {
+            settings = VolumeSettings::default();
+        }
+        if record == *old && settings == self.settings(id) && !forgets {
             return Ok(Outcome {
                 id,
                 record,
@@ -232,9 +280,10 @@ impl Catalog {
             });
         }
         record.revision += 1;
+        self.configure(id, settings);
         match forgets {
-            true => self.0.remove(&id),
-            false => self.0.insert(id, record.clone()),
+            true => self.records.remove(&id),
+            false => self.records.insert(id, record.clone()),
         };
         Ok(Outcome {
             id,
@@ -256,6 +305,9 @@ fn transition(
         (VolumeChange::SetQuota(quota), Phase::Creating | Phase::Ready) => {
             new.quota = *quota;
             (old.phase, "has a new quota")
+        }
+        (VolumeChange::Configure(_), Phase::Creating | Phase::Ready) => {
+            (old.phase, "has new settings")
         }
         (VolumeChange::Remove, Phase::Ready) => (
             Phase::Removed {
@@ -326,6 +378,36 @@ mod tests {
             }
             Ok(first.phase.word())
         }
+    }
+
+    #[test]
+    fn settings_survive_delayed_duplicates_and_end_with_the_volume() {
+        let (mut master, off) = (Master::default(), VolumeSettings::default());
+        let on = off.with(crate::volume::Setting::DeferredMetadata, true);
+        let VolumeRecord {
+            name, quota, root, ..
+        } = VolumeRecord::plain("a".into());
+        let create = VolumeEntry::CreateWith {
+            name,
+            quota,
+            root,
+            settings: on,
+        };
+        let id = master.apply(create.clone()).unwrap().id;
+        assert_eq!(master.catalog.settings(id), on);
+        let at = |revision, change| VolumeEntry::Change {
+            id,
+            revision,
+            change,
+        };
+        master.apply(at(1, VolumeChange::Configure(off))).unwrap();
+        master.apply(create).unwrap();
+        assert!(master.apply(at(1, VolumeChange::Configure(on))).is_err());
+        assert_eq!(master.catalog.settings(id), off);
+        for (revision, change) in (2..).zip([VolumeChange::Configure(on), Purge, Forget]) {
+            master.apply(at(revision, change)).unwrap();
+        }
+        assert_eq!(master.catalog, Catalog::default());
     }
 
     #[test]

@@ -15,7 +15,7 @@ pub use catalog::{Catalog, DEFAULT_NAME, RETENTION};
 pub use expiry::Expiry;
 pub use ledger::UsageLedger;
 pub(crate) use naming::{change_number, chunk_version, reserved_run};
-pub use options::{VolumeOptions, check_name};
+pub use options::{Setting, VolumeOptions, check_name};
 pub use sweep::Sweep;
 pub use usage::{Allowance, QuotaSource, Tally};
 

@@ -1,7 +1,7 @@
 //! What a user chooses for a new volume.
 
 use crate::place::Salt;
-use crate::schema::volume::{Quota, RootSpec, VolumeError, VolumeRecord};
+use crate::schema::volume::{Quota, RootSpec, VolumeError, VolumeRecord, VolumeSettings};
 
 const ROOT_MODE: u16 = 0o755;
 
@@ -16,6 +16,37 @@ pub fn check_name(name: &str) -> Result<(), VolumeError> {
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
     is_valid.then_some(()).ok_or(VolumeError::InvalidName)
+}
+
+/// A behaviour of a volume's mounts that is off by default. The discriminant is its stored bit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Setting {
+    /// Metadata changes become durable in order, at the latest at an fsync.
+    DeferredMetadata = 0,
+}
+
+impl VolumeSettings {
+    /// Whether a setting is on.
+    #[must_use]
+    pub const fn has(self, setting: Setting) -> bool {
+        self.0 & (1 << setting as u32) != 0
+    }
+
+    /// Turns a setting on or off.
+    #[must_use]
+    pub const fn with(self, setting: Setting, is_on: bool) -> Self {
+        let bit = 1 << setting as u32;
+        Self(if is_on { self.0 | bit } else { self.0 & !bit })
+    }
+
+    /// Turns several settings on or off.
+    #[must_use]
+    pub fn with_all(self, choices: &[(Setting, bool)]) -> Self {
+        choices
+            .iter()
+            .fold(self, |all, (setting, is_on)| all.with(*setting, *is_on))
+    }
 }
 
 /// The options of `polyfs volume create`.

@@ -16,7 +16,7 @@ use crate::command;
 use crate::host_dir::{Entry, HostDir};
 
 /// The driver options, each a flag of `polyfs volume create`.
-const OPTIONS: [&str; 5] = ["size", "files", "uid", "gid", "mode"];
+const OPTIONS: [&str; 6] = ["size", "files", "uid", "gid", "mode", "metadata"];
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(25);
@@ -236,6 +236,10 @@ mod tests {
     fn an_option_cannot_set_another_flag() {
         let flag = |key: &str, value: &str| flags(&BTreeMap::from([(key.into(), value.into())]));
         assert_eq!(flag("size", "--help").unwrap(), ["--size=--help"]);
+        assert_eq!(
+            flag("metadata", "deferred").unwrap(),
+            ["--metadata=deferred"]
+        );
         let error = flag("config", "file").unwrap_err().to_string();
         assert!(error.contains("size, files, uid, gid, mode"), "{error}");
     }

@@ -282,6 +282,7 @@ impl World {
         let lost = self.is_lost(Party::Node(node), to, &recall);
         if lost {
             self.mark(match recall.want {
+                RecallKind::Directory => "recall of a directory lost",
                 RecallKind::Locks => "recall of locks lost",
                 RecallKind::View => "recall of a view lost",
                 RecallKind::Flush => "recall of a flush lost",

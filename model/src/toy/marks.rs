@@ -155,6 +155,7 @@ pub(super) fn of(event: &Event) -> Option<&'static str> {
             RecallKind::Share => "lease recalled to be shared",
             RecallKind::Release => "lease recalled",
             RecallKind::View => "view recalled",
+            RecallKind::Directory => "directory recalled",
             RecallKind::Locks => "locks recalled",
         }),
         Event::AskOpen { .. } => Some("orphan asked after"),

@@ -3,15 +3,18 @@
 //! Each retries through a failover and is safe to cancel. A change first resolves the name to an ID and a revision,
 //! so that a retry cannot hit a newer volume of the same name.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use polyfs_core::client::port::{MasterReply, MasterRequest};
+use polyfs_core::ids::VolumeId;
 use polyfs_core::level::Level;
+use polyfs_core::limits::SESSION_RENEWAL;
 use polyfs_core::master::operator::{Answer, Request};
 use polyfs_core::place::Salt;
 use polyfs_core::volume::{
-    Phase, Quota, VolumeChange, VolumeEntry, VolumeError, VolumeInfo, VolumeOptions, VolumeReply,
-    VolumeRequest, check_name,
+    Phase, Quota, Setting, VolumeChange, VolumeEntry, VolumeError, VolumeInfo, VolumeOptions,
+    VolumeReply, VolumeRequest, VolumeSettings, check_name,
 };
 
 use super::quotas::{IDLE_REPORT_INTERVAL, REPORT_INTERVAL};
@@ -50,17 +53,95 @@ pub async fn create<R: Runtime>(
     name: &str,
     options: &VolumeOptions,
 ) -> Result<VolumeInfo, VolumeError> {
+    create_with(access, name, options, &[]).await
+}
+
+/// [`create`] with settings turned on or off.
+///
+/// # Errors
+/// As [`create`], and when a setting is turned on below feature level 5.
+pub async fn create_with<R: Runtime>(
+    access: &Access<R>,
+    name: &str,
+    options: &VolumeOptions,
+    choices: &[(Setting, bool)],
+) -> Result<VolumeInfo, VolumeError> {
     check_name(name)?;
-    let entry = VolumeEntry::Create {
-        name: name.into(),
-        quota: options.quota(),
-        root: options.root(Salt(access.runtime().random())),
+    let (quota, root) = (
+        options.quota(),
+        options.root(Salt(access.runtime().random())),
+    );
+    let entry = match VolumeSettings::default().with_all(choices) {
+        none if none == VolumeSettings::default() => VolumeEntry::Create {
+            name: name.into(),
+            quota,
+            root,
+        },
+        settings => VolumeEntry::CreateWith {
+            name: name.into(),
+            quota,
+            root,
+            settings,
+        },
     };
-    match propose(access, entry).await? {
-        volume if !volume.is_live() => Err(VolumeError::Conflict(name.into())),
-        volume if !options.matches(&volume.record) => Err(VolumeError::Exists(name.into())),
-        volume => Ok(volume),
+    let volume = propose(access, entry).await?;
+    if !volume.is_live() {
+        return Err(VolumeError::Conflict(name.into()));
     }
+    if !options.matches(&volume.record)
+        || changed_settings(access, volume.id, choices)
+            .await?
+            .is_some()
+    {
+        return Err(VolumeError::Exists(name.into()));
+    }
+    Ok(volume)
+}
+
+/// The settings of all volumes. A missing volume has the defaults, as all do below feature level 5.
+///
+/// # Errors
+/// When the cluster is unavailable.
+pub async fn settings<R: Runtime>(
+    access: &Access<R>,
+) -> Result<BTreeMap<VolumeId, VolumeSettings>, VolumeError> {
+    match request(access, VolumeRequest::Settings(None)).await {
+        Ok(VolumeReply::Settings(all)) => Ok(all),
+        Err(VolumeError::SettingsUnsupported) => Ok(BTreeMap::new()),
+        _ => Err(VolumeError::Unavailable),
+    }
+}
+
+/// A volume's settings after these choices, if they change anything.
+async fn changed_settings<R: Runtime>(
+    access: &Access<R>,
+    id: VolumeId,
+    choices: &[(Setting, bool)],
+) -> Result<Option<VolumeSettings>, VolumeError> {
+    if choices.is_empty() {
+        return Ok(None);
+    }
+    let old = settings(access).await?.remove(&id).unwrap_or_default();
+    Ok(Some(old.with_all(choices)).filter(|new| *new != old))
+}
+
+/// Turns settings on or off, and waits as long as healthy mounts need to follow.
+///
+/// # Errors
+/// As [`set_quota`], and when a setting is turned on below feature level 5.
+pub async fn configure<R: Runtime>(
+    access: &Access<R>,
+    volume: &VolumeInfo,
+    choices: &[(Setting, bool)],
+) -> Result<VolumeInfo, VolumeError> {
+    let Some(new) = changed_settings(access, volume.id, choices).await? else {
+        return Ok(volume.clone());
+    };
+    let changed = change(access, volume, VolumeChange::Configure(new)).await?;
+    if !changed.mounts.is_empty() {
+        access.runtime().sleep(SESSION_RENEWAL * 3 / 2).await;
+    }
+    Ok(changed)
 }
 
 /// Replaces a volume's quota, and waits as long as healthy nodes need to receive it.
@@ -185,7 +266,7 @@ async fn request<R: Runtime>(
     let now = || access.runtime().now().mono;
     let deadline = now() + TIMEOUT;
     // An older master cannot decode the request, and the level known here may be out of date.
-    let mut is_supported = access.links().gate().level() >= Some(Level::VOLUMES);
+    let mut is_supported = access.links().gate().level() >= Some(request.level());
     while now() < deadline {
         let next = match is_supported {
             true => MasterRequest::Operator(Request::Volume(request.clone())),
@@ -193,8 +274,11 @@ async fn request<R: Runtime>(
         };
         match access.ask_master(next).await {
             Some(MasterReply::Operator(Answer::Volume(reply))) => return Ok(reply),
-            Some(MasterReply::Status(status)) if status.level.current < Level::VOLUMES => {
-                return Err(VolumeError::Unsupported);
+            Some(MasterReply::Status(status)) if status.level.current < request.level() => {
+                return Err(match request.level() == Level::VOLUMES {
+                    true => VolumeError::Unsupported,
+                    false => VolumeError::SettingsUnsupported,
+                });
             }
             Some(MasterReply::Status(_)) => is_supported = true,
             Some(_) => break,

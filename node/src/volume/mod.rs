@@ -3,9 +3,10 @@
 //! The rules are in [`polyfs_core::volume`].
 
 mod admin;
+pub(crate) mod mount_settings;
 pub(crate) mod quotas;
 pub(crate) mod reporter;
 pub(crate) mod service;
 pub(crate) mod statfs;
 
-pub use admin::{create, find, list, remove, restore, set_quota};
+pub use admin::{configure, create, create_with, find, list, remove, restore, set_quota, settings};

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyfs_core::ids::{SessionId, VolumeId};
-use polyfs_core::level::Level;
 use polyfs_core::master::entry::{Entry, Reply};
 use polyfs_core::master::state::MasterState;
 use polyfs_core::request::Space;
@@ -135,7 +134,7 @@ pub(crate) async fn respond<R: Runtime>(
     master: &Master<R>,
     request: VolumeRequest,
 ) -> Option<VolumeReply> {
-    if master.state()?.level < Level::VOLUMES {
+    if master.state()?.level < request.level() {
         return None;
     }
     match request {
@@ -154,6 +153,17 @@ pub(crate) async fn respond<R: Runtime>(
             };
             with_view(master, |view, state, _| view.changed(state, result))
         }
+        VolumeRequest::Settings(session) => with_view(master, |_, state, _| {
+            let ids = match session {
+                Some(session) => Vec::from_iter(state.sessions.get(&session).map(|it| it.volume)),
+                None => state.catalog.iter().map(|(id, _)| id).collect(),
+            };
+            VolumeReply::Settings(
+                ids.into_iter()
+                    .map(|id| (id, state.catalog.settings(id)))
+                    .collect(),
+            )
+        }),
         VolumeRequest::Stats { session } => stats(master, session),
         VolumeRequest::Report(report) => with_view(master, |view, state, now| {
             let last = state.header.last_volume;

@@ -37,7 +37,11 @@ fails 1 'no volume a' mount a --volume a
 volume create a --size 32MiB --uid 70 --gid 71 --mode 0750
 volume create a
 fails 1 'different options' volume create a --size 1G
-volume create b --files 4
+fails 1 'different options' volume create a --metadata deferred
+volume create b --files 4 --metadata deferred
+deferred() { [ "$(volume list --json | grep -c '"metadata": "deferred"')" = $1 ]; }
+volume set default --metadata deferred; deferred 2
+volume set default --metadata durable; deferred 1
 mount a --volume a; mount b --volume b
 [ "$(stat -c '%u %g %a' a) $(stat -fc %b a) $(stat -fc %c b)" = '70 71 750 8192 4' ]
 

@@ -73,6 +73,7 @@ impl Hints {
             | MetaReply::Entries { .. }
             | MetaReply::Lock(_)
             | MetaReply::LocksGiven { .. }
+            | MetaReply::Deferred(_)
             | MetaReply::LocksAreYours { .. }
             | MetaReply::Named(_)
             | MetaReply::Records(_) => {}

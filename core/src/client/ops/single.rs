@@ -132,6 +132,7 @@ impl Single {
             | MetaReply::Named(_)
             | MetaReply::Part(_)
             | MetaReply::LocksGiven { .. }
+            | MetaReply::Deferred(_)
             | MetaReply::LocksAreYours { .. }
             | MetaReply::Records(_) => return Next::fail(FsError::Io),
         };

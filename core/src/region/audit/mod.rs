@@ -241,6 +241,7 @@ impl Census {
             | Kind::CarriedOut
             | Kind::Fences
             | Kind::LastSplit
+            | Kind::DirLease
             | Kind::Chunk
             | Kind::Tombstone => {}
         }

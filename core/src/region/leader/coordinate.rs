@@ -19,7 +19,7 @@ use super::pending::Query;
 use super::pending::{Operation, Waiting};
 use super::port::{Asker, Output, Token};
 use super::transaction::{Stage, Txn, is_lock, is_old, is_overdue, likelier, walks};
-use super::{Job, Leader};
+use super::{Job, Leader, directories};
 use crate::error::FsError;
 use crate::ids::{Renewal, SessionId};
 use crate::place::{Ino, Places};
@@ -137,6 +137,10 @@ impl Leader {
             (Stage::Begin, Applied::Txn(TxnReply::Conflict(other)) | Applied::Blocked(other)) => {
                 // The other may be dead: find out, so that it is not in the way for ever.
                 self.resolve(now, state, other)?;
+                self.pause(now, txn);
+            }
+            (Stage::Begin, Applied::Leased(dir, by)) => {
+                directories::recall(self, now, dir, by);
                 self.pause(now, txn);
             }
             (Stage::Begin, Applied::Seen(inos)) => self.propose_begin(now, state, txn, inos)?,
@@ -364,6 +368,7 @@ impl Leader {
             | Applied::Distributed(_)
             | Applied::Blocked(_)
             | Applied::Seen(_)
+            | Applied::Leased(..)
             | Applied::Delegated(..) => {
                 panic!("a decision yields the client's answer or an earlier decision")
             }

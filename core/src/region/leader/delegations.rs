@@ -1,4 +1,4 @@
-//! Requests that wait until a mount has given an inode's locks back (P8).
+//! Requests that wait until a mount has given an inode's locks (P8) or a directory lease (P12) back.
 //!
 //! Owns who waits, and the recalls. Whose the locks are to give is the state's to say, and is asked again whenever an entry
 //! has been applied. Nothing here outlives the leadership: who waits asks again, and so is the recall sent again.
@@ -15,7 +15,7 @@ use crate::locks::Delegation;
 use crate::place::Ino;
 use crate::region::command::CommandBody;
 use crate::region::kv::{KvError, KvRead};
-use crate::region::{lock, slot};
+use crate::region::{dir_lease, lock, slot};
 use crate::request::{LeaseKind, LeaseSerial, MetaOp, Recall, RecallKind, Refusal};
 use crate::time::{Instant, Now};
 
@@ -40,11 +40,25 @@ impl Leader {
 
     /// A request waits until the locks have been given back; they are recalled.
     pub(super) fn await_locks(&mut self, now: Now, ino: Ino, by: Delegation, job: Job) {
+        self.await_delegation(now, (ino, RecallKind::Locks), by, job);
+    }
+
+    pub(super) fn await_delegation(
+        &mut self,
+        now: Now,
+        key: (Ino, RecallKind),
+        by: Delegation,
+        job: Job,
+    ) {
         let token = self.begin(job);
         let waiting = Vec::new();
-        let awaited = self.locks.0.entry(ino).or_insert(Awaited { by, waiting });
+        let awaited = self.locks.0.entry(key).or_insert(Awaited { by, waiting });
         awaited.by = by;
         awaited.waiting.push((token, now.mono));
+        self.recall_delegation(key, by);
+    }
+
+    pub(super) fn recall_delegation(&mut self, (ino, want): (Ino, RecallKind), by: Delegation) {
         let recall = Recall {
             group: self.config.group,
             ino,
@@ -53,7 +67,7 @@ impl Leader {
                 number: 0,
             },
             round: by.grant,
-            want: RecallKind::Locks,
+            want,
             counted: LeaseKind::Shared,
         };
         let session = by.session;
@@ -67,13 +81,17 @@ impl Leader {
         state: &dyn KvRead,
     ) -> Result<(), KvError> {
         let mut back = Vec::new();
-        for (ino, awaited) in &self.locks.0 {
-            if lock::delegation(state, *ino)? != Some(awaited.by) {
-                back.push(*ino);
+        for (&(ino, kind), awaited) in &self.locks.0 {
+            let holder = match kind == RecallKind::Directory {
+                true => dir_lease::get(state, ino.bucket())?.map(|lease| lease.holder),
+                false => lock::delegation(state, ino)?,
+            };
+            if holder != Some(awaited.by) {
+                back.push((ino, kind));
             }
         }
-        for ino in back {
-            let awaited = self.locks.0.remove(&ino).expect("it was there");
+        for key in back {
+            let awaited = self.locks.0.remove(&key).expect("it was there");
             for (token, _) in awaited.waiting {
                 match self.jobs.remove(&token) {
                     Some(Job::Operation(operation)) => {

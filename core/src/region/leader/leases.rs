@@ -19,6 +19,7 @@ use crate::limits::{LEASE_RENEWAL, LEASE_TERM, PROGRESS_ROUND, RAFT_HEARTBEAT};
 use crate::place::Ino;
 use crate::planted;
 use crate::region::command::{Applied, CommandBody};
+use crate::region::dir_lease;
 use crate::region::inode;
 use crate::region::kv::{KvError, KvRead};
 use crate::request::{
@@ -199,6 +200,7 @@ impl Leader {
             || self.leases.inherited(session)
             || self.leases.unsettled(ino, session)
             || self.leases.in_doubt(state, ino)?
+            || dir_lease::foreign(state, session, [ino])?.is_some()
         {
             return Ok(None);
         }

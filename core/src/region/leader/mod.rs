@@ -16,6 +16,7 @@
 mod changes;
 mod coordinate;
 mod delegations;
+mod directories;
 mod inherit;
 mod lease;
 mod leases;
@@ -135,6 +136,7 @@ pub struct Leader {
     views: views::ViewTable,
     changes: pending::Changes,
     locks: pending::AwaitedLocks,
+    directories: directories::Directories,
     /// Transactions this region coordinates.
     txns: BTreeMap<TxnId, Txn>,
     /// Requests that met an intent, by the transaction in the way.
@@ -174,6 +176,7 @@ impl Leader {
             views: views::ViewTable::new(now.mono, config.term),
             changes: pending::Changes::default(),
             locks: pending::AwaitedLocks::default(),
+            directories: directories::Directories::default(),
             txns: BTreeMap::new(),
             blocked: BTreeMap::new(),
             reclaim: reclaim::Reclaim::new(now.mono),
@@ -199,6 +202,11 @@ impl Leader {
     #[must_use]
     pub const fn level(&self) -> Level {
         self.level
+    }
+
+    /// Reports whether the region is out of disk space, which ends its directory leases.
+    pub const fn set_disk_full(&mut self, is_full: bool) {
+        self.directories.is_disk_full = is_full;
     }
 
     /// Enforces the quotas that `source` reports.
@@ -467,6 +475,8 @@ impl Leader {
     ) -> Result<(), KvError> {
         match self.jobs.remove(&token) {
             Some(Job::Operation(operation)) => {
+                let applied =
+                    directories::applied(self, now, state, operation.header.session, applied)?;
                 self.operation_applied(now, state, operation, applied)
             }
             Some(Job::Coordinate { txn, stage }) => {

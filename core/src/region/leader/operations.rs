@@ -10,11 +10,12 @@ use super::pending;
 use super::pending::{Operation, Waiting};
 use super::port::{Asker, Output, Token};
 use super::quota::Verdict;
-use super::{Job, Leader};
+use super::{Job, Leader, directories};
 use crate::ids::SessionId;
 use crate::place::Ino;
 use crate::planted;
 use crate::region::command::{Applied, CommandBody};
+use crate::region::dir_lease;
 use crate::region::kv::{KvError, KvRead};
 use crate::region::slot;
 use crate::region::touch;
@@ -75,6 +76,10 @@ impl Leader {
             self.await_locks(now, ino, by, Job::Operation(operation));
             return Ok(());
         }
+        if let Some(answer) = directories::refusal(self, now, state, &operation)? {
+            self.answer(asker, answer);
+            return Ok(());
+        }
         self.go_on(now, state, operation, false)
     }
 
@@ -94,6 +99,9 @@ impl Leader {
         let Some(ino) = self.lacks_lease(session, &operation.body) else {
             return self.propose_operation(now, state, operation, Vec::new());
         };
+        if dir_lease::created_by(state, session, ino)? {
+            return self.propose_operation(now, state, operation, Vec::new());
+        }
         if let Some(answer) = slot::earlier(state, session, slot)? {
             // What was done under an earlier leader is no less done (P6).
             self.answer(asker, answer);
@@ -142,6 +150,16 @@ impl Leader {
             | CommandBody::Unleased { .. } => {}
         }
         let mut command = self.command(now, &operation.header, operation.body.clone());
+        if let Some(lease) = dir_lease::blocking(state, &command)? {
+            directories::wait(
+                self,
+                now,
+                lease.dir,
+                lease.holder,
+                Job::Operation(operation),
+            );
+            return Ok(());
+        }
         if let (CommandBody::Meta(op), Waiting::Client(asker)) =
             (&operation.body, &operation.waiting)
         {
@@ -234,6 +252,13 @@ impl Leader {
                     ..operation
                 };
                 self.propose_operation(now, state, again, inos)
+            }
+            (Applied::Leased(..), waiting) => {
+                let again = Operation {
+                    waiting,
+                    ..operation
+                };
+                self.propose_operation(now, state, again, Vec::new())
             }
             (Applied::Delegated(ino, by), waiting) => {
                 let again = Operation {

@@ -11,7 +11,7 @@ use crate::locks::Delegation;
 use crate::place::Ino;
 use crate::region::command::{Command, CommandBody};
 use crate::region::query::Miss;
-use crate::request::{Header, MetaReply, Request};
+use crate::request::{Header, MetaReply, RecallKind, Request};
 use crate::security::Rights;
 use crate::time::Instant;
 use crate::txn::TxnId;
@@ -85,7 +85,7 @@ pub(super) struct Change {
 #[derive(Debug, Default)]
 pub(super) struct Changes(pub(super) BTreeMap<Token, Change>);
 
-/// The requests that wait for one inode's lock delegation to be returned.
+/// The requests that wait for one inode's lock delegation or directory lease to be returned.
 #[derive(Debug)]
 pub(super) struct Awaited {
     /// The recalled delegation.
@@ -94,9 +94,9 @@ pub(super) struct Awaited {
     pub(super) waiting: Vec<(Token, Instant)>,
 }
 
-/// All requests that wait for lock delegations, by inode.
+/// All requests that wait for lock delegations or directory leases.
 #[derive(Debug, Default)]
-pub(super) struct AwaitedLocks(pub(super) BTreeMap<Ino, Awaited>);
+pub(super) struct AwaitedLocks(pub(super) BTreeMap<(Ino, RecallKind), Awaited>);
 
 /// A token's request that is not authorised yet.
 #[derive(Debug)]

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::leases::Wish;
 use super::pending::{Query, Unsure};
 use super::port::{Asker, Output};
-use super::{Job, Leader};
+use super::{Job, Leader, directories};
 use crate::attr::{Attr, FileKind};
 use crate::error::FsError;
 use crate::place::Ino;
@@ -58,7 +58,7 @@ impl Leader {
         &mut self,
         now: Now,
         state: &dyn KvRead,
-        mut query: Query,
+        query: Query,
         asked: &MetaQuery,
     ) -> Result<(), KvError> {
         let session = query.request.header.session;
@@ -71,6 +71,10 @@ impl Leader {
         };
         let Some(first) = past.first().copied() else {
             return self.conclude(now, state, query, asked, (reply, true));
+        };
+        // A lease may be returned while the reply is held.
+        let Some(mut query) = directories::admit_query(self, now, state, query, &reply)? else {
+            return Ok(());
         };
         query.unsure = Some(Unsure { reply, ask: past });
         self.block(now, state, first, Job::Query(query))
@@ -111,6 +115,9 @@ impl Leader {
         asked: &MetaQuery,
         (reply, current): (Result<MetaReply, Miss>, bool),
     ) -> Result<(), KvError> {
+        let Some(query) = directories::admit_query(self, now, state, query, &reply)? else {
+            return Ok(());
+        };
         let reply = match reply {
             Ok(reply) => reply,
             Err(Miss::Blocked(txn)) => panic!("intents of {txn:?} were read past"),
@@ -270,6 +277,7 @@ fn shown(reply: &MetaReply) -> impl Iterator<Item = &Attr> + '_ {
         | MetaReply::Names(_)
         | MetaReply::Lock(_)
         | MetaReply::LocksGiven { .. }
+        | MetaReply::Deferred(_)
         | MetaReply::LocksAreYours { .. }
         | MetaReply::Named(_)
         | MetaReply::Part(_)

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use core::time::Duration;
 
 use super::port::Output;
-use super::{Job, Leader, transaction};
+use super::{Job, Leader, directories, transaction};
 use crate::ids::SessionId;
 use crate::place::Ino;
 use crate::planted;
@@ -68,6 +68,7 @@ impl Leader {
         if !self.reclaim.busy {
             self.delete_garbage(state)?;
         }
+        directories::review(self, now, state)?;
         self.resume_transactions(now, state)?;
         self.resolve_old_intents(now, state)?;
         self.ask_about_orphans(state)

@@ -16,6 +16,7 @@ use crate::level::Level;
 use crate::limits::LEASE_TERM;
 use crate::place::{Ino, NameHash, Salt};
 use crate::planted;
+use crate::region::dir_lease;
 use crate::region::kv::{KvError, KvRead};
 use crate::region::query::{self, Miss};
 use crate::region::xattr;
@@ -113,6 +114,13 @@ impl Leader {
             {
                 found.attrs.push(attr);
             }
+        }
+        // Another client may have acquired a lease since the operation was applied.
+        let shown = footprint
+            .dirs()
+            .chain(found.attrs.iter().map(|attr| attr.ino));
+        if dir_lease::foreign(state, header.session, shown)?.is_some() {
+            return Ok(None);
         }
         Ok(self.grant_views(now, state, header, found))
     }
@@ -239,6 +247,7 @@ fn seen_in(reply: &MetaReply) -> Option<Seen> {
         | MetaReply::Entries { .. }
         | MetaReply::Lock(_)
         | MetaReply::LocksGiven { .. }
+        | MetaReply::Deferred(_)
         | MetaReply::LocksAreYours { .. }
         | MetaReply::Named(_)
         | MetaReply::Part(_)

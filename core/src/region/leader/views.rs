@@ -17,7 +17,7 @@ use alloc::vec::Vec;
 use super::port::Token;
 use crate::ids::SessionId;
 use crate::limits::{VIEW_LIFE, VIEWS_PER_SESSION};
-use crate::place::Ino;
+use crate::place::{Bucket, Ino, Place};
 use crate::planted;
 use crate::request::{Aside, LeaseSerial};
 use crate::time::Instant;
@@ -257,6 +257,22 @@ impl ViewTable {
         let mut holders = self.of(ino).map(|((_, holder), _)| *holder);
         holders.any(|holder| holder != session && !self.is_over(holder, now))
             && !planted!("view_beside_exclusive")
+    }
+
+    /// The inodes of a bucket that other sessions have views of. May repeat.
+    pub(super) fn seen_in_bucket(
+        &self,
+        now: Instant,
+        bucket: Bucket,
+        session: SessionId,
+    ) -> Vec<Ino> {
+        let bound = |place| (Ino::new(Place(place), 0), SessionId(0));
+        let all = bound(bucket.places().start)..bound(bucket.places().end);
+        let views = self.old.range(all.clone()).chain(self.young.range(all));
+        views
+            .filter(|((_, holder), _)| *holder != session && !self.is_over(*holder, now))
+            .map(|((ino, _), _)| *ino)
+            .collect()
     }
 
     /// Recalls the views of everybody else: somebody is to get the exclusive content lease.
