@@ -12,6 +12,14 @@ impl Crc {
         Self(Digest::new(CrcAlgorithm::Crc32Iscsi))
     }
 
+    /// Continues after bytes whose CRC is `crc`.
+    pub(crate) fn resume(crc: u32) -> Self {
+        Self(Digest::new_with_init_state(
+            CrcAlgorithm::Crc32Iscsi,
+            (!crc).into(),
+        ))
+    }
+
     pub(crate) fn add(mut self, bytes: &[u8]) -> Self {
         self.0.update(bytes);
         self

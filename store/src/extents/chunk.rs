@@ -266,7 +266,17 @@ impl<D: Dir, M: PageMapsMut> ChunkPages<'_, D, M> {
             first: u32::try_from((lies_at + head as u64) / BLOCK).expect("a block of a data file"),
             count: u32::from(pages.end - pages.start),
         };
-        let piece = self.piece(key, pages.start, run, &bytes[head..tail]);
+        let piece = match self.files.page_crcs.take(extent) {
+            Some(crcs) if part.start == 0 && head == 0 => {
+                let sum = PageSum::new(self.maps.lineage(), key);
+                let crcs = pages.clone().zip(crcs);
+                Piece {
+                    crcs: crcs.map(|(page, crc)| sum.of_crc(page, crc)).collect(),
+                    ..self.piece(key, pages.start, run, &[])
+                }
+            }
+            _ => self.piece(key, pages.start, run, &bytes[head..tail]),
+        };
         let (dropped, mapped) = map.replace(&pages, vec![piece]);
         changes.dropped.extend(dropped);
         for run in mapped {

@@ -16,6 +16,7 @@ use polyfs_core::planted;
 use super::allocator::{Allocator, Changes};
 use super::checksum::Crc;
 use super::data_file::{DataFile, Way, Writer};
+use super::page_crcs::{self, PageCrcs};
 use super::run::BlockRun;
 use crate::aligned::AlignedBuffer;
 use crate::disk::{Dir, Disk, DiskError, OpenMode};
@@ -180,6 +181,7 @@ pub struct DataFiles<D: Dir> {
     space: Space,
     growing: Mutex<()>,
     sequence: AtomicU64,
+    pub(super) page_crcs: PageCrcs,
     poison: Poison,
     /// What the last extent was written from: memory that is new each time costs as much as the copy into it.
     spare: Mutex<Option<AlignedBuffer>>,
@@ -229,6 +231,7 @@ impl<D: Dir> DataFiles<D> {
             files: RwLock::new(files),
             space: Arc::new(Mutex::new(space)),
             growing: Mutex::new(()),
+            page_crcs: PageCrcs::default(),
             sequence: AtomicU64::new(0),
             poison,
             spare: Mutex::new(None),
@@ -319,12 +322,14 @@ impl<D: Dir> DataFiles<D> {
         );
         let count = u32::try_from((lead + bytes.len()).div_ceil(PAGE_BYTES)).expect("it is small");
         let run = self.take(count)?;
+        let (crc, pages) = page_crcs::compute(bytes);
         let extent = ExtentRef {
             file: run.file,
             offset: u64::from(run.first) * BLOCK + lead as u64,
             bytes: u32::try_from(bytes.len()).expect("an extent fits a data file"),
-            crc: Crc::of(bytes),
+            crc,
         };
+        self.page_crcs.insert(extent, pages);
         self.space().pin(run);
         let pin = Pin {
             space: Arc::clone(&self.space),

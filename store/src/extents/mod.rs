@@ -17,6 +17,7 @@ mod data_file;
 mod files;
 mod fresh;
 mod log_pins;
+mod page_crcs;
 mod page_map;
 mod run;
 

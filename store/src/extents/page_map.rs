@@ -220,6 +220,12 @@ impl PageSum {
         Self { prefix }
     }
 
+    /// As [`Self::of`], from the CRC of the page's bytes.
+    pub(super) fn of_crc(&self, page: u16, crc: u32) -> [u8; 4] {
+        let prefix = u32::from_le_bytes(self.of(page, &[]));
+        super::page_crcs::append_page(prefix, crc).to_le_bytes()
+    }
+
     pub(super) fn of(&self, page: u16, bytes: &[u8]) -> [u8; 4] {
         let crc = Crc::new()
             .add(&self.prefix)

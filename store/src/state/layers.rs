@@ -177,6 +177,11 @@ impl<D: Dir> Layers<'_, D> {
         if let Some(found) = self.pending::<K, _>(key, Option::clone) {
             return Ok(found);
         }
+        self.get_stored::<K>(key)
+    }
+
+    /// The value of a key in the last checkpoint.
+    fn get_stored<K: Kept>(&self, key: &[u8]) -> Result<Option<K::Value>, StoreError> {
         let Table { rows, recent, .. } = K::stored(&self.sight.base);
         if let Some(value) = recent.value(key) {
             return K::decode(&value).map(Some);
@@ -311,7 +316,15 @@ impl<D: Dir> Layers<'_, D> {
         lineage: Lineage,
         key: &[u8],
     ) -> Result<Option<Arc<PageMap>>, StoreError> {
-        self.get::<Pages>(&join(lineage, key))
+        let (key, recent) = (join(lineage, key), &self.sight.base.pages.recent);
+        if let Some(found) = self.pending::<Pages, _>(&key, Option::clone) {
+            return Ok(found);
+        }
+        if let Some(map) = recent.map(&key) {
+            return Ok(Some(map));
+        }
+        let stored = self.get_stored::<Pages>(&key)?;
+        Ok(stored.inspect(|map| recent.note_map(key, Arc::clone(map))))
     }
 
     /// What is kept of a group.

@@ -10,6 +10,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use crate::extents::PageMap;
+
 /// So many values, and as many gaps, are remembered; then all are forgotten.
 const COUNT_MAX: usize = 512;
 /// Longer values are not.
@@ -23,6 +25,8 @@ pub(super) struct Recent(Mutex<Known>);
 struct Known {
     /// Checked already.
     values: BTreeMap<Vec<u8>, Arc<[u8]>>,
+    /// Decoded page maps, of up to 4 KiB: decoding one costs more than reading a page.
+    maps: BTreeMap<Vec<u8>, Arc<PageMap>>,
     /// For a stored key: from where on there is none before it.
     gaps: BTreeMap<Vec<u8>, Vec<u8>>,
     /// From here on there is none at all.
@@ -43,6 +47,18 @@ impl Recent {
             }
             values.insert(key.to_vec(), value.into());
         }
+    }
+
+    pub(super) fn map(&self, key: &[u8]) -> Option<Arc<PageMap>> {
+        self.0.lock().maps.get(key).cloned()
+    }
+
+    pub(super) fn note_map(&self, key: Vec<u8>, map: Arc<PageMap>) {
+        let maps = &mut self.0.lock().maps;
+        if maps.len() >= COUNT_MAX {
+            maps.clear();
+        }
+        maps.insert(key, map);
     }
 
     /// Whether it is known that `from` is not stored, nor any later key before `to`.
