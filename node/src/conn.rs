@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::channel::{mpsc, oneshot};
 use futures::future::{Either, select};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use polyfs_core::codec::DecodeError;
 use polyfs_core::congestion::Window;
 use polyfs_core::level::Level;
@@ -97,9 +97,11 @@ impl LinkStats {
 /// The sending side of an open connection.
 struct Out {
     outbox: Outbox,
-    shortcut: Option<Box<dyn Shortcut>>,
-    /// The sending task has work, so the shortcut must not be used.
+    shortcut: Option<Arc<dyn Shortcut>>,
+    /// The sending task has work or the socket is lent, so the shortcut must not be used.
     is_writing: bool,
+    /// A thread is using the shortcut without the lock; nothing else may be written, even on close.
+    is_lent: bool,
     /// The shortcut wrote part of a frame; the sending task must write the rest.
     has_rest: bool,
     /// When a frame last arrived, or when the peer began to owe one if that was later.
@@ -176,8 +178,10 @@ impl Conn {
     ) -> Arc<Self> {
         let (now, clock) = (runtime.now().mono, runtime.clone());
         let out = Out {
-            outbox: Outbox::new(level.is_some(), Window::new(now, round_trip)),
-            shortcut: sender.shortcut(),
+            outbox: Outbox::new(level.is_some(), Window::new(now, round_trip))
+                .with_whole_frames(sender.is_local_socket()),
+            shortcut: sender.shortcut().map(Arc::from),
+            is_lent: false,
             is_writing: false,
             has_rest: false,
             silent_since: now,
@@ -299,8 +303,8 @@ impl Conn {
     /// `Stopping` on a dead connection, `Overloaded` when too much waits.
     pub fn send(&self, message: &Message, payload: Vec<Bytes>) -> Result<(), Refused> {
         let frame = message.frame(payload);
-        let mut out = self.out.lock();
-        let out = out.as_mut().ok_or(Refused::Stopping)?;
+        let mut guard = self.out.lock();
+        let out = guard.as_mut().ok_or(Refused::Stopping)?;
         out.outbox.push(message, frame)?;
         if matches!(message, Message::Call { .. } | Message::Batch(_)) {
             if !out.awaits_peer() {
@@ -308,20 +312,36 @@ impl Conn {
             }
             out.has_calls = true;
         }
-        // Nobody else writes: the task is idle, and other threads wait for the lock.
-        while !out.is_writing && out.shortcut.is_some() {
-            let Some(frame) = self.next_frame(out) else {
-                return Ok(());
+        self.flush(guard);
+        Ok(())
+    }
+
+    /// Writes queued frames on this thread if the socket is idle, and leaves the rest to the sending task.
+    fn flush(&self, mut guard: MutexGuard<'_, Option<Out>>) -> Option<()> {
+        loop {
+            let out = guard.as_mut().filter(|out| !out.is_writing)?;
+            let Some(socket) = out.shortcut.clone() else {
+                break;
             };
-            match out.shortcut.as_ref().map(|socket| socket.try_send(&frame)) {
-                Some(Tried::Sent) => continue,
-                Some(Tried::Begun) => out.has_rest = true,
-                Some(Tried::Refused) | None => out.outbox.put_back(frame),
+            let frame = self.next_frame(out)?;
+            let tried = if frame_bytes(&frame) < BULK_BYTES_MIN {
+                socket.try_send(&frame)
+            } else {
+                // The executor must not wait for the lock while bulk data is checksummed and encrypted.
+                (out.is_writing, out.is_lent) = (true, true);
+                MutexGuard::unlocked(&mut guard, || socket.try_send(&frame))
+            };
+            let out = guard.as_mut()?;
+            (out.is_writing, out.is_lent) = (false, false);
+            match tried {
+                Tried::Sent => continue,
+                Tried::Begun => out.has_rest = true,
+                Tried::Refused => out.outbox.put_back(frame),
             }
             break;
         }
-        self.wake_writer(out);
-        Ok(())
+        self.wake_writer(guard.as_mut()?);
+        Some(())
     }
 
     fn wake_writer(&self, out: &mut Out) {
@@ -479,7 +499,7 @@ impl Conn {
 
     /// Ends the connection: everything that waits for it learns so.
     pub fn close(&self) {
-        if let Some(out) = self.out.lock().take() {
+        if let Some(out) = self.out.lock().take().filter(|out| !out.is_lent) {
             *self.unsent.lock() = Some(out.outbox);
         }
         self.writer.ring();

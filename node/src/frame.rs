@@ -71,6 +71,22 @@ impl Prefix {
     /// # Errors
     /// When the header or the payload exceeds its limit.
     pub fn of(frame: &Frame) -> Result<Self, FrameError> {
+        let (header_bytes, payload_bytes) = Self::check(frame)?;
+        let mut prefix = Self {
+            header_bytes,
+            payload_bytes,
+            header_crc: 0,
+            payload_crc: crc(frame.payload.iter().map(|piece| &piece[..])),
+        };
+        prefix.header_crc = prefix.crc_with(&frame.header);
+        Ok(prefix)
+    }
+
+    /// The lengths of a frame's header and payload, in bytes.
+    ///
+    /// # Errors
+    /// When either exceeds its limit.
+    pub fn check(frame: &Frame) -> Result<(u32, u32), FrameError> {
         let header_bytes = bounded(
             frame.header.len(),
             FRAME_HEADER_BYTES_MAX,
@@ -81,15 +97,7 @@ impl Prefix {
             FRAME_PAYLOAD_BYTES_MAX,
             FrameError::PayloadLength,
         )?;
-        let payload_crc = crc(frame.payload.iter().map(|piece| &piece[..]));
-        let mut prefix = Self {
-            header_bytes,
-            payload_bytes,
-            header_crc: 0,
-            payload_crc,
-        };
-        prefix.header_crc = prefix.crc_with(&frame.header);
-        Ok(prefix)
+        Ok((header_bytes, payload_bytes))
     }
 
     /// As it goes onto the wire.

@@ -133,6 +133,11 @@ pub trait FrameSender: Send + 'static {
     /// When the connection is broken, or a frame exceeds the limits of `core::limits` (then nothing was sent).
     fn send(&mut self, frames: Vec<Frame>) -> impl Future<Output = Result<(), NetError>> + Send;
 
+    /// Whether frames are copied straight to a process of this machine, with no link in between that could be slow.
+    fn is_local_socket(&self) -> bool {
+        false
+    }
+
     /// A way past the executor for threads that are not its own, if this network has one.
     fn shortcut(&self) -> Option<Box<dyn Shortcut>> {
         None

@@ -263,10 +263,11 @@ impl Disk for FileDisk {
     }
 
     fn is_at_hand(&self, offset: u64, bytes: u64) -> bool {
+        const PAGE: u64 = DIRECT_ALIGNMENT as u64;
         // Its first and its last byte stand for what lies between.
         let last = offset + bytes.saturating_sub(1);
         let fd = self.file.as_raw_fd();
-        is_cached(fd, offset) && (last == offset || is_cached(fd, last))
+        is_cached(fd, offset) && (last / PAGE == offset / PAGE || is_cached(fd, last))
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {

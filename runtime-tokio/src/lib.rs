@@ -6,6 +6,7 @@
 #![warn(missing_docs)]
 
 mod allocator;
+mod bulk;
 mod clock;
 mod dial;
 mod disk;

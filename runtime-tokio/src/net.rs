@@ -28,7 +28,7 @@ use crate::sockets::{ReadHalf, WriteHalf, split_local, split_tcp};
 use crate::tls::{
     ALERT_RECORD, Channel, Credentials, HANDSHAKE_RECORD, HandshakeError, TLS_REQUIRED,
 };
-use crate::{local, tcp};
+use crate::{bulk, local, tcp};
 
 /// One address of a peer is given up after this; a name may have several.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -87,6 +87,23 @@ struct Direct(Arc<Way>);
 /// The receiving half of a connection.
 #[derive(Debug)]
 pub struct SocketReceiver {
+    /// `None` during a transfer, and if that was lost.
+    reader: Option<Box<Reader>>,
+    /// Another thread is reading a large frame.
+    transfer: Option<bulk::Transfer<Received>>,
+    channel: Option<Arc<Channel>>,
+    ended: bool,
+    /// The last frame was large: it is passed on before the next is read, or the disk would wait for all of a burst.
+    yields: bool,
+    /// Set on an outgoing connection until its first frame arrives.
+    attempt: Option<Attempt>,
+}
+
+type Received = (Box<Reader>, Result<Frame, NetError>);
+
+/// Turns a socket's bytes into frames.
+#[derive(Debug)]
+struct Reader {
     half: ReadHalf,
     channel: Option<Arc<Channel>>,
     /// The sending side, until the handshake no longer needs it.
@@ -96,11 +113,6 @@ pub struct SocketReceiver {
     ciphertext: BytesMut,
     decoder: Decoder,
     buffer: BytesMut,
-    ended: bool,
-    /// The last frame was large: it is passed on before the next is read, or the disk would wait for all of a burst.
-    yields: bool,
-    /// Set on an outgoing connection until its first frame arrives.
-    attempt: Option<Attempt>,
 }
 
 fn failed(error: &io::Error) -> NetError {
@@ -126,14 +138,19 @@ fn connection((read, write): (ReadHalf, WriteHalf), channel: Option<Channel>) ->
         channel: channel.clone(),
         rest: Mutex::new(Vec::new()),
     });
-    let receiver = SocketReceiver {
+    let reader = Reader {
         half: read,
-        channel,
+        channel: channel.clone(),
         opening: Some(Arc::clone(&way)),
         handshake_bytes: 0,
         ciphertext: BytesMut::new(),
         decoder: Decoder::default(),
         buffer: BytesMut::new(),
+    };
+    let receiver = SocketReceiver {
+        reader: Some(Box::new(reader)),
+        transfer: None,
+        channel,
         ended: false,
         yields: false,
         attempt: None,
@@ -245,9 +262,10 @@ async fn establish(
     };
     let channel = Channel::outgoing(&credentials)?;
     let (sender, mut receiver) = connect(address, Some(channel)).await?;
-    let error = match timeout(HANDSHAKE_TIMEOUT, receiver.handshake(&sender.way)).await {
+    let reader = receiver.reader.as_mut().expect("nothing was received yet");
+    let error = match timeout(HANDSHAKE_TIMEOUT, reader.handshake(&sender.way)).await {
         Ok(Ok(())) => {
-            receiver.opening = None;
+            reader.opening = None;
             return Ok((sender, receiver));
         }
         Ok(Err(HandshakeError::Other(error))) => return Err(error),
@@ -333,28 +351,26 @@ impl FrameSender for SocketSender {
             ));
         }
         self.way.check()?;
-        let mut pieces = Vec::with_capacity(frames.len() * 3);
-        let mut frames = frames.into_iter();
-        loop {
-            // A large one is on its way while the next one's checksum is computed.
-            for frame in frames.by_ref() {
-                let is_large = is_large(&frame);
-                lay_out(frame, &mut pieces)?;
-                if is_large {
-                    break;
-                }
-            }
-            pieces.splice(..0, self.way.rest().drain(..));
-            self.broken = true;
-            write_all(&self.way, &mut pieces)
+        for frame in &frames {
+            Prefix::check(frame).map_err(unsendable)?;
+        }
+        let begun: usize = self.way.rest().iter().map(Bytes::len).sum();
+        let bytes = begun + frames.iter().map(payload_bytes).sum::<usize>();
+        let sending = write_frames(Arc::clone(&self.way), frames);
+        self.broken = true;
+        if bulk::is_worthwhile(bytes, self.way.tls().is_some()) {
+            bulk::spawn(sending)
                 .await
-                .map_err(|error| failed(&error))?;
-            if frames.len() == 0 {
-                break;
-            }
+                .map_err(|error| failed(&error))??;
+        } else {
+            sending.await?;
         }
         self.broken = false;
         Ok(())
+    }
+
+    fn is_local_socket(&self) -> bool {
+        matches!(self.way.half(), WriteHalf::Local(_))
     }
 
     fn shortcut(&self) -> Option<Box<dyn Shortcut>> {
@@ -421,8 +437,41 @@ impl Shortcut for Direct {
     }
 }
 
+fn payload_bytes(frame: &Frame) -> usize {
+    frame.payload.iter().map(Bytes::len).sum()
+}
+
 fn is_large(frame: &Frame) -> bool {
-    frame.payload.iter().map(Bytes::len).sum::<usize>() >= LARGE_BYTES
+    payload_bytes(frame) >= LARGE_BYTES
+}
+
+fn unsendable(error: FrameError) -> NetError {
+    NetError::Failed(format!("cannot send a frame: {error}"))
+}
+
+/// Writes what the shortcut has left, then `frames`.
+async fn write_frames(way: Arc<Way>, frames: Vec<Frame>) -> Result<(), NetError> {
+    let mut pieces = std::mem::take(&mut *way.rest());
+    pieces.reserve(frames.len() * 3);
+    let mut frames = frames.into_iter();
+    loop {
+        // A large one is on its way while the next one's checksum is computed.
+        for frame in frames.by_ref() {
+            let is_large = is_large(&frame);
+            lay_out(frame, &mut pieces)?;
+            if is_large {
+                break;
+            }
+        }
+        write_all(&way, &mut pieces)
+            .await
+            .map_err(|error| failed(&error))?;
+        if frames.len() == 0 {
+            return Ok(());
+        }
+        // Other connections share the thread.
+        tokio::task::yield_now().await;
+    }
 }
 
 async fn write_all(way: &Way, pieces: &mut Vec<Bytes>) -> io::Result<()> {
@@ -434,8 +483,7 @@ async fn write_all(way: &Way, pieces: &mut Vec<Bytes>) -> io::Result<()> {
 
 /// Appends a frame as it is sent.
 fn lay_out(frame: Frame, pieces: &mut Vec<Bytes>) -> Result<(), NetError> {
-    let prefix = Prefix::of(&frame)
-        .map_err(|error| NetError::Failed(format!("cannot send a frame: {error}")))?;
+    let prefix = Prefix::of(&frame).map_err(unsendable)?;
     pieces.push(Bytes::copy_from_slice(&prefix.encode()));
     pieces.push(frame.header);
     pieces.extend(frame.payload);
@@ -490,7 +538,7 @@ fn write_some(way: &Way, pieces: &mut Vec<Bytes>) -> io::Result<Written> {
     result
 }
 
-impl SocketReceiver {
+impl Reader {
     /// Completes the TLS handshake, if one is due. May be cancelled and called again.
     async fn handshake(&mut self, way: &Way) -> Result<(), HandshakeError> {
         let Some(channel) = &way.channel else {
@@ -560,17 +608,40 @@ impl SocketReceiver {
         }
     }
 
-    /// Reads some bytes; `false` at the end of the stream.
-    async fn read_more(&mut self) -> Result<bool, NetError> {
-        let wanted = self.decoder.wants();
-        let missing = wanted.saturating_sub(self.buffer.len());
-        let ahead = if self.decoder.expects_small() {
+    fn is_encrypted(&self) -> bool {
+        self.channel.as_deref().is_some_and(Channel::is_encrypted)
+    }
+
+    /// Bytes to read beyond those that are known to come.
+    fn ahead(&self) -> usize {
+        if self.decoder.expects_small() {
             READ_BYTES_SMALL
         } else {
             READ_BYTES
+        }
+    }
+
+    /// Makes room for the rest of the frame, and returns its length. The end of the room stays fixed during a frame, because
+    /// growing the buffer copies it.
+    fn reserve(&mut self) -> usize {
+        let missing = self.decoder.wants().saturating_sub(self.buffer.len());
+        let room = if self.is_encrypted() {
+            // The last record may run past the frame.
+            missing + self.ahead().min(OVERRUN_BYTES_MAX)
+        } else if self.decoder.wants() > self.ahead() {
+            // With its header, the next frame of a burst gets a buffer of its own before much of it is read.
+            missing + READ_BYTES_SMALL
+        } else {
+            self.ahead()
         };
+        self.buffer.reserve(room);
+        missing
+    }
+
+    /// Reads some bytes; `false` at the end of the stream.
+    async fn read_more(&mut self) -> Result<bool, NetError> {
+        let (missing, wanted, ahead) = (self.reserve(), self.decoder.wants(), self.ahead());
         let Some(tls) = self.channel.as_deref().filter(|it| it.is_encrypted()) else {
-            self.buffer.reserve(missing.max(ahead));
             let read = self.half.read_buf(&mut self.buffer).await;
             return Ok(read.map_err(|error| failed(&error))? > 0);
         };
@@ -583,13 +654,12 @@ impl SocketReceiver {
                 return Ok(false);
             }
         }
-        // The last record may run past the frame. Without room for it, the whole frame would be copied.
-        self.buffer.reserve(missing + ahead.min(OVERRUN_BYTES_MAX));
         tls.decrypt(&mut self.ciphertext, &mut self.buffer, wanted)?;
         Ok(true)
     }
 
-    async fn next_frame(&mut self) -> Result<Frame, NetError> {
+    /// The next frame. With `small_only`, returns `None` as soon as it proves to be worth another thread.
+    async fn next_frame(&mut self, small_only: bool) -> Result<Option<Frame>, NetError> {
         if let Some(way) = self.opening.clone() {
             Box::pin(self.open(&way)).await?;
             self.opening = None;
@@ -597,7 +667,12 @@ impl SocketReceiver {
         loop {
             if let Some(frame) = self.decoder.next(&mut self.buffer)? {
                 self.channel.as_deref().map_or(Ok(()), Channel::check)?;
-                return Ok(frame);
+                return Ok(Some(frame));
+            }
+            if small_only && bulk::is_worthwhile(self.decoder.wants(), self.is_encrypted()) {
+                // Allocated here: the heap of the executor's thread keeps its pages.
+                self.reserve();
+                return Ok(None);
             }
             if !self.read_more().await? {
                 return Err(
@@ -612,6 +687,29 @@ impl SocketReceiver {
     }
 }
 
+impl SocketReceiver {
+    /// May be cancelled and called again.
+    async fn next_frame(&mut self) -> Result<Frame, NetError> {
+        if let Some(reader) = &mut self.reader
+            && let Some(frame) = reader.next_frame(true).await?
+        {
+            self.yields = is_large(&frame);
+            return Ok(frame);
+        }
+        if let Some(mut reader) = self.reader.take() {
+            self.transfer = Some(bulk::spawn(async move {
+                let frame = reader.next_frame(false).await;
+                (reader, frame.map(|frame| frame.expect("any size is read")))
+            }));
+        }
+        let received = self.transfer.as_mut().ok_or(NetError::Closed)?.await;
+        self.transfer = None;
+        let (reader, frame) = received.map_err(|error| failed(&error))?;
+        self.reader = Some(reader);
+        frame
+    }
+}
+
 impl FrameReceiver for SocketReceiver {
     async fn receive(&mut self) -> Result<Frame, NetError> {
         if self.ended {
@@ -621,7 +719,6 @@ impl FrameReceiver for SocketReceiver {
             tokio::task::yield_now().await;
         }
         let result = self.next_frame().await;
-        self.yields = result.as_ref().is_ok_and(is_large);
         self.ended = result.is_err();
         if let Some(attempt) = self.attempt.take_if(|_| result.is_ok()) {
             attempt.succeed();
@@ -635,6 +732,8 @@ impl FrameReceiver for SocketReceiver {
     }
 
     fn expect_small(&mut self, bytes: usize) {
-        self.decoder.expect_small(bytes);
+        if let Some(reader) = &mut self.reader {
+            reader.decoder.expect_small(bytes);
+        }
     }
 }

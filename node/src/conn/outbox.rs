@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use polyfs_core::congestion::Window;
-use polyfs_core::limits::{BULK_BYTES_MIN, SEND_QUEUE_BYTES_MAX};
+use polyfs_core::limits::{BULK_BYTES_MIN, ENTRY_BYTES_MAX, SEND_QUEUE_BYTES_MAX};
 use polyfs_core::time::Instant;
 
 use super::fragment::{Fragmenter, frame_bytes};
@@ -33,6 +33,8 @@ struct Queue {
 pub(super) struct Outbox {
     /// False for a peer that knows no fragments or pings: all frames then leave whole and in order.
     multiplexes: bool,
+    /// Fragments may have this size however small the window is.
+    fragment_bytes_min: usize,
     control: VecDeque<Frame>,
     control_bytes: usize,
     bulk: VecDeque<Queue>,
@@ -47,6 +49,7 @@ impl Outbox {
     pub(super) fn new(multiplexes: bool, window: Window) -> Self {
         Self {
             multiplexes,
+            fragment_bytes_min: 0,
             control: VecDeque::new(),
             control_bytes: 0,
             bulk: VecDeque::new(),
@@ -55,6 +58,12 @@ impl Outbox {
             window,
             ping_requested: false,
         }
+    }
+
+    /// On a local socket a whole frame delays control traffic less than reassembling it would.
+    pub(super) fn with_whole_frames(mut self, is_local: bool) -> Self {
+        self.fragment_bytes_min = if is_local { ENTRY_BYTES_MAX } else { 0 };
+        self
     }
 
     pub(super) fn round_trip(&self) -> Duration {
@@ -167,7 +176,8 @@ impl Outbox {
             return Some(frame);
         }
         let frames = &mut self.bulk.front_mut()?.frames;
-        let (fragment, bytes) = frames.front_mut()?.next(self.window.allowance(now)?);
+        let allowed = self.window.allowance(now)?.max(self.fragment_bytes_min);
+        let (fragment, bytes) = frames.front_mut()?.next(allowed);
         self.window.sent(now, bytes);
         if let Some(sent) = frames.pop_front_if(|frame| frame.is_done()) {
             self.bulk_bytes -= sent.bytes();
@@ -244,6 +254,15 @@ mod tests {
             }
             assert_eq!(deliver(&mut outbox), order);
         }
+    }
+
+    #[test]
+    fn a_local_socket_carries_whole_frames_within_the_window() {
+        let mut outbox = Outbox::new(true, Window::new(NOW, None)).with_whole_frames(true);
+        append(&mut outbox, 1, MIB).unwrap();
+        append(&mut outbox, 1, MIB).unwrap();
+        let sent = std::iter::from_fn(|| outbox.pop(NOW));
+        assert_eq!(sent.filter(|frame| frame_bytes(frame) > MIB).count(), 1);
     }
 
     #[test]

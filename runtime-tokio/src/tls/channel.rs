@@ -4,7 +4,7 @@ use std::io::{self, BufRead as _, IoSlice, Write};
 use std::sync::{Arc, OnceLock};
 
 use bytes::{Buf as _, BytesMut};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use polyfs_core::security::{Principal, PublicKey, TlsMode};
 use polyfs_node::runtime::NetError;
 use rustls::{AlertDescription, Connection, Error};
@@ -133,7 +133,11 @@ impl Channel {
 
     /// Encrypts a prefix of `slices` into the send buffer; returns its length.
     pub(crate) fn encrypt(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        self.tls.lock().writer().write_vectored(slices)
+        let mut tls = self.tls.lock();
+        let taken = tls.writer().write_vectored(slices);
+        // The executor may be waiting with a small frame in the other direction.
+        MutexGuard::unlock_fair(tls);
+        taken
     }
 
     /// Empties the send buffer, or fails with `WouldBlock`.
@@ -168,6 +172,7 @@ impl Channel {
                 output.extend_from_slice(record);
                 reader.consume(length);
             }
+            MutexGuard::bump(&mut tls);
         }
         if self.established.get().is_none() && !tls.is_handshaking() {
             self.authenticate(&tls, output)?;

@@ -275,3 +275,50 @@ async fn an_oversized_handshake_is_refused() {
     let too_large = polyfs_node::frame::FrameError::TooLarge;
     assert_eq!(receiver.receive().await, Err(too_large.into()));
 }
+
+/// The CPU time of the calling thread, in nanoseconds.
+fn thread_cpu_ns() -> u64 {
+    // The kernel updates the figure when the thread is descheduled.
+    std::thread::yield_now();
+    let stat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
+    stat.split(' ').next().unwrap().parse().unwrap()
+}
+
+#[tokio::test]
+async fn only_large_frames_leave_the_executors_thread() {
+    const BYTES: usize = 32 << 20;
+    let ((mut sender, _open), (_, mut receiver)) =
+        connect(&secret(OLD), &secret(OLD)).await.unwrap();
+    let mut cost = async |size| {
+        let (sent, before) = (frame(size), thread_cpu_ns());
+        for _ in 0..BYTES / size {
+            tokio::try_join!(sender.send(vec![sent.clone()]), receiver.receive()).unwrap();
+        }
+        thread_cpu_ns() - before
+    };
+    let (small, large) = (cost(64 << 10).await, cost(2 << 20).await);
+    let has_one_core = std::thread::available_parallelism().unwrap().get() == 1;
+    assert!(
+        large * 3 < small || has_one_core,
+        "{large} ns against {small} ns"
+    );
+}
+
+#[tokio::test]
+async fn a_cancelled_receive_loses_no_part_of_a_large_frame() {
+    let plain = connect(&SocketNet, &SocketNet).await.unwrap();
+    let encrypted = connect(&secret(OLD), &secret(OLD)).await.unwrap();
+    let frames = [3 << 20, 1, 1 << 20, 1 << 20, 70_000].map(frame);
+    for ((mut sender, _open), (_, mut receiver)) in [plain, encrypted] {
+        let (sent, ()) = tokio::join!(sender.send(frames.to_vec()), async {
+            let mut received = Vec::new();
+            while received.len() < frames.len() {
+                let polled_once = futures::FutureExt::now_or_never(receiver.receive());
+                received.extend(polled_once.map(Result::unwrap));
+                tokio::task::yield_now().await;
+            }
+            assert!(received == frames);
+        });
+        sent.unwrap();
+    }
+}
