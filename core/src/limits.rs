@@ -12,6 +12,8 @@ pub const RAFT_ELECTION_MIN: Duration = Duration::from_millis(800);
 pub const RAFT_ELECTION_MAX: Duration = Duration::from_millis(1600);
 /// A follower's answer confirms its leader for what that one was asked up to so long after it had sent the request.
 pub const ANSWER_REACH: Duration = Duration::from_millis(200);
+/// A follower grants no vote for this long after it heard its leader, even if that leader's process seems to have exited.
+pub const EXITED_LEADER_LEASE: Duration = ANSWER_REACH.saturating_mul(2);
 /// The part of [`ANSWER_REACH`] in which a leader answers queries on what its majority has acknowledged before they came.
 pub const CONFIRMED_FOR: Duration = Duration::from_millis(50);
 /// Members register at each waypoint, and the master pings it, this often.

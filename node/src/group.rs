@@ -476,7 +476,8 @@ impl<R: Runtime> Driver<R> {
             .filter(|leader| *leader != self.replica.id().0)
             .map(ReplicaId);
         let group: GroupId = self.replica.group();
-        let node = |replica| -> Option<NodeId> { self.links.node_of(group, replica) };
+        let is_up = |node: &NodeId| self.links.reaches(*node);
+        let node = |replica| self.links.node_of(group, replica).filter(is_up);
         Refusal::NotLeader {
             leader: leader.and_then(|id| Some((node(id)?, id))),
         }

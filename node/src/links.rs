@@ -76,6 +76,8 @@ struct PeerLink {
     conns: Vec<Arc<Conn>>,
     dialling: bool,
     failures: u32,
+    /// A dial has failed since the last connection was made.
+    redial_failed: bool,
     not_before: Instant,
     waiting: Vec<oneshot::Sender<()>>,
 }
@@ -89,6 +91,7 @@ impl PeerLink {
     fn take_in(&mut self, conn: Arc<Conn>) -> Vec<Arc<Conn>> {
         self.conns.retain(|conn| conn.is_open());
         self.conns.push(conn);
+        self.redial_failed = false;
         let latest = self.identity.map(Peer::Node);
         let is_stale = |conn: &mut Arc<Conn>| Some(conn.peer()) != latest;
         self.conns.extract_if(.., is_stale).collect()
@@ -241,6 +244,15 @@ impl<R: Runtime> Links<R> {
         peers.get(&node).is_some_and(|peer| peer.live().is_some())
     }
 
+    /// Whether that process was restarted, or is disconnected and could not be redialled. Dials it if it is disconnected.
+    pub(crate) fn seems_exited(&self, process: NodeIdentity) -> bool {
+        drop(self.to(process.node));
+        let peers = self.inner.peers.lock();
+        peers
+            .get(&process.node)
+            .is_some_and(|peer| peer.redial_failed || peer.identity != Some(process))
+    }
+
     /// Measurements of the connection to a node, if there is one. Never dials.
     #[must_use]
     pub fn stats(&self, node: NodeId) -> Option<LinkStats> {
@@ -375,6 +387,7 @@ impl<R: Runtime> Links<R> {
                 tracing::info!(%node, address, %error, "could not connect");
                 let pause = BACKOFF_MIN * 2_u32.pow(peer.failures.min(10));
                 peer.failures += 1;
+                peer.redial_failed = peer.live().is_none();
                 peer.not_before = self.inner.runtime.now().mono + pause.min(BACKOFF_MAX);
             }
         }

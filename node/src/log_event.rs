@@ -42,6 +42,8 @@ log_events! {
     GroupQuiesced,
     /// Quiescent groups woke because their leader is unreachable.
     QuiescentGroupsWoken,
+    /// A follower ended its leader's lease early, because the leader's process seems to have exited.
+    LeaderLeaseWaived,
     /// A hibernated leader resumed.
     LeaderResumed,
     /// A hibernated follower resumed.

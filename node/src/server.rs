@@ -15,6 +15,7 @@ use polyfs_core::security::Principal;
 use crate::conn::{Conn, Incoming, Peer};
 use crate::log_event::LogEvent;
 use crate::node::Node;
+use crate::raft::failover;
 use crate::raft::network::append_request;
 use crate::raft::replica::{AppendSender, Replica};
 use crate::rollback::quarantine;
@@ -316,5 +317,12 @@ impl<R: Runtime> Incoming for Server<R> {
         let number = conn.number();
         self.streams.lock().retain(|(of, _), _| *of != number);
         self.node.sessions().closed(conn);
+        if let Peer::Node(peer) = conn.peer()
+            && !self.node.is_stopped()
+        {
+            for group in self.node.groups() {
+                failover::on_disconnect(group.replica(), self.node.links(), peer);
+            }
+        }
     }
 }

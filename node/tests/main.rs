@@ -13,6 +13,7 @@ mod support;
 mod ailing;
 mod bursts;
 mod digests;
+mod failover;
 mod failures;
 mod formats;
 mod fsck;

@@ -204,3 +204,35 @@ fn a_leader_that_is_cut_off_claims_nothing() {
         assert!(!groups.iter().any(is_asleep), "it sleeps on");
     });
 }
+
+#[test]
+fn hibernated_groups_fail_over_early_only_if_a_quorum_lost_the_leader() {
+    once(async {
+        let (mut cluster, _mount, _) = many_at_rest().await;
+        let gone = 2 + u64::from(cluster.leader(GroupId::MASTER) == Some(2));
+        let other = 5 - gone;
+        let hibernated = |cluster: &Cluster| {
+            let mut groups = cluster.groups();
+            groups.retain(|group| {
+                let replica = cluster.nodes[&other].replica(*group).expect("each has all");
+                cluster.leader(*group) == Some(gone) && replica.is_shelved()
+            });
+            assert!(!groups.is_empty(), "nothing to show");
+            groups
+        };
+        let groups = hibernated(&cluster);
+        cluster.fabric.cut(&name(gone), &name(other), true);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert!(
+            groups
+                .iter()
+                .all(|group| cluster.leader(*group) == Some(gone))
+        );
+        cluster.fabric.heal(&name(gone), &name(other));
+        tokio::time::sleep(REST).await;
+        let groups = hibernated(&cluster);
+        cluster.kill(gone).await;
+        tokio::time::sleep(Duration::from_millis(550)).await;
+        assert!(groups.iter().all(|group| cluster.leader(*group).is_some()));
+    });
+}

@@ -16,7 +16,7 @@ use polyfs_node::wire::{RaftCall, RaftReply, Reply, VoteAsk};
 use polyfs_store::state::{StateConfig, StateDb};
 use polyfs_store::wal::{self, LogConfig};
 
-use crate::support::world::{GROUP, World};
+use crate::support::world::{GROUP, World, name};
 use crate::support::{Fabric, Machine as Host, disk, each, once};
 
 /// openraft takes a vote that is durable for the end of every append before it, and acknowledges those: one whose payload
@@ -79,7 +79,8 @@ fn who_has_promised_its_vote_leaves_the_campaign_to_another() {
         let mut world = World::new(8).await;
         world.put(1, 1, Bytes::new()).await;
         let leader = world.leader().expect("it has answered");
-        world.kill(leader).await;
+        world.fabric.freeze(&name(leader));
+        let _frozen = world.nodes.remove(&leader);
         // The leader's lease has ended, and nobody campaigns yet.
         tokio::time::sleep(RAFT_ELECTION_MIN + Duration::from_millis(10)).await;
         let others: Vec<u64> = world.nodes.keys().copied().collect();
@@ -116,7 +117,8 @@ fn of_two_that_campaign_at_once_one_is_elected() {
         world.put(1, 1, Bytes::new()).await;
         world.converge().await;
         let leader = world.leader().expect("it has answered");
-        world.kill(leader).await;
+        world.fabric.freeze(&name(leader));
+        let _frozen = world.nodes.remove(&leader);
         tokio::time::sleep(RAFT_ELECTION_MIN + Duration::from_millis(10)).await;
         for node in world.nodes.values() {
             let raft = node.replica(GROUP).expect("it runs").raft();
@@ -135,10 +137,13 @@ fn who_has_just_started_leaves_the_campaign_to_others() {
         world.put(1, 1, Bytes::new()).await;
         world.converge().await;
         let leader = world.leader().expect("it has answered");
+        world.fabric.freeze(&name(leader));
+        tokio::time::sleep(RAFT_ELECTION_MIN * 3 / 4).await;
         world.kill(leader).await;
+        world.fabric.thaw(&name(leader));
         world.start(leader).await;
         // Its lease has ended, and the others don't campaign yet.
-        tokio::time::sleep(RAFT_ELECTION_MIN + Duration::from_millis(10)).await;
+        tokio::time::sleep(RAFT_ELECTION_MIN / 4 + Duration::from_millis(10)).await;
         let replica = world.nodes[&leader].replica(GROUP).expect("it runs");
         replica.raft().trigger().elect(true).await.expect("it runs");
         tokio::time::sleep(Duration::from_millis(300)).await;

@@ -43,6 +43,7 @@ pub const MARKS: &Table = &[
             "shelved leader went on",
             "heartbeats without disk",
             "leader changed while a replica was made",
+            "leader lease waived",
             "leadership handed over",
             "several faults at a time",
             "two leaders at a time",
@@ -94,6 +95,7 @@ const fn mark_of(event: LogEvent) -> &'static str {
     match event {
         LogEvent::GroupQuiesced => "group gone quiet",
         LogEvent::QuiescentGroupsWoken => "quiet group forsaken",
+        LogEvent::LeaderLeaseWaived => "leader lease waived",
         LogEvent::LeaderResumed => "shelved leader went on",
         LogEvent::FollowerResumed => "shelved follower went on",
         LogEvent::ChildReplicaCreated => "replica born of a split",

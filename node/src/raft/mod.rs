@@ -14,6 +14,7 @@ mod confirmations;
 pub mod consensus;
 pub mod digest;
 pub mod executor;
+pub(crate) mod failover;
 mod followers;
 pub mod fork_guard;
 pub mod history;

@@ -392,6 +392,9 @@ impl<R: Runtime> Network<R> {
                         "this vote counts only in a unanimous election",
                     ));
                 }
+                if !ask.transfer && self.vacancy.lease_resumed(self.log.runtime().now().mono) {
+                    return Err(unreachable_rpc("the leader is reachable again"));
+                }
                 Ok(VoteResponse::new(
                     vote,
                     longest_told(last, ask.last),

@@ -399,6 +399,22 @@ impl<R: Runtime> Replica<R> {
 
     /// Answers another replica.
     pub async fn answer(&self, call: RaftCall, payload: Bytes) -> Reply {
+        let is_election =
+            matches!(&call, RaftCall::Vote(ask) | RaftCall::PreVote(ask) if !ask.transfer);
+        let is_led = || is_election && self.vacancy.lease_resumed(self.runtime.now().mono);
+        if is_led() {
+            return Reply::Refused(Refused::Led);
+        }
+        let reply = self.handle(call, payload).await;
+        // An append may have overtaken the request.
+        if is_led() {
+            Reply::Refused(Refused::Led)
+        } else {
+            reply
+        }
+    }
+
+    async fn handle(&self, call: RaftCall, payload: Bytes) -> Reply {
         if self.is_broken() || !self.fork_guard.admits_call(self, &call) {
             return Reply::Refused(Refused::Stopping);
         }
@@ -407,8 +423,9 @@ impl<R: Runtime> Replica<R> {
         } else if self.stands_by_leader(self.runtime.now().mono) {
             return Reply::Refused(Refused::Led);
         }
-        if call.confirms().is_some() {
-            self.vacancy.heard(self.runtime.now().mono);
+        if let Some(vote) = call.confirms() {
+            self.vacancy
+                .heard_in(vote.leader_id.term, self.runtime.now().mono);
         }
         let raft = self.unshelved().await;
         let asked = self.witness.told();
@@ -612,7 +629,7 @@ impl<R: Runtime> Replica<R> {
         let (log, group, follower) = (self.state.log.clone(), self.group, self.clone());
         let requests = requests.map(move |(mut request, acknowledged): Append<R>| {
             follower.wake(RAFT_ELECTION_MIN);
-            vacancy.heard(log.runtime().now().mono);
+            vacancy.heard_in(request.vote.leader_id.term, log.runtime().now().mono);
             hold.leader_says(request.vote.leader_id.term, request.leader_commit);
             request.leader_commit = log.to_apply(group, request.leader_commit);
             let mut promised = told.lock();

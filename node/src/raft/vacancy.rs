@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use polyfs_core::limits::ANSWER_REACH;
+use polyfs_core::limits::{ANSWER_REACH, EXITED_LEADER_LEASE, RAFT_ELECTION_MIN};
 use polyfs_core::planted;
 use polyfs_core::time::Instant;
 
@@ -27,6 +27,8 @@ struct Known {
     handed_over: Option<u64>,
     /// Of its latest candidacy: the term, and since when neither it nor any of its voters had to do with a leader.
     candidacy: Option<(u64, Instant)>,
+    /// The term whose leader lease was ended early, and when that leader was last heard since.
+    waived: Option<(u64, Option<Instant>)>,
 }
 
 impl Vacancy {
@@ -37,6 +39,7 @@ impl Vacancy {
             led: 0,
             handed_over: None,
             candidacy: None,
+            waived: None,
         }))
     }
 
@@ -44,6 +47,36 @@ impl Vacancy {
     pub(super) fn heard(&self, now: Instant) {
         let mut known = self.0.lock();
         known.contact = known.contact.max(Some(now));
+    }
+
+    /// As [`Self::heard`], from the leader of `term`.
+    pub(super) fn heard_in(&self, term: u64, now: Instant) {
+        self.heard(now);
+        if let Some((waived, heard)) = &mut self.0.lock().waived
+            && *waived == term
+        {
+            *heard = Some(now);
+        }
+    }
+
+    /// Returns whether the lease of the leader of `term` may end now. If so, [`Self::lease_resumed`] guards that term.
+    pub(super) fn waive_lease(&self, term: u64, now: Instant) -> bool {
+        let mut known = self.0.lock();
+        let silence = now.since(known.contact.unwrap_or(known.opened));
+        let may_end =
+            silence >= EXITED_LEADER_LEASE && known.waived.is_none_or(|(waived, _)| waived <= term);
+        if may_end {
+            known.waived = Some((term, None));
+        }
+        may_end
+    }
+
+    /// Whether a leader whose lease was waived has been heard again within one lease. openraft never restores that lease, but
+    /// the leader relies on it, so the replica must neither grant nor count a vote.
+    pub(super) fn lease_resumed(&self, now: Instant) -> bool {
+        let heard = self.0.lock().waived.and_then(|(_, heard)| heard);
+        heard.is_some_and(|at| now.since(at) < RAFT_ELECTION_MIN)
+            && !planted!("waived_lease_never_resumes")
     }
 
     /// This replica is about to send something as the leader of a term.
@@ -120,6 +153,20 @@ mod tests {
         assert_eq!(vacancy.before(7, at(11)), SECOND * 4 - ANSWER_REACH);
         assert_eq!(vacancy.before(8, at(20)), Duration::ZERO);
         assert_eq!(vacancy.silence(at(12)), SECOND * 2, "it has led itself");
+    }
+
+    #[test]
+    fn a_lease_is_waived_only_after_silence_and_resumes_with_its_leader() {
+        let vacancy = Vacancy::new(at(0));
+        vacancy.heard_in(7, at(2));
+        assert!(!vacancy.waive_lease(7, at(2) + Duration::from_millis(399)));
+        assert!(vacancy.waive_lease(7, at(2) + Duration::from_millis(400)));
+        vacancy.heard_in(6, at(3));
+        assert!(!vacancy.lease_resumed(at(3)));
+        vacancy.heard_in(7, at(4));
+        assert!(!vacancy.waive_lease(6, at(4) + SECOND / 2));
+        assert!(vacancy.lease_resumed(at(4) + SECOND / 2));
+        assert!(!vacancy.lease_resumed(at(5)));
     }
 
     /// Cluster seed 199: the old leader was back in time to vote, told of no silence, and its dead mount was waited for in full.

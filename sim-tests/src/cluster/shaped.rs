@@ -49,6 +49,13 @@ fn chunk(number: usize) -> Vec<u8> {
     (number + 1).to_le_bytes().repeat(MIB / size_of::<usize>())
 }
 
+async fn mount(runtime: SimRuntime, waypoints: Vec<String>) -> (ClientHandle, Ino) {
+    let finder = Finder::waypoints(runtime.clone(), waypoints);
+    let access = Access::outside(runtime, finder).await.expect("it is found");
+    let opened = client::open_through(access, programs::client_config()).await;
+    opened.expect("it mounts")
+}
+
 impl ShapedCluster {
     /// Bootstraps a cluster over these links and waits until it is healthy.
     pub async fn form(world: World, shape: Shape) -> Self {
@@ -150,13 +157,10 @@ impl ShapedCluster {
         let (done, plan) = (Arc::new(Mutex::new(None)), Arc::clone(&self.course.plan));
         let result = Arc::clone(&done);
         self.mount.start(move |runtime| {
-            let finder = Finder::waypoints(runtime.clone(), programs::waypoints(&plan));
+            let waypoints = programs::waypoints(&plan);
             let done = Arc::clone(&done);
             async move {
-                let access = Access::outside(runtime.clone(), finder).await;
-                let opened =
-                    client::open_through(access.expect("it is found"), programs::client_config());
-                let (client, root) = opened.await.expect("it mounts");
+                let (client, root) = mount(runtime.clone(), waypoints).await;
                 let took = work(runtime, client.clone(), root).await;
                 let (unmounted, wait) = futures::channel::oneshot::channel::<()>();
                 client.unmount(Box::new(|| drop(unmounted)));
@@ -301,6 +305,46 @@ impl ShapedCluster {
             "a partitioned leader confirmed a read"
         );
         world.now() - began
+    }
+
+    /// Kills a node's process while one mount writes and syncs files of `bytes` and another holds a lease and is idle.
+    /// Returns the longest time that a file took.
+    pub async fn kill_under_writes(&self, node: usize, bytes: usize) -> Duration {
+        let Course {
+            world,
+            plan,
+            machines,
+            ..
+        } = &self.course;
+        // When the last file was completed, and the longest interval so far.
+        let progress = Arc::new(Mutex::new((None, Duration::ZERO)));
+        let (reported, waypoints) = (Arc::clone(&progress), programs::waypoints(plan));
+        self.mount.start(move |runtime| {
+            let (reported, waypoints) = (Arc::clone(&reported), waypoints.clone());
+            async move {
+                let (idle, root) = mount(runtime.clone(), waypoints.clone()).await;
+                let held = File::open(&idle, root, "held").await.expect("create");
+                held.save(0, vec![1]).await.expect("fsync");
+                let (client, root) = mount(runtime, waypoints).await;
+                for name in (0..20).cycle().map(|number: u32| number.to_string()) {
+                    let file = File::open(&client, root, &name).await.expect("open");
+                    file.save(0, vec![7; bytes]).await.expect("fsync");
+                    file.close().await.expect("close");
+                    let (now, (last, longest)) = (true_time(), *reported.lock());
+                    *reported.lock() = (Some(now), longest.max(now - last.unwrap_or(now)));
+                }
+            }
+        });
+        self.course
+            .until("a file is written", |_| progress.lock().0.is_some())
+            .await;
+        world
+            .sleep(Duration::from_millis(world.random() % 500))
+            .await;
+        machines.nodes[node].kill();
+        world.sleep(Duration::from_secs(2)).await;
+        let (last, longest) = *progress.lock();
+        longest.max(true_time() - last.expect("it was waited for"))
     }
 
     /// Purges all logs, so that a partitioned node needs snapshots.

@@ -20,6 +20,9 @@ use crate::time::Instant;
 /// The initial retry backoff, which doubles up to `PAUSE_MAX`.
 pub(super) const PAUSE_MIN: Duration = Duration::from_millis(10);
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(200);
+/// The longest backoff during the first `FAILOVER_PERIOD` without a leader, when an election is about to end.
+pub(super) const FAILOVER_PAUSE: Duration = Duration::from_millis(80);
+pub(super) const FAILOVER_PERIOD: Duration = Duration::from_secs(1);
 /// A listing is not requested from the same node again within this time. Responses are large, so on a slow link each
 /// duplicate would cause further timeouts.
 const LISTING_RETRY: Duration = Duration::from_secs(2);

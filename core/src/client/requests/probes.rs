@@ -7,7 +7,7 @@
 use alloc::collections::BTreeMap;
 use core::time::Duration;
 
-use super::pending::{PAUSE_MAX, PAUSE_MIN};
+use super::pending::{FAILOVER_PAUSE, FAILOVER_PERIOD, PAUSE_MAX, PAUSE_MIN};
 use crate::client::port::MessageId;
 use crate::ids::{GroupId, NodeId};
 use crate::time::Instant;
@@ -111,10 +111,16 @@ impl Probes {
         self.in_flight
             .retain(|_, probe| now.since(probe.sent) < PROBE_LIFE);
         let region = self.region(group);
-        region.unconfirmed_since.get_or_insert(now);
+        let since = *region.unconfirmed_since.get_or_insert(now);
+        let is_failover = region.route.is_none() && now.since(since) < FAILOVER_PERIOD;
+        let limit = if is_failover {
+            FAILOVER_PAUSE
+        } else {
+            PAUSE_MAX
+        };
         let rounds = region.rounds.unwrap_or(0).min(6);
         region.rounds = Some(rounds + 1);
-        now + (PAUSE_MIN * (1 << rounds)).min(PAUSE_MAX)
+        now + (PAUSE_MIN * (1 << rounds)).min(limit)
     }
 
     pub(super) fn stop(&mut self, group: GroupId) {

@@ -146,11 +146,13 @@ fn on_refusal(
             let leader = leader
                 .map(|(node, _)| node)
                 .filter(|node| pending.retry.unresponsive != Some(*node));
+            // Replicas that name each other must not keep the request circling.
+            let follows_hint = pending.retry.attempt < 3 || pending.retry.failed.is_some();
             pending.retry.failed = match leader {
                 Some(node) if node != flight.node => None,
                 _ => Some(flight.node),
             };
-            let at_once = pending.retry.failed.is_none() && pending.retry.attempt < 3;
+            let at_once = pending.retry.failed.is_none() && follows_hint;
             if latest && at_once {
                 pending.retry.attempt += 1;
                 cx.requests.ready.push_back(id);

@@ -8,7 +8,9 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::time::Duration;
 
-use super::pending::{Flight, Owner, PAUSE_MAX, PAUSE_MIN, PendingRequest};
+use super::pending::{
+    FAILOVER_PAUSE, FAILOVER_PERIOD, Flight, Owner, PAUSE_MAX, PAUSE_MIN, PendingRequest,
+};
 use super::probes::Probes;
 use super::slot_queue::SlotQueue;
 use super::slots::Slots;
@@ -182,7 +184,14 @@ impl Requests {
         let Some(pending) = self.open.get_mut(&id) else {
             return;
         };
-        let longest = (PAUSE_MIN * (1 << pending.retry.attempt.min(6))).min(PAUSE_MAX);
+        let is_failover = pending.retry.failed.is_some()
+            && env.now.mono.since(pending.submitted) < FAILOVER_PERIOD;
+        let limit = if is_failover {
+            FAILOVER_PAUSE
+        } else {
+            PAUSE_MAX
+        };
+        let longest = (PAUSE_MIN * (1 << pending.retry.attempt.min(6))).min(limit);
         pending.retry.attempt += 1;
         let half = longest / 2;
         let pause = half + half * u32::try_from(spread).expect("below 1000") / 1000;
