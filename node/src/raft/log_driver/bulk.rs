@@ -6,8 +6,11 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use polyfs_core::ids::GroupId;
-use polyfs_core::limits::EXTENT_PAYLOAD_BYTES_MIN;
+use polyfs_core::limits::{EXTENT_PAYLOAD_BYTES_MIN, PAGE_BYTES};
 use polyfs_core::planted;
+use polyfs_core::region::command::{CommandBody, LoggedCommand};
+use polyfs_core::request::DataOp;
+use polyfs_core::schema::stored::Stored as _;
 use polyfs_store::disk::DiskError;
 use polyfs_store::extents::DataFiles;
 use polyfs_store::state::StoreError;
@@ -73,9 +76,9 @@ pub(super) fn write_extents<R: Runtime, D: polyfs_store::disk::Dir>(
             continue;
         }
         let large = |payload: &Bytes| payload.len() >= EXTENT_PAYLOAD_BYTES_MIN;
-        let payloads = append.entries.iter().map(|entry| &entry.payload);
-        let extents = payloads.map(|payload| {
-            let extent = large(payload).then(|| data.write_extent(payload, 0));
+        let extents = append.entries.iter().map(|entry| {
+            let extent =
+                large(&entry.payload).then(|| data.write_extent(&entry.payload, lead(&entry.head)));
             extent.transpose()
         });
         match extents.collect::<Result<Vec<_>, _>>() {
@@ -98,6 +101,14 @@ pub(super) fn write_extents<R: Runtime, D: polyfs_store::disk::Dir>(
     };
     let pins = |extents: Vec<_>| extents.into_iter().map(pin).collect();
     Ok(written.into_iter().map(|one| one.map(pins)).collect())
+}
+
+/// Where in its page a write begins. An extent with that lead is mapped at apply; any other would be copied.
+fn lead(head: &[u8]) -> usize {
+    match LoggedCommand::from_stored(head).map(|logged| logged.command.body) {
+        Ok(CommandBody::Data(DataOp::Write { offset, .. })) => offset as usize % PAGE_BYTES,
+        _ => 0,
+    }
 }
 
 /// A payload as it goes into the log itself.
