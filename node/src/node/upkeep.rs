@@ -14,7 +14,7 @@ use polyfs_core::planted;
 use super::{Node, shorten};
 use crate::health::NodeEnd;
 use crate::log_event::LogEvent;
-use crate::raft::state::Spare;
+use crate::raft::state::{DefragPacer, Spare};
 use crate::runtime::Runtime;
 use crate::wire::Message;
 
@@ -29,6 +29,7 @@ impl<R: Runtime> Node<R> {
     pub(super) async fn checkpoint_often(self) {
         let mut trail = shorten::Trail::default();
         let mut spare = Spare::default();
+        let mut defrag = DefragPacer::default();
         while !self.inner.stopped.load(Ordering::Acquire) {
             // P10: every second, or when log or memory need room; then not faster than it can help.
             self.runtime().sleep(CHECKPOINT_PAUSE).await;
@@ -45,6 +46,9 @@ impl<R: Runtime> Node<R> {
                     self.shorten_logs(&mut trail).await;
                     if let Err(error) = ground.state.give_back_spare(&mut spare).await {
                         self.health().node_failed(&error);
+                    }
+                    if let Err(error) = defrag.run(&ground.state).await {
+                        tracing::info!(%error, "cannot rewrite a fragmented chunk");
                     }
                 }
                 Err(error) => self.checkpoint_failed(&error),

@@ -548,6 +548,13 @@ impl<D: Dir> DataFiles<D> {
         changes.mapped.push(run);
     }
 
+    /// Grows the files until they have a free run of `count` blocks.
+    pub(crate) fn make_free_run(&self, count: u32) -> Result<(), StoreError> {
+        let run = self.take(count)?;
+        self.space().put_back(run);
+        Ok(())
+    }
+
     fn grow(&self, count: u32) -> Result<(), StoreError> {
         let _one = self.growing.lock().expect("nothing panics under this lock");
         let file_blocks = blocks_of(self.config.file_bytes);

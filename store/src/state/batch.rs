@@ -84,6 +84,7 @@ impl<'a, D: Dir> StateBatch<'a, D> {
         applied: u64,
         bytes: &[u8],
     ) -> Result<(), StoreError> {
+        self.inner.fragmentation.note_activity();
         let value = GroupRecord::encode(applied, bytes);
         set::<Groups>(&mut self.own, &GroupRecord::key(group), Some(value.into()));
         Ok(())
@@ -231,6 +232,7 @@ impl<D: Dir> PageMaps for BatchMaps<'_, D> {
 
 impl<D: Dir> PageMapsMut for BatchMaps<'_, D> {
     fn store(&mut self, key: &[u8], map: PageMap) -> Result<(), StoreError> {
+        self.inner.fragmentation.note_map(self.lineage, key, &map);
         set::<Pages>(self.own, &join(self.lineage, key), Some(Arc::new(map)));
         Ok(())
     }

@@ -16,6 +16,7 @@ use super::batch::StateBatch;
 use super::block_sums::BlockSums;
 use super::caught::Held;
 use super::checkpoint::CheckpointPlan;
+use super::defrag::{Defragmenter, Fragmentation};
 use super::error::{Poison, StoreError};
 use super::record::{GROUPS, NODE, PAGES, STATE, Tag, corrupt, split, unseal};
 use super::reserve::{Reserve, ReserveConfig, SpaceLevel};
@@ -95,6 +96,7 @@ pub(super) struct Inner<D: Dir> {
     pub(super) data: Arc<DataFiles<D>>,
     reserve: Arc<Reserve<D>>,
     pub(super) poison: Poison,
+    pub(super) fragmentation: Fragmentation,
 }
 
 impl<D: Dir> Drop for Inner<D> {
@@ -196,8 +198,10 @@ impl<D: Dir> StateDb<D> {
             data,
             reserve,
             poison,
+            fragmentation: Fragmentation::default(),
         };
         let damaged = inner.derive_space()?;
+        inner.fragmentation.forget(&damaged);
         let pins = inner.data.finish_open(log, !damaged.is_empty())?;
         Ok(Opened {
             db: Self {
@@ -271,6 +275,12 @@ impl<D: Dir> StateDb<D> {
     #[must_use]
     pub fn reserve(&self) -> &Reserve<D> {
         &self.inner.reserve
+    }
+
+    /// Finds and rewrites fragmented chunks.
+    #[must_use]
+    pub fn defragmenter(&self) -> Defragmenter<D> {
+        Defragmenter(self.clone())
     }
 
     /// How full the disk is.
@@ -350,12 +360,13 @@ impl<D: Dir> Inner<D> {
         self.ask_all(|| {
             for row in table.iter().map_err(|error| self.failed(error))? {
                 let (key, value) = row.map_err(|error| self.failed(error))?;
-                let Some((lineage, _)) = split(key.value()) else {
+                let Some((lineage, chunk)) = split(key.value()) else {
                     return Err(corrupt(Tag::Pages, key.value()));
                 };
                 let map = unseal(Tag::Pages, key.value(), value.value())
                     .and_then(|bytes| Ok(PageMap::decode(bytes)?));
                 let good = map.is_ok_and(|map| {
+                    self.fragmentation.note_map(lineage, chunk, &map);
                     short |= map.runs().any(|run| !self.data.has(run));
                     let mut runs = map.runs();
                     runs.all(|run| self.data.found_in_page_map(run))

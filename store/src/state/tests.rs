@@ -3,6 +3,7 @@
 mod basics;
 mod corruption;
 mod crash;
+mod defrag;
 mod merged;
 mod threads;
 mod toy_log;

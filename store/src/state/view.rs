@@ -143,6 +143,7 @@ impl<D: Dir> StateView<D> {
         offset: u64,
         len: usize,
     ) -> Result<Content, StoreError> {
+        self.inner.fragmentation.note_activity();
         self.chunks(lineage).read(chunk, offset, len)
     }
 
@@ -171,7 +172,7 @@ impl<D: Dir> StateView<D> {
         self.chunks(lineage).read_waits(chunk, offset, len)
     }
 
-    fn chunks(&self, lineage: Lineage) -> ChunkPages<'_, D, ViewMaps<'_, D>> {
+    pub(super) fn chunks(&self, lineage: Lineage) -> ChunkPages<'_, D, ViewMaps<'_, D>> {
         let maps = ViewMaps {
             view: self,
             lineage,
@@ -207,7 +208,7 @@ impl<D: Dir> StateView<D> {
     }
 }
 
-struct ViewMaps<'a, D: Dir> {
+pub(super) struct ViewMaps<'a, D: Dir> {
     view: &'a StateView<D>,
     lineage: Lineage,
 }
