@@ -18,10 +18,11 @@ use fuser::{
 };
 use polyfs_core::attr::{FileKind, NewInode, SetAttr};
 use polyfs_core::error::FsError;
-use polyfs_core::vfs::{AllocateMode, Call, Handle, Reply, SeekWhat};
+use polyfs_core::vfs::{AllocateMode, Call, CopySource, Handle, Reply, SeekWhat};
 
 use crate::calls::{Adapter, KEEP, failure, handle, new_inode, owner, too_long};
 use crate::convert;
+use crate::copy::RangeCopy;
 use crate::errno::errno;
 use crate::export::HandleLookup;
 use crate::requests::Caller;
@@ -665,6 +666,35 @@ impl Filesystem for Adapter {
             | AllocateMode::Zero
             | AllocateMode::ZeroKeepSize => self.allocate(caller, ino, length, call, reply),
         }
+    }
+
+    fn copy_file_range(
+        &self,
+        request: &Request,
+        ino_in: INodeNo,
+        fh_in: FileHandle,
+        offset_in: u64,
+        ino_out: INodeNo,
+        fh_out: FileHandle,
+        offset: u64,
+        len: u64,
+        _flags: fuser::CopyFileRangeFlags,
+        reply: ReplyWrite,
+    ) {
+        let source = CopySource {
+            ino: self.numbers.ino(ino_in),
+            handle: handle(fh_in),
+            offset: offset_in,
+        };
+        let copy = RangeCopy {
+            caller: request.into(),
+            source,
+            ino: self.numbers.ino(ino_out),
+            handle: handle(fh_out),
+            offset,
+            len,
+        };
+        copy.start(self, reply);
     }
 
     fn lseek(

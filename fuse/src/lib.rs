@@ -11,6 +11,7 @@ mod cached_names;
 mod calls;
 mod capabilities;
 mod convert;
+mod copy;
 mod directories;
 mod directory_cache;
 mod errno;

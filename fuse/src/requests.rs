@@ -185,6 +185,14 @@ impl Requests {
         let Some(files) = self.files.get() else {
             return self.submit(caller, call, done);
         };
+        // The kernel then reads the source, which reopens a crashed worker's handle.
+        if caller
+            .context
+            .copy_from
+            .is_some_and(|source| files.is_inherited(source.handle))
+        {
+            return done(Err(FsError::Unsupported));
+        }
         match files.admit(&mut call) {
             Verdict::Pass => {
                 let (files, opening) = (Arc::clone(files), OpenFiles::opening(&call));
@@ -255,6 +263,11 @@ impl Requests {
         for call in calls {
             self.client.interrupt(call, Signal::Routine);
         }
+    }
+
+    /// Whether an upgrade is waiting for requests to end.
+    pub(crate) fn is_upgrading(&self) -> bool {
+        self.held.lock().is_some()
     }
 
     pub(crate) fn release_lock_waits(self: &Arc<Self>) {

@@ -44,7 +44,7 @@ pub fn is_taken(body: &RequestBody) -> bool {
         | RequestBody::Txn(_) => true,
         RequestBody::MetaOp(op) => !op.footprint().needs_space,
         RequestBody::DataOp(op) => match op {
-            DataOp::Write { .. } | DataOp::Scatter { .. } => false,
+            DataOp::Write { .. } | DataOp::Scatter { .. } | DataOp::Copy { .. } => false,
             DataOp::Zero { .. } | DataOp::RaiseFence { .. } | DataOp::Delete { .. } => true,
         },
     }

@@ -90,6 +90,10 @@ pub trait Leading: Send {
     }
     /// The next thing to do, until none is left.
     fn poll_output(&mut self) -> Option<Output>;
+    /// The next read for a server-side copy.
+    fn poll_source_read(&mut self) -> Option<(Token, DataQuery)> {
+        None
+    }
     /// When to tick, and why.
     fn poll_timeout(&self) -> Option<(Instant, &'static str)>;
 }
@@ -643,6 +647,9 @@ impl<R: Runtime> Driver<R> {
             self.end_leadership(&Refusal::Busy);
             self.follow_leadership();
             return Ok(());
+        }
+        while let Some((token, query)) = leading.poll_source_read() {
+            self.in_time(self.router.clone().read_source(token, query));
         }
         self.leading = Some(leading);
         for output in outputs {

@@ -14,10 +14,10 @@ use polyfs_core::master::entry::{Entry, Reply};
 use polyfs_core::master::state::{MasterState, Piece};
 use polyfs_core::region::command::LoggedCommand;
 use polyfs_core::region::kv::{Kv, KvError, KvRead};
-use polyfs_core::region::leader::port::{Input, Output};
+use polyfs_core::region::leader::port::{Input, Output, Token};
 use polyfs_core::region::leader::{Config, Leader};
 use polyfs_core::region::split::{self, Pieces, Split};
-use polyfs_core::request::Leadership;
+use polyfs_core::request::{DataQuery, Leadership};
 use polyfs_core::schema::stored::Stored;
 use polyfs_core::time::{Instant, Now};
 
@@ -95,6 +95,10 @@ impl Leading for Leader {
 
     fn is_outlived(&self, state: &dyn KvRead) -> Result<bool, KvError> {
         Self::is_outlived(self, state)
+    }
+
+    fn poll_source_read(&mut self) -> Option<(Token, DataQuery)> {
+        Self::poll_source_read(self)
     }
 
     fn poll_output(&mut self) -> Option<Output> {

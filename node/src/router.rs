@@ -15,9 +15,10 @@ use polyfs_core::client::port::{MasterReply, MasterRequest, RegionLine};
 use polyfs_core::ids::{GroupId, NodeId, Renewal, SessionId};
 use polyfs_core::limits::REQUEST_DEADLINE;
 use polyfs_core::place::{Place, Places};
+use polyfs_core::region::leader::port::{Input, Token};
 use polyfs_core::request::{
-    Answer, Aside, ChunkName, DataOp, Header, MetaOp, MetaQuery, MetaReply, Refusal, Request,
-    RequestBody, Space,
+    Answer, Aside, ChunkName, DataOp, DataQuery, Header, MetaOp, MetaQuery, MetaReply, Refusal,
+    Request, RequestBody, Space,
 };
 use polyfs_core::time::Timestamp;
 use polyfs_core::txn::{Decision, TxnReply, TxnRequest};
@@ -31,6 +32,9 @@ use crate::wire::{Call, Reply};
 const TRIES: u32 = 4;
 /// The pause before another try.
 const PAUSE: core::time::Duration = core::time::Duration::from_millis(100);
+
+/// The deadline of one try to read a chunk, which may share a slow link with others.
+const READ_DEADLINE: core::time::Duration = core::time::Duration::from_secs(4);
 
 /// What a node knows of where regions are. Cheap to clone.
 pub struct Router<R: Runtime> {
@@ -93,6 +97,21 @@ impl<R: Runtime> Router<R> {
         Some(self.ask(Space::Meta, place, body).await?.0)
     }
 
+    /// Reads the source of a copy for the leader that asked under `token`.
+    pub(crate) async fn read_source(self, token: Token, query: DataQuery) -> Input {
+        let mut bytes = None;
+        if let DataQuery::Read { chunk, .. } = query {
+            let body = |_| RequestBody::DataQuery(query.clone());
+            if let Some((Answer::Data(Ok(_)), payload, _)) = self
+                .ask_within(READ_DEADLINE, Space::Data, chunk.place(), body)
+                .await
+            {
+                bytes = Some(payload);
+            }
+        }
+        Input::SourceRead { token, bytes }
+    }
+
     /// Runs a volume operation. On success, returns the reply and the places of the region that applied it.
     pub(crate) async fn volume_op(&self, op: VolumeOp) -> Option<(MetaReply, Places)> {
         let body = |_| RequestBody::MetaOp(MetaOp::Volume(op.clone()));
@@ -147,6 +166,20 @@ impl<R: Runtime> Router<R> {
         place: Place,
         body: impl Fn(Places) -> RequestBody,
     ) -> Option<(Answer, Places)> {
+        let (answer, _, held) = self
+            .ask_within(REQUEST_DEADLINE, space, place, body)
+            .await?;
+        Some((answer, held))
+    }
+
+    /// [`Self::ask`] with a deadline for each try. Also returns the payload.
+    async fn ask_within(
+        &self,
+        deadline: core::time::Duration,
+        space: Space,
+        place: Place,
+        body: impl Fn(Places) -> RequestBody,
+    ) -> Option<(Answer, Bytes, Places)> {
         for _ in 0..TRIES {
             let line = self.line(space, place).await?;
             let target = line
@@ -154,14 +187,18 @@ impl<R: Runtime> Router<R> {
                 .or_else(|| line.replicas.first().map(|held| held.node))?;
             let body = body(line.places);
             let asked = self.put_to_leader(target, &line, &body);
-            match R::Async::timeout(self.node.links().deadline(REQUEST_DEADLINE), asked).await {
-                Ok(Answer::Refused(Refusal::NotLeader {
+            let (answer, payload) = R::Async::timeout(self.node.links().deadline(deadline), asked)
+                .await
+                .ok()
+                .unzip();
+            match answer {
+                Some(Answer::Refused(Refusal::NotLeader {
                     leader: Some((node, _)),
                 })) => {
                     self.note_leader(&line, node);
                 }
-                Ok(Answer::Refused(Refusal::Busy)) => self.node.runtime().sleep(PAUSE).await,
-                Ok(Answer::Refused(_)) | Err(_) => {
+                Some(Answer::Refused(Refusal::Busy)) => self.node.runtime().sleep(PAUSE).await,
+                Some(Answer::Refused(_)) | None => {
                     // Meanwhile: the master may be gone with that leader.
                     let router = self.clone();
                     self.node
@@ -169,24 +206,30 @@ impl<R: Runtime> Router<R> {
                         .spawn(async move { router.fetch().await });
                     self.node.runtime().sleep(PAUSE).await;
                 }
-                Ok(answer) => return Some((answer, line.places)),
+                Some(answer) => return Some((answer, payload?, line.places)),
             }
         }
         None
     }
 
     /// The answer of who was the leader, or of its successor if that comes first. Whatever is asked here may be asked twice.
-    async fn put_to_leader(&self, last: NodeId, line: &RegionLine, body: &RequestBody) -> Answer {
+    async fn put_to_leader(
+        &self,
+        last: NodeId,
+        line: &RegionLine,
+        body: &RequestBody,
+    ) -> (Answer, Bytes) {
         let ask = |node: NodeId| async move {
             if node != last {
                 self.node.runtime().sleep(PAUSE).await;
             }
             loop {
-                match self.put(node, line, body.clone()).await {
+                let (answer, payload) = self.put(node, line, body.clone()).await.unzip();
+                match answer {
                     Some(answer @ Answer::Refused(Refusal::NotLeader { leader: Some(_) }))
                         if node == last =>
                     {
-                        return answer;
+                        return (answer, payload.unwrap_or_default());
                     }
                     Some(Answer::Refused(
                         Refusal::NotLeader { .. } | Refusal::NoRegion | Refusal::Unavailable(_),
@@ -196,7 +239,7 @@ impl<R: Runtime> Router<R> {
                     }
                     Some(answer) => {
                         self.note_leader(line, node);
-                        return answer;
+                        return (answer, payload.unwrap_or_default());
                     }
                 }
             }
@@ -208,7 +251,12 @@ impl<R: Runtime> Router<R> {
     }
 
     /// One request to a node; `None` when there is no way to it.
-    async fn put(&self, target: NodeId, line: &RegionLine, body: RequestBody) -> Option<Answer> {
+    async fn put(
+        &self,
+        target: NodeId,
+        line: &RegionLine,
+        body: RequestBody,
+    ) -> Option<(Answer, Bytes)> {
         let header = Header {
             group: line.group,
             epoch: line.epoch,
@@ -223,19 +271,16 @@ impl<R: Runtime> Router<R> {
         let reply = async move {
             if target == node.identity().node {
                 let (answered, wait) = oneshot::channel();
-                let answer = move |reply, _: Bytes| drop(answered.send(reply));
+                let answer = move |reply, payload: Bytes| drop(answered.send((reply, payload)));
                 node.request(request, Bytes::new(), Box::new(answer));
                 wait.await.ok()
             } else {
                 let conn = node.links().reach(target).await?;
-                conn.call(Call::Request(request), vec![])
-                    .await
-                    .ok()
-                    .map(|(reply, _)| reply)
+                conn.call(Call::Request(request), vec![]).await.ok()
             }
         };
         match reply.await? {
-            Reply::Answer(answer) => Some(answer),
+            (Reply::Answer(answer), payload) => Some((answer, payload)),
             _ => None,
         }
     }

@@ -163,6 +163,7 @@ fn is_here(places: Places, body: &CommandBody) -> bool {
         CommandBody::Data(op) => match op {
             DataOp::Write { chunk, .. }
             | DataOp::Scatter { chunk, .. }
+            | DataOp::Copy { chunk, .. }
             | DataOp::Zero { chunk, .. }
             | DataOp::RaiseFence { chunk, .. } => places.contains(chunk.place()),
             DataOp::Delete { chunks } => chunks.iter().all(|chunk| places.contains(chunk.place())),

@@ -12,7 +12,8 @@ use crate::ids::{Fence, VolumeId};
 use crate::place::{Ino, Places};
 use crate::planted;
 use crate::request::{
-    Answer, Assertion, ChunkName, DataQuery, LeaseKind, MetaOp, Refusal, Request, RequestBody,
+    Answer, Assertion, ChunkName, DataOp, DataQuery, LeaseKind, MetaOp, Refusal, Request,
+    RequestBody,
 };
 use crate::security::Rights;
 use crate::security::policy::{Target, requirement};
@@ -73,7 +74,9 @@ fn check_chunk(
     request: &Request,
     chunk: ChunkName,
 ) -> Result<Verdict, KvError> {
-    if is_foreign(rights, chunk.volume()) {
+    let reads_foreign = matches!(request.body, RequestBody::DataOp(DataOp::Copy { source, .. })
+        if is_foreign(rights, source.chunk.volume()));
+    if reads_foreign || is_foreign(rights, chunk.volume()) {
         return Ok(deny(request, FsError::Access));
     }
     if let RequestBody::DataQuery(DataQuery::Read { fence, .. }) = request.body

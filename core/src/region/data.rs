@@ -72,6 +72,7 @@ pub(super) fn apply(
                 pieces.try_for_each(|(offset, piece)| state.write_chunk(chunk, *offset, piece))
             })
         }
+        DataOp::Copy { .. } => Ok(Answer::Data(Err(FsError::Stale))),
         DataOp::RaiseFence { chunk: name, fence } => {
             let before = chunk(state, name)?;
             let written = before.is_some_and(|chunk| chunk.written);

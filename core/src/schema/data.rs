@@ -99,6 +99,25 @@ pub enum DataOp {
         fence: Fence,
         parts: Vec<(u32, u32)>,
     },
+    /// A [`Self::Write`] of bytes that the leader reads from `source`. It is logged as that write. In the log, this variant
+    /// records that the source could not be read, and returns `FsError::Stale`. Level 5.
+    Copy {
+        chunk: ChunkName,
+        fence: Fence,
+        offset: u32,
+        source: ChunkRange,
+    },
+}
+
+/// The source of a [`DataOp::Copy`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the fields are those of `DataQuery::Read`")]
+pub struct ChunkRange {
+    pub chunk: ChunkName,
+    pub fence: Fence,
+    pub offset: u32,
+    pub len: u32,
+    pub absent_is_hole: bool,
 }
 
 /// A successful result from a data region.

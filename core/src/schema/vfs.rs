@@ -320,6 +320,21 @@ pub struct CallContext {
     pub keeps_set_id: bool,
     /// A [`Call::Create`] makes a temporary file (O_TMPFILE). Needs feature level 4.
     pub temporary: bool,
+    /// A [`Call::Allocate`] fills its range from this source, whatever its mode (copy_file_range(2)). [`Reply::Written`]
+    /// counts the bytes that are now durable: possibly fewer than requested, and 0 only at the source's end. After
+    /// `Unsupported` the caller must read and write the range itself. Needs feature level 5.
+    pub copy_from: Option<CopySource>,
+}
+
+/// The position in an open file from which a copy reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CopySource {
+    /// The file.
+    pub ino: Ino,
+    /// A handle that may read it.
+    pub handle: Handle,
+    /// The first byte.
+    pub offset: u64,
 }
 
 impl Call {

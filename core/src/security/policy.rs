@@ -134,6 +134,7 @@ pub(crate) fn requirement(body: &RequestBody) -> (Access, Target) {
         RequestBody::DataOp(
             DataOp::Write { chunk, .. }
             | DataOp::Scatter { chunk, .. }
+            | DataOp::Copy { chunk, .. }
             | DataOp::Zero { chunk, .. },
         ) => (Access::Write, Target::Chunk(*chunk)),
         RequestBody::DataQuery(DataQuery::List { .. } | DataQuery::Verify { .. })

@@ -204,6 +204,11 @@ impl OpenFiles {
         }
     }
 
+    /// Whether a crashed worker opened the handle.
+    pub(crate) fn is_inherited(&self, handle: Handle) -> bool {
+        self.inherited(handle).is_some()
+    }
+
     fn inherited(&self, handle: Handle) -> Option<OpenFile> {
         (handle < self.first_handle).then(|| self.journal.lock().file(handle))?
     }

@@ -69,7 +69,11 @@ fn place_of(body: &RequestBody) -> Option<Place> {
         RequestBody::MetaQuery(MetaQuery::Lookup {
             dir, salt, name, ..
         }) => Some(polyfs_core::place::NameHash::of(*salt, name).place(*dir)),
-        RequestBody::DataOp(DataOp::Write { chunk, .. } | DataOp::Scatter { chunk, .. })
+        RequestBody::DataOp(
+            DataOp::Write { chunk, .. }
+            | DataOp::Scatter { chunk, .. }
+            | DataOp::Copy { chunk, .. },
+        )
         | RequestBody::DataQuery(DataQuery::Read { chunk, .. }) => Some(chunk.place()),
         _ => None,
     }

@@ -406,7 +406,7 @@ impl ContentCache {
         let reads = self.reads.extract_if(.., of_file);
         let mut calls: Vec<ContentCall> = reads.map(|(_, reading)| reading.call).collect();
         let file = self.file(ino);
-        file.reads = 0;
+        file.reads = file.copies;
         calls.extend(file.queue.drain(..));
         calls
     }

@@ -16,7 +16,7 @@ use super::lease_state::Held;
 use super::pipeline::{Pipeline, Watermark};
 use super::plan::{Piece, PieceWhat, Plan, Step, cut_up, join};
 use super::queued::ContentCall;
-use super::{follow_up, lease, pages, queue, replies};
+use super::{copy, follow_up, lease, pages, queue, replies};
 use crate::attr::SetAttr;
 use crate::client::notices::LossCause;
 use crate::client::ops::single::Single;
@@ -74,6 +74,15 @@ fn data_op(content: &Content, fence: Fence, piece: Piece) -> Option<(DataOp, Byt
         PieceWhat::Row(offset, parts) => {
             write_op(chunk, fence, Vec::from([(offset, join(&parts))]))
         }
+        PieceWhat::Copy(offset, source) => (
+            DataOp::Copy {
+                chunk,
+                fence,
+                offset,
+                source,
+            },
+            Bytes::new(),
+        ),
         PieceWhat::Zero(offset, len) => (
             DataOp::Zero {
                 chunk,
@@ -294,6 +303,11 @@ pub(in crate::client) fn on_response(
             running.fail(Failed::Error(FsError::Io));
         }
     }
+    if let Finish::Call(ContentCall::CopyTo(call)) = running.finish
+        && saved
+    {
+        cx.files.note_progress(call.source.ino, now);
+    }
     if let Some(mark) = committed {
         batch_committed(cx, ino, mark);
     }
@@ -315,6 +329,10 @@ fn batch_committed(cx: &mut ContentContext<'_>, ino: Ino, mark: Watermark) {
 
 fn finish_job(cx: &mut ContentContext<'_>, ino: Ino) {
     let job = cx.files.file(ino).job.take().expect("the caller drives it");
+    if let Finish::Call(ContentCall::CopyTo(call)) = job.finish {
+        copy::finish(cx, call, job.failed);
+        return queue::advance(cx, ino);
+    }
     match job.failed {
         None => job_done(cx, ino, job.finish),
         Some(Failed::Lost) => job_lost(cx.files, ino, job.finish, job.begun),

@@ -43,6 +43,12 @@ pub(super) fn of(file: &FileState, change: &ContentOp) -> ContentEffects {
                 filled.push(range);
             }
         }
+        (Some((Finish::Call(ContentCall::CopyTo(copy)), _)), ContentOp::Commit { .. }) => {
+            match copy.is_hole {
+                true => punched = Some((copy.offset, copy.end())),
+                false => filled.push((copy.offset, copy.end())),
+            }
+        }
         _ => {}
     }
     ContentEffects {

@@ -95,6 +95,8 @@ pub(super) struct FileState {
     pub(super) back: WriteBack,
     pub(super) queue: VecDeque<ContentCall>,
     pub(super) reads: u32,
+    /// The copies among those reads.
+    pub(super) copies: u32,
     pub(super) job: Option<Job>,
     /// A partly applied call that waits to be repeated under a new lease.
     pub(super) partial_call: Option<CallId>,

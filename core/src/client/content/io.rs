@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::context::ContentContext;
 use super::queued::ContentCall;
-use super::{pages, queue, replies};
+use super::{copy, pages, queue, replies};
 use crate::attr::SetAttr;
 use crate::client::ops::single::Single;
 use crate::client::port::CallId;
@@ -125,6 +125,9 @@ pub(in crate::client) fn allocate(
     (offset, len): (u64, u64),
     mode: AllocateMode,
 ) {
+    if let Some(source) = cx.env.context(id).copy_from {
+        return copy::enqueue(cx, id, source, (ino, handle), (offset, len));
+    }
     let end = offset.checked_add(len);
     let checked = match end {
         _ if len == 0 => Err(FsError::Invalid),

@@ -7,6 +7,7 @@ pub(super) mod barrier;
 pub(super) mod cache;
 pub(super) mod commit;
 pub(super) mod context;
+mod copy;
 mod dirty;
 mod effects;
 mod file;

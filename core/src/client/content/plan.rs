@@ -10,7 +10,7 @@ use super::inode::Content;
 use super::map::chunks_of;
 use crate::limits::{CHUNK_BYTES, EXTENT_PAYLOAD_BYTES_MIN, INLINE_BYTES_MAX};
 use crate::planted;
-use crate::request::ContentOp;
+use crate::request::{ChunkRange, ContentOp};
 use crate::vfs::AllocateMode;
 
 /// Chunks allocated ahead of a sequentially growing file.
@@ -55,6 +55,8 @@ pub(super) enum PieceWhat {
     Row(u32, Vec<Bytes>),
     /// An offset and a length.
     Zero(u32, u32),
+    /// An offset, and the bytes that the nodes copy there.
+    Copy(u32, ChunkRange),
 }
 
 /// One step of a job. The next begins when all its requests have completed.
@@ -74,7 +76,7 @@ pub(super) fn leaves_time(plan: &Plan) -> bool {
     plan.iter().all(|step| matches!(step, Step::Data(_)))
 }
 
-fn in_chunk(offset: u64) -> u32 {
+pub(super) fn in_chunk(offset: u64) -> u32 {
     u32::try_from(offset % CHUNK_BYTES).expect("a chunk's offsets fit u32")
 }
 
@@ -99,7 +101,7 @@ fn whole(content: &Content, size: u64, over: &[(u64, Bytes)]) -> Bytes {
 }
 
 /// Inline content goes to chunk 0 before anything else becomes a chunk.
-fn to_chunks(content: &Content, plan: &mut Plan) {
+pub(super) fn to_chunks(content: &Content, plan: &mut Plan) {
     let inline = content.inline_bytes();
     if inline.is_empty() {
         return;
@@ -120,7 +122,7 @@ fn to_chunks(content: &Content, plan: &mut Plan) {
 }
 
 /// Completes a pending truncation before the file grows.
-fn carry_out_cut(content: &Content, plan: &mut Plan) {
+pub(super) fn carry_out_cut(content: &Content, plan: &mut Plan) {
     let Some(cut) = content.cut else {
         return;
     };

@@ -10,7 +10,7 @@ use super::job::Finish;
 use super::lease_state::RecallStage;
 use super::queued::ContentCall;
 use super::write::Started;
-use super::{commit, follow_up, lease, pages, plan, read, replies, timeouts, write};
+use super::{commit, copy, follow_up, lease, pages, plan, read, replies, timeouts, write};
 use crate::client::port::CallId;
 use crate::client::routing::Route;
 use crate::client::timers::Wake;
@@ -123,6 +123,8 @@ fn try_start(cx: &mut ContentContext<'_>, ino: Ino, call: &ContentCall) -> Start
             replies::send(cx, *id, outcome);
         }
         ContentCall::Revalidate { id } => pages::reply_revalidation(cx, *id, ino),
+        ContentCall::CopyFrom(call) => return copy::flush_source(cx, *call),
+        ContentCall::CopyTo(call) => return copy::start(cx, *call),
         ContentCall::Write { .. } => return write::buffer(cx, ino, call),
         ContentCall::SetSize { .. }
         | ContentCall::SetAttr { .. }
@@ -167,6 +169,8 @@ fn start_change(cx: &mut ContentContext<'_>, ino: Ino, call: &ContentCall) -> St
         ContentCall::Read { .. }
         | ContentCall::Write { .. }
         | ContentCall::Revalidate { .. }
+        | ContentCall::CopyFrom(_)
+        | ContentCall::CopyTo(_)
         | ContentCall::Seek { .. } => {
             unreachable!("the caller tells these apart")
         }

@@ -4,8 +4,9 @@ use bytes::Bytes;
 
 use crate::attr::SetAttr;
 use crate::client::port::CallId;
+use crate::place::Ino;
 use crate::request::{LeaseKind, MetaOp};
-use crate::vfs::{AllocateMode, Handle, Reply, SeekWhat};
+use crate::vfs::{AllocateMode, CopySource, Handle, Reply, SeekWhat};
 
 /// A call that needs a lease.
 #[derive(Clone, Debug)]
@@ -45,6 +46,10 @@ pub(super) enum ContentCall {
         len: u64,
         mode: AllocateMode,
     },
+    /// A copy in its source's queue.
+    CopyFrom(CopyCall),
+    /// A copy in its destination's queue.
+    CopyTo(CopyCall),
     Seek {
         id: CallId,
         offset: u64,
@@ -65,6 +70,8 @@ impl ContentCall {
             | Self::SetAttr { id, .. }
             | Self::SetXattr { id, .. }
             | Self::Allocate { id, .. }
+            | Self::CopyFrom(CopyCall { id, .. })
+            | Self::CopyTo(CopyCall { id, .. })
             | Self::Seek { id, .. }
             | Self::Revalidate { id } => *id,
         }
@@ -72,12 +79,34 @@ impl ContentCall {
 
     pub(super) const fn needs(&self) -> LeaseKind {
         match self {
-            Self::Read { .. } | Self::Seek { .. } | Self::Revalidate { .. } => LeaseKind::Shared,
+            Self::Read { .. } | Self::CopyFrom(_) | Self::Seek { .. } | Self::Revalidate { .. } => {
+                LeaseKind::Shared
+            }
             Self::Write { .. }
             | Self::SetSize { .. }
             | Self::SetAttr { .. }
             | Self::SetXattr { .. }
+            | Self::CopyTo(_)
             | Self::Allocate { .. } => LeaseKind::Exclusive,
         }
+    }
+}
+
+/// A copy of `len` bytes to `offset` in `target`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CopyCall {
+    pub(super) id: CallId,
+    pub(super) source: CopySource,
+    pub(super) target: Ino,
+    pub(super) handle: Handle,
+    pub(super) offset: u64,
+    pub(super) len: u64,
+    /// The source has no chunks in the range. Known once the job starts.
+    pub(super) is_hole: bool,
+}
+
+impl CopyCall {
+    pub(super) const fn end(&self) -> u64 {
+        self.offset + self.len
     }
 }

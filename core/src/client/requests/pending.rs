@@ -14,7 +14,7 @@ use crate::client::port::{CallId, MessageId};
 use crate::client::routing::Route;
 use crate::ids::{Epoch, GroupId, NodeId, Renewal};
 use crate::place::{Ino, Place, Places};
-use crate::request::{DataQuery, MetaOp, MetaQuery, RequestBody, SlotUse, Space};
+use crate::request::{DataOp, DataQuery, MetaOp, MetaQuery, RequestBody, SlotUse, Space};
 use crate::time::Instant;
 
 /// The initial retry backoff, which doubles up to `PAUSE_MAX`.
@@ -144,6 +144,9 @@ impl PendingRequest {
         let mut bytes = self.payload.len();
         if let RequestBody::DataQuery(DataQuery::Read { len, .. }) = self.body {
             bytes = len as usize;
+        }
+        if let RequestBody::DataOp(DataOp::Copy { source, .. }) = self.body {
+            bytes = source.len as usize;
         }
         (bytes >= BULK_BYTES_MIN).then_some(bytes)
     }

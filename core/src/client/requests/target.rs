@@ -45,6 +45,7 @@ fn data_op_place(op: &DataOp) -> Place {
     match op {
         DataOp::Write { chunk, .. }
         | DataOp::Scatter { chunk, .. }
+        | DataOp::Copy { chunk, .. }
         | DataOp::Zero { chunk, .. }
         | DataOp::RaiseFence { chunk, .. } => chunk.place(),
         DataOp::Delete { chunks } => chunks.first().map_or(Place(0), |name| name.place()),

@@ -35,7 +35,7 @@ fn create(real: &mut Real, name: &str, exclusive: bool) -> Result<(Attr, Handle)
     let context = CallContext {
         umask: 0o077,
         temporary: name.is_empty(),
-        keeps_set_id: false,
+        ..CallContext::default()
     };
     match real.call_with(
         context,

@@ -15,6 +15,7 @@
 
 mod changes;
 mod coordinate;
+mod copy;
 mod delegations;
 mod directories;
 mod inherit;
@@ -52,7 +53,7 @@ use crate::region::key::{self, Kind};
 use crate::region::kv::{KvError, KvRead};
 use crate::region::split::{self, Split};
 use crate::request::{
-    Answer, Assertion, DataQuery, Leadership, Refusal, Request, RequestBody, SlotUse,
+    Answer, Assertion, DataOp, DataQuery, Leadership, Refusal, Request, RequestBody, SlotUse,
 };
 use crate::time::{Instant, Now};
 use crate::txn::{TxnId, TxnRequest};
@@ -87,6 +88,8 @@ enum Job {
     Authorize(Restricted),
     /// A read-only token's read waits for confirmation of its fence.
     VerifyFence(Restricted, crate::ids::Fence),
+    /// A copy waits for the bytes of its source.
+    Copy(Asker, Request),
     /// A lease frame waits for its read index.
     Renew {
         asker: Asker,
@@ -128,6 +131,7 @@ pub struct Leader {
     next_token: u64,
     jobs: BTreeMap<Token, Job>,
     outputs: VecDeque<Output>,
+    source_reads: VecDeque<(Token, DataQuery)>,
     /// The highest renewal number heard of each session, and the one before it: numbers may jump.
     renewals: BTreeMap<SessionId, (Renewal, Renewal)>,
     /// Sessions that are over by the master's word: they get and keep nothing any more.
@@ -164,6 +168,7 @@ impl Leader {
             next_token: 0,
             jobs: BTreeMap::new(),
             outputs: VecDeque::new(),
+            source_reads: VecDeque::new(),
             renewals: BTreeMap::new(),
             ending: BTreeSet::new(),
             leases: leases::Leases::new(
@@ -260,6 +265,9 @@ impl Leader {
                 self.read_failed(token);
                 Ok(())
             }
+            Input::SourceRead { token, bytes } => {
+                copy::on_source_read(self, now, state, token, bytes)
+            }
             Input::TxnAnswer { token, answer } => self.txn_answer(now, state, token, answer),
             Input::QueryAnswer { token, answer } => {
                 if let Some((read, fence)) = Restricted::awaiting(self, token) {
@@ -302,6 +310,11 @@ impl Leader {
     /// The next thing to do, until none is left.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
+    }
+
+    /// The next read that a copy needs from any data region. [`Input::SourceRead`] must follow.
+    pub fn poll_source_read(&mut self) -> Option<(Token, DataQuery)> {
+        self.source_reads.pop_front()
     }
 
     /// When to tick, and why.
@@ -374,6 +387,9 @@ impl Leader {
             }
             RequestBody::MetaQuery(_) | RequestBody::DataQuery(_) => {
                 self.start_query(asker, request);
+            }
+            RequestBody::DataOp(DataOp::Copy { source, .. }) => {
+                return copy::start(self, state, asker, request, source);
             }
             RequestBody::MetaOp(_) | RequestBody::DataOp(_) => {
                 return self.start_operation(now, state, asker, request, payload);
@@ -502,6 +518,7 @@ impl Leader {
                 | Job::Unleased(_)
                 | Job::Authorize(_)
                 | Job::VerifyFence(..)
+                | Job::Copy(..)
                 | Job::Renew { .. }
                 | Job::Resolve { .. }
                 | Job::Reclaim { .. }),
@@ -523,7 +540,7 @@ impl Leader {
             Some(Job::Takeover { ino, dead }) => self.leases.takeover_failed(now, ino, dead),
             Some(Job::Settle { ino }) => self.settling_failed(ino),
             Some(Job::Query(_) | Job::Unleased(_) | Job::Renew { .. } | Job::Resolve { .. })
-            | Some(Job::Authorize(_) | Job::VerifyFence(..))
+            | Some(Job::Authorize(_) | Job::VerifyFence(..) | Job::Copy(..))
             | Some(Job::Reclaim { .. } | Job::End { .. } | Job::Unawaited)
             | None => {}
         }

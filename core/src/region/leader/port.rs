@@ -69,6 +69,13 @@ pub enum Input {
         /// Its answer.
         answer: Option<Answer>,
     },
+    /// The result of a read from [`Leader::poll_source_read`](super::Leader::poll_source_read).
+    SourceRead {
+        /// The read's token.
+        token: Token,
+        /// The data, unless the read failed.
+        bytes: Option<Bytes>,
+    },
     /// A mount's lease frame arrived at this node, which leads this region: `Output::Renewed` follows once leadership
     /// is confirmed (P8: time travels only in answers).
     Renew {

@@ -1,5 +1,6 @@
 //! What a leader owes to others, step by step.
 
+mod copy;
 mod ended;
 mod rename;
 mod waiters;

@@ -1,0 +1,94 @@
+//! Server-side copy: the destination's leader reads the source, then logs an ordinary write under the request's slot.
+//!
+//! A failed read is logged too. The client goes on to write other bytes, which a delayed duplicate must not replace (P6).
+
+use bytes::Bytes;
+
+use super::port::{Asker, Token};
+use super::{Job, Leader};
+use crate::level::Level;
+use crate::limits::EXTENT_PAYLOAD_BYTES_MIN;
+use crate::planted;
+use crate::region::kv::{KvError, KvRead};
+use crate::region::slot;
+use crate::request::{Answer, ChunkRange, DataOp, DataQuery, Refusal, Request, RequestBody};
+use crate::time::Now;
+
+/// Copies wait while a leader holds this many payloads, because a small request costs it up to a chunk of memory.
+const PAYLOADS_MAX: usize = 48;
+
+/// Starts to read the source of an admitted [`DataOp::Copy`].
+pub(super) fn start(
+    leader: &mut Leader,
+    state: &dyn KvRead,
+    asker: Asker,
+    request: Request,
+    source: ChunkRange,
+) -> Result<(), KvError> {
+    let holds_payload = |job: &&Job| {
+        matches!(job, Job::Copy(..))
+            || matches!(job, Job::Operation(it) if it.payload.len() >= EXTENT_PAYLOAD_BYTES_MIN)
+    };
+    if let Some(answer) = slot::earlier(state, request.header.session, request.header.slot)? {
+        leader.answer(asker, answer);
+    } else if leader.level < Level::BATCHES
+        || leader.jobs.values().filter(holds_payload).count() >= PAYLOADS_MAX
+    {
+        leader.refuse(asker, Refusal::Busy);
+    } else {
+        let ChunkRange {
+            chunk,
+            fence,
+            offset,
+            len,
+            absent_is_hole,
+        } = source;
+        let token = leader.begin(Job::Copy(asker, request));
+        leader.source_reads.push_back((
+            token,
+            DataQuery::Read {
+                chunk,
+                fence,
+                offset,
+                len,
+                absent_is_hole,
+                led: None,
+            },
+        ));
+    }
+    Ok(())
+}
+
+/// Logs the source's bytes, or that they could not be read.
+pub(super) fn on_source_read(
+    leader: &mut Leader,
+    now: Now,
+    state: &dyn KvRead,
+    token: Token,
+    bytes: Option<Bytes>,
+) -> Result<(), KvError> {
+    let Some(Job::Copy(asker, mut request)) = leader.jobs.remove(&token) else {
+        return Ok(());
+    };
+    if let RequestBody::DataOp(DataOp::Copy {
+        chunk,
+        fence,
+        offset,
+        source,
+    }) = request.body
+        && let Some(bytes) = bytes.filter(|bytes| bytes.len() == source.len as usize)
+    {
+        // Admitted again: by now the request may be older than the tombstone of its chunk.
+        request.body = RequestBody::DataOp(DataOp::Write {
+            chunk,
+            fence,
+            offset,
+        });
+        return leader.admit(now, state, asker, request, bytes);
+    }
+    if planted!("failed_copy_unlogged") {
+        leader.answer(asker, Answer::Data(Err(crate::error::FsError::Stale)));
+        return Ok(());
+    }
+    leader.start_operation(now, state, asker, request, Bytes::new())
+}
