@@ -120,6 +120,10 @@ impl Region {
             while let Some(output) = self.leader.poll_output() {
                 inputs.extend(self.carry_out(output));
             }
+            while let Some((token, _)) = self.leader.poll_source_read() {
+                let bytes = Some(vec![1].into());
+                inputs.push_back(Input::SourceRead { token, bytes });
+            }
         }
         panic!("one input never comes to its end: {inputs:?}");
     }

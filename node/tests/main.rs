@@ -15,6 +15,7 @@ mod bursts;
 mod digests;
 mod failover;
 mod failures;
+mod file_data;
 mod formats;
 mod fsck;
 mod groups;

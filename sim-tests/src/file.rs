@@ -3,10 +3,10 @@
 use polyfs_core::attr::{FileKind, NewInode};
 use polyfs_core::error::FsError;
 use polyfs_core::place::Ino;
-use polyfs_core::vfs::{Call, Handle, OpenFlags, Reply};
+use polyfs_core::vfs::{AllocateMode, Call, CallContext, CopySource, Handle, OpenFlags, Reply};
 use polyfs_node::client::ClientHandle;
 
-use crate::workload::ask;
+use crate::workload::{ask, ask_with};
 
 /// See the module.
 pub(crate) struct File<'a> {
@@ -86,6 +86,36 @@ impl<'a> File<'a> {
         )
         .await
         .map(drop)
+    }
+
+    /// copy_file_range(2) from the same offset of `source`. Returns the bytes copied.
+    pub(crate) async fn copy_from(&self, source: &Self, offset: usize) -> Result<usize, FsError> {
+        let offset = offset as u64;
+        let copy_from = Some(CopySource {
+            ino: source.ino,
+            handle: source.handle,
+            offset,
+        });
+        let call = Call::Allocate {
+            ino: self.ino,
+            handle: self.handle,
+            offset,
+            len: 1 << 30,
+            mode: AllocateMode::Extend,
+        };
+        match ask_with(
+            self.client,
+            CallContext {
+                copy_from,
+                ..CallContext::default()
+            },
+            call,
+        )
+        .await?
+        {
+            Reply::Written(bytes) => Ok(bytes as usize),
+            other => panic!("a copy is answered with {other:?}"),
+        }
     }
 
     /// All of it.

@@ -74,6 +74,7 @@ pub const MARKS: &Table = &[
             "writes saved after a takeover",
         ],
     ),
+    ("P9", &["file copied between nodes"]),
     (
         "P10",
         &[

@@ -15,7 +15,7 @@ use polyfs_core::attr::{Attr, FileKind};
 use polyfs_core::error::FsError;
 use polyfs_core::place::{Cookie, Ino, Place};
 use polyfs_core::time::Instant;
-use polyfs_core::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
+use polyfs_core::vfs::{Call, CallContext, Handle, OpenFlags, Outcome, Reply};
 use polyfs_model::generate::Workload;
 use polyfs_model::history::{ClientId, Event, History, Kind};
 use polyfs_node::Runtime;
@@ -467,9 +467,14 @@ impl<R: Runtime> User<R> {
 
 /// Makes a call and waits for its end.
 pub(crate) async fn ask(client: &ClientHandle, call: Call) -> Outcome {
+    ask_with(client, CallContext::default(), call).await
+}
+
+/// [`ask`] with a context.
+pub(crate) async fn ask_with(client: &ClientHandle, context: CallContext, call: Call) -> Outcome {
     let (done, wait) = oneshot::channel();
     let answer = move |outcome| drop(done.send(outcome));
-    client.call(call, Box::new(answer));
+    client.call_with(context, call, Box::new(answer));
     match wait.await {
         Ok(outcome) => outcome,
         // The process is ending; so is this task.

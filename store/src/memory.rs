@@ -92,6 +92,7 @@ struct Machine {
     syncs: u64,
     fail_sync_at: Option<(u64, DiskError)>,
     cached_writes: BTreeMap<u64, u64>,
+    bytes_written: BTreeMap<u64, usize>,
     power_lost: bool,
     cannot_punch: bool,
     seed: u64,
@@ -153,6 +154,18 @@ impl MemoryDir {
         let file = machine.names.get(name);
         let writes = file.and_then(|file| machine.cached_writes.get(file));
         writes.copied().unwrap_or(0)
+    }
+
+    /// The bytes written to a file since the last restart.
+    #[must_use]
+    pub fn bytes_written(&self, name: &str) -> usize {
+        let machine = self.lock();
+        machine
+            .names
+            .get(name)
+            .and_then(|file| machine.bytes_written.get(file))
+            .copied()
+            .unwrap_or(0)
     }
 
     /// Limits the sum of all files' lengths, less the holes that `set_len` made, in bytes.
@@ -468,6 +481,7 @@ impl Disk for MemoryDisk {
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         self.check_alignment(offset, bytes);
+        *self.lock().bytes_written.entry(self.file).or_default() += bytes.len();
         if !self.direct {
             *self.lock().cached_writes.entry(self.file).or_default() += 1;
         }

@@ -429,6 +429,9 @@ impl Course {
         findings.extend(self.shared.laws.broken().into_keys());
         let may_lose = |seat| self.plan.nodes < 3 || self.disturbed.lock().contains(&seat);
         findings.extend(self.shared.promises.broken(may_lose));
+        if self.shared.promises.has_copied() {
+            self.shared.seen.mark("file copied between nodes");
+        }
         let clusters = self.shared.clusters.lock().clone();
         Run {
             plan: Plan::clone(&self.plan),

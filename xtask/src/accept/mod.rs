@@ -9,6 +9,7 @@ mod bad_usage;
 mod build;
 mod context;
 mod controller;
+mod copy;
 mod damage;
 mod databases;
 mod deferred;
@@ -115,6 +116,7 @@ const TABLE: &[&Line] = &[
     &sharing::CONTENDED,
     &volumes::VOLUMES,
     &deferred::CRASH,
+    &copy::COPY,
     &posix::EXTENSIONS,
     &kernel::PAGE_CACHE,
     &kernel::MOUNT_CRASH,

@@ -249,6 +249,7 @@ fn one_unprivileged_write_in_a_batch_clears_set_id_bits() {
             };
             real.call_with(
                 CallContext {
+                    copy_from: None,
                     umask: 0,
                     temporary: false,
                     keeps_set_id,

@@ -38,6 +38,8 @@ pub(in crate::cluster) struct Promises(Arc<Mutex<Known>>);
 struct Known {
     /// By name.
     files: BTreeMap<u64, Promise>,
+    /// The acknowledged length of the copy of each of these files.
+    copies: BTreeMap<u64, usize>,
     broken: Vec<String>,
     errors: Vec<(Seat, FsError)>,
     /// A fault waits for an unsynced file.
@@ -166,8 +168,30 @@ impl Promises {
             self.0.lock().files.remove(&name);
             let name = name.to_string().into();
             ask(client, Call::Unlink { dir, name }).await?;
+        } else {
+            self.copy(client, dir, name).await?;
         }
         Ok(())
+    }
+
+    /// Copies a finished file between the nodes, as far as the client does that.
+    async fn copy(&self, client: &ClientHandle, dir: Ino, name: u64) -> Result<(), FsError> {
+        let source = File::open(client, dir, &name.to_string()).await?;
+        let target = File::open(client, dir, &format!("{name}.copy")).await?;
+        let mut copied = 0;
+        loop {
+            self.0.lock().copies.insert(name, copied);
+            match target.copy_from(&source, copied).await {
+                Ok(0) | Err(FsError::Unsupported) => break,
+                bytes => copied += bytes?,
+            }
+        }
+        source.close().await?;
+        target.close().await
+    }
+
+    pub(in crate::cluster) fn has_copied(&self) -> bool {
+        self.0.lock().copies.values().any(|copied| *copied > 0)
     }
 
     async fn compare(&self, name: u64, file: File<'_>) -> Result<(), FsError> {
@@ -186,6 +210,19 @@ impl Promises {
         let names: Vec<u64> = self.0.lock().files.keys().copied().collect();
         for name in names {
             let file = File::open(client, dir, &name.to_string()).await?;
+            let copied = self.0.lock().copies.get(&name).copied();
+            if let Some(copied) = copied {
+                // Even an interrupted copy is a prefix: its size is committed after its data.
+                let copy = File::open(client, dir, &format!("{name}.copy")).await?;
+                let content = copy.content().await?;
+                if content.len() < copied || !file.content().await?.starts_with(&content) {
+                    self.0
+                        .lock()
+                        .broken
+                        .push(format!("a copy differs from its source: {name}"));
+                }
+                copy.close().await?;
+            }
             self.compare(name, file).await?;
         }
         Ok(())
