@@ -61,6 +61,9 @@ pub struct Workload {
     mix: Mix,
     sets_directories: bool,
     uses_extensions: bool,
+    unpacks: bool,
+    /// The file that is being unpacked, its directory, and the number of steps taken.
+    unpacking: Option<(Opened, Ino, u8)>,
 }
 
 impl Workload {
@@ -75,6 +78,8 @@ impl Workload {
             mix: Mix::Even,
             sets_directories: false,
             uses_extensions: false,
+            unpacks: false,
+            unpacking: None,
         }
     }
 
@@ -102,6 +107,12 @@ impl Workload {
         }
     }
 
+    /// The same, which writes, changes and closes new files in a row, as tar does, if it `unpacks`.
+    #[must_use]
+    pub fn unpacking(self, unpacks: bool) -> Self {
+        Self { unpacks, ..self }
+    }
+
     /// Learns from how a call ended.
     pub fn learn(&mut self, call: &Call, outcome: &Outcome) {
         match (call, outcome) {
@@ -113,7 +124,13 @@ impl Workload {
                         Call::Create { flags, .. } => *flags,
                         _ => OpenFlags::default(),
                     };
-                    self.open.push((attr.ino, *handle, flags));
+                    let opened = (attr.ino, *handle, flags);
+                    match call {
+                        Call::Create { dir, .. } if self.unpacks && self.unpacking.is_none() => {
+                            self.unpacking = Some((opened, *dir, 0))
+                        }
+                        _ => self.open.push(opened),
+                    }
                 }
             }
             (Call::Lookup { .. } | Call::Make { .. }, Ok(Reply::Attr(attr))) => {
@@ -144,6 +161,9 @@ impl Workload {
 
     /// The next call.
     pub fn next(&mut self, random: &mut impl Rng) -> Call {
+        if let Some(call) = self.unpack(random) {
+            return call;
+        }
         if self.open.len() > OPEN_MAX {
             let (ino, handle, _) = self.open.remove(0);
             return Call::Release {
@@ -176,6 +196,51 @@ impl Workload {
             return self.look(random);
         }
         self.on_names(random)
+    }
+
+    fn unpack(&mut self, random: &mut impl Rng) -> Option<Call> {
+        let (opened, dir, step) = self.unpacking.take()?;
+        let (ino, handle, flags) = opened;
+        if step < 3 {
+            self.unpacking = Some((opened, dir, step + 1));
+        } else {
+            self.open.push(opened);
+        }
+        let name = name_of(random.random_range(0..4 * NAMES));
+        Some(match step {
+            0 => Call::Write {
+                ino,
+                handle,
+                offset: (!flags.append).then(|| random.random_range(0..8192)),
+                data: bytes(random, 99),
+                mapped: false,
+            },
+            1 if random.random() => {
+                let set = SetAttr {
+                    mode: Some(random.random_range(0..0o777)),
+                    ..SetAttr::default()
+                };
+                Call::SetAttr {
+                    ino,
+                    set,
+                    size: None,
+                    handle: None,
+                }
+            }
+            1 => Call::Unlink { dir, name },
+            2 => Call::Flush {
+                ino,
+                handle,
+                owner: LockOwner(handle.0),
+            },
+            _ if random.random_ratio(1, 4) => return None,
+            _ => Call::Create {
+                dir,
+                name,
+                new: new(FileKind::Regular, random),
+                flags,
+            },
+        })
     }
 
     /// What programs do most: look up names and stat what they name, in few places, again and again.

@@ -459,6 +459,28 @@ fn acls_temporary_files_and_whiteouts_are_linearizable() {
     }
 }
 
+#[test]
+fn batches_and_reserved_chunks_are_linearizable() {
+    let count = std::env::var_os("POLYFS_SEEDS").map_or(20, |_| usize::MAX);
+    let mut unreached = vec![
+        "batch with a create",
+        "batch with attributes",
+        "reserved chunk claimed",
+    ];
+    for weather in [Weather::Crowded, Weather::Stormy, Weather::Regrown] {
+        for seed in seeds(weather).take(count) {
+            let mut world = World::new(config(seed, weather), seed);
+            world.unpacks = true;
+            if let Err(failure) = judge(&mut world, weather) {
+                tell(&world);
+                panic!("{} seed {seed}: {}", weather.name(), failure.text);
+            }
+            unreached.retain(|mark| world.marks().times(mark) == 0);
+        }
+    }
+    assert!(unreached.is_empty(), "not reached: {unreached:?}");
+}
+
 /// 3691: a rename said EINVAL of a target that had changed, and changed back. 1499: a false alarm of the checker.
 #[test]
 fn what_failed_beyond_the_usual_ranges_holds() {

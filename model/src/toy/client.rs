@@ -432,6 +432,7 @@ impl World {
         let workload = Workload::new(root, self.config.file_bytes_max).of(self.config.mix);
         let workload = workload
             .setting_directories(self.config.split_every.is_some())
+            .unpacking(self.unpacks)
             .using_extensions(self.uses_extensions);
         if let Some(again) = self.course.again() {
             again.mounted(client, root);

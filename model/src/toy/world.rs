@@ -131,6 +131,8 @@ pub struct World {
     root: Ino,
     /// Workloads include ACLs, temporary files and whiteouts. Set it before the run.
     pub uses_extensions: bool,
+    /// Workloads write and close new files in a row.
+    pub unpacks: bool,
 }
 
 /// Mounts of one seed that may die.
@@ -210,6 +212,7 @@ impl World {
             deaths_left: DEATHS,
             dies_synced: false,
             uses_extensions: false,
+            unpacks: false,
             upgrade_every: 0,
             pauses_recalled: false,
             root,

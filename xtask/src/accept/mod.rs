@@ -16,6 +16,7 @@ mod deferred;
 mod docker;
 mod durability;
 mod elastic;
+mod entries;
 mod faults;
 mod files;
 mod format;
@@ -115,6 +116,7 @@ const TABLE: &[&Line] = &[
     &locks::OUTAGE,
     &sharing::CONTENDED,
     &volumes::VOLUMES,
+    &entries::UNTAR,
     &deferred::CRASH,
     &copy::COPY,
     &posix::EXTENSIONS,

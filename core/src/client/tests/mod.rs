@@ -7,6 +7,7 @@
 )]
 
 mod barriers;
+mod batches;
 mod cached_queries;
 mod cluster;
 mod content;

@@ -28,6 +28,7 @@ use crate::vfs::{Call, CallContext, Outcome};
 pub(super) const ROOT: Ino = Ino::new(Place::new(Bucket(1), 0), 1);
 pub(super) const SALT: Salt = Salt(7);
 const NODE: NodeId = NodeId(1);
+const DATA: GroupId = GroupId(100);
 /// Another region; the mount's questions go by their messages' numbers.
 const PEER: Asker = Asker(u64::MAX);
 
@@ -44,6 +45,9 @@ pub(super) struct Real {
     pub mute: Option<GroupId>,
     /// The regions that the last lease frame named.
     pub named: BTreeSet<GroupId>,
+    /// The rights of the mount's token, if it has one.
+    pub rights: Option<crate::security::Rights>,
+    session: SessionId,
     regions: BTreeMap<GroupId, (MemKv, Leader)>,
     inbox: VecDeque<port::Input>,
     outcomes: BTreeMap<CallId, Outcome>,
@@ -66,8 +70,8 @@ fn lead(group: GroupId, now: Now, state: MemKv) -> (MemKv, Leader) {
     (state, leader)
 }
 
-fn master(request: &MasterRequest) -> MasterReply {
-    let (session, renewal) = (SessionId(1), Renewal(1));
+fn master(request: &MasterRequest, session: SessionId, has_data: bool) -> MasterReply {
+    let renewal = Renewal(1);
     let line = RegionLine {
         group: GroupId(1),
         space: Space::Meta,
@@ -79,6 +83,11 @@ fn master(request: &MasterRequest) -> MasterReply {
         }],
         leader: Some(NODE),
     };
+    let data = has_data.then(|| RegionLine {
+        group: DATA,
+        space: Space::Data,
+        ..line.clone()
+    });
     match request {
         MasterRequest::OpenSession { .. } => MasterReply::Opened {
             session,
@@ -87,7 +96,7 @@ fn master(request: &MasterRequest) -> MasterReply {
         },
         MasterRequest::Map => MasterReply::Map {
             version: 1,
-            lines: vec![line],
+            lines: core::iter::once(line).chain(data).collect(),
         },
         _ => MasterReply::Renewed {
             renewal,
@@ -99,6 +108,14 @@ fn master(request: &MasterRequest) -> MasterReply {
 
 impl Real {
     pub(super) fn new() -> Self {
+        Self::build(false)
+    }
+
+    pub(super) fn with_data_region() -> Self {
+        Self::build(true)
+    }
+
+    fn build(has_data: bool) -> Self {
         let now = Now {
             mono: Instant(1),
             wall: Timestamp {
@@ -135,6 +152,8 @@ impl Real {
             held_back: None,
             mute: None,
             named: BTreeSet::new(),
+            rights: None,
+            session: SessionId(1),
             regions: BTreeMap::from([(GroupId(1), lead(GroupId(1), now, state))]),
             inbox: VecDeque::new(),
             outcomes: BTreeMap::new(),
@@ -143,6 +162,19 @@ impl Real {
             replies: Vec::new(),
             asking: None,
         };
+        if has_data {
+            let (mut state, space) = (MemKv::default(), Space::Data);
+            region::found(
+                &mut state,
+                &Descriptor {
+                    space,
+                    ..descriptor
+                },
+                None,
+            )
+            .unwrap();
+            real.regions.insert(DATA, lead(DATA, now, state));
+        }
         real.input(port::Input::Tick);
         real
     }
@@ -185,6 +217,22 @@ impl Real {
         self.regions
             .values()
             .any(|(state, _)| state.pairs().contains_key(&key))
+    }
+
+    pub(super) fn first_region(&mut self) -> &mut (MemKv, Leader) {
+        self.regions.get_mut(&GroupId(1)).unwrap()
+    }
+
+    /// Gives the first region a new leader, and the mount a new session when it next opens one.
+    pub(super) fn restart(&mut self) {
+        let (state, _) = self.regions.remove(&GroupId(1)).unwrap();
+        self.regions
+            .insert(GroupId(1), lead(GroupId(1), self.now, state));
+        self.session.0 += 1;
+    }
+
+    pub(super) fn take_outcome(&mut self, id: CallId) -> Option<Outcome> {
+        self.outcomes.remove(&id)
     }
 
     /// Makes a call, and all that follows at once.
@@ -237,7 +285,7 @@ impl Real {
                 self.inbox.push_back(port::Input::Invalidated { ino })
             }
             port::Output::SendMaster { message, request } => {
-                let reply = master(&request);
+                let reply = master(&request, self.session, self.regions.contains_key(&DATA));
                 self.inbox
                     .push_back(port::Input::MasterAnswer { message, reply });
             }
@@ -249,14 +297,7 @@ impl Real {
             } => {
                 self.asked.push(request.body.clone());
                 let (group, asker) = (request.header.group, Asker(message.0));
-                self.give(
-                    group,
-                    Input::Request {
-                        asker,
-                        request,
-                        payload,
-                    },
-                );
+                self.give(group, Input::request(asker, self.rights, request, payload));
             }
             port::Output::RenewLeases {
                 message,
@@ -352,7 +393,9 @@ impl Real {
             (*group, region::descriptor(state).unwrap())
         };
         let mut asked: Vec<_> = self.regions.iter().map(described).collect();
-        asked.retain(|(_, region)| region.places.overlap(places).is_some());
+        asked.retain(|(_, region)| {
+            region.space == Space::Meta && region.places.overlap(places).is_some()
+        });
         assert!(
             self.asking.replace((by, asked.len())).is_none(),
             "one at a time"

@@ -1,0 +1,133 @@
+//! Acceptance test for the number of Raft entries that tar needs per file, counted in the nodes' logs.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+
+use super::cluster::Cluster;
+use super::{Context, Figure, Line, Needs, up};
+
+const LIMIT: Duration = Duration::from_secs(200);
+const NODES: usize = 3;
+const FILES: u32 = 400;
+/// Elections and stalls on a loaded machine only add entries, so one good attempt suffices.
+const ATTEMPTS: u32 = 3;
+
+pub(super) const UNTAR: Line = Line {
+    id: "untar-entries",
+    title: "tar needs at most 5 log entries per file, and 1 with deferred metadata",
+    needs: Needs::Mount,
+    packages: up::PACKAGES,
+    limit: Duration::from_secs(600),
+    run,
+};
+
+fn run(context: &Context) -> Result<Figure> {
+    // As in a source tree, half of the files fit inline.
+    let sizes = [300, 9000, 3000, 40_000].into_iter().cycle();
+    for (number, size) in (0..FILES).zip(sizes) {
+        let directory = context.scratch.join(format!("tree/{}", number / 50));
+        fs::create_dir_all(&directory)?;
+        fs::write(
+            directory.join(number.to_string()),
+            number.to_le_bytes().repeat(size / 4),
+        )?;
+    }
+    context.bash("pack", r#"tar -cf tree.tar "$1""#, &["tree"], LIMIT)?;
+    let cluster = Cluster::whole(&context.binary, &context.scratch, NODES)?;
+    let durable = entries_per_file(context, &cluster, "durable", 5.0)?;
+    cluster.ask(
+        &["volume", "set", "default", "--metadata", "deferred"],
+        LIMIT,
+    )?;
+    let deferred = entries_per_file(context, &cluster, "deferred", 1.0)?;
+    cluster.fsck()?;
+    Ok(Figure::new(
+        durable,
+        "entries",
+        &format!("per file; {deferred:.2} when deferred"),
+    ))
+}
+
+fn entries_per_file(context: &Context, cluster: &Cluster, mode: &str, limit: f64) -> Result<f64> {
+    let mount = cluster.mount(mode)?;
+    let reader = cluster.mount(&format!("{mode}-reader"))?;
+    let mut each = f64::MAX;
+    for attempt in 0..ATTEMPTS {
+        let name = format!("{mode}-{attempt}");
+        let target = mount.point.join(&name);
+        fs::create_dir(&target)?;
+        let before = logged_entries(cluster)?;
+        let script = r#"tar -C "$1" -xf tree.tar; "$2" sync "$3""#;
+        context.bash(
+            "unpack",
+            script,
+            &[&target, &context.binary, &mount.point],
+            LIMIT,
+        )?;
+        let entries = u32::try_from(logged_entries(cluster)?.saturating_sub(before))?;
+        ensure!(entries > 0, "found no new entries in the logs");
+        context.bash(
+            "compare",
+            r#"tar -C "$1" -df tree.tar"#,
+            &[reader.point.join(name)],
+            LIMIT,
+        )?;
+        each = f64::from(entries) / f64::from(FILES);
+        if each <= limit {
+            break;
+        }
+    }
+    ensure!(
+        each <= limit,
+        "{each:.2} entries per file with {mode} metadata; the limit is {limit}"
+    );
+    reader.stop()?;
+    mount.stop()?;
+    Ok(each)
+}
+
+/// The sum of all regions' last log indexes.
+fn logged_entries(cluster: &Cluster) -> Result<usize> {
+    let mut last = BTreeMap::new();
+    for node in 0..NODES {
+        for number in 1.. {
+            let Ok(segment) = fs::read(cluster.data(node).join(format!("log-{number:04}"))) else {
+                break;
+            };
+            // Segments are used in order.
+            if segment.get(4096).is_none_or(|byte| *byte == 0) {
+                break;
+            }
+            let blocks = (0..segment.len()).step_by(4096).map(|at| &segment[at..]);
+            for batch in blocks.filter(|block| block.starts_with(b"PolyFSwb")) {
+                note_indexes(batch, &mut last);
+            }
+        }
+    }
+    // Group 0 is the master.
+    Ok(last.range(1..).map(|(_, index)| index).sum())
+}
+
+/// Reads the record headers of one batch (`docs/format.md`), as far as they are complete.
+fn note_indexes(batch: &[u8], last: &mut BTreeMap<usize, usize>) -> Option<()> {
+    const ENTRY: u8 = 1;
+    let number = |bytes: &[u8]| {
+        bytes
+            .iter()
+            .rev()
+            .fold(0, |sum, byte| (sum << 8) | usize::from(*byte))
+    };
+    let mut at = 84;
+    for _ in 0..number(batch.get(72..76)?) {
+        let header = batch.get(at..at + 44)?;
+        if header[4] == ENTRY {
+            let index = last.entry(number(&header[8..16])).or_default();
+            *index = number(&header[16..24]).max(*index);
+        }
+        at += header.len() + number(&header[32..36]) + number(&header[36..40]);
+    }
+    Some(())
+}
