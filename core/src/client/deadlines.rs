@@ -44,6 +44,10 @@ impl Deadlines {
         self.calls.remove(&id);
     }
 
+    pub(super) fn running(&self) -> impl Iterator<Item = CallId> {
+        self.calls.keys().copied()
+    }
+
     /// A call's deadline.
     pub(super) fn of(&self, id: CallId) -> Option<Instant> {
         self.calls.get(&id).copied()

@@ -2,6 +2,7 @@
 
 use super::calls::{completion, dispatch, locking, runner, signals};
 use super::content::{leaders, lease, queue, recall, renewal, view_leases};
+use super::deferred::driver;
 use super::ops::machine::OpEvent;
 use super::parts::Parts;
 use super::requests::receive::RequestEvent;
@@ -53,7 +54,10 @@ pub(super) fn handle(parts: &mut Parts, input: Input) {
                 recall.ino,
                 recall.serial,
             ),
-            RecallKind::Directory => {}
+            RecallKind::Directory => {
+                let (layer, mut cx) = parts.deferred_context();
+                driver::on_recall(layer, &mut cx, recall.ino, recall.round);
+            }
             RecallKind::Locks => locking::on_recall(parts, recall.ino, recall.round),
             RecallKind::Flush | RecallKind::Share | RecallKind::Release => {
                 recall::on_recall(&mut parts.content_context(), node, recall)
@@ -68,6 +72,7 @@ pub(super) fn handle(parts: &mut Parts, input: Input) {
     while let Some(wake) = parts.env.timers.due(now) {
         on_timer(parts, wake);
     }
+    dispatch::drive_deferral(parts);
     completion::send_ready(parts);
     runner::drive_barriers(parts);
     signals::clean_up_abandoned(parts);
@@ -82,6 +87,8 @@ pub(super) fn handle(parts: &mut Parts, input: Input) {
 fn on_timer(parts: &mut Parts, wake: Wake) {
     match wake {
         Wake::Session => parts.session.drive(&mut parts.env),
+        // The layer is driven after every input.
+        Wake::Deferred => {}
         Wake::Leases => leaders::drive(&mut parts.content_context()),
         Wake::Request(id) => {
             if parts

@@ -166,6 +166,8 @@ impl Handover {
     }
 
     pub(super) fn handle(&mut self, parts: &mut Parts, input: Input) {
+        let is_running = matches!(self.stage, Stage::Running) && parts.unmount == Unmount::No;
+        parts.deferral.set_draining(!is_running);
         let Stage::Suspended { renew_at, queued } = &mut self.stage else {
             events::handle(parts, input);
             return self.drain(parts);
@@ -235,6 +237,7 @@ impl Handover {
 
 fn is_idle(parts: &Parts) -> bool {
     parts.tasks.is_idle()
+        && parts.deferral.is_idle()
         && parts.requests.is_idle()
         && parts.interrupts.is_idle()
         && snapshot::is_drained(&parts.files)

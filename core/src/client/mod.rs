@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `handover`, `events`, `unmount`, `session_loss` | inputs, timers, and sequences that involve every part |
 //! | `calls` | a call from its arrival to its reply |
+//! | `deferred` | changes that are answered under directory leases and committed later |
 //! | `content` | open files, leases, reads and write-back |
 //! | `tasks`, `ops`, `interrupts` | the state of running calls |
 //! | `requests` | slots, flow control, retries and timeouts |
@@ -17,6 +18,7 @@
 mod calls;
 mod content;
 mod deadlines;
+mod deferred;
 mod env;
 mod events;
 mod handover;
@@ -46,11 +48,13 @@ use core::time::Duration;
 
 use self::calls::signals;
 use self::content::pages;
+pub use self::deferred::state::DeferredStats;
 pub use self::env::ClientConfig;
 use self::env::Env;
 use self::handover::Handover;
 pub use self::handover::{ImportError, SuspendError};
 pub use self::links::LinkSample;
+use self::metadata::kernel_attrs::LATE;
 pub use self::notices::{LossCause, Notice};
 use self::parts::Parts;
 use self::port::{CallId, Input, Output, Signal};
@@ -182,6 +186,14 @@ impl Client {
     /// How long the kernel may cache attributes that it is about to receive. [`Output::DropAttr`] ends that early.
     #[must_use]
     pub fn keep_attr(&mut self, now: Now, attr: &Attr) -> Duration {
+        if let Some(own) = self.parts.deferral.attr(attr.ino) {
+            let is_current = own == attr && self.parts.session.is_valid(now.mono + LATE);
+            return self
+                .parts
+                .metadata
+                .views
+                .keep_if(is_current, attr.ino, now.mono);
+        }
         pages::keep_attr(&mut self.parts.content_context(), now, attr)
     }
 
@@ -200,13 +212,15 @@ impl Client {
     /// The size of a file in use as this mount last knew it, buffered writes included.
     #[must_use]
     pub fn cached_size(&self, ino: Ino) -> Option<u64> {
-        self.parts.files.cached_size(ino)
+        let own = self.parts.deferral.attr(ino).map(|attr| attr.size);
+        own.or_else(|| self.parts.files.cached_size(ino))
     }
 
     /// An inode's attributes as this mount last received them, if it still has them. They may be outdated.
     #[must_use]
     pub fn cached_attr(&self, ino: Ino) -> Option<Attr> {
         let view = self.parts.metadata.views.attr(ino, self.parts.env.now.mono);
+        let view = self.parts.deferral.attr(ino).or(view);
         view.or_else(|| self.parts.files.cached_attr(ino)).cloned()
     }
 
@@ -214,6 +228,12 @@ impl Client {
     #[must_use]
     pub const fn write_losses(&self) -> u64 {
         self.parts.files.write_losses()
+    }
+
+    /// Counters of deferred metadata changes.
+    #[must_use]
+    pub fn deferred_stats(&self) -> DeferredStats {
+        self.parts.deferral.stats()
     }
 
     /// The paths of files with buffered writes, relative to the mount point.

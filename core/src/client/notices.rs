@@ -27,6 +27,9 @@ pub enum LossCause {
     /// The unmount timed out.
     #[error("the cluster was unavailable during the unmount")]
     Unmounted,
+    /// Directory leases ended before the changes made under them were committed.
+    #[error("the mount's session expired before its deferred changes were committed")]
+    SessionExpired,
 }
 
 impl LossCause {

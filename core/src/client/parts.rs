@@ -2,6 +2,7 @@
 
 use super::content::cache::ContentCache;
 use super::content::context::ContentContext;
+use super::deferred::state::Deferral;
 use super::env::Env;
 use super::interrupts::Interrupts;
 use super::locks::table::LockTable;
@@ -32,6 +33,7 @@ pub(super) enum Unmount {
 #[derive(Debug)]
 pub(super) struct Parts {
     pub(super) unmount: Unmount,
+    pub(super) deferral: Deferral,
     pub(super) files: ContentCache,
     pub(super) requests: Requests,
     pub(super) tasks: Tasks,
@@ -47,6 +49,7 @@ impl Parts {
     pub(super) fn new(mut env: Env) -> Self {
         Self {
             unmount: Unmount::No,
+            deferral: Deferral::default(),
             files: ContentCache::default(),
             requests: Requests::default(),
             tasks: Tasks::default(),
@@ -71,7 +74,11 @@ impl Parts {
     }
 
     pub(super) const fn content_context(&mut self) -> ContentContext<'_> {
-        ContentContext {
+        self.deferred_context().1
+    }
+
+    pub(super) const fn deferred_context(&mut self) -> (&mut Deferral, ContentContext<'_>) {
+        let cx = ContentContext {
             files: &mut self.files,
             requests: &mut self.requests,
             tasks: &mut self.tasks,
@@ -81,6 +88,7 @@ impl Parts {
             regions: &mut self.regions,
             session: &mut self.session,
             env: &mut self.env,
-        }
+        };
+        (&mut self.deferral, cx)
     }
 }

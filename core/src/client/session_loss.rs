@@ -2,6 +2,7 @@
 
 use super::calls::{completion, runner};
 use super::content::outage;
+use super::deferred::driver;
 use super::ops::machine::OpEvent;
 use super::parts::Parts;
 use crate::client::port::Output;
@@ -40,7 +41,10 @@ pub(super) fn recover(parts: &mut Parts) {
     }
     let waiting = parts.locks.delegations.lose_all();
     outage::strand_dirty_files(&mut parts.files);
-    for id in parts.requests.end_session() {
+    let (layer, mut cx) = parts.deferred_context();
+    driver::on_session_loss(layer, &mut cx);
+    let deferred = parts.requests.of_deferral();
+    for id in parts.requests.end_session().into_iter().chain(deferred) {
         completion::finish(parts, id, Answer::Meta(Err(FsError::Io)), None);
     }
     lose_locks(parts);

@@ -18,6 +18,7 @@ pub(super) enum Wake {
     Probe(GroupId),
     Task(TaskId),
     File(Ino),
+    Deferred,
 }
 
 impl Wake {
@@ -29,6 +30,7 @@ impl Wake {
             Self::Probe(_) => "leader probe",
             Self::Task(_) => "pause",
             Self::File(_) => "write-back",
+            Self::Deferred => "deferred metadata",
         }
     }
 }

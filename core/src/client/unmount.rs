@@ -5,6 +5,8 @@ use core::time::Duration;
 
 use super::calls::locking;
 use super::content::{handles, lease, outage, timeouts, view_leases};
+use super::deferred::driver;
+use super::notices::LossCause;
 use super::parts::{Parts, Unmount};
 use super::timers::Wake;
 use crate::error::FsError;
@@ -22,6 +24,7 @@ pub(super) fn start(parts: &mut Parts) {
             since,
             check_at: since,
         };
+        parts.deferral.set_draining(true);
         handles::sync_everything(&mut parts.content_context());
         locking::fail_lock_waits(parts, FsError::Io);
     }
@@ -34,7 +37,11 @@ fn has_timed_out(parts: &mut Parts, since: Instant) -> bool {
     parts.env.timers.set(check_at, Wake::Session);
     parts.unmount = Unmount::Draining { since, check_at };
     timeouts::refresh_progress(&mut parts.content_context());
-    match parts.files.owed_progress() {
+    match parts
+        .files
+        .owed_progress()
+        .max(parts.deferral.owed_progress())
+    {
         Some(progress) => now >= since.max(progress) + parts.env.deadlines.timeout(),
         None => now >= cleanup_deadline(parts, since),
     }
@@ -47,9 +54,11 @@ fn cleanup_deadline(parts: &Parts, since: Instant) -> Instant {
 
 pub(super) fn drive(parts: &mut Parts) {
     if let Unmount::Draining { since, check_at } = parts.unmount
-        && ((parts.tasks.is_idle() && parts.files.is_idle())
+        && ((parts.tasks.is_idle() && parts.files.is_idle() && parts.deferral.is_idle())
             || (parts.env.now.mono >= check_at && has_timed_out(parts, since)))
     {
+        let (layer, mut cx) = parts.deferred_context();
+        driver::discard(layer, &mut cx, LossCause::Unmounted);
         outage::report_unsaved(&mut parts.content_context());
         let deadline = cleanup_deadline(parts, since).max(parts.files.last_commit() + LEASE_TERM);
         parts.env.timers.set(deadline, Wake::Session);

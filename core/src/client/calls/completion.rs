@@ -2,6 +2,7 @@
 
 use super::{batched, gather, locking, runner};
 use crate::client::content::{commit, grant, queue, view_leases};
+use crate::client::deferred::driver;
 use crate::client::ids::RequestId;
 use crate::client::parts::Parts;
 use crate::client::requests::pending::Owner;
@@ -74,6 +75,9 @@ pub(in crate::client) fn finish(
     if !retired.is_settled && !retired.affected.is_empty() && !planted!("given_up_change_forgotten")
     {
         parts.metadata.views.invalidate_all(last);
+        if route.is_none() && matches!(retired.owner, Owner::Task(..)) {
+            parts.deferral.pause(parts.env.now.mono);
+        }
     }
     parts.metadata.views.changed(&retired.affected, last);
     if let Answer::Meta(Ok(reply)) = &answer {
@@ -105,6 +109,10 @@ pub(in crate::client) fn finish(
         }
         Owner::Read { id, part, .. } => {
             queue::on_read_response(&mut parts.content_context(), id, part, answer, route)
+        }
+        Owner::Deferred(grant) => {
+            let (layer, mut cx) = parts.deferred_context();
+            driver::on_response(layer, &mut cx, grant, retired.body, answer);
         }
         Owner::Detached => {}
     }

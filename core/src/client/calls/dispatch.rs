@@ -7,6 +7,7 @@ use crate::acl::AclKind;
 use crate::attr::Name;
 use crate::client::content::handles::lease_for;
 use crate::client::content::{handles, io, replies};
+use crate::client::deferred::{driver, gate};
 use crate::client::ops::directory::{Make, ReadDir};
 use crate::client::ops::rename::Rename;
 use crate::client::ops::single::{Link, Lookup, Single, Stats};
@@ -106,6 +107,25 @@ pub(in crate::client) fn start(parts: &mut Parts, id: CallId, call: Call) {
     if parts.env.config.read_only && changes(&call) {
         return replies::send(&mut parts.content_context(), id, Err(FsError::ReadOnly));
     }
+    let (layer, mut cx) = parts.deferred_context();
+    if let Some(call) = gate::admit(layer, &mut cx, id, call) {
+        start_ordinary(parts, id, call);
+    }
+}
+
+/// Drives the deferred layer, and starts the calls that no longer wait for it.
+pub(in crate::client) fn drive_deferral(parts: &mut Parts) {
+    loop {
+        let (layer, mut cx) = parts.deferred_context();
+        driver::drive(layer, &mut cx);
+        let Some((id, call)) = layer.next_ready() else {
+            return;
+        };
+        start_ordinary(parts, id, call);
+    }
+}
+
+fn start_ordinary(parts: &mut Parts, id: CallId, call: Call) {
     match call {
         Call::Open { .. }
         | Call::Create { .. }

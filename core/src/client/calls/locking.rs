@@ -194,9 +194,9 @@ pub(super) fn unlock_all(
     runner::start(parts, freed, LockCall::unlock(ino, owner, 0, u64::MAX));
 }
 
-/// Cancels a lock call that is queued behind a release. Returns whether it was queued.
+/// Cancels a lock call that is queued behind a release or deferred changes. Returns whether it was queued.
 pub(super) fn cancel_waiting_lock(parts: &mut Parts, id: CallId) -> bool {
-    let found = parts.locks.remove_queued(id);
+    let found = parts.locks.remove_queued(id) || parts.deferral.withdraw(id);
     if found {
         replies::send(&mut parts.content_context(), id, Err(FsError::Interrupted));
     }

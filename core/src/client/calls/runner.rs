@@ -7,6 +7,7 @@ use super::{gather, locking};
 use crate::attr::FileKind;
 use crate::client::content::cache::Barrier;
 use crate::client::content::{barrier, grant, handles, replies};
+use crate::client::deferred::gate;
 use crate::client::ids::TaskId;
 use crate::client::ops::machine::{Next, Op, OpContext, OpEvent, event_of};
 use crate::client::ops::single::Single;
@@ -317,7 +318,11 @@ pub(super) fn finish(parts: &mut Parts, id: TaskId, outcome: Outcome) {
         return;
     };
     match task.then {
-        Continuation::Reply(call) => replies::send(&mut parts.content_context(), call, outcome),
+        Continuation::Reply(call) => {
+            if let Some(outcome) = gate::review(&mut parts.deferral, call, outcome) {
+                replies::send(&mut parts.content_context(), call, outcome);
+            }
+        }
         Continuation::Open(call, _) => {
             replies::send(&mut parts.content_context(), call, outcome);
             report_orphans(parts);

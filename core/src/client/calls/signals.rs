@@ -16,7 +16,7 @@ pub(in crate::client) fn interrupt(parts: &mut Parts, id: CallId, signal: Signal
     let Some(call) = pending.filter(|call| is_stuck(parts, call, signal)) else {
         return;
     };
-    if parts.interrupts.withdraw(id) {
+    if parts.interrupts.withdraw(id) || parts.deferral.withdraw(id) {
         return replies::send(&mut parts.content_context(), id, Err(FsError::Interrupted));
     }
     if locking::cancel_waiting_lock(parts, id)
@@ -139,6 +139,7 @@ pub(in crate::client) fn clean_up_abandoned(parts: &mut Parts) {
                 }
             }
         }
+        dispatch::drive_deferral(parts);
         completion::send_ready(parts);
         runner::drive_barriers(parts);
     }

@@ -12,7 +12,7 @@ use crate::attr::{Attr, without_set_id};
 use crate::client::env::Env;
 use crate::client::ids::TaskId;
 use crate::client::metadata::cache::MetadataCache;
-use crate::client::port::CallId;
+use crate::client::port::{CallId, MessageId};
 use crate::client::tasks::Tasks;
 use crate::error::FsError;
 use crate::place::{Ino, Place, Places};
@@ -79,6 +79,10 @@ pub(in crate::client) struct ContentCache {
     pub(super) capabilities: BTreeMap<CallId, Ino>,
     pub(super) closes: VecDeque<Close>,
     pub(super) unsaved: UnsavedTracker,
+    /// Inodes with uncommitted deferred changes.
+    pub(super) deferred: BTreeSet<Ino>,
+    /// A lease that came unasked with the response to this message, or an earlier one, may predate deferred content.
+    pub(super) deferred_commit: Option<MessageId>,
     pub(super) last: u64,
 }
 
@@ -372,8 +376,9 @@ impl ContentCache {
     /// The paths of files with buffered writes, relative to the mount point.
     pub(in crate::client) fn unsaved_paths(&self, metadata: &MetadataCache) -> Vec<Vec<u8>> {
         let unsaved = self.by_ino.iter().filter(|(_, file)| file.has_bytes());
-        unsaved
-            .map(|(ino, _)| metadata.hints.paths.of(*ino))
+        let inos: BTreeSet<_> = unsaved.map(|(ino, _)| ino).chain(&self.deferred).collect();
+        inos.into_iter()
+            .map(|ino| metadata.hints.paths.of(*ino))
             .collect()
     }
 
@@ -448,6 +453,7 @@ impl ContentCache {
     pub(in crate::client) fn poll_unsaved(&mut self) -> Option<(Ino, bool)> {
         self.unsaved.poll(|ino| {
             self.by_ino.get(&ino).is_some_and(FileState::has_bytes)
+                || self.deferred.contains(&ino)
                 || self.unreported.contains_key(&ino)
         })
     }

@@ -296,7 +296,8 @@ pub(in crate::client) fn on_lookup(
     grant: Grant,
     route: &Route,
 ) {
-    if cx.files.reporting_orphans.contains(&ino) {
+    if cx.files.reporting_orphans.contains(&ino) || Some(route.message) <= cx.files.deferred_commit
+    {
         return;
     }
     install_if_better(cx, ino, grant, route);

@@ -37,7 +37,12 @@ const fn not_a_file(kind: FileKind) -> Option<FsError> {
     }
 }
 
-fn allocate(cx: &mut ContentContext<'_>, ino: Ino, flags: OpenFlags, directory: bool) -> Handle {
+pub(super) fn allocate(
+    cx: &mut ContentContext<'_>,
+    ino: Ino,
+    flags: OpenFlags,
+    directory: bool,
+) -> Handle {
     let handle = Handle(cx.files.fresh());
     let file = cx.files.by_ino.get(&ino).filter(|_| !directory);
     let opened = OpenHandle {

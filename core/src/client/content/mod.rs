@@ -8,6 +8,7 @@ pub(super) mod cache;
 pub(super) mod commit;
 pub(super) mod context;
 mod copy;
+pub(super) mod deferred_files;
 mod dirty;
 mod effects;
 mod file;

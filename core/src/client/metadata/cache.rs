@@ -93,6 +93,20 @@ impl MetadataCache {
         }
     }
 
+    /// Whether a complete directory lacks this name.
+    pub(in crate::client) fn is_absent(
+        &self,
+        regions: &RegionMap,
+        env: &Env,
+        (dir, name): (Ino, &Name),
+    ) -> bool {
+        let group = self
+            .hints
+            .salt(dir)
+            .and_then(|salt| regions.group_at(NameHash::of(salt, name).place(dir)));
+        group.is_some_and(|group| self.views.absent(dir, name, group, env.now.mono))
+    }
+
     /// The views that an operation is known to affect.
     pub(in crate::client) fn affected_by(
         &self,

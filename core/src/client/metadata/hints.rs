@@ -37,7 +37,7 @@ pub(in crate::client) struct Hints {
 
 impl Hints {
     /// Learns from an inode's attributes.
-    pub(super) fn learn(&mut self, attr: &Attr) {
+    pub(in crate::client) fn learn(&mut self, attr: &Attr) {
         if attr.kind == FileKind::Directory {
             bound(&mut self.salts);
             self.salts.insert(attr.ino, attr.salt);

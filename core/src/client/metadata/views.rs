@@ -488,7 +488,17 @@ impl Views {
     ) -> Duration {
         // The view must outlast the kernel's delay.
         let shown = self.over_parts(attr.ino, cut, now + LATE).as_ref() == Some(attr);
-        if shown && self.kernel.tell(attr.ino, now) {
+        self.keep_if(shown, attr.ino, now)
+    }
+
+    /// How long the kernel may cache an inode's attributes, if a lease keeps them current.
+    pub(in crate::client) fn keep_if(
+        &mut self,
+        is_current: bool,
+        ino: Ino,
+        now: Instant,
+    ) -> Duration {
+        if is_current && self.kernel.tell(ino, now) {
             ATTR_KEPT
         } else {
             Duration::ZERO

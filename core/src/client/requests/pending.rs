@@ -49,6 +49,8 @@ pub(in crate::client) enum Owner {
         ino: Ino,
         call: CallId,
     },
+    /// The deferred layer. For a lookup, the number of its directory lease.
+    Deferred(u64),
     /// A report whose response is ignored.
     Detached,
 }
@@ -59,7 +61,11 @@ impl Owner {
         match self {
             Self::Task(_, call) | Self::Part(_, _, call) | Self::Job(_, call) => call,
             Self::Read { call, .. } => Some(call),
-            Self::Batch(..) | Self::Acquire(_) | Self::Map(_) | Self::Detached => None,
+            Self::Batch(..)
+            | Self::Acquire(_)
+            | Self::Map(_)
+            | Self::Deferred(_)
+            | Self::Detached => None,
         }
     }
 }

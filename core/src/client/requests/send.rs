@@ -241,6 +241,7 @@ fn request_deadline(env: &Env, owner: Owner) -> Option<Instant> {
         (None, Owner::Job(..) | Owner::Batch(..)) if !crate::planted!("write_back_times_out") => {
             None
         }
+        (None, Owner::Deferred(_)) => None,
         (None, _) => Some(now + CALL_DEADLINE),
     }
 }

@@ -113,6 +113,19 @@ impl Requests {
         self.matching(|it| matches!(it.owner, Owner::Job(of, _) | Owner::Batch(of, _) if of == ino))
     }
 
+    /// The open requests of the deferred layer.
+    pub(in crate::client) fn of_deferral(&self) -> Vec<RequestId> {
+        self.matching(|it| matches!(it.owner, Owner::Deferred(_)))
+    }
+
+    /// When one of those last advanced.
+    pub(in crate::client) fn deferred_progress(&self, regions: &RegionMap, env: &Env) -> Instant {
+        let open = self.of_deferral().into_iter();
+        open.map(|id| self.last_progress(regions, env, &self.open[&id]))
+            .max()
+            .unwrap_or_default()
+    }
+
     /// The read-only requests of a call's task.
     pub(in crate::client) fn queries_of(&self, call: CallId) -> Vec<RequestId> {
         self.matching(|it| {
@@ -282,7 +295,11 @@ impl Requests {
             let ino = match pending.owner {
                 Owner::Job(ino, _) | Owner::Batch(ino, _) | Owner::Acquire(ino) => Some(ino),
                 Owner::Read { ino, .. } => Some(ino),
-                Owner::Task(..) | Owner::Part(..) | Owner::Map(_) | Owner::Detached => None,
+                Owner::Task(..)
+                | Owner::Part(..)
+                | Owner::Map(_)
+                | Owner::Deferred(_)
+                | Owner::Detached => None,
             };
             if let Some(ino) = ino {
                 let last: &mut Instant = files.entry(ino).or_default();

@@ -13,6 +13,7 @@ mod cluster;
 mod content;
 mod cut;
 mod deadlines;
+mod deferred;
 mod denied;
 mod foresight;
 mod handles;

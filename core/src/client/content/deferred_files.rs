@@ -1,0 +1,113 @@
+//! What the deferred layer needs of the content cache. It uses the cache's handles, so that a file can pass from one to the
+//! other while it is open.
+
+use super::cache::ContentCache;
+use super::context::ContentContext;
+use super::{handles, lease, pages, replies};
+use crate::attr::Attr;
+use crate::client::notices::LossCause;
+use crate::error::FsError;
+use crate::place::Ino;
+use crate::vfs::{Handle, OpenFlags};
+
+/// Opens a file without a content lease.
+pub(in crate::client) fn open(cx: &mut ContentContext<'_>, ino: Ino, flags: OpenFlags) -> Handle {
+    handles::allocate(cx, ino, flags, false)
+}
+
+/// The flags of a usable handle of this file.
+pub(in crate::client) fn flags(
+    files: &ContentCache,
+    ino: Ino,
+    handle: Handle,
+) -> Option<OpenFlags> {
+    let opened = files.handles.get(&handle)?;
+    (opened.ino == ino && !opened.directory && !opened.revoked).then_some(opened.flags)
+}
+
+/// Whether close(2) of this handle waits until the file is durable.
+pub(in crate::client) fn syncs_on_close(cx: &ContentContext<'_>, ino: Ino, handle: Handle) -> bool {
+    (cx.files.sync_on_close || cx.session.is_low_on_space())
+        && flags(cx.files, ino, handle).is_some_and(|it| it.write)
+}
+
+/// Whether a file must not get a new name without a barrier: it has unsaved or lost writes, or may be mapped for writing.
+pub(in crate::client) fn needs_barrier(files: &ContentCache, ino: Ino) -> bool {
+    let may_map = || {
+        files
+            .handles
+            .values()
+            .any(|it| it.ino == ino && it.flags.read && it.flags.write)
+    };
+    files.barriers.incomplete.contains(&ino)
+        || files
+            .by_ino
+            .get(&ino)
+            .is_some_and(|file| file.has_bytes() || (file.writers > 0 && may_map()))
+}
+
+/// Takes over an open file whose pages the kernel may have cached, as if its lease had just expired.
+pub(in crate::client) fn take_over(cx: &mut ContentContext<'_>, attr: Attr, content_number: u64) {
+    let ino = attr.ino;
+    let Some(file) = cx.files.by_ino.get_mut(&ino).filter(|file| file.opens > 0) else {
+        return;
+    };
+    (file.content.size, file.content.mtime) = (attr.size, attr.mtime);
+    (file.content.attr, file.content.number) = (Some(attr), content_number);
+    file.has_pages();
+    let kind = file.min_lease();
+    lease::acquire(cx, ino, kind);
+}
+
+/// Deferred content has committed. A lease that a lookup or a prefetch brought earlier describes an empty file.
+pub(in crate::client) fn content_committed(cx: &mut ContentContext<'_>, ino: Ino) {
+    cx.files.deferred_commit = Some(cx.env.last_message());
+    if let Some(file) = cx.files.by_ino.get_mut(&ino) {
+        file.lease.lapsed = None;
+        lease::release(cx, ino);
+    }
+}
+
+pub(in crate::client) fn is_acquiring(files: &ContentCache, ino: Ino) -> bool {
+    files
+        .by_ino
+        .get(&ino)
+        .is_some_and(|file| file.lease.acquiring.is_some())
+}
+
+/// Records whether a crash of this process would lose deferred changes of an inode.
+pub(in crate::client) fn set_unsaved(files: &mut ContentCache, ino: Ino, is_unsaved: bool) {
+    let has_changed = match is_unsaved {
+        true => files.deferred.insert(ino),
+        false => files.deferred.remove(&ino),
+    };
+    if has_changed {
+        files.unsaved.touch(ino);
+    }
+}
+
+/// Logs that an inode's deferred changes are lost, and makes its next fsync fail.
+pub(in crate::client) fn report_loss(
+    cx: &mut ContentContext<'_>,
+    ino: Ino,
+    error: FsError,
+    cause: LossCause,
+) {
+    replies::report_loss(cx.metadata, cx.env, ino, cause);
+    cx.files.lost_bytes(ino, error);
+}
+
+/// An fsync has reported a loss.
+pub(in crate::client) fn mark_reported(files: &mut ContentCache, ino: Ino, by: Option<Handle>) {
+    files.take_error(ino, by);
+}
+
+/// A write has failed before it reached the cache. The kernel's pages may hold its data.
+pub(in crate::client) fn reject_write(files: &mut ContentCache, ino: Ino, is_mapped: bool) {
+    if is_mapped {
+        files.barriers.record_loss(ino);
+    }
+    if files.has_open(ino) {
+        pages::mark_stale(files, ino);
+    }
+}

@@ -1,0 +1,23 @@
+//! Deferred metadata (P12): under directory leases the mount answers changes itself, and commits them from one queue.
+//!
+//! The layer sits in front of the ordinary handling of calls. It answers only the common cases. For any other call it
+//! drops its own copy of what the call concerns, waits for the queue, and passes the call on.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `driver` | sends the queue, handles responses, and reports a loss |
+//! | `gate` | decides whether a call is answered, held or passed on |
+//! | `names`, `files` | local answers |
+//! | `ownership` | takes over directories and inodes, and gives them up |
+//! | `state`, `queue`, `leases`, `inodes`, `calls` | the state |
+
+mod calls;
+pub(super) mod driver;
+mod files;
+pub(super) mod gate;
+mod inodes;
+mod leases;
+mod names;
+mod ownership;
+mod queue;
+pub(super) mod state;
