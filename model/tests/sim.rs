@@ -3,6 +3,7 @@
 //! `POLYFS_SEED=n` runs one seed and says more; `POLYFS_SEEDS=a..b` runs a range (b excluded). With `POLYFS_EXPLAIN=file` a
 //! failing seed is made small and drawn there.
 
+mod deferred;
 mod explain;
 
 use std::ops::Range;

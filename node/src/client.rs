@@ -179,6 +179,12 @@ impl ClientHandle {
         self.0.cached_size(ino)
     }
 
+    /// Counts of the metadata changes that this mount has deferred.
+    #[must_use]
+    pub fn deferred_stats(&self) -> polyfs_core::client::DeferredStats {
+        self.0.inner().lock().client.deferred_stats()
+    }
+
     /// How often this mount has had to discard buffered writes.
     #[must_use]
     pub fn write_losses(&self) -> u64 {

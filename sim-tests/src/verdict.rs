@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use polyfs_core::place::Ino;
+use polyfs_model::deferred::{self, Surviving};
 use polyfs_model::history::{Event, History};
 use polyfs_model::linearize::{self, Verdict};
 use polyfs_model::reference::Tree;
@@ -24,8 +25,19 @@ pub(crate) fn fits(start: &Tree, history: &History) -> bool {
 
 /// Judges a history that began with this tree.
 pub(crate) fn judge_from(start: &Tree, history: &History) -> Result<(), String> {
-    let history = history.with_parts_of_unknown_ends();
-    match linearize::check(start, &history) {
+    describe(deferred::check(
+        start,
+        &history.with_parts_of_unknown_ends(),
+    ))
+}
+
+/// The verdict in words, if it is bad.
+pub(crate) fn describe(
+    Surviving {
+        history, verdict, ..
+    }: Surviving,
+) -> Result<(), String> {
+    match verdict {
         Verdict::Linearizable => Ok(()),
         Verdict::TooHard { longest, stuck } => Err(format!(
             "the search for an order gave up beyond {longest} events: {stuck:?}"

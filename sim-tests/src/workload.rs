@@ -53,6 +53,8 @@ struct Noted {
     unaware: BTreeMap<Seat, ClientId>,
     failures: Vec<Failure>,
     times: Times,
+    /// The volume defers metadata, so a mount that dies may lose its last changes.
+    is_deferred: bool,
 }
 
 /// When each call was made and answered, by its number.
@@ -82,6 +84,23 @@ pub struct Failure {
 }
 
 impl Notes {
+    /// Declares that the volume defers metadata.
+    pub(crate) fn defer_metadata(&self) {
+        self.0.lock().is_deferred = true;
+    }
+
+    /// A mount has discarded its deferred changes `count` times so far.
+    fn discarded(&self, client: ClientId, count: u64) {
+        let history = &mut self.0.lock().history;
+        let known = history
+            .tail_losses()
+            .iter()
+            .filter(|loss| loss.client == client);
+        if count > known.count() as u64 {
+            history.may_lose_tail(client, false);
+        }
+    }
+
     /// A new mount in a seat, after the one before there has died: its descriptors are gone, as if they had been closed.
     #[must_use]
     pub fn mount(&self, seat: Seat) -> ClientId {
@@ -93,6 +112,9 @@ impl Notes {
                     .history
                     .invoke(dead, Call::Release { ino, handle, owner });
                 noted.history.end(event, Ok(Reply::Done));
+            }
+            if noted.is_deferred {
+                noted.history.may_lose_tail(dead, true);
             }
         }
         noted.under_way.remove(&seat);
@@ -130,6 +152,10 @@ impl Notes {
     pub fn history(&self) -> History {
         let noted = self.0.lock();
         let mut history = noted.history.clone();
+        // The last mount of each seat dies in the final power cut.
+        for (last, _) in noted.seats.values().filter(|_| noted.is_deferred) {
+            history.may_lose_tail(*last, true);
+        }
         for (at, step) in &noted.cuts {
             history.cut_after(*step, *at);
         }
@@ -238,7 +264,12 @@ impl Notes {
             call: format!("{call:?}").chars().take(120).collect(),
             made,
             took,
-            was_lost: events.iter().any(lost),
+            was_lost: events.iter().any(lost)
+                || noted
+                    .history
+                    .tail_losses()
+                    .iter()
+                    .any(|loss| loss.client == *client),
             was_forgotten: noted
                 .forgotten
                 .get(client)
@@ -281,7 +312,13 @@ impl<R: Runtime> User<R> {
     pub fn new(runtime: R, client: ClientHandle, seat: Seat, notes: &Notes) -> Self {
         let id = notes.mount(seat);
         let of_lost = notes.clone();
-        client.on_lost(Box::new(move |ino| of_lost.lost(id, ino)));
+        let deferring = notes.0.lock().is_deferred.then(|| client.clone());
+        client.on_lost(Box::new(move |ino| {
+            if let Some(client) = &deferring {
+                of_lost.discarded(id, client.deferred_stats().losses);
+            }
+            of_lost.lost(id, ino);
+        }));
         // Other mounts may have read the file with only a part of the writes that are saved late.
         let of_late = notes.clone();
         client.on_late(Box::new(move |ino| of_late.lost(id, ino)));

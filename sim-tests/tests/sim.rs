@@ -2,6 +2,7 @@
 #![allow(clippy::print_stdout, reason = "tests tell what they did")]
 
 mod clusters;
+mod deferred;
 mod links;
 mod scenarios;
 mod sequences;

@@ -104,6 +104,8 @@ fn all(noted: &Noted) -> Vec<Gap> {
         // No call here waits for a lock. But who holds which is known only to the mount that they are delegated to (P8).
         let felt = match noted.history.events().get(number).map(|event| &event.call) {
             Some(Call::SetLock { .. } | Call::TestLock { .. }) => |reach| reach,
+            // A dead mount of a deferred volume keeps its directories as long as its locks (P12).
+            _ if !noted.history.tail_losses().is_empty() => |reach| reach,
             _ => Reach::without_mount,
         };
         Some(Gap::of(from..to, &noted.faults, felt))

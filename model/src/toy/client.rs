@@ -48,7 +48,7 @@ struct UnderWay {
 
 /// One mount.
 pub(super) struct Mount {
-    client: Client,
+    pub(super) client: Client,
     config: ClientConfig,
     /// There once the mount is up.
     workload: Option<Workload>,
@@ -57,7 +57,7 @@ pub(super) struct Mount {
     /// Lease frames under way: parts not yet answered, and who has confirmed.
     frames: BTreeMap<MessageId, (NodeId, usize, Vec<Renewed>)>,
     /// It has lost uncommitted changes: some of its calls may end in EIO at once.
-    lost: bool,
+    pub(super) lost: bool,
     /// What its kernel keeps, and until when.
     kept: BTreeMap<Ino, (Attr, u64)>,
     dentries: Dentries,
@@ -308,6 +308,7 @@ impl World {
 
     fn drain_client(&mut self, id: ClientId) {
         loop {
+            self.watch_deferral(id);
             let mount = self.clients.get_mut(&id).expect("a known client");
             while let Some(notice) = mount.client.poll_notice() {
                 // Other mounts may have read the file without writes that are saved late.
@@ -472,7 +473,7 @@ impl World {
     fn next_call(&mut self, client: ClientId, thread: u32) {
         let now = self.schedule.now();
         let (call, before) = match self.course.again() {
-            None => match self.draw_call(client) {
+            None => match self.next_of_program(client, thread) {
                 Some(call) => (call, None),
                 None => return,
             },
@@ -566,7 +567,7 @@ impl World {
     }
 
     /// The next call of a mount's workload, unless all are made.
-    fn draw_call(&mut self, client: ClientId) -> Option<Call> {
+    pub(super) fn draw_call(&mut self, client: ClientId) -> Option<Call> {
         if !self.take_call() {
             return None;
         }
@@ -641,6 +642,7 @@ impl World {
             self.mark("locked without asking");
         }
         let synced = matches!((&call, &outcome), (Call::Sync { .. }, Ok(_)));
+        let outcome = self.tell_program((client, thread), &call, outcome);
         // EIO at the deadline says nothing about what happened.
         if outcome != Err(polyfs_core::error::FsError::Io) {
             self.history.end(event, outcome);
@@ -651,7 +653,7 @@ impl World {
             self.mark("mount died after fsync");
             return;
         }
-        let delay = self.delay();
+        let delay = self.between_calls(client);
         self.schedule
             .after(delay, Event::NextCall { client, thread });
     }

@@ -10,6 +10,7 @@ mod checkers;
 mod client;
 mod consensus;
 mod course;
+mod deferred;
 mod dentries;
 mod events;
 mod leaders;
@@ -21,6 +22,7 @@ mod splits;
 mod world;
 
 pub use account::{Account, Lasting, Message, Moment, Party, State, Tell, Timed};
+pub use deferred::{DEFERRED_MARKS, Programs};
 pub use marks::MARKS;
 pub use smaller::{Case, Parts};
 pub use world::{Config, Fault, World};

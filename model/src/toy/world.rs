@@ -24,6 +24,7 @@ use super::account::{Account, Party, Tell};
 use super::client::Mount;
 use super::consensus::Group;
 use super::course::{Course, What};
+use super::deferred::Deferral;
 use super::events::{Askers, Event, Name, Own, Schedule};
 use super::master::Master;
 use super::router::Router;
@@ -129,6 +130,8 @@ pub struct World {
     /// The next mount stands still when a lease is recalled from it.
     pauses_recalled: bool,
     root: Ino,
+    /// Set if the volume defers metadata.
+    pub(super) deferral: Option<Deferral>,
     /// Workloads include ACLs, temporary files and whiteouts. Set it before the run.
     pub uses_extensions: bool,
     /// Workloads write and close new files in a row.
@@ -214,6 +217,7 @@ impl World {
             uses_extensions: false,
             unpacks: false,
             upgrade_every: 0,
+            deferral: None,
             pauses_recalled: false,
             root,
         };
@@ -271,6 +275,9 @@ impl World {
             let event = self.next_event();
             if let Some(mark) = super::marks::of(&event) {
                 self.marks.note(mark);
+            }
+            if let Some(deferral) = &mut self.deferral {
+                deferral.observe(&event);
             }
             self.happen_and_tell(event);
         }
@@ -678,7 +685,7 @@ impl World {
         (!live.is_empty()).then(|| live[self.random.random_range(0..live.len())])
     }
 
-    fn pause_mount(&mut self, mount: ClientId) {
+    pub(super) fn pause_mount(&mut self, mount: ClientId) {
         let span = Duration::from_millis(self.random.random_range(PAUSE_MILLIS));
         let now = self.schedule.now();
         let rested = |until: &u64| until + nanos(SESSION_TERM) <= now;
@@ -703,6 +710,7 @@ impl World {
             .expect("any of the mounts")
             .die();
         self.history.died(mount);
+        self.crash_deferral(mount);
         self.mark("mount died");
         let last = self.clients.keys().next_back().map_or(0, |last| last.0);
         self.mount(ClientId(last + 1));

@@ -11,6 +11,7 @@
 
 mod atlas;
 mod checkers;
+pub mod deferred;
 mod explain;
 mod faults;
 mod operator;
@@ -225,6 +226,8 @@ struct Machines {
     waypoints: Vec<Machine>,
     nodes: Vec<Machine>,
     mounts: Vec<Machine>,
+    /// Further clients, at which the usual faults do not aim.
+    guests: Vec<Machine>,
 }
 
 impl Machines {
@@ -321,6 +324,7 @@ impl Course {
             waypoints: plan.waypoint_names().map(start_waypoint).collect(),
             nodes: Vec::new(),
             mounts: Vec::new(),
+            guests: Vec::new(),
         };
         world.network().set_all(plan.ways());
         *shared.addresses.lock() = programs::addresses(plan.nodes, 0);

@@ -84,21 +84,27 @@ pub(super) fn up(context: &Context) -> Result<Mount> {
     let point = context.scratch.join("mnt");
     let data = context.directory("data")?;
     let is_new = data.read_dir()?.next().is_none();
-    let start = || Mount::up(&context.binary, &point, &data, &context.scratch);
     if is_new && Metadata::from_environment() == Metadata::Deferred {
-        // The command below finds its cluster by the default address, which must not be anybody else's.
-        ensure!(
-            super::schedule::can_isolate(),
-            "--metadata deferred needs network namespaces"
-        );
-        let first = start()?;
+        let address = free_address()?;
+        let mut command = process::command(&context.binary);
+        command
+            .args(["up", "--listen", &address, "--data"])
+            .args([&data, &point]);
+        let first = Mount::start("polyfs up", &mut command, &point, &context.scratch)?;
         let mut set = process::command(&context.binary);
-        set.args(["volume", "set", "default", "--metadata", "deferred"])
-            .env_remove("POLYFS_WAYPOINT");
+        set.args([
+            "volume",
+            "set",
+            "default",
+            "--metadata",
+            "deferred",
+            "--waypoint",
+            &address,
+        ]);
         process::check("polyfs volume set", &mut set, START_LIMIT)?;
         first.stop()?;
     }
-    start()
+    Mount::up(&context.binary, &point, &data, &context.scratch)
 }
 
 fn start(context: &Context) -> Result<Figure> {

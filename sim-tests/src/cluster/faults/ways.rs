@@ -12,8 +12,8 @@ use crate::cluster::slow_down;
 
 impl Course {
     /// Opens every way to and from a machine.
-    fn reconnect(&self, machine: &Machine) {
-        for other in self.machines.all() {
+    pub(in crate::cluster) fn reconnect(&self, machine: &Machine) {
+        for other in self.machines.all().chain(&self.machines.guests) {
             self.world.network().heal_between(machine, other);
         }
     }
