@@ -11,6 +11,7 @@ mod batches;
 mod cached_queries;
 mod cluster;
 mod content;
+mod copy;
 mod cut;
 mod deadlines;
 mod deferred;

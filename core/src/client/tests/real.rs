@@ -15,12 +15,13 @@ use crate::ids::{Epoch, GroupId, NodeId, Renewal, ReplicaId, SessionId, VolumeId
 use crate::level::Level;
 use crate::place::{Bucket, Ino, Place, Places, Salt};
 use crate::region::command::Descriptor;
+use crate::region::kv::KvRead as _;
 use crate::region::leader::port::{Asker, Input, Output, Token};
 use crate::region::leader::{Config, Leader};
 use crate::region::mem::MemKv;
 use crate::region::split::{self, Birth, Seat, Split};
 use crate::region::{self, Root};
-use crate::request::{Answer, Aside, Header, Renewed, Request, RequestBody, Space};
+use crate::request::{Answer, Aside, DataQuery, Header, Renewed, Request, RequestBody, Space};
 use crate::time::{Instant, Now, Timestamp};
 use crate::txn::TxnRequest;
 use crate::vfs::{Call, CallContext, Outcome};
@@ -50,7 +51,11 @@ pub(super) struct Real {
     session: SessionId,
     regions: BTreeMap<GroupId, (MemKv, Leader)>,
     inbox: VecDeque<port::Input>,
-    outcomes: BTreeMap<CallId, Outcome>,
+    /// The file data that the mount has sent and received.
+    pub payload_bytes: usize,
+    /// Copies cannot read chunks with this number.
+    pub unreadable_chunk: Option<u64>,
+    pub outcomes: BTreeMap<CallId, Outcome>,
     calls: u64,
     /// What leaders have said to a frame, and to each other.
     renewed: Vec<Renewed>,
@@ -157,6 +162,8 @@ impl Real {
             regions: BTreeMap::from([(GroupId(1), lead(GroupId(1), now, state))]),
             inbox: VecDeque::new(),
             outcomes: BTreeMap::new(),
+            payload_bytes: 0,
+            unreadable_chunk: None,
             calls: 0,
             renewed: Vec::new(),
             replies: Vec::new(),
@@ -243,6 +250,11 @@ impl Real {
         id
     }
 
+    pub(super) fn start_with(&mut self, context: CallContext, call: Call) -> CallId {
+        self.client.set_context(CallId(self.calls + 1), context);
+        self.start(call)
+    }
+
     /// A call that waits for no timer.
     pub(super) fn call(&mut self, call: Call) -> Outcome {
         self.now.wall = self.now.wall + Duration::from_millis(1);
@@ -295,6 +307,7 @@ impl Real {
                 payload,
                 ..
             } => {
+                self.payload_bytes += payload.len();
                 self.asked.push(request.body.clone());
                 let (group, asker) = (request.header.group, Asker(message.0));
                 self.give(group, Input::request(asker, self.rights, request, payload));
@@ -339,6 +352,19 @@ impl Real {
     fn give(&mut self, group: GroupId, input: Input) {
         let (state, leader) = self.regions.get_mut(&group).unwrap();
         leader.handle_input(self.now, state, input).unwrap();
+        if let Some((
+            token,
+            DataQuery::Read {
+                chunk, offset, len, ..
+            },
+        )) = leader.poll_source_read()
+        {
+            let bytes = state
+                .read_chunk(&chunk, offset, len)
+                .unwrap()
+                .filter(|_| self.unreadable_chunk != Some(chunk.number));
+            self.give(group, Input::SourceRead { token, bytes });
+        }
         while let Some(output) = self.regions.get_mut(&group).unwrap().1.poll_output() {
             match output {
                 Output::Propose {
@@ -362,6 +388,7 @@ impl Real {
                     answer,
                     payload,
                 } => {
+                    self.payload_bytes += payload.len();
                     let message = MessageId(asker.0);
                     let input = port::Input::Answer {
                         message,
