@@ -42,6 +42,7 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<request::Request>("request"),
     Decoder::of::<request::Answer>("answer"),
     Decoder::of::<request::Recall>("recall"),
+    Decoder::of::<request::LogPosition>("log position"),
     Decoder::of::<client::port::MasterRequest>("master request"),
     Decoder::of::<client::port::MasterReply>("master reply"),
     Decoder::of::<crate::schema::handover::ClientRecord>("client handover record"),

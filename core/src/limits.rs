@@ -217,3 +217,8 @@ const _: () = {
         "a greeting is a frame"
     );
 };
+
+/// The most leases that one prefetch query requests.
+pub const PREFETCH_FILES_MAX: usize = 32;
+/// The most entries of a prefetched listing.
+pub const PREFETCH_ENTRIES_MAX: u32 = 256;

@@ -3,6 +3,8 @@
 //! Owns the mix. What exists is learnt from outcomes; a call picks one of the known things by a random number, so that
 //! few steps are wasted. Names are few, so that clients meet.
 
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 use rand::{Rng, RngExt as _};
 
@@ -64,6 +66,8 @@ pub struct Workload {
     unpacks: bool,
     /// The file that is being unpacked, its directory, and the number of steps taken.
     unpacking: Option<(Opened, Ino, u8)>,
+    /// The rest of the current tree walk, if it makes any.
+    walk: Option<VecDeque<Call>>,
 }
 
 impl Workload {
@@ -80,6 +84,7 @@ impl Workload {
             uses_extensions: false,
             unpacks: false,
             unpacking: None,
+            walk: None,
         }
     }
 
@@ -113,8 +118,37 @@ impl Workload {
         Self { unpacks, ..self }
     }
 
+    /// The same, which reads what it lists, like `grep -r`, if it `walks`.
+    #[must_use]
+    pub fn walking(self, walks: bool) -> Self {
+        Self {
+            walk: walks.then(VecDeque::new),
+            ..self
+        }
+    }
+
     /// Learns from how a call ended.
     pub fn learn(&mut self, call: &Call, outcome: &Outcome) {
+        if let (Some(walk), Ok(Reply::Entries(entries))) = (&mut self.walk, outcome) {
+            for entry in entries
+                .iter()
+                .rev()
+                .filter(|it| it.cookie > Cookie::DOT_DOT)
+            {
+                let (ino, flags) = (
+                    entry.ino,
+                    OpenFlags {
+                        read: true,
+                        ..OpenFlags::default()
+                    },
+                );
+                match entry.kind {
+                    FileKind::Regular => walk.push_front(Call::Open { ino, flags }),
+                    FileKind::Directory => walk.push_front(list(ino)),
+                    _ => {}
+                }
+            }
+        }
         match (call, outcome) {
             (_, Ok(Reply::Created(attr, handle))) => {
                 self.know(attr.ino, attr.kind);
@@ -171,6 +205,15 @@ impl Workload {
                 handle,
                 owner: None,
             };
+        }
+        if let Some(walk) = &mut self.walk
+            && random.random_ratio(1, 2)
+        {
+            match walk.pop_front() {
+                Some(call) => return call,
+                None if random.random_ratio(1, 16) => return list(self.dirs[0]),
+                None => {}
+            }
         }
         if self.sets_directories && random.random_ratio(1, 12) {
             return self.on_directory(random);
@@ -583,6 +626,16 @@ impl Workload {
 
 fn pick(known: &[Ino], random: &mut impl Rng) -> Ino {
     known[random.random_range(0..known.len())]
+}
+
+const fn list(ino: Ino) -> Call {
+    Call::ReadDir {
+        ino,
+        handle: Handle(0),
+        cookie: Cookie::START,
+        limit: 1000,
+        plus: false,
+    }
 }
 
 fn name(random: &mut impl Rng) -> Vec<u8> {

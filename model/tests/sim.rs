@@ -482,6 +482,38 @@ fn batches_and_reserved_chunks_are_linearizable() {
     assert!(unreached.is_empty(), "not reached: {unreached:?}");
 }
 
+#[test]
+fn prefetches_and_follower_reads_are_linearizable() {
+    let count = std::env::var_os("POLYFS_SEEDS").map_or(20, |_| usize::MAX);
+    let mut marks = Marks::of(MARKS);
+    for weather in [Weather::Crowded, Weather::Stormy, Weather::Regrown] {
+        for seed in seeds(weather).take(count) {
+            let config = Config {
+                nodes: 3,
+                clients: 3,
+                file_bytes_max: 20_000,
+                ..config(seed, weather)
+            };
+            let mut world = World::new(config, seed);
+            world.walks_trees = true;
+            if let Err(failure) = judge(&mut world, weather) {
+                tell(&world);
+                panic!("{} seed {seed}: {}", weather.name(), failure.text);
+            }
+            marks.add(world.marks());
+        }
+    }
+    for mark in [
+        "prefetched leases",
+        "prefetched listing",
+        "read position refused",
+        "read served by a follower",
+    ] {
+        eprintln!("{mark}: {}", marks.times(mark));
+        assert!(marks.times(mark) > 0, "never happened: {mark}");
+    }
+}
+
 /// 3691: a rename said EINVAL of a target that had changed, and changed back. 1499: a false alarm of the checker.
 #[test]
 fn what_failed_beyond_the_usual_ranges_holds() {

@@ -342,6 +342,10 @@ fn start<R: Runtime>(
     mounted: Option<oneshot::Sender<Result<Ino, Name>>>,
 ) -> ClientHandle {
     client.use_reliable_transport();
+    // Only a handshake reveals a node on this machine.
+    for node in access.links().addresses().into_keys() {
+        drop(access.links().to(node));
+    }
     let inner = Inner {
         client,
         waiting: BTreeMap::new(),
@@ -577,6 +581,8 @@ impl<R: Runtime> Driver<R> {
     }
 
     fn sample_links(&self) {
+        let local = self.access.links().local_nodes();
+        self.inner.lock().client.set_local_nodes(local);
         let now = self.access.runtime().now();
         for sample in self.access.link_samples() {
             self.inner.lock().client.observe_link(now, sample);

@@ -10,13 +10,14 @@
 //!                          └─Answer─▶ whoever asked
 //! ```
 
+mod chunk_reads;
 mod load;
 mod reads;
 mod room;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::AtomicUsize;
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -30,9 +31,7 @@ use polyfs_core::level::Level;
 use polyfs_core::limits::{LEASE_TERM, RAFT_ELECTION_MIN};
 use polyfs_core::region::kv::{KvError, KvRead};
 use polyfs_core::region::leader::port::{Asker, Input, Output, Token};
-use polyfs_core::request::{
-    Answer, Assertion, DataQuery, Leadership, Refusal, Request, RequestBody,
-};
+use polyfs_core::request::{Answer, Assertion, Leadership, Refusal, Request};
 use polyfs_core::security::Rights;
 use polyfs_core::time::{Instant, Now};
 
@@ -43,18 +42,16 @@ use crate::links::Links;
 use crate::raft::consensus::{Metrics, Roles};
 use crate::raft::quiet::SHELVE_AFTER;
 use crate::raft::replica::Replica;
-use crate::raft::state::{ChunkPart, Fetched, Machine};
+use crate::raft::state::{Fetched, Machine};
 use crate::raft::types::{GroupApplied, GroupCommand};
 use crate::router::Router;
-use crate::runtime::{Lane, Runtime};
+use crate::runtime::Runtime;
 use crate::sessions::Sessions;
 use crate::volume::quotas::Quotas;
 use crate::wire::{Message, Refused, Reply};
 
 /// Requests of one group that wait for answers at a time; more are refused.
 const ASKERS_MAX: usize = 4096;
-/// Requests of one group that wait for the disk at a time; more are refused.
-const FETCHING_MAX: usize = 1024;
 /// Inputs handled on one view of the state.
 const TURN_INPUTS_MAX: usize = 64;
 /// A machine that wants nothing is asked again after this.
@@ -72,6 +69,8 @@ pub trait Leading: Send {
     fn handle_input(&mut self, now: Now, state: &dyn KvRead, input: Input) -> Result<(), KvError>;
     /// Sets the longest round trip to another replica.
     fn set_round_trip(&mut self, _round_trip: core::time::Duration) {}
+    /// Reports the term and index of the last applied entry.
+    fn set_applied(&mut self, _term: u64, _index: u64) {}
     /// Reports the cluster's feature level; returns the level that proposed commands carry.
     fn update_level(&mut self, _level: Level) -> Level {
         Level::FIRST
@@ -231,7 +230,6 @@ impl<R: Runtime> Group<R> {
     ) {
         self.load().note(&request.body);
         *self.stirred.lock() = Some(self.runtime.now().mono);
-        let part = part_read(&request).filter(|part| self.replica.state().read_waits(part));
         let asked = Asked {
             rights,
             request,
@@ -239,27 +237,7 @@ impl<R: Runtime> Group<R> {
             answer,
             fetched: None,
         };
-        match part {
-            Some(part) => self.fetch_first(part, asked),
-            None => self.send(Event::Request(asked)),
-        }
-    }
-
-    /// Has the disk read what a request is about before the group's task sees it: that one serves everybody, and must not
-    /// wait for a disk. Reads may overtake each other; each is answered from the state that it then finds.
-    fn fetch_first(&self, part: ChunkPart, mut asked: Asked) {
-        if self.fetching.fetch_add(1, Ordering::AcqRel) >= FETCHING_MAX {
-            self.fetching.fetch_sub(1, Ordering::AcqRel);
-            return refuse(Event::Request(asked), Refused::Overloaded);
-        }
-        let group = self.clone();
-        self.runtime.spawn(async move {
-            let replica = Arc::clone(&group.replica);
-            let fetch = move || replica.state().fetch(&part);
-            asked.fetched = group.runtime.blocking(Lane::Read, fetch).await;
-            group.fetching.fetch_sub(1, Ordering::AcqRel);
-            group.send(Event::Request(asked));
-        });
+        chunk_reads::dispatch(self, asked);
     }
 
     /// A mount's lease frame; `answer` is called once.
@@ -310,16 +288,6 @@ impl<R: Runtime> Group<R> {
         if let Err(unsent) = self.inbox.unbounded_send(event) {
             refuse(unsent.into_inner(), Refused::Stopping);
         }
-    }
-}
-
-/// What of a chunk a request reads.
-fn part_read(request: &Request) -> Option<ChunkPart> {
-    match &request.body {
-        RequestBody::DataQuery(DataQuery::Read {
-            chunk, offset, len, ..
-        }) => ChunkPart::new(*chunk, *offset, *len),
-        _ => None,
     }
 }
 
@@ -636,6 +604,8 @@ impl<R: Runtime> Driver<R> {
             if leading.is_outlived(state)? {
                 return Ok(false);
             }
+            let (term, index) = self.replica.state().applied_entry();
+            leading.set_applied(term, index);
             for input in inputs {
                 leading.handle_input(now, state, input)?;
                 outputs.extend(std::iter::from_fn(|| leading.poll_output()));

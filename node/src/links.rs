@@ -72,6 +72,8 @@ struct Inner<R: Runtime> {
 struct PeerLink {
     address: Option<String>,
     identity: Option<NodeIdentity>,
+    /// The machine ID in its last handshake.
+    machine: Option<u128>,
     /// When both dialled at once both stay, and this side speaks over the one it had first.
     conns: Vec<Arc<Conn>>,
     dialling: bool,
@@ -192,13 +194,36 @@ impl<R: Runtime> Links<R> {
         with_handshake(self.inner.runtime.net(), GREETING)
     }
 
-    /// Records a new connection that `polyfs secure` would close.
+    /// Records a new connection's machine, and whether `polyfs secure` would close it.
     fn track(&self, conn: &Arc<Conn>, address: &str, info: Option<PeerInfo>) {
+        if let Peer::Node(peer) = conn.peer() {
+            let machine = info.as_ref().and_then(|info| info.machine);
+            self.inner
+                .peers
+                .lock()
+                .entry(peer.node)
+                .or_default()
+                .machine = machine;
+        }
         let is_migrating = self.inner.runtime.net().tls_mode() == TlsMode::Optional;
         if is_migrating && conn.principal() == Principal::Plaintext {
             let host = info.and_then(|info| info.host);
             self.inner.plaintext.add(conn, address, host.as_deref());
         }
+    }
+
+    /// The nodes on this machine: that of this process, and those whose handshake showed it.
+    #[must_use]
+    pub fn local_nodes(&self) -> Vec<NodeId> {
+        let here = self.inner.runtime.net().machine_id();
+        let peers = self.inner.peers.lock();
+        let local = peers
+            .iter()
+            .filter(|(_, peer)| here.is_some() && peer.machine == here);
+        local
+            .map(|(node, _)| *node)
+            .chain(self.inner.me.map(|me| me.node))
+            .collect()
     }
 
     fn is_me(&self, node: NodeId) -> bool {

@@ -48,6 +48,8 @@ log_events! {
     LeaderResumed,
     /// A hibernated follower resumed.
     FollowerResumed,
+    /// A follower served a read of file data.
+    FollowerRead,
     /// A split created a child replica.
     ChildReplicaCreated,
     /// A replica caught up past a split without applying it.

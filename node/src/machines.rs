@@ -84,6 +84,10 @@ impl Leading for Leader {
         Self::set_round_trip(self, round_trip);
     }
 
+    fn set_applied(&mut self, term: u64, index: u64) {
+        Self::set_applied(self, term, index);
+    }
+
     fn update_level(&mut self, level: Level) -> Level {
         self.set_level(level);
         self.level()

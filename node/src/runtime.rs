@@ -103,6 +103,11 @@ pub trait Net: Clone + Send + Sync + 'static {
         Ok(())
     }
 
+    /// A number that all processes on this machine share, whatever their containers and addresses.
+    fn machine_id(&self) -> Option<u128> {
+        None
+    }
+
     /// The name of this machine, which peers show in diagnostics.
     fn host_name(&self) -> Option<String> {
         None

@@ -29,6 +29,7 @@ mod quiet;
 mod reads;
 mod recovery;
 mod refusals;
+mod replica_reads;
 mod rollback;
 mod room;
 mod space;

@@ -18,6 +18,7 @@ mod heap;
 mod lanes;
 mod local;
 mod lock;
+mod machine_id;
 mod nameservers;
 mod net;
 mod nocow;

@@ -175,6 +175,10 @@ impl Net for SocketNet {
         Credentials::installed().map_or(TlsMode::Off, |net| net.tls_mode())
     }
 
+    fn machine_id(&self) -> Option<u128> {
+        crate::machine_id::get()
+    }
+
     fn cluster_keys(&self) -> Vec<PublicKey> {
         Credentials::installed().map_or_else(Vec::new, |net| net.cluster_keys())
     }
@@ -203,6 +207,10 @@ impl Net for Credentials {
 
     fn tls_mode(&self) -> TlsMode {
         self.mode()
+    }
+
+    fn machine_id(&self) -> Option<u128> {
+        crate::machine_id::get()
     }
 
     fn cluster_keys(&self) -> Vec<PublicKey> {

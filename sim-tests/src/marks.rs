@@ -70,6 +70,7 @@ pub const MARKS: &Table = &[
     (
         "P8",
         &[
+            "read served by a follower",
             "writes lost, and their writers told",
             "writes saved after a takeover",
         ],
@@ -99,6 +100,7 @@ const fn mark_of(event: LogEvent) -> &'static str {
         LogEvent::LeaderLeaseWaived => "leader lease waived",
         LogEvent::LeaderResumed => "shelved leader went on",
         LogEvent::FollowerResumed => "shelved follower went on",
+        LogEvent::FollowerRead => "read served by a follower",
         LogEvent::ChildReplicaCreated => "replica born of a split",
         LogEvent::SplitMissed => "split passed over",
         LogEvent::RollbackDetected => "rollback detected by a peer",

@@ -140,6 +140,11 @@ impl Client {
         self.parts.requests.use_reliable_transport();
     }
 
+    /// Names the nodes on this machine, whose replicas serve reads instead of a remote leader.
+    pub fn set_local_nodes(&mut self, nodes: Vec<crate::ids::NodeId>) {
+        self.parts.requests.local_replicas.set_nodes(nodes);
+    }
+
     /// Takes a measurement of a connection. A driver reports several per second.
     pub fn observe_link(&mut self, now: Now, sample: LinkSample) {
         self.parts.env.links.observe(now.mono, sample);

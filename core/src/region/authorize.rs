@@ -12,7 +12,7 @@ use crate::ids::{Fence, VolumeId};
 use crate::place::{Ino, Places};
 use crate::planted;
 use crate::request::{
-    Answer, Assertion, ChunkName, DataOp, DataQuery, LeaseKind, MetaOp, Refusal, Request,
+    Answer, Assertion, ChunkName, ChunkRead, DataOp, LeaseKind, MetaOp, Refusal, Request,
     RequestBody,
 };
 use crate::security::Rights;
@@ -79,7 +79,7 @@ fn check_chunk(
     if reads_foreign || is_foreign(rights, chunk.volume()) {
         return Ok(deny(request, FsError::Access));
     }
-    if let RequestBody::DataQuery(DataQuery::Read { fence, .. }) = request.body
+    if let Some(ChunkRead { fence, .. }) = request.body.chunk_read()
         && rights.read_only
         && fence > data::chunk(state, &chunk)?.map_or(Fence(0), |stored| stored.fence)
     {

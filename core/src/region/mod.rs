@@ -41,6 +41,7 @@ pub mod orphan;
 mod plan;
 pub mod query;
 mod record;
+pub mod replica_read;
 mod reservation;
 mod runs;
 pub mod session;

@@ -17,8 +17,8 @@ use crate::locks::Delegation;
 use crate::place::{Ino, Places};
 use crate::planted;
 use crate::request::{
-    ChunkName, ChunkState, DataQuery, DataReply, Grant, LeaseKind, LeaseSerial, MetaQuery,
-    MetaReply, Refusal, Seen,
+    ChunkName, ChunkRead, ChunkState, DataQuery, DataReply, Grant, LeaseKind, LeaseSerial,
+    MetaQuery, MetaReply, Refusal, Seen,
 };
 use crate::txn::TxnId;
 use crate::vfs::DirEntry;
@@ -132,6 +132,10 @@ impl Reader<'_> {
                 })
             }
             MetaQuery::Part { dir } => self.part(*dir),
+            // Only a leader grants leases and views.
+            MetaQuery::PrefetchFiles { .. } | MetaQuery::PrefetchDir { .. } => {
+                Ok(Err(FsError::Invalid.into()))
+            }
             MetaQuery::Named { chunks } => self.named(chunks),
             MetaQuery::Audit {
                 from,
@@ -384,6 +388,17 @@ pub fn data(state: &dyn KvRead, query: &DataQuery) -> Result<DataFound, KvError>
             len,
             absent_is_hole,
             led: _,
+        }
+        | DataQuery::ReadAt {
+            read:
+                ChunkRead {
+                    chunk,
+                    fence,
+                    offset,
+                    len,
+                    absent_is_hole,
+                },
+            ..
         } => {
             let places = record::descriptor(state)?.places;
             if !places.contains(chunk.place()) {

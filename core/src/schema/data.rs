@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use super::header::Leadership;
-use super::ids::Fence;
+use super::ids::{Epoch, Fence, GroupId};
 use super::place::{Ino, Place};
 use crate::limits::CHUNK_BYTES;
 
@@ -46,6 +46,36 @@ pub struct Run {
     pub written: bool,
 }
 
+/// An applied entry in a region's log. Level 5.
+///
+/// It is also the payload of the response to a successful [`DataOp`], and then lies at or after that operation's entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LogPosition {
+    /// The region.
+    pub group: GroupId,
+    /// The region's epoch at that entry.
+    pub epoch: Epoch,
+    /// The entry's Raft term.
+    pub term: u64,
+    /// The entry's index.
+    pub index: u64,
+}
+
+/// A byte range of a chunk to read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChunkRead {
+    /// The chunk.
+    pub chunk: ChunkName,
+    /// The fence of the reader's lease.
+    pub fence: Fence,
+    /// The first byte.
+    pub offset: u32,
+    /// The number of bytes.
+    pub len: u32,
+    /// A missing chunk reads as zeros instead of being corruption.
+    pub absent_is_hole: bool,
+}
+
 /// Queries of a data region.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "each variant describes its fields")]
@@ -68,6 +98,37 @@ pub enum DataQuery {
     },
     /// Verifies checksums. Only a prefix of a long list is processed.
     Verify { chunks: Vec<ChunkName> },
+    /// Like [`Self::Read`]. `position` follows all earlier writes to the file, and any replica that has applied it may
+    /// respond with [`DataReply::Done`]. Otherwise the leader responds with [`DataReply::Confirmed`] (P8). Level 5.
+    ReadAt {
+        read: ChunkRead,
+        position: Option<LogPosition>,
+    },
+}
+
+impl DataQuery {
+    /// The range that the query reads, if it reads file data.
+    #[must_use]
+    pub const fn chunk_read(&self) -> Option<ChunkRead> {
+        match *self {
+            Self::Read {
+                chunk,
+                fence,
+                offset,
+                len,
+                absent_is_hole,
+                ..
+            } => Some(ChunkRead {
+                chunk,
+                fence,
+                offset,
+                len,
+                absent_is_hole,
+            }),
+            Self::ReadAt { read, .. } => Some(read),
+            Self::List { .. } | Self::Verify { .. } => None,
+        }
+    }
 }
 
 /// Operations on a data region. Client operations use slots: a clean recall raises no fence, so a delayed duplicate could
@@ -134,6 +195,8 @@ pub enum DataReply {
     Chunks(Vec<ChunkName>),
     /// The state of each chunk that was verified, in request order.
     Verified(Vec<ChunkState>),
+    /// The data is in the payload. The leader read it at this position, after it had confirmed a read index. Level 5.
+    Confirmed(LogPosition),
 }
 
 /// The state of a chunk on one replica.

@@ -20,6 +20,8 @@ impl Tag {
     pub const HOST_NAME: Self = Self(0x10);
     /// In a handshake, without a value: `polyfs secure` was run, so the receiver must refuse plaintext too.
     pub const TLS_ENFORCED: Self = Self(0x11);
+    /// In a handshake: a `u128` that all processes under one running kernel share. It only guides the choice of a replica.
+    pub const MACHINE_ID: Self = Self(0x12);
 
     /// Whether a receiver that does not know this tag must reject the message.
     #[must_use]

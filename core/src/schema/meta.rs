@@ -70,6 +70,12 @@ pub enum MetaQuery {
     },
     /// This region's part of a split directory (P4).
     Part { dir: Ino },
+    /// Requests shared leases of `first` and `others` ahead of their use. Files that would need a recall, or are in another
+    /// region or volume than `first`, are skipped. Level 5.
+    PrefetchFiles { first: Ino, others: Vec<Ino> },
+    /// Requests views of a directory, its first entries and their attributes ahead of their use. It recalls nothing, so
+    /// attributes without a view may be stale. Level 5.
+    PrefetchDir { dir: Ino },
 }
 
 /// Operations on a metadata region. Each is one log entry, or starts a transaction.
@@ -300,4 +306,6 @@ pub enum MetaReply {
     Batch(Box<OpBatchReply>),
     /// The response to [`MetaOp::Deferred`]. Level 5.
     Deferred(super::deferred::DeferredReply),
+    /// The prefetched leases. Level 5.
+    Grants(Vec<Grant>),
 }

@@ -4,7 +4,7 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::data::{DataOp, DataQuery, DataReply};
+use super::data::{ChunkRead, DataOp, DataQuery, DataReply, LogPosition};
 use super::deferred::DeferredOp;
 use super::error::FsError;
 use super::header::Header;
@@ -53,6 +53,24 @@ impl RequestBody {
                         | MetaOp::Deferred(DeferredOp::Apply { .. } | DeferredOp::Release { .. })
                 )
         )
+    }
+
+    /// The range that the request reads, if it reads file data.
+    #[must_use]
+    pub const fn chunk_read(&self) -> Option<ChunkRead> {
+        let Self::DataQuery(query) = self else {
+            return None;
+        };
+        query.chunk_read()
+    }
+
+    /// The log position from which any replica may respond, if the request has one.
+    #[must_use]
+    pub const fn read_position(&self) -> Option<LogPosition> {
+        let Self::DataQuery(DataQuery::ReadAt { position, .. }) = self else {
+            return None;
+        };
+        *position
     }
 }
 

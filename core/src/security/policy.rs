@@ -102,6 +102,8 @@ pub(crate) fn requirement(body: &RequestBody) -> (Access, Target) {
             MetaQuery::Open { ino, lease, .. } => inode(ino, Some(*lease)),
             MetaQuery::GetAttr { ino }
             | MetaQuery::Map { ino, .. }
+            | MetaQuery::PrefetchFiles { first: ino, .. }
+            | MetaQuery::PrefetchDir { dir: ino }
             | MetaQuery::ReadLink { ino }
             | MetaQuery::GetXattr { ino, .. }
             | MetaQuery::ListXattr { ino }
@@ -128,6 +130,9 @@ pub(crate) fn requirement(body: &RequestBody) -> (Access, Target) {
             )
         }
         RequestBody::LeaseDone(_) => (Access::Read, Target::None),
+        RequestBody::DataQuery(DataQuery::ReadAt { read, .. }) => {
+            (Access::Read, Target::Chunk(read.chunk))
+        }
         RequestBody::DataQuery(DataQuery::Read { chunk, .. }) => {
             (Access::Read, Target::Chunk(*chunk))
         }

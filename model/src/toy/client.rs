@@ -149,6 +149,7 @@ impl World {
         client.set_level(Levels::BUILD.newest);
         // Scattered directories need transactions.
         client.scatter_directories(!seed.is_multiple_of(3));
+        client.set_local_nodes(vec![NodeId(1 + u64::from(id.0) % self.config.nodes)]);
         client.delegate_locks_from(self.config.delegate_locks_from);
         let mount = Mount {
             client,
@@ -434,6 +435,7 @@ impl World {
         let workload = workload
             .setting_directories(self.config.split_every.is_some())
             .unpacking(self.unpacks)
+            .walking(self.walks_trees)
             .using_extensions(self.uses_extensions);
         if let Some(again) = self.course.again() {
             again.mounted(client, root);

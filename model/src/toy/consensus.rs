@@ -53,6 +53,8 @@ pub(super) struct Replica {
     pub(super) state: MemKv,
     /// Entries applied here.
     pub(super) applied: usize,
+    /// The term of the last applied command.
+    applied_term: Term,
     /// The newest term heard of.
     pub(super) term: Term,
     /// The epoch under which its latest leader began.
@@ -98,6 +100,11 @@ impl Replica {
 
     pub(super) fn epoch(&self) -> Epoch {
         self.descriptor().epoch
+    }
+
+    /// The term and index of the last applied entry.
+    pub(super) const fn applied_entry(&self) -> (Term, u64) {
+        (self.applied_term, self.applied as u64)
     }
 
     pub(super) const fn reign(&self) -> Reign {
@@ -164,6 +171,7 @@ impl Group {
             id: replica_id(id, node),
             state,
             applied: 0,
+            applied_term: 0,
             term: 0,
             led_under: Epoch(1),
             leader: None,
@@ -227,6 +235,7 @@ impl Group {
                     });
                 }
                 Entry::Command(reign, token, proposal) => {
+                    replica.applied_term = reign.term;
                     let (token, applied) = (*token, replica.carry_out(proposal));
                     if is_first {
                         self.reader.take(&proposal.command, &applied);

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use polyfs_core::ids::{GroupId, NodeId, Renewal, SessionId};
 use polyfs_core::limits::CLIENT_RETRY;
 use polyfs_core::place::{Place, Places};
-use polyfs_core::region;
 use polyfs_core::region::leader::port::{Asker, Input, Output, Token};
 use polyfs_core::region::leader::{Config, Leader};
+use polyfs_core::region::{self, replica_read};
 use polyfs_core::request::{
     Answer, Aside, Assertion, DataOp, Header, Recall, RecallKind, Refusal, Request, RequestBody,
     Space,
@@ -49,6 +49,18 @@ impl World {
                 Answer::Refused(Refusal::NoRegion),
                 Bytes::new(),
             );
+        }
+        if request.body.read_position().is_some() {
+            let replica = &self.groups[&group].replicas[&node];
+            let read = replica_read::serve(&replica.state, replica.applied_entry(), None, &request);
+            if let Some(bytes) = read.expect("memory does not fail") {
+                self.mark(match self.leads(group, node) {
+                    true => "read without a round",
+                    false => "read served by a follower",
+                });
+                return self.send_answer(node, origin, replica_read::SERVED, bytes);
+            }
+            self.mark("read position refused");
         }
         if !self.leads(group, node) {
             let leader = self.groups.get(&group).and_then(|group| group.leader);
@@ -149,9 +161,11 @@ impl World {
             .get_mut(&group)
             .and_then(|group| group.replicas.get_mut(&node))
             .expect("a known replica");
+        let (term, index) = replica.applied_entry();
         let Some(leader) = &mut replica.leader else {
             return;
         };
+        leader.set_applied(term, index);
         leader
             .handle_input(now, &replica.state, input.clone())
             .expect("memory does not fail");

@@ -8,8 +8,8 @@ use polyfs_core::ids::SessionId;
 use polyfs_core::region::command::{Applied, Command, CommandBody};
 use polyfs_core::region::leader::port::Input;
 use polyfs_core::request::{
-    Answer, ContentOp, DataOp, DataQuery, FollowUp, LeaseDone, LeaseKind, MetaOp, MetaQuery,
-    MetaReply, RecallKind, Refusal, Renewed, RequestBody, SlotUse,
+    Answer, ContentOp, DataOp, FollowUp, LeaseDone, LeaseKind, MetaOp, MetaQuery, MetaReply,
+    RecallKind, Refusal, Renewed, RequestBody, SlotUse,
 };
 use polyfs_core::txn::{Decision, Step, TxnId};
 use polyfs_core::vfs::RenameMode;
@@ -95,6 +95,10 @@ pub const MARKS: &Table = &[
             "mount died",
             "mount upgraded",
             "mount paused",
+            "prefetched leases",
+            "prefetched listing",
+            "read position refused",
+            "read served by a follower",
             "read without a round",
             "recall of a flush lost",
             "recall of a lease lost",
@@ -179,9 +183,8 @@ fn of_request(body: &RequestBody) -> Option<&'static str> {
             patient: true,
             ..
         }) => Some("exclusive lease awaited"),
-        RequestBody::DataQuery(DataQuery::Read { led: Some(_), .. }) => {
-            Some("read without a round")
-        }
+        RequestBody::MetaQuery(MetaQuery::PrefetchFiles { .. }) => Some("prefetched leases"),
+        RequestBody::MetaQuery(MetaQuery::PrefetchDir { .. }) => Some("prefetched listing"),
         RequestBody::LeaseDone(LeaseDone::Downgraded(..)) => Some("lease shared"),
         RequestBody::LeaseDone(LeaseDone::Released(..)) => Some("lease given back"),
         RequestBody::LeaseDone(LeaseDone::Flushed(..)) => Some("flush answered"),

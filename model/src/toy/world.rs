@@ -136,6 +136,8 @@ pub struct World {
     pub uses_extensions: bool,
     /// Workloads write and close new files in a row.
     pub unpacks: bool,
+    /// Workloads include tree walks. Set it before the run.
+    pub walks_trees: bool,
 }
 
 /// Mounts of one seed that may die.
@@ -216,6 +218,7 @@ impl World {
             dies_synced: false,
             uses_extensions: false,
             unpacks: false,
+            walks_trees: false,
             upgrade_every: 0,
             deferral: None,
             pauses_recalled: false,

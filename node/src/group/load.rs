@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use polyfs_core::place::Place;
 use polyfs_core::region::cuts::Shares;
-use polyfs_core::request::{DataOp, DataQuery, MetaQuery, RequestBody};
+use polyfs_core::request::{DataOp, MetaQuery, RequestBody};
 use polyfs_core::time::Instant;
 
 /// Requests are counted over so long: a burst is no reason to split.
@@ -73,8 +73,7 @@ fn place_of(body: &RequestBody) -> Option<Place> {
             DataOp::Write { chunk, .. }
             | DataOp::Scatter { chunk, .. }
             | DataOp::Copy { chunk, .. },
-        )
-        | RequestBody::DataQuery(DataQuery::Read { chunk, .. }) => Some(chunk.place()),
-        _ => None,
+        ) => Some(chunk.place()),
+        _ => body.chunk_read().map(|read| read.chunk.place()),
     }
 }

@@ -391,6 +391,13 @@ impl<R: Runtime> Replica<R> {
         AppendStop::Refused(Refused::Stopping)
     }
 
+    /// Whether its state may serve reads: nothing suggests that it was rolled back or has diverged.
+    pub(crate) fn is_trusted(&self) -> bool {
+        let agrees = self.fork_guard().is_verified() || self.is_leader();
+        (agrees && !self.is_broken() && !self.is_held_back())
+            || polyfs_core::planted!("suspect_replica_reads")
+    }
+
     /// Whether it is held back.
     #[must_use]
     pub fn is_held_back(&self) -> bool {

@@ -20,6 +20,8 @@ pub(crate) struct PeerInfo {
     /// For diagnostics only: the peer chooses it.
     pub(crate) host: Option<String>,
     pub(crate) enforces_tls: bool,
+    /// See [`Net::machine_id`].
+    pub(crate) machine: Option<u128>,
 }
 
 impl PeerInfo {
@@ -27,6 +29,7 @@ impl PeerInfo {
     pub(crate) fn own(net: &impl Net) -> Self {
         Self {
             host: net.host_name(),
+            machine: net.machine_id(),
             enforces_tls: net.tls_mode() == TlsMode::Enforced,
         }
     }
@@ -35,6 +38,9 @@ impl PeerInfo {
         let mut extensions = Extensions::default();
         if let Some(host) = &self.host {
             extensions.insert(Tag::HOST_NAME, host);
+        }
+        if let Some(machine) = &self.machine {
+            extensions.insert(Tag::MACHINE_ID, machine);
         }
         if self.enforces_tls {
             extensions.insert(Tag::TLS_ENFORCED, &());
@@ -73,6 +79,7 @@ impl PeerInfo {
         };
         Ok(Self {
             host: host.filter(is_plausible),
+            machine: extensions.get(Tag::MACHINE_ID).map_err(invalid)?,
             enforces_tls: enforced.is_some(),
         })
     }
@@ -116,6 +123,7 @@ mod tests {
     fn the_welcome_of_every_release_is_understood() {
         let ours = PeerInfo {
             host: Some("db1".into()),
+            machine: Some(7),
             enforces_tls: true,
         };
         let level = Some(Level::RESILIENCE);

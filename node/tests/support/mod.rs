@@ -283,6 +283,12 @@ impl Net for MemoryNet {
     type Sender = MemorySender;
     type Receiver = MemoryReceiver;
 
+    /// `m1.a` is a container on `m1`.
+    fn machine_id(&self) -> Option<u128> {
+        let host = self.name.bytes().take_while(|byte| *byte != b'.');
+        Some(host.fold(0, |id, byte| (id << 8) | u128::from(byte)))
+    }
+
     async fn listen(&self, address: &str) -> Result<MemoryListener, NetError> {
         let mut wires = self.fabric.0.lock();
         wires.next_port += 1;

@@ -336,7 +336,9 @@ async fn work(
                 .make(runtime.clone(), client, seat, aside),
         );
     }
-    let workload = Workload::new(root, plan.size_max).of(plan.calls);
+    let workload = Workload::new(root, plan.size_max)
+        .of(plan.calls)
+        .walking(plan.nodes.is_multiple_of(2));
     user.work(workload, &mut random).await;
 }
 

@@ -1,7 +1,7 @@
 //! Ends requests and delivers each response to the part that owns it.
 
 use super::{batched, gather, locking, runner};
-use crate::client::content::{commit, grant, queue, view_leases};
+use crate::client::content::{commit, grant, prefetch, queue, view_leases};
 use crate::client::deferred::driver;
 use crate::client::ids::RequestId;
 use crate::client::parts::Parts;
@@ -83,7 +83,8 @@ pub(in crate::client) fn finish(
     if let Answer::Meta(Ok(reply)) = &answer {
         parts.metadata.hints.learn_reply(reply);
     }
-    if let RequestBody::MetaQuery(MetaQuery::ReadDir { dir, .. }) = retired.body
+    if let RequestBody::MetaQuery(MetaQuery::ReadDir { dir, .. } | MetaQuery::PrefetchDir { dir }) =
+        retired.body
         && let Answer::Meta(Ok(MetaReply::Entries { end: true, .. })) = answer
     {
         parts
@@ -98,6 +99,11 @@ pub(in crate::client) fn finish(
     {
         locking::on_delegation_response(parts, ino, number, &answer);
     }
+    if let (RequestBody::DataOp(_), Owner::Job(ino, _) | Owner::Batch(ino, _)) =
+        (&retired.body, retired.owner)
+    {
+        parts.files.note_data_write(ino, route.as_ref());
+    }
     match retired.owner {
         Owner::Task(id, _) => runner::on_response(parts, id, answer, route),
         Owner::Part(id, cells, _) => gather::on_response(parts, id, cells, &answer, route.as_ref()),
@@ -106,6 +112,9 @@ pub(in crate::client) fn finish(
         Owner::Job(ino, _) => batched::on_response(parts, ino, retired, answer, route),
         Owner::Batch(ino, batch) => {
             commit::on_response(&mut parts.content_context(), ino, Some(batch), answer)
+        }
+        Owner::Prefetch(id) => {
+            prefetch::on_response(&mut parts.content_context(), id, answer, route)
         }
         Owner::Read { id, part, .. } => {
             queue::on_read_response(&mut parts.content_context(), id, part, answer, route)

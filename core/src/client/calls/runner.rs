@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::{gather, locking};
 use crate::attr::FileKind;
 use crate::client::content::cache::Barrier;
-use crate::client::content::{barrier, grant, handles, replies};
+use crate::client::content::{barrier, grant, handles, prefetch, replies};
 use crate::client::deferred::gate;
 use crate::client::ids::TaskId;
 use crate::client::ops::machine::{Next, Op, OpContext, OpEvent, event_of};
@@ -125,6 +125,7 @@ fn perform(parts: &mut Parts, id: TaskId, next: Next, route: Option<Route>) {
                 parts
                     .metadata
                     .index_listing(&parts.regions, &parts.env, dir);
+                prefetch::on_open(&mut parts.content_context(), dir);
             }
             match parts
                 .metadata

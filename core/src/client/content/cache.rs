@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use super::file::{FileState, SyncWaiter};
 use super::leader_table::Leaders;
 use super::pending_read::PendingRead;
+use super::prefetch_state::{Head, PrefetchState};
 use super::queued::ContentCall;
 use super::unsaved::UnsavedTracker;
 use crate::attr::{Attr, without_set_id};
@@ -13,6 +14,7 @@ use crate::client::env::Env;
 use crate::client::ids::TaskId;
 use crate::client::metadata::cache::MetadataCache;
 use crate::client::port::{CallId, MessageId};
+use crate::client::routing::Route;
 use crate::client::tasks::Tasks;
 use crate::error::FsError;
 use crate::place::{Ino, Place, Places};
@@ -57,6 +59,7 @@ pub(in crate::client) struct ContentCache {
     pub(super) handles: BTreeMap<Handle, OpenHandle>,
     pub(super) reads: BTreeMap<u64, PendingRead>,
     pub(super) leaders: Leaders,
+    pub(super) prefetch: PrefetchState,
     pub(super) barriers: Barriers,
     /// close(2) of a descriptor that writes waits for write-back.
     pub(super) sync_on_close: bool,
@@ -113,6 +116,22 @@ impl ContentCache {
             if file.is_dirty() {
                 self.saved = self.saved.max(at);
             }
+        }
+    }
+
+    /// An operation on the file's chunks has ended. Later reads need a replica that has applied it.
+    pub(in crate::client) fn note_data_write(&mut self, ino: Ino, route: Option<&Route>) {
+        if let Some(file) = self.by_ino.get_mut(&ino)
+            && !planted!("position_ignores_writes")
+        {
+            file.content.positions.raise(route);
+        }
+    }
+
+    /// Frees a file's prefetched bytes.
+    pub(super) fn drop_head(&mut self, ino: Ino) {
+        if let Some(file) = self.by_ino.get_mut(&ino) {
+            file.content.head = Head::Absent;
         }
     }
 
@@ -363,7 +382,7 @@ impl ContentCache {
     }
 
     pub(in crate::client) fn is_idle(&self) -> bool {
-        self.by_ino.values().all(FileState::is_idle)
+        self.prefetch.is_idle() && self.by_ino.values().all(FileState::is_idle)
     }
 
     /// A program on this mount coordinates access to the file with locks.

@@ -15,6 +15,7 @@ use super::job::{Failed, Finish, Job};
 use super::lease_state::Held;
 use super::pipeline::{Pipeline, Watermark};
 use super::plan::{Piece, PieceWhat, Plan, Step, cut_up, join};
+use super::prefetch_state::Head;
 use super::queued::ContentCall;
 use super::{copy, follow_up, lease, pages, queue, replies};
 use crate::attr::SetAttr;
@@ -102,6 +103,9 @@ pub(super) fn start_job(cx: &mut ContentContext<'_>, ino: Ino, mut plan: Plan, f
     // These writes may reach a newer leader than the one that served earlier reads.
     if !planted!("led_over_writes") {
         file.content.led.clear();
+    }
+    if !planted!("prefetched_bytes_outlive_write") {
+        file.content.head = Head::Absent;
     }
     let pipeline = match finish {
         Finish::WriteBack(writes) => Pipeline::from_tail(&mut plan, writes),

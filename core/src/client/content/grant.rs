@@ -7,6 +7,8 @@ use super::context::ContentContext;
 use super::inode::{Content, Reservation};
 use super::lease_state::{Held, RecallStage};
 use super::map::ChunkMap;
+use super::positions::ReadPositions;
+use super::prefetch_state::Head;
 use super::{commit, leaders, lease, outage, pages, queue, replies};
 use crate::client::requests::pending::Owner;
 use crate::client::requests::send;
@@ -166,6 +168,8 @@ fn install(cx: &mut ContentContext<'_>, ino: Ino, mut grant: Grant, route: &Rout
         // The previous holder may have observed it.
         seen: mtime,
         led: BTreeMap::new(),
+        positions: ReadPositions::default(),
+        head: Head::Absent,
         no_capability: None,
         fence_is_new: is_fenced || file.content.fence_is_new,
     };

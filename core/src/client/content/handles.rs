@@ -4,7 +4,7 @@ use super::cache::OpenHandle;
 use super::context::ContentContext;
 use super::file::SyncWaiter;
 use super::queued::ContentCall;
-use super::{follow_up, grant, lease, pages, queue, replies, timeouts};
+use super::{follow_up, grant, lease, pages, prefetch, queue, replies, timeouts};
 use crate::attr::{Attr, FileKind, SetAttr};
 use crate::client::ops::single::Single;
 use crate::client::port::CallId;
@@ -71,6 +71,7 @@ pub(super) fn allocate(
 /// Opens a directory, which needs no request.
 pub(in crate::client) fn open_dir(cx: &mut ContentContext<'_>, call: CallId, ino: Ino) {
     let handle = allocate(cx, ino, OpenFlags::default(), true);
+    prefetch::on_open(cx, ino);
     replies::send(cx, call, Ok(Reply::Opened(handle)));
 }
 
@@ -89,6 +90,9 @@ pub(in crate::client) fn open_file(
         return replies::send(cx, call, Err(FsError::Stale));
     }
     cx.metadata.hints.open_predictor.opened(ino, flags.write);
+    if lease_for(flags) == LeaseKind::Shared {
+        prefetch::on_open(cx, ino);
+    }
     let now = cx.env.now.mono;
     let known = cx.files.by_ino.get(&ino).and_then(|file| {
         let usable = file.allows(LeaseKind::Shared, now) && file.lease.recall.is_none();

@@ -4,6 +4,8 @@ use alloc::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::map::{ChunkMap, chunks_of};
+use super::positions::ReadPositions;
+use super::prefetch_state::Head;
 use crate::attr::Attr;
 use crate::ids::GroupId;
 use crate::limits::{CHUNK_BYTES, INLINE_BYTES_MAX};
@@ -44,6 +46,9 @@ pub(super) struct Content {
     /// The terms of data region leaders that have confirmed a read index under this lease. A local write clears them,
     /// because it may reach a newer leader.
     pub(super) led: BTreeMap<GroupId, u64>,
+    /// Replaces `led` from level 5.
+    pub(super) positions: ReadPositions,
+    pub(super) head: Head,
     /// The inode has no `security.capability` at this change number.
     pub(super) no_capability: Option<u64>,
     /// This mount has not raised the content number under this fence. Its next write must: that is how a mount that was

@@ -70,6 +70,7 @@ pub(in crate::client) fn introduce_session(cx: &mut ContentContext<'_>) {
 
 /// Returns a lease. After a failed write it is abandoned, so that the leader raises the fence.
 pub(super) fn send_return(cx: &mut ContentContext<'_>, ino: Ino, serial: LeaseSerial) {
+    cx.files.drop_head(ino);
     // `failed` stays set until a higher fence arrives, because a failover may lose this report.
     let file = cx.files.by_ino.get(&ino);
     let needs_fence = file.is_some_and(|file| {

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use super::queued::ContentCall;
 use crate::error::FsError;
 use crate::ids::GroupId;
-use crate::place::Ino;
-use crate::request::LeaseSerial;
+use crate::place::{Ino, Places};
+use crate::request::{LeaseSerial, LogPosition};
 
 /// A read in flight.
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub(super) struct PendingRead {
     pub(super) serial: LeaseSerial,
     pub(super) offset: u64,
     pub(super) len: usize,
-    /// The inode's inline data.
+    /// The start of the file: its inline data, or prefetched bytes.
     pub(super) inline: Bytes,
     pub(super) parts: Vec<Part>,
     pub(super) outstanding: usize,
@@ -32,6 +32,8 @@ pub(super) struct PendingRead {
     pub(super) lost: bool,
     /// The leaders that answered, and their terms.
     pub(super) led: Vec<(GroupId, u64)>,
+    /// The positions that leaders confirmed, and the ranges of their regions.
+    pub(super) positions: Vec<(LogPosition, Places)>,
     /// No job was running when it began, and none starts before it ends.
     pub(super) alone: bool,
 }
@@ -39,12 +41,21 @@ pub(super) struct PendingRead {
 impl PendingRead {
     /// Assembles the result. A single complete part is not copied.
     pub(super) fn bytes(&self) -> Bytes {
-        let plain = self.inline.is_empty() && self.cut.is_none() && self.over.is_empty();
+        let plain = self.cut.is_none() && self.over.is_empty();
+        if plain && self.offset + self.len as u64 <= self.inline.len() as u64 {
+            return self
+                .inline
+                .slice(near(self.offset)..near(self.offset) + self.len);
+        }
         if let [Part { at: 0, bytes, .. }] = self.parts.as_slice()
             && plain
             && bytes.len() == self.len
         {
             return bytes.clone();
+        }
+        let pieces: Vec<&[u8]> = self.parts.iter().map(|part| &part.bytes[..]).collect();
+        if plain && pieces.iter().map(|piece| piece.len()).sum::<usize>() == self.len {
+            return pieces.concat().into();
         }
         let mut whole = vec![0; self.len];
         copy_in(&mut whole, self.offset, 0, &self.inline);

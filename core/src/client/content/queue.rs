@@ -117,6 +117,7 @@ fn try_start(cx: &mut ContentContext<'_>, ino: Ino, call: &ContentCall) -> Start
     }
     match call {
         ContentCall::Read { .. } if file.back.after_reads => return Started::Waits,
+        ContentCall::Read { .. } if file.content.head.is_in_flight() => return Started::Waits,
         ContentCall::Read { .. } => read::start(cx, ino, call.clone()),
         ContentCall::Seek { id, offset, what } => {
             let outcome = read::seek(cx.files, ino, *offset, *what);
@@ -276,8 +277,12 @@ pub(in crate::client) fn on_read_response(
     reading.outstanding -= 1;
     match answer {
         Answer::Data(Ok(reply)) => {
-            if let (DataReply::Read { term }, Some(route)) = (reply, &route) {
-                reading.led.push((route.group, term));
+            match (reply, &route) {
+                (DataReply::Read { term }, Some(route)) => reading.led.push((route.group, term)),
+                (DataReply::Confirmed(at), Some(route)) => {
+                    reading.positions.push((at, route.places))
+                }
+                (_, _) => {}
             }
             let mut payload = route.map(|route| route.payload).unwrap_or_default();
             let part = &mut reading.parts[part];

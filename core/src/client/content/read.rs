@@ -15,15 +15,17 @@ use crate::client::requests::send;
 use crate::client::routing::RegionMap;
 use crate::error::FsError;
 use crate::ids::Fence;
+use crate::level::Level;
 use crate::limits::CHUNK_BYTES;
 use crate::place::Ino;
-use crate::request::{DataQuery, Leadership, LeaseKind, RequestBody, Space};
+use crate::request::{ChunkRead, DataQuery, Leadership, LeaseKind, RequestBody, Space};
 use crate::vfs::{Reply, SeekWhat};
 
 /// The queries that read a range, each with its offset and length.
-fn chunk_queries(
+pub(super) fn chunk_queries(
     file: &FileState,
     regions: &RegionMap,
+    level: Level,
     fence: Fence,
     from: u64,
     to: u64,
@@ -49,18 +51,30 @@ fn chunk_queries(
                 Some(Leadership { group, term })
             });
             let small = |value: u64| u32::try_from(value).expect("within a chunk");
-            parts.push((
-                at,
-                end - at,
+            let (offset, len, absent_is_hole) =
+                (small(at % CHUNK_BYTES), small(end - at), !written);
+            let query = if level >= Level::BATCHES {
+                DataQuery::ReadAt {
+                    read: ChunkRead {
+                        chunk,
+                        fence,
+                        offset,
+                        len,
+                        absent_is_hole,
+                    },
+                    position: group.and_then(|group| content.positions.get(group)),
+                }
+            } else {
                 DataQuery::Read {
                     chunk,
                     fence,
-                    offset: small(at % CHUNK_BYTES),
-                    len: small(end - at),
-                    absent_is_hole: !written,
+                    offset,
+                    len,
+                    absent_is_hole,
                     led,
-                },
-            ));
+                }
+            };
+            parts.push((at, end - at, query));
         }
         at = end;
     }
@@ -80,18 +94,23 @@ pub(super) fn start(cx: &mut ContentContext<'_>, ino: Ino, call: ContentCall) {
     let id = cx.files.fresh();
     let file = cx.files.by_ino.entry(ino).or_default();
     file.reads_pages(offset, offset.saturating_add(u64::from(size)));
+    let head = file
+        .content
+        .head
+        .read_to(offset.saturating_add(u64::from(size)));
     let content = &file.content;
     let end = content.size.min(offset.saturating_add(u64::from(size)));
     let len = usize::try_from(end.saturating_sub(offset)).expect("at most a u32");
     let fence = content.attr.as_ref().map_or(Fence(0), |attr| attr.fence);
-    let parts = chunk_queries(file, cx.regions, fence, offset, end);
+    let from = offset.max(head.as_ref().map_or(0, |head| head.len() as u64));
+    let parts = chunk_queries(file, cx.regions, cx.env.level, fence, from, end);
     let reading = PendingRead {
         ino,
         call,
         serial: file.lease.held.map(|held| held.serial).unwrap_or_default(),
         offset,
         len,
-        inline: content.inline_bytes(),
+        inline: head.unwrap_or_else(|| content.inline_bytes()),
         parts: parts
             .iter()
             .map(|(at, len, _)| Part {
@@ -107,6 +126,7 @@ pub(super) fn start(cx: &mut ContentContext<'_>, ino: Ino, call: ContentCall) {
         told: false,
         lost: false,
         led: Vec::new(),
+        positions: Vec::new(),
         alone: file.job.is_none(),
     };
     file.reads += 1;
@@ -157,6 +177,9 @@ pub(super) fn finish(cx: &mut ContentContext<'_>, id: u64) {
     }
     if reading.alone {
         file.content.led.extend(reading.led.iter().copied());
+        for (position, places) in &reading.positions {
+            file.content.positions.confirm(*position, *places);
+        }
     }
     let data = reading.bytes();
     replies::send(cx, reading.call.id(), Ok(Reply::Data(data)));

@@ -83,6 +83,8 @@ impl MetadataCache {
             }
             MetaQuery::Open { .. }
             | MetaQuery::Map { .. }
+            | MetaQuery::PrefetchFiles { .. }
+            | MetaQuery::PrefetchDir { .. }
             | MetaQuery::ReadLink { .. }
             | MetaQuery::GetXattr { .. }
             | MetaQuery::ListXattr { .. }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::open_predictor::OpenPredictor;
 use super::paths::Paths;
+use super::walk_predictor::WalkPredictor;
 use crate::acl::AclKind;
 use crate::attr::{Attr, FileKind, Name};
 use crate::place::{Ino, Salt};
@@ -26,6 +27,7 @@ pub(in crate::client) struct Hints {
     acls: BTreeMap<(Ino, AclKind), (u64, Bytes)>,
     names: BTreeMap<(Ino, Name), Option<Seen>>,
     pub(in crate::client) open_predictor: OpenPredictor,
+    pub(in crate::client) walk_predictor: WalkPredictor,
     pub(in crate::client) paths: Paths,
     /// Reserved numbers for directories to be made.
     pub(in crate::client) reserved_dirs: Vec<Ino>,
@@ -68,6 +70,7 @@ impl Hints {
             MetaReply::Done
             | MetaReply::Reserved(_)
             | MetaReply::Map { .. }
+            | MetaReply::Grants(_)
             | MetaReply::Bytes(_)
             | MetaReply::Names(_)
             | MetaReply::Entries { .. }

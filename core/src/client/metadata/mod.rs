@@ -7,6 +7,7 @@ mod listings;
 pub(super) mod open_predictor;
 pub(super) mod paths;
 pub(super) mod views;
+pub(super) mod walk_predictor;
 
 #[cfg(test)]
 mod tests;

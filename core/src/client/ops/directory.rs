@@ -319,6 +319,9 @@ impl Op for ReadDir {
                 self.walk(Place(self.dir.bucket().places().start))
             }
             OpEvent::Meta(Ok(MetaReply::Entries { entries, end })) => {
+                cx.hints
+                    .walk_predictor
+                    .listed(cx.now, self.dir, self.cookie, &entries);
                 self.entries(entries, end, cx.answered)
             }
             OpEvent::Meta(Err(error)) => Next::fail(error),

@@ -128,6 +128,7 @@ impl Single {
             | MetaReply::Reserved(_)
             | MetaReply::Batch(_)
             | MetaReply::Map { .. }
+            | MetaReply::Grants(_)
             | MetaReply::Entries { .. }
             | MetaReply::Named(_)
             | MetaReply::Part(_)

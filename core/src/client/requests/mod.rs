@@ -5,6 +5,7 @@
 pub(super) mod admission;
 pub(super) mod batching;
 pub(super) mod context;
+mod local_replicas;
 pub(super) mod pending;
 mod probes;
 pub(super) mod receive;

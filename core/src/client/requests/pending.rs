@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::time::Duration;
 
+use super::local_replicas::LocalRead;
 use super::window::BULK_BYTES_MIN;
 use crate::attr::SetAttr;
 use crate::client::ids::{RequestId, TaskId};
@@ -14,7 +15,7 @@ use crate::client::port::{CallId, MessageId};
 use crate::client::routing::Route;
 use crate::ids::{Epoch, GroupId, NodeId, Renewal};
 use crate::place::{Ino, Place, Places};
-use crate::request::{DataOp, DataQuery, MetaOp, MetaQuery, RequestBody, SlotUse, Space};
+use crate::request::{DataOp, MetaOp, MetaQuery, RequestBody, SlotUse, Space};
 use crate::time::Instant;
 
 /// The initial retry backoff, which doubles up to `PAUSE_MAX`.
@@ -42,6 +43,8 @@ pub(in crate::client) enum Owner {
     Job(Ino, Option<CallId>),
     /// A data write of one batch in that job's pipeline.
     Batch(Ino, u64),
+    /// The prefetch with this number.
+    Prefetch(u64),
     /// A part of a read.
     Read {
         id: u64,
@@ -64,6 +67,7 @@ impl Owner {
             Self::Batch(..)
             | Self::Acquire(_)
             | Self::Map(_)
+            | Self::Prefetch(_)
             | Self::Deferred(_)
             | Self::Detached => None,
         }
@@ -133,7 +137,7 @@ impl PendingRequest {
         self.slotted && self.slot.is_none()
     }
 
-    /// Whether it is a listing that this node may be sending still. Other replicas are asked meanwhile, in case they lead.
+    /// Whether it is a listing or prefetch that this node may be sending still. Other replicas are asked meanwhile, in case they lead.
     pub(super) fn may_be_coming(
         &self,
         flights: &BTreeMap<MessageId, Flight>,
@@ -141,15 +145,16 @@ impl PendingRequest {
         now: Instant,
     ) -> bool {
         let mut sent = self.retry.messages.iter().filter_map(|id| flights.get(id));
-        matches!(self.body, RequestBody::MetaQuery(MetaQuery::ReadDir { .. }))
+        (matches!(self.body, RequestBody::MetaQuery(MetaQuery::ReadDir { .. }))
+            || matches!(self.owner, Owner::Prefetch(_)))
             && sent.any(|flight| flight.node == node && now < flight.sent + LISTING_RETRY)
     }
 
     /// The bytes that it moves, if it is subject to flow control.
     pub(super) fn bulk_bytes(&self) -> Option<usize> {
         let mut bytes = self.payload.len();
-        if let RequestBody::DataQuery(DataQuery::Read { len, .. }) = self.body {
-            bytes = len as usize;
+        if let Some(read) = self.body.chunk_read() {
+            bytes = read.len as usize;
         }
         if let RequestBody::DataOp(DataOp::Copy { source, .. }) = self.body {
             bytes = source.len as usize;
@@ -169,6 +174,8 @@ pub(super) struct RetryState {
     pub(super) counted: Option<GroupId>,
     pub(super) messages: Vec<MessageId>,
     pub(super) wake: Instant,
+    /// Its latest message went to a local follower.
+    pub(super) local: Option<LocalRead>,
     /// When it was first refused for lack of space.
     pub(super) no_space_since: Option<Instant>,
     /// Flow control has not admitted it yet.
@@ -189,6 +196,8 @@ pub(super) fn wants_lease(body: &RequestBody) -> bool {
             MetaQuery::Open { .. }
                 | MetaQuery::Lookup { .. }
                 | MetaQuery::GetAttr { .. }
+                | MetaQuery::PrefetchFiles { .. }
+                | MetaQuery::PrefetchDir { .. }
                 | MetaQuery::ReadDir { .. }
                 | MetaQuery::Part { .. }
         ) | RequestBody::MetaOp(MetaOp::SetLock {

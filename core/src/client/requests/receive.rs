@@ -14,7 +14,7 @@ use crate::client::routing::Route;
 use crate::client::timers::Wake;
 use crate::ids::{GroupId, NodeId};
 use crate::place::Ino;
-use crate::request::{self, Answer, Refusal, RequestBody, Space};
+use crate::request::{self, Answer, DataReply, Refusal, RequestBody, Space};
 
 /// A request refused for lack of space fails after this long, even if an earlier copy is in flight.
 const NO_SPACE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -61,6 +61,12 @@ pub(in crate::client) fn on_undelivered(cx: &mut RequestContext<'_>, message: Me
         return;
     };
     let id = flight.request;
+    if cx
+        .requests
+        .end_local_read(cx.env.now.mono, id, message, false)
+    {
+        return;
+    }
     cx.requests.probes.refute(flight.group, flight.node);
     if let Some(pending) = cx.requests.open.get_mut(&id)
         && pending.retry.messages.last() == Some(&message)
@@ -89,7 +95,16 @@ pub(in crate::client) fn on_response(
         return None;
     }
     let (answer, views) = answer.and_its_views();
-    if cx.requests.open[&id].space == Space::Data {
+    let is_served = matches!(answer, Answer::Data(Ok(_)));
+    if cx
+        .requests
+        .end_local_read(cx.env.now.mono, id, message, is_served)
+    {
+        return None;
+    }
+    let may_be_follower = matches!(answer, Answer::Data(Ok(DataReply::Done)))
+        && cx.requests.open[&id].body.read_position().is_some();
+    if cx.requests.open[&id].space == Space::Data && !may_be_follower {
         let replica = (flight.group, flight.node);
         cx.requests
             .learn_leader(cx.env.now.mono, replica, Some(&answer));
@@ -101,7 +116,9 @@ pub(in crate::client) fn on_response(
             .or(progressed.map(RequestEvent::HolderProgress));
     }
     let route = flight.route(message, payload);
-    cx.regions.served_by(flight.group, flight.node);
+    if !may_be_follower {
+        cx.regions.served_by(flight.group, flight.node);
+    }
     let may_lease = wants_lease(&cx.requests.open[&id].body);
     Some(RequestEvent::Completed {
         id,

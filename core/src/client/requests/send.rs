@@ -1,16 +1,18 @@
 //! Submits requests, routes them to a replica, and resends them.
 
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::context::RequestContext;
+use super::local_replicas::LocalRead;
 use super::pending::{Flight, Owner, PendingRequest, RetryState, is_patient, is_unfenced};
 use super::target::target;
 use super::{admission, batching, transfers};
 use crate::client::env::Env;
 use crate::client::ids::RequestId;
 use crate::client::metadata::cache::keeps_xattrs;
-use crate::client::port::Output;
+use crate::client::port::{MessageId, Output};
 use crate::client::routing::RegionMap;
 use crate::client::timers::Wake;
 use crate::limits::{CALL_DEADLINE, CLIENT_RETRY, REQUEST_DEADLINE};
@@ -125,7 +127,12 @@ pub(in crate::client) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
         pending.retry.failed = Some(node);
         return cx.requests.back_off(cx.env, id);
     }
-    if cx.requests.is_reliable && pending.space == Space::Data {
+    let is_first = pending.retry.attempt == 0 && pending.retry.messages.is_empty();
+    let position = pending.body.read_position().filter(|_| is_first);
+    let local = position.and_then(|at| cx.requests.local_replicas.choose(now, &line, at));
+    if let Some(follower) = local {
+        node = follower;
+    } else if cx.requests.is_reliable && pending.space == Space::Data {
         match transfers::transfer_target(cx.requests, cx.regions, cx.env, id, &line) {
             Some(leader) => node = leader,
             None => return transfers::hold(cx, id, &line),
@@ -147,13 +154,12 @@ pub(in crate::client) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
     } else {
         cx.env.links.timeout(node, CLIENT_RETRY)
     };
-    if pending.retry.messages.len() > MESSAGES_KEPT {
-        let (first, flights) = (pending.retry.messages[0], &cx.requests.flights);
-        pending
-            .retry
-            .messages
-            .retain(|it| *it == first || flights.contains_key(it));
-    }
+    forget_finished(&mut pending.retry.messages, &cx.requests.flights);
+    pending.retry.local = local.map(|node| LocalRead {
+        message,
+        group: line.group,
+        node,
+    });
     pending.retry.counted = Some(line.group);
     pending.retry.messages.push(message);
     pending.retry.wake = now + wait;
@@ -190,6 +196,13 @@ pub(in crate::client) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
     });
 }
 
+fn forget_finished(messages: &mut Vec<MessageId>, flights: &BTreeMap<MessageId, Flight>) {
+    if messages.len() > MESSAGES_KEPT {
+        let first = messages[0];
+        messages.retain(|it| *it == first || flights.contains_key(it));
+    }
+}
+
 /// Retries a request whose message has timed out or whose backoff has ended.
 pub(in crate::client) fn on_timer(cx: &mut RequestContext<'_>, id: RequestId) {
     let now = cx.env.now.mono;
@@ -206,6 +219,9 @@ pub(in crate::client) fn on_timer(cx: &mut RequestContext<'_>, id: RequestId) {
             .any(|queue| queue.contains(&id));
     if now < pending.retry.wake || waits {
         return;
+    }
+    if let Some(read) = pending.retry.local.take() {
+        cx.requests.local_replicas.timed_out(now, read);
     }
     let is_probed = cx.requests.is_reliable && pending.space == Space::Data;
     if pending.retry.counted.is_some() && !is_probed {
@@ -242,6 +258,7 @@ fn request_deadline(env: &Env, owner: Owner) -> Option<Instant> {
             None
         }
         (None, Owner::Deferred(_)) => None,
+        (None, Owner::Prefetch(_)) => Some(now + env.links.longest_timeout(REQUEST_DEADLINE)),
         (None, _) => Some(now + CALL_DEADLINE),
     }
 }

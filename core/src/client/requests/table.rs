@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::time::Duration;
 
+use super::local_replicas::LocalReplicas;
 use super::pending::{
     FAILOVER_PAUSE, FAILOVER_PERIOD, Flight, Owner, PAUSE_MAX, PAUSE_MIN, PendingRequest,
 };
@@ -39,6 +40,7 @@ pub(in crate::client) struct Requests {
     pub(super) reads: Window,
     pub(super) writes: Window,
     pub(super) probes: Probes,
+    pub(in crate::client) local_replicas: LocalReplicas,
     /// The driver reports every lost message.
     pub(super) is_reliable: bool,
     pub(super) parked: BTreeSet<RequestId>,
@@ -149,6 +151,36 @@ impl Requests {
     /// Whether writes are waiting for the window.
     pub(in crate::client) fn is_congested(&self) -> bool {
         self.writes.is_full()
+    }
+
+    /// Whether reads are waiting for the window.
+    pub(in crate::client) fn has_queued_reads(&self) -> bool {
+        self.reads.is_full()
+    }
+
+    /// Ends a read's attempt at a local follower, if `message` was that. Returns whether it is now repeated at the leader.
+    pub(super) fn end_local_read(
+        &mut self,
+        now: Instant,
+        id: RequestId,
+        message: MessageId,
+        is_served: bool,
+    ) -> bool {
+        let Some(pending) = self.open.get_mut(&id) else {
+            return false;
+        };
+        let Some(read) = pending.retry.local.take_if(|it| it.message == message) else {
+            return false;
+        };
+        if is_served {
+            self.local_replicas.served(now, read);
+        } else {
+            self.local_replicas.refused(now, read);
+            pending.retry.messages.retain(|sent| *sent != message);
+            pending.retry.attempt += 1;
+            self.ready.push_back(id);
+        }
+        !is_served
     }
 
     /// The renewal number to send. A small request overtakes bulk writes, and a newer number in it would make the leader
@@ -298,6 +330,7 @@ impl Requests {
                 Owner::Task(..)
                 | Owner::Part(..)
                 | Owner::Map(_)
+                | Owner::Prefetch(_)
                 | Owner::Deferred(_)
                 | Owner::Detached => None,
             };
@@ -324,7 +357,7 @@ impl Requests {
         };
         let progress = self.last_progress(regions, env, pending);
         let deadline = progress + env.deadlines.timeout();
-        if deadline <= now || pending.owner == Owner::Detached {
+        if deadline <= now || matches!(pending.owner, Owner::Detached | Owner::Prefetch(_)) {
             return true;
         }
         if let Some(call) = pending.owner.call() {

@@ -22,6 +22,8 @@ fn meta_query_place(query: &MetaQuery) -> Place {
         MetaQuery::GetAttr { ino }
         | MetaQuery::Open { ino, .. }
         | MetaQuery::Map { ino, .. }
+        | MetaQuery::PrefetchFiles { first: ino, .. }
+        | MetaQuery::PrefetchDir { dir: ino }
         | MetaQuery::ReadLink { ino }
         | MetaQuery::GetXattr { ino, .. }
         | MetaQuery::ListXattr { ino }
@@ -36,6 +38,7 @@ fn meta_query_place(query: &MetaQuery) -> Place {
 fn data_query_place(query: &DataQuery) -> Place {
     match query {
         DataQuery::Read { chunk, .. } => chunk.place(),
+        DataQuery::ReadAt { read, .. } => read.chunk.place(),
         DataQuery::List { after, .. } => after.as_ref().map_or(Place(0), |(place, _)| *place),
         DataQuery::Verify { chunks } => chunks.first().map_or(Place(0), |name| name.place()),
     }

@@ -692,24 +692,15 @@ impl Cluster {
     }
 
     fn data_query(&self, query: &DataQuery) -> (Answer, Bytes) {
-        let DataQuery::Read {
-            chunk,
-            offset,
-            len,
-            absent_is_hole,
-            led,
-            ..
-        } = query
-        else {
-            panic!("not in this cluster: {query:?}");
-        };
-        self.reads_led.borrow_mut().push(led.is_some());
-        let data = self.chunks.get(chunk);
+        let read = query.chunk_read().expect("this cluster only reads");
+        let is_led = matches!(query, DataQuery::Read { led: Some(_), .. });
+        self.reads_led.borrow_mut().push(is_led);
+        let data = self.chunks.get(&read.chunk);
         assert!(
-            data.is_some() || *absent_is_hole,
+            data.is_some() || read.absent_is_hole,
             "a written chunk is there (P9)"
         );
-        let (from, len) = (*offset as usize, *len as usize);
+        let (from, len) = (read.offset as usize, read.len as usize);
         let mut bytes = vec![0; len];
         if let Some(data) = data {
             bytes.copy_from_slice(&data[from..from + len]);

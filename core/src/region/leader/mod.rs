@@ -24,6 +24,7 @@ mod leases;
 mod operations;
 mod pending;
 pub mod port;
+mod prefetch;
 mod queries;
 mod quota;
 mod reclaim;
@@ -53,7 +54,8 @@ use crate::region::key::{self, Kind};
 use crate::region::kv::{KvError, KvRead};
 use crate::region::split::{self, Split};
 use crate::request::{
-    Answer, Assertion, DataOp, DataQuery, Leadership, Refusal, Request, RequestBody, SlotUse,
+    Answer, Assertion, DataOp, DataQuery, Leadership, LogPosition, Refusal, Request, RequestBody,
+    SlotUse,
 };
 use crate::time::{Instant, Now};
 use crate::txn::{TxnId, TxnRequest};
@@ -147,6 +149,8 @@ pub struct Leader {
     blocked: BTreeMap<TxnId, Vec<Token>>,
     reclaim: reclaim::Reclaim,
     quota: quota::QuotaGate,
+    /// The last applied entry, if the driver reports it.
+    position: Option<LogPosition>,
     /// The longest round trip to another replica.
     round_trip: Duration,
     level: Level,
@@ -186,6 +190,7 @@ impl Leader {
             blocked: BTreeMap::new(),
             reclaim: reclaim::Reclaim::new(now.mono),
             quota: quota::QuotaGate::default(),
+            position: None,
             round_trip: Duration::ZERO,
             level: crate::region::level(state)?,
         };
@@ -196,6 +201,16 @@ impl Leader {
     /// Sets the longest round trip to another replica, which extends the life of the transactions coordinated here.
     pub fn set_round_trip(&mut self, round_trip: Duration) {
         self.round_trip = round_trip;
+    }
+
+    /// Reports the Raft term and index of the last entry in the state that the next inputs see.
+    pub const fn set_applied(&mut self, term: u64, index: u64) {
+        self.position = Some(LogPosition {
+            group: self.config.group,
+            epoch: self.descriptor.epoch,
+            term,
+            index,
+        });
     }
 
     /// Reports the cluster's feature level. The leader's level never falls.
@@ -670,10 +685,14 @@ impl Leader {
     }
 
     fn answer(&mut self, asker: Asker, answer: Answer) {
+        let is_write = matches!(answer, Answer::Data(Ok(_)));
+        let position = self
+            .position
+            .filter(|_| is_write && self.level >= Level::BATCHES);
         self.outputs.push_back(Output::Answer {
             asker,
             answer,
-            payload: Bytes::new(),
+            payload: position.map_or_else(Bytes::new, |at| crate::codec::encode(&at).into()),
         });
     }
 

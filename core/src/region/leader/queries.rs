@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::leases::Wish;
 use super::pending::{Query, Unsure};
 use super::port::{Asker, Output};
-use super::{Job, Leader, directories};
+use super::{Job, Leader, directories, prefetch};
 use crate::attr::{Attr, FileKind};
 use crate::error::FsError;
 use crate::place::Ino;
@@ -42,6 +42,9 @@ impl Leader {
             return Ok(());
         }
         match query.request.body.clone() {
+            RequestBody::MetaQuery(
+                asked @ (MetaQuery::PrefetchFiles { .. } | MetaQuery::PrefetchDir { .. }),
+            ) => prefetch::respond(self, now, state, query, &asked),
             RequestBody::MetaQuery(asked) => self.run_meta(now, state, query, &asked),
             RequestBody::DataQuery(asked) => self.run_data(now, state, query, &asked),
             RequestBody::Txn(TxnRequest::Outcome { txn, abort_if_old }) => {
@@ -206,11 +209,12 @@ impl Leader {
         match query::data(state, asked)? {
             DataFound::Reply(reply, payload) => {
                 let term = self.config.term;
-                let reads = matches!(asked, DataQuery::Read { .. });
-                let reply = if reads {
-                    DataReply::Read { term }
-                } else {
-                    reply
+                let reply = match (asked, self.position) {
+                    (DataQuery::ReadAt { .. }, Some(position)) => DataReply::Confirmed(position),
+                    (DataQuery::Read { .. } | DataQuery::ReadAt { .. }, _) => {
+                        DataReply::Read { term }
+                    }
+                    (_, _) => reply,
                 };
                 self.answer_data(query.asker, Ok(reply), payload);
             }
@@ -249,6 +253,8 @@ fn wanted_lease(asked: &MetaQuery, reply: &MetaReply) -> Option<(Ino, LeaseKind,
         MetaQuery::Lookup { lease: None, .. }
         | MetaQuery::GetAttr { .. }
         | MetaQuery::Map { .. }
+        | MetaQuery::PrefetchFiles { .. }
+        | MetaQuery::PrefetchDir { .. }
         | MetaQuery::ReadLink { .. }
         | MetaQuery::ReadDir { .. }
         | MetaQuery::GetXattr { .. }
@@ -272,6 +278,7 @@ fn shown(reply: &MetaReply) -> impl Iterator<Item = &Attr> + '_ {
         | MetaReply::Granted(_)
         | MetaReply::Batch(_)
         | MetaReply::Map { .. }
+        | MetaReply::Grants(_)
         | MetaReply::Content { .. }
         | MetaReply::Bytes(_)
         | MetaReply::Names(_)

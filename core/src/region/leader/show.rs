@@ -58,6 +58,7 @@ impl Leader {
                 names.extend(entries.iter().map(|entry| listed(*dir, entry)));
                 attrs.extend(entries.iter().filter_map(|entry| entry.attr.clone()));
             }
+            (_, MetaReply::Grants(grants)) => attrs.extend(grants.iter().map(|it| it.attr.clone())),
             (_, MetaReply::Part(part)) => parts.push(*part),
             (_, _) => {}
         }
@@ -241,6 +242,7 @@ fn seen_in(reply: &MetaReply) -> Option<Seen> {
         | MetaReply::Granted(_)
         | MetaReply::Batch(_)
         | MetaReply::Map { .. }
+        | MetaReply::Grants(_)
         | MetaReply::Content { .. }
         | MetaReply::Bytes(_)
         | MetaReply::Names(_)

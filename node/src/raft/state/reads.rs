@@ -3,16 +3,19 @@
 //! Owns what a failed read makes of the replica, and the question whether a read would wait for the disk: whoever serves
 //! others meanwhile has it fetched first. Deliberately knows nothing of who asks.
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use polyfs_core::ids::GroupId;
 use polyfs_core::region;
 use polyfs_core::region::command::Descriptor;
 use polyfs_core::region::kv::{KvError, KvRead};
 use polyfs_core::region::split::{self, Split};
-use polyfs_core::request::ChunkName;
+use polyfs_core::request::{ChunkName, Request};
+use polyfs_core::security::Rights;
 
 use super::GroupState;
 use super::fetched::{Fetched, Part};
+use crate::raft::history::term_of;
 use crate::raft::holding::Holding;
 use crate::raft::kv::{ViewKv, chunk_key, failed};
 use crate::runtime::Runtime;
@@ -60,6 +63,24 @@ impl<R: Runtime> GroupState<R> {
             return Err(failed(failure));
         }
         read
+    }
+
+    /// The term and index of the last applied entry.
+    pub(crate) fn applied_entry(&self) -> (u64, u64) {
+        let applied = self.record.lock().applied;
+        applied.map_or((0, 0), |id| (term_of(id), id.index()))
+    }
+
+    /// The data for a read with a log position, if this replica has it intact. May run on any thread.
+    pub(crate) fn serve_read(&self, rights: Option<Rights>, request: &Request) -> Option<Bytes> {
+        // The record changes after the state, so the view includes this entry.
+        let (holding, applied) = (self.holding(), self.applied_entry());
+        let read = self.read(|state| region::replica_read::serve(state, applied, rights, request));
+        // After a snapshot, a split or its removal, the keys that it read may have been partly deleted.
+        let is_intact = self.holding() == holding
+            && self.not_ended().is_ok()
+            && self.shared.poisoned().is_none();
+        read.ok()?.filter(|_| is_intact)
     }
 
     /// What its region is; `None` of the master's group, and of a replica that has nothing yet.

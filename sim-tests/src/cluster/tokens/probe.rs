@@ -79,6 +79,7 @@ impl Contents {
             query(ino, MetaQuery::GetAttr { ino }),
             query(ino, MetaQuery::Map { ino, from: 0 }),
             query(ino, MetaQuery::ListXattr { ino }),
+            query(dir, MetaQuery::PrefetchFiles { first: dir, others: vec![] }),
         ]
     }
 

@@ -1,0 +1,173 @@
+//! Reads that any replica serves from its applied state, without the leader or a read index (P8).
+//!
+//! The reader's lease excludes other writers, and its log position follows all earlier writes to the file. The file's
+//! chunks are therefore the same in every state from that position on.
+
+use bytes::Bytes;
+
+use super::authorize::{self, Verdict};
+use super::kv::{KvError, KvRead};
+use super::query::{self, DataFound};
+use super::record;
+use crate::planted;
+use crate::request::{Answer, DataReply, Request, RequestBody};
+use crate::security::Rights;
+
+/// The response that goes with the data.
+pub const SERVED: Answer = Answer::Data(Ok(DataReply::Done));
+
+/// The data for a request, or `None` if only the leader may respond. `state` includes the entry with this term and index.
+/// `rights` are those of the sender's token.
+///
+/// # Errors
+/// When the state cannot be read.
+pub fn serve(
+    state: &dyn KvRead,
+    (term, index): (u64, u64),
+    rights: Option<Rights>,
+    request: &Request,
+) -> Result<Option<Bytes>, KvError> {
+    let (RequestBody::DataQuery(read), Some(position)) =
+        (&request.body, request.body.read_position())
+    else {
+        return Ok(None);
+    };
+    // After a rollback, a later term may belong to a history that lacks the position.
+    let has_applied = term == position.term && index >= position.index;
+    if !has_applied && !planted!("lagging_replica_reads") {
+        return Ok(None);
+    }
+    // A read that is retried after a split carries a position in another region's log.
+    let is_this_log = position.group == request.header.group
+        && position.epoch == request.header.epoch
+        && position.epoch == record::descriptor(state)?.epoch;
+    if !is_this_log && !planted!("replica_ignores_epoch") {
+        return Ok(None);
+    }
+    if let Some(rights) = rights
+        && authorize::check(state, rights, request)? != Verdict::Allow
+    {
+        return Ok(None);
+    }
+    Ok(match query::data(state, read)? {
+        DataFound::Reply(_, bytes) => Some(bytes),
+        DataFound::RaiseFence { .. } | DataFound::Refused(_) | DataFound::Error(_) => None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{Epoch, Fence, GroupId, Renewal, SessionId, VolumeId};
+    use crate::place::{Ino, Places};
+    use crate::region::command::Descriptor;
+    use crate::region::mem::MemKv;
+    use crate::region::{data, found};
+    use crate::request::{
+        Aside, ChunkName, ChunkRead, DataOp, DataQuery, Header, LogPosition, Space,
+    };
+    use crate::time::Timestamp;
+
+    const CHUNK: ChunkName = ChunkName {
+        ino: Ino(7),
+        version: 2,
+        number: 0,
+    };
+    const AT: LogPosition = LogPosition {
+        group: GroupId(4),
+        epoch: Epoch(2),
+        term: 3,
+        index: 9,
+    };
+
+    /// Whether a replica in epoch 2, whose chunk has fence 1, serves a read.
+    fn serves(
+        applied: (u64, u64),
+        position: LogPosition,
+        fence: u64,
+        rights: Option<Rights>,
+    ) -> bool {
+        let mut state = MemKv::default();
+        let descriptor = Descriptor {
+            space: Space::Data,
+            places: Places::ALL,
+            epoch: AT.epoch,
+        };
+        found(&mut state, &descriptor, None).unwrap();
+        let write = DataOp::Write {
+            chunk: CHUNK,
+            fence: Fence(1),
+            offset: 0,
+        };
+        data::apply(&mut state, Timestamp::default(), &write, &"data".into()).unwrap();
+        let header = Header {
+            group: AT.group,
+            epoch: position.epoch,
+            session: SessionId(1),
+            renewal: Renewal(1),
+            slot: None,
+            seen: Timestamp::default(),
+            aside: Aside::default(),
+        };
+        let read = ChunkRead {
+            chunk: CHUNK,
+            fence: Fence(fence),
+            offset: 0,
+            len: 4,
+            absent_is_hole: false,
+        };
+        let body = RequestBody::DataQuery(DataQuery::ReadAt {
+            read,
+            position: Some(position),
+        });
+        let bytes = serve(&state, applied, rights, &Request { header, body }).unwrap();
+        bytes.inspect(|bytes| assert_eq!(bytes, "data")).is_some()
+    }
+
+    #[test]
+    fn a_replica_serves_only_positions_that_it_has_applied() {
+        let served =
+            [(3, 9), (3, 10), (3, 8), (2, 10), (4, 10)].map(|applied| serves(applied, AT, 1, None));
+        assert_eq!(served, [true, true, false, false, false]);
+    }
+
+    #[test]
+    fn a_position_is_valid_only_in_its_region_and_epoch() {
+        assert!(!serves(
+            (3, 9),
+            LogPosition {
+                epoch: Epoch(1),
+                ..AT
+            },
+            1,
+            None
+        ));
+        assert!(!serves(
+            (3, 9),
+            LogPosition {
+                group: GroupId(5),
+                ..AT
+            },
+            1,
+            None
+        ));
+    }
+
+    #[test]
+    fn another_fence_is_left_to_the_leader() {
+        assert!(!serves((3, 9), AT, 0, None));
+        assert!(!serves((3, 9), AT, 2, None));
+    }
+
+    #[test]
+    fn a_token_reads_only_its_own_volume() {
+        let token = |volume| {
+            Some(Rights {
+                volume,
+                read_only: true,
+            })
+        };
+        assert!(serves((3, 9), AT, 1, token(CHUNK.volume())));
+        assert!(!serves((3, 9), AT, 1, token(VolumeId(77))));
+    }
+}

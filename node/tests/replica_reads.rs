@@ -1,0 +1,145 @@
+//! Which replicas serve a read with a log position, and how a mount finds those on its machine.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::channel::oneshot;
+use polyfs_core::ids::{Fence, NodeId};
+use polyfs_core::region::command::CommandBody;
+use polyfs_core::region::replica_read::SERVED;
+use polyfs_core::request::{
+    Answer, ChunkRead, DataOp, DataQuery, DataReply, LogPosition, RequestBody, Space,
+};
+use polyfs_node::wire::Reply;
+
+use crate::support::handmade::{found_cluster, outside};
+use crate::support::once;
+use crate::support::world::{DATA, NODES, World, chunk, name, request};
+
+const LEN: u32 = 128 << 10;
+
+async fn read(world: &World, node: u64, position: Option<LogPosition>) -> (Reply, Bytes) {
+    let read = ChunkRead {
+        chunk: chunk(0),
+        fence: Fence(0),
+        offset: 0,
+        len: LEN,
+        absent_is_hole: false,
+    };
+    let mut request = request(
+        1,
+        RequestBody::DataQuery(DataQuery::ReadAt { read, position }),
+    );
+    request.header.group = DATA;
+    let (sender, response) = oneshot::channel();
+    let answer = Box::new(move |reply, bytes| drop(sender.send((reply, bytes))));
+    world.nodes[&node].request(request, Bytes::new(), answer);
+    response.await.expect("each request has a response")
+}
+
+/// The first byte that a replica serves; `None` if it refuses, which must not take time.
+async fn served(world: &World, node: u64, position: LogPosition) -> Option<u8> {
+    let response =
+        tokio::time::timeout(Duration::from_millis(5), read(world, node, Some(position)));
+    let (reply, bytes) = response.await.expect("a follower never waits");
+    matches!(reply, Reply::Answer(answer) if answer == SERVED).then(|| bytes[0])
+}
+
+/// Fills the chunk with a byte. Returns a position after that, and the leader.
+async fn write(world: &World, byte: u8) -> (LogPosition, u64) {
+    let write = CommandBody::Data(DataOp::Write {
+        chunk: chunk(0),
+        fence: Fence(0),
+        offset: 0,
+    });
+    world
+        .order(DATA, byte.into(), write, vec![byte; LEN as usize].into())
+        .await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    for node in 1..=NODES {
+        if let (Reply::Answer(Answer::Data(Ok(DataReply::Confirmed(at)))), _) =
+            read(world, node, None).await
+        {
+            return (at, node);
+        }
+    }
+    panic!("no leader confirms a read");
+}
+
+/// A world, a follower that has served a read, and that read's position.
+async fn serving(seed: u64) -> (World, u64, LogPosition) {
+    let world = World::new(seed).await;
+    world.found(DATA, Space::Data).await;
+    let (position, leader) = write(&world, 1).await;
+    let follower = 1 + leader % NODES;
+    assert_eq!(served(&world, follower, position).await, Some(1));
+    (world, follower, position)
+}
+
+fn partition(world: &World, node: u64) {
+    for other in (1..=NODES).filter(|other| *other != node) {
+        world.fabric.cut(&name(node), &name(other), true);
+    }
+}
+
+#[test]
+fn a_partitioned_follower_serves_only_what_it_has_applied() {
+    once(async {
+        let (world, follower, first) = serving(1).await;
+        partition(&world, follower);
+        let (second, _) = write(&world, 2).await;
+        assert_eq!(served(&world, follower, first).await, Some(1));
+        assert_eq!(served(&world, follower, second).await, None);
+    });
+}
+
+#[test]
+fn a_follower_that_may_have_been_rolled_back_refuses() {
+    once(async {
+        let (mut world, follower, position) = serving(2).await;
+        partition(&world, follower);
+        world.nodes[&follower]
+            .replica(DATA)
+            .expect("it runs")
+            .hold_back();
+        assert_eq!(served(&world, follower, position).await, None);
+        // After a restart no leader has compared its history yet.
+        world.nodes[&follower]
+            .checkpoint()
+            .await
+            .expect("the disk works");
+        world.kill(follower).await;
+        partition(&world, follower);
+        world.start(follower).await;
+        assert_eq!(served(&world, follower, position).await, None);
+    });
+}
+
+#[test]
+fn a_damaged_follower_refuses() {
+    once(async {
+        let (world, follower, position) = serving(3).await;
+        let disk = &world.dirs[&follower];
+        let at = disk.image("data-0000").iter().position(|byte| *byte == 1);
+        disk.flip("data-0000", at.expect("the extent was written"), 4);
+        assert_eq!(served(&world, follower, position).await, None);
+    });
+}
+
+#[test]
+fn a_mount_recognises_a_node_on_its_machine_under_another_address() {
+    once(async {
+        let world = World::new(4).await;
+        found_cluster(&world).await;
+        for (machine, local) in [
+            (format!("{}.container", name(2)), vec![NodeId(2)]),
+            ("c1".into(), vec![]),
+        ] {
+            let access = outside(&world, &machine).await;
+            for node in 1..=NODES {
+                access.links().reach(NodeId(node)).await.expect("it runs");
+            }
+            assert_eq!(access.links().local_nodes(), local);
+        }
+    });
+}
