@@ -277,7 +277,7 @@ impl World {
             }
             let event = self.next_event();
             if let Some(mark) = super::marks::of(&event) {
-                self.marks.note(mark);
+                self.mark(mark);
             }
             if let Some(deferral) = &mut self.deferral {
                 deferral.observe(&event);
@@ -721,7 +721,7 @@ impl World {
     }
 
     pub(super) fn mark(&mut self, mark: &'static str) {
-        self.marks.note(mark);
+        if !self.deferral.as_mut().is_some_and(|it| it.takes_mark(mark)) { self.marks.note(mark); }
     }
 }
 

@@ -104,7 +104,7 @@ fn crash_seeds_calm() {
 
 #[test]
 fn crash_seeds_crowded() {
-    passes(Weather::Crowded, &["directory lease recalled"]);
+    passes(Weather::Crowded, &["directory recalled"]);
 }
 
 #[test]
