@@ -19,6 +19,8 @@ use crate::time::{Instant, Timestamp};
 
 /// How long a change waits for others to join its batch.
 const LINGER: Duration = Duration::from_millis(5);
+/// The time between batches that are neither full nor awaited, so that a slow writer's files share them too.
+const INTERVAL: Duration = Duration::from_millis(50);
 /// A batch's size doubles from here while commits are quick. On a slow link, a large request would time out.
 const BATCH_BYTES_MIN: usize = 8 << 10;
 const DOUBLINGS_MAX: u32 = 5;
@@ -221,7 +223,7 @@ impl Queue {
         Some(if is_urgent {
             first.since
         } else {
-            first.since.max(self.sent) + LINGER
+            (first.since + LINGER).max(self.sent + INTERVAL)
         })
     }
 
@@ -238,8 +240,9 @@ impl Queue {
             numbers.push(*number);
             batch.push(entry.timed.clone());
         }
-        // The changes that did not fit follow at once.
-        if self.sendable().nth(numbers.len()).is_some() {
+        // The changes that did not fit, or that wait behind a chunk, follow without delay.
+        let mut ready = self.entries.values().filter(|entry| !entry.awaits_chunk);
+        if ready.nth(numbers.len()).is_some() {
             self.hurry(self.last);
         }
         (self.in_flight, self.sent) = (numbers, now);

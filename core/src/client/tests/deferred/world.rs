@@ -147,8 +147,10 @@ impl World {
     pub(super) fn expire_session(&mut self) {
         let session = SessionId(1);
         self.ended.insert(session);
-        self.lead(Input::SessionOver { session });
-        self.pass(3000);
+        for _ in 0..4 {
+            self.lead(Input::SessionOver { session });
+            self.pass(1000);
+        }
         self.drops = |_| false;
     }
 
