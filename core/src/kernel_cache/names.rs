@@ -27,9 +27,10 @@ pub const LIFE_UNCONFIRMED: Duration = Duration::from_millis(570);
 pub const BACKOFF: Duration = Duration::from_secs(10);
 /// With this many directories in backoff, no name is cached.
 const BACKOFFS_MAX: usize = 4;
-/// A name is cached from this many lookups in a row, each within [`STREAK_GAP`] of the last.
+/// A name is cached from this many lookups in a row, each within [`STREAK_GAP`] of the last one or its timeout. Caching
+/// costs a GETATTR, which rarer use would not repay.
 const STREAK: u32 = 4;
-const STREAK_GAP: Duration = Duration::from_millis(100);
+const STREAK_GAP: Duration = Duration::from_millis(15);
 const GRANTS_MAX: usize = 256;
 /// Bounds the lookups that one change of a directory causes.
 const GRANTS_PER_DIR_MAX: usize = 48;
@@ -64,7 +65,7 @@ struct Grant {
 #[derive(Debug, Default)]
 struct History {
     streak: u32,
-    looked_up: Instant,
+    streak_ends: Instant,
     granted: Option<Ino>,
     verified: Option<(DirVersion, Ino)>,
 }
@@ -166,14 +167,16 @@ impl KernelNames {
                 .retain(|entry, _| grants.iter().any(|grant| grant.entry == *entry));
         }
         let history = self.history.entry(entry.clone()).or_default();
-        if now > history.looked_up + STREAK_GAP {
+        if now > history.streak_ends {
             history.streak = 0;
         }
-        (history.streak, history.looked_up) = (history.streak.saturating_add(1), now);
+        history.streak = history.streak.saturating_add(1);
+        history.streak_ends = now + STREAK_GAP;
         if !is_allowed || history.streak < self.streak {
             return None;
         }
         history.granted = Some(child);
+        history.streak_ends = now + TIMEOUT + STREAK_GAP;
         self.last.0 += 1;
         self.grants.push(Grant {
             id: self.last,

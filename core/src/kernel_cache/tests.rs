@@ -44,9 +44,9 @@ fn cached() -> KernelNames {
 #[test]
 fn only_existing_names_in_frequent_use_are_cached() {
     let mut names = KernelNames::default();
-    let granted = [0, 1, 2, 3, 500]
+    let granted = [0, 1, 2, 3, 40, 100]
         .map(|ms| look_up(&mut names, START + Duration::from_millis(ms)).is_some());
-    assert_eq!(granted, [false, false, false, true, false]);
+    assert_eq!(granted, [false, false, false, true, true, false]);
     let mut names = cached();
     names.begin_lookup(CALLER, DIR, START);
     assert_eq!(names.end_lookup(CALLER, None, START), None);

@@ -153,8 +153,8 @@ impl MetadataCache {
         if let Some(attr) = self.views.attr(dir, now).cloned()
             && attr.kind == FileKind::Directory
             && sole_region(regions, dir).is_some()
-            && self.listings.get(&attr).is_none()
             && let Some(names) = self.views.mark_complete(dir, now)
+            && self.listings.get(&attr).is_none()
             && let Some(sorted) = listings::sort(attr.salt, names)
         {
             self.listings.insert(&attr, sorted);

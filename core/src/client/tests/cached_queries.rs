@@ -169,16 +169,17 @@ fn views_say_nothing_of_xattrs_below_level_5() {
 }
 
 #[test]
-fn a_listed_directory_needs_no_query_until_it_is_recalled() {
+fn a_listed_directory_needs_no_query_until_another_mount_changes_it() {
     let real = &mut cluster(Level::BATCHES);
-    for number in 0..1100 {
+    for number in 0..300 {
         create(real, &format!("f{number}"));
     }
     for name in ["x", "y"] {
+        create(real, &format!("before {name}"));
         recall_view(real, ROOT);
         queries(real);
         let fetched = list(real);
-        assert!(queries(real) >= 5);
+        assert!(queries(real) >= 3);
         assert_eq!(
             real.call(Call::Lookup {
                 dir: ROOT,
