@@ -26,7 +26,7 @@ pub const DEFERRED_MARKS: &Table = &[(
         "several changes in one request",
         "deferred changes resent to another region",
         "directory recalled",
-"recall of a directory lost",
+        "recall of a directory lost",
         "mount died with deferred changes",
         "loss of deferred changes reported",
         "deferral switched off with changes queued",
@@ -61,6 +61,111 @@ impl Deferral {
     pub(super) fn observe(&mut self, event: &Event) {
         let mark =
             match event {
+                Event::Request { request, .. } => match &request.body {
+                    RequestBody::MetaOp(MetaOp::Deferred(DeferredOp::Apply {
+                        changes, ..
+                    })) if changes.len() > 1 => "several changes in one request",
+                    _ => return,
+                },
+                Event::Answer { answer, .. } if asks_to_resend(answer) => {
+                    "deferred changes resent to another region"
+                }
+                _ => return,
+            };
+        self.marks.note(mark);
+    }
+
+    /// Counts a mark if it is one of [`DEFERRED_MARKS`].
+    pub(super) fn takes_mark(&mut self, mark: &'static str) -> bool {
+        let is_own = DEFERRED_MARKS
+            .iter()
+            .any(|(_, marks)| marks.contains(&mark));
+        if is_own {
+            self.marks.note(mark);
+        }
+        is_own
+    }
+
+    fn has_queued(&self, client: ClientId) -> bool {
+        self.stats
+            .get(&client)
+            .is_some_and(|stats| stats.queued > 0)
+    }
+}
+
+fn asks_to_resend(answer: &Answer) -> bool {
+    match answer {
+        Answer::Viewed(answer, _) => asks_to_resend(answer),
+        Answer::Meta(Ok(MetaReply::Deferred(DeferredReply::Applied { stop, .. }))) => {
+            *stop == Some(Stop::Resend)
+        }
+        _ => false,
+    }
+}
+
+impl World {
+    /// Makes the volume defer metadata, with short breaks. Call it before the run.
+    pub fn defer_metadata(&mut self, programs: Programs) {
+        self.deferral = Some(Deferral {
+            programs,
+            is_on: true,
+            bursts: BTreeMap::new(),
+            stats: BTreeMap::new(),
+            expired: None,
+            reader: None,
+            marks: Marks::of(DEFERRED_MARKS),
+        });
+    }
+
+    /// How often each of [`DEFERRED_MARKS`] was met.
+    #[must_use]
+    pub fn deferred_marks(&self) -> Marks {
+        self.deferral.as_ref().map_or_else(
+            || Marks::of(DEFERRED_MARKS),
+            |deferral| deferral.marks.clone(),
+        )
+    }
+
+    /// After the run on a deferred volume: ends all faults, and lets a new mount read everything.
+    pub fn read_back(&mut self, limit: Duration) {
+        let (root, last) = (self.root(), self.clients.keys().next_back());
+        let reader = ClientId(last.map_or(0, |last| last.0) + 1);
+        let Some(deferral) = &mut self.deferral else {
+            return;
+        };
+        deferral.reader = Some(reader);
+        deferral.bursts.insert((reader, 0), Burst::reader(root));
+        self.heal();
+        self.calls_left = 1;
+        self.mount(reader);
+        self.run(limit);
+    }
+
+    /// The next call of a thread.
+    pub(super) fn next_of_program(&mut self, client: ClientId, thread: u32) -> Option<Call> {
+        let root = self.root();
+        let Some(deferral) = &mut self.deferral else {
+            return self.draw_call(client);
+        };
+        if let Some(reader) = deferral.reader {
+            let program = deferral
+                .bursts
+                .get_mut(&(client, thread))
+                .filter(|_| client == reader)?;
+            let call = program.next_call();
+            self.calls_left = call.is_some().into();
+            return call;
+        }
+        if self
+            .random
+            .random_ratio(1, if deferral.is_on { 400 } else { 20 })
+        {
+            deferral.is_on = !deferral.is_on;
+            if !deferral.is_on && deferral.has_queued(client) {
+                deferral
+                    .marks
+                    .note("deferral switched off with changes queued");
+            }
         }
         let settings = VolumeSettings::default().with(Setting::DeferredMetadata, deferral.is_on);
         self.clients

@@ -721,7 +721,9 @@ impl World {
     }
 
     pub(super) fn mark(&mut self, mark: &'static str) {
-        if !self.deferral.as_mut().is_some_and(|it| it.takes_mark(mark)) { self.marks.note(mark); }
+        if !self.deferral.as_mut().is_some_and(|it| it.takes_mark(mark)) {
+            self.marks.note(mark);
+        }
     }
 }
 
