@@ -31,7 +31,7 @@ use polyfs_core::level::Level;
 use polyfs_core::limits::{LEASE_TERM, RAFT_ELECTION_MIN};
 use polyfs_core::region::kv::{KvError, KvRead};
 use polyfs_core::region::leader::port::{Asker, Input, Output, Token};
-use polyfs_core::request::{Answer, Assertion, Leadership, Refusal, Request};
+use polyfs_core::request::{Answer, Assertion, DataQuery, Leadership, Refusal, Request};
 use polyfs_core::security::Rights;
 use polyfs_core::time::{Instant, Now};
 
