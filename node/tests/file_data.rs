@@ -190,17 +190,8 @@ fn a_copy_on_a_full_disk_fails_without_growing_the_file() {
             create(&mount, "a", &noise(MIB)).await,
             create(&mount, "b", &[7; 5000]).await,
         );
-        leave_room(&cluster.dirs[&1], 0);
-        for number in 0.. {
-            if mount
-                .try_write(mount.root, &number.to_string(), &noise(MIB))
-                .await
-                .is_err()
-            {
-                break;
-            }
-            sleep(Duration::from_secs(1)).await;
-        }
+        cluster.nodes[&1].offer_at_most(0);
+        sleep(Duration::from_secs(3)).await;
         assert_eq!(copy(&mount, source, target).await, Err(FsError::NoSpace));
         assert!(mount.read(mount.root, "b").await == vec![7; 5000]);
     });

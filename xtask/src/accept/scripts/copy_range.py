@@ -40,7 +40,10 @@ def whole_file(source: int) -> int:
 
 
 def cached_and_mapped_pages() -> None:
-    source, target = create(ONE / "mapped", DATA), create(ONE / "cached", b"x" * 3 * MIB)
+    source, target = (
+        create(ONE / "mapped", DATA),
+        create(ONE / "cached", b"x" * 3 * MIB),
+    )
     expect("cached", b"x" * 3 * MIB)
     with mmap.mmap(source, 0) as before, mmap.mmap(target, 0) as after:
         before[7:10], after[:9] = b"new", b"123456789"
