@@ -13,6 +13,7 @@ use super::state::{Deferral, Miss};
 use crate::attr::{Attr, FileKind};
 use crate::client::content::context::ContentContext;
 use crate::client::content::deferred_files;
+use crate::client::metadata::cache::keeps_xattrs;
 use crate::client::metadata::views::ViewKey;
 use crate::client::port::CallId;
 use crate::client::requests::pending::Owner;
@@ -182,6 +183,9 @@ pub(super) fn enqueue(
     views.sort_unstable();
     views.dedup();
     cx.metadata.views.begin_mutation(&views);
+    if !keeps_xattrs(&RequestBody::MetaOp(change.to_op())) {
+        cx.metadata.views.forget_xattrs(&views);
+    }
     layer.queue.push(TimedChange { time, change }, views, now);
 }
 
