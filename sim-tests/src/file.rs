@@ -89,7 +89,12 @@ impl<'a> File<'a> {
     }
 
     /// copy_file_range(2) from the same offset of `source`. Returns the bytes copied.
-    pub(crate) async fn copy_from(&self, source: &Self, offset: usize) -> Result<usize, FsError> {
+    pub(crate) async fn copy_from(
+        &self,
+        source: &Self,
+        offset: usize,
+        len: u64,
+    ) -> Result<usize, FsError> {
         let offset = offset as u64;
         let copy_from = Some(CopySource {
             ino: source.ino,
@@ -100,7 +105,7 @@ impl<'a> File<'a> {
             ino: self.ino,
             handle: self.handle,
             offset,
-            len: 1 << 30,
+            len,
             mode: AllocateMode::Extend,
         };
         match ask_with(

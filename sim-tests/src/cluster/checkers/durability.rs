@@ -169,19 +169,29 @@ impl Promises {
             let name = name.to_string().into();
             ask(client, Call::Unlink { dir, name }).await?;
         } else {
-            self.copy(client, dir, name).await?;
+            self.copy(runtime, client, dir, name).await?;
         }
         Ok(())
     }
 
-    /// Copies a finished file between the nodes, as far as the client does that.
-    async fn copy(&self, client: &ClientHandle, dir: Ino, name: u64) -> Result<(), FsError> {
+    /// Copies a finished file between the nodes, until the client falls back. Unaligned steps with pauses meet more faults.
+    async fn copy(
+        &self,
+        runtime: &SimRuntime,
+        client: &ClientHandle,
+        dir: Ino,
+        name: u64,
+    ) -> Result<(), FsError> {
         let source = File::open(client, dir, &name.to_string()).await?;
         let target = File::open(client, dir, &format!("{name}.copy")).await?;
         let mut copied = 0;
         loop {
             self.0.lock().copies.insert(name, copied);
-            match target.copy_from(&source, copied).await {
+            runtime
+                .sleep(Duration::from_millis(runtime.random() % PAUSE))
+                .await;
+            let len = (64 << 10) + runtime.random() % (512 << 10);
+            match target.copy_from(&source, copied, len).await {
                 Ok(0) | Err(FsError::Unsupported) => break,
                 bytes => copied += bytes?,
             }
