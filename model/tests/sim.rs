@@ -244,13 +244,11 @@ fn tell(world: &World) {
 }
 
 /// What each part of the usual range must have exercised.
-const CALM_MARKS: [&str; 20] = [
+const CALM_MARKS: [&str; 18] = [
     "locks delegated",
     "locked without asking",
     "locks returned at close",
     "answered by the kernel",
-    "cached name verified",
-    "name resolved by the kernel",
     "view granted",
     "answered from a view",
     "read without a round",
@@ -457,6 +455,37 @@ fn acls_temporary_files_and_whiteouts_are_linearizable() {
                 panic!("seed {seed} ({}) failed: {}", weather.name(), failure.text);
             }
         }
+    }
+}
+
+/// On a fast network, where changes complete while a name is cached.
+#[test]
+fn names_that_the_kernel_caches_are_linearizable() {
+    let count = std::env::var_os("POLYFS_SEEDS").map_or(12, |_| usize::MAX);
+    let mut marks = Marks::of(MARKS);
+    for weather in [Weather::Crowded, Weather::Stormy, Weather::Regrown] {
+        for seed in seeds(weather).take(count) {
+            let config = Config {
+                mix: Mix::Directories,
+                delay_max: Duration::from_micros(300),
+                ..config(seed, weather)
+            };
+            let mut world = World::new(config, seed);
+            world.repeats_paths = true;
+            if let Err(failure) = judge(&mut world, weather) {
+                tell(&world);
+                panic!("{} seed {seed}: {}", weather.name(), failure.text);
+            }
+            marks.add(world.marks());
+        }
+    }
+    eprintln!("{marks}");
+    for mark in [
+        "cached name found stale",
+        "cached name verified",
+        "name resolved by the kernel",
+    ] {
+        assert!(marks.times(mark) > 0, "not reached: {mark}");
     }
 }
 

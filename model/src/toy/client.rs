@@ -99,6 +99,17 @@ impl Mount {
         }
     }
 
+    /// The next step of a walk through a cached name.
+    fn next_of_walk(&self, now: u64) -> Option<Call> {
+        let ((dir, name), child) = self.dentries.latest(Instant(now))?;
+        let mut stats = [dir, child].into_iter().map(|ino| Call::GetAttr { ino });
+        Some(
+            stats
+                .find(|stat| self.keeps(stat, now).is_none())
+                .unwrap_or(Call::Lookup { dir, name }),
+        )
+    }
+
     /// Its kernel is told attributes, and keeps them as long as it may.
     fn told(&mut self, call: &Call, outcome: &Outcome, now: Now) {
         if let Call::GetAttr { .. } | Call::Lookup { .. } = call
@@ -574,6 +585,12 @@ impl World {
             return None;
         }
         let mount = self.clients.get_mut(&client).expect("a known client");
+        if self.repeats_paths
+            && self.random.random_ratio(1, 2)
+            && let Some(call) = mount.next_of_walk(self.schedule.now())
+        {
+            return Some(call);
+        }
         let workload = mount.workload.as_mut();
         let workload = workload.expect("only mounted clients make calls");
         Some(match &mut self.script {
@@ -597,9 +614,12 @@ impl World {
         let now = self.now();
         let mount = self.clients.get_mut(&client).expect("a known client");
         if mount.dentries.awaits(id) {
+            let is_stale = mount.dentries.is_stale(id, &outcome, now.mono);
             if let Some(attr) = mount.dentries.verify(id, &outcome, now.mono) {
                 mount.keep(&attr, now);
                 self.mark("cached name verified");
+            } else if is_stale {
+                self.mark("cached name found stale");
             }
             return self.verify_names(client);
         }

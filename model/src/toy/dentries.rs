@@ -43,6 +43,12 @@ impl Dentries {
         (now < *expires).then_some(*child)
     }
 
+    /// The entry that stays cached longest, and its inode.
+    pub(super) fn latest(&self, now: Instant) -> Option<(Entry, Ino)> {
+        let (entry, (child, expires)) = self.cached.iter().max_by_key(|(_, dentry)| dentry.1)?;
+        (now < *expires).then(|| (entry.clone(), *child))
+    }
+
     /// A call reaches the adapter.
     pub(super) fn begin(&mut self, thread: Thread, call: &Call, now: Instant) {
         match call {
@@ -116,6 +122,15 @@ impl Dentries {
         let id = CallId(self.next_call);
         self.withheld.insert(id, (attr, check, name.clone()));
         self.lookups.push((id, Call::Lookup { dir, name }));
+    }
+
+    /// Whether this outcome of one of [`Self::lookups`] contradicts the kernel's cache.
+    pub(super) fn is_stale(&self, id: CallId, outcome: &Outcome, now: Instant) -> bool {
+        let cached = self
+            .withheld
+            .get(&id)
+            .and_then(|(attr, _, name)| self.get(attr.ino, name, now));
+        cached.is_some() && cached != directory(outcome)
     }
 
     pub(super) fn awaits(&self, id: CallId) -> bool {

@@ -141,6 +141,7 @@ pub const MARKS: &Table = &[
         "P11",
         &[
             "answered by the kernel",
+            "cached name found stale",
             "cached name verified",
             "name resolved by the kernel",
             "listed from views",

@@ -125,6 +125,8 @@ pub struct World {
     deaths_left: u32,
     /// The next mount dies when it has told of a successful fsync.
     pub(super) dies_synced: bool,
+    /// Half of all calls walk a path that the kernel has cached, if there is one.
+    pub repeats_paths: bool,
     /// Each mount hands its session to a new client after this many calls; 0 for never.
     pub(super) upgrade_every: u64,
     /// The next mount stands still when a lease is recalled from it.
@@ -219,6 +221,7 @@ impl World {
             uses_extensions: false,
             unpacks: false,
             walks_trees: false,
+            repeats_paths: false,
             upgrade_every: 0,
             deferral: None,
             pauses_recalled: false,
