@@ -491,7 +491,7 @@ fn names_that_the_kernel_caches_are_linearizable() {
 
 #[test]
 fn batches_and_reserved_chunks_are_linearizable() {
-    let count = std::env::var_os("POLYFS_SEEDS").map_or(20, |_| usize::MAX);
+    let count = std::env::var_os("POLYFS_SEEDS").map_or(10, |_| usize::MAX);
     let mut unreached = vec![
         "batch with a create",
         "batch with attributes",

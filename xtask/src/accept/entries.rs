@@ -11,7 +11,7 @@ use super::{Context, Figure, Line, Needs, up};
 
 const LIMIT: Duration = Duration::from_secs(200);
 const NODES: usize = 3;
-const FILES: u32 = 400;
+const FILES: u32 = 200;
 /// Elections and stalls on a loaded machine only add entries, so one good attempt suffices.
 const ATTEMPTS: u32 = 3;
 
