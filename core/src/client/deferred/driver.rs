@@ -91,13 +91,19 @@ fn sweep(layer: &mut Deferral, cx: &mut ContentContext<'_>) {
         ownership::close_all(layer, cx);
     }
     let is_full = layer.check_space(cx) == Err(Miss::Retry);
-    let idle = layer
-        .leases
-        .held
-        .iter()
-        .filter(|(_, dir)| !is_full && now >= dir.last_change + IDLE_MAX);
-    for bucket in idle.map(|(bucket, _)| *bucket).collect::<Vec<_>>() {
-        ownership::close(layer, cx, bucket);
+    let idle_for = |span: Duration| -> Vec<_> {
+        let idle = layer
+            .leases
+            .held
+            .iter()
+            .filter(|(_, dir)| now >= dir.last_change + span);
+        idle.map(|(bucket, _)| *bucket).collect()
+    };
+    if !is_full && !idle_for(IDLE_MAX).is_empty() {
+        // Those that would soon follow share the log entry.
+        for bucket in idle_for(IDLE_MAX * 3 / 4) {
+            ownership::close(layer, cx, bucket);
+        }
     }
     if now >= layer.leases.spares_used + IDLE_MAX {
         layer.leases.give_back_spares();
