@@ -52,6 +52,30 @@ pub(super) const fn is_out_of_space(error: FsError) -> bool {
     matches!(error, FsError::NoSpace | FsError::QuotaExceeded)
 }
 
+/// When deferred content committed. A speculative lease that was requested earlier may describe an empty file.
+#[derive(Debug, Default)]
+pub(super) struct DeferredCommits {
+    recent: BTreeMap<Ino, MessageId>,
+    /// Stands for all commits that are no longer listed.
+    older: Option<MessageId>,
+}
+
+impl DeferredCommits {
+    const RECENT_MAX: usize = 4096;
+
+    pub(super) fn record(&mut self, ino: Ino, last: MessageId) {
+        if self.recent.len() >= Self::RECENT_MAX {
+            self.recent.clear();
+            self.older = Some(last);
+        }
+        self.recent.insert(ino, last);
+    }
+
+    pub(super) fn may_follow(&self, ino: Ino, request: MessageId) -> bool {
+        Some(request) <= self.recent.get(&ino).copied().or(self.older)
+    }
+}
+
 /// All files in use.
 #[derive(Debug, Default)]
 pub(in crate::client) struct ContentCache {
@@ -84,8 +108,7 @@ pub(in crate::client) struct ContentCache {
     pub(super) unsaved: UnsavedTracker,
     /// Inodes with uncommitted deferred changes.
     pub(super) deferred: BTreeSet<Ino>,
-    /// A lease that came unasked with the response to this message, or an earlier one, may predate deferred content.
-    pub(super) deferred_commit: Option<MessageId>,
+    pub(super) deferred_commits: DeferredCommits,
     pub(super) last: u64,
 }
 

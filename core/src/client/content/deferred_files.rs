@@ -61,7 +61,7 @@ pub(in crate::client) fn take_over(cx: &mut ContentContext<'_>, attr: Attr, cont
 
 /// Deferred content has committed. A lease that a lookup or a prefetch brought earlier describes an empty file.
 pub(in crate::client) fn content_committed(cx: &mut ContentContext<'_>, ino: Ino) {
-    cx.files.deferred_commit = Some(cx.env.last_message());
+    cx.files.deferred_commits.record(ino, cx.env.last_message());
     if let Some(file) = cx.files.by_ino.get_mut(&ino) {
         file.lease.lapsed = None;
         lease::release(cx, ino);

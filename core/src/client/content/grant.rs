@@ -300,7 +300,8 @@ pub(in crate::client) fn on_lookup(
     grant: Grant,
     route: &Route,
 ) {
-    if cx.files.reporting_orphans.contains(&ino) || Some(route.message) <= cx.files.deferred_commit
+    if cx.files.reporting_orphans.contains(&ino)
+        || cx.files.deferred_commits.may_follow(ino, route.message)
     {
         return;
     }

@@ -20,7 +20,7 @@ use crate::region::leader::port::{Asker, Input, Output};
 use crate::region::leader::{Config, Leader};
 use crate::region::mem::MemKv;
 use crate::region::{self, Root};
-use crate::request::{Answer, ChunkName, DataOp, DataQuery, DataReply, RequestBody, Space};
+use crate::request::{Answer, ChunkName, DataOp, DataReply, RequestBody, Space};
 use crate::time::{Instant, Now, Timestamp};
 use crate::vfs::{Call, Outcome};
 use crate::volume::{Setting, VolumeSettings};
@@ -297,10 +297,10 @@ impl World {
             RequestBody::DataOp(DataOp::Write { chunk, offset, .. }) => {
                 (chunk, offset as usize, payload.len())
             }
-            RequestBody::DataQuery(DataQuery::Read {
-                chunk, offset, len, ..
-            }) => (chunk, offset as usize, len as usize),
-            _ => panic!("the mock lacks {body:?}"),
+            _ => {
+                let read = body.chunk_read().expect("the mock only writes and reads");
+                (read.chunk, read.offset as usize, read.len as usize)
+            }
         };
         let stored = self.chunks.entry(chunk).or_default();
         stored.resize(stored.len().max(start + len), 0);
