@@ -307,9 +307,9 @@ impl ShapedCluster {
         world.now() - began
     }
 
-    /// Kills a node's process while one mount writes and syncs files of `bytes` and another holds a lease and is idle.
+    /// Kills the master's process while one mount writes and syncs files of `bytes` and another holds a lease and is idle.
     /// Returns the longest time that a file took.
-    pub async fn kill_under_writes(&self, node: usize, bytes: usize) -> Duration {
+    pub async fn kill_under_writes(&self, bytes: usize) -> Duration {
         let Course {
             world,
             plan,
@@ -341,7 +341,8 @@ impl ShapedCluster {
         world
             .sleep(Duration::from_millis(world.random() % 500))
             .await;
-        machines.nodes[node].kill();
+        let master = self.course.shared.leader(GroupId::MASTER);
+        machines.nodes[master.expect("there is one")].kill();
         world.sleep(Duration::from_secs(2)).await;
         let (last, longest) = *progress.lock();
         longest.max(true_time() - last.expect("it was waited for"))

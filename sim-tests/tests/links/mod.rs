@@ -118,18 +118,18 @@ fn a_distant_cluster_fails_over_and_catches_up_with_one_snapshot() {
     });
 }
 
-/// Each node is killed in turn, so also the master's; with inline content and with chunks.
+/// In a new cluster the master's node also leads the regions. Content is inline, then in chunks.
 #[test]
 fn a_writer_pauses_at_most_800_ms_when_a_process_is_killed() {
     support::show_log();
     for seed in support::wanted(1..2) {
         let mut longest = Duration::ZERO;
-        for (node, bytes) in (0..3).flat_map(|node| [(node, 4096), (node, 8192)]) {
+        for bytes in [4096, 8192] {
             let pause = World::run(seed, async move |world| {
                 let cluster = ShapedCluster::form(world, shape(1000, 1)).await;
-                cluster.kill_under_writes(node, bytes).await
+                cluster.kill_under_writes(bytes).await
             });
-            println!("seed {seed}, node {node}, {bytes} bytes: {pause:?}");
+            println!("seed {seed}, {bytes} bytes: {pause:?}");
             longest = longest.max(pause);
         }
         assert!((400..800).contains(&longest.as_millis()), "{longest:?}");
