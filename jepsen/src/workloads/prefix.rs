@@ -157,7 +157,10 @@ struct Prefix;
 impl Work for Prefix {
     fn step(&mut self, client: &mut Client, random: &mut ChaCha8Rng) {
         let id = client.unique();
-        client.attempt(|| observe(client));
+        // A recalled directory is not deferred for a while, so most sequences go unobserved.
+        if random.random_ratio(1, 5) {
+            client.attempt(|| observe(client));
+        }
         *NEWEST.lock() = (id, client.mount().0);
         for (index, change) in changes(id).iter().enumerate() {
             let make = || {
