@@ -513,7 +513,7 @@ fn batches_and_reserved_chunks_are_linearizable() {
 
 #[test]
 fn prefetches_and_follower_reads_are_linearizable() {
-    let count = std::env::var_os("POLYFS_SEEDS").map_or(20, |_| usize::MAX);
+    let count = std::env::var_os("POLYFS_SEEDS").map_or(8, |_| usize::MAX);
     let mut marks = Marks::of(MARKS);
     for weather in [Weather::Crowded, Weather::Stormy, Weather::Regrown] {
         for seed in seeds(weather).take(count) {

@@ -163,6 +163,36 @@ fn a_file_that_another_mount_writes_is_skipped() {
 }
 
 #[test]
+fn unlinked_files_and_those_of_another_volume_are_skipped() {
+    let (mut net, mut entries) = flat(8, &[9000]);
+    let other = net.add_volume();
+    entries[4].ino = net.create(other, "foreign", &[1; 9000]);
+    let name = entries[3].name.clone();
+    net.call(WRITER, Call::Unlink { dir: ROOT, name });
+    net.pass(IDLE);
+    let predictor = &mut net.clients[READER].parts.metadata.hints.walk_predictor;
+    predictor.listed(net.now.mono, ROOT, Cookie::DOT_DOT, &entries);
+    grep(&mut net, ROOT, &entries[..2]);
+    assert_eq!(
+        [2, 3, 4, 5].map(|at| reads_of(&net, entries[at].ino)),
+        [1, 0, 0, 1]
+    );
+}
+
+#[test]
+fn the_oldest_unread_bytes_are_evicted() {
+    let (mut net, entries) = flat(150, &[5000]);
+    let files: Vec<_> = entries
+        .iter()
+        .map(|it| net.open(READER, it.ino, false))
+        .collect();
+    for (at, reads) in [(3, 2), (149, 1)] {
+        net.read(files[at], 1);
+        assert_eq!(reads_of(&net, entries[at].ino), reads);
+    }
+}
+
+#[test]
 fn prefetched_bytes_end_with_a_write_on_any_mount() {
     for mount in [READER, WRITER] {
         let (mut net, entries) = flat(8, &[9000]);

@@ -16,7 +16,7 @@ use crate::client::port::{
 use crate::client::{Client, ClientConfig};
 use crate::ids::{Epoch, GroupId, NodeId, Renewal, ReplicaId, SessionId, VolumeId};
 use crate::level::Level;
-use crate::place::{Ino, Places};
+use crate::place::{Bucket, Ino, Place, Places};
 use crate::region::command::Descriptor;
 use crate::region::leader::port::{Asker, Input, Output};
 use crate::region::leader::{Config, Leader};
@@ -181,6 +181,28 @@ impl Replicated {
         net.input(READER, port::Input::Tick);
         net.pass(ROUND_TRIP * 5);
         net
+    }
+
+    /// Adds the root directory of a second volume.
+    pub(super) fn add_volume(&mut self) -> Ino {
+        let ino = Ino::new(Place::new(Bucket(2), 0), 1);
+        let root = Root {
+            ino,
+            salt: SALT,
+            mode: 0o755,
+            uid: 0,
+            gid: 0,
+            volume: VolumeId(2),
+            time: self.now.wall,
+        };
+        let state = &mut self.regions.get_mut(&META).unwrap().state;
+        let (descriptor, level) = (
+            region::descriptor(state).unwrap(),
+            region::level(state).unwrap(),
+        );
+        region::found(state, &descriptor, Some(&root)).unwrap();
+        region::raise_level(state, level).unwrap();
+        ino
     }
 
     /// The follower applies no further entries.
