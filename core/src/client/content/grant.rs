@@ -1,14 +1,11 @@
 //! Installs granted leases and fetches the rest of their chunk maps (P8).
 
-use alloc::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::context::ContentContext;
 use super::inode::{Content, Reservation};
 use super::lease_state::{Held, RecallStage};
 use super::map::ChunkMap;
-use super::positions::ReadPositions;
-use super::prefetch_state::Head;
 use super::{commit, leaders, lease, outage, pages, queue, replies};
 use crate::client::requests::pending::Owner;
 use crate::client::requests::send;
@@ -153,7 +150,6 @@ fn install(cx: &mut ContentContext<'_>, ino: Ino, mut grant: Grant, route: &Rout
     let had_first_chunk = file.content.map.find(0).is_some();
     file.content = Content {
         attr: Some(grant.attr),
-        shown: None,
         number: grant.content,
         inline: grant.inline,
         map: ChunkMap::of(&grant.map),
@@ -167,11 +163,8 @@ fn install(cx: &mut ContentContext<'_>, ino: Ino, mut grant: Grant, route: &Rout
         mtime,
         // The previous holder may have observed it.
         seen: mtime,
-        led: BTreeMap::new(),
-        positions: ReadPositions::default(),
-        head: Head::Absent,
-        no_capability: None,
         fence_is_new: is_fenced || file.content.fence_is_new,
+        ..Content::default()
     };
     if had_first_chunk {
         file.content.use_reservation();
