@@ -130,11 +130,8 @@ impl Workload {
     /// Learns from how a call ended.
     pub fn learn(&mut self, call: &Call, outcome: &Outcome) {
         if let (Some(walk), Ok(Reply::Entries(entries))) = (&mut self.walk, outcome) {
-            for entry in entries
-                .iter()
-                .rev()
-                .filter(|it| it.cookie > Cookie::DOT_DOT)
-            {
+            // Other names belong to programs whose calls are not in the history.
+            for entry in entries.iter().rev().filter(|it| it.name.starts_with(b"n")) {
                 let (ino, flags) = (
                     entry.ino,
                     OpenFlags {

@@ -253,6 +253,10 @@ impl World {
             }
             // Long enough for idle leases to be returned.
             4 => return delay * 200,
+            // Random calls seldom leave anything queued.
+            25..45 if is_exposed && deferral.programs == Programs::Random => {
+                _ = self.kill_mount(client)
+            }
             5..25 => return delay,
             _ => {}
         }
