@@ -24,7 +24,7 @@ pub const DEFERRED_MARKS: &Table = &[(
     &[
         "change deferred",
         "several changes in one request",
-        "deferred changes resent to another region",
+        "batch stopped and continued",
         "directory recalled",
         "recall of a directory lost",
         "mount died with deferred changes",
@@ -59,19 +59,18 @@ pub(super) struct Deferral {
 
 impl Deferral {
     pub(super) fn observe(&mut self, event: &Event) {
-        let mark =
-            match event {
-                Event::Request { request, .. } => match &request.body {
+        let mark = match event {
+            Event::Request { request, .. } => {
+                match &request.body {
                     RequestBody::MetaOp(MetaOp::Deferred(DeferredOp::Apply {
                         changes, ..
                     })) if changes.len() > 1 => "several changes in one request",
                     _ => return,
-                },
-                Event::Answer { answer, .. } if asks_to_resend(answer) => {
-                    "deferred changes resent to another region"
                 }
-                _ => return,
-            };
+            }
+            Event::Answer { answer, .. } if asks_to_resend(answer) => "batch stopped and continued",
+            _ => return,
+        };
         self.marks.note(mark);
     }
 
@@ -97,7 +96,7 @@ fn asks_to_resend(answer: &Answer) -> bool {
     match answer {
         Answer::Viewed(answer, _) => asks_to_resend(answer),
         Answer::Meta(Ok(MetaReply::Deferred(DeferredReply::Applied { stop, .. }))) => {
-            *stop == Some(Stop::Resend)
+            matches!(stop, Some(Stop::Resend | Stop::Distributed))
         }
         _ => false,
     }

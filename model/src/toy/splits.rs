@@ -39,6 +39,8 @@ pub(super) struct Splits {
     heard: usize,
     /// Of all directories that anybody has tried to make.
     salts: BTreeMap<Ino, Salt>,
+    /// Cuts inside a bucket, each with its step in the history.
+    cuts: Vec<(u64, Place)>,
 }
 
 impl Splits {
@@ -47,6 +49,7 @@ impl Splits {
             drawn: 0,
             lines: Vec::new(),
             heard: 0,
+            cuts: Vec::new(),
             salts: BTreeMap::from([(root, salt)]),
         }
     }
@@ -242,11 +245,21 @@ impl World {
         if state.pairs().range(from..to).next().is_some() {
             self.mark("split amid a transaction");
         }
+        if at.cuts_bucket() {
+            self.splits.cuts.push((self.history.step(), at));
+        }
         let salts = self.splits.salts.clone().into_iter();
         for (dir, salt) in salts.filter(|(dir, _)| at.cuts_bucket() && dir.bucket() == at.bucket())
         {
             self.history.cut(dir, salt, at);
             self.mark("directory cut");
+        }
+    }
+
+    /// Records the cuts of directories whose salt only a reply shows, such as those that were deferred or placed by apply.
+    pub(super) fn record_cuts(&mut self) {
+        for (step, at) in std::mem::take(&mut self.splits.cuts) {
+            self.history.cut_after(step, at);
         }
     }
 

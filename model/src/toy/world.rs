@@ -308,6 +308,7 @@ impl World {
             applying.apply(node, usize::MAX);
             self.give_births(group, node);
         }
+        self.record_cuts();
     }
 
     /// Replicas that have not applied all that is committed.
