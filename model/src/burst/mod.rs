@@ -168,6 +168,7 @@ impl Burst {
                     size: FILE_BYTES_MAX,
                 });
             }
+            (Call::Lookup { .. }, _) => {}
             // A file that could not be written replaces nothing.
             (_, Err(_)) => self
                 .planned
@@ -213,6 +214,10 @@ impl Burst {
         if choice < 15 {
             self.names.push((dir, name, FileKind::Regular));
         } else {
+            self.planned.push_back(Call::Lookup {
+                dir,
+                name: CURRENT.into(),
+            });
             self.planned
                 .push_back(calls::rename((dir, name), (dir, CURRENT.into())));
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use polyfs_core::attr::Name;
 use polyfs_core::place::Ino;
 use polyfs_core::vfs::{Call, Reply};
 
@@ -64,7 +65,10 @@ fn incomplete(create: &Event, events: &[Event]) -> Option<String> {
             to_name,
             ..
         } if (from_dir, from) == (dir, name) => Some(
-            (event.client == create.client && event.invoked > written).then_some((to_dir, to_name)),
+            (event.client == create.client
+                && event.invoked > written
+                && promises_content(event, ino, (to_dir, to_name), events))
+            .then_some((to_dir, to_name)),
         ),
         _ => None,
     });
@@ -99,6 +103,22 @@ fn incomplete(create: &Event, events: &[Event]) -> Option<String> {
         content.len(),
         wrong.invoked
     ))
+}
+
+/// Once a file's writes are lost, a rename may still move it, but must not replace another file with it.
+fn promises_content(rename: &Event, ino: Ino, target: (&Ino, &Name), events: &[Event]) -> bool {
+    let until = rename.ended.as_ref().map_or(rename.invoked, |(at, _)| *at);
+    let losses = events
+        .iter()
+        .filter(|event| event.kind == Kind::Lost && subject(&event.call) == Some(ino));
+    losses.map(end).rfind(|at| *at < until).is_none_or(|lost| {
+        events.iter().any(|event| {
+            matches!(&event.call, Call::Lookup { dir, name } if (dir, name) == target)
+                && event.invoked > lost
+                && end(event) < rename.invoked
+                && reply(event).is_some()
+        })
+    })
 }
 
 /// Moves each loss of writes to its earliest moment, which allows no less unless the file is emptied later.

@@ -243,3 +243,33 @@ fn a_renamed_or_synced_file_is_complete() {
     assert_eq!(findings(rename(), 3, 3, b"\0\0\0"), 1);
     assert_eq!(findings(calls::fsync(ino, None), 2, 0, b""), 1);
 }
+
+#[test]
+fn a_file_with_lost_writes_may_move_but_not_replace() {
+    let (ino, handle) = (Ino(2), Handle(2));
+    let findings = |target: u8| {
+        let write = Call::Write {
+            ino,
+            handle,
+            offset: Some(0),
+            data: Bytes::from_static(b"new"),
+            mapped: false,
+        };
+        let case = two_files().call(WRITER, write, Ok(Reply::Written(3)));
+        let mut case = case.done(Call::Flush {
+            ino,
+            handle,
+            owner: LockOwner(1),
+        });
+        case.0.lost(WRITER, ino);
+        let case = case
+            .sees(WRITER, &[2, 3])
+            .done(calls::rename((ROOT, vec![2]), (ROOT, vec![target])));
+        let lookup = Call::Lookup {
+            dir: ROOT,
+            name: vec![target],
+        };
+        incomplete_files(&case.call(READER, lookup, Ok(Reply::Attr(attr(2, 0)))).0).len()
+    };
+    assert_eq!((findings(4), findings(3)), (0, 1));
+}
