@@ -78,13 +78,15 @@ fn incomplete(create: &Event, events: &[Event]) -> Option<String> {
             && event.client == create.client
             && event.invoked > written
     };
+    // The writer also sees a rename that is still deferred.
     let proofs = calls
         .iter()
-        .filter(|event| is_renamed(event) || is_fsync(event));
+        .filter(|event| (is_renamed(event) && event.client != create.client) || is_fsync(event));
     let complete = proofs
         .filter(|event| reply(event).is_some())
         .map(|event| end(event))
-        .min()?;
+        .min()
+        .unwrap_or(u64::MAX);
     let mut later = calls
         .iter()
         .filter(|event| is_renamed(event) || event.invoked > complete);

@@ -215,6 +215,14 @@ fn a_renamed_or_synced_file_is_complete() {
                 owner: LockOwner(1),
             })
             .done(last)
+            .call(
+                WRITER,
+                Call::Lookup {
+                    dir: ROOT,
+                    name: vec![3],
+                },
+                Ok(Reply::Attr(attr(2, 3))),
+            )
             .lose(true);
         let case = case.call(
             READER,
