@@ -22,6 +22,8 @@ impl Level {
     pub const VOLUMES: Self = Self(4);
     /// Batched and deferred metadata operations, prefetching, follower reads and server-side copies.
     pub const BATCHES: Self = Self(5);
+    /// Snapshots, clones, the change log and mirror status.
+    pub const SNAPSHOTS: Self = Self(6);
 }
 
 impl fmt::Display for Level {
@@ -43,7 +45,7 @@ impl Levels {
     /// The levels that this build supports.
     pub const BUILD: Self = Self {
         oldest: Level::FIRST,
-        newest: Level::BATCHES,
+        newest: Level::SNAPSHOTS,
     };
 
     /// Caps the range at `newest`, keeping at least the oldest level.

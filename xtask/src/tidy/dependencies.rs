@@ -16,9 +16,22 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("polyfs-runtime-sim", &["node", "store", "core"]),
     ("polyfs-fuse", &["node", "core"]),
     ("polyfs-docker", &[]),
+    ("polyfs-mirror", &[]),
+    ("polyfs-remotes", &["mirror"]),
+    ("polyfs-briefcase", &["mirror"]),
     (
         "polyfs-cli",
-        &["core", "store", "node", "runtime-tokio", "fuse", "docker"],
+        &[
+            "core",
+            "store",
+            "node",
+            "runtime-tokio",
+            "fuse",
+            "docker",
+            "mirror",
+            "remotes",
+            "briefcase",
+        ],
     ),
     (
         "polyfs-sim-tests",
@@ -27,7 +40,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("polyfs-processes", &[]),
     ("polyfs-timeline", &[]),
     ("polyfs-jepsen", &["model", "core", "processes", "timeline"]),
-    ("polyfs-fuzz", &["core", "store", "node", "model"]),
+    (
+        "polyfs-fuzz",
+        &["core", "store", "node", "model", "mirror", "briefcase"],
+    ),
     ("polyfs-xtask", &["processes"]),
 ];
 
@@ -35,7 +51,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
 const AT_HOME: &[(&str, &[&str], &str)] = &[
     (
         "tokio",
-        &["runtime-tokio", "runtime-sim", "cli", "docker"],
+        &["runtime-tokio", "runtime-sim", "cli", "docker", "remotes"],
         "node is generic over Runtime; async code takes what it needs from there",
     ),
     (

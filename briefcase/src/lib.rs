@@ -1,0 +1,1 @@
+//! An encrypted file tree for removable media.

@@ -1,0 +1,1 @@
+//! One-way and two-way synchronisation of file trees.

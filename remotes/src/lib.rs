@@ -1,0 +1,1 @@
+//! Mirror targets on SFTP, S3 and FTP servers.
