@@ -77,6 +77,7 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<records::RunRecord>("run"),
     Decoder::of::<records::GarbageRecord>("garbage"),
     Decoder::of::<records::Chunk>("chunk"),
+    Decoder::of::<crate::schema::old_pages::OldChunkRecord>("old chunk"),
     Decoder::of::<Vec<SessionId>>("orphan"),
     Decoder::of::<Timestamp>("clock or tombstone"),
 ];

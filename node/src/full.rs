@@ -45,7 +45,10 @@ pub fn is_taken(body: &RequestBody) -> bool {
         RequestBody::MetaOp(op) => !op.footprint().needs_space,
         RequestBody::DataOp(op) => match op {
             DataOp::Write { .. } | DataOp::Scatter { .. } | DataOp::Copy { .. } => false,
-            DataOp::Zero { .. } | DataOp::RaiseFence { .. } | DataOp::Delete { .. } => true,
+            DataOp::Zero { .. }
+            | DataOp::RaiseFence { .. }
+            | DataOp::Delete { .. }
+            | DataOp::DeleteInEras { .. } => true,
         },
     }
 }

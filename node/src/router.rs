@@ -20,6 +20,7 @@ use polyfs_core::request::{
     Answer, Aside, ChunkName, DataOp, DataQuery, Header, MetaOp, MetaQuery, MetaReply, Refusal,
     Request, RequestBody, Space,
 };
+use polyfs_core::snapshot::VolumeEra;
 use polyfs_core::time::Timestamp;
 use polyfs_core::txn::{Decision, TxnReply, TxnRequest};
 use polyfs_core::volume::VolumeOp;
@@ -121,8 +122,17 @@ impl<R: Runtime> Router<R> {
         }
     }
 
-    /// Deletes chunks in the data regions that hold them.
+    /// Deletes chunks of volumes without snapshots in the data regions that hold them.
     pub async fn delete(&self, chunks: Vec<ChunkName>) -> Option<TxnReply> {
+        self.delete_in_eras(chunks, &[]).await
+    }
+
+    /// Deletes chunks, keeping their pages for the snapshots before these eras.
+    pub(crate) async fn delete_in_eras(
+        &self,
+        chunks: Vec<ChunkName>,
+        eras: &[VolumeEra],
+    ) -> Option<TxnReply> {
         let mut by_region: BTreeMap<GroupId, Vec<ChunkName>> = BTreeMap::new();
         for chunk in chunks {
             let line = self.line(Space::Data, chunk.place()).await?;
@@ -131,7 +141,7 @@ impl<R: Runtime> Router<R> {
         let deleted = join_all(
             by_region
                 .into_values()
-                .map(|chunks| self.delete_together(chunks)),
+                .map(|chunks| self.delete_together(chunks, eras)),
         );
         deleted
             .await
@@ -141,13 +151,11 @@ impl<R: Runtime> Router<R> {
     }
 
     /// ... which were one region's when they were looked up.
-    async fn delete_together(&self, mut left: Vec<ChunkName>) -> Option<()> {
+    async fn delete_together(&self, mut left: Vec<ChunkName>, eras: &[VolumeEra]) -> Option<()> {
         while let Some(first) = left.first() {
             let body = |held: Places| {
                 let here = left.iter().filter(|chunk| held.contains(chunk.place()));
-                RequestBody::DataOp(DataOp::Delete {
-                    chunks: here.copied().collect(),
-                })
+                RequestBody::DataOp(DataOp::delete(here.copied().collect(), eras))
             };
             let (Answer::Data(Ok(_)), held) = self.ask(Space::Data, first.place(), body).await?
             else {

@@ -166,7 +166,9 @@ fn is_here(places: Places, body: &CommandBody) -> bool {
             | DataOp::Copy { chunk, .. }
             | DataOp::Zero { chunk, .. }
             | DataOp::RaiseFence { chunk, .. } => places.contains(chunk.place()),
-            DataOp::Delete { chunks } => chunks.iter().all(|chunk| places.contains(chunk.place())),
+            DataOp::Delete { chunks } | DataOp::DeleteInEras { chunks, .. } => {
+                chunks.iter().all(|chunk| places.contains(chunk.place()))
+            }
         },
         CommandBody::Begin { txn, .. }
         | CommandBody::Decide { txn, .. }

@@ -9,7 +9,7 @@ use core::time::Duration;
 
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
-use super::record;
+use super::{era, old_pages, record};
 use crate::error::FsError;
 use crate::ids::Fence;
 use crate::limits::{EXTENT_PAYLOAD_BYTES_MIN, SESSION_RENEWAL, SESSION_TERM};
@@ -80,17 +80,26 @@ pub(super) fn apply(
             put(state, name, Chunk { fence, written })?;
             Ok(Answer::Data(Ok(DataReply::Done)))
         }
-        DataOp::Delete { chunks } => {
-            for name in chunks {
-                state.delete_chunk(name)?;
-                state.delete(&key::chunk(Kind::Chunk, name))?;
-                record::write(state, &key::chunk(Kind::Tombstone, name), &time)?;
+        DataOp::Delete { chunks } => delete(state, time, chunks),
+        DataOp::DeleteInEras { chunks, eras } => {
+            for stamp in eras {
+                era::raise(state, *stamp)?;
             }
-            let limit = TOMBSTONES_PER_STEP + chunks.len() * TOMBSTONES_PER_NEW;
-            drop_old_tombstones(state, time, limit)?;
-            Ok(Answer::Data(Ok(DataReply::Done)))
+            delete(state, time, chunks)
         }
     }
+}
+
+fn delete(state: &mut dyn Kv, time: Timestamp, chunks: &[ChunkName]) -> Result<Answer, KvError> {
+    for name in chunks {
+        old_pages::before_delete(state, name)?;
+        state.delete_chunk(name)?;
+        state.delete(&key::chunk(Kind::Chunk, name))?;
+        record::write(state, &key::chunk(Kind::Tombstone, name), &time)?;
+    }
+    let limit = TOMBSTONES_PER_STEP + chunks.len() * TOMBSTONES_PER_NEW;
+    drop_old_tombstones(state, time, limit)?;
+    Ok(Answer::Data(Ok(DataReply::Done)))
 }
 
 fn put(state: &mut dyn Kv, name: &ChunkName, chunk: Chunk) -> Result<(), KvError> {
@@ -130,6 +139,7 @@ fn under_fence(
     if fence < seen && !planted!("chunk_fence_unchecked") {
         return Ok(Answer::Refused(Refusal::Fenced));
     }
+    old_pages::before_write(state, name, parts)?;
     let after = Chunk {
         fence,
         written: true,
@@ -164,25 +174,12 @@ pub(super) fn list(
         from = key::chunk(Kind::Chunk, name);
         from.push(0);
     }
-    let mut names = Vec::new();
-    for (key, _) in state.scan(&from, &to, limit)? {
-        let (ino, number, version) = (
-            key::number(&key, 0),
-            key::number(&key, 1),
-            key::number(&key, 2),
-        );
-        match (ino, number, version) {
-            (Some(ino), Some(number), Some(version)) => {
-                names.push(ChunkName {
-                    ino: crate::place::Ino(ino),
-                    version,
-                    number,
-                });
-            }
-            _ => return Err(KvError::Corrupt("truncated chunk key".into())),
-        }
-    }
-    Ok(names)
+    let truncated = || KvError::Corrupt("truncated chunk key".into());
+    state
+        .scan(&from, &to, limit)?
+        .iter()
+        .map(|(key, _)| key::chunk_name(key).ok_or_else(truncated))
+        .collect()
 }
 
 #[cfg(test)]

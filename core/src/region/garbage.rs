@@ -2,15 +2,17 @@
 //!
 //! Owns garbage records: the only thing that reclaim works from.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
-use super::record;
+use super::{era, record};
 use crate::place::Ino;
 use crate::planted;
 use crate::request::{ChunkName, Run};
 pub(super) use crate::schema::records::GarbageRecord as Record;
+use crate::schema::snapshot::{Era, VolumeEra};
 use crate::schema::stored::Stored;
 
 /// The names in these runs are freed.
@@ -94,6 +96,18 @@ pub(super) fn list_after(
         })
     });
     Ok(names.take(limit).collect())
+}
+
+/// The region's non-zero eras for the volumes of these names. Only snapshots of earlier eras can refer to them.
+pub(super) fn eras(state: &dyn KvRead, chunks: &[ChunkName]) -> Result<Vec<VolumeEra>, KvError> {
+    let mut eras = Vec::new();
+    for volume in BTreeSet::from_iter(chunks.iter().map(ChunkName::volume)) {
+        let era = era::of(state, volume)?.era;
+        if era > Era(0) && !planted!("delete_without_era") {
+            eras.push(VolumeEra { volume, era });
+        }
+    }
+    Ok(eras)
 }
 
 /// The range of the records that have a name's file and version.

@@ -28,6 +28,7 @@
 //! | 0x21 | transaction record | place, session, slot, sequence | meta |
 //! | 0x30 | chunk | place, ino, chunk number, version | data |
 //! | 0x31 | tombstone | place, ino, chunk number, version | data |
+//! | 0x32 | old chunk | place, ino, chunk number, version, era | data |
 //!
 //! Kinds below 0x10 belong to the region as a whole: a split copies them to both halves. All others belong to a place.
 
@@ -36,6 +37,7 @@ use alloc::vec::Vec;
 use crate::ids::SessionId;
 use crate::place::{Bucket, Cookie, Ino, Place, Places};
 use crate::request::{ChunkName, SlotUse};
+use crate::schema::old_pages::OldChunk;
 use crate::txn::TxnId;
 
 /// The first byte of a key.
@@ -67,6 +69,7 @@ pub enum Kind {
     Txn = 0x21,
     Chunk = 0x30,
     Tombstone = 0x31,
+    OldChunk = 0x32,
 }
 
 /// A key under construction.
@@ -254,6 +257,22 @@ pub fn chunk(kind: Kind, name: &ChunkName) -> Vec<u8> {
         .u64(name.number)
         .u64(name.version)
         .0
+}
+
+/// The record and the page map of a chunk's old version.
+#[must_use]
+pub fn old_chunk(old: &OldChunk) -> Vec<u8> {
+    Key(chunk(Kind::OldChunk, &old.chunk)).u64(old.era.0).0
+}
+
+/// The name in the key of a chunk, tombstone or old chunk; `None` when the key is too short.
+#[must_use]
+pub fn chunk_name(key: &[u8]) -> Option<ChunkName> {
+    Some(ChunkName {
+        ino: Ino(number(key, 0)?),
+        number: number(key, 1)?,
+        version: number(key, 2)?,
+    })
 }
 
 /// First key and end of all keys of a kind that begin with these bytes.

@@ -11,6 +11,7 @@ use thiserror::Error;
 use crate::codec::DecodeError;
 use crate::limits::CHUNK_BYTES;
 use crate::request::ChunkName;
+use crate::schema::old_pages::{OldChunk, PageMask};
 
 /// The store failed. The replica stops: it must not go on with state it can't trust.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -27,6 +28,12 @@ impl From<DecodeError> for KvError {
     fn from(error: DecodeError) -> Self {
         Self::Corrupt(alloc::format!("{error}"))
     }
+}
+
+fn no_old_pages<T>() -> Result<T, KvError> {
+    Err(KvError::Failed(
+        "this store does not keep pages for snapshots".into(),
+    ))
 }
 
 /// A key and its value.
@@ -63,6 +70,26 @@ pub trait KvRead {
         let bytes = u32::try_from(CHUNK_BYTES).expect("a chunk is small");
         Ok(self.read_chunk(chunk, 0, bytes)?.is_some())
     }
+    /// As [`Self::read_chunk`], for an old version.
+    ///
+    /// # Errors
+    /// As [`KvError`].
+    fn read_old_pages(
+        &self,
+        _old: &OldChunk,
+        _offset: u32,
+        _len: u32,
+    ) -> Result<Option<Bytes>, KvError> {
+        no_old_pages()
+    }
+    /// As [`Self::verify_chunk`], for an old version.
+    ///
+    /// # Errors
+    /// As [`KvError`].
+    fn verify_old_pages(&self, old: &OldChunk) -> Result<bool, KvError> {
+        let bytes = u32::try_from(CHUNK_BYTES).expect("a chunk is small");
+        Ok(self.read_old_pages(old, 0, bytes)?.is_some())
+    }
 }
 
 /// Changing region state: what one log entry does becomes durable together or not at all.
@@ -98,4 +125,36 @@ pub trait Kv: KvRead {
     /// # Errors
     /// As [`KvError`].
     fn delete_chunk(&mut self, chunk: &ChunkName) -> Result<(), KvError>;
+    /// Moves pages of a live chunk to an old version, creating that. They become holes in the live chunk, except those in
+    /// `kept`, which is a subset.
+    ///
+    /// # Errors
+    /// As [`KvError`].
+    fn save_pages(
+        &mut self,
+        _old: &OldChunk,
+        _pages: PageMask,
+        _kept: PageMask,
+    ) -> Result<(), KvError> {
+        no_old_pages()
+    }
+    /// Moves pages from one old version to another.
+    ///
+    /// # Errors
+    /// As [`KvError`].
+    fn move_old_pages(
+        &mut self,
+        _from: &OldChunk,
+        _to: &OldChunk,
+        _pages: PageMask,
+    ) -> Result<(), KvError> {
+        no_old_pages()
+    }
+    /// Frees the pages of an old version, if it has any.
+    ///
+    /// # Errors
+    /// As [`KvError`].
+    fn delete_old_pages(&mut self, _old: &OldChunk) -> Result<(), KvError> {
+        no_old_pages()
+    }
 }

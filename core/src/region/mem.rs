@@ -9,8 +9,9 @@ use bytes::Bytes;
 
 use super::key;
 use super::kv::{Kv, KvError, KvRead, Pair};
+use super::old_pages::{OldChunk, PageMask};
 use super::split::Newborn;
-use crate::limits::CHUNK_BYTES;
+use crate::limits::{CHUNK_BYTES, PAGE_BYTES};
 use crate::request::ChunkName;
 
 /// State in memory. Two are equal when they hold the same.
@@ -18,6 +19,29 @@ use crate::request::ChunkName;
 pub struct MemKv {
     pairs: BTreeMap<Vec<u8>, Vec<u8>>,
     chunks: BTreeMap<ChunkName, Vec<u8>>,
+    old_chunks: BTreeMap<OldChunk, Vec<u8>>,
+}
+
+/// A range of bytes, with zeros beyond their end.
+fn read_padded(bytes: &[u8], offset: u32, len: u32) -> Bytes {
+    let rest = bytes.get(offset as usize..).unwrap_or_default();
+    let mut read = vec![0; len as usize];
+    let common = rest.len().min(read.len());
+    read[..common].copy_from_slice(&rest[..common]);
+    read.into()
+}
+
+/// Copies `pages`, and zeroes them in the source unless they are `kept`.
+fn move_pages(from: &mut [u8], to: &mut Vec<u8>, pages: PageMask, kept: PageMask) {
+    let len = from.len();
+    let at = |page: u16| len.min(usize::from(page) * PAGE_BYTES);
+    for range in pages.ranges().map(|it| at(it.start)..at(it.end)) {
+        to.extend_from_slice(&vec![0; range.end.saturating_sub(to.len())]);
+        to[range.clone()].copy_from_slice(&from[range]);
+    }
+    for moved in pages.without(kept).ranges() {
+        from[at(moved.start)..at(moved.end)].fill(0);
+    }
 }
 
 impl MemKv {
@@ -47,12 +71,22 @@ impl MemKv {
         Self {
             pairs: pairs.chain(newborn.records.iter().cloned()).collect(),
             chunks: chunks.collect(),
+            old_chunks: self
+                .old_chunks
+                .extract_if(.., |old, _| places.contains(old.chunk.place()))
+                .collect(),
         }
     }
 
     /// The chunks that have bytes here.
     pub fn chunk_names(&self) -> impl Iterator<Item = ChunkName> {
         self.chunks.keys().copied()
+    }
+
+    /// The number of old chunk versions that have pages here.
+    #[must_use]
+    pub fn old_chunk_count(&self) -> usize {
+        self.old_chunks.len()
     }
 
     /// All pairs, for audits and comparisons.
@@ -83,17 +117,22 @@ impl KvRead for MemKv {
         offset: u32,
         len: u32,
     ) -> Result<Option<Bytes>, KvError> {
-        let Some(bytes) = self.chunks.get(chunk) else {
-            return Ok(None);
-        };
-        let start = usize::try_from(offset)
-            .expect("offsets fit")
-            .min(bytes.len());
-        let len = usize::try_from(len).expect("lengths fit");
-        let mut read = vec![0; len];
-        let there = &bytes[start..bytes.len().min(start + len)];
-        read[..there.len()].copy_from_slice(there);
-        Ok(Some(read.into()))
+        Ok(self
+            .chunks
+            .get(chunk)
+            .map(|it| read_padded(it, offset, len)))
+    }
+
+    fn read_old_pages(
+        &self,
+        old: &OldChunk,
+        offset: u32,
+        len: u32,
+    ) -> Result<Option<Bytes>, KvError> {
+        Ok(self
+            .old_chunks
+            .get(old)
+            .map(|it| read_padded(it, offset, len)))
     }
 }
 
@@ -127,6 +166,38 @@ impl Kv for MemKv {
 
     fn delete_chunk(&mut self, chunk: &ChunkName) -> Result<(), KvError> {
         self.chunks.remove(chunk);
+        Ok(())
+    }
+
+    fn save_pages(
+        &mut self,
+        old: &OldChunk,
+        pages: PageMask,
+        kept: PageMask,
+    ) -> Result<(), KvError> {
+        let to = self.old_chunks.entry(*old).or_default();
+        if let Some(live) = self.chunks.get_mut(&old.chunk) {
+            move_pages(live, to, pages, kept);
+        }
+        Ok(())
+    }
+
+    fn move_old_pages(
+        &mut self,
+        from: &OldChunk,
+        to: &OldChunk,
+        pages: PageMask,
+    ) -> Result<(), KvError> {
+        let mut target = self.old_chunks.remove(to).unwrap_or_default();
+        if let Some(source) = self.old_chunks.get_mut(from) {
+            move_pages(source, &mut target, pages, PageMask::NONE);
+        }
+        self.old_chunks.insert(*to, target);
+        Ok(())
+    }
+
+    fn delete_old_pages(&mut self, old: &OldChunk) -> Result<(), KvError> {
+        self.old_chunks.remove(old);
         Ok(())
     }
 }

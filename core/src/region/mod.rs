@@ -37,6 +37,7 @@ pub(crate) mod lock;
 pub mod map;
 pub mod mem;
 pub mod offline;
+pub mod old_pages;
 pub mod orphan;
 mod plan;
 pub mod query;

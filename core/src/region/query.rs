@@ -413,6 +413,13 @@ pub fn data(state: &dyn KvRead, query: &DataQuery) -> Result<DataFound, KvError>
             let names = data::list(state, places, after, limit)?;
             Ok(DataFound::Reply(DataReply::Chunks(names), Bytes::new()))
         }
+        DataQuery::VerifyOld { after } => {
+            let states = super::old_pages::verify(state, after.as_ref())?;
+            Ok(DataFound::Reply(
+                DataReply::VerifiedOld(states),
+                Bytes::new(),
+            ))
+        }
         DataQuery::Verify { chunks } => {
             let looked_at = chunks.iter().take(VERIFIED_MAX);
             let states = looked_at.map(|chunk| verify(state, chunk)).collect();

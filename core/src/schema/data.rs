@@ -5,7 +5,9 @@ use serde::{Deserialize, Serialize};
 
 use super::header::Leadership;
 use super::ids::{Epoch, Fence, GroupId};
+use super::old_pages::OldChunk;
 use super::place::{Ino, Place};
+use super::snapshot::VolumeEra;
 use crate::limits::CHUNK_BYTES;
 
 /// Identifies a chunk. The name of a freed chunk is never reused (P9).
@@ -104,6 +106,8 @@ pub enum DataQuery {
         read: ChunkRead,
         position: Option<LogPosition>,
     },
+    /// Verifies the checksums of the next few old chunk versions. Level 6.
+    VerifyOld { after: Option<OldChunk> },
 }
 
 impl DataQuery {
@@ -126,7 +130,7 @@ impl DataQuery {
                 absent_is_hole,
             }),
             Self::ReadAt { read, .. } => Some(read),
-            Self::List { .. } | Self::Verify { .. } => None,
+            Self::List { .. } | Self::Verify { .. } | Self::VerifyOld { .. } => None,
         }
     }
 }
@@ -168,6 +172,25 @@ pub enum DataOp {
         offset: u32,
         source: ChunkRange,
     },
+    /// A [`Self::Delete`] that first raises the region to these eras, because it may not know of a snapshot yet. Level 6.
+    DeleteInEras {
+        chunks: Vec<ChunkName>,
+        eras: Vec<VolumeEra>,
+    },
+}
+
+impl DataOp {
+    /// Deletes garbage. `eras` has those of its volumes that have ever had a snapshot.
+    #[must_use]
+    pub fn delete(chunks: Vec<ChunkName>, eras: &[VolumeEra]) -> Self {
+        if eras.is_empty() {
+            return Self::Delete { chunks };
+        }
+        Self::DeleteInEras {
+            chunks,
+            eras: eras.to_vec(),
+        }
+    }
 }
 
 /// The source of a [`DataOp::Copy`].
@@ -197,6 +220,8 @@ pub enum DataReply {
     Verified(Vec<ChunkState>),
     /// The data is in the payload. The leader read it at this position, after it had confirmed a read index. Level 5.
     Confirmed(LogPosition),
+    /// The old chunk versions that were verified, in key order; none at the end of the region. Level 6.
+    VerifiedOld(Vec<(OldChunk, ChunkState)>),
 }
 
 /// The state of a chunk on one replica.

@@ -58,6 +58,8 @@ pub enum Finding {
     Cycle { dirs: Vec<Ino> },
     /// An entry names an inode of another volume.
     WrongVolume { dir: Ino, child: Ino },
+    /// Pages that are kept for snapshots are missing, or their checksums do not match.
+    SnapshotDataDamaged { chunk: ChunkName },
 }
 
 impl Finding {
@@ -80,6 +82,7 @@ impl Finding {
             Self::Undecodable { .. } => "undecodable",
             Self::ChunkMissing { .. } => "chunk-missing",
             Self::ChunkDamaged { .. } => "chunk-damaged",
+            Self::SnapshotDataDamaged { .. } => "snapshot-data-damaged",
             Self::ChunkUnclaimed { .. } => "chunk-unclaimed",
             Self::WrongVolume { .. } => "wrong-volume",
             Self::Cycle { .. } => "cycle",
@@ -107,6 +110,7 @@ impl Finding {
             | Self::ChunkCount { ino, .. } => alloc::vec![*ino],
             Self::ChunkMissing { chunk }
             | Self::ChunkDamaged { chunk }
+            | Self::SnapshotDataDamaged { chunk }
             | Self::ChunkUnclaimed { chunk } => alloc::vec![chunk.ino],
             Self::Cycle { dirs } => dirs.clone(),
             Self::Undecodable { .. } => Vec::new(),
@@ -185,6 +189,9 @@ impl fmt::Display for Finding {
             Self::ChunkMissing { chunk } => write!(f, "{chunk:?} was written and is not there"),
             Self::ChunkDamaged { chunk } => {
                 write!(f, "{chunk:?} can't be read: its checksums do not match")
+            }
+            Self::SnapshotDataDamaged { chunk } => {
+                write!(f, "{chunk:?} is unreadable in a snapshot or clone")
             }
             Self::ChunkUnclaimed { chunk } => write!(
                 f,

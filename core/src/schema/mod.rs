@@ -26,6 +26,7 @@ pub mod master_rpc;
 pub mod master_state;
 pub mod meta;
 pub mod node;
+pub mod old_pages;
 pub mod op_batch;
 pub mod place;
 pub mod raft;

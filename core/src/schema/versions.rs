@@ -32,6 +32,7 @@ stored! {
     records::BlockRun => "block bitmap",
     records::Entry => "directory entry",
     records::Chunk => "chunk",
+    super::old_pages::OldChunkRecord => "old chunk",
     records::FenceRecord => "fence record",
     records::GarbageRecord => "garbage record",
     records::Intent => "intent",

@@ -142,8 +142,12 @@ pub(crate) fn requirement(body: &RequestBody) -> (Access, Target) {
             | DataOp::Copy { chunk, .. }
             | DataOp::Zero { chunk, .. },
         ) => (Access::Write, Target::Chunk(*chunk)),
-        RequestBody::DataQuery(DataQuery::List { .. } | DataQuery::Verify { .. })
-        | RequestBody::DataOp(DataOp::RaiseFence { .. } | DataOp::Delete { .. })
+        RequestBody::DataQuery(
+            DataQuery::List { .. } | DataQuery::Verify { .. } | DataQuery::VerifyOld { .. },
+        )
+        | RequestBody::DataOp(
+            DataOp::RaiseFence { .. } | DataOp::Delete { .. } | DataOp::DeleteInEras { .. },
+        )
         | RequestBody::Txn(_) => (Access::Cluster, Target::None),
     }
 }

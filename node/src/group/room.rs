@@ -9,7 +9,8 @@ use openraft_rt::watch::WatchReceiver as _;
 use polyfs_core::ids::ReplicaId;
 use polyfs_core::master::controller::CATCH_UP_ENTRIES;
 use polyfs_core::planted;
-use polyfs_core::request::{Refusal, Request};
+use polyfs_core::region::old_pages;
+use polyfs_core::request::{DataOp, Refusal, Request, RequestBody};
 
 use super::Driver;
 use crate::full;
@@ -21,7 +22,9 @@ const HEARD: core::time::Duration = core::time::Duration::from_secs(2);
 impl<R: Runtime> Driver<R> {
     /// P10: what a leader does not take whose disk or log is full, or the disks of too many voters.
     pub(super) fn no_room_for(&self, request: &Request) -> Option<Refusal> {
-        if self.leading.is_none() || full::is_taken(&request.body) {
+        if self.leading.is_none()
+            || full::is_taken(&request.body) && !self.zeroing_allocates(request)
+        {
             return None;
         }
         let (state, now) = (self.replica.state(), self.runtime.now().mono);
@@ -41,6 +44,20 @@ impl<R: Runtime> Driver<R> {
         }
         // New work would only wait in memory: whoever asks waits instead, and asks again.
         state.log_is_full().then_some(Refusal::Busy)
+    }
+
+    /// Such requests could use up the reserve, and stall the log ahead of the sweep that would free space.
+    fn zeroing_allocates(&self, request: &Request) -> bool {
+        let RequestBody::DataOp(DataOp::Zero {
+            chunk, offset, len, ..
+        }) = request.body.plain()
+        else {
+            return false;
+        };
+        self.replica
+            .state()
+            .read(|state| old_pages::zeroing_allocates(state, chunk, *offset, *len))
+            == Ok(true)
     }
 
     /// Who can take payloads: voters that are heard and whose disks have room, each with how much of the log it has.

@@ -11,9 +11,11 @@ use polyfs_core::recovery::{self, ReplicaSummary, Tile};
 use polyfs_core::region::key::{self, Kind};
 use polyfs_core::region::kv::{KvError, KvRead};
 use polyfs_core::region::offline::{self, Patch};
+use polyfs_core::region::old_pages;
 use polyfs_core::request::{ChunkName, Space};
+use polyfs_core::snapshot::Era;
 use polyfs_store::disk::Disk;
-use polyfs_store::extents::page_checksum;
+use polyfs_store::extents::{PAGES_PER_CHUNK, page_checksum};
 
 use super::Image;
 
@@ -165,28 +167,63 @@ impl<'a, K: Disk> Regions<'a, K> {
             if !offline::has_chunk(&source.state, name)? {
                 return Ok(None);
             }
-            let map = source.image.view.chunk_map(source.lineage, &key);
-            let Some(map) = map.map_err(|error| KvError::Corrupt(error.to_string()))? else {
+            self.read_pages(source, name.place(), &key, 0..PAGES_PER_CHUNK)
+        })
+    }
+
+    /// As [`Self::chunk`], as of a snapshot.
+    pub(super) fn chunk_at(
+        &self,
+        name: &ChunkName,
+        snapshot: Era,
+    ) -> Result<(Option<ChunkParts>, bool), String> {
+        self.first(Space::Data, name.place(), |source| {
+            let Some(located) = old_pages::locate(&source.state, snapshot, name)? else {
                 return Ok(None);
             };
             let mut parts = Vec::new();
-            for piece in map.pieces() {
-                if let Some(bytes) = source.pages(&key, &piece.pages()) {
-                    parts.push((offset_of(piece.pages().start), Some(bytes)));
-                    continue;
-                }
-                for (page, crc) in piece.pages().zip(piece.crcs) {
-                    // A stale replica may hold older bytes there, so the freshest one's checksum decides.
-                    let mut copies = self
-                        .replicas(Space::Data, name.place())
-                        .filter_map(|it| it.pages(&key, &(page..page + 1)));
-                    parts.push((
-                        offset_of(page),
-                        copies.find(|it| page_checksum(source.lineage, &key, page, it) == crc),
-                    ));
+            for (pages, old) in located {
+                let key = old
+                    .as_ref()
+                    .map_or_else(|| key::chunk(Kind::Chunk, name), key::old_chunk);
+                match self.read_pages(source, name.place(), &key, pages)? {
+                    Some(found) => parts.extend(found),
+                    None => return Ok(None),
                 }
             }
             Ok(Some(parts))
         })
+    }
+
+    /// Reads pages through one replica's page map, if it has one. Damaged pages come from other replicas.
+    fn read_pages(
+        &self,
+        source: &Source<'a, K>,
+        place: Place,
+        key: &[u8],
+        pages: Range<u16>,
+    ) -> Result<Option<ChunkParts>, KvError> {
+        let map = source.image.view.chunk_map(source.lineage, key);
+        let Some(map) = map.map_err(|error| KvError::Corrupt(error.to_string()))? else {
+            return Ok(None);
+        };
+        let mut parts = Vec::new();
+        for piece in map.parts(pages) {
+            if let Some(bytes) = source.pages(key, &piece.pages()) {
+                parts.push((offset_of(piece.pages().start), Some(bytes)));
+                continue;
+            }
+            for (page, crc) in piece.pages().zip(piece.crcs) {
+                // A stale replica may hold older bytes there, so the freshest one's checksum decides.
+                let mut copies = self
+                    .replicas(Space::Data, place)
+                    .filter_map(|it| it.pages(key, &(page..page + 1)));
+                parts.push((
+                    offset_of(page),
+                    copies.find(|it| page_checksum(source.lineage, key, page, it) == crc),
+                ));
+            }
+        }
+        Ok(Some(parts))
     }
 }

@@ -10,6 +10,7 @@ use polyfs_core::place::Places;
 use polyfs_core::region::inode_usage;
 use polyfs_core::region::key::{self, Kind};
 use polyfs_core::region::kv::{Kv, KvError, KvRead, Pair};
+use polyfs_core::region::old_pages::{OldChunk, PageMask};
 use polyfs_core::request::ChunkName;
 use polyfs_core::volume::Tally;
 use polyfs_store::disk::Dir;
@@ -202,6 +203,33 @@ impl<D: Dir> Kv for BatchKv<'_, D> {
         let key = chunk_key(chunk);
         self.change(&key, |state| state.delete_chunk(&key))
     }
+
+    fn save_pages(
+        &mut self,
+        old: &OldChunk,
+        pages: PageMask,
+        kept: PageMask,
+    ) -> Result<(), KvError> {
+        let (from, to) = (chunk_key(&old.chunk), key::old_chunk(old));
+        self.change(&from, |state| state.move_pages(&from, &to, pages, kept))
+    }
+
+    fn move_old_pages(
+        &mut self,
+        from: &OldChunk,
+        to: &OldChunk,
+        pages: PageMask,
+    ) -> Result<(), KvError> {
+        let [from, to] = [from, to].map(key::old_chunk);
+        self.change(&from, |state| {
+            state.move_pages(&from, &to, pages, PageMask::NONE)
+        })
+    }
+
+    fn delete_old_pages(&mut self, old: &OldChunk) -> Result<(), KvError> {
+        let key = key::old_chunk(old);
+        self.change(&key, |state| state.delete_chunk(&key))
+    }
 }
 
 /// The applied state of one replica, held still.
@@ -226,29 +254,8 @@ impl<'v, D: Dir> ViewKv<'v, D> {
     pub(super) fn failure(&self) -> Option<StoreError> {
         self.told.0.borrow().clone()
     }
-}
 
-impl<D: Dir> KvRead for ViewKv<'_, D> {
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
-        let lineage = self.holding.lineage_of(key);
-        lineage
-            .map_or(Ok(None), |lineage| self.view.get(lineage, key))
-            .map_err(|error| self.told.note(error))
-    }
-
-    fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Pair>, KvError> {
-        self.holding
-            .scan(self.view, (from, Some(to)), limit)
-            .map_err(|error| self.told.note(error))
-    }
-
-    fn read_chunk(
-        &self,
-        chunk: &ChunkName,
-        offset: u32,
-        len: u32,
-    ) -> Result<Option<Bytes>, KvError> {
-        let key = chunk_key(chunk);
+    fn read(&self, key: Vec<u8>, offset: u32, len: u32) -> Result<Option<Bytes>, KvError> {
         let Some(lineage) = self.holding.lineage_of(&key) else {
             return Ok(None);
         };
@@ -271,10 +278,50 @@ impl<D: Dir> KvRead for ViewKv<'_, D> {
         read.map(Some).map_err(|error| self.told.note(error))
     }
 
-    fn verify_chunk(&self, chunk: &ChunkName) -> Result<bool, KvError> {
-        let key = chunk_key(chunk);
-        let lineage = self.holding.lineage_of(&key);
-        let there = lineage.map_or(Ok(false), |lineage| self.view.verify_chunk(lineage, &key));
+    fn verify(&self, key: &[u8]) -> Result<bool, KvError> {
+        let lineage = self.holding.lineage_of(key);
+        let there = lineage.map_or(Ok(false), |lineage| self.view.verify_chunk(lineage, key));
         there.map_err(|error| self.told.note(error))
+    }
+}
+
+impl<D: Dir> KvRead for ViewKv<'_, D> {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
+        let lineage = self.holding.lineage_of(key);
+        lineage
+            .map_or(Ok(None), |lineage| self.view.get(lineage, key))
+            .map_err(|error| self.told.note(error))
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Pair>, KvError> {
+        self.holding
+            .scan(self.view, (from, Some(to)), limit)
+            .map_err(|error| self.told.note(error))
+    }
+
+    fn read_chunk(
+        &self,
+        chunk: &ChunkName,
+        offset: u32,
+        len: u32,
+    ) -> Result<Option<Bytes>, KvError> {
+        self.read(chunk_key(chunk), offset, len)
+    }
+
+    fn verify_chunk(&self, chunk: &ChunkName) -> Result<bool, KvError> {
+        self.verify(&chunk_key(chunk))
+    }
+
+    fn read_old_pages(
+        &self,
+        old: &OldChunk,
+        offset: u32,
+        len: u32,
+    ) -> Result<Option<Bytes>, KvError> {
+        self.read(key::old_chunk(old), offset, len)
+    }
+
+    fn verify_old_pages(&self, old: &OldChunk) -> Result<bool, KvError> {
+        self.verify(&key::old_chunk(old))
     }
 }

@@ -21,6 +21,7 @@ use polyfs_core::ids::{GroupId, Lineage};
 use polyfs_core::level::Level;
 use polyfs_core::limits::{CHUNK_BYTES, FRAME_HEADER_BYTES_MAX, PAGE_BYTES};
 use polyfs_core::planted;
+use polyfs_core::region::key::Kind;
 use polyfs_store::disk::Dir;
 use polyfs_store::state::{LineageState, RegionKv, StateView, StoreError};
 
@@ -337,6 +338,9 @@ impl Cursor {
                 break;
             };
             self.from = after(&key);
+            if planted!("old_pages_not_sent") && key[0] == Kind::OldChunk as u8 {
+                continue;
+            }
             let map = view.chunk_map(holding.lineage, &key)?;
             let before = chunks.len();
             for piece in map.iter().flat_map(|map| map.pieces()) {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use polyfs_core::ids::Lineage;
 use polyfs_core::limits::{CHUNK_BYTES, PAGE_BYTES};
+use polyfs_core::schema::old_pages::PageMask;
 
 use super::allocator::Changes;
 use super::data_file::{Way, Writer};
@@ -318,6 +319,48 @@ impl<D: Dir, M: PageMapsMut> ChunkPages<'_, D, M> {
             }
         }
         self.maps.store(key, map)
+    }
+
+    /// Gives the blocks of `pages` to another chunk, creating it. The source gets fresh copies of those in `kept`.
+    pub(crate) fn move_pages(
+        &mut self,
+        changes: &mut Changes,
+        [from, to]: [&[u8]; 2],
+        pages: PageMask,
+        kept: PageMask,
+    ) -> Result<(), StoreError> {
+        assert_ne!(from, to, "pages move between two chunks");
+        let mut source = self.load_mut(from)?;
+        let mut target = self.load_mut(to)?.unwrap_or_default();
+        let [old_sum, new_sum] = [from, to].map(|key| PageSum::new(self.maps.lineage(), key));
+        for range in pages.ranges() {
+            let mut pieces = Vec::new();
+            if let Some(source) = &mut source {
+                pieces.extend(source.parts(range.clone()));
+                // The blocks stay mapped, so the allocator is not involved.
+                source.replace(&range, Vec::new());
+            }
+            for piece in &mut pieces {
+                for (page, crc) in piece.pages().zip(&mut piece.crcs) {
+                    *crc = old_sum.convert(&new_sum, page, *crc);
+                }
+            }
+            changes.dropped.extend(target.replace(&range, pieces).0);
+        }
+        if let Some(mut source) = source {
+            for piece in kept
+                .within(pages)
+                .ranges()
+                .flat_map(|range| target.parts(range))
+            {
+                let mut bytes = vec![0; piece.crcs.len() * PAGE_BYTES];
+                self.fill(to, &target, &piece.pages(), &mut bytes)?;
+                let range = check_range(u64::from(piece.page) * BLOCK, bytes.len());
+                self.overwrite(changes, from, &mut source, range, Some(&bytes))?;
+            }
+            self.maps.store(from, source)?;
+        }
+        self.maps.store(to, target)
     }
 
     /// Forgets the chunk.

@@ -226,6 +226,13 @@ impl PageSum {
         super::page_crcs::append_page(prefix, crc).to_le_bytes()
     }
 
+    /// Converts a page's checksum into the one that it has in another chunk. A CRC is linear, so the data is not needed,
+    /// and damage to it stays detectable.
+    pub(super) fn convert(&self, to: &Self, page: u16, sum: [u8; 4]) -> [u8; 4] {
+        let [old, new] = [self, to].map(|it| u32::from_le_bytes(it.of(page, &[])));
+        super::page_crcs::append_page(old ^ new, u32::from_le_bytes(sum)).to_le_bytes()
+    }
+
     pub(super) fn of(&self, page: u16, bytes: &[u8]) -> [u8; 4] {
         let crc = Crc::new()
             .add(&self.prefix)

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes as Content;
 use polyfs_core::ids::{GroupId, Lineage};
+use polyfs_core::schema::old_pages::PageMask;
 
 use super::db::Inner;
 use super::error::StoreError;
@@ -344,6 +345,24 @@ impl<D: Dir> LineageState<'_, D> {
     /// When the range leaves the chunk.
     pub fn zero(&mut self, chunk: &[u8], offset: u64, len: usize) -> Result<(), StoreError> {
         self.change(|chunks, changes| chunks.zero(changes, chunk, offset, len))
+    }
+
+    /// Moves pages to another chunk, creating it, without reading or writing them. They become holes in the source, except
+    /// those in `kept`, which are copied back to fresh pages.
+    ///
+    /// # Errors
+    /// As [`Self::write_small`].
+    ///
+    /// # Panics
+    /// When both chunks are the same.
+    pub fn move_pages(
+        &mut self,
+        from: &[u8],
+        to: &[u8],
+        pages: PageMask,
+        kept: PageMask,
+    ) -> Result<(), StoreError> {
+        self.change(|chunks, changes| chunks.move_pages(changes, [from, to], pages, kept))
     }
 
     /// Forgets a chunk.

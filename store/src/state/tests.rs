@@ -5,6 +5,7 @@ mod corruption;
 mod crash;
 mod defrag;
 mod merged;
+mod moved_pages;
 mod threads;
 mod toy_log;
 

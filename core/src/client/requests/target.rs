@@ -40,6 +40,7 @@ fn data_query_place(query: &DataQuery) -> Place {
         DataQuery::Read { chunk, .. } => chunk.place(),
         DataQuery::ReadAt { read, .. } => read.chunk.place(),
         DataQuery::List { after, .. } => after.as_ref().map_or(Place(0), |(place, _)| *place),
+        DataQuery::VerifyOld { after } => after.map_or(Place(0), |old| old.chunk.place()),
         DataQuery::Verify { chunks } => chunks.first().map_or(Place(0), |name| name.place()),
     }
 }
@@ -51,6 +52,8 @@ fn data_op_place(op: &DataOp) -> Place {
         | DataOp::Copy { chunk, .. }
         | DataOp::Zero { chunk, .. }
         | DataOp::RaiseFence { chunk, .. } => chunk.place(),
-        DataOp::Delete { chunks } => chunks.first().map_or(Place(0), |name| name.place()),
+        DataOp::Delete { chunks } | DataOp::DeleteInEras { chunks, .. } => {
+            chunks.first().map_or(Place(0), |name| name.place())
+        }
     }
 }

@@ -243,6 +243,7 @@ impl Census {
             | Kind::LastSplit
             | Kind::DirLease
             | Kind::Chunk
+            | Kind::OldChunk
             | Kind::Tombstone => {}
         }
         Ok(())

@@ -180,7 +180,7 @@ pub enum Output {
         query: MetaQuery,
     },
     /// Delete chunks whose names are garbage in the data regions that hold them. A `TxnAnswer` of `Finished` says that
-    /// all are gone, none that it must be asked again.
+    /// all are gone, none that it must be asked again. The requests carry [`Leader::deletion_eras`](super::Leader::deletion_eras).
     DeleteChunks {
         /// Under this name.
         token: Token,

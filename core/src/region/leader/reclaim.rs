@@ -17,6 +17,7 @@ use crate::region::command::CommandBody;
 use crate::region::kv::{KvError, KvRead};
 use crate::region::{garbage, intent, orphan};
 use crate::request::{ChunkName, MetaOp, Space};
+use crate::schema::snapshot::VolumeEra;
 use crate::time::{Instant, Now};
 use crate::txn::TxnReply;
 
@@ -35,6 +36,8 @@ pub(super) struct Reclaim {
     next: Instant,
     /// Whether a step's deletions are on the way.
     busy: bool,
+    /// The eras that those deletions carry.
+    eras: Vec<VolumeEra>,
     /// The last name of the last step that failed: a data region that is not served keeps no other from deleting.
     passed: Option<ChunkName>,
     /// The orphan asked about last: those that stay open for long do not keep others from being asked about.
@@ -46,6 +49,7 @@ impl Reclaim {
         Self {
             next: now + PACE,
             busy: false,
+            eras: Vec::new(),
             passed: None,
             asked: None,
         }
@@ -57,6 +61,12 @@ impl Reclaim {
 }
 
 impl Leader {
+    /// The eras that the latest [`Output::DeleteChunks`] must carry to the data regions. Only one is outstanding at a time.
+    #[must_use]
+    pub fn deletion_eras(&self) -> &[VolumeEra] {
+        &self.reclaim.eras
+    }
+
     pub(super) fn reclaim_step(&mut self, now: Now, state: &dyn KvRead) -> Result<(), KvError> {
         if now.mono < self.reclaim.next {
             return Ok(());
@@ -93,6 +103,7 @@ impl Leader {
         if chunks.is_empty() {
             return Ok(());
         }
+        self.reclaim.eras = garbage::eras(state, &chunks)?;
         self.reclaim.busy = true;
         let token = self.begin(Job::Reclaim {
             chunks: chunks.clone(),

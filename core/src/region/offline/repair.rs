@@ -116,7 +116,7 @@ pub(crate) fn repair_labelled(
 fn retire_chunk_names(meta: &mut [Draft<'_>], data: &[Draft<'_>]) -> Result<u64, KvError> {
     let (mut fence, mut freed) = (Fence(0), 0);
     for Draft { region, state } in data {
-        for kind in [Kind::Chunk, Kind::Tombstone] {
+        for kind in [Kind::Chunk, Kind::Tombstone, Kind::OldChunk] {
             for (key, value) in all(state, kind, region.places)? {
                 let (ino, first, version) =
                     (ino_in(&key)?, number_in(&key, 1)?, number_in(&key, 2)?);
@@ -124,7 +124,7 @@ fn retire_chunk_names(meta: &mut [Draft<'_>], data: &[Draft<'_>]) -> Result<u64,
                 if !planted!("recovery_reuses_chunk_names") {
                     retire_version(home, ino, crate::volume::change_number(version))?;
                 }
-                if kind == Kind::Tombstone {
+                if kind != Kind::Chunk {
                     continue;
                 }
                 fence = fence.max(decode::<data::Chunk>(&value)?.fence);

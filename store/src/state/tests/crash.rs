@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use polyfs_core::ids::{GroupId, Lineage};
+use polyfs_core::schema::old_pages::PageMask;
 
 use super::toy_log::{Op, ToyLog};
 use super::{open, seeds};
@@ -85,6 +86,20 @@ impl Model {
                 if let Some(chunk) = self.chunks.get_mut(&(*lineage, *chunk)) {
                     chunk[at..at + len].fill(0);
                 }
+            }
+            Op::Move {
+                lineage,
+                from,
+                to,
+                pages,
+            } => {
+                let range = pages.start as usize * 4096..pages.end as usize * 4096;
+                let mut moved = vec![0; range.len()];
+                if let Some(source) = self.chunks.get_mut(&(*lineage, *from)) {
+                    moved.copy_from_slice(&source[range.clone()]);
+                    source[range.start + 4096..range.end].fill(0);
+                }
+                self.chunk(*lineage, *to)[range].copy_from_slice(&moved);
             }
             Op::DeleteChunk { lineage, chunk } => {
                 self.chunks.remove(&(*lineage, *chunk));
@@ -286,7 +301,7 @@ impl Life {
         let chunk = u8::try_from(dice.below(CHUNKS)).unwrap();
         let mut payload = Vec::new();
         let mut pin = None;
-        let op = match dice.below(40) {
+        let op = match dice.below(46) {
             0..8 => Op::Put {
                 lineage,
                 key,
@@ -334,6 +349,15 @@ impl Life {
                 }
             }
             36..39 => Op::DeleteChunk { lineage, chunk },
+            39..45 => {
+                let [first, more] = [(); 2].map(|()| u32::try_from(dice.below(12)).unwrap());
+                Op::Move {
+                    lineage,
+                    from: chunk,
+                    to: chunk ^ 1,
+                    pages: first..first + more + 1,
+                }
+            }
             _ => Op::DeleteLineage { lineage },
         };
         world.history.push(Entry {
@@ -375,6 +399,7 @@ impl Life {
                 | Op::Small { lineage, .. }
                 | Op::Extent { lineage, .. }
                 | Op::Zero { lineage, .. }
+                | Op::Move { lineage, .. }
                 | Op::DeleteChunk { lineage, .. }
                 | Op::DeleteLineage { lineage }) = entry.op;
                 let mut state = batch.lineage(Lineage(lineage)).map_err(power)?;
@@ -484,6 +509,14 @@ fn apply_one(
         Op::Zero {
             chunk, offset, len, ..
         } => state.zero(&[*chunk], *offset, *len),
+        Op::Move {
+            from, to, pages, ..
+        } => state.move_pages(
+            &[*from],
+            &[*to],
+            PageMask::of(pages.clone()),
+            PageMask::of(0..pages.start + 1),
+        ),
         Op::DeleteChunk { chunk, .. } => state.delete_chunk(&[*chunk]),
         Op::DeleteLineage { .. } => unreachable!("handled by the batch"),
     }

@@ -48,6 +48,13 @@ pub(super) enum Op {
     DeleteLineage {
         lineage: u64,
     },
+    /// The source keeps the first page.
+    Move {
+        lineage: u64,
+        from: u8,
+        to: u8,
+        pages: std::ops::Range<u32>,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
