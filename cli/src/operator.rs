@@ -127,7 +127,7 @@ fn order(options: &Ask, order: Order, done: &str) -> anyhow::Result<()> {
             }
             bail!("refused: {}", for_terminal(&why))
         }
-        Answer::Settings(_) | Answer::Volume(_) | Answer::Events(_) | Answer::Token(_) => {
+        _ => {
             bail!(OTHER_ANSWER)
         }
     }

@@ -14,6 +14,7 @@ use polyfs_core::master::controller::{
     Controller, Directive, Input, Liveness, Output, ReplicaTerms,
 };
 use polyfs_core::master::entry::{Entry, Reply as Applied};
+use polyfs_core::master::mirrors::MirrorLocks;
 use polyfs_core::master::operator::{Answer, Order};
 use polyfs_core::master::state::MasterState;
 use polyfs_core::master::status::{ClusterStatus, Vitals, is_low_on_space};
@@ -34,6 +35,7 @@ const ENDS_AT_ONCE: usize = 256;
 
 /// What one leadership knows of the nodes.
 pub(crate) struct Steering {
+    pub(crate) mirrors: MirrorLocks,
     controller: Controller,
     pub(crate) volumes: VolumeView,
     /// Which regions hold an ended session to be over.
@@ -43,6 +45,7 @@ pub(crate) struct Steering {
 impl Steering {
     pub(crate) fn new(now: Now) -> Self {
         Self {
+            mirrors: MirrorLocks::new(now),
             controller: Controller::new(now),
             volumes: VolumeView::default(),
             over_at: BTreeMap::new(),

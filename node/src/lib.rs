@@ -22,6 +22,7 @@ pub mod links;
 pub mod log_event;
 pub mod machines;
 pub mod master;
+pub mod mirrors;
 pub mod node;
 mod notify;
 pub mod offline;

@@ -183,6 +183,7 @@ fn key(piece: &Piece) -> Vec<u8> {
         Piece::Setting(name, _) => (0x06, name.as_bytes().to_vec()),
         Piece::Token(key, _) => (0x10, key.0.to_vec()),
         Piece::Move(id, _) => (0x07, id.0.to_be_bytes().to_vec()),
+        Piece::Mirror(key, _) => (0x18, codec::encode(key)),
         Piece::Dead(id) => (0x08, id.0.to_be_bytes().to_vec()),
         Piece::Removed(id, _) => (0x09, id.0.to_be_bytes().to_vec()),
         Piece::Event(number, _) => (0x0a, number.to_be_bytes().to_vec()),

@@ -229,6 +229,7 @@ impl<R: Runtime> Master<R> {
         match request {
             Request::Volume(request) => volumes::respond(self, request).await.map(Answer::Volume),
             Request::Settings => Some(Answer::Settings(settings::lines(&state.settings))),
+            Request::Mirror(request) => crate::mirrors::respond(self, request).await,
             Request::Events => Some(Answer::Events(state.events.values().cloned().collect())),
             Request::Token(request) => {
                 crate::security::tokens::respond(self, &state, request).await

@@ -20,6 +20,7 @@ pub use self::groups::BIRTHS_MAX;
 use super::entry::Why;
 use super::entry::{Entry, Reply, Role};
 use super::events::{self, Event, Topic};
+use super::mirrors::{self, MirrorTable};
 use super::settings::Settings;
 use crate::client::port::{RegionLine, ReplicaPlace};
 use crate::ids::{
@@ -63,6 +64,8 @@ pub struct MasterState {
     pub tokens: BTreeMap<PublicKey, TokenRecord>,
     /// Moves under way: one of a group at most.
     pub moves: BTreeMap<GroupId, Move>,
+    /// Mirrors and their locks.
+    pub mirrors: MirrorTable,
     /// Nodes that a master has given up, and none has heard since.
     pub dead: BTreeSet<NodeId>,
     /// Nodes that are none any more. Replicas may still be placed on them.
@@ -160,6 +163,7 @@ impl MasterState {
             settings: BTreeMap::new(),
             tokens: BTreeMap::new(),
             moves: BTreeMap::new(),
+            mirrors: MirrorTable::new(),
             dead: BTreeSet::new(),
             removed: BTreeMap::new(),
             events: BTreeMap::new(),
@@ -316,6 +320,7 @@ impl MasterState {
             Entry::Set { name, value } => self.set(name, value),
             Entry::Token(entry) => tokens::apply(self, entry),
             Entry::Dissolve { in_favour_of } => self.dissolve(in_favour_of),
+            Entry::Mirror(entry) => mirrors::apply(&mut self.mirrors, entry),
             Entry::Tell { topic, what, why } => {
                 self.tell(topic, what, &why);
                 Reply::Done
@@ -575,6 +580,7 @@ impl MasterState {
             .chain(settings)
             .chain(self.tokens.iter().map(|(k, v)| Piece::Token(*k, v.clone())))
             .chain(moves)
+            .chain(self.mirrors.iter().map(|(k, v)| Piece::Mirror(k.clone(), v.clone())))
             .chain(dead)
             .chain(removed)
             .chain(events)
@@ -604,6 +610,7 @@ impl MasterState {
                 Piece::Setting(id, value) => drop(state.settings.insert(id, value)),
                 Piece::Token(key, value) => drop(state.tokens.insert(key, value)),
                 Piece::Move(id, value) => drop(state.moves.insert(id, value)),
+                Piece::Mirror(key, value) => drop(state.mirrors.insert(key, value)),
                 Piece::Dead(id) => drop(state.dead.insert(id)),
                 Piece::Removed(id, value) => drop(state.removed.insert(id, value)),
                 Piece::Event(number, value) => drop(state.events.insert(number, value)),

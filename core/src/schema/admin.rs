@@ -20,6 +20,8 @@ pub enum Request {
     Volume(super::volume::VolumeRequest),
     /// A token request. Level 4.
     Token(super::security::TokenRequest),
+    /// A request about mirrors. Level 6.
+    Mirror(super::mirror::MirrorRequest),
 }
 
 /// An idempotent admin command.
@@ -71,6 +73,8 @@ pub enum Answer {
     Volume(super::volume::VolumeReply),
     /// The response to [`Request::Token`].
     Token(super::security::TokenResponse),
+    /// The response to [`Request::Mirror`].
+    Mirror(super::mirror::MirrorReply),
 }
 
 /// The category of an event.

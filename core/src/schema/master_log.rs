@@ -249,6 +249,8 @@ pub enum Entry {
     Volume(super::volume::VolumeEntry),
     /// A change to the token table. Level 4.
     Token(super::security::TokenEntry),
+    /// A change to the mirror registry. Level 6.
+    Mirror(super::mirror::MirrorEntry),
 }
 
 impl Entry {

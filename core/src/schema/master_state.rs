@@ -147,4 +147,6 @@ pub enum Piece {
     Token(super::security::PublicKey, super::security::TokenRecord),
     /// A volume's settings, unless all are off. Level 5.
     VolumeSettings(VolumeId, super::volume::VolumeSettings),
+    /// A mirror. Level 6.
+    Mirror(super::mirror::MirrorKey, super::mirror::MirrorRecord),
 }

@@ -25,6 +25,7 @@ pub mod master_log;
 pub mod master_rpc;
 pub mod master_state;
 pub mod meta;
+pub mod mirror;
 pub mod node;
 pub mod old_pages;
 pub mod op_batch;
