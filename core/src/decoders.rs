@@ -79,7 +79,7 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<records::Chunk>("chunk"),
     Decoder::of::<crate::schema::old_pages::OldChunkRecord>("old chunk"),
     Decoder::of::<Vec<SessionId>>("orphan"),
-    Decoder::of::<Timestamp>("clock or tombstone"),
+    Decoder::of::<Timestamp>("clock or tombstone"),Decoder::of::<crate::snapshot::RegionEra>("era"),Decoder::of::<crate::schema::snapshot::OldRecord>("old record"),
 ];
 
 /// All of them.

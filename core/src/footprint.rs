@@ -293,6 +293,9 @@ impl MetaOp {
                 Footprint::reading(chunks.iter().map(|chunk| chunk.ino).collect(), Access::Cluster)
             }
             Self::Deferred(op) => Footprint { level: Level::BATCHES, ..Footprint::deferred(op) },
+            Self::Volume(op) if op.action.is_for_snapshots() => {
+                Footprint { level: Level::SNAPSHOTS, ..Footprint::new(Some(op.place), Access::Cluster) }
+            }
             Self::Volume(op) => Footprint { level: Level::VOLUMES, ..Footprint::new(Some(op.place), Access::Cluster) },
             Self::Takeover { ino, .. } => Footprint { access: Access::Cluster, ..Footprint::changing(*ino) },
             Self::AdmitSession { .. } | Self::EndSession { .. } => Footprint::new(None, Access::Cluster),

@@ -34,6 +34,7 @@ pub mod schema;
 pub mod security;
 #[cfg(test)]
 mod seeds;
+pub mod snapshot;
 pub mod volume;
 pub mod waypoint;
 

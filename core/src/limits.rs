@@ -47,6 +47,8 @@ pub const VIEWS_PER_SESSION: usize = 65_536;
 pub const VIEWS_MAX: usize = 16_384;
 /// A session lives this long after the renewal that confirmed it was sent.
 pub const SESSION_TERM: Duration = Duration::from_secs(10);
+/// A mount holds back its changes for a snapshot at most this long (P13).
+pub const ERA_HOLD: Duration = Duration::from_secs(2);
 /// Sessions are renewed this often.
 pub const SESSION_RENEWAL: Duration = Duration::from_secs(2);
 /// What a holder subtracts from a term for clocks that run at different rates, in parts per million.

@@ -1,9 +1,10 @@
-//! The environment of the client's parts: time, randomness, settings and output. It holds no protocol state.
+//! The environment of the client's parts: time, randomness, settings, the era and output.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 
 use super::deadlines::Deadlines;
+use super::era::MountEra;
 use super::ids::RequestId;
 use super::links::LinkEstimates;
 use super::notices::Notice;
@@ -34,7 +35,7 @@ pub(super) struct Env {
     /// The feature level that the cluster is known to have reached.
     pub(super) level: Level,
     pub(super) volume_settings: VolumeSettings,
-    pub(super) rng: Rng,
+    pub(super) era: MountEra,pub(super) rng: Rng,
     pub(super) out: VecDeque<Output>,
     pub(super) notices: VecDeque<Notice>,
     pub(super) links: LinkEstimates,
@@ -53,7 +54,7 @@ impl Env {
             now,
             level: Level::FIRST,
             volume_settings: VolumeSettings::default(),
-            rng: Rng::new(seed),
+            era: MountEra::default(),rng: Rng::new(seed),
             out: VecDeque::new(),
             notices: VecDeque::new(),
             links: LinkEstimates::default(),

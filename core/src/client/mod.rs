@@ -5,7 +5,7 @@
 //!
 //! | layer | responsibility |
 //! |---|---|
-//! | `handover`, `events`, `unmount`, `session_loss` | inputs, timers, and sequences that involve every part |
+//! | `handover`, `events`, `unmount`, `session_loss`, `era_notices` | inputs, timers, and sequences that involve every part |
 //! | `calls` | a call from its arrival to its reply |
 //! | `deferred` | changes that are answered under directory leases and committed later |
 //! | `content` | open files, leases, reads and write-back |
@@ -13,13 +13,15 @@
 //! | `requests` | slots, flow control, retries and timeouts |
 //! | `metadata`, `locks` | cached names and attributes; held and delegated locks |
 //! | `session`, `routing` | the session with the master; the region map |
-//! | `env` | time, randomness, settings and output |
+//! | `env`, `era` | time, randomness, settings and output; the era that requests carry |
 
 mod calls;
 mod content;
 mod deadlines;
 mod deferred;
 mod env;
+mod era;
+mod era_notices;
 mod events;
 mod handover;
 mod ids;
@@ -84,7 +86,21 @@ impl Client {
         }
     }
 
-    /// Sets how long later calls, and an unmount, may go without progress before they fail. `None` waits forever.
+    /// Creates a read-only client of a snapshot. If there is none of that name, [`Output::Refused`] names `VOLUME@NAME`.
+#[must_use]
+pub fn at_snapshot(mut config: ClientConfig, name: &str, seed: u64, now: Now) -> Self {
+config.read_only = true;
+let mut client = Self::new(config, seed, now);
+client.parts.env.era = era::MountEra::import((None, Some(name.into())));
+client.parts.locks.delegations.keep_private(&[]);
+client
+}
+
+/// The name of the snapshot that it reads.
+#[must_use]
+pub fn snapshot(&self) -> Option<&str> { self.parts.env.era.snapshot() }
+
+/// Sets how long later calls, and an unmount, may go without progress before they fail. `None` waits forever.
     pub fn set_timeout(&mut self, timeout: Option<Duration>) {
         let timeout = timeout.unwrap_or(Duration::MAX);
         self.parts.env.deadlines.set_timeout(timeout);
@@ -171,10 +187,10 @@ impl Client {
 
     /// The next action for the driver.
     pub fn poll_output(&mut self) -> Option<Output> {
-        match self.parts.metadata.views.outdated() {
-            Some(ino) => Some(Output::DropAttr { ino }),
-            None => self.parts.env.out.pop_front(),
-        }
+        if let Some(ino) = self.parts.metadata.views.outdated() { return Some(Output::DropAttr { ino }); }
+let output = self.parts.env.out.pop_front()?;
+if let Output::Reply { id: era::FLUSH_CALL, outcome } = &output { era_notices::on_flushed(&mut self.parts, outcome.is_ok()); return self.poll_output(); }
+Some(output)
     }
 
     /// The next notice. Each [`Output::Lost`] has one.

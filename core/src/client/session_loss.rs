@@ -12,7 +12,7 @@ use crate::request::Answer;
 
 /// Other mounts may hold the session's locks now. Every handle of a locked file is revoked, whichever owner held the lock.
 fn lose_locks(parts: &mut Parts) {
-    if planted!("lost_locks_untold") {
+    if planted!("lost_locks_untold") || parts.env.era.snapshot().is_some() {
         return;
     }
     let lost = parts.locks.mark_lost();

@@ -18,7 +18,7 @@ pub(super) enum Wake {
     Probe(GroupId),
     Task(TaskId),
     File(Ino),
-    Deferred,
+    Deferred,Era,
 }
 
 impl Wake {
@@ -30,7 +30,7 @@ impl Wake {
             Self::Probe(_) => "leader probe",
             Self::Task(_) => "pause",
             Self::File(_) => "write-back",
-            Self::Deferred => "deferred metadata",
+            Self::Deferred => "deferred metadata",Self::Era => "snapshot hold",
         }
     }
 }

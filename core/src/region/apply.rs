@@ -14,7 +14,7 @@ use super::record;
 use super::session::Standing;
 use super::volume::lifecycle;
 use super::{
-    acl, attributes, batch, content, data, deferred, dir_lease, garbage, inode, lock, orphan,
+    acl, attributes, batch, content, data, deferred, dir_lease, garbage, inode, lock, old, orphan,
     reservation, session, slot, temporary, touch, txn, xattr,
 };
 use crate::attr::FileKind;
@@ -25,7 +25,7 @@ use crate::locks::Delegation;
 use crate::place::{Bucket, Ino, Place, Places};
 use crate::planted;
 use crate::request::{Answer, DataOp, LeaseKind, MetaOp, MetaReply, Refusal, Space};
-use crate::txn::TxnReply;
+use crate::txn::TxnReply;use crate::volume::{VolumeAction, VolumeOp};
 
 /// Raises the region's feature level to the one that the entry carries, then applies the entry.
 ///
@@ -50,7 +50,16 @@ pub fn apply(state: &mut dyn Kv, command: &Command, payload: &Bytes) -> Result<A
     if let Some(refusal) = not_for_here(&descriptor, command) {
         return Ok(Applied::Answer(Answer::Refused(refusal)));
     }
-    // What was decided goes on: only what a client asks for ends with its session.
+    let execute = |state: &mut dyn Kv| execute(state, descriptor.places, command, payload);
+match descriptor.space {
+Space::Meta => old::preserving(state, execute),
+Space::Data => execute(state),
+}
+}
+
+/// Applies an entry that belongs to this region.
+fn execute(state: &mut dyn Kv, places: Places, command: &Command, payload: &Bytes) -> Result<Applied, KvError> {
+// What was decided goes on: only what a client asks for ends with its session.
     let asks = matches!(
         &command.body,
         CommandBody::Meta(_)
@@ -72,8 +81,9 @@ pub fn apply(state: &mut dyn Kv, command: &Command, payload: &Bytes) -> Result<A
     if let Some(lease) = dir_lease::blocking(state, command)? {
         return Ok(Applied::Leased(lease.dir, lease.holder));
     }
-    let places = descriptor.places;
     match &command.body {
+CommandBody::Meta(MetaOp::Volume(VolumeOp { action: VolumeAction::RaiseEra(to), .. })) => old::apply_raise(state, *to),
+CommandBody::Meta(MetaOp::Volume(VolumeOp { action: VolumeAction::SweepOld(lists, cursor), .. })) => old::apply_sweep(state, lists, cursor),
         CommandBody::Meta(op) => meta(state, places, command, op),
         // A late copy of a write must not undo what was written after it (P6).
         CommandBody::Data(op) => once(state, command, |state| {
@@ -142,7 +152,7 @@ fn not_for_here(descriptor: &Descriptor, command: &Command) -> Option<Refusal> {
     let fits = match &command.body {
         CommandBody::Data(_) => descriptor.space == Space::Data,
         // A session has slots in every region.
-        CommandBody::Meta(MetaOp::EndSession { .. }) => true,
+        CommandBody::Meta(MetaOp::EndSession { .. }) => true,CommandBody::Meta(MetaOp::Volume(op)) if op.action.is_for_snapshots() => true,
         CommandBody::Meta(_)
         | CommandBody::Begin { .. }
         | CommandBody::Prepare { .. }
@@ -189,7 +199,7 @@ fn final_answer(begun: Applied) -> Applied {
         TxnReply::Prepared
         | TxnReply::Conflict(_)
         | TxnReply::Finished
-        | TxnReply::Undecided
+        | TxnReply::Undecided | TxnReply::LaterEra(_)
         | TxnReply::Decided(_) => begun,
     }
 }

@@ -91,7 +91,7 @@ pub(super) fn cut_fragments(state: &mut dyn Kv, places: Places, at: Place) -> Re
 }
 
 /// How many entries each directory has in these places.
-fn count(state: &dyn KvRead, places: Places) -> Result<BTreeMap<u64, u64>, KvError> {
+pub(super) fn count(state: &dyn KvRead, places: Places) -> Result<BTreeMap<u64, u64>, KvError> {
     let (mut from, to) = key::kind_in(Kind::Entry, places);
     let mut counts = BTreeMap::new();
     loop {

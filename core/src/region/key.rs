@@ -13,6 +13,7 @@
 //! | 0x07 | last transaction carried out as a participant | session, slot | meta |
 //! | 0x08 | fences drawn and doubted | - | meta |
 //! | 0x09 | last split | - | every region |
+//! | 0x0a | era | volume | every region |
 //! | 0x10 | inode | place, ino | meta |
 //! | 0x11 | entry | place of the name, directory, cookie | meta |
 //! | 0x12 | fragment | first place of the bucket in this region, directory | meta |
@@ -29,6 +30,7 @@
 //! | 0x30 | chunk | place, ino, chunk number, version | data |
 //! | 0x31 | tombstone | place, ino, chunk number, version | data |
 //! | 0x32 | old chunk | place, ino, chunk number, version, era | data |
+//! | 0x50 to 0x5f | [old version](super::old) of kind 0x10 to 0x1f | the rest of that key, era | meta |
 //!
 //! Kinds below 0x10 belong to the region as a whole: a split copies them to both halves. All others belong to a place.
 
@@ -53,7 +55,7 @@ pub enum Kind {
     Clock = 0x06,
     CarriedOut = 0x07,
     Fences = 0x08,
-    LastSplit = 0x09,
+    LastSplit = 0x09,Era = 0x0a,
     Inode = 0x10,
     Entry = 0x11,
     Fragment = 0x12,
@@ -149,6 +151,10 @@ pub fn clock() -> Vec<u8> {
 pub fn fences() -> Vec<u8> {
     Key::of(Kind::Fences).0
 }
+
+/// The region's era of a volume.
+#[must_use]
+pub fn era(volume: crate::ids::VolumeId) -> Vec<u8> { Key::of(Kind::Era).u32(volume.0).0 }
 
 /// The split that gave the region its epoch.
 #[must_use]

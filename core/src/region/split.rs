@@ -106,7 +106,7 @@ pub fn apply(state: &mut dyn Kv, split: &Split) -> Result<Option<Pieces>, KvErro
     for (places, birth) in cut_off.into_iter().rev() {
         let (start, end) = (before.places.start, places.end);
         entry::cut_fragments(state, Places { start, end }, Place(places.start))?;
-        if planted!("split_loses_key") {
+        super::old::cut_fragments(state, Places { start, end }, Place(places.start))?;if planted!("split_loses_key") {
             let (from, to) = key::kind_in(Kind::Entry, places);
             for (key, _) in state.scan(&from, &to, 1)? {
                 state.delete(&key)?;
@@ -142,10 +142,10 @@ fn inherited(state: &dyn KvRead, places: Places) -> Result<Vec<Pair>, KvError> {
         Kind::Admitted,
         Kind::Clock,
         Kind::CarriedOut,
-        Kind::Fences,
+        Kind::Fences,Kind::Era,
     ] {
         let forgotten = kind == Kind::Slot && planted!("split_forgets_slots")
-            || kind == Kind::Admitted && planted!("split_forgets_lease_holders");
+            || kind == Kind::Era && planted!("split_forgets_eras") || kind == Kind::Admitted && planted!("split_forgets_lease_holders");
         if !forgotten {
             let (from, to) = key::all_of(kind);
             records.extend(state.scan(&from, &to, usize::MAX)?);

@@ -19,6 +19,9 @@ use super::place::{Ino, Places};
 use super::time::Timestamp;
 use super::vfs::{Handle, LockOwner, LockRange, OpenFlags};
 
+/// The mount's era, and the name of its snapshot if it mounts one.
+pub(crate) type EraRecord = (Option<super::snapshot::VolumeEra>, Option<String>);
+
 /// The whole record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClientRecord {
@@ -35,6 +38,9 @@ pub(crate) struct ClientRecord {
     pub(crate) latest_time: Timestamp,
     pub(crate) locks: Vec<OwnerRecord>,
     pub(crate) content: ContentRecord,
+/// Version 2 appends it.
+#[serde(skip)]
+pub(crate) era: EraRecord,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -37,6 +37,7 @@ pub mod request;
 pub mod rollback;
 pub mod scrub;
 pub mod security;
+pub mod snapshot;
 pub mod split;
 pub mod status;
 pub mod stored;

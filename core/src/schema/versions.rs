@@ -40,6 +40,8 @@ stored! {
     records::Life => "session record",
     records::SlotRecord => "slot",
     super::deferred::DirLeaseRecord => "directory lease",
+    super::snapshot::RegionEra => "era record",
+    super::snapshot::OldRecord => "old record",
     txn::TxnRecord => "transaction",
     split::Split => "split",
     Vec<SessionId> => "orphan record",
@@ -64,8 +66,6 @@ stored! {
     ReplicaId => "replica ID",
     ClusterId => "cluster ID",
     Option<ClusterId> => "waypoint state",
-    // Passed between the processes of a mount.
-    super::handover::ClientRecord => "client handover record",
 }
 
 /// Declares a type whose version 2 is version 1 followed by a field that serde skips. Version 1 is written while that
@@ -97,6 +97,7 @@ macro_rules! extended {
 
 extended!(records::Fragment => "directory fragment", default_acl: None);
 extended!(records::Inode => "inode", blocks: records::Blocks::Untracked);
+extended!(super::handover::ClientRecord => "client handover record", era: (None, None));
 
 impl<T: Field> Stored for node::VoteRecord<T> {
     const NAME: &'static str = "vote";

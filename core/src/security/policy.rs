@@ -11,6 +11,7 @@ use crate::place::Ino;
 use crate::request::{ChunkName, DataOp, DataQuery, LeaseKind, MetaOp, MetaQuery, RequestBody};
 use crate::schema::master_rpc::MasterRequest;
 use crate::schema::raft::RaftTypes;
+use crate::schema::snapshot::SnapshotRequest;
 use crate::schema::volume::VolumeRequest;
 use crate::schema::wire::Call;
 use crate::schema::{admin, waypoint};
@@ -34,7 +35,7 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
         Call::RenewLeases(frame) => Permission::InSession(frame.session),
         Call::Master(request) => match request {
             MasterRequest::Renew { session, .. }
-            | MasterRequest::CloseSession { session }
+            | MasterRequest::CloseSession { session } | MasterRequest::Operator(admin::Request::Snapshot(SnapshotRequest::Mount { session, .. } | SnapshotRequest::Ack { session, .. }))
             | MasterRequest::Operator(admin::Request::Volume(
                 VolumeRequest::Stats { session } | VolumeRequest::Settings(Some(session)),
             )) => Permission::InSession(*session),
@@ -129,7 +130,7 @@ pub(crate) fn requirement(body: &RequestBody) -> (Access, Target) {
                 Target::Inodes(footprint.inodes().collect()),
             )
         }
-        RequestBody::LeaseDone(_) => (Access::Read, Target::None),
+        RequestBody::InEra(_, body) | RequestBody::AtSnapshot(_, body) => requirement(body),RequestBody::LeaseDone(_) => (Access::Read, Target::None),
         RequestBody::DataQuery(DataQuery::ReadAt { read, .. }) => {
             (Access::Read, Target::Chunk(read.chunk))
         }

@@ -57,7 +57,7 @@ pub(in crate::client) fn submit_at(
         RequestBody::MetaQuery(_)
         | RequestBody::DataQuery(_)
         | RequestBody::LeaseDone(_)
-        | RequestBody::Txn(_) => false,
+        | RequestBody::InEra(..) | RequestBody::AtSnapshot(..) | RequestBody::Txn(_) => false,
     };
     let aside = match &body {
         RequestBody::MetaOp(op) => cx.metadata.affected_by(cx.regions, cx.env, op),
@@ -65,7 +65,7 @@ pub(in crate::client) fn submit_at(
         | RequestBody::DataQuery(_)
         | RequestBody::DataOp(_)
         | RequestBody::LeaseDone(_)
-        | RequestBody::Txn(_) => Vec::new(),
+        | RequestBody::InEra(..) | RequestBody::AtSnapshot(..) | RequestBody::Txn(_) => Vec::new(),
     };
     cx.metadata.views.begin_mutation(&aside);
     if !keeps_xattrs(&body) {
@@ -110,7 +110,7 @@ pub(in crate::client) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
         return;
     };
     pending.retry.held = None;
-    let live = cx.session.live();
+    let live = cx.session.live().filter(|_| !cx.env.era.withholds(&pending.body));
     let Some(live) = live.filter(|_| !doubts_locks || !is_unfenced(&pending.body)) else {
         cx.requests.parked.insert(id);
         return;
@@ -175,7 +175,7 @@ pub(in crate::client) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
     };
     let request = Request {
         header,
-        body: pending.body.clone(),
+        body: cx.env.era.wrap(pending.body.clone()),
     };
     let payload = pending.payload.clone();
     let flight = Flight {
@@ -237,7 +237,7 @@ pub(in crate::client) fn on_timer(cx: &mut RequestContext<'_>, id: RequestId) {
 }
 
 /// Reports a returned, downgraded or flushed lease to its leader.
-pub(in crate::client) fn report_lease(cx: &mut RequestContext<'_>, done: LeaseDone) {
+pub(in crate::client) fn report_lease(cx: &mut RequestContext<'_>, done: LeaseDone) { if cx.env.era.snapshot().is_some() { return; }
     submit(
         cx,
         Owner::Detached,

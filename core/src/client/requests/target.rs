@@ -10,7 +10,7 @@ pub(super) fn target(body: &RequestBody) -> (Space, Place) {
         RequestBody::DataQuery(query) => (Space::Data, data_query_place(query)),
         RequestBody::DataOp(op) => (Space::Data, data_op_place(op)),
         RequestBody::LeaseDone(done) => (Space::Meta, done.ino().place()),
-        RequestBody::Txn(_) => unreachable!("a mount takes no part in transactions"),
+        RequestBody::InEra(_, body) | RequestBody::AtSnapshot(_, body) => target(body),RequestBody::Txn(_) => unreachable!("a mount takes no part in transactions"),
     }
 }
 

@@ -239,7 +239,7 @@ impl Census {
             | Kind::Counter
             | Kind::Clock
             | Kind::CarriedOut
-            | Kind::Fences
+            | Kind::Fences | Kind::Era
             | Kind::LastSplit
             | Kind::DirLease
             | Kind::Chunk

@@ -18,6 +18,7 @@ mod coordinate;
 mod copy;
 mod delegations;
 mod directories;
+mod eras;
 mod inherit;
 mod lease;
 mod leases;
@@ -30,6 +31,7 @@ mod quota;
 mod reclaim;
 mod restricted;
 mod show;
+mod snapshot_reads;
 mod spanning;
 #[cfg(test)]
 mod tests;
@@ -119,7 +121,9 @@ enum Job {
     },
     /// A session that is over is being ended here.
     End { session: SessionId },
-    /// Nobody waits for it.
+    /// A volume's era is being raised.
+RaiseEra(crate::ids::VolumeId),
+/// Nobody waits for it.
     Unawaited,
 }
 
@@ -148,7 +152,7 @@ pub struct Leader {
     /// Requests that met an intent, by the transaction in the way.
     blocked: BTreeMap<TxnId, Vec<Token>>,
     reclaim: reclaim::Reclaim,
-    quota: quota::QuotaGate,
+    quota: quota::QuotaGate,eras: eras::EraGate,
     /// The last applied entry, if the driver reports it.
     position: Option<LogPosition>,
     /// The longest round trip to another replica.
@@ -189,7 +193,7 @@ impl Leader {
             txns: BTreeMap::new(),
             blocked: BTreeMap::new(),
             reclaim: reclaim::Reclaim::new(now.mono),
-            quota: quota::QuotaGate::default(),
+            quota: quota::QuotaGate::default(),eras: eras::EraGate::default(),
             position: None,
             round_trip: Duration::ZERO,
             level: crate::region::level(state)?,
@@ -349,7 +353,7 @@ impl Leader {
         let locks = self
             .locks_timeout()
             .map(|at| (at, "recalled locks are asked for again"));
-        [leases, txns, reclaim, views, locks]
+        let eras = self.eras.timeout().map(|at| (at, "an era is to be raised"));[leases, txns, reclaim, views, locks, eras]
             .into_iter()
             .flatten()
             .min()
@@ -392,7 +396,10 @@ impl Leader {
             );
             return Ok(());
         }
-        match request.body {
+        let Some(request) = eras::admit(self, now, state, asker, request, &payload)? else { return Ok(()); };
+match request.body {
+RequestBody::InEra(..) => unreachable!("the stamp was removed above"),
+RequestBody::AtSnapshot(id, ref body) => { return snapshot_reads::respond(self, state, asker, &request.header, id, body); }
             // Some replicas might not decode it. If the client merely learned of a raise first, its retry succeeds.
             RequestBody::MetaOp(ref op) if op.footprint().level > self.level => {
                 self.refuse(asker, Refusal::Busy);
@@ -526,7 +533,7 @@ impl Leader {
                 self.settled(ino);
                 Ok(())
             }
-            Some(Job::End { session }) => self.ended(state, session),
+            Some(Job::RaiseEra(volume)) => eras::applied(self, now, state, volume, &applied),Some(Job::End { session }) => self.ended(state, session),
             Some(Job::Unawaited) | None => Ok(()),
             Some(
                 job @ (Job::Query(_)
@@ -553,7 +560,7 @@ impl Leader {
             Some(Job::FinishHere { txn }) => self.refuse_blocked(txn),
             Some(Job::Admit { session }) => self.admission_failed(session),
             Some(Job::Takeover { ino, dead }) => self.leases.takeover_failed(now, ino, dead),
-            Some(Job::Settle { ino }) => self.settling_failed(ino),
+            Some(Job::Settle { ino }) => self.settling_failed(ino),Some(Job::RaiseEra(volume)) => eras::fail(self, volume, &Refusal::Busy),
             Some(Job::Query(_) | Job::Unleased(_) | Job::Renew { .. } | Job::Resolve { .. })
             | Some(Job::Authorize(_) | Job::VerifyFence(..) | Job::Copy(..))
             | Some(Job::Reclaim { .. } | Job::End { .. } | Job::Unawaited)
@@ -624,7 +631,7 @@ impl Leader {
         self.take_over_the_dead(now);
         self.expire_views(now);
         self.put_off_awaiting_locks(now);
-        self.retry_transactions(now, state)?;
+        eras::drive(self, now, state)?;self.retry_transactions(now, state)?;
         self.reclaim_step(now, state)
     }
 
@@ -685,7 +692,7 @@ impl Leader {
     }
 
     fn answer(&mut self, asker: Asker, answer: Answer) {
-        let is_write = matches!(answer, Answer::Data(Ok(_)));
+        self.eras.prepares.remove(&asker);let is_write = matches!(answer, Answer::Data(Ok(_)));
         let position = self
             .position
             .filter(|_| is_write && self.level >= Level::BATCHES);

@@ -17,7 +17,7 @@ use crate::request::{Answer, Grant, Header, LeaseKind, MetaQuery, MetaReply};
 use crate::time::Now;
 
 /// Larger files gain nothing from one saved round trip, and may have long chunk maps.
-const FILE_BYTES_MAX: u64 = 16 * CHUNK_BYTES;
+pub(super) const FILE_BYTES_MAX: u64 = 16 * CHUNK_BYTES;
 
 /// Responds to `prefetch`, which is the body of `query`. A read index has been confirmed.
 pub(super) fn respond(

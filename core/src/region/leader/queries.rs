@@ -53,7 +53,7 @@ impl Leader {
             body @ (RequestBody::MetaOp(_)
             | RequestBody::DataOp(_)
             | RequestBody::LeaseDone(_)
-            | RequestBody::Txn(_)) => panic!("only queries run as queries, not {body:?}"),
+            | RequestBody::InEra(..) | RequestBody::AtSnapshot(..) | RequestBody::Txn(_)) => panic!("only queries run as queries, not {body:?}"),
         }
     }
 

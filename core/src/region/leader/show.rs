@@ -26,10 +26,7 @@ use crate::vfs::DirEntry;
 
 /// What may become views.
 #[derive(Default)]
-struct Found {
-    names: Vec<NameView>,
-    attrs: Vec<Attr>,
-    parts: Vec<DirPart>,
+pub(super) struct Found { pub(super) names: Vec<NameView>, pub(super) attrs: Vec<Attr>, pub(super) parts: Vec<DirPart>,
 }
 
 impl Leader {
@@ -42,27 +39,7 @@ impl Leader {
         asked: &MetaQuery,
         reply: &MetaReply,
     ) -> Option<Views> {
-        let mut found = Found::default();
-        let Found {
-            names,
-            attrs,
-            parts,
-        } = &mut found;
-        if let MetaQuery::Lookup { dir, name, .. } = asked {
-            let (dir, name, seen) = (*dir, name.clone(), seen_in(reply));
-            names.push(NameView { dir, name, seen });
-        }
-        match (asked, reply) {
-            (_, MetaReply::Inode { attr, .. }) => attrs.push(attr.clone()),
-            (MetaQuery::ReadDir { dir, .. }, MetaReply::Entries { entries, .. }) => {
-                names.extend(entries.iter().map(|entry| listed(*dir, entry)));
-                attrs.extend(entries.iter().filter_map(|entry| entry.attr.clone()));
-            }
-            (_, MetaReply::Grants(grants)) => attrs.extend(grants.iter().map(|it| it.attr.clone())),
-            (_, MetaReply::Part(part)) => parts.push(*part),
-            (_, _) => {}
-        }
-        self.grant_views(now, state, header, found)
+        self.grant_views(now, state, header, found_in(asked, reply))
     }
 
     /// The view that there is no such name.
@@ -228,6 +205,29 @@ impl Leader {
         self.answer(asker, answer.with_views(views));
     }
 }
+
+/// The names and attributes in a query's reply.
+pub(super) fn found_in(asked: &MetaQuery, reply: &MetaReply) -> Found {let mut found = Found::default();
+        let Found {
+            names,
+            attrs,
+            parts,
+        } = &mut found;
+        if let MetaQuery::Lookup { dir, name, .. } = asked {
+            let (dir, name, seen) = (*dir, name.clone(), seen_in(reply));
+            names.push(NameView { dir, name, seen });
+        }
+        match (asked, reply) {
+            (_, MetaReply::Inode { attr, .. }) => attrs.push(attr.clone()),
+            (MetaQuery::ReadDir { dir, .. }, MetaReply::Entries { entries, .. }) => {
+                names.extend(entries.iter().map(|entry| listed(*dir, entry)));
+                attrs.extend(entries.iter().filter_map(|entry| entry.attr.clone()));
+            }
+            (_, MetaReply::Grants(grants)) => attrs.extend(grants.iter().map(|it| it.attr.clone())),
+            (_, MetaReply::Part(part)) => parts.push(*part),
+            (_, _) => {}
+        }
+        found }
 
 fn seen_in(reply: &MetaReply) -> Option<Seen> {
     match reply {

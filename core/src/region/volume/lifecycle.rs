@@ -46,7 +46,7 @@ pub(in crate::region) fn apply(
         VolumeAction::PurgeInodes(volumes, from) => {
             progress(purge_inodes(state, here.places, volumes, from)?)
         }
-        VolumeAction::RefuseOverQuota => Err(FsError::QuotaExceeded),
+        VolumeAction::RaiseEra(_) | VolumeAction::SweepOld(..) => unreachable!("the caller applies these itself"),VolumeAction::RefuseOverQuota => Err(FsError::QuotaExceeded),
     }))
 }
 

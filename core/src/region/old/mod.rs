@@ -1,0 +1,16 @@
+//! The earlier versions of metadata records that snapshots read (P13).
+//!
+//! A version of era `e` is a record's value, or its absence, before its first change in `e`. Snapshot `s` reads the first
+//! version after `s`, or else the live record.
+
+mod fragments;
+mod save;
+mod sweep;
+mod version;
+mod view;
+
+pub(super) use self::fragments::cut_fragments;
+pub(super) use self::save::preserving;
+pub(super) use self::sweep::{apply_raise, apply_sweep};
+pub use self::version::{is_old, is_old_of};
+pub use self::view::SnapshotView;

@@ -1,0 +1,212 @@
+//! The master's replicated tables of snapshots, and what each log entry does to them.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::vec::Vec;
+
+use crate::ids::VolumeId;
+use crate::planted;
+use crate::schema::snapshot::{Era, Holder, NewSnapshot, SnapshotEntry, SnapshotError, SnapshotInfo, SnapshotList, SnapshotTable, VolumeEra};
+use crate::time::Timestamp;
+use crate::volume::check_name;
+
+/// The most named snapshots of one volume, and the most temporary ones. Their list must fit in one frame.
+pub const SNAPSHOTS_MAX: usize = 1024;
+
+static EMPTY: SnapshotTable = SnapshotTable {
+    era: Era(0), floor: Era(0), attempt: None, snapshots: BTreeMap::new(), revision: 0, urgent: 0, swept: 0, is_purged: false,
+};
+
+impl SnapshotTable {
+    /// The era in which a session starts. During an attempt, only a hold may move it to the newest.
+    #[must_use]
+    pub fn era_for_new_session(&self) -> Era {
+        Era(self.era.0.saturating_sub(u64::from(self.attempt.is_some())))
+    }
+
+    /// The snapshot with this name.
+    #[must_use]
+    pub fn named(&self, name: &str) -> Option<&SnapshotInfo> {
+        self.snapshots.values().find(|it| it.name == name)
+    }
+
+    /// The result of a request for a snapshot, if it has succeeded already or cannot succeed.
+    #[must_use]
+    pub fn outcome(&self, new: &NewSnapshot) -> Option<Result<SnapshotInfo, SnapshotError>> {
+        let alike = self.snapshots.values().filter(|it| it.is_temporary == new.is_temporary);
+        Some(match self.named(&new.name) {
+            Some(found) if found.nonce == new.nonce => Ok(found.clone()),
+            Some(_) => Err(SnapshotError::Exists(new.name.clone())),
+            None if check_name(&new.name).is_err() => Err(SnapshotError::InvalidName),
+            None if alike.count() >= SNAPSHOTS_MAX => Err(SnapshotError::TooMany),
+            None => return None,
+        })
+    }
+
+    /// The list for regions.
+    #[must_use]
+    pub fn list(&self) -> SnapshotList {
+        SnapshotList { revision: self.revision, until: self.era_for_new_session(), kept: self.snapshots.keys().copied().collect() }
+    }
+
+    /// Whether all regions have swept since the last removal.
+    #[must_use]
+    pub const fn is_swept(&self) -> bool {
+        self.swept >= self.revision
+    }
+
+    pub(crate) const fn request_sweep(&mut self, is_urgent: bool) {
+        self.revision = self.revision.saturating_add(1);
+        if is_urgent {
+            self.urgent = self.revision;
+        }
+    }
+
+    /// Regions may have saved versions for the attempt.
+    fn abort(&mut self) {
+        if self.attempt.take().is_some() {
+            self.request_sweep(false);
+        }
+    }
+
+    fn commit(&mut self, new: NewSnapshot, created: Timestamp) {
+        if self.outcome(&new).is_some() {
+            return self.abort();
+        }
+        let NewSnapshot { volume, name, nonce, is_temporary } = new;
+        let id = VolumeEra { volume, era: self.era_for_new_session() };
+        let holders = BTreeSet::new();
+        self.snapshots.insert(id.era, SnapshotInfo { id, name, created, nonce, is_temporary, holders });
+        (self.attempt, self.floor) = (None, self.era);
+    }
+
+    fn remove(&mut self, era: Era) -> Result<(), SnapshotError> {
+        if let Some(used) = self.snapshots.get(&era).filter(|it| !it.holders.is_empty()) {
+            // Hosts are not replicated: the master that responds adds them.
+            return Err(SnapshotError::InUse { name: used.name.clone(), users: Vec::new() });
+        }
+        if let Some(removed) = self.snapshots.remove(&era) {
+            self.request_sweep(!removed.is_temporary);
+        }
+        Ok(())
+    }
+}
+
+/// The tables of all volumes that have begun a snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SnapshotCatalog(BTreeMap<VolumeId, SnapshotTable>);
+
+impl SnapshotCatalog {
+    /// A volume's table, which may be empty.
+    #[must_use]
+    pub fn table(&self, volume: VolumeId) -> &SnapshotTable {
+        self.0.get(&volume).unwrap_or(&EMPTY)
+    }
+
+    /// All tables.
+    pub fn iter(&self) -> impl Iterator<Item = (VolumeId, &SnapshotTable)> {
+        self.0.iter().map(|(volume, table)| (*volume, table))
+    }
+
+    /// The snapshots of all volumes.
+    pub fn snapshots(&self) -> impl Iterator<Item = &SnapshotInfo> {
+        self.0.values().flat_map(|table| table.snapshots.values())
+    }
+
+    /// One snapshot.
+    #[must_use]
+    pub fn get(&self, id: VolumeEra) -> Option<&SnapshotInfo> {
+        self.table(id.volume).snapshots.get(&id.era)
+    }
+
+    pub(crate) fn insert(&mut self, volume: VolumeId, table: SnapshotTable) {
+        self.0.insert(volume, table);
+    }
+
+    /// Applies an entry. A repeated or outdated one changes nothing.
+    ///
+    /// # Errors
+    /// If it removes a snapshot that has a holder, or pins a missing one.
+    pub fn apply(&mut self, entry: SnapshotEntry, now: Timestamp) -> Result<(), SnapshotError> {
+        match entry {
+            SnapshotEntry::Begin { id, attempt } => {
+                if self.table(id.volume).era == id.era {
+                    let table = self.0.entry(id.volume).or_default();
+                    table.abort();
+                    (table.era, table.attempt) = (id.era.next(), Some(attempt));
+                }
+            }
+            SnapshotEntry::Commit { new, attempt } => {
+                if let Some(table) = self.attempting(new.volume, attempt) {
+                    table.commit(new, now);
+                }
+            }
+            SnapshotEntry::Abort { volume, attempt } => {
+                if let Some(table) = self.attempting(volume, attempt) {
+                    table.abort();
+                }
+            }
+            SnapshotEntry::Remove(id) => {
+                if let Some(table) = self.0.get_mut(&id.volume) {
+                    table.remove(id.era)?;
+                }
+            }
+            SnapshotEntry::Pin(id, holder) => self.pin(id, holder)?,
+            SnapshotEntry::Swept { volume, revision } => {
+                if let Some(table) = self.0.get_mut(&volume) {
+                    table.swept = table.swept.max(revision);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn attempting(&mut self, volume: VolumeId, attempt: u64) -> Option<&mut SnapshotTable> {
+        self.0.get_mut(&volume).filter(|it| it.attempt == Some(attempt))
+    }
+
+    /// A writable session was opened. It missed the hold of a running attempt, which therefore aborts.
+    pub fn session_opened(&mut self, volume: VolumeId) {
+        if let Some(table) = self.0.get_mut(&volume) && !planted!("snapshot_misses_new_session") {
+            table.abort();
+        }
+    }
+
+    /// Adds a holder.
+    ///
+    /// # Errors
+    /// If there is no such snapshot.
+    pub fn pin(&mut self, id: VolumeEra, holder: Holder) -> Result<(), SnapshotError> {
+        let found = self.0.get_mut(&id.volume).and_then(|it| it.snapshots.get_mut(&id.era));
+        let missing = || SnapshotError::NotFound(format!("with ID {}", id.era.0));
+        found.ok_or_else(missing)?.holders.insert(holder);
+        Ok(())
+    }
+
+    /// The snapshots that have this holder.
+    #[must_use]
+    pub fn pinned_by(&self, holder: Holder) -> Vec<VolumeEra> {
+        self.snapshots().filter(|it| it.holders.contains(&holder)).map(|it| it.id).collect()
+    }
+
+    /// Drops every holder for which `keep` is false.
+    pub fn release(&mut self, keep: impl Fn(Holder) -> bool) {
+        for snapshot in self.0.values_mut().flat_map(|it| it.snapshots.values_mut()) {
+            snapshot.holders.retain(|holder| keep(*holder));
+        }
+    }
+
+    /// Removes the unheld snapshots of purged volumes, and their tables once nothing is left.
+    pub(crate) fn follow_purges(&mut self, is_purged: impl Fn(VolumeId) -> bool) {
+        for (_, table) in self.0.iter_mut().filter(|(volume, _)| is_purged(**volume)) {
+            let before = table.snapshots.len();
+            table.snapshots.retain(|_, it| !it.holders.is_empty());
+            // The first sweep also raises the era in every region, so that the purge spares held snapshots.
+            if !table.is_purged || table.snapshots.len() < before {
+                (table.is_purged, table.attempt) = (true, None);
+                table.request_sweep(true);
+            }
+        }
+        self.0.retain(|_, it| !(it.is_purged && it.snapshots.is_empty() && it.is_swept()));
+    }
+}
