@@ -475,7 +475,9 @@ struct Mailbox(Arc<Sessions>);
 impl Incoming for Mailbox {
     fn incoming(&self, from: &Arc<Conn>, message: Message, _: Bytes) {
         match message {
-            Message::Recall { session, .. } | Message::AskOpen { session, .. } => {
+            Message::Recall { session, .. }
+            | Message::AskOpen { session, .. }
+            | Message::Era { session, .. } => {
                 if let Peer::Node(peer) = from.peer() {
                     self.0.deliver(session, peer.node, message);
                 }

@@ -5,6 +5,7 @@
 //! held while anything is answered or sent. Deliberately knows no rule of the protocol.
 
 mod losses;
+mod snapshot;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,6 +34,7 @@ use thiserror::Error;
 
 pub use self::losses::LOSS_LOG_TARGET;
 use self::losses::Losses;
+pub use self::snapshot::open_snapshot;
 use crate::access::{Access, way_to};
 use crate::node::Node;
 use crate::notify::Bell;
@@ -277,6 +279,9 @@ pub enum OpenClientError {
     /// The node stopped meanwhile.
     #[error("the node stopped before the mount was ready")]
     Stopped,
+    /// The snapshot cannot be mounted.
+    #[error(transparent)]
+    Snapshot(#[from] polyfs_core::snapshot::SnapshotError),
 }
 
 /// Opens a client that reaches the cluster through `node`, in this process.
@@ -518,6 +523,7 @@ impl<R: Runtime> Driver<R> {
             let Some(mount) = mount.upgrade() else { return };
             match message {
                 Message::Recall { recall, .. } => mount.feed(Input::Recall { node, recall }),
+                Message::Era { session, notice } => mount.feed(Input::Era { session, notice }),
                 Message::AskOpen { inos, .. } => mount.feed(Input::AskOpen { inos }),
                 _ => {}
             }
@@ -548,6 +554,9 @@ impl<R: Runtime> Driver<R> {
     }
 
     fn send_master(self: &Arc<Self>, message: MessageId, request: MasterRequest) {
+        if let MasterRequest::Renew { session, .. } = request {
+            self.listen_as(session);
+        }
         let mount = Arc::clone(self);
         self.access.runtime().spawn(async move {
             let request = mount.statfs.outgoing(request, mount.level());

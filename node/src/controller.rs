@@ -38,6 +38,7 @@ pub(crate) struct Steering {
     pub(crate) mirrors: MirrorLocks,
     controller: Controller,
     pub(crate) volumes: VolumeView,
+    pub(crate) cuts: crate::snapshot::service::Cuts,
     /// Which regions hold an ended session to be over.
     over_at: BTreeMap<SessionId, BTreeSet<GroupId>>,
 }
@@ -48,6 +49,7 @@ impl Steering {
             mirrors: MirrorLocks::new(now),
             controller: Controller::new(now),
             volumes: VolumeView::default(),
+            cuts: crate::snapshot::service::Cuts::default(),
             over_at: BTreeMap::new(),
         }
     }

@@ -42,6 +42,7 @@ pub fn is_taken(body: &RequestBody) -> bool {
         | RequestBody::DataQuery(_)
         | RequestBody::LeaseDone(_)
         | RequestBody::Txn(_) => true,
+        RequestBody::InEra(_, body) | RequestBody::AtSnapshot(_, body) => is_taken(body),
         RequestBody::MetaOp(op) => !op.footprint().needs_space,
         RequestBody::DataOp(op) => match op {
             DataOp::Write { .. } | DataOp::Scatter { .. } | DataOp::Copy { .. } => false,

@@ -36,6 +36,7 @@ mod sealed_file;
 pub mod security;
 pub mod server;
 pub mod sessions;
+pub mod snapshot;
 mod standing;
 pub mod status;
 pub mod store;

@@ -22,6 +22,7 @@ use polyfs_core::master::settings;
 use polyfs_core::master::state::{MasterState, tokens};
 use polyfs_core::planted;
 use polyfs_core::security::{PublicKey, TokenEntry};
+use polyfs_core::snapshot::SnapshotRequest;
 use polyfs_core::time::{Instant, Now};
 use polyfs_core::volume::VolumeRequest;
 
@@ -33,6 +34,7 @@ use crate::raft::read_index::read_index;
 use crate::raft::replica::Replica;
 use crate::raft::types::{GroupApplied, GroupCommand, LogId};
 use crate::runtime::Runtime;
+use crate::snapshot::service as snapshots;
 use crate::volume::service as volumes;
 use crate::wire::Reply;
 
@@ -152,11 +154,7 @@ impl<R: Runtime> Master<R> {
                             sessions.handle_input(now, Input::Created(session));
                         })?;
                         let renewal = self.admit(session, mount).await?;
-                        Some(MasterReply::Opened {
-                            session,
-                            renewal,
-                            root,
-                        })
+                        Some(snapshots::opened(&*self.state()?, session, renewal, root))
                     }
                     Applied::NotFound => Some(MasterReply::NoVolume),
                     other => {
@@ -180,6 +178,7 @@ impl<R: Runtime> Master<R> {
             }
             MasterRequest::CloseSession { session } => {
                 self.end(session).await?;
+                self.steering(|steering, _| steering.cuts.closed.insert(session));
                 self.notify_controller(ControllerInput::Unmounted(session));
                 Some(MasterReply::Closed)
             }
@@ -217,17 +216,21 @@ impl<R: Runtime> Master<R> {
         (is_supported || planted!("session_opened_during_raise")).then_some(renewal)
     }
 
-    async fn operate(&self, request: Request) -> Option<Answer> {
-        // Usage reports and statfs are frequent, and need no confirmed leadership.
+    async fn operate(self: &Arc<Self>, request: Request) -> Option<Answer> {
+        // Usage reports, statfs and acknowledgements are frequent, and need no confirmed leadership.
         if !matches!(
             request,
             Request::Volume(VolumeRequest::Report(_) | VolumeRequest::Stats { .. })
+                | Request::Snapshot(SnapshotRequest::Ack { .. })
         ) {
             self.read_index().await?;
         }
         let state = self.state()?;
         match request {
             Request::Volume(request) => volumes::respond(self, request).await.map(Answer::Volume),
+            Request::Snapshot(request) => snapshots::respond(self, request)
+                .await
+                .map(Answer::Snapshot),
             Request::Settings => Some(Answer::Settings(settings::lines(&state.settings))),
             Request::Mirror(request) => crate::mirrors::respond(self, request).await,
             Request::Events => Some(Answer::Events(state.events.values().cloned().collect())),

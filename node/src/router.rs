@@ -115,8 +115,17 @@ impl<R: Runtime> Router<R> {
 
     /// Runs a volume operation. On success, returns the reply and the places of the region that applied it.
     pub(crate) async fn volume_op(&self, op: VolumeOp) -> Option<(MetaReply, Places)> {
+        self.volume_op_in(Space::Meta, op).await
+    }
+
+    /// [`Self::volume_op`] in a region of either space.
+    pub(crate) async fn volume_op_in(
+        &self,
+        space: Space,
+        op: VolumeOp,
+    ) -> Option<(MetaReply, Places)> {
         let body = |_| RequestBody::MetaOp(MetaOp::Volume(op.clone()));
-        match self.ask(Space::Meta, op.place, body).await? {
+        match self.ask(space, op.place, body).await? {
             (Answer::Meta(Ok(reply)), held) => Some((reply, held)),
             _ => None,
         }
@@ -332,7 +341,7 @@ fn badness(reply: &TxnReply) -> u8 {
         TxnReply::Decided(Decision::Abort) | TxnReply::Undecided => 1,
         // An error counts only when nobody else is unsure of what it was asked.
         TxnReply::Failed(_) => 2,
-        TxnReply::Conflict(_) => 3,
+        TxnReply::Conflict(_) | TxnReply::LaterEra(_) => 3,
         TxnReply::Changed => 4,
     }
 }

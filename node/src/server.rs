@@ -211,6 +211,12 @@ impl<R: Runtime> Server<R> {
 
     /// Passes a request to the master, with the feature level of the mount that sent it.
     fn master_call(&self, from: &Arc<Conn>, id: u64, request: MasterRequest) {
+        // The master needs a route for its notices.
+        if let MasterRequest::Renew { session, .. } = request {
+            self.node
+                .sessions()
+                .heard(session, &Way::Conn(Arc::clone(from)));
+        }
         let conn = Arc::clone(from);
         let answer = Box::new(move |reply, payload| conn.reply(id, reply, payload));
         if from.peer() != Peer::Mount {
@@ -273,7 +279,9 @@ impl<R: Runtime> Incoming for Server<R> {
                 tracing::warn!("duplicate handshake; closing the connection");
                 from.close();
             }
-            Message::Recall { session, .. } | Message::AskOpen { session, .. } => {
+            Message::Recall { session, .. }
+            | Message::AskOpen { session, .. }
+            | Message::Era { session, .. } => {
                 if let Peer::Node(peer) = from.peer() {
                     self.node.sessions().deliver(session, peer.node, message);
                 }

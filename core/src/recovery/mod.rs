@@ -5,6 +5,7 @@
 
 mod master;
 mod plan;
+mod snapshots;
 #[cfg(test)]
 mod tests;
 mod tiling;

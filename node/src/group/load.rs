@@ -30,7 +30,7 @@ impl Load {
     pub(super) fn note(&mut self, body: &RequestBody) {
         self.requests += 1;
         if self.requests.is_multiple_of(SAMPLE_EVERY) {
-            self.sample.extend(place_of(body));
+            self.sample.extend(place_of(body.plain()));
             if self.sample.len() > SAMPLES_MAX {
                 self.sample.pop_front();
             }

@@ -20,6 +20,7 @@ use crate::group::Answerer;
 use crate::node::Node;
 use crate::runtime::Runtime;
 use crate::sessions::Way;
+use crate::snapshot::token_eras::TokenEras;
 use crate::wire::{Call, Refused, Reply};
 
 /// A call from a token's connection.
@@ -52,6 +53,7 @@ impl TokenCall {
 pub(crate) struct Gateway<R: Runtime> {
     node: Node<R>,
     owners: Mutex<SessionOwners<TokenCall>>,
+    eras: TokenEras,
 }
 
 impl<R: Runtime> Gateway<R> {
@@ -59,6 +61,7 @@ impl<R: Runtime> Gateway<R> {
         Arc::new(Self {
             node,
             owners: Mutex::default(),
+            eras: TokenEras::default(),
         })
     }
 
@@ -132,6 +135,9 @@ impl<R: Runtime> Gateway<R> {
         } = call;
         let node = &self.node;
         match (body, rights) {
+            (Call::Request(request), _) if !self.eras.admits(node, &request.body) => {
+                answer(Reply::Answer(Answer::Refused(Refusal::Busy)), Bytes::new())
+            }
             (Call::Request(request), Some(rights)) => {
                 node.sessions()
                     .heard(request.header.session, &Way::Conn(from));
@@ -157,6 +163,11 @@ impl<R: Runtime> Gateway<R> {
                 node.renew_leases(&frame, answer);
             }
             (Call::Master(request), _) => {
+                // The master needs a route for its notices.
+                if let MasterRequest::Renew { session, .. } = request {
+                    node.sessions()
+                        .heard(session, &Way::Conn(Arc::clone(&from)));
+                }
                 match node.master_service().zip(from.mount_info().get()) {
                     Some((master, mount)) => {
                         master.request_as(Some(token), mount.clone(), request, answer)

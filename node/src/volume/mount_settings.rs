@@ -12,7 +12,8 @@ pub(crate) fn follow_up(
     level: Level,
 ) -> Option<MasterRequest> {
     let ((MasterRequest::Renew { session, .. }, MasterReply::Renewed { .. })
-    | (_, MasterReply::Opened { session, .. })) = (request, reply)
+    | (_, MasterReply::Opened { session, .. } | MasterReply::OpenedInEra { session, .. })) =
+        (request, reply)
     else {
         return None;
     };

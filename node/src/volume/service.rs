@@ -45,13 +45,18 @@ impl VolumeView {
         }
     }
 
+    pub(crate) fn host(&self, session: SessionId) -> &str {
+        self.hosts
+            .get(&session)
+            .map_or("an unknown host", String::as_str)
+    }
+
     fn mounts(&self, state: &MasterState, volume: VolumeId) -> Vec<String> {
         let live = state
             .sessions
             .iter()
             .filter(|(_, it)| it.volume == volume && !it.ended);
-        let hosts =
-            live.map(|(id, _)| self.hosts.get(id).map_or("an unknown host", String::as_str));
+        let hosts = live.map(|(id, _)| self.host(*id));
         BTreeSet::from_iter(hosts)
             .into_iter()
             .map(String::from)
@@ -239,9 +244,11 @@ async fn run<R: Runtime>(master: &Master<R>, sweep: &mut Sweep) -> Option<()> {
 /// Finishes interrupted creations, and purges removed volumes. Runs until the node stops.
 pub(crate) async fn maintain<R: Runtime>(master: Arc<Master<R>>) {
     let (mut expiry, mut purge) = (Expiry::default(), None);
+    let mut cleaner = crate::snapshot::cleanup::Cleaner::default();
     while !master.node.is_stopped() {
         master.node.runtime().rest(CHECK_INTERVAL).await;
         if master.steering(|_, _| ()).is_some() {
+            cleaner.turn(&master).await;
             maintain_once(&master, &mut expiry, &mut purge).await;
         }
     }
@@ -264,6 +271,8 @@ async fn maintain_once<R: Runtime>(
             Phase::Removed { .. } if has_expired => {
                 drop(change(master, id, record, VolumeChange::Purge).await)
             }
+            // Regions that have not entered the newest era would purge held snapshots too.
+            Phase::Purging if !state.snapshots.table(id).is_swept() => {}
             // The master forgets a session once every region refuses it.
             Phase::Purging if state.sessions.values().all(|it| it.volume != id) => {
                 due.insert(id);

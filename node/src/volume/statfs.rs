@@ -37,7 +37,7 @@ impl Statfs {
             MasterReply::Operator(Answer::Volume(VolumeReply::ClusterStats(stats))) => {
                 (None, stats)
             }
-            MasterReply::Opened { session, .. } => {
+            MasterReply::Opened { session, .. } | MasterReply::OpenedInEra { session, .. } => {
                 self.session.fetch_max(session.0, Ordering::AcqRel);
                 return reply;
             }

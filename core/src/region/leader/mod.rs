@@ -399,7 +399,8 @@ impl Leader {
         let Some(request) = eras::admit(self, now, state, asker, request, &payload)? else { return Ok(()); };
 match request.body {
 RequestBody::InEra(..) => unreachable!("the stamp was removed above"),
-RequestBody::AtSnapshot(id, ref body) => { return snapshot_reads::respond(self, state, asker, &request.header, id, body); }
+// A client ignores a deposed leader's leases, and would ask it again forever.
+RequestBody::AtSnapshot(_, ref body) if matches!(**body, RequestBody::MetaQuery(_)) => self.start_query(asker, request),RequestBody::AtSnapshot(id, ref body) => { return snapshot_reads::respond(self, state, asker, &request.header, id, body); }
             // Some replicas might not decode it. If the client merely learned of a raise first, its retry succeeds.
             RequestBody::MetaOp(ref op) if op.footprint().level > self.level => {
                 self.refuse(asker, Refusal::Busy);

@@ -45,7 +45,7 @@ impl Leader {
             RequestBody::MetaQuery(
                 asked @ (MetaQuery::PrefetchFiles { .. } | MetaQuery::PrefetchDir { .. }),
             ) => prefetch::respond(self, now, state, query, &asked),
-            RequestBody::MetaQuery(asked) => self.run_meta(now, state, query, &asked),
+            RequestBody::AtSnapshot(id, body) => super::snapshot_reads::respond(self, state, query.asker, &query.request.header, id, &body),RequestBody::MetaQuery(asked) => self.run_meta(now, state, query, &asked),
             RequestBody::DataQuery(asked) => self.run_data(now, state, query, &asked),
             RequestBody::Txn(TxnRequest::Outcome { txn, abort_if_old }) => {
                 self.run_outcome(now, state, &query, txn, abort_if_old)
@@ -53,7 +53,7 @@ impl Leader {
             body @ (RequestBody::MetaOp(_)
             | RequestBody::DataOp(_)
             | RequestBody::LeaseDone(_)
-            | RequestBody::InEra(..) | RequestBody::AtSnapshot(..) | RequestBody::Txn(_)) => panic!("only queries run as queries, not {body:?}"),
+            | RequestBody::InEra(..)  | RequestBody::Txn(_)) => panic!("only queries run as queries, not {body:?}"),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Responds to queries at a snapshot.
 //!
-//! A snapshot never changes, so they need no read index, and their leases and views are neither recorded nor recalled.
+//! A snapshot never changes, so their leases and views are neither recorded nor recalled.
 
 use alloc::vec::Vec;
 use bytes::Bytes;

@@ -102,7 +102,7 @@ pub(crate) fn repair_labelled(
     repairs.freed_chunks = retire_chunk_names(meta, data)?;
     for Draft { state, .. } in meta.iter_mut() {
         for id in session::alive(state)? {
-            session::end(state, id, false)?;
+            crate::region::old::preserving(state, |state| session::end(state, id, false))?;
         }
     }
     let paths = namespace::repair(meta, volumes, &gaps, Salt(seed), &mut repairs)?;

@@ -1,0 +1,6 @@
+//! Volume snapshots: the commands, and the master's service behind them.
+
+pub mod admin;
+pub(crate) mod cleanup;
+pub(crate) mod service;
+pub(crate) mod token_eras;
