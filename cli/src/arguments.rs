@@ -89,6 +89,11 @@ pub(crate) enum Command {
     Fsck(Ask),
     /// Verify the checksums of all replicas and compare them with each other; bad ones are replaced.
     Scrub(Ask),
+    /// Keep a copy of a volume in a directory or on an SFTP, S3 or FTP server, or restore a volume from one.
+    ///
+    /// SFTP runs ssh, or POLYFS_SSH_COMMAND. S3 reads AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and
+    /// AWS_ENDPOINT_URL. FTP reads POLYFS_FTP_PASSWORD. `polyfs status` shows each mirror's lag.
+    Mirror(super::mirror_options::Mirror),
     /// Rebuild a cluster that has lost its quorum for good, from the data directories of its stopped survivors.
     Recover(recovery_options::Recover),
     /// Copy all files out of the data directories of stopped nodes, without changing them.

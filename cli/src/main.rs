@@ -15,6 +15,8 @@ mod farewell;
 mod fsck;
 mod logging;
 mod man_pages;
+mod mirror;
+mod mirror_options;
 mod mount;
 mod mount_helper;
 mod mount_options;
@@ -120,6 +122,7 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         Command::Sync { mountpoint } => polyfs_fuse::sync(&mountpoint)
             .with_context(|| format!("cannot sync {}", mountpoint.display()))?,
         Command::Status(options) => return status::run(&options),
+        Command::Mirror(options) => return mirror::run(&options),
         Command::Fsck(options) => return fsck::run(&options),
         Command::Scrub(options) => return scrub::run(&options),
         Command::Recover(options) => recover::run(&options)?,

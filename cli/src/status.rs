@@ -17,6 +17,7 @@ use polyfs_node::status::{Headless, Known, look};
 use serde_json::{Value, json};
 
 use crate::arguments::{Ask, Status};
+use crate::mirror::status::Mirrors;
 use crate::secure::Survey;
 use crate::wording::for_terminal;
 use crate::{cluster, output, volume};
@@ -46,7 +47,8 @@ async fn watch(options: &Ask) -> anyhow::Result<()> {
     loop {
         let (known, volumes) = look_with_volumes(&access).await;
         let survey = Survey::of(&access, &known).await;
-        let (json, text) = survey.annotate(present(&known, volumes.as_ref()));
+        let mirrors = Mirrors::fetch(&access, &known).await;
+        let (json, text) = mirrors.annotate(survey.annotate(present(&known, volumes.as_ref())));
         let is_read = match (options.json, std::io::stdout().is_terminal()) {
             (true, _) => output::print_to_reader(&json.to_string()),
             (false, true) => output::redraw(&text),
@@ -61,11 +63,13 @@ async fn watch(options: &Ask) -> anyhow::Result<()> {
 
 fn once(options: &Ask) -> anyhow::Result<ExitCode> {
     let mut survey = Survey::default();
+    let mut mirrors = Mirrors::default();
     let (known, volumes) = cluster::block_on(async {
         match cluster::reach(&options.cluster).await {
             Ok(access) => {
                 let (known, volumes) = look_with_volumes(&access).await;
                 survey = Survey::of(&access, &known).await;
+                mirrors = Mirrors::fetch(&access, &known).await;
                 Ok((known, volumes))
             }
             // The waypoints know the cluster, and none of it is left: that is an answer.
@@ -87,7 +91,7 @@ fn once(options: &Ask) -> anyhow::Result<ExitCode> {
             }
         }
     })?;
-    let (json, text) = survey.annotate(present(&known, volumes.as_ref()));
+    let (json, text) = mirrors.annotate(survey.annotate(present(&known, volumes.as_ref())));
     let text = if options.json {
         format!("{json:#}")
     } else {
@@ -266,6 +270,7 @@ fn not_found_json(error: &FindError) -> Value {
         _ => Value::Null,
     };
     status["volumes"] = Value::Null;
+    status["mirrors"] = Value::Null;
     Survey::default().annotate_json(status)
 }
 

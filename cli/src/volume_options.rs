@@ -153,7 +153,7 @@ impl MountTree {
     }
 }
 
-fn name(text: &str) -> Result<String, String> {
+pub(crate) fn name(text: &str) -> Result<String, String> {
     check_name(text)
         .map(|()| text.into())
         .map_err(|error| error.to_string())

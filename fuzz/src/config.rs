@@ -17,6 +17,8 @@ mod arguments;
 mod configuration;
 #[path = "../../cli/src/docker_options.rs"]
 mod docker_options;
+#[path = "../../cli/src/mirror_options.rs"]
+mod mirror_options;
 #[path = "../../cli/src/mount_options.rs"]
 #[expect(dead_code, reason = "only the binary applies them")]
 mod mount_options;

@@ -44,10 +44,16 @@ pub(super) fn apply(table: &mut MirrorTable, entry: MirrorEntry) -> Reply {
 }
 
 /// A locked mirror of the same volume and target, under another name.
-fn alias<'t>(table: &'t MirrorTable, key: &MirrorKey, record: &MirrorRecord) -> Option<(&'t MirrorKey, &'t MirrorRecord)> {
+fn alias<'t>(
+    table: &'t MirrorTable,
+    key: &MirrorKey,
+    record: &MirrorRecord,
+) -> Option<(&'t MirrorKey, &'t MirrorRecord)> {
     let claim = |record: &MirrorRecord| record.runner.and(record.report.identity);
     let identity = claim(record)?;
-    table.iter().find(|(other, it)| *other != key && other.volume == key.volume && claim(it) == Some(identity))
+    table.iter().find(|(other, it)| {
+        *other != key && other.volume == key.volume && claim(it) == Some(identity)
+    })
 }
 
 /// A runner's side of one attempt to take and keep a lock.
@@ -62,13 +68,27 @@ impl Tenure {
     /// Starts an attempt. See [`RunnerId::local_lock`].
     #[must_use]
     pub fn new(local_lock: u128, now: Instant) -> Self {
-        Self { id: RunnerId { local_lock, serial: now.0 }, is_granted: false, until: now + RUNNER_TERM }
+        Self {
+            id: RunnerId {
+                local_lock,
+                serial: now.0,
+            },
+            is_granted: false,
+            until: now + RUNNER_TERM,
+        }
     }
 
     /// The sender and the action of the next request.
     #[must_use]
     pub const fn request(&self) -> (RunnerId, LockAction) {
-        (self.id, if self.is_granted { LockAction::Renew } else { LockAction::Acquire })
+        (
+            self.id,
+            if self.is_granted {
+                LockAction::Renew
+            } else {
+                LockAction::Acquire
+            },
+        )
     }
 
     /// Handles the response to a request that was sent at `sent`.
@@ -76,7 +96,11 @@ impl Tenure {
         if *reply != MirrorReply::Done {
             self.until = self.until.min(now);
         } else if !self.is_over(now) {
-            let start = if planted!("mirror_lock_counts_from_reply") { now } else { sent };
+            let start = if planted!("mirror_lock_counts_from_reply") {
+                now
+            } else {
+                sent
+            };
             (self.is_granted, self.until) = (true, self.until.max(start + RUNNER_TERM));
         }
     }
@@ -114,22 +138,28 @@ impl MirrorLocks {
     /// Starts a leadership.
     #[must_use]
     pub const fn new(now: Now) -> Self {
-        Self { since: now.mono, renewals: BTreeMap::new() }
+        Self {
+            since: now.mono,
+            renewals: BTreeMap::new(),
+        }
     }
 
     /// Handles a request. A read index must have confirmed the leadership since it arrived.
     pub fn decide(&mut self, now: Now, table: &MirrorTable, request: &MirrorRequest) -> Decision {
-self.renewals.retain(|key, (at, _)| now.mono.since(*at) < LOCK_TERM || table.contains_key(key));
+        self.renewals
+            .retain(|key, (at, _)| now.mono.since(*at) < LOCK_TERM || table.contains_key(key));
         match request {
             MirrorRequest::List => {
                 let all = table.iter().map(|it| self.describe(now, it));
                 Decision::Respond(MirrorReply::Mirrors(all.collect()))
             }
             MirrorRequest::Update(update) => self.update(now, table, update),
-            MirrorRequest::Forget(key) => match table.get_key_value(key).map(|it| self.describe(now, it)) {
-                None => Decision::Respond(MirrorReply::Done),
-                Some(info) => evict(info, None),
-            },
+            MirrorRequest::Forget(key) => {
+                match table.get_key_value(key).map(|it| self.describe(now, it)) {
+                    None => Decision::Respond(MirrorReply::Done),
+                    Some(info) => evict(info, None),
+                }
+            }
         }
     }
 
@@ -141,10 +171,18 @@ self.renewals.retain(|key, (at, _)| now.mono.since(*at) < LOCK_TERM || table.con
         let old = table.get_key_value(key).map(|it| self.describe(now, it));
         let expected = old.as_ref().and_then(|it| it.record.runner);
         let mut record = updated(now, old.as_ref().map(|it| &it.record), update);
-        let propose = |record| Decision::Propose(MirrorEntry { key: key.clone(), expected, record });
+        let propose = |record| {
+            Decision::Propose(MirrorEntry {
+                key: key.clone(),
+                expected,
+                record,
+            })
+        };
         let is_holder = expected == Some(update.runner);
         match update.action {
-            LockAction::Release | LockAction::Withdraw if !is_holder => return Decision::Respond(MirrorReply::Done),
+            LockAction::Release | LockAction::Withdraw if !is_holder => {
+                return Decision::Respond(MirrorReply::Done);
+            }
             LockAction::Release | LockAction::Withdraw => {
                 record.runner = None;
                 let is_kept = update.action == LockAction::Release || record.synced.is_some();
@@ -153,36 +191,56 @@ self.renewals.retain(|key, (at, _)| now.mono.since(*at) < LOCK_TERM || table.con
             LockAction::Renew if !is_holder => return Decision::Respond(MirrorReply::Lost),
             LockAction::Acquire | LockAction::Renew => {}
         }
-        let is_successor = expected.is_some_and(|it| it.local_lock == update.runner.local_lock && it.serial <= update.runner.serial);
+        let is_successor = expected.is_some_and(|it| {
+            it.local_lock == update.runner.local_lock && it.serial <= update.runner.serial
+        });
         if let Some(info) = old.filter(|it| it.is_running && !is_successor) {
             return Decision::Respond(MirrorReply::Locked(info));
         }
         if let Some(other) = alias(table, key, &record) {
             let info = self.describe(now, other);
-            let unlocked = MirrorRecord { runner: None, ..info.record.clone() };
+            let unlocked = MirrorRecord {
+                runner: None,
+                ..info.record.clone()
+            };
             return evict(info, Some(unlocked));
         }
         // An acquisition counts as a renewal before it commits, or the new lock would look expired.
-        self.renewals.insert(key.clone(), (now.mono, record.clone()));
+        self.renewals
+            .insert(key.clone(), (now.mono, record.clone()));
         match table.get(key) {
-            Some(stored) if is_holder && !is_outdated(stored, &record) => Decision::Respond(MirrorReply::Done),
+            Some(stored) if is_holder && !is_outdated(stored, &record) => {
+                Decision::Respond(MirrorReply::Done)
+            }
             Some(_) | None => propose(Some(record)),
         }
     }
 
     fn describe(&self, now: Now, (key, stored): (&MirrorKey, &MirrorRecord)) -> MirrorInfo {
         let renewal = self.renewals.get(key);
-        let since = if planted!("mirror_lock_lost_in_failover") { Instant(0) } else { self.since };
+        let since = if planted!("mirror_lock_lost_in_failover") {
+            Instant(0)
+        } else {
+            self.since
+        };
         let silence = now.mono.since(renewal.map_or(since, |(at, _)| *at));
-        let latest = renewal.map(|(_, it)| it).filter(|it| it.runner == stored.runner);
+        let latest = renewal
+            .map(|(_, it)| it)
+            .filter(|it| it.runner == stored.runner);
         let record = latest.unwrap_or(stored).clone();
         // The time between two punctual reports is not lag.
         let is_punctual = latest.is_some() && silence < 3 * RENEWAL_INTERVAL;
-        let as_of = if is_punctual { record.reported } else { now.wall };
+        let as_of = if is_punctual {
+            record.reported
+        } else {
+            now.wall
+        };
         MirrorInfo {
             key: key.clone(),
             is_running: stored.runner.is_some() && silence < LOCK_TERM,
-            lag_ms: record.synced.map(|at| u64::try_from(millis(as_of).saturating_sub(millis(at))).unwrap_or(0)),
+            lag_ms: record
+                .synced
+                .map(|at| u64::try_from(millis(as_of).saturating_sub(millis(at))).unwrap_or(0)),
             record,
         }
     }
@@ -193,12 +251,19 @@ fn evict(info: MirrorInfo, record: Option<MirrorRecord>) -> Decision {
     if info.is_running {
         return Decision::Respond(MirrorReply::Locked(info));
     }
-    Decision::Propose(MirrorEntry { key: info.key, expected: info.record.runner, record })
+    Decision::Propose(MirrorEntry {
+        key: info.key,
+        expected: info.record.runner,
+        record,
+    })
 }
 
 fn fits(table: &MirrorTable, MirrorUpdate { key, report, .. }: &MirrorUpdate) -> bool {
-    let mut texts = [&key.volume, &key.target, &report.host].into_iter().chain(&report.error);
-    texts.all(|text| text.len() <= TEXT_BYTES_MAX) && (table.len() < MIRRORS_MAX || table.contains_key(key))
+    let mut texts = [&key.volume, &key.target, &report.host]
+        .into_iter()
+        .chain(&report.error);
+    texts.all(|text| text.len() <= TEXT_BYTES_MAX)
+        && (table.len() < MIRRORS_MAX || table.contains_key(key))
 }
 
 fn updated(now: Now, old: Option<&MirrorRecord>, update: &MirrorUpdate) -> MirrorRecord {
@@ -231,7 +296,9 @@ fn is_outdated(stored: &MirrorRecord, new: &MirrorRecord) -> bool {
 }
 
 fn millis(time: Timestamp) -> i64 {
-    time.seconds.saturating_mul(1000).saturating_add(i64::from(time.nanos / 1_000_000))
+    time.seconds
+        .saturating_mul(1000)
+        .saturating_add(i64::from(time.nanos / 1_000_000))
 }
 
 #[cfg(test)]

@@ -58,8 +58,8 @@ pub struct MasterState {
     pub volumes: BTreeMap<String, Volume>,
     /// All volumes, in every phase.
     pub catalog: Catalog,
-/// The snapshots of all volumes.
-pub snapshots: SnapshotCatalog,
+    /// The snapshots of all volumes.
+    pub snapshots: SnapshotCatalog,
     /// Alive, and over but not forgotten.
     pub sessions: BTreeMap<SessionId, Session>,
     /// By name.
@@ -162,7 +162,8 @@ impl MasterState {
             nodes: BTreeMap::new(),
             groups: BTreeMap::new(),
             volumes: BTreeMap::new(),
-            catalog: Catalog::default(),snapshots: SnapshotCatalog::default(),
+            catalog: Catalog::default(),
+            snapshots: SnapshotCatalog::default(),
             sessions: BTreeMap::new(),
             settings: BTreeMap::new(),
             tokens: BTreeMap::new(),
@@ -208,7 +209,8 @@ impl MasterState {
     /// One entry, in the order of group 0's log. It has no time, and so leaves no event. What an [`Entry::All`] holds is for
     /// [`Self::apply_all`].
     pub fn apply(&mut self, entry: Entry) -> Reply {
-        let reply = self.apply_entry(entry);snapshots::settle(self);
+        let reply = self.apply_entry(entry);
+        snapshots::settle(self);
         if cfg!(debug_assertions) {
             self.check_invariants();
         }
@@ -220,7 +222,8 @@ impl MasterState {
         self.applying_at = Some(at);
         let mut reply = Reply::Done;
         for entry in entries {
-            reply = self.apply_entry(entry);snapshots::settle(self);
+            reply = self.apply_entry(entry);
+            snapshots::settle(self);
         }
         self.applying_at = None;
         if cfg!(debug_assertions) {
@@ -322,7 +325,8 @@ impl MasterState {
                 None => Reply::Done,
             },
             Entry::Set { name, value } => self.set(name, value),
-            Entry::Snapshot(entry) => snapshots::apply(self, entry),Entry::Token(entry) => tokens::apply(self, entry),
+            Entry::Snapshot(entry) => snapshots::apply(self, entry),
+            Entry::Token(entry) => tokens::apply(self, entry),
             Entry::Dissolve { in_favour_of } => self.dissolve(in_favour_of),
             Entry::Mirror(entry) => mirrors::apply(&mut self.mirrors, entry),
             Entry::Tell { topic, what, why } => {
@@ -475,7 +479,10 @@ impl MasterState {
         if self.sessions.len() >= TABLE_MAX {
             return Reply::TooLarge;
         }
-        self.header.wrote |= !read_only; if !read_only { self.snapshots.session_opened(volume.id); }
+        self.header.wrote |= !read_only;
+        if !read_only {
+            self.snapshots.session_opened(volume.id);
+        }
         self.header.last_session.0 += 1;
         let id = self.header.last_session;
         let (volume, root) = (volume.id, volume.root);
@@ -580,11 +587,20 @@ impl MasterState {
                     .stored_settings()
                     .map(|(id, v)| Piece::VolumeSettings(id, v)),
             )
-            .chain(self.snapshots.iter().map(|(id, v)| Piece::Snapshots(id, v.clone()))).chain(sessions)
+            .chain(
+                self.snapshots
+                    .iter()
+                    .map(|(id, v)| Piece::Snapshots(id, v.clone())),
+            )
+            .chain(sessions)
             .chain(settings)
             .chain(self.tokens.iter().map(|(k, v)| Piece::Token(*k, v.clone())))
             .chain(moves)
-            .chain(self.mirrors.iter().map(|(k, v)| Piece::Mirror(k.clone(), v.clone())))
+            .chain(
+                self.mirrors
+                    .iter()
+                    .map(|(k, v)| Piece::Mirror(k.clone(), v.clone())),
+            )
             .chain(dead)
             .chain(removed)
             .chain(events)
@@ -603,7 +619,8 @@ impl MasterState {
         })?;
         for piece in pieces {
             match piece {
-                Piece::Header(_) => {} Piece::Snapshots(id, value) => state.snapshots.insert(id, value),
+                Piece::Header(_) => {}
+                Piece::Snapshots(id, value) => state.snapshots.insert(id, value),
                 Piece::Level(level) => state.level = level,
                 Piece::Node(id, value) => drop(state.nodes.insert(id, value)),
                 Piece::Group(id, value) => drop(state.groups.insert(id, value)),

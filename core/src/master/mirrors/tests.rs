@@ -9,15 +9,28 @@ use super::*;
 
 fn at(millis: u64) -> Now {
     let elapsed = Duration::from_millis(millis);
-    Now { mono: Instant(0) + elapsed, wall: Timestamp::default() + elapsed }
+    Now {
+        mono: Instant(0) + elapsed,
+        wall: Timestamp::default() + elapsed,
+    }
 }
 
 fn update(target: &str, (runner, action): (RunnerId, LockAction)) -> MirrorUpdate {
     MirrorUpdate {
-        key: MirrorKey { volume: "v".into(), target: target.into() },
+        key: MirrorKey {
+            volume: "v".into(),
+            target: target.into(),
+        },
         runner,
         action,
-        report: MirrorReport { mode: MirrorMode::OneWay, host: "h".into(), identity: Some(7), pending: 0, skipped: 0, error: None },
+        report: MirrorReport {
+            mode: MirrorMode::OneWay,
+            host: "h".into(),
+            identity: Some(7),
+            pending: 0,
+            skipped: 0,
+            error: None,
+        },
         lag_ms: Some(200),
     }
 }
@@ -30,7 +43,11 @@ struct Master {
 
 impl Master {
     fn new() -> Self {
-        Self { table: MirrorTable::new(), locks: MirrorLocks::new(at(0)), entries: 0 }
+        Self {
+            table: MirrorTable::new(),
+            locks: MirrorLocks::new(at(0)),
+            entries: 0,
+        }
     }
 
     fn call(&mut self, second: u64, request: &MirrorRequest) -> MirrorReply {
@@ -43,13 +60,20 @@ impl Master {
         }
     }
 
-    fn accepts(&mut self, second: u64, (local_lock, serial): (u128, u64), action: LockAction) -> bool {
+    fn accepts(
+        &mut self,
+        second: u64,
+        (local_lock, serial): (u128, u64),
+        action: LockAction,
+    ) -> bool {
         let update = update("t", (RunnerId { local_lock, serial }, action));
         self.call(second, &MirrorRequest::Update(update)) == MirrorReply::Done
     }
 
     fn status(&self, second: u64) -> (bool, Option<u64>) {
-        let info = self.locks.describe(at(second * 1000), self.table.first_key_value().unwrap());
+        let info = self
+            .locks
+            .describe(at(second * 1000), self.table.first_key_value().unwrap());
         (info.is_running, info.lag_ms)
     }
 }
@@ -113,7 +137,9 @@ fn simulate(seed: u64) -> usize {
             log.clear();
             master.locks = MirrorLocks::new(now);
         }
-        while one_in(2) && let Some((entry, request)) = log.pop_front() {
+        while one_in(2)
+            && let Some((entry, request)) = log.pop_front()
+        {
             apply(&mut master.table, entry);
             requests.push(request);
         }
@@ -122,7 +148,10 @@ fn simulate(seed: u64) -> usize {
             if one_in(10) {
                 requests.push((sent, update.clone()));
             }
-            match master.locks.decide(now, &master.table, &MirrorRequest::Update(update.clone())) {
+            match master
+                .locks
+                .decide(now, &master.table, &MirrorRequest::Update(update.clone()))
+            {
                 Decision::Respond(reply) => replies.push((sent, update.runner, reply)),
                 Decision::Propose(entry) => log.push_back((entry, (sent, update))),
             }
@@ -134,7 +163,10 @@ fn simulate(seed: u64) -> usize {
         }
         let mut held = tenures.iter().filter(|it| it.is_held(now.mono));
         holders.extend(held.next().map(|it| it.id.local_lock));
-        assert!(held.next().is_none(), "seed {seed}: two runners hold the lock");
+        assert!(
+            held.next().is_none(),
+            "seed {seed}: two runners hold the lock"
+        );
     }
     holders.dedup();
     holders.len().saturating_sub(1)

@@ -11,18 +11,29 @@ use crate::volume::Phase;
 pub(super) fn apply(state: &mut MasterState, entry: SnapshotEntry) -> Reply {
     let mut removed = None;
     if let SnapshotEntry::Begin { id, .. } = entry {
-        let is_ready = state.catalog.get(id.volume).is_some_and(|it| it.phase == Phase::Ready);
+        let is_ready = state
+            .catalog
+            .get(id.volume)
+            .is_some_and(|it| it.phase == Phase::Ready);
         if !is_ready || state.header.dissolved.is_some() {
             return Reply::Snapshot(Err(SnapshotError::NoVolume));
         }
         state.header.wrote = true;
     } else if let SnapshotEntry::Remove(id) = entry {
         let named = state.snapshots.get(id).filter(|it| !it.is_temporary);
-        removed = named.zip(state.catalog.get(id.volume)).map(|(it, volume)| format!("snapshot {} of volume {} was removed", it.name, volume.name));
+        removed = named.zip(state.catalog.get(id.volume)).map(|(it, volume)| {
+            format!("snapshot {} of volume {} was removed", it.name, volume.name)
+        });
     }
-    let result = state.snapshots.apply(entry, state.applying_at.unwrap_or_default());
+    let result = state
+        .snapshots
+        .apply(entry, state.applying_at.unwrap_or_default());
     if let (Some(what), Ok(())) = (removed, &result) {
-        state.tell(Topic::Operator, what, "an operator or a schedule requested it");
+        state.tell(
+            Topic::Operator,
+            what,
+            "an operator or a schedule requested it",
+        );
     }
     Reply::Snapshot(result)
 }
@@ -33,5 +44,10 @@ pub(super) fn settle(state: &mut MasterState) {
         Holder::Session(id) => state.sessions.get(&id).is_some_and(|it| !it.ended),
         Holder::Volume(id) => state.catalog.get(id).is_some(),
     });
-    state.snapshots.follow_purges(|id| state.catalog.get(id).is_none_or(|it| it.phase == Phase::Purging));
+    state.snapshots.follow_purges(|id| {
+        state
+            .catalog
+            .get(id)
+            .is_none_or(|it| it.phase == Phase::Purging)
+    });
 }

@@ -1,0 +1,212 @@
+//! `polyfs mirror`: checks the arguments, and connects a volume and a target to the engine (docs/mirrors.md).
+
+mod backlog;
+mod connection;
+mod follower;
+mod lock;
+mod progress;
+mod reader;
+mod rounds;
+mod runner;
+mod session;
+mod state;
+pub(crate) mod status;
+pub(crate) mod summary;
+mod volume_tree;
+
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use anyhow::{Context as _, ensure};
+use polyfs_core::master::mirrors::{MirrorKey, MirrorMode};
+use polyfs_core::volume::{VolumeError, VolumeOptions};
+use polyfs_mirror::memory::Memory;
+use polyfs_mirror::{Base, CONTROL_DIR, Engine, Journal, Options, Remote, Scope, TreePath};
+use polyfs_node::volume::admin;
+use polyfs_remotes::{Settings, Target};
+
+pub(crate) use self::connection::Connection;
+use self::lock::MirrorLock;
+pub(crate) use self::progress::Progress;
+use self::rounds::Rounds;
+use self::runner::Runner;
+use self::state::State;
+use crate::mirror_options::Mirror;
+use crate::output::{self, usage};
+use crate::{apart, cluster};
+
+/// Runs the command.
+pub(crate) fn run(options: &Mirror) -> anyhow::Result<ExitCode> {
+    if options.forget {
+        return status::forget(options).map(|()| ExitCode::SUCCESS);
+    }
+    let target = Target::parse(&options.target).map_err(|error| usage(output::explain(&error)))?;
+    let remote = target.open(&Settings::from_env())?;
+    if options.two_way && !remote.capabilities().two_way {
+        return Err(usage(polyfs_mirror::Error::OneWayOnly.to_string()));
+    }
+    let key = key(options, &target);
+    let engine = |volume: Arc<dyn Remote>, base: Base, journal: Box<dyn Journal>| {
+        let (left, right) = match options.restore {
+            true => (Arc::clone(&remote), volume),
+            false => (volume, Arc::clone(&remote)),
+        };
+        Engine::new(left, right, base, journal, engine_options(options, &key))
+    };
+    if options.restore {
+        check_source(&*remote).with_context(|| format!("cannot restore from {target}"))?;
+        if !cluster::block_on(ensure_volume(options))? {
+            let engine = engine(Arc::new(Memory::new()), Base::default(), Box::new(()))?;
+            return preview(options, engine, Progress::new(labels(options), true));
+        }
+    }
+    let writable = (options.two_way || options.restore) && !options.dry_run;
+    let connection = Connection::open(&options.ask.cluster, &options.volume, writable)?;
+    let state = State::locate(options, &connection.identity(), &target)?;
+    check_paths(options, &connection, &target, state.path())?;
+    if options.dry_run {
+        let base = if options.reset {
+            Base::default()
+        } else {
+            state.base()?
+        };
+        let engine = engine(connection.remote(), base, Box::new(()))?;
+        return preview(options, engine, connection.progress(labels(options), true));
+    }
+    let local = state.lock()?;
+    let lock = MirrorLock::acquire(
+        &connection,
+        key.clone(),
+        mode(options),
+        local.id(),
+        Arc::clone(&remote),
+    )?;
+    if options.reset {
+        state.clear()?;
+    }
+    let (journal, base) = state.open_journal()?;
+    let engine = engine(connection.remote(), base, Box::new(journal))?;
+    let mut rounds = Rounds::new(&connection, &lock, engine, labels(options));
+    let failed = || format!("cannot synchronise volume {} with {target}", options.volume);
+    if !options.once && !options.restore {
+        Runner::start(options, &target, &state, rounds)?
+            .run()
+            .with_context(failed)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let report = rounds.run_once().with_context(failed)?;
+    if options.restore && report.is_complete() {
+        state.clear()?;
+        connection.tree().prune(&TreePath::new(CONTROL_DIR)?);
+    }
+    summary::print(&report, labels(options), false, options.ask.json)
+}
+
+fn preview(options: &Mirror, mut engine: Engine, progress: Progress) -> anyhow::Result<ExitCode> {
+    let progress = progress.listing_changes(!options.ask.json);
+    let report = engine
+        .round(Scope::Full, &progress)
+        .map_err(rounds::explain)?;
+    drop(progress);
+    summary::print(&report, labels(options), true, options.ask.json)
+}
+
+const fn mode(options: &Mirror) -> MirrorMode {
+    match (options.restore, options.two_way) {
+        (true, _) => MirrorMode::Restore,
+        (false, true) => MirrorMode::TwoWay,
+        (false, false) => MirrorMode::OneWay,
+    }
+}
+
+const fn labels(options: &Mirror) -> [&'static str; 2] {
+    if options.restore {
+        ["target", "volume"]
+    } else {
+        ["volume", "target"]
+    }
+}
+
+fn host_name() -> String {
+    nix::unistd::gethostname()
+        .unwrap_or_default()
+        .to_string_lossy()
+        .into_owned()
+}
+
+/// The same path on two machines names two mirrors.
+fn key(options: &Mirror, target: &Target) -> MirrorKey {
+    MirrorKey {
+        volume: options.volume.clone(),
+        target: match target.directory() {
+            Some(_) => format!("{}:{target}", host_name()),
+            None => target.to_string(),
+        },
+    }
+}
+
+fn engine_options(options: &Mirror, key: &MirrorKey) -> Options {
+    // The host or URL scheme tells users where a conflict copy came from.
+    let origin = key.target.split([':', '.']).next().unwrap_or_default();
+    let unique = state::digest(&[&key.volume, &key.target]) >> 104;
+    Options {
+        two_way: options.two_way,
+        dry_run: options.dry_run,
+        allow_mass_delete: options.allow_mass_delete,
+        ..Options::new(&format!("{origin:.24}-{unique:06x}"))
+    }
+}
+
+/// A mistyped or unmounted source must not yield an empty volume and exit code 0.
+fn check_source(source: &dyn Remote) -> anyhow::Result<()> {
+    let listed = source.begin().and_then(|()| source.list(&TreePath::root()));
+    source.end();
+    ensure!(
+        !listed?.is_empty(),
+        "it is empty; check the path, and that it is mounted"
+    );
+    Ok(())
+}
+
+/// Creates the volume of a restore, except in a dry run. Returns whether it exists.
+async fn ensure_volume(options: &Mirror) -> anyhow::Result<bool> {
+    let access = cluster::reach(&options.ask.cluster).await?;
+    match admin::find(&access, &options.volume).await {
+        Err(VolumeError::NotFound(_)) if options.dry_run => return Ok(false),
+        Err(VolumeError::NotFound(_)) => {
+            admin::create(&access, &options.volume, &VolumeOptions::default()).await?
+        }
+        found => found?,
+    };
+    Ok(true)
+}
+
+/// Refuses arrangements in which the mirror would copy its own output forever.
+fn check_paths(
+    options: &Mirror,
+    connection: &Connection,
+    target: &Target,
+    state: &Path,
+) -> anyhow::Result<()> {
+    let directory = target.directory().map(apart::real);
+    if directory
+        .as_ref()
+        .is_some_and(|it| connection.is_mounted_around(it))
+    {
+        return Err(usage(format!(
+            "{target} is inside volume {} itself; choose a target on other storage",
+            options.volume
+        )));
+    }
+    let state = apart::real(state);
+    if connection.is_mounted_around(&state)
+        || directory.is_some_and(|it| options.two_way && state.starts_with(it))
+    {
+        return Err(usage(format!(
+            "the mirror's state in {} would itself be mirrored; move it with --state-dir DIR",
+            state.display()
+        )));
+    }
+    Ok(())
+}

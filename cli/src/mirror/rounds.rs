@@ -1,0 +1,155 @@
+//! Runs the engine's rounds under the lock, with a snapshot where needed, and publishes their results.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::anyhow;
+use polyfs_core::place::Ino;
+use polyfs_mirror::{Engine, Error, Report, Scope, TreePath};
+
+use super::backlog::{Change, Work};
+use super::connection::Connection;
+use super::lock::MirrorLock;
+use super::summary;
+use crate::output;
+
+/// How often `--once` retries the paths that failed. From the second retry on, it reads busy files from a snapshot.
+const RETRIES: usize = 3;
+
+pub(super) struct Rounds<'c> {
+    pub(super) connection: &'c Connection,
+    pub(super) lock: &'c MirrorLock<'c>,
+    pub(super) engine: Engine,
+    pub(super) labels: [&'static str; 2],
+    /// Rewritten files that have not been compared yet.
+    rewritten: BTreeMap<TreePath, Ino>,
+    skipped: BTreeSet<TreePath>,
+}
+
+impl<'c> Rounds<'c> {
+    pub(super) const fn new(
+        connection: &'c Connection,
+        lock: &'c MirrorLock<'c>,
+        engine: Engine,
+        labels: [&'static str; 2],
+    ) -> Self {
+        Self {
+            connection,
+            lock,
+            engine,
+            labels,
+            rewritten: BTreeMap::new(),
+            skipped: BTreeSet::new(),
+        }
+    }
+
+    /// Runs one round. Also returns the files that changed while they were read.
+    pub(super) fn run(&mut self, work: &Work) -> anyhow::Result<(Report, BTreeSet<TreePath>)> {
+        let tree = self.connection.tree();
+        let changes = work.changes.iter();
+        self.rewritten
+            .extend(changes.filter_map(|(path, change)| Some((path.clone(), change.rewritten?))));
+        tree.set_rewritten(self.rewritten.values().copied().collect());
+        let report = self.synchronise(work).map_err(|error| match error {
+            Error::Cancelled if !self.connection.is_stopping() => {
+                anyhow!("the mirror's lock was lost, because the master was unreachable")
+            }
+            error => explain(error),
+        })?;
+        let failed: BTreeSet<_> = report.failed.iter().map(|it| &it.path).collect();
+        self.rewritten.retain(|path, _| {
+            failed.contains(path) || path.ancestors().any(|it| failed.contains(&it))
+        });
+        let was_examined = |path: &TreePath| {
+            work.is_full
+                || work.changes.contains_key(path)
+                || path
+                    .ancestors()
+                    .any(|it| work.changes.get(&it).is_some_and(|it| it.recursive))
+        };
+        self.skipped.retain(|path| !was_examined(path));
+        self.skipped
+            .extend(report.skipped.iter().map(|it| it.path.clone()));
+        self.lock
+            .report_counts(self.engine.pending() as u64, self.skipped.len() as u64);
+        let mut busy = tree.take_busy();
+        busy.retain(|path| failed.contains(path));
+        Ok((report, busy))
+    }
+
+    fn synchronise(&mut self, work: &Work) -> Result<Report, Error> {
+        let progress = self
+            .connection
+            .progress(self.labels, false)
+            .cancelled_by(self.lock.loss_detector());
+        let hints = work.hints();
+        let scope = if work.is_full {
+            Scope::Full
+        } else {
+            Scope::Hinted(&hints)
+        };
+        if !work.frozen.is_empty() {
+            match self
+                .connection
+                .with_snapshot(&work.frozen, || self.engine.round(scope, &progress))
+            {
+                Ok(result) => return result,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot take a snapshot of the files that are being written")
+                }
+            }
+        }
+        self.engine.round(scope, &progress)
+    }
+
+    /// Synchronises both trees completely, and returns the totals.
+    pub(super) fn run_once(&mut self) -> anyhow::Result<Report> {
+        let started = self.connection.now();
+        let result = self.run_with_retries();
+        let error = match &result {
+            Ok(report) => summary::obstacle(report),
+            Err(error) => Some(output::explain(error)),
+        };
+        if error.is_none() {
+            self.lock.report_synced(started);
+        }
+        self.lock.report_error(error);
+        result
+    }
+
+    fn run_with_retries(&mut self) -> anyhow::Result<Report> {
+        let (mut total, mut busy) = self.run(&Work {
+            is_full: true,
+            ..Work::default()
+        })?;
+        for retry in 0..RETRIES {
+            if total.failed.is_empty() || (retry > 0 && busy.is_empty()) {
+                break;
+            }
+            let changes = total
+                .failed
+                .iter()
+                .map(|it| (it.path.clone(), Change::default()))
+                .collect();
+            let frozen = if retry == 0 { BTreeSet::new() } else { busy };
+            let report;
+            (report, busy) = self.run(&Work {
+                is_full: false,
+                changes,
+                frozen,
+            })?;
+            summary::add_retry(&mut total, report);
+        }
+        Ok(total)
+    }
+}
+
+/// Adds the remedy to an engine's error.
+pub(super) fn explain(error: Error) -> anyhow::Error {
+    match error {
+        Error::Identity(_) => {
+            anyhow!("{error}. If you emptied or replaced it, run again with --reset")
+        }
+        Error::Cancelled => anyhow!("interrupted; run the command again to resume"),
+        error => error.into(),
+    }
+}

@@ -1,0 +1,44 @@
+//! The flags of `polyfs mirror`.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use clap::Args;
+
+use super::arguments::Ask;
+
+/// `polyfs mirror`.
+#[derive(Args, Debug)]
+pub(crate) struct Mirror {
+    /// The volume to mirror, such as default.
+    #[arg(value_parser = super::volume_options::name)]
+    pub(crate) volume: String,
+    /// A directory, `sftp://USER@HOST/PATH`, `s3://BUCKET/PREFIX` or `ftp://USER@HOST/PATH`.
+    pub(crate) target: OsString,
+    /// Also copy the target's changes into the volume. Conflicts keep both versions.
+    #[arg(long)]
+    pub(crate) two_way: bool,
+    /// Synchronise once and exit, instead of following changes.
+    #[arg(long)]
+    pub(crate) once: bool,
+    /// List what would change, and exit without changing anything.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Copy the target into the volume once, creating the volume if necessary. The target is not changed.
+    #[arg(long, conflicts_with = "two_way")]
+    pub(crate) restore: bool,
+    /// Carry out deletions even if they affect more than half of the files.
+    #[arg(long)]
+    pub(crate) allow_mass_delete: bool,
+    /// Discard the saved state first, as needed after the target was emptied or replaced. Nothing is deleted.
+    #[arg(long)]
+    pub(crate) reset: bool,
+    /// Remove a stopped mirror from `polyfs status` and discard its saved state. The target's files stay.
+    #[arg(long, conflicts_with_all = ["dry_run", "restore"])]
+    pub(crate) forget: bool,
+    /// Where to keep state [default: /var/lib/polyfs-mirror as root, else ~/.local/state/polyfs-mirror].
+    #[arg(long, value_name = "DIR", env = "POLYFS_STATE_DIR")]
+    pub(crate) state_dir: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+}
