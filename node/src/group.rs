@@ -33,6 +33,7 @@ use polyfs_core::region::kv::{KvError, KvRead};
 use polyfs_core::region::leader::port::{Asker, Input, Output, Token};
 use polyfs_core::request::{Answer, Assertion, DataQuery, Leadership, Refusal, Request};
 use polyfs_core::security::Rights;
+use polyfs_core::snapshot::VolumeEra;
 use polyfs_core::time::{Instant, Now};
 
 use self::load::Load;
@@ -92,6 +93,10 @@ pub trait Leading: Send {
     /// The next read for a server-side copy.
     fn poll_source_read(&mut self) -> Option<(Token, DataQuery)> {
         None
+    }
+    /// The eras of the latest [`Output::DeleteChunks`].
+    fn deletion_eras(&self) -> &[VolumeEra] {
+        &[]
     }
     /// When to tick, and why.
     fn poll_timeout(&self) -> Option<(Instant, &'static str)>;
@@ -684,9 +689,11 @@ impl<R: Runtime> Driver<R> {
                 });
             }
             Output::DeleteChunks { token, chunks } => {
+                let leading = self.leading.as_ref().expect("only a leader has outputs");
+                let eras = leading.deletion_eras().to_vec();
                 let router = self.router.clone();
                 self.in_time(async move {
-                    let answer = router.delete(chunks).await;
+                    let answer = router.delete_in_eras(chunks, &eras).await;
                     Input::TxnAnswer { token, answer }
                 });
             }

@@ -19,6 +19,7 @@ use polyfs_core::region::leader::{Config, Leader};
 use polyfs_core::region::split::{self, Pieces, Split};
 use polyfs_core::request::{DataQuery, Leadership};
 use polyfs_core::schema::stored::Stored;
+use polyfs_core::snapshot::VolumeEra;
 use polyfs_core::time::{Instant, Now};
 
 use crate::group::Leading;
@@ -99,6 +100,10 @@ impl Leading for Leader {
 
     fn is_outlived(&self, state: &dyn KvRead) -> Result<bool, KvError> {
         Self::is_outlived(self, state)
+    }
+
+    fn deletion_eras(&self) -> &[VolumeEra] {
+        Self::deletion_eras(self)
     }
 
     fn poll_source_read(&mut self) -> Option<(Token, DataQuery)> {

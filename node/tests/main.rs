@@ -23,6 +23,7 @@ mod growth;
 mod levels;
 mod log;
 mod log_tail;
+mod old_pages;
 mod outside;
 mod poisoned;
 mod quiet;

@@ -268,10 +268,10 @@ impl World {
                 self.ask(From { token, ..from }, Wants::Query, Space::Meta, open);
             }
             Output::DeleteChunks { token, chunks } => {
+                let leader = self.groups[&group].replicas[&node].leader.as_ref();
+                let eras = leader.expect("only a leader has outputs").deletion_eras();
                 let delete = |chunk| {
-                    let op = DataOp::Delete {
-                        chunks: vec![chunk],
-                    };
+                    let op = DataOp::delete(vec![chunk], eras);
                     (only(chunk.place()), RequestBody::DataOp(op))
                 };
                 let open = chunks.into_iter().map(delete).collect();

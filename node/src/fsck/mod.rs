@@ -230,6 +230,17 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         self.settle(suspects, &mut report).await?;
         self.judge_broken(&broken, &mut report).await?;
         self.judge_unclaimed(&unclaimed, &mut report).await?;
+        let (told, stage) = (self.told, "verifying snapshot data");
+        let progress = |done: usize| {
+            told(Progress {
+                stage,
+                done: done as u64,
+                total: None,
+            })
+        };
+        for chunk in self.reader.verify_old_pages(progress).await? {
+            report.findings.push(Finding::SnapshotDataDamaged { chunk });
+        }
         report.regions = self
             .reader
             .regions()

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use polyfs_core::client::port::{MasterReply, MasterRequest, RegionLine};
 use polyfs_core::ids::{Renewal, SessionId};
+use polyfs_core::level::Level;
 use polyfs_core::limits::CALL_DEADLINE;
 use polyfs_core::place::{Ino, PLACES, Place, Places};
 use polyfs_core::region::audit;
@@ -316,6 +317,47 @@ impl<R: Runtime> Reader<R> {
             all.extend(names);
         }
         Ok(all)
+    }
+
+    /// Verifies the pages that are kept for snapshots, and returns the damaged chunks. `progress` gets the count so far.
+    pub(super) async fn verify_old_pages(
+        &mut self,
+        progress: impl Fn(usize),
+    ) -> Result<Vec<ChunkName>, FsckError> {
+        let (mut damaged, mut done) = (Vec::new(), 0);
+        if self.level().await? < Level::SNAPSHOTS {
+            return Ok(damaged);
+        }
+        let (mut place, mut after) = (Place(0), None);
+        while place.0 < PLACES {
+            let query = |_| RequestBody::DataQuery(DataQuery::VerifyOld { after });
+            let (response, places) = self.ask_or_skip(Space::Data, place, query).await?;
+            let states = match response {
+                None => Vec::new(),
+                Some(Answer::Data(Ok(DataReply::VerifiedOld(states)))) => states,
+                Some(other) => return Err(FsckError::Unexpected(format!("{other:?}"))),
+            };
+            after = states.last().map(|(old, _)| *old);
+            place = after.map_or(Place(places.end), |old| old.chunk.place());
+            for (old, state) in states {
+                damaged.extend((state != ChunkState::Whole).then_some(old.chunk));
+                done += 1;
+                progress(done);
+            }
+        }
+        Ok(damaged)
+    }
+
+    /// The cluster's feature level.
+    async fn level(&self) -> Result<Level, FsckError> {
+        let give_up = self.access.runtime().now().mono + CALL_DEADLINE;
+        while self.access.runtime().now().mono < give_up {
+            match self.access.ask_master(MasterRequest::Status).await {
+                Some(MasterReply::Status(status)) => return Ok(status.level.current),
+                _ => self.pause(PAUSE).await,
+            }
+        }
+        Err(FsckError::NoMaster)
     }
 
     /// How the first of these chunks are: of as many as one answer covers, at least of one. They are sorted by place.

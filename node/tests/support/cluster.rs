@@ -408,6 +408,18 @@ impl Mount {
     }
 
     pub(crate) async fn read(&self, dir: Ino, name: &str) -> Bytes {
+        self.read_with(dir, name, read_write()).await
+    }
+
+    pub(crate) async fn read_only(&self, dir: Ino, name: &str) -> Bytes {
+        let flags = OpenFlags {
+            write: false,
+            ..read_write()
+        };
+        self.read_with(dir, name, flags).await
+    }
+
+    async fn read_with(&self, dir: Ino, name: &str, flags: OpenFlags) -> Bytes {
         let found = self
             .call(Call::Lookup {
                 dir,
@@ -418,12 +430,7 @@ impl Mount {
             panic!("{name}: {found:?}")
         };
         let ino = attr.ino;
-        let opened = self
-            .call(Call::Open {
-                ino,
-                flags: read_write(),
-            })
-            .await;
+        let opened = self.call(Call::Open { ino, flags }).await;
         let Ok(Reply::Opened(handle)) = opened else {
             panic!("{name}: {opened:?}")
         };

@@ -1,0 +1,204 @@
+//! The pages of volume snapshots on whole nodes: splits, Raft snapshots, power failures, damage and full disks.
+
+use std::time::Duration;
+
+use polyfs_core::client::ClientConfig;
+use polyfs_core::error::FsError;
+use polyfs_core::ids::{Fence, VolumeId};
+use polyfs_core::master::entry::Entry;
+use polyfs_core::region::key::{self, Kind};
+use polyfs_core::region::old_pages;
+use polyfs_core::region::query::DataFound;
+use polyfs_core::request::ChunkRead;
+use polyfs_core::snapshot::VolumeEra;
+use polyfs_core::vfs::Call;
+use polyfs_node::access::Access;
+use polyfs_node::snapshot::admin;
+use polyfs_node::{client, fsck};
+use tokio::time::sleep;
+
+use crate::support::cluster::{Cluster, Mount};
+use crate::support::world::leave_room;
+use crate::support::{Machine, once};
+
+const FILES: usize = 8;
+const FILE_BYTES: usize = 300_000;
+const BYTE: u8 = b'S';
+
+fn access(cluster: &Cluster) -> Access<Machine> {
+    Access::inside(cluster.nodes[&1].clone())
+}
+
+async fn grow(cluster: &mut Cluster) {
+    cluster.join().await;
+    cluster.join().await;
+    cluster.until_ok(3).await;
+}
+
+async fn unlink(mount: &Mount, file: usize) {
+    let (dir, name) = (mount.root, file.to_string().into());
+    mount
+        .call(Call::Unlink { dir, name })
+        .await
+        .expect("it exists");
+}
+
+async fn write_and_snapshot(cluster: &Cluster, bytes: usize) -> (Mount, VolumeEra) {
+    let mount = cluster.mount(1).await;
+    for file in 0..FILES {
+        mount
+            .write(mount.root, &file.to_string(), &vec![BYTE; bytes])
+            .await;
+    }
+    let created = admin::create(&access(cluster), VolumeId::DEFAULT, "before").await;
+    (mount, created.expect("the cluster is up").id)
+}
+
+/// The old versions on a node. Each of their chunks must read as it did at the snapshot.
+fn intact_versions(cluster: &Cluster, node: u64, snapshot: VolumeEra) -> usize {
+    let ((from, to), mut count) = (key::all_of(Kind::OldChunk), 0);
+    for group in cluster.nodes[&node].groups() {
+        let checked = group.replica().state().read(|state| {
+            for chunk in state
+                .scan(&from, &to, usize::MAX)?
+                .iter()
+                .filter_map(|(key, _)| key::chunk_name(key))
+            {
+                let len = u32::try_from(FILE_BYTES).expect("small");
+                let read = ChunkRead {
+                    chunk,
+                    fence: Fence(0),
+                    offset: 0,
+                    len,
+                    absent_is_hole: false,
+                };
+                let found = old_pages::read(state, snapshot.era, &read)?;
+                assert!(
+                    matches!(found, DataFound::Reply(_, it) if it == vec![BYTE; FILE_BYTES]),
+                    "node {node} lost old pages"
+                );
+                count += 1;
+            }
+            Ok(())
+        });
+        checked.expect("the replica is intact");
+    }
+    count
+}
+
+#[test]
+fn old_pages_survive_splits_new_replicas_and_power_failures() {
+    once(async {
+        let mut cluster = Cluster::found(80).await;
+        let (mount, snapshot) = write_and_snapshot(&cluster, FILE_BYTES).await;
+        for file in 0..FILES {
+            match file % 2 {
+                0 => unlink(&mount, file).await,
+                _ => mount.punch(mount.root, &file.to_string(), 10_000).await,
+            }
+        }
+        sleep(Duration::from_secs(20)).await;
+        let (name, value) = ("region_size".into(), "512KiB".into());
+        cluster.propose(Entry::Set { name, value }).await;
+        grow(&mut cluster).await;
+        cluster
+            .until("a region is split", |status| status.regions.data > 2)
+            .await;
+        for node in [2, 3] {
+            cluster.kill(node).await;
+            cluster.start(node).await;
+        }
+        sleep(Duration::from_secs(20)).await;
+        assert_eq!(
+            [1, 2, 3].map(|node| intact_versions(&cluster, node, snapshot)),
+            [FILES; 3]
+        );
+        assert!(
+            mount.read(mount.root, "1").await
+                == [vec![0; 10_000], vec![BYTE; FILE_BYTES - 10_000]].concat()
+        );
+        admin::remove(&access(&cluster), snapshot)
+            .await
+            .expect("it is unused");
+        sleep(Duration::from_secs(20)).await;
+        assert_eq!(
+            [1, 2, 3].map(|node| intact_versions(&cluster, node, snapshot)),
+            [0; 3]
+        );
+    });
+}
+
+#[test]
+fn fsck_finds_damaged_old_pages_and_the_replica_is_rebuilt() {
+    once(async {
+        let mut cluster = Cluster::found(81).await;
+        grow(&mut cluster).await;
+        let (mount, snapshot) = write_and_snapshot(&cluster, FILE_BYTES).await;
+        for file in 0..FILES {
+            unlink(&mount, file).await;
+        }
+        sleep(Duration::from_secs(60)).await;
+        let victim = cluster
+            .leader(polyfs_core::ids::GroupId(3))
+            .expect("it has a leader");
+        let dir = &cluster.dirs[&victim];
+        for (page, bytes) in dir.image("data-0000").chunks(4096).enumerate() {
+            if bytes[..64] == [BYTE; 64] {
+                dir.flip("data-0000", page * 4096 + 10, 1);
+            }
+        }
+        let report = fsck::run(access(&cluster), &|_| {})
+            .await
+            .expect("other replicas take over");
+        assert_eq!(report.findings, []);
+        assert!(
+            !cluster.nodes[&victim].lost().is_empty(),
+            "fsck read no old pages"
+        );
+        let config = ClientConfig {
+            volume: "default".into(),
+            read_only: true,
+            write_back_bytes_max: 1 << 20,
+        };
+        let local = Access::inside(cluster.nodes[&victim].clone());
+        let (client, root) = client::open_snapshot(local, config, "before")
+            .await
+            .expect("it mounts");
+        let reader = Mount { client, root };
+        for file in 0..FILES {
+            assert!(reader.read_only(root, &file.to_string()).await == vec![BYTE; FILE_BYTES]);
+        }
+        sleep(Duration::from_secs(200)).await;
+        assert_eq!(intact_versions(&cluster, victim, snapshot), FILES);
+    });
+}
+
+#[test]
+fn removing_a_snapshot_frees_a_full_cluster() {
+    once(async {
+        let mut cluster = Cluster::found(82).await;
+        grow(&mut cluster).await;
+        let (mount, snapshot) = write_and_snapshot(&cluster, 4 << 20).await;
+        for dir in cluster.dirs.values() {
+            leave_room(dir, 0);
+        }
+        let write = async |name: &str| mount.try_write(mount.root, name, &vec![1; 1 << 20]).await;
+        let mut fillers = 0;
+        while write(&format!("filler {fillers}")).await.is_ok() {
+            fillers += 1;
+            sleep(Duration::from_secs(2)).await;
+        }
+        for file in 0..FILES {
+            unlink(&mount, file).await;
+        }
+        sleep(Duration::from_secs(30)).await;
+        assert_eq!(write("refused").await, Err(FsError::NoSpace));
+        admin::remove(&access(&cluster), snapshot)
+            .await
+            .expect("it needs no space");
+        sleep(Duration::from_secs(30)).await;
+        for file in 0..2 * FILES {
+            assert_eq!(write(&format!("new {file}")).await, Ok(()));
+        }
+    });
+}
