@@ -2,16 +2,19 @@
 //!
 //! The reader's lease excludes other writers, and its log position follows all earlier writes to the file. The file's
 //! chunks are therefore the same in every state from that position on.
+//!
+//! A read at a snapshot needs no position: its data is the same in every state of a later era.
 
 use bytes::Bytes;
 
 use super::authorize::{self, Verdict};
 use super::kv::{KvError, KvRead};
 use super::query::{self, DataFound};
-use super::record;
+use super::{era, old_pages, record};
 use crate::planted;
 use crate::request::{Answer, DataReply, Request, RequestBody};
 use crate::security::Rights;
+use crate::snapshot::VolumeEra;
 
 /// The response that goes with the data.
 pub const SERVED: Answer = Answer::Data(Ok(DataReply::Done));
@@ -27,6 +30,9 @@ pub fn serve(
     rights: Option<Rights>,
     request: &Request,
 ) -> Result<Option<Bytes>, KvError> {
+    if let Some(snapshot) = request.body.snapshot() {
+        return serve_snapshot(state, snapshot, rights, request);
+    }
     let (RequestBody::DataQuery(read), Some(position)) =
         (&request.body, request.body.read_position())
     else {
@@ -44,12 +50,43 @@ pub fn serve(
     if !is_this_log && !planted!("replica_ignores_epoch") {
         return Ok(None);
     }
+    read_if_allowed(state, rights, request, || query::data(state, read))
+}
+
+fn serve_snapshot(
+    state: &dyn KvRead,
+    snapshot: VolumeEra,
+    rights: Option<Rights>,
+    request: &Request,
+) -> Result<Option<Bytes>, KvError> {
+    let known = era::of(state, snapshot.volume)?;
+    let is_complete = known.era > snapshot.era || planted!("replica_reads_open_era");
+    match request.body.chunk_read() {
+        Some(read)
+            if is_complete
+                && !known.is_removed(snapshot.era)
+                && read.chunk.volume() == snapshot.volume =>
+        {
+            read_if_allowed(state, rights, request, || {
+                old_pages::read(state, snapshot.era, &read)
+            })
+        }
+        Some(_) | None => Ok(None),
+    }
+}
+
+fn read_if_allowed(
+    state: &dyn KvRead,
+    rights: Option<Rights>,
+    request: &Request,
+    read: impl FnOnce() -> Result<DataFound, KvError>,
+) -> Result<Option<Bytes>, KvError> {
     if let Some(rights) = rights
         && authorize::check(state, rights, request)? != Verdict::Allow
     {
         return Ok(None);
     }
-    Ok(match query::data(state, read)? {
+    Ok(match read()? {
         DataFound::Reply(_, bytes) => Some(bytes),
         DataFound::RaiseFence { .. } | DataFound::Refused(_) | DataFound::Error(_) => None,
     })
@@ -66,6 +103,7 @@ mod tests {
     use crate::request::{
         Aside, ChunkName, ChunkRead, DataOp, DataQuery, Header, LogPosition, Space,
     };
+    use crate::snapshot::{Era, SnapshotList};
     use crate::time::Timestamp;
 
     const CHUNK: ChunkName = ChunkName {
@@ -87,6 +125,12 @@ mod tests {
         fence: u64,
         rights: Option<Rights>,
     ) -> bool {
+        let (state, request) = replica_and_read(position, fence);
+        let bytes = serve(&state, applied, rights, &request).unwrap();
+        bytes.inspect(|bytes| assert_eq!(bytes, "data")).is_some()
+    }
+
+    fn replica_and_read(position: LogPosition, fence: u64) -> (MemKv, Request) {
         let mut state = MemKv::default();
         let descriptor = Descriptor {
             space: Space::Data,
@@ -120,8 +164,38 @@ mod tests {
             read,
             position: Some(position),
         });
-        let bytes = serve(&state, applied, rights, &Request { header, body }).unwrap();
-        bytes.inspect(|bytes| assert_eq!(bytes, "data")).is_some()
+        (state, Request { header, body })
+    }
+
+    #[test]
+    fn any_replica_in_a_later_era_serves_a_snapshot() {
+        let (mut state, mut request) = replica_and_read(AT, 0);
+        let id = VolumeEra {
+            volume: CHUNK.volume(),
+            era: Era(0),
+        };
+        request.body = RequestBody::AtSnapshot(id, request.body.into());
+        let served = |state: &MemKv, rights| serve(state, (0, 0), rights, &request).unwrap();
+        assert_eq!(served(&state, None), None, "writes may be missing");
+        let delete = DataOp::delete([CHUNK].into(), &[id.next()]);
+        data::apply(&mut state, Timestamp::default(), &delete, &Bytes::new()).unwrap();
+        assert_eq!(served(&state, None), Some("data".into()));
+        assert_eq!(
+            served(
+                &state,
+                Some(Rights {
+                    volume: VolumeId(77),
+                    read_only: true
+                })
+            ),
+            None
+        );
+        let without_it = SnapshotList {
+            until: Era(1),
+            ..SnapshotList::default()
+        };
+        era::learn(&mut state, id.volume, &without_it).unwrap();
+        assert_eq!(served(&state, None), None);
     }
 
     #[test]

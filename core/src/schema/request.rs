@@ -40,39 +40,52 @@ pub enum RequestBody {
     LeaseDone(LeaseDone),
     /// Part of a transaction across regions, between nodes (P7).
     Txn(TxnRequest),
-/// An operation that must take effect in this era or a later one. Level 6.
-InEra(VolumeEra, #[serde(deserialize_with = "plain_body")] Box<Self>),
-/// A query at a snapshot. Level 6.
-AtSnapshot(VolumeEra, #[serde(deserialize_with = "plain_body")] Box<Self>),
+    /// An operation that must take effect in this era or a later one. Level 6.
+    InEra(
+        VolumeEra,
+        #[serde(deserialize_with = "plain_body")] Box<Self>,
+    ),
+    /// A query at a snapshot. Level 6.
+    AtSnapshot(
+        VolumeEra,
+        #[serde(deserialize_with = "plain_body")] Box<Self>,
+    ),
 }
 
 impl RequestBody {
-/// The query or operation without its era.
-#[must_use]
-pub const fn plain(&self) -> &Self {
-let (Self::InEra(_, body) | Self::AtSnapshot(_, body)) = self else { return self; };
-body
-}
+    /// The query or operation without its era.
+    #[must_use]
+    pub const fn plain(&self) -> &Self {
+        let (Self::InEra(_, body) | Self::AtSnapshot(_, body)) = self else {
+            return self;
+        };
+        body
+    }
 
-/// The era that the sender of a change is in, unless that is the first.
-#[must_use]
-pub const fn stamp(&self) -> Option<VolumeEra> {
-let (Self::InEra(era, _) | Self::Txn(TxnRequest::PrepareInEra { era, .. })) = self else { return None; };
-Some(*era)
-}
+    /// The era that the sender of a change is in, unless that is the first.
+    #[must_use]
+    pub const fn stamp(&self) -> Option<VolumeEra> {
+        let (Self::InEra(era, _) | Self::Txn(TxnRequest::PrepareInEra { era, .. })) = self else {
+            return None;
+        };
+        Some(*era)
+    }
 
-/// The snapshot that the request reads.
-#[must_use]
-pub const fn snapshot(&self) -> Option<VolumeEra> {
-let Self::AtSnapshot(id, _) = self else { return None; };
-Some(*id)
-}
+    /// The snapshot that the request reads.
+    #[must_use]
+    pub const fn snapshot(&self) -> Option<VolumeEra> {
+        let Self::AtSnapshot(id, _) = self else {
+            return None;
+        };
+        Some(*id)
+    }
 
     /// Whether the request releases a resource. Such a request must not queue behind others, which could deadlock.
     #[must_use]
     pub const fn gives_back(&self) -> bool {
         matches!(
-            self.plain(), Self::LeaseDone(_)
+            self.plain(),
+            Self::LeaseDone(_)
                 | Self::MetaOp(
                     MetaOp::ReturnLocks { .. }
                         | MetaOp::Deferred(DeferredOp::Apply { .. } | DeferredOp::Release { .. })
@@ -83,10 +96,16 @@ Some(*id)
     /// The range that the request reads, if it reads file data.
     #[must_use]
     pub const fn chunk_read(&self) -> Option<ChunkRead> {
-        let Self::DataQuery(query) = self else {
+        let Self::DataQuery(query) = self.plain() else {
             return None;
         };
         query.chunk_read()
+    }
+
+    /// Whether a follower may be able to respond.
+    #[must_use]
+    pub const fn is_replica_read(&self) -> bool {
+        self.read_position().is_some() || self.snapshot().is_some() && self.chunk_read().is_some()
     }
 
     /// The log position from which any replica may respond, if the request has one.
@@ -177,14 +196,19 @@ fn without_views<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<Answe
 
 /// The variants of [`RequestBody`] that can carry an era, with the same numbers.
 #[derive(Deserialize)]
-enum PlainBody { MetaQuery(MetaQuery), MetaOp(MetaOp), DataQuery(DataQuery), DataOp(DataOp), }
+enum PlainBody {
+    MetaQuery(MetaQuery),
+    MetaOp(MetaOp),
+    DataQuery(DataQuery),
+    DataOp(DataOp),
+}
 
 /// Rejects nested eras, for the same reason.
 fn plain_body<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<RequestBody>, D::Error> {
-Ok(Box::new(match PlainBody::deserialize(deserializer)? {
-PlainBody::MetaQuery(query) => RequestBody::MetaQuery(query),
-PlainBody::MetaOp(op) => RequestBody::MetaOp(op),
-PlainBody::DataQuery(query) => RequestBody::DataQuery(query),
-PlainBody::DataOp(op) => RequestBody::DataOp(op),
-}))
+    Ok(Box::new(match PlainBody::deserialize(deserializer)? {
+        PlainBody::MetaQuery(query) => RequestBody::MetaQuery(query),
+        PlainBody::MetaOp(op) => RequestBody::MetaOp(op),
+        PlainBody::DataQuery(query) => RequestBody::DataQuery(query),
+        PlainBody::DataOp(op) => RequestBody::DataOp(op),
+    }))
 }

@@ -50,7 +50,7 @@ impl World {
                 Bytes::new(),
             );
         }
-        if request.body.read_position().is_some() {
+        if request.body.is_replica_read() {
             let replica = &self.groups[&group].replicas[&node];
             let read = replica_read::serve(&replica.state, replica.applied_entry(), None, &request);
             if let Some(bytes) = read.expect("memory does not fail") {

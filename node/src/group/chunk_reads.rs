@@ -1,6 +1,6 @@
 //! Keeps reads of file data off a group's task, which serves everybody and must not wait for a disk.
 //!
-//! A read with a log position bypasses that task if this replica can serve it (P8). Other reads are fetched first.
+//! A read with a log position or a snapshot bypasses that task if this replica can serve it (P8). Other reads are fetched first.
 
 use std::sync::atomic::Ordering;
 
@@ -23,7 +23,9 @@ const LANE_BYTES_MIN: u32 = 64 << 10;
 pub(super) fn dispatch<R: Runtime>(group: &Group<R>, asked: Asked) {
     let slow_part = asked.request.body.chunk_read().and_then(|read| {
         let part = ChunkPart::new(read.chunk, read.offset, read.len)?;
-        (read.len >= LANE_BYTES_MIN || group.replica.state().read_waits(&part)).then_some(part)
+        // `read_waits` does not look at old pages.
+        let is_slow = read.len >= LANE_BYTES_MIN || asked.request.body.snapshot().is_some();
+        (is_slow || group.replica.state().read_waits(&part)).then_some(part)
     });
     if slow_part.is_none() {
         return respond(group, asked, None);
@@ -51,8 +53,7 @@ fn respond<R: Runtime>(group: &Group<R>, mut asked: Asked, slow_part: Option<Chu
 }
 
 fn read_directly<R: Runtime>(replica: &Replica<R>, asked: &Asked) -> Option<Bytes> {
-    asked.request.body.read_position()?;
-    if !replica.is_trusted() {
+    if !asked.request.body.is_replica_read() || !replica.is_trusted() {
         return None;
     }
     let bytes = replica.state().serve_read(asked.rights, &asked.request)?;

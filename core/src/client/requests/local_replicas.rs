@@ -47,9 +47,9 @@ impl LocalReplicas {
         &self,
         now: Instant,
         line: &RegionLine,
-        position: LogPosition,
+        position: Option<LogPosition>,
     ) -> Option<NodeId> {
-        if (position.group, position.epoch) != (line.group, line.epoch)
+        if position.is_some_and(|at| (at.group, at.epoch) != (line.group, line.epoch))
             || line.leader.is_some_and(|node| self.nodes.contains(&node))
             || self
                 .refusing

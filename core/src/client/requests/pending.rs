@@ -150,6 +150,11 @@ impl PendingRequest {
             && sent.any(|flight| flight.node == node && now < flight.sent + LISTING_RETRY)
     }
 
+    /// Whether a follower may be able to respond. A snapshot mount's reads get their snapshot only when they are sent.
+    pub(super) fn is_replica_read(&self, is_snapshot_mount: bool) -> bool {
+        self.body.is_replica_read() || is_snapshot_mount && self.body.chunk_read().is_some()
+    }
+
     /// The bytes that it moves, if it is subject to flow control.
     pub(super) fn bulk_bytes(&self) -> Option<usize> {
         let mut bytes = self.payload.len();

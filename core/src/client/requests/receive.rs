@@ -103,7 +103,7 @@ pub(in crate::client) fn on_response(
         return None;
     }
     let may_be_follower = matches!(answer, Answer::Data(Ok(DataReply::Done)))
-        && cx.requests.open[&id].body.read_position().is_some();
+        && cx.requests.open[&id].is_replica_read(cx.env.era.snapshot().is_some());
     if cx.requests.open[&id].space == Space::Data && !may_be_follower {
         let replica = (flight.group, flight.node);
         cx.requests

@@ -57,7 +57,9 @@ pub(in crate::client) fn submit_at(
         RequestBody::MetaQuery(_)
         | RequestBody::DataQuery(_)
         | RequestBody::LeaseDone(_)
-        | RequestBody::InEra(..) | RequestBody::AtSnapshot(..) | RequestBody::Txn(_) => false,
+        | RequestBody::InEra(..)
+        | RequestBody::AtSnapshot(..)
+        | RequestBody::Txn(_) => false,
     };
     let aside = match &body {
         RequestBody::MetaOp(op) => cx.metadata.affected_by(cx.regions, cx.env, op),
@@ -65,7 +67,9 @@ pub(in crate::client) fn submit_at(
         | RequestBody::DataQuery(_)
         | RequestBody::DataOp(_)
         | RequestBody::LeaseDone(_)
-        | RequestBody::InEra(..) | RequestBody::AtSnapshot(..) | RequestBody::Txn(_) => Vec::new(),
+        | RequestBody::InEra(..)
+        | RequestBody::AtSnapshot(..)
+        | RequestBody::Txn(_) => Vec::new(),
     };
     cx.metadata.views.begin_mutation(&aside);
     if !keeps_xattrs(&body) {
@@ -110,7 +114,10 @@ pub(in crate::client) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
         return;
     };
     pending.retry.held = None;
-    let live = cx.session.live().filter(|_| !cx.env.era.withholds(&pending.body));
+    let live = cx
+        .session
+        .live()
+        .filter(|_| !cx.env.era.withholds(&pending.body));
     let Some(live) = live.filter(|_| !doubts_locks || !is_unfenced(&pending.body)) else {
         cx.requests.parked.insert(id);
         return;
@@ -128,7 +135,8 @@ pub(in crate::client) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
         return cx.requests.back_off(cx.env, id);
     }
     let is_first = pending.retry.attempt == 0 && pending.retry.messages.is_empty();
-    let position = pending.body.read_position().filter(|_| is_first);
+    let tries_local = is_first && pending.is_replica_read(cx.env.era.snapshot().is_some());
+    let position = tries_local.then(|| pending.body.read_position());
     let local = position.and_then(|at| cx.requests.local_replicas.choose(now, &line, at));
     if let Some(follower) = local {
         node = follower;
@@ -237,7 +245,10 @@ pub(in crate::client) fn on_timer(cx: &mut RequestContext<'_>, id: RequestId) {
 }
 
 /// Reports a returned, downgraded or flushed lease to its leader.
-pub(in crate::client) fn report_lease(cx: &mut RequestContext<'_>, done: LeaseDone) { if cx.env.era.snapshot().is_some() { return; }
+pub(in crate::client) fn report_lease(cx: &mut RequestContext<'_>, done: LeaseDone) {
+    if cx.env.era.snapshot().is_some() {
+        return;
+    }
     submit(
         cx,
         Owner::Detached,

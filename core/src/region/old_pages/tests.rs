@@ -218,7 +218,7 @@ impl World {
 #[test]
 fn snapshots_never_change_and_keep_exactly_their_pages() {
     for seed in crate::seeds::wanted(0..30) {
-        std::println!("POLYFS_SEED={seed}");
+        std::eprintln!("POLYFS_SEED={seed}");
         let (mut rng, mut world, mut first) = (SplitMix64::seed_from_u64(seed), World::new(), 0);
         let mut below = |bound: u32| rng.next_u32() % bound;
         for _ in 0..100 {
