@@ -6,6 +6,7 @@
 mod abort_on_exit;
 mod activity;
 mod adapter;
+mod briefcase;
 mod cached_listings;
 mod cached_names;
 mod calls;
@@ -46,6 +47,7 @@ mod writes;
 mod xattrs;
 
 pub use abort_on_exit::run_exit_watcher;
+pub use briefcase::BriefcaseMount;
 pub use mount_flags::MountFlags;
 pub use mount_table::polyfs_around;
 pub use mountpoint::{MountError, check, device, owner, unmount};

@@ -260,7 +260,7 @@ pub(crate) fn mount(
     }
 }
 
-fn failed(path: &Path, error: io::Error) -> MountError {
+pub(crate) fn failed(path: &Path, error: io::Error) -> MountError {
     // The only program that is started to mount.
     if error.kind() == io::ErrorKind::NotFound && !is_root() {
         return MountError::NoHelper(path.to_path_buf());

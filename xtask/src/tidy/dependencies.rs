@@ -14,7 +14,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("polyfs-node", &["core", "store"]),
     ("polyfs-runtime-tokio", &["node", "store", "core"]),
     ("polyfs-runtime-sim", &["node", "store", "core"]),
-    ("polyfs-fuse", &["node", "core"]),
+    ("polyfs-fuse", &["node", "core", "briefcase"]),
     ("polyfs-docker", &[]),
     ("polyfs-mirror", &[]),
     ("polyfs-remotes", &["mirror"]),

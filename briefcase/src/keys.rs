@@ -1,0 +1,144 @@
+//! The briefcase's keys, and the files that hold them under the passphrase.
+
+use std::io::{self, BufReader, ErrorKind};
+
+use age::secrecy::ExposeSecret as _;
+use age::stream::StreamReader;
+use age::{DecryptError, Decryptor, pq, scrypt};
+use polyfs_mirror::planted;
+use unicode_normalization::UnicodeNormalization as _;
+use zeroize::Zeroizing;
+
+use crate::Passphrase;
+use crate::medium::{Area, Medium, Source};
+
+/// Two equal copies, because nothing can be read without the key.
+pub(crate) const FILES: [&str; 2] = ["key", "key.bak"];
+/// log2 of scrypt's N: 256 MiB and about a second. It is fixed, since the stick moves between machines.
+pub(crate) const WORK_FACTOR: u8 = 18;
+const WORK_FACTOR_MAX: u8 = 20;
+const MAGIC: &[u8] = b"polyfs-briefcase 1\n";
+const FILE_BYTES_MAX: u64 = 64 << 10;
+
+/// Decrypts any part of a file.
+pub(crate) type Plaintext = StreamReader<BufReader<Box<dyn Source>>>;
+
+pub(crate) struct Keys {
+    identity: pq::Identity,
+    recipient: pq::Recipient,
+    /// age does not authenticate the writer, so keyed BLAKE3 does.
+    pub(crate) manifest_mac: Zeroizing<[u8; 32]>,
+    pub(crate) pack_mac: Zeroizing<[u8; 32]>,
+}
+
+impl Keys {
+    pub(crate) fn generate() -> Self {
+        Self::new(pq::Identity::generate())
+    }
+
+    fn new(identity: pq::Identity) -> Self {
+        let secret = identity.to_string();
+        let derive = |context| Zeroizing::new(blake3::derive_key(context, secret.expose_secret().as_bytes()));
+        Self {
+            manifest_mac: derive("polyfs briefcase 1 manifest"),
+            pack_mac: derive("polyfs briefcase 1 pack"),
+            recipient: identity.to_public(),
+            identity,
+        }
+    }
+
+    /// Returns the content of a key file.
+    pub(crate) fn wrap(&self, passphrase: &Passphrase, work_factor: u8) -> io::Result<Vec<u8>> {
+        let mut recipient = scrypt::Recipient::new(normalize(passphrase));
+        recipient.set_work_factor(work_factor);
+        let wrapped = age::encrypt(&recipient, self.identity.to_string().expose_secret().as_bytes());
+        let mut file = [MAGIC, &wrapped.map_err(io::Error::other)?].concat();
+        file.extend(*blake3::hash(&file).as_bytes());
+        Ok(file)
+    }
+
+    pub(crate) fn encrypt(&self, plaintext: &[u8]) -> io::Result<Vec<u8>> {
+        if planted!("briefcase_plaintext") {
+            return Ok(plaintext.to_vec());
+        }
+        age::encrypt(&self.recipient, plaintext).map_err(io::Error::other)
+    }
+
+    pub(crate) fn decrypt(&self, ciphertext: &[u8]) -> io::Result<Vec<u8>> {
+        age::decrypt(&self.identity, ciphertext).map_err(io_error)
+    }
+
+    pub(crate) fn reader(&self, source: Box<dyn Source>) -> io::Result<Plaintext> {
+        let decryptor = Decryptor::new_buffered(BufReader::new(source)).map_err(io_error)?;
+        decryptor.decrypt(std::iter::once(&self.identity as &dyn age::Identity)).map_err(io_error)
+    }
+}
+
+fn io_error(error: DecryptError) -> io::Error {
+    match error {
+        DecryptError::Io(error) => error,
+        _ => ErrorKind::InvalidData.into(),
+    }
+}
+
+/// Keyboards and editors differ in how they compose accents.
+fn normalize(passphrase: &Passphrase) -> Passphrase {
+    passphrase.expose_secret().nfc().collect::<String>().into()
+}
+
+/// Strips a key file's checksum, which distinguishes damage from a wrong passphrase.
+pub(crate) fn payload(file: &[u8]) -> Option<&[u8]> {
+    let (payload, checksum) = file.split_last_chunk::<32>()?;
+    (blake3::hash(payload) == *checksum).then_some(payload)
+}
+
+/// The content of the key files.
+pub(crate) struct KeyFiles {
+    intact: Vec<u8>,
+    /// The files that do not have it.
+    pub(crate) damaged: Vec<&'static str>,
+}
+
+impl KeyFiles {
+    pub(crate) fn unwritten(intact: Vec<u8>) -> Self {
+        Self { intact, damaged: FILES.to_vec() }
+    }
+
+    pub(crate) fn read(medium: &dyn Medium) -> io::Result<Self> {
+        let (mut intact, mut damaged, mut failure) = (None, Vec::new(), None);
+        for name in FILES {
+            match medium.read(Area::Root, name, FILE_BYTES_MAX) {
+                Ok(file) if payload(&file).is_some() => intact = intact.or(Some(file)),
+                other => {
+                    failure = other.err();
+                    damaged.push(name);
+                }
+            }
+        }
+        let message = "key and key.bak are damaged; restore one from a copy of this briefcase";
+        let intact = intact.ok_or_else(|| failure.unwrap_or_else(|| io::Error::new(ErrorKind::InvalidData, message)))?;
+        Ok(Self { intact, damaged })
+    }
+
+    pub(crate) fn unlock(&self, passphrase: &Passphrase) -> io::Result<Keys> {
+        let newer = || io::Error::new(ErrorKind::Unsupported, "its format is newer than this program; upgrade PolyFS");
+        let wrapped = payload(&self.intact).and_then(|bytes| bytes.strip_prefix(MAGIC)).ok_or_else(newer)?;
+        let mut identity = scrypt::Identity::new(normalize(passphrase));
+        identity.set_max_work_factor(WORK_FACTOR_MAX);
+        let secret = Zeroizing::new(age::decrypt(&identity, wrapped).map_err(|error| match error {
+            DecryptError::DecryptionFailed => io::Error::new(ErrorKind::PermissionDenied, "wrong passphrase"),
+            _ => newer(),
+        })?);
+        let identity = str::from_utf8(&secret).ok().and_then(|text| text.parse().ok());
+        identity.map(Keys::new).ok_or_else(newer)
+    }
+
+    /// Writes the files that are damaged or missing.
+    pub(crate) fn write(&self, medium: &dyn Medium) -> io::Result<()> {
+        for name in &self.damaged {
+            medium.remove(Area::Root, name)?;
+            medium.create(Area::Root, name, &self.intact)?;
+        }
+        medium.sync(Area::Root)
+    }
+}
