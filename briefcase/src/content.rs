@@ -16,7 +16,9 @@ pub(crate) fn locate(offset: u64, length: u64) -> (u64, Range<usize>) {
 
 /// The stored bytes of a chunk; none for a hole.
 pub(crate) fn load(packs: &mut Packs, node: &Node, index: u64) -> io::Result<Chunk> {
-    node.chunks.get(&index).map_or_else(|| Ok(Chunk::default()), |&digest| packs.get(digest))
+    node.chunks
+        .get(&index)
+        .map_or_else(|| Ok(Chunk::default()), |&digest| packs.get(digest))
 }
 
 /// Fills `buffer` from `start` in a chunk, with zeros beyond its end.
@@ -29,5 +31,8 @@ pub(crate) fn copy_out(chunk: &[u8], start: usize, buffer: &mut [u8]) {
 
 /// A chunk's address, or `None` if it is all zeros and so becomes a hole.
 pub(crate) fn address(chunk: &[u8]) -> Option<Digest> {
-    chunk.iter().any(|&byte| byte != 0).then(|| Digest::of(chunk))
+    chunk
+        .iter()
+        .any(|&byte| byte != 0)
+        .then(|| Digest::of(chunk))
 }

@@ -17,7 +17,10 @@ pub(crate) struct Draft {
 
 impl Draft {
     pub(crate) fn new(node: Node) -> Self {
-        Self { node, buffers: BTreeMap::new() }
+        Self {
+            node,
+            buffers: BTreeMap::new(),
+        }
     }
 
     pub(crate) fn buffer(&self, index: u64) -> Option<&[u8]> {
@@ -25,7 +28,10 @@ impl Draft {
     }
 
     pub(crate) fn buffered_bytes(&self) -> u64 {
-        self.buffers.values().map(|buffer| buffer.len() as u64).sum()
+        self.buffers
+            .values()
+            .map(|buffer| buffer.len() as u64)
+            .sum()
     }
 
     /// An upper bound on what a write adds to [`Self::buffered_bytes`].
@@ -35,7 +41,9 @@ impl Draft {
             let buffered = self.buffer(index).map_or(0, <[u8]>::len);
             (size - index * CHUNK_BYTES).min(CHUNK_BYTES) - buffered as u64
         };
-        (offset / CHUNK_BYTES..end.div_ceil(CHUNK_BYTES)).map(growth).sum()
+        (offset / CHUNK_BYTES..end.div_ceil(CHUNK_BYTES))
+            .map(growth)
+            .sum()
     }
 
     fn edit(&mut self, packs: &mut Packs, index: u64) -> io::Result<&mut Vec<u8>> {
@@ -49,7 +57,12 @@ impl Draft {
         (self.node.size, self.node.hash, self.node.mtime_ns) = (size, None, now_ns());
     }
 
-    pub(crate) fn write(&mut self, packs: &mut Packs, mut offset: u64, mut data: &[u8]) -> io::Result<()> {
+    pub(crate) fn write(
+        &mut self,
+        packs: &mut Packs,
+        mut offset: u64,
+        mut data: &[u8],
+    ) -> io::Result<()> {
         while !data.is_empty() {
             let (index, range) = content::locate(offset, data.len() as u64);
             let (part, rest) = data.split_at(range.len());
@@ -76,7 +89,8 @@ impl Draft {
 
     /// Moves the buffers into packs, except the one of index `keep`.
     pub(crate) fn flush(&mut self, store: &mut Briefcase, keep: Option<u64>) -> io::Result<()> {
-        while let Some((&index, buffer)) = self.buffers.iter().find(|entry| Some(*entry.0) != keep) {
+        while let Some((&index, buffer)) = self.buffers.iter().find(|entry| Some(*entry.0) != keep)
+        {
             match content::address(buffer) {
                 Some(digest) => {
                     store.put_chunk(digest, buffer)?;

@@ -67,7 +67,14 @@ impl Filesystem {
     pub fn new(store: Briefcase) -> Self {
         let mut inodes = Inodes::default();
         inodes.number(&TreePath::root());
-        Self { store, inodes, drafts: BTreeMap::new(), writers: BTreeMap::new(), idle_ticks: 0, unreclaimed: 0 }
+        Self {
+            store,
+            inodes,
+            drafts: BTreeMap::new(),
+            writers: BTreeMap::new(),
+            idle_ticks: 0,
+            unreclaimed: 0,
+        }
     }
 
     fn child(&self, parent: Ino, name: &[u8]) -> io::Result<TreePath> {
@@ -91,14 +98,24 @@ impl Filesystem {
             Some(draft) => &draft.node,
             None => self.store.tree.get(self.inodes.path(ino)?)?,
         };
-        Ok(Attr { ino, kind: node.kind, mode: node.mode, size: node.size, mtime_ns: node.mtime_ns, linked: self.inodes.path(ino).is_ok() })
+        Ok(Attr {
+            ino,
+            kind: node.kind,
+            mode: node.mode,
+            size: node.size,
+            mtime_ns: node.mtime_ns,
+            linked: self.inodes.path(ino).is_ok(),
+        })
     }
 
     /// Lists a directory, starting with `.` and `..`.
     pub fn list(&mut self, ino: Ino) -> io::Result<Vec<(Vec<u8>, Ino, Kind)>> {
         let dir = self.inodes.path(ino)?.clone();
         let parent = self.inodes.number(&dir.parent().unwrap_or_default());
-        let mut entries = vec![(b".".to_vec(), ino, Kind::Directory), (b"..".to_vec(), parent, Kind::Directory)];
+        let mut entries = vec![
+            (b".".to_vec(), ino, Kind::Directory),
+            (b"..".to_vec(), parent, Kind::Directory),
+        ];
         for (path, node) in self.store.tree.children(&dir) {
             entries.push((path.name().to_vec(), self.inodes.number(path), node.kind));
         }
@@ -106,7 +123,14 @@ impl Filesystem {
     }
 
     /// Creates an entry. `target` is a symbolic link's, and otherwise empty.
-    pub fn create(&mut self, parent: Ino, name: &[u8], kind: Kind, mode: u32, target: &[u8]) -> io::Result<Attr> {
+    pub fn create(
+        &mut self,
+        parent: Ino,
+        name: &[u8],
+        kind: Kind,
+        mode: u32,
+        target: &[u8],
+    ) -> io::Result<Attr> {
         let path = self.child(parent, name)?;
         self.store.tree.check_target(&path, kind, false)?;
         self.make_space(target.len() as u64)?;
@@ -119,7 +143,9 @@ impl Filesystem {
     }
 
     fn touch(&mut self, dir: Ino) -> io::Result<()> {
-        self.store.tree.update(self.inodes.path(dir)?, |node| node.mtime_ns = now_ns())
+        self.store
+            .tree
+            .update(self.inodes.path(dir)?, |node| node.mtime_ns = now_ns())
     }
 
     /// Removes a file, or an empty directory. The inode stays usable until [`Self::forget`].
@@ -144,7 +170,12 @@ impl Filesystem {
     }
 
     /// Renames an entry, given as directory and name.
-    pub fn rename(&mut self, from: (Ino, &[u8]), to: (Ino, &[u8]), replace: bool) -> io::Result<()> {
+    pub fn rename(
+        &mut self,
+        from: (Ino, &[u8]),
+        to: (Ino, &[u8]),
+        replace: bool,
+    ) -> io::Result<()> {
         let (old, new) = (self.child(from.0, from.1)?, self.child(to.0, to.1)?);
         let ino = self.lookup(from.0, from.1)?.ino;
         if old == new {
@@ -166,13 +197,20 @@ impl Filesystem {
             Some(draft) => &draft.node,
             None => self.store.tree.get(self.inodes.path(ino)?)?,
         };
-        let (end, mut data) = (node.size.min(offset.saturating_add(length.into())), Vec::new());
+        let (end, mut data) = (
+            node.size.min(offset.saturating_add(length.into())),
+            Vec::new(),
+        );
         while offset < end {
             let (index, range) = content::locate(offset, end - offset);
             let mut part = vec![0; range.len()];
             match draft.and_then(|draft| draft.buffer(index)) {
                 Some(buffer) => content::copy_out(buffer, range.start, &mut part),
-                None => content::copy_out(&content::load(&mut self.store.packs, node, index)?, range.start, &mut part),
+                None => content::copy_out(
+                    &content::load(&mut self.store.packs, node, index)?,
+                    range.start,
+                    &mut part,
+                ),
             }
             offset += part.len() as u64;
             data.append(&mut part);
@@ -196,17 +234,24 @@ impl Filesystem {
     fn draft(&mut self, ino: Ino) -> io::Result<(&mut Draft, &mut Briefcase)> {
         let draft = match self.drafts.entry(ino) {
             Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => entry.insert(Draft::new(self.store.tree.get(self.inodes.path(ino)?)?.clone())),
+            Entry::Vacant(entry) => entry.insert(Draft::new(
+                self.store.tree.get(self.inodes.path(ino)?)?.clone(),
+            )),
         };
         Ok((draft, &mut self.store))
     }
 
     /// Writes to a file. The space is checked now, so that the commit does not run out.
     pub fn write(&mut self, ino: Ino, offset: u64, data: &[u8]) -> io::Result<()> {
-        let end = offset.checked_add(data.len() as u64).ok_or(ErrorKind::FileTooLarge)?;
+        let end = offset
+            .checked_add(data.len() as u64)
+            .ok_or(ErrorKind::FileTooLarge)?;
         if self.buffered_bytes() >= BUFFERED_BYTES_MAX {
             for (&other, draft) in &mut self.drafts {
-                draft.flush(&mut self.store, (other == ino).then_some(offset / CHUNK_BYTES))?;
+                draft.flush(
+                    &mut self.store,
+                    (other == ino).then_some(offset / CHUNK_BYTES),
+                )?;
             }
         }
         let growth = self.draft(ino)?.0.growth(offset, end);
@@ -236,7 +281,9 @@ impl Filesystem {
 
     /// Replaces the tree's version of a file with its draft.
     fn publish(&mut self, ino: Ino) -> io::Result<()> {
-        if let (Entry::Occupied(mut draft), Ok(path)) = (self.drafts.entry(ino), self.inodes.path(ino)) {
+        if let (Entry::Occupied(mut draft), Ok(path)) =
+            (self.drafts.entry(ino), self.inodes.path(ino))
+        {
             draft.get_mut().flush(&mut self.store, None)?;
             self.store.tree.set(path, Some(draft.remove().node));
         }
@@ -256,7 +303,11 @@ impl Filesystem {
     }
 
     fn reclaim(&mut self, thorough: bool) -> io::Result<()> {
-        let pinned: Vec<Digest> = self.drafts.values().flat_map(|draft| draft.node.chunks.values().copied()).collect();
+        let pinned: Vec<Digest> = self
+            .drafts
+            .values()
+            .flat_map(|draft| draft.node.chunks.values().copied())
+            .collect();
         self.unreclaimed = 0;
         self.store.reclaim(&pinned, thorough)
     }
@@ -284,7 +335,9 @@ impl Filesystem {
     pub fn tick(&mut self) -> io::Result<()> {
         self.idle_ticks = self.idle_ticks.saturating_add(1);
         self.commit(|_| false)?;
-        if self.unreclaimed >= RECLAIM_COMMITS || (self.unreclaimed > 0 && self.idle_ticks >= RECLAIM_IDLE_TICKS) {
+        if self.unreclaimed >= RECLAIM_COMMITS
+            || (self.unreclaimed > 0 && self.idle_ticks >= RECLAIM_IDLE_TICKS)
+        {
             self.reclaim(false)?;
         }
         Ok(())

@@ -33,12 +33,20 @@ impl Inodes {
     }
 
     pub(crate) fn unlink(&mut self, path: &TreePath) -> Option<Ino> {
-        self.numbers.remove(path).inspect(|ino| drop(self.paths.remove(ino)))
+        self.numbers
+            .remove(path)
+            .inspect(|ino| drop(self.paths.remove(ino)))
     }
 
     pub(crate) fn rename(&mut self, from: &TreePath, to: &TreePath) -> io::Result<()> {
-        let moved = self.numbers.range(from..).take_while(|(path, _)| path.starts_with(from));
-        for (old, ino) in moved.map(|(path, &ino)| (path.clone(), ino)).collect::<Vec<_>>() {
+        let moved = self
+            .numbers
+            .range(from..)
+            .take_while(|(path, _)| path.starts_with(from));
+        for (old, ino) in moved
+            .map(|(path, &ino)| (path.clone(), ino))
+            .collect::<Vec<_>>()
+        {
             let new = rebase(&old, from, to)?;
             self.numbers.remove(&old);
             self.numbers.insert(new.clone(), ino);

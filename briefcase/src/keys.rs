@@ -38,7 +38,12 @@ impl Keys {
 
     fn new(identity: pq::Identity) -> Self {
         let secret = identity.to_string();
-        let derive = |context| Zeroizing::new(blake3::derive_key(context, secret.expose_secret().as_bytes()));
+        let derive = |context| {
+            Zeroizing::new(blake3::derive_key(
+                context,
+                secret.expose_secret().as_bytes(),
+            ))
+        };
         Self {
             manifest_mac: derive("polyfs briefcase 1 manifest"),
             pack_mac: derive("polyfs briefcase 1 pack"),
@@ -51,7 +56,10 @@ impl Keys {
     pub(crate) fn wrap(&self, passphrase: &Passphrase, work_factor: u8) -> io::Result<Vec<u8>> {
         let mut recipient = scrypt::Recipient::new(normalize(passphrase));
         recipient.set_work_factor(work_factor);
-        let wrapped = age::encrypt(&recipient, self.identity.to_string().expose_secret().as_bytes());
+        let wrapped = age::encrypt(
+            &recipient,
+            self.identity.to_string().expose_secret().as_bytes(),
+        );
         let mut file = [MAGIC, &wrapped.map_err(io::Error::other)?].concat();
         file.extend(*blake3::hash(&file).as_bytes());
         Ok(file)
@@ -70,7 +78,9 @@ impl Keys {
 
     pub(crate) fn reader(&self, source: Box<dyn Source>) -> io::Result<Plaintext> {
         let decryptor = Decryptor::new_buffered(BufReader::new(source)).map_err(io_error)?;
-        decryptor.decrypt(std::iter::once(&self.identity as &dyn age::Identity)).map_err(io_error)
+        decryptor
+            .decrypt(std::iter::once(&self.identity as &dyn age::Identity))
+            .map_err(io_error)
     }
 }
 
@@ -101,7 +111,10 @@ pub(crate) struct KeyFiles {
 
 impl KeyFiles {
     pub(crate) fn unwritten(intact: Vec<u8>) -> Self {
-        Self { intact, damaged: FILES.to_vec() }
+        Self {
+            intact,
+            damaged: FILES.to_vec(),
+        }
     }
 
     pub(crate) fn read(medium: &dyn Medium) -> io::Result<Self> {
@@ -116,20 +129,35 @@ impl KeyFiles {
             }
         }
         let message = "key and key.bak are damaged; restore one from a copy of this briefcase";
-        let intact = intact.ok_or_else(|| failure.unwrap_or_else(|| io::Error::new(ErrorKind::InvalidData, message)))?;
+        let intact = intact.ok_or_else(|| {
+            failure.unwrap_or_else(|| io::Error::new(ErrorKind::InvalidData, message))
+        })?;
         Ok(Self { intact, damaged })
     }
 
     pub(crate) fn unlock(&self, passphrase: &Passphrase) -> io::Result<Keys> {
-        let newer = || io::Error::new(ErrorKind::Unsupported, "its format is newer than this program; upgrade PolyFS");
-        let wrapped = payload(&self.intact).and_then(|bytes| bytes.strip_prefix(MAGIC)).ok_or_else(newer)?;
+        let newer = || {
+            io::Error::new(
+                ErrorKind::Unsupported,
+                "its format is newer than this program; upgrade PolyFS",
+            )
+        };
+        let wrapped = payload(&self.intact)
+            .and_then(|bytes| bytes.strip_prefix(MAGIC))
+            .ok_or_else(newer)?;
         let mut identity = scrypt::Identity::new(normalize(passphrase));
         identity.set_max_work_factor(WORK_FACTOR_MAX);
-        let secret = Zeroizing::new(age::decrypt(&identity, wrapped).map_err(|error| match error {
-            DecryptError::DecryptionFailed => io::Error::new(ErrorKind::PermissionDenied, "wrong passphrase"),
-            _ => newer(),
-        })?);
-        let identity = str::from_utf8(&secret).ok().and_then(|text| text.parse().ok());
+        let secret = Zeroizing::new(age::decrypt(&identity, wrapped).map_err(
+            |error| match error {
+                DecryptError::DecryptionFailed => {
+                    io::Error::new(ErrorKind::PermissionDenied, "wrong passphrase")
+                }
+                _ => newer(),
+            },
+        )?);
+        let identity = str::from_utf8(&secret)
+            .ok()
+            .and_then(|text| text.parse().ok());
         identity.map(Keys::new).ok_or_else(newer)
     }
 

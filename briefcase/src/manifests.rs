@@ -27,7 +27,10 @@ fn marker(number: u64) -> String {
 }
 
 fn mac(key: &[u8; 32], number: u64, bytes: &[u8]) -> blake3::Hash {
-    blake3::Hasher::new_keyed(key).update(&number.to_le_bytes()).update(bytes).finalize()
+    blake3::Hasher::new_keyed(key)
+        .update(&number.to_le_bytes())
+        .update(bytes)
+        .finalize()
 }
 
 /// An authenticated manifest file.
@@ -54,9 +57,17 @@ pub(crate) fn authenticate(key: &[u8; 32], number: u64, file: &[u8]) -> Result<E
         return Err(Defect::Truncated);
     }
     if mac(key, number, &file[..file.len() - tag.len()]) != *tag {
-        return Err(if planted!("briefcase_damage_as_torn") { Defect::Truncated } else { Defect::Changed });
+        return Err(if planted!("briefcase_damage_as_torn") {
+            Defect::Truncated
+        } else {
+            Defect::Changed
+        });
     }
-    Ok(Envelope { is_checkpoint: kind == 1, ciphertext: ciphertext.to_vec(), tag: Digest(*tag) })
+    Ok(Envelope {
+        is_checkpoint: kind == 1,
+        ciphertext: ciphertext.to_vec(),
+        tag: Digest(*tag),
+    })
 }
 
 pub(crate) struct Manifests {
@@ -76,16 +87,32 @@ pub(crate) struct Manifests {
 
 impl Manifests {
     pub(crate) fn new(medium: Arc<dyn Medium>, keys: Arc<Keys>) -> Self {
-        Self { medium, keys, present: BTreeSet::new(), abandoned: Vec::new(), checkpoint: 0, head: Digest::default(), deltas: 0 }
+        Self {
+            medium,
+            keys,
+            present: BTreeSet::new(),
+            abandoned: Vec::new(),
+            checkpoint: 0,
+            head: Digest::default(),
+            deltas: 0,
+        }
     }
 
     /// Returns the records of the newest intact checkpoint and of each delta that continues it, and the damaged files.
     pub(crate) fn load(&mut self) -> io::Result<(Vec<Vec<Record>>, Vec<String>)> {
         let names = BTreeSet::from_iter(self.medium.list(AREA)?);
-        let number = |name: &String| name.trim_end_matches(MARKER).parse::<u32>().ok().map(u64::from);
+        let number = |name: &String| {
+            name.trim_end_matches(MARKER)
+                .parse::<u32>()
+                .ok()
+                .map(u64::from)
+        };
         self.present = names.iter().filter_map(number).collect();
         let committed: Vec<u64>;
-        (committed, self.abandoned) = self.present.iter().partition(|&&number| names.contains(&marker(number)));
+        (committed, self.abandoned) = self
+            .present
+            .iter()
+            .partition(|&&number| names.contains(&marker(number)));
         let (mut chain, mut damaged) = (Vec::new(), Vec::new());
         for &number in &committed {
             let file = self.medium.read(AREA, &name(number), FILE_BYTES_MAX)?;
@@ -95,7 +122,10 @@ impl Manifests {
                 Ok(envelope) => chain.push((number, envelope)),
                 // The stick has acknowledged a sync too early.
                 Err(Defect::Truncated) if committed.last() == Some(&number) => {
-                    tracing::warn!(number, "the newest manifest is incomplete; using the previous one");
+                    tracing::warn!(
+                        number,
+                        "the newest manifest is incomplete; using the previous one"
+                    );
                     self.abandoned.push(number);
                 }
                 Err(_) => damaged.push(name(number)),
@@ -113,6 +143,10 @@ impl Manifests {
             } else if manifest.follows == self.head {
                 (self.head, self.deltas) = (envelope.tag, self.deltas + 1);
             } else {
+                tracing::warn!(
+                    number,
+                    "a manifest is missing or damaged; the changes from this one on are unusable"
+                );
                 damaged.push(name(number - 1));
                 break;
             }
@@ -144,7 +178,13 @@ impl Manifests {
     fn write(&mut self, is_checkpoint: bool, records: Vec<Record>) -> io::Result<(u64, Digest)> {
         self.remove_abandoned()?;
         let number = self.present.last().map_or(1, |last| last + 1);
-        let ciphertext = self.keys.encrypt(&Manifest { follows: self.head, records }.encode())?;
+        let ciphertext = self.keys.encrypt(
+            &Manifest {
+                follows: self.head,
+                records,
+            }
+            .encode(),
+        )?;
         let mut file = vec![u8::from(is_checkpoint)];
         file.extend((ciphertext.len() as u64).to_le_bytes());
         file.extend(*mac(&self.keys.manifest_mac, number, &file).as_bytes());

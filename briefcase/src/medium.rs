@@ -17,7 +17,15 @@ const LOCK: &str = "lock";
 const LOCK_ATTEMPTS: u32 = 60;
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
 /// Prefixes of the names that operating systems put on an empty stick.
-const SYSTEM_NAMES: &[&str] = &["lost+found", "System Volume Information", "$RECYCLE.BIN", ".Trash", ".Spotlight", ".fseventsd", ".DS_Store"];
+const SYSTEM_NAMES: &[&str] = &[
+    "lost+found",
+    "System Volume Information",
+    "$RECYCLE.BIN",
+    ".Trash",
+    ".Spotlight",
+    ".fseventsd",
+    ".DS_Store",
+];
 
 /// A directory of the briefcase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -98,7 +106,10 @@ impl Folder {
     /// Fails unless `path` is missing or an empty directory.
     pub fn check_unused(path: &Path) -> io::Result<()> {
         if has_key(path)? {
-            return Err(io::Error::new(ErrorKind::AlreadyExists, "it is already a briefcase"));
+            return Err(io::Error::new(
+                ErrorKind::AlreadyExists,
+                "it is already a briefcase",
+            ));
         }
         let entries = match fs::read_dir(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
@@ -106,7 +117,10 @@ impl Folder {
         };
         for entry in entries {
             let name = entry?.file_name();
-            if !SYSTEM_NAMES.iter().any(|system| name.to_string_lossy().starts_with(system)) {
+            if !SYSTEM_NAMES
+                .iter()
+                .any(|system| name.to_string_lossy().starts_with(system))
+            {
                 let message = "the directory is not empty, and its files would not be encrypted; name a new directory";
                 return Err(io::Error::new(ErrorKind::DirectoryNotEmpty, message));
             }
@@ -138,18 +152,27 @@ impl Folder {
 
     fn attach(path: &Path, writable: bool) -> io::Result<Self> {
         let root = File::open(path)?;
-        let flags = if writable { OFlag::O_RDWR | OFlag::O_CREAT } else { OFlag::O_RDONLY };
+        let flags = if writable {
+            OFlag::O_RDWR | OFlag::O_CREAT
+        } else {
+            OFlag::O_RDONLY
+        };
         let lock = match open_at(&root, LOCK, flags) {
             Err(error) if error.kind() == ErrorKind::NotFound && !writable => None,
             file => Some(acquire(file?, writable)?),
         };
         let open = |area: Area| {
             let name = area.prefix().trim_end_matches('/');
-            open_at(&root, name, OFlag::O_DIRECTORY)
-                .map_err(|error| io::Error::new(error.kind(), format!("its directory {name}: {error}")))
+            open_at(&root, name, OFlag::O_DIRECTORY).map_err(|error| {
+                io::Error::new(error.kind(), format!("its directory {name}: {error}"))
+            })
         };
         let (manifests, packs) = (open(Area::Manifests)?, open(Area::Packs)?);
-        Ok(Self { directories: [root, manifests, packs], writable, _lock: lock })
+        Ok(Self {
+            directories: [root, manifests, packs],
+            writable,
+            _lock: lock,
+        })
     }
 
     fn directory(&self, area: Area) -> &File {
@@ -164,7 +187,11 @@ fn has_key(path: &Path) -> io::Result<bool> {
 
 fn acquire(file: File, exclusive: bool) -> io::Result<File> {
     for _ in 0..LOCK_ATTEMPTS {
-        match if exclusive { file.try_lock() } else { file.try_lock_shared() } {
+        match if exclusive {
+            file.try_lock()
+        } else {
+            file.try_lock_shared()
+        } {
             Ok(()) => return Ok(file),
             Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_PAUSE),
             Err(TryLockError::Error(error)) => return Err(error),
@@ -193,12 +220,20 @@ impl Medium for Folder {
     }
 
     fn list(&self, area: Area) -> io::Result<Vec<String>> {
-        let directory = Dir::from_fd(open_at(self.directory(area), ".", OFlag::O_DIRECTORY)?.into())?;
-        directory.into_iter().map(|entry| Ok(entry?.file_name().to_string_lossy().to_ascii_lowercase())).collect()
+        let directory =
+            Dir::from_fd(open_at(self.directory(area), ".", OFlag::O_DIRECTORY)?.into())?;
+        directory
+            .into_iter()
+            .map(|entry| Ok(entry?.file_name().to_string_lossy().to_ascii_lowercase()))
+            .collect()
     }
 
     fn open(&self, area: Area, name: &str) -> io::Result<Box<dyn Source>> {
-        Ok(Box::new(open_at(self.directory(area), name, OFlag::O_RDONLY)?))
+        Ok(Box::new(open_at(
+            self.directory(area),
+            name,
+            OFlag::O_RDONLY,
+        )?))
     }
 
     fn create(&self, area: Area, name: &str, bytes: &[u8]) -> io::Result<()> {
@@ -233,6 +268,10 @@ impl Medium for Folder {
             0 => 1 << 50,
             _ => blocks.saturating_mul(block_bytes),
         };
-        Ok(Space { total_bytes: bytes(stat.blocks()), free_bytes: bytes(stat.blocks_available()), block_bytes })
+        Ok(Space {
+            total_bytes: bytes(stat.blocks()),
+            free_bytes: bytes(stat.blocks_available()),
+            block_bytes,
+        })
     }
 }

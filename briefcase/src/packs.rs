@@ -57,8 +57,17 @@ pub(crate) struct Packs {
 impl Packs {
     pub(crate) fn new(medium: Arc<dyn Medium>, keys: Arc<Keys>) -> Self {
         Self {
-            medium, keys, table: BTreeMap::new(), index: BTreeMap::new(), staged: BTreeMap::new(), staged_order: Vec::new(), staged_bytes: 0,
-            changes: Vec::new(), retired: Default::default(), readers: VecDeque::new(), recent: VecDeque::new(),
+            medium,
+            keys,
+            table: BTreeMap::new(),
+            index: BTreeMap::new(),
+            staged: BTreeMap::new(),
+            staged_order: Vec::new(),
+            staged_bytes: 0,
+            changes: Vec::new(),
+            retired: Default::default(),
+            readers: VecDeque::new(),
+            recent: VecDeque::new(),
         }
     }
 
@@ -75,7 +84,14 @@ impl Packs {
         let Some(pack) = pack else { return };
         let mut offset = 0;
         for &(digest, length) in &pack.chunks {
-            self.index.insert(digest, Location { pack: number, offset, length });
+            self.index.insert(
+                digest,
+                Location {
+                    pack: number,
+                    offset,
+                    length,
+                },
+            );
             offset += u64::from(length);
         }
         self.table.insert(number, pack);
@@ -106,10 +122,21 @@ impl Packs {
     /// Makes the staged chunks durable, and returns the records that the next manifest needs.
     pub(crate) fn seal(&mut self) -> io::Result<Vec<Record>> {
         if !self.staged.is_empty() {
-            let parts: Vec<&[u8]> = self.staged_order.iter().map(|(digest, _)| &*self.staged[digest]).collect();
+            let parts: Vec<&[u8]> = self
+                .staged_order
+                .iter()
+                .map(|(digest, _)| &*self.staged[digest])
+                .collect();
             let file = self.keys.encrypt(&parts.concat())?;
-            let pack = Pack { tag: self.tag(&file), chunks: self.staged_order.clone() };
-            let number = self.table.keys().next_back().map_or(Some(0), |last| last.checked_add(1));
+            let pack = Pack {
+                tag: self.tag(&file),
+                chunks: self.staged_order.clone(),
+            };
+            let number = self
+                .table
+                .keys()
+                .next_back()
+                .map_or(Some(0), |last| last.checked_add(1));
             let number = number.ok_or(ErrorKind::StorageFull)?;
             if let Err(error) = self.medium.create(AREA, &name(&pack), &file) {
                 // If this fails too, the next sweep removes the file.
@@ -136,7 +163,9 @@ impl Packs {
     }
 
     pub(crate) fn records(&self) -> impl Iterator<Item = Record> {
-        self.table.iter().map(|(&number, pack)| Record::Pack(number, Some(pack.clone())))
+        self.table
+            .iter()
+            .map(|(&number, pack)| Record::Pack(number, Some(pack.clone())))
     }
 
     fn tag(&self, file: &[u8]) -> Digest {
@@ -145,14 +174,25 @@ impl Packs {
 
     /// Reads and verifies a chunk.
     pub(crate) fn get(&mut self, digest: Digest) -> io::Result<Chunk> {
-        let cached = self.recent.iter().find(|entry| entry.0 == digest).map(|entry| &entry.1);
+        let cached = self
+            .recent
+            .iter()
+            .find(|entry| entry.0 == digest)
+            .map(|entry| &entry.1);
         if let Some(chunk) = cached.or(self.staged.get(&digest)) {
             return Ok(Arc::clone(chunk));
         }
         let location = *self.index.get(&digest).ok_or_else(|| AREA.damaged(""))?;
         let chunk: Chunk = match self.read(location) {
             Ok(bytes) if Digest::of(&bytes) == digest => bytes.into(),
-            Err(error) if !matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof | ErrorKind::NotFound) => return Err(error),
+            Err(error)
+                if !matches!(
+                    error.kind(),
+                    ErrorKind::InvalidData | ErrorKind::UnexpectedEof | ErrorKind::NotFound
+                ) =>
+            {
+                return Err(error);
+            }
             _ => return Err(AREA.damaged(&name(&self.table[&location.pack]))),
         };
         self.recent.push_front((digest, Arc::clone(&chunk)));
@@ -161,10 +201,15 @@ impl Packs {
     }
 
     fn read(&mut self, location: Location) -> io::Result<Vec<u8>> {
-        let position = self.readers.iter().position(|entry| entry.0 == location.pack);
+        let position = self
+            .readers
+            .iter()
+            .position(|entry| entry.0 == location.pack);
         let mut reader = match position.and_then(|position| self.readers.remove(position)) {
             Some((_, reader)) => reader,
-            None => self.keys.reader(self.medium.open(AREA, &name(&self.table[&location.pack]))?)?,
+            None => self
+                .keys
+                .reader(self.medium.open(AREA, &name(&self.table[&location.pack]))?)?,
         };
         let mut bytes = vec![0; location.length as usize];
         reader.seek(SeekFrom::Start(location.offset))?;
@@ -187,14 +232,24 @@ impl Packs {
         let length = |chunk: &(Digest, u32)| u64::from(chunk.1);
         let usage = self.table.iter().map(|(&number, pack)| Usage {
             pack: number,
-            live_bytes: pack.chunks.iter().filter(|chunk| live.contains(&chunk.0)).map(length).sum(),
+            live_bytes: pack
+                .chunks
+                .iter()
+                .filter(|chunk| live.contains(&chunk.0))
+                .map(length)
+                .sum(),
             total_bytes: pack.chunks.iter().map(length).sum(),
         });
         usage.collect()
     }
 
     /// Stages a pack's live chunks again and drops it. With `salvage`, damaged chunks are lost instead of an error.
-    pub(crate) fn dissolve(&mut self, number: u32, live: &BTreeSet<Digest>, salvage: bool) -> io::Result<()> {
+    pub(crate) fn dissolve(
+        &mut self,
+        number: u32,
+        live: &BTreeSet<Digest>,
+        salvage: bool,
+    ) -> io::Result<()> {
         let mut kept = Vec::new();
         for (digest, _) in self.table[&number].chunks.clone() {
             match live.contains(&digest).then(|| self.get(digest)) {
@@ -212,9 +267,18 @@ impl Packs {
 
     /// Removes the pack files that neither the last nor the previous state needs.
     pub(crate) fn sweep(&self) -> io::Result<()> {
-        let needed: BTreeSet<String> = self.table.values().map(name).chain(self.retired.concat()).collect();
+        let needed: BTreeSet<String> = self
+            .table
+            .values()
+            .map(name)
+            .chain(self.retired.concat())
+            .collect();
         let mut files = self.medium.list(AREA)?;
-        files.retain(|file| file.len() == NAME_DIGITS && file.bytes().all(|b| b.is_ascii_hexdigit()) && !needed.contains(file));
+        files.retain(|file| {
+            file.len() == NAME_DIGITS
+                && file.bytes().all(|b| b.is_ascii_hexdigit())
+                && !needed.contains(file)
+        });
         for file in &files {
             self.medium.remove(AREA, file)?;
         }

@@ -38,9 +38,17 @@ impl Peer {
 
 /// Distinguishes a directory from a copy or restored backup, which has the same identity file.
 fn instance(path: &Path) -> io::Result<String> {
-    let created = fs::metadata(path.join(CONTROL_DIR).join("id"))?.created().ok();
-    Ok(match created.and_then(|time| time.duration_since(UNIX_EPOCH).ok()) {
-        Some(time) if !time.is_zero() => time.as_nanos().to_string(),
-        _ => format!("{}:{}", nix::unistd::gethostname()?.display(), path.canonicalize()?.display()),
-    })
+    let created = fs::metadata(path.join(CONTROL_DIR).join("id"))?
+        .created()
+        .ok();
+    Ok(
+        match created.and_then(|time| time.duration_since(UNIX_EPOCH).ok()) {
+            Some(time) if !time.is_zero() => time.as_nanos().to_string(),
+            _ => format!(
+                "{}:{}",
+                nix::unistd::gethostname()?.display(),
+                path.canonicalize()?.display()
+            ),
+        },
+    )
 }

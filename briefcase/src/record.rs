@@ -13,7 +13,9 @@ pub(crate) const CHUNK_BYTES: u64 = 1 << 20;
 
 /// A BLAKE3 hash.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Digest(#[serde(serialize_with = "put_bytes", deserialize_with = "get_bytes")] pub(crate) [u8; 32]);
+pub(crate) struct Digest(
+    #[serde(serialize_with = "put_bytes", deserialize_with = "get_bytes")] pub(crate) [u8; 32],
+);
 
 impl Digest {
     pub(crate) fn of(bytes: &[u8]) -> Self {
@@ -48,7 +50,14 @@ pub(crate) struct Node {
 
 impl Node {
     pub(crate) fn new(kind: Kind, mode: u32) -> Self {
-        Self { kind, mode: stored_mode(mode), mtime_ns: now_ns(), size: 0, hash: None, chunks: BTreeMap::new() }
+        Self {
+            kind,
+            mode: stored_mode(mode),
+            mtime_ns: now_ns(),
+            size: 0,
+            hash: None,
+            chunks: BTreeMap::new(),
+        }
     }
 }
 
@@ -58,7 +67,9 @@ pub(crate) fn stored_mode(mode: u32) -> u16 {
 }
 
 pub(crate) fn now_ns() -> i64 {
-    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let elapsed = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
     i64::try_from(elapsed.as_nanos()).unwrap_or(i64::MAX)
 }
 
@@ -78,9 +89,15 @@ pub(crate) enum Record {
     /// Adds or drops the pack of this number.
     Pack(u32, Option<Pack>),
     /// Sets or removes an entry.
-    Entry(#[serde(serialize_with = "put_path", deserialize_with = "get_path")] TreePath, Option<Node>),
+    Entry(
+        #[serde(serialize_with = "put_path", deserialize_with = "get_path")] TreePath,
+        Option<Node>,
+    ),
     /// Appends to a peer's base.
-    Base(String, #[serde(serialize_with = "put_bytes", deserialize_with = "get_bytes")] Vec<u8>),
+    Base(
+        String,
+        #[serde(serialize_with = "put_bytes", deserialize_with = "get_bytes")] Vec<u8>,
+    ),
     /// Forgets a peer's base.
     Forget(String),
 }
@@ -100,12 +117,17 @@ impl Manifest {
     pub(crate) fn decode(bytes: &[u8]) -> io::Result<Self> {
         let manifest = serde_json::from_slice::<Self>(bytes).ok();
         let is_valid = |record: &Record| match record {
-            Record::Pack(_, Some(pack)) => pack.chunks.iter().all(|chunk| u64::from(chunk.1) <= CHUNK_BYTES),
+            Record::Pack(_, Some(pack)) => pack
+                .chunks
+                .iter()
+                .all(|chunk| u64::from(chunk.1) <= CHUNK_BYTES),
             _ => true,
         };
         // It was authenticated, so this is not damage.
         let message = "a manifest has an unknown format; upgrade PolyFS";
-        manifest.filter(|manifest| manifest.records.iter().all(is_valid)).ok_or_else(|| io::Error::new(ErrorKind::Unsupported, message))
+        manifest
+            .filter(|manifest| manifest.records.iter().all(is_valid))
+            .ok_or_else(|| io::Error::new(ErrorKind::Unsupported, message))
     }
 }
 
@@ -113,8 +135,12 @@ fn put_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Err
     serializer.serialize_str(&BASE64_STANDARD.encode(bytes))
 }
 
-fn get_bytes<'de, D: Deserializer<'de>, T: TryFrom<Vec<u8>>>(deserializer: D) -> Result<T, D::Error> {
-    let bytes = BASE64_STANDARD.decode(String::deserialize(deserializer)?).map_err(de::Error::custom)?;
+fn get_bytes<'de, D: Deserializer<'de>, T: TryFrom<Vec<u8>>>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    let bytes = BASE64_STANDARD
+        .decode(String::deserialize(deserializer)?)
+        .map_err(de::Error::custom)?;
     T::try_from(bytes).map_err(|_| de::Error::custom("wrong length"))
 }
 

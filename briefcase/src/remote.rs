@@ -4,7 +4,10 @@ use std::io::{self, ErrorKind, Read};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use polyfs_mirror::{self as mirror, Attributes, Capabilities, Entry, Remote, Rename, TreePath, Upload, Version, Writes};
+use polyfs_mirror::{
+    self as mirror, Attributes, Capabilities, Entry, Remote, Rename, TreePath, Upload, Version,
+    Writes,
+};
 
 use crate::content;
 use crate::record::{CHUNK_BYTES, Digest, Kind, Node, stored_mode};
@@ -17,7 +20,10 @@ pub(crate) struct BriefcaseRemote {
 
 impl BriefcaseRemote {
     pub(crate) fn new(store: Briefcase) -> Self {
-        Self { store: Mutex::new(store), was_full: AtomicBool::new(false) }
+        Self {
+            store: Mutex::new(store),
+            was_full: AtomicBool::new(false),
+        }
     }
 
     /// Whether a change was refused for lack of space since the last call.
@@ -26,7 +32,9 @@ impl BriefcaseRemote {
     }
 
     fn check_space(&self, store: &Briefcase, bytes: u64) -> io::Result<()> {
-        store.check_space(bytes).inspect_err(|_| self.was_full.store(true, Ordering::Relaxed))
+        store
+            .check_space(bytes)
+            .inspect_err(|_| self.was_full.store(true, Ordering::Relaxed))
     }
 
     /// Stores the content of `node`. Its first `new_bytes` are unlikely to be stored already.
@@ -42,7 +50,9 @@ impl BriefcaseRemote {
                     // A file that cannot fit must not take the space of those that can.
                     self.check_space(&store, new_bytes.saturating_sub(node.size).max(length))?;
                     // A failure of the medium concerns all files, and this kind ends the round.
-                    store.put_chunk(digest, &chunk).map_err(|error| io::Error::new(ErrorKind::NotConnected, error))?;
+                    store
+                        .put_chunk(digest, &chunk)
+                        .map_err(|error| io::Error::new(ErrorKind::NotConnected, error))?;
                 }
                 node.chunks.insert(index, digest);
             }
@@ -70,7 +80,10 @@ fn entry(node: &Node) -> Entry {
     };
     Entry {
         mtime_ns: node.mtime_ns,
-        attributes: Attributes { mode: (node.kind != Kind::Symlink).then_some(node.mode.into()), owner: None },
+        attributes: Attributes {
+            mode: (node.kind != Kind::Symlink).then_some(node.mode.into()),
+            owner: None,
+        },
         hash: node.hash.map(|digest| digest.0),
         ..Entry::new(kind, node.size, Version::of(&layout))
     }
@@ -86,7 +99,11 @@ struct Reader<'a> {
 
 impl Read for Reader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let length = self.node.size.saturating_sub(self.offset).min(buffer.len() as u64);
+        let length = self
+            .node
+            .size
+            .saturating_sub(self.offset)
+            .min(buffer.len() as u64);
         let (index, range) = content::locate(self.offset, length);
         let chunk = match self.current.take() {
             Some((current, chunk)) if current == index => chunk,
@@ -101,25 +118,44 @@ impl Read for Reader<'_> {
 
 impl Remote for BriefcaseRemote {
     fn capabilities(&self) -> Capabilities {
-        Capabilities { writes: Writes::Transactional, concurrency: 1, needs_identity: false, stable_reads: true, ..Capabilities::default() }
+        Capabilities {
+            writes: Writes::Transactional,
+            concurrency: 1,
+            needs_identity: false,
+            stable_reads: true,
+            ..Capabilities::default()
+        }
     }
 
     fn list(&self, dir: &TreePath) -> io::Result<Vec<(Vec<u8>, Entry)>> {
         let tree = &self.store.lock().tree;
         tree.check_directory(dir)?;
-        Ok(tree.children(dir).map(|(path, node)| (path.name().to_vec(), entry(node))).collect())
+        Ok(tree
+            .children(dir)
+            .map(|(path, node)| (path.name().to_vec(), entry(node)))
+            .collect())
     }
 
     fn stat(&self, path: &TreePath) -> io::Result<Option<Entry>> {
         Ok(self.store.lock().tree.get(path).ok().map(entry))
     }
 
-    fn read(&self, path: &TreePath, expected: &Entry, offset: u64) -> io::Result<Box<dyn Read + '_>> {
+    fn read(
+        &self,
+        path: &TreePath,
+        expected: &Entry,
+        offset: u64,
+    ) -> io::Result<Box<dyn Read + '_>> {
         let node = self.store.lock().tree.get(path)?.clone();
         if entry(&node).version != expected.version {
             return Err(io::Error::other("the file has changed"));
         }
-        Ok(Box::new(Reader { store: &self.store, node, offset, current: None }))
+        Ok(Box::new(Reader {
+            store: &self.store,
+            node,
+            offset,
+            current: None,
+        }))
     }
 
     fn write(&self, path: &TreePath, upload: &Upload, content: &mut dyn Read) -> io::Result<Entry> {
@@ -127,12 +163,19 @@ impl Remote for BriefcaseRemote {
         if old.map(|old| old.version) != upload.replaces {
             return Err(ErrorKind::AlreadyExists.into());
         }
-        let mode = upload.attributes.mode.or(old.and_then(|old| old.attributes.mode));
+        let mode = upload
+            .attributes
+            .mode
+            .or(old.and_then(|old| old.attributes.mode));
         let mut node = match upload.kind {
             mirror::Kind::Symlink => Node::new(Kind::Symlink, 0o777),
             _ => Node::new(Kind::File, mode.unwrap_or(0o644)),
         };
-        self.import(&mut node, content, upload.size.saturating_sub(old.map_or(0, |old| old.size)))?;
+        self.import(
+            &mut node,
+            content,
+            upload.size.saturating_sub(old.map_or(0, |old| old.size)),
+        )?;
         let (mut store, written) = (self.store.lock(), entry(&node));
         store.tree.check_target(path, node.kind, true)?;
         if old.is_none() {
@@ -146,19 +189,28 @@ impl Remote for BriefcaseRemote {
         let mut store = self.store.lock();
         store.tree.check_target(path, Kind::Directory, false)?;
         self.check_space(&store, 0)?;
-        store.tree.set(path, Some(Node::new(Kind::Directory, attributes.mode.unwrap_or(0o755))));
+        store.tree.set(
+            path,
+            Some(Node::new(Kind::Directory, attributes.mode.unwrap_or(0o755))),
+        );
         Ok(())
     }
 
     fn set_attributes(&self, path: &TreePath, attributes: Attributes) -> io::Result<()> {
-        self.store.lock().tree.update(path, |node| node.mode = attributes.mode.map_or(node.mode, stored_mode))
+        self.store.lock().tree.update(path, |node| {
+            node.mode = attributes.mode.map_or(node.mode, stored_mode)
+        })
     }
 
     fn rename(&self, from: &TreePath, to: &TreePath, mode: Rename) -> io::Result<()> {
         if mode == Rename::Exchange {
             return Err(ErrorKind::Unsupported.into());
         }
-        self.store.lock().tree.rename(from, to, mode == Rename::Replace).map(drop)
+        self.store
+            .lock()
+            .tree
+            .rename(from, to, mode == Rename::Replace)
+            .map(drop)
     }
 
     fn remove_file(&self, path: &TreePath) -> io::Result<()> {

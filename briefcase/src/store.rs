@@ -22,6 +22,7 @@ const SMALL_PACKS_MAX: usize = 16;
 
 /// An unlocked briefcase. Dropping it discards uncommitted changes.
 pub struct Briefcase {
+    name: String,
     pub(crate) tree: Tree,
     pub(crate) packs: Packs,
     manifests: Manifests,
@@ -50,9 +51,14 @@ impl Briefcase {
         Self::format(Arc::new(Folder::init(path)?), Arc::new(keys), key_file)
     }
 
-    pub(crate) fn format(medium: Arc<dyn Medium>, keys: Arc<Keys>, key_file: Vec<u8>) -> io::Result<()> {
+    pub(crate) fn format(
+        medium: Arc<dyn Medium>,
+        keys: Arc<Keys>,
+        key_file: Vec<u8>,
+    ) -> io::Result<()> {
         let mut this = Self::empty(medium, keys)?;
-        this.tree.set(&TreePath::root(), Some(Node::new(Kind::Directory, 0o700)));
+        this.tree
+            .set(&TreePath::root(), Some(Node::new(Kind::Directory, 0o700)));
         this.replace_manifests()?;
         KeyFiles::unwritten(key_file).write(&*this.medium)
     }
@@ -87,6 +93,10 @@ impl Briefcase {
 
     fn empty(medium: Arc<dyn Medium>, keys: Arc<Keys>) -> io::Result<Self> {
         Ok(Self {
+            name: format!(
+                "briefcase-{}",
+                &blake3::keyed_hash(&keys.pack_mac, b"name").to_hex()[..6]
+            ),
             tree: Tree::default(),
             packs: Packs::new(Arc::clone(&medium), Arc::clone(&keys)),
             manifests: Manifests::new(Arc::clone(&medium), keys),
@@ -115,6 +125,12 @@ impl Briefcase {
         Ok(damaged)
     }
 
+    /// Its name as a mirror, which appears in conflict copies.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
     /// Whether it was locked for writing.
     #[must_use]
     pub fn is_writable(&self) -> bool {
@@ -124,7 +140,11 @@ impl Briefcase {
     /// The amount of content in all packs.
     #[must_use]
     pub fn stored_bytes(&self) -> u64 {
-        self.packs.usage(&BTreeSet::new()).iter().map(|usage| usage.total_bytes).sum()
+        self.packs
+            .usage(&BTreeSet::new())
+            .iter()
+            .map(|usage| usage.total_bytes)
+            .sum()
     }
 
     /// Verifies packs, from a varying start, until about `limit_bytes` are read. `progress` gets each pack's size.
@@ -145,14 +165,25 @@ impl Briefcase {
     }
 
     /// Keeps all that is intact, and drops the rest. `progress` gets the bytes verified so far and their total.
-    pub fn repair(folder: Folder, passphrase: &Passphrase, progress: &dyn Fn(u64, u64)) -> io::Result<Repair> {
+    pub fn repair(
+        folder: Folder,
+        passphrase: &Passphrase,
+        progress: &dyn Fn(u64, u64),
+    ) -> io::Result<Repair> {
         Self::repair_medium(Arc::new(folder), passphrase, progress)
     }
 
-    pub(crate) fn repair_medium(medium: Arc<dyn Medium>, passphrase: &Passphrase, progress: &dyn Fn(u64, u64)) -> io::Result<Repair> {
+    pub(crate) fn repair_medium(
+        medium: Arc<dyn Medium>,
+        passphrase: &Passphrase,
+        progress: &dyn Fn(u64, u64),
+    ) -> io::Result<Repair> {
         let files = KeyFiles::read(&*medium)?;
         let mut this = Self::empty(medium, Arc::new(files.unlock(passphrase)?))?;
-        let mut repair = Repair { damaged: files.damaged.len() + this.replay()?.len(), lost: Vec::new() };
+        let mut repair = Repair {
+            damaged: files.damaged.len() + this.replay()?.len(),
+            lost: Vec::new(),
+        };
         if repair.damaged > 0 {
             files.write(&*this.medium)?;
             this.replace_manifests()?;
@@ -176,14 +207,23 @@ impl Briefcase {
     }
 
     fn drop_incomplete_files(&mut self) -> Vec<TreePath> {
-        let incomplete = self.tree.iter().filter(|(_, node)| !node.chunks.values().all(|digest| self.packs.contains(digest)));
+        let incomplete = self.tree.iter().filter(|(_, node)| {
+            !node
+                .chunks
+                .values()
+                .all(|digest| self.packs.contains(digest))
+        });
         let lost: Vec<TreePath> = incomplete.map(|(path, _)| path.clone()).collect();
         for path in &lost {
             self.tree.set(path, None);
         }
         // With a base, the next sync would delete the peer's good copy.
         if !lost.is_empty() && !planted!("briefcase_repair_keeps_bases") {
-            self.base_changes.extend(std::mem::take(&mut self.bases).into_keys().map(Record::Forget));
+            self.base_changes.extend(
+                std::mem::take(&mut self.bases)
+                    .into_keys()
+                    .map(Record::Forget),
+            );
         }
         lost
     }
@@ -194,8 +234,13 @@ impl Briefcase {
 
     /// Sets a peer's base. Appending `delta` to the old one must be equivalent.
     pub(crate) fn set_base(&mut self, peer: &str, base: Vec<u8>, delta: &[u8]) {
-        let appended = if self.bases.contains_key(peer) { delta } else { &base };
-        self.base_changes.push(Record::Base(peer.to_owned(), appended.to_vec()));
+        let appended = if self.bases.contains_key(peer) {
+            delta
+        } else {
+            &base
+        };
+        self.base_changes
+            .push(Record::Base(peer.to_owned(), appended.to_vec()));
         self.bases.insert(peer.to_owned(), base);
     }
 
@@ -228,7 +273,8 @@ impl Briefcase {
     pub(crate) fn commit(&mut self) -> io::Result<()> {
         let mut records = self.packs.seal()?;
         if planted!("briefcase_base_before_tree") && !self.base_changes.is_empty() {
-            self.manifests.append(std::mem::take(&mut self.base_changes))?;
+            self.manifests
+                .append(std::mem::take(&mut self.base_changes))?;
         }
         records.extend(self.tree.changes().chain(self.base_changes.iter().cloned()));
         if records.is_empty() {
@@ -252,16 +298,25 @@ impl Briefcase {
     }
 
     fn checkpoint(&mut self) -> io::Result<()> {
-        let entries = self.tree.iter().map(|(path, node)| Record::Entry(path.clone(), Some(node.clone())));
-        let bases = self.bases.iter().map(|(peer, base)| Record::Base(peer.clone(), base.clone()));
-        self.manifests.checkpoint(self.packs.records().chain(entries).chain(bases).collect())?;
+        let entries = self
+            .tree
+            .iter()
+            .map(|(path, node)| Record::Entry(path.clone(), Some(node.clone())));
+        let bases = self
+            .bases
+            .iter()
+            .map(|(peer, base)| Record::Base(peer.clone(), base.clone()));
+        self.manifests
+            .checkpoint(self.packs.records().chain(entries).chain(bases).collect())?;
         self.packs.committed();
         self.measure()
     }
 
     fn checkpoint_if_it_fits(&mut self) -> io::Result<()> {
         match self.checkpoint() {
-            Err(error) if error.kind() == ErrorKind::StorageFull => self.manifests.remove_abandoned(),
+            Err(error) if error.kind() == ErrorKind::StorageFull => {
+                self.manifests.remove_abandoned()
+            }
             result => result,
         }
     }
@@ -282,7 +337,10 @@ impl Briefcase {
     }
 
     fn live_chunks(&self) -> BTreeSet<Digest> {
-        self.tree.iter().flat_map(|(_, node)| node.chunks.values().copied()).collect()
+        self.tree
+            .iter()
+            .flat_map(|(_, node)| node.chunks.values().copied())
+            .collect()
     }
 
     /// Commits, then rewrites the packs that are at least a quarter garbage, or with `thorough` have any.
@@ -298,12 +356,17 @@ impl Briefcase {
         let merge = packs.iter().filter(|usage| is_small(usage)).count() > SMALL_PACKS_MAX;
         packs.retain(|usage| {
             let garbage = usage.total_bytes - usage.live_bytes;
-            garbage * 4 >= usage.total_bytes || (thorough && garbage > 0) || (merge && is_small(usage))
+            garbage * 4 >= usage.total_bytes
+                || (thorough && garbage > 0)
+                || (merge && is_small(usage))
         });
         packs.sort_by_key(|usage| usage.live_bytes);
         for usage in packs {
             let fits = |this: &Self, limit: u64| {
-                let free_bytes = this.space.free_bytes.saturating_sub(this.manifest_reserve() / 3);
+                let free_bytes = this
+                    .space
+                    .free_bytes
+                    .saturating_sub(this.manifest_reserve() / 3);
                 this.packs.staged_bytes() + usage.live_bytes <= limit.min(free_bytes)
             };
             if !fits(self, pack_bytes) {
@@ -313,7 +376,9 @@ impl Briefcase {
                 break;
             }
             match self.packs.dissolve(usage.pack, &live, false) {
-                Err(error) if error.kind() == ErrorKind::InvalidData => tracing::warn!(%error, "cannot compact a pack"),
+                Err(error) if error.kind() == ErrorKind::InvalidData => {
+                    tracing::warn!(%error, "cannot compact a pack")
+                }
                 result => result?,
             }
         }
@@ -342,7 +407,8 @@ impl Briefcase {
     /// Up to three checkpoints exist at once.
     fn manifest_reserve(&self) -> u64 {
         let bases: usize = self.bases.values().map(Vec::len).sum();
-        let checkpoint = self.tree.encoded_bytes() + 60 * self.packs.chunk_count() + bases as u64 * 4 / 3;
+        let checkpoint =
+            self.tree.encoded_bytes() + 60 * self.packs.chunk_count() + bases as u64 * 4 / 3;
         3 * checkpoint + 24 * self.space.block_bytes.max(4096)
     }
 
@@ -351,14 +417,18 @@ impl Briefcase {
         if planted!("briefcase_no_reserve") {
             return self.space.free_bytes;
         }
-        self.space.free_bytes.saturating_sub(self.packs.staged_bytes() + self.manifest_reserve() + self.pack_bytes())
+        self.space
+            .free_bytes
+            .saturating_sub(self.packs.staged_bytes() + self.manifest_reserve() + self.pack_bytes())
     }
 
     /// Fails with `StorageFull` unless `bytes` of new content fit, or with 0 a new entry.
     pub(crate) fn check_space(&self, bytes: u64) -> io::Result<()> {
-        let for_entries = self.packs.staged_bytes() + self.manifest_reserve() + self.pack_bytes() / 2;
+        let for_entries =
+            self.packs.staged_bytes() + self.manifest_reserve() + self.pack_bytes() / 2;
         if bytes > self.available_bytes() || (bytes == 0 && for_entries > self.space.free_bytes) {
-            let message = "no space left in the briefcase; delete files, or copy it to a larger stick";
+            let message =
+                "no space left in the briefcase; delete files, or copy it to a larger stick";
             return Err(io::Error::new(ErrorKind::StorageFull, message));
         }
         Ok(())
@@ -367,6 +437,9 @@ impl Briefcase {
     /// The medium's capacity, less the reserve.
     pub(crate) fn space(&mut self) -> io::Result<Space> {
         self.measure()?;
-        Ok(Space { free_bytes: self.available_bytes(), ..self.space })
+        Ok(Space {
+            free_bytes: self.available_bytes(),
+            ..self.space
+        })
     }
 }

@@ -3,7 +3,9 @@
 use std::io;
 use std::sync::Arc;
 
-use polyfs_mirror::{Base, Engine, Error, Journal, Observer, Options, Report, Scope, Side, planted};
+use polyfs_mirror::{
+    Base, Engine, Error, Journal, Observer, Options, Report, Scope, Side, planted,
+};
 
 use crate::peer::Peer;
 use crate::remote::BriefcaseRemote;
@@ -29,14 +31,39 @@ impl Journal for ManifestJournal {
 ///
 /// # Errors
 /// If either side fails or the observer cancels. The next sync resumes.
-pub fn sync(briefcase: Briefcase, peer: &Peer, options: Options, observer: &dyn Observer) -> Result<Report, Error> {
-    let id = if planted!("briefcase_shared_base") { "" } else { &peer.id };
-    let base = briefcase.base(id).map(Base::decode).transpose().map_err(Error::Unavailable)?;
+pub fn sync(
+    briefcase: Briefcase,
+    peer: &Peer,
+    options: Options,
+    observer: &dyn Observer,
+) -> Result<Report, Error> {
+    let id = if planted!("briefcase_shared_base") {
+        ""
+    } else {
+        &peer.id
+    };
+    let base = briefcase
+        .base(id)
+        .map(Base::decode)
+        .transpose()
+        .map_err(Error::Unavailable)?;
     let remote = Arc::new(BriefcaseRemote::new(briefcase));
-    let journal = Box::new(ManifestJournal { remote: Arc::clone(&remote), peer: id.to_owned() });
+    let journal = Box::new(ManifestJournal {
+        remote: Arc::clone(&remote),
+        peer: id.to_owned(),
+    });
     let dry_run = options.dry_run;
-    let options = Options { two_way: true, ..options };
-    let mut engine = Engine::new(Arc::clone(&peer.remote), remote.clone(), base.unwrap_or_default(), journal, options)?;
+    let options = Options {
+        two_way: true,
+        ..options
+    };
+    let mut engine = Engine::new(
+        Arc::clone(&peer.remote),
+        remote.clone(),
+        base.unwrap_or_default(),
+        journal,
+        options,
+    )?;
     if dry_run {
         return engine.round(Scope::Full, observer);
     }
@@ -51,13 +78,21 @@ pub fn sync(briefcase: Briefcase, peer: &Peer, options: Options, observer: &dyn 
 }
 
 /// On a full stick, the files that one round deletes or replaces make space for the next.
-fn run_rounds(engine: &mut Engine, remote: &BriefcaseRemote, observer: &dyn Observer) -> Result<Report, Error> {
+fn run_rounds(
+    engine: &mut Engine,
+    remote: &BriefcaseRemote,
+    observer: &dyn Observer,
+) -> Result<Report, Error> {
     let mut report = engine.round(Scope::Full, observer)?;
     for _ in 0..RETRIES_MAX {
         if !remote.take_was_full() {
             break;
         }
-        remote.store.lock().reclaim(&[], true).map_err(Error::Journal)?;
+        remote
+            .store
+            .lock()
+            .reclaim(&[], true)
+            .map_err(Error::Journal)?;
         let next = engine.round(Scope::Full, observer)?;
         let stuck = next.changes() == 0;
         report = combine(report, next);

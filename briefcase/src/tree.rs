@@ -59,7 +59,11 @@ impl Tree {
         old.inspect(|old| self.encoded_bytes -= encoded_bytes(path, old))
     }
 
-    pub(crate) fn update(&mut self, path: &TreePath, change: impl FnOnce(&mut Node)) -> io::Result<()> {
+    pub(crate) fn update(
+        &mut self,
+        path: &TreePath,
+        change: impl FnOnce(&mut Node),
+    ) -> io::Result<()> {
         let mut node = self.get(path)?.clone();
         change(&mut node);
         self.set(path, Some(node));
@@ -74,7 +78,12 @@ impl Tree {
     }
 
     /// Checks that an entry of this kind can be put at `path`, by the rules of rename(2).
-    pub(crate) fn check_target(&self, path: &TreePath, kind: Kind, replace: bool) -> io::Result<()> {
+    pub(crate) fn check_target(
+        &self,
+        path: &TreePath,
+        kind: Kind,
+        replace: bool,
+    ) -> io::Result<()> {
         self.check_directory(&path.parent().ok_or(ErrorKind::AlreadyExists)?)?;
         match self.get(path) {
             Err(_) => Ok(()),
@@ -100,7 +109,12 @@ impl Tree {
     }
 
     /// Moves an entry with its descendants, and returns the entry that it replaces.
-    pub(crate) fn rename(&mut self, from: &TreePath, to: &TreePath, replace: bool) -> io::Result<Option<Node>> {
+    pub(crate) fn rename(
+        &mut self,
+        from: &TreePath,
+        to: &TreePath,
+        replace: bool,
+    ) -> io::Result<Option<Node>> {
         if to.starts_with(from) {
             return Err(ErrorKind::InvalidInput.into());
         }
@@ -127,7 +141,9 @@ impl Tree {
     }
 
     pub(crate) fn changes(&self) -> impl Iterator<Item = Record> {
-        self.changed.iter().map(|path| Record::Entry(path.clone(), self.get(path).ok().cloned()))
+        self.changed
+            .iter()
+            .map(|path| Record::Entry(path.clone(), self.get(path).ok().cloned()))
     }
 
     pub(crate) fn committed(&mut self) {

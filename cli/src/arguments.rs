@@ -98,6 +98,9 @@ pub(crate) enum Command {
     Recover(recovery_options::Recover),
     /// Copy all files out of the data directories of stopped nodes, without changing them.
     Salvage(recovery_options::Salvage),
+    /// Carry files on an encrypted stick, work on them offline, and merge the changes.
+    #[command(subcommand)]
+    Briefcase(super::briefcase_options::BriefcaseCommand),
     /// Provide volumes to Docker and Docker Swarm.
     #[command(subcommand)]
     Docker(DockerCommand),

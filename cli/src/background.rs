@@ -29,9 +29,14 @@ pub(crate) fn is_child() -> bool {
 
 /// Starts the same command as a child of its own process group and waits until it says that it is mounted.
 pub(crate) fn start() -> anyhow::Result<()> {
+    start_with_input(Stdio::null())
+}
+
+/// Like [`start`], with `stdin` for the child.
+pub(crate) fn start_with_input(stdin: Stdio) -> anyhow::Result<()> {
     let said = memfd_create(c"polyfs-mount", MFdFlags::MFD_CLOEXEC);
     let said = File::from(said.context("cannot allocate a buffer for the mount process's output")?);
-    let child = start_child(said.try_clone()?)?;
+    let child = start_child(stdin, said.try_clone()?)?;
     wait_mounted(child, said)
 }
 
@@ -49,7 +54,7 @@ pub(crate) fn own_binary() -> anyhow::Result<PathBuf> {
     Ok(found.unwrap_or(real))
 }
 
-fn start_child(stderr: File) -> anyhow::Result<Child> {
+fn start_child(stdin: Stdio, stderr: File) -> anyhow::Result<Child> {
     let binary = own_binary()?;
     let arguments = std::env::args_os()
         .skip(1)
@@ -57,7 +62,7 @@ fn start_child(stderr: File) -> anyhow::Result<Child> {
     let child = Command::new(binary)
         .args(arguments)
         .env(IN_BACKGROUND, std::process::id().to_string())
-        .stdin(Stdio::null())
+        .stdin(stdin)
         .stdout(Stdio::piped())
         .stderr(stderr)
         .process_group(0)

@@ -6,6 +6,8 @@
 mod apart;
 mod arguments;
 mod background;
+mod briefcase;
+mod briefcase_options;
 mod cluster;
 mod configuration;
 mod credentials;
@@ -125,6 +127,7 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         Command::Mirror(options) => return mirror::run(&options),
         Command::Fsck(options) => return fsck::run(&options),
         Command::Scrub(options) => return scrub::run(&options),
+        Command::Briefcase(command) => return briefcase::run(&command),
         Command::Recover(options) => recover::run(&options)?,
         Command::Salvage(options) => salvage::run(&options)?,
         Command::ManPages { directory } => man_pages::write(&directory)?,

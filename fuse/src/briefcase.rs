@@ -29,14 +29,22 @@ impl BriefcaseMount {
     /// If the mount point or FUSE cannot be used.
     pub fn new(briefcase: Briefcase, path: &Path) -> Result<Self, MountError> {
         let path = mountpoint::prepare(path)?;
-        let flags = MountFlags { read_only: !briefcase.is_writable(), ..MountFlags::default() };
+        let flags = MountFlags {
+            read_only: !briefcase.is_writable(),
+            ..MountFlags::default()
+        };
         let mut config = Config::default();
         config.mount_options = flags.to_options(false);
         let shared = Arc::new(Shared::new(Filesystem::new(briefcase)));
-        let session = Session::new(Adapter::new(Arc::clone(&shared)), &path, &config).and_then(Session::spawn);
+        let session = Session::new(Adapter::new(Arc::clone(&shared)), &path, &config)
+            .and_then(Session::spawn);
         // On drop, fuser would unmount whatever is at the path by then.
         let _ = ManuallyDrop::new(session.map_err(|error| session::failed(&path, error))?);
-        Ok(Self { shared, device: mountpoint::mounted_device(&path), path })
+        Ok(Self {
+            shared,
+            device: mountpoint::mounted_device(&path),
+            path,
+        })
     }
 
     /// The mount point.

@@ -23,6 +23,8 @@ use polyfs_store::memory::Dice;
 const CALLS: usize = 48;
 
 fn main() -> std::io::Result<()> {
+    let manifest = include_bytes!("../../briefcase/testdata/manifest.json");
+    write("briefcase", "manifest", manifest)?;
     write_values()?;
     write_frames()?;
     write_log()?;

@@ -13,6 +13,8 @@ use arguments::Invocation;
 #[path = "../../cli/src/arguments.rs"]
 #[expect(dead_code, reason = "the binary does what is asked for")]
 mod arguments;
+#[path = "../../cli/src/briefcase_options.rs"]
+mod briefcase_options;
 #[path = "../../cli/src/configuration.rs"]
 mod configuration;
 #[path = "../../cli/src/docker_options.rs"]

@@ -31,6 +31,10 @@ pub struct Target {
 /// All of them.
 pub const TARGETS: &[Target] = &[
     Target {
+        name: "briefcase",
+        run: polyfs_briefcase::exercise_decoders,
+    },
+    Target {
         name: "values",
         run: values::run,
     },

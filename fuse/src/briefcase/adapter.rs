@@ -10,8 +10,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::{
-    BsdFileFlags, Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, IoctlFlags, LockOwner, OpenFlags, Owner, RenameFlags,
-    ReplyAttr, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    BsdFileFlags, Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo,
+    IoctlFlags, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyData, ReplyDirectory,
+    ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow,
+    WriteFlags,
 };
 use nix::unistd::{getegid, geteuid};
 use parking_lot::Mutex;
@@ -36,7 +38,11 @@ pub(super) struct Shared {
 
 impl Shared {
     pub(super) fn new(filesystem: Filesystem) -> Self {
-        Self { filesystem: Mutex::new(Some(filesystem)), gone: AtomicBool::new(false), failure: Mutex::new(None) }
+        Self {
+            filesystem: Mutex::new(Some(filesystem)),
+            gone: AtomicBool::new(false),
+            failure: Mutex::new(None),
+        }
     }
 
     pub(super) fn is_gone(&self) -> bool {
@@ -44,13 +50,20 @@ impl Shared {
     }
 
     pub(super) fn tick(&self) -> io::Result<()> {
-        let result = self.filesystem.lock().as_mut().map_or(Ok(()), Filesystem::tick);
+        let result = self
+            .filesystem
+            .lock()
+            .as_mut()
+            .map_or(Ok(()), Filesystem::tick);
         *self.failure.lock() = result.as_ref().err().map(errno);
         result
     }
 
     pub(super) fn close(&self) -> io::Result<()> {
-        self.filesystem.lock().take().map_or(Ok(()), Filesystem::close)
+        self.filesystem
+            .lock()
+            .take()
+            .map_or(Ok(()), Filesystem::close)
     }
 
     fn run<T>(&self, operation: impl FnOnce(&mut Filesystem) -> io::Result<T>) -> Result<T, Errno> {
@@ -63,7 +76,10 @@ impl Shared {
     }
 
     /// Like `run`, but fails while commits do: a user must not go on working after the stick is pulled.
-    fn change<T>(&self, operation: impl FnOnce(&mut Filesystem) -> io::Result<T>) -> Result<T, Errno> {
+    fn change<T>(
+        &self,
+        operation: impl FnOnce(&mut Filesystem) -> io::Result<T>,
+    ) -> Result<T, Errno> {
         let failure = *self.failure.lock();
         failure.map_or_else(|| self.run(operation), Err)
     }
@@ -96,11 +112,27 @@ fn file_type(kind: Kind) -> FileType {
 
 fn file_attr(attr: Attr) -> FileAttr {
     let distance = Duration::from_nanos(attr.mtime_ns.unsigned_abs());
-    let time = if attr.mtime_ns < 0 { UNIX_EPOCH - distance } else { UNIX_EPOCH + distance };
+    let time = if attr.mtime_ns < 0 {
+        UNIX_EPOCH - distance
+    } else {
+        UNIX_EPOCH + distance
+    };
     FileAttr {
-        ino: INodeNo(attr.ino.0), size: attr.size, blocks: attr.size.div_ceil(512), atime: time, mtime: time, ctime: time, crtime: time,
-        kind: file_type(attr.kind), perm: attr.mode, nlink: attr.linked.into(), uid: geteuid().as_raw(), gid: getegid().as_raw(),
-        rdev: 0, blksize: BLOCK_BYTES, flags: 0,
+        ino: INodeNo(attr.ino.0),
+        size: attr.size,
+        blocks: attr.size.div_ceil(512),
+        atime: time,
+        mtime: time,
+        ctime: time,
+        crtime: time,
+        kind: file_type(attr.kind),
+        perm: attr.mode,
+        nlink: attr.linked.into(),
+        uid: geteuid().as_raw(),
+        gid: getegid().as_raw(),
+        rdev: 0,
+        blksize: BLOCK_BYTES,
+        flags: 0,
     }
 }
 
@@ -110,7 +142,8 @@ fn nanoseconds(time: TimeOrNow) -> i64 {
         TimeOrNow::Now => SystemTime::now(),
     };
     let clamp = |distance: Duration| i64::try_from(distance.as_nanos()).unwrap_or(i64::MAX);
-    time.duration_since(UNIX_EPOCH).map_or_else(|before| -clamp(before.duration()), clamp)
+    time.duration_since(UNIX_EPOCH)
+        .map_or_else(|before| -clamp(before.duration()), clamp)
 }
 
 fn reply_empty(reply: ReplyEmpty, result: Result<(), Errno>) {
@@ -146,7 +179,11 @@ pub(super) struct Adapter {
 
 impl Adapter {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, lookups: Mutex::default(), listings: Mutex::default() }
+        Self {
+            shared,
+            lookups: Mutex::default(),
+            listings: Mutex::default(),
+        }
     }
 
     fn reply_entry(&self, reply: ReplyEntry, result: Result<Attr, Errno>) {
@@ -159,8 +196,20 @@ impl Adapter {
         }
     }
 
-    fn make(&self, parent: INodeNo, name: &OsStr, kind: Kind, mode: u32, target: &[u8], reply: ReplyEntry) {
-        self.reply_entry(reply, self.shared.change(|fs| fs.create(Ino(parent.0), name.as_bytes(), kind, mode, target)));
+    fn make(
+        &self,
+        parent: INodeNo,
+        name: &OsStr,
+        kind: Kind,
+        mode: u32,
+        target: &[u8],
+        reply: ReplyEntry,
+    ) {
+        self.reply_entry(
+            reply,
+            self.shared
+                .change(|fs| fs.create(Ino(parent.0), name.as_bytes(), kind, mode, target)),
+        );
     }
 }
 
@@ -170,7 +219,11 @@ impl fuser::Filesystem for Adapter {
     }
 
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        self.reply_entry(reply, self.shared.run(|fs| fs.lookup(Ino(parent.0), name.as_bytes())));
+        self.reply_entry(
+            reply,
+            self.shared
+                .run(|fs| fs.lookup(Ino(parent.0), name.as_bytes())),
+        );
     }
 
     fn forget(&self, _: &Request, ino: INodeNo, count: u64) {
@@ -188,45 +241,133 @@ impl fuser::Filesystem for Adapter {
     }
 
     /// Ignores a new owner, so that `cp -a` and tar succeed.
-    fn setattr(&self, _: &Request, ino: INodeNo, mode: Option<u32>, _uid: Option<u32>, _gid: Option<u32>, size: Option<u64>, _atime: Option<TimeOrNow>, mtime: Option<TimeOrNow>, _: Option<SystemTime>, _: Option<FileHandle>, _: Option<SystemTime>, _: Option<SystemTime>, _: Option<SystemTime>, _: Option<BsdFileFlags>, _: bool, reply: ReplyAttr) {
-        let change = SetAttr { mode, size, mtime_ns: mtime.map(nanoseconds) };
-        reply_attr(reply, self.shared.change(|fs| fs.set_attr(Ino(ino.0), change)));
+    fn setattr(
+        &self,
+        _: &Request,
+        ino: INodeNo,
+        mode: Option<u32>,
+        _uid: Option<u32>,
+        _gid: Option<u32>,
+        size: Option<u64>,
+        _atime: Option<TimeOrNow>,
+        mtime: Option<TimeOrNow>,
+        _: Option<SystemTime>,
+        _: Option<FileHandle>,
+        _: Option<SystemTime>,
+        _: Option<SystemTime>,
+        _: Option<SystemTime>,
+        _: Option<BsdFileFlags>,
+        _: bool,
+        reply: ReplyAttr,
+    ) {
+        let change = SetAttr {
+            mode,
+            size,
+            mtime_ns: mtime.map(nanoseconds),
+        };
+        reply_attr(
+            reply,
+            self.shared.change(|fs| fs.set_attr(Ino(ino.0), change)),
+        );
     }
 
     fn readlink(&self, _: &Request, ino: INodeNo, reply: ReplyData) {
-        reply_data(reply, self.shared.run(|fs| fs.read(Ino(ino.0), 0, libc::PATH_MAX.unsigned_abs() - 1)));
+        reply_data(
+            reply,
+            self.shared
+                .run(|fs| fs.read(Ino(ino.0), 0, libc::PATH_MAX.unsigned_abs() - 1)),
+        );
     }
 
     /// The kernel also uses this for `O_CREAT`.
-    fn mknod(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, _: u32, _: Owner, reply: ReplyEntry) {
+    fn mknod(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        _: u32,
+        _: Owner,
+        reply: ReplyEntry,
+    ) {
         match mode & libc::S_IFMT {
             libc::S_IFREG => self.make(parent, name, Kind::File, mode & !umask, &[], reply),
             _ => reply.error(Errno::EPERM),
         }
     }
 
-    fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, _: Owner, reply: ReplyEntry) {
+    fn mkdir(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        _: Owner,
+        reply: ReplyEntry,
+    ) {
         self.make(parent, name, Kind::Directory, mode & !umask, &[], reply);
     }
 
-    fn symlink(&self, _: &Request, parent: INodeNo, name: &OsStr, target: &Path, _: Owner, reply: ReplyEntry) {
-        self.make(parent, name, Kind::Symlink, 0o777, target.as_os_str().as_bytes(), reply);
+    fn symlink(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        target: &Path,
+        _: Owner,
+        reply: ReplyEntry,
+    ) {
+        self.make(
+            parent,
+            name,
+            Kind::Symlink,
+            0o777,
+            target.as_os_str().as_bytes(),
+            reply,
+        );
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        reply_empty(reply, self.shared.change(|fs| fs.remove(Ino(parent.0), name.as_bytes(), false)));
+        reply_empty(
+            reply,
+            self.shared
+                .change(|fs| fs.remove(Ino(parent.0), name.as_bytes(), false)),
+        );
     }
 
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        reply_empty(reply, self.shared.change(|fs| fs.remove(Ino(parent.0), name.as_bytes(), true)));
+        reply_empty(
+            reply,
+            self.shared
+                .change(|fs| fs.remove(Ino(parent.0), name.as_bytes(), true)),
+        );
     }
 
-    fn rename(&self, _: &Request, parent: INodeNo, name: &OsStr, new_parent: INodeNo, new_name: &OsStr, flags: RenameFlags, _: Option<Owner>, reply: ReplyEmpty) {
+    fn rename(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        new_parent: INodeNo,
+        new_name: &OsStr,
+        flags: RenameFlags,
+        _: Option<Owner>,
+        reply: ReplyEmpty,
+    ) {
         if !RenameFlags::RENAME_NOREPLACE.contains(flags) {
             return reply.error(Errno::EINVAL);
         }
-        let (from, to) = ((Ino(parent.0), name.as_bytes()), (Ino(new_parent.0), new_name.as_bytes()));
-        reply_empty(reply, self.shared.change(|fs| fs.rename(from, to, flags.is_empty())));
+        let (from, to) = (
+            (Ino(parent.0), name.as_bytes()),
+            (Ino(new_parent.0), new_name.as_bytes()),
+        );
+        reply_empty(
+            reply,
+            self.shared
+                .change(|fs| fs.rename(from, to, flags.is_empty())),
+        );
     }
 
     fn open(&self, _: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
@@ -243,18 +384,53 @@ impl fuser::Filesystem for Adapter {
         }
     }
 
-    fn read(&self, _: &Request, ino: INodeNo, _: FileHandle, offset: u64, size: u32, _: OpenFlags, _: Option<LockOwner>, reply: ReplyData) {
-        reply_data(reply, self.shared.run(|fs| fs.read(Ino(ino.0), offset, size)));
+    fn read(
+        &self,
+        _: &Request,
+        ino: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        size: u32,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyData,
+    ) {
+        reply_data(
+            reply,
+            self.shared.run(|fs| fs.read(Ino(ino.0), offset, size)),
+        );
     }
 
-    fn write(&self, _: &Request, ino: INodeNo, _: FileHandle, offset: u64, data: &[u8], _: WriteFlags, _: OpenFlags, _: Option<LockOwner>, reply: ReplyWrite) {
+    fn write(
+        &self,
+        _: &Request,
+        ino: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        data: &[u8],
+        _: WriteFlags,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyWrite,
+    ) {
         match self.shared.change(|fs| fs.write(Ino(ino.0), offset, data)) {
-            Ok(()) => reply.written(u32::try_from(data.len()).expect("the request has a 32-bit length")),
+            Ok(()) => {
+                reply.written(u32::try_from(data.len()).expect("the request has a 32-bit length"))
+            }
             Err(errno) => reply.error(errno),
         }
     }
 
-    fn release(&self, _: &Request, ino: INodeNo, handle: FileHandle, _: OpenFlags, _: Option<LockOwner>, _: bool, reply: ReplyEmpty) {
+    fn release(
+        &self,
+        _: &Request,
+        ino: INodeNo,
+        handle: FileHandle,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        _: bool,
+        reply: ReplyEmpty,
+    ) {
         if handle == READER {
             return reply.ok();
         }
@@ -262,7 +438,10 @@ impl fuser::Filesystem for Adapter {
     }
 
     fn fsync(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        reply_empty(reply, self.shared.run(|fs| fs.commit(|open| open.0 == ino.0)));
+        reply_empty(
+            reply,
+            self.shared.run(|fs| fs.commit(|open| open.0 == ino.0)),
+        );
     }
 
     fn fsyncdir(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
@@ -276,7 +455,14 @@ impl fuser::Filesystem for Adapter {
         reply.opened(FileHandle(handle), FopenFlags::empty());
     }
 
-    fn readdir(&self, _: &Request, ino: INodeNo, handle: FileHandle, offset: u64, mut reply: ReplyDirectory) {
+    fn readdir(
+        &self,
+        _: &Request,
+        ino: INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        mut reply: ReplyDirectory,
+    ) {
         let mut listings = self.listings.lock();
         let listing = listings.entry(handle.0).or_default();
         if offset == 0 || listing.is_empty() {
@@ -285,15 +471,31 @@ impl fuser::Filesystem for Adapter {
                 Err(errno) => return reply.error(errno),
             }
         }
-        for (index, (name, ino, kind)) in listing.iter().enumerate().skip(usize::try_from(offset).unwrap_or(usize::MAX)) {
-            if reply.add(INodeNo(ino.0), index as u64 + 1, file_type(*kind), OsStr::from_bytes(name)) {
+        for (index, (name, ino, kind)) in listing
+            .iter()
+            .enumerate()
+            .skip(usize::try_from(offset).unwrap_or(usize::MAX))
+        {
+            if reply.add(
+                INodeNo(ino.0),
+                index as u64 + 1,
+                file_type(*kind),
+                OsStr::from_bytes(name),
+            ) {
                 break;
             }
         }
         reply.ok();
     }
 
-    fn releasedir(&self, _: &Request, _: INodeNo, handle: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
+    fn releasedir(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        handle: FileHandle,
+        _: OpenFlags,
+        reply: ReplyEmpty,
+    ) {
         self.listings.lock().remove(&handle.0);
         reply.ok();
     }
@@ -301,14 +503,34 @@ impl fuser::Filesystem for Adapter {
     fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
         match self.shared.run(Filesystem::space) {
             Ok(space) => {
-                let [total, free] = [space.total_bytes, space.free_bytes].map(|bytes| bytes / u64::from(BLOCK_BYTES));
-                reply.statfs(total, free, free, 0, 0, BLOCK_BYTES, NAME_BYTES_MAX, BLOCK_BYTES);
+                let [total, free] = [space.total_bytes, space.free_bytes]
+                    .map(|bytes| bytes / u64::from(BLOCK_BYTES));
+                reply.statfs(
+                    total,
+                    free,
+                    free,
+                    0,
+                    0,
+                    BLOCK_BYTES,
+                    NAME_BYTES_MAX,
+                    BLOCK_BYTES,
+                );
             }
             Err(errno) => reply.error(errno),
         }
     }
 
-    fn ioctl(&self, _: &Request, _: INodeNo, _: FileHandle, _: IoctlFlags, command: u32, _: &[u8], _: u32, reply: ReplyIoctl) {
+    fn ioctl(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: FileHandle,
+        _: IoctlFlags,
+        command: u32,
+        _: &[u8],
+        _: u32,
+        reply: ReplyIoctl,
+    ) {
         if command != u32::from(IOCTL_SYNC) {
             return reply.error(Errno::ENOTTY);
         }

@@ -6,6 +6,7 @@
 
 mod bad_input;
 mod bad_usage;
+mod briefcase;
 mod build;
 mod context;
 mod controller;
@@ -119,6 +120,7 @@ const TABLE: &[&Line] = &[
     &entries::UNTAR,
     &deferred::CRASH,
     &copy::COPY,
+    &briefcase::COMMUTE,
     &posix::EXTENSIONS,
     &kernel::PAGE_CACHE,
     &kernel::MOUNT_CRASH,
@@ -161,6 +163,7 @@ const TABLE: &[&Line] = &[
 
 /// Those that take too long for CI: `cargo xtask nightly` runs them, and so does `--only`.
 const LONG: &[&Line] = &[
+    &briefcase::FAULTS,
     &build::CLEAN,
     &packages::CARGO_INSTALL,
     &tree::COPY,

@@ -1,0 +1,74 @@
+//! Full sticks and reclaimed space.
+
+use std::io::ErrorKind;
+
+use rand::RngExt as _;
+
+use super::{Files, MIB, ROOT, Site, Stick, noise, save, seeds};
+
+#[test]
+fn a_full_mount_keeps_what_it_accepted_and_reuses_deleted_space() {
+    for mut rng in seeds(1) {
+        let stick = Stick::new(4);
+        let (mut fs, mut model) = (stick.mount(), Files::new());
+        for round in 0..3 {
+            for index in 0.. {
+                let (name, content) = (
+                    format!("{round}-{index}"),
+                    noise(rng.random(), rng.random_range(1..100_000)),
+                );
+                if let Err(error) = save(&mut fs, &name, &content) {
+                    assert_eq!(error.kind(), ErrorKind::StorageFull);
+                    assert!(index > 5, "deleted space was not reused");
+                    fs.remove(ROOT, name.as_bytes(), false).unwrap();
+                    break;
+                }
+                model.insert(name, content);
+            }
+            fs.tick().unwrap();
+            assert!(stick.files() == model);
+            for name in model.clone().keys().step_by(3) {
+                let ino = fs.lookup(ROOT, name.as_bytes()).unwrap().ino;
+                fs.remove(ROOT, name.as_bytes(), false).unwrap();
+                fs.forget(ino);
+                fs.tick().unwrap();
+                model.remove(name);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_sync_to_a_full_stick_copies_what_fits() {
+    let (office, stick) = (Site::new("office"), Stick::new(5));
+    office.tree.put("huge", &noise(0, 5 * MIB));
+    office.tree.put("old", &noise(1, 2 * MIB));
+    let report = office.try_sync(&stick).unwrap();
+    assert!(
+        matches!(&report.failed[..], [problem] if problem.reason.contains("no space")),
+        "{report:?}"
+    );
+    assert_eq!(Vec::from_iter(stick.files().keys()), ["old"]);
+    assert_eq!(office.files().len(), 2);
+
+    // It fits only after the deletion is committed and its space reclaimed.
+    office.tree.put("new", &noise(2, 3 * MIB));
+    office.tree.delete("huge");
+    office.tree.delete("old");
+    office.sync(&stick);
+    office.tree.delete("new");
+    office.sync(&stick);
+    assert!(stick.image().used_bytes() < 100_000);
+}
+
+#[test]
+fn small_packs_and_old_manifests_do_not_accumulate() {
+    let stick = Stick::new(64);
+    for seed in 0..40 {
+        let mut fs = stick.mount();
+        save(&mut fs, &seed.to_string(), &noise(seed, 10)).unwrap();
+        fs.close().unwrap();
+    }
+    assert_eq!(stick.files().len(), 40);
+    assert!(stick.image().files.len() < 30);
+}

@@ -1,0 +1,75 @@
+//! `polyfs briefcase mount`: serves a briefcase until it is unmounted or a signal arrives.
+
+use std::io::Write as _;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use polyfs_briefcase::Briefcase;
+
+use super::{check_disjoint, failure, open, passphrase};
+use crate::briefcase_options::BriefcaseMount;
+use crate::farewell::Door;
+use crate::{background, cluster, output, signals};
+
+/// The pause between commits.
+const TICK: Duration = Duration::from_millis(250);
+
+pub(super) fn run(options: &BriefcaseMount) -> anyhow::Result<()> {
+    let location = &options.location;
+    polyfs_fuse::check(&options.mountpoint)?;
+    check_disjoint(&location.path, &options.mountpoint)?;
+    if background::is_child() {
+        background::stay_with_parent()?;
+    } else if options.daemon {
+        let (reader, mut writer) = std::io::pipe()?;
+        writer.write_all(passphrase::obtain(location)?.as_bytes())?;
+        drop(writer);
+        return background::start_with_input(reader.into());
+    }
+    let briefcase =
+        open(location, !options.read_only).with_context(|| failure("mount", location))?;
+    cluster::block_on(serve(briefcase, options))
+}
+
+async fn serve(briefcase: Briefcase, options: &BriefcaseMount) -> anyhow::Result<()> {
+    let mut signals = signals::end()?;
+    let mount = polyfs_fuse::BriefcaseMount::new(briefcase, &options.mountpoint)?;
+    let mut door = mount.device().and_then(Door::open);
+    if background::is_child() {
+        background::let_go()?;
+    }
+    signals::say("mounted", &mount.path().display().to_string())?;
+    loop {
+        let waiter = async {
+            match &mut door {
+                Some(door) => door.knocked().await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            () = signals.wait() => break,
+            () = waiter => {}
+            () = tokio::time::sleep(TICK) => {
+                if mount.is_gone() {
+                    break;
+                }
+                door = door.or_else(|| mount.device().and_then(Door::open));
+                if let Err(error) = mount.tick() {
+                    tracing::warn!(%error, "cannot save to the briefcase; refusing further changes");
+                }
+            }
+        }
+    }
+    if let Some(door) = &mut door {
+        door.close();
+        door.say_saving().await;
+    }
+    let closed = mount
+        .close()
+        .with_context(|| failure("save the last changes to", &options.location));
+    if let (Some(door), Err(error)) = (&mut door, &closed) {
+        door.say_failed(&output::explain(error)).await;
+    }
+    closed
+}
