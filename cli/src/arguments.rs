@@ -64,6 +64,8 @@ pub(crate) enum Command {
         /// The mount point, or any path below it.
         mountpoint: PathBuf,
     },
+    /// Print the paths that change in a volume, on any machine.
+    Watch(Watch),
     /// Show a cluster's health, its nodes, and the cause of each problem.
     Status(Status),
     /// List the master's recent actions and their reasons.
@@ -388,6 +390,23 @@ pub(crate) struct Ask {
     /// Print JSON.
     #[arg(long)]
     pub(crate) json: bool,
+}
+
+/// `polyfs watch`.
+#[derive(Args, Debug)]
+pub(crate) struct Watch {
+    /// The volume's name.
+    #[arg(value_parser = super::volume_options::name)]
+    pub(crate) volume: String,
+    /// Resume from the position in this file, and keep it up to date.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) cursor: Option<PathBuf>,
+    /// Run this command for each event, with the path as its last argument. A command with shell syntax finds the path in
+    /// "$1". POLYFS_EVENT is created, removed, modified, attributes or gap.
+    #[arg(long, value_name = "CMD")]
+    pub(crate) exec: Option<String>,
+    #[command(flatten)]
+    pub(crate) ask: Ask,
 }
 
 /// `polyfs umount`.

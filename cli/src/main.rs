@@ -46,6 +46,7 @@ mod up;
 mod values;
 mod volume;
 mod volume_options;
+mod watch;
 mod waypoint;
 mod wording;
 
@@ -117,6 +118,7 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
             credentials::print_private(&polyfs_runtime_tokio::new_secret())?;
         }
         Command::Events(options) => operator::events(&options)?,
+        Command::Watch(options) => watch::run(&options)?,
         Command::Waypoint(options) => waypoint::run(&options)?,
         Command::Mount(options) => mount::run(&token::with_defaults(options))?,
         Command::Umount(options) => farewell::unmount(&options.mountpoint, options.lazy)?,

@@ -72,6 +72,9 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<records::Intent>("intent"),
     Decoder::of::<records::LockRecord>("locks"),
     Decoder::of::<crate::schema::deferred::DirLeaseRecord>("directory lease"),
+    Decoder::of::<crate::schema::feed::LogHead>("change log"),
+    Decoder::of::<crate::schema::feed::LoggedChange>("change record"),
+    Decoder::of::<crate::schema::feed::WritingMark>("writing mark"),
     Decoder::of::<records::SlotRecord>("slot"),
     Decoder::of::<records::Life>("session"),
     Decoder::of::<records::RunRecord>("run"),
@@ -79,7 +82,9 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<records::Chunk>("chunk"),
     Decoder::of::<crate::schema::old_pages::OldChunkRecord>("old chunk"),
     Decoder::of::<Vec<SessionId>>("orphan"),
-    Decoder::of::<Timestamp>("clock or tombstone"),Decoder::of::<crate::snapshot::RegionEra>("era"),Decoder::of::<crate::schema::snapshot::OldRecord>("old record"),
+    Decoder::of::<Timestamp>("clock or tombstone"),
+    Decoder::of::<crate::snapshot::RegionEra>("era"),
+    Decoder::of::<crate::schema::snapshot::OldRecord>("old record"),
 ];
 
 /// All of them.

@@ -297,6 +297,7 @@ impl MetaOp {
                 Footprint { level: Level::SNAPSHOTS, ..Footprint::new(Some(op.place), Access::Cluster) }
             }
             Self::Volume(op) => Footprint { level: Level::VOLUMES, ..Footprint::new(Some(op.place), Access::Cluster) },
+            Self::Feed(_) => Footprint { level: Level::SNAPSHOTS, ..Footprint::new(None, Access::Cluster) },
             Self::Takeover { ino, .. } => Footprint { access: Access::Cluster, ..Footprint::changing(*ino) },
             Self::AdmitSession { .. } | Self::EndSession { .. } => Footprint::new(None, Access::Cluster),
         }

@@ -20,6 +20,7 @@ pub mod congestion;
 pub mod decoders;
 pub mod deferred;
 pub mod escape;
+pub mod feed;
 pub mod footprint;
 pub mod join;
 pub mod kernel_cache;

@@ -5,6 +5,7 @@
 
 mod deferred;
 mod explain;
+mod feed;
 
 use std::ops::Range;
 use std::panic::AssertUnwindSafe;

@@ -14,8 +14,8 @@ use super::record;
 use super::session::Standing;
 use super::volume::lifecycle;
 use super::{
-    acl, attributes, batch, content, data, deferred, dir_lease, garbage, inode, lock, old, orphan,
-    reservation, session, slot, temporary, touch, txn, xattr,
+    acl, attributes, batch, content, data, deferred, dir_lease, feed, garbage, inode, lock, old,
+    orphan, reservation, session, slot, temporary, touch, txn, xattr,
 };
 use crate::attr::FileKind;
 use crate::error::FsError;
@@ -25,7 +25,8 @@ use crate::locks::Delegation;
 use crate::place::{Bucket, Ino, Place, Places};
 use crate::planted;
 use crate::request::{Answer, DataOp, LeaseKind, MetaOp, MetaReply, Refusal, Space};
-use crate::txn::TxnReply;use crate::volume::{VolumeAction, VolumeOp};
+use crate::txn::TxnReply;
+use crate::volume::{VolumeAction, VolumeOp};
 
 /// Raises the region's feature level to the one that the entry carries, then applies the entry.
 ///
@@ -51,15 +52,22 @@ pub fn apply(state: &mut dyn Kv, command: &Command, payload: &Bytes) -> Result<A
         return Ok(Applied::Answer(Answer::Refused(refusal)));
     }
     let execute = |state: &mut dyn Kv| execute(state, descriptor.places, command, payload);
-match descriptor.space {
-Space::Meta => old::preserving(state, execute),
-Space::Data => execute(state),
-}
+    match descriptor.space {
+        Space::Meta => {
+            feed::capture::logged(state, command, |state| old::preserving(state, execute))
+        }
+        Space::Data => execute(state),
+    }
 }
 
 /// Applies an entry that belongs to this region.
-fn execute(state: &mut dyn Kv, places: Places, command: &Command, payload: &Bytes) -> Result<Applied, KvError> {
-// What was decided goes on: only what a client asks for ends with its session.
+fn execute(
+    state: &mut dyn Kv,
+    places: Places,
+    command: &Command,
+    payload: &Bytes,
+) -> Result<Applied, KvError> {
+    // What was decided goes on: only what a client asks for ends with its session.
     let asks = matches!(
         &command.body,
         CommandBody::Meta(_)
@@ -82,8 +90,14 @@ fn execute(state: &mut dyn Kv, places: Places, command: &Command, payload: &Byte
         return Ok(Applied::Leased(lease.dir, lease.holder));
     }
     match &command.body {
-CommandBody::Meta(MetaOp::Volume(VolumeOp { action: VolumeAction::RaiseEra(to), .. })) => old::apply_raise(state, *to),
-CommandBody::Meta(MetaOp::Volume(VolumeOp { action: VolumeAction::SweepOld(lists, cursor), .. })) => old::apply_sweep(state, lists, cursor),
+        CommandBody::Meta(MetaOp::Volume(VolumeOp {
+            action: VolumeAction::RaiseEra(to),
+            ..
+        })) => old::apply_raise(state, *to),
+        CommandBody::Meta(MetaOp::Volume(VolumeOp {
+            action: VolumeAction::SweepOld(lists, cursor),
+            ..
+        })) => old::apply_sweep(state, lists, cursor),
         CommandBody::Meta(op) => meta(state, places, command, op),
         // A late copy of a write must not undo what was written after it (P6).
         CommandBody::Data(op) => once(state, command, |state| {
@@ -152,7 +166,8 @@ fn not_for_here(descriptor: &Descriptor, command: &Command) -> Option<Refusal> {
     let fits = match &command.body {
         CommandBody::Data(_) => descriptor.space == Space::Data,
         // A session has slots in every region.
-        CommandBody::Meta(MetaOp::EndSession { .. }) => true,CommandBody::Meta(MetaOp::Volume(op)) if op.action.is_for_snapshots() => true,
+        CommandBody::Meta(MetaOp::EndSession { .. }) => true,
+        CommandBody::Meta(MetaOp::Volume(op)) if op.action.is_for_snapshots() => true,
         CommandBody::Meta(_)
         | CommandBody::Begin { .. }
         | CommandBody::Prepare { .. }
@@ -199,7 +214,8 @@ fn final_answer(begun: Applied) -> Applied {
         TxnReply::Prepared
         | TxnReply::Conflict(_)
         | TxnReply::Finished
-        | TxnReply::Undecided | TxnReply::LaterEra(_)
+        | TxnReply::Undecided
+        | TxnReply::LaterEra(_)
         | TxnReply::Decided(_) => begun,
     }
 }
@@ -310,6 +326,7 @@ fn operation(
         }
         MetaOp::Deferred(op) => deferred::apply(state, places, command.session, op),
         MetaOp::Volume(op) => lifecycle::apply(state, here, &op.action).map(Applied::Answer),
+        MetaOp::Feed(op) => feed::apply(state, command.time, op).and(done(MetaReply::Done)),
         MetaOp::Takeover { ino, .. } => {
             content::take_over(state, *ino)?;
             done(MetaReply::Done)

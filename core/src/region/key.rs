@@ -14,6 +14,8 @@
 //! | 0x08 | fences drawn and doubted | - | meta |
 //! | 0x09 | last split | - | every region |
 //! | 0x0a | era | volume | every region |
+//! | 0x0d | state of a change log | volume | meta |
+//! | 0x0e | change record; a split leaves it with the parent | volume, time | meta |
 //! | 0x10 | inode | place, ino | meta |
 //! | 0x11 | entry | place of the name, directory, cookie | meta |
 //! | 0x12 | fragment | first place of the bucket in this region, directory | meta |
@@ -25,6 +27,7 @@
 //! | 0x18 | garbage | place, ino, version, first chunk | meta |
 //! | 0x19 | block bitmap | place, ino, last chunk | meta |
 //! | 0x1a | directory lease | first place of the bucket | meta |
+//! | 0x1c | writing mark | place, ino, session | meta |
 //! | 0x20 | intent | place, ino, rest of the guarded key | meta |
 //! | 0x21 | transaction record | place, session, slot, sequence | meta |
 //! | 0x30 | chunk | place, ino, chunk number, version | data |
@@ -36,10 +39,11 @@
 
 use alloc::vec::Vec;
 
-use crate::ids::SessionId;
+use crate::ids::{SessionId, VolumeId};
 use crate::place::{Bucket, Cookie, Ino, Place, Places};
 use crate::request::{ChunkName, SlotUse};
 use crate::schema::old_pages::OldChunk;
+use crate::time::Timestamp;
 use crate::txn::TxnId;
 
 /// The first byte of a key.
@@ -55,7 +59,10 @@ pub enum Kind {
     Clock = 0x06,
     CarriedOut = 0x07,
     Fences = 0x08,
-    LastSplit = 0x09,Era = 0x0a,
+    LastSplit = 0x09,
+    Era = 0x0a,
+    LogHead = 0x0d,
+    Change = 0x0e,
     Inode = 0x10,
     Entry = 0x11,
     Fragment = 0x12,
@@ -67,6 +74,7 @@ pub enum Kind {
     Garbage = 0x18,
     Blocks = 0x19,
     DirLease = 0x1a,
+    Writing = 0x1c,
     Intent = 0x20,
     Txn = 0x21,
     Chunk = 0x30,
@@ -154,7 +162,9 @@ pub fn fences() -> Vec<u8> {
 
 /// The region's era of a volume.
 #[must_use]
-pub fn era(volume: crate::ids::VolumeId) -> Vec<u8> { Key::of(Kind::Era).u32(volume.0).0 }
+pub fn era(volume: VolumeId) -> Vec<u8> {
+    Key::of(Kind::Era).u32(volume.0).0
+}
 
 /// The split that gave the region its epoch.
 #[must_use]
@@ -180,6 +190,40 @@ pub fn of_inode(kind: Kind, ino: Ino) -> Vec<u8> {
 #[must_use]
 pub fn dir_lease(bucket: Bucket) -> Vec<u8> {
     Key::at(Kind::DirLease, Place::new(bucket, 0)).0
+}
+
+/// The state of a volume's change log, or the prefix of its records.
+#[must_use]
+pub fn change_log(kind: Kind, volume: VolumeId) -> Vec<u8> {
+    Key::of(kind).u32(volume.0).0
+}
+
+/// A change record. A region's clock is never negative.
+#[must_use]
+pub fn change(volume: VolumeId, time: Timestamp) -> Vec<u8> {
+    Key::of(Kind::Change)
+        .u32(volume.0)
+        .u64(time.seconds.cast_unsigned())
+        .u32(time.nanos)
+        .0
+}
+
+/// The time in a change record's key; `None` when the key is too short.
+#[must_use]
+pub fn time_of_change(key: &[u8]) -> Option<Timestamp> {
+    Some(Timestamp {
+        seconds: number(key, 0)?.cast_signed(),
+        nanos: u32::from_be_bytes(*key.last_chunk()?),
+    })
+}
+
+/// A writing mark.
+#[must_use]
+pub fn writing(ino: Ino, session: SessionId) -> Vec<u8> {
+    Key::at(Kind::Writing, ino.place())
+        .u64(ino.0)
+        .u64(session.0)
+        .0
 }
 
 /// A directory entry.

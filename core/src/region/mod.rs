@@ -26,6 +26,7 @@ mod deferred;
 mod dir_lease;
 mod entry;
 pub mod era;
+mod feed;
 mod fences;
 pub mod garbage;
 mod home;

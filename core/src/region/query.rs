@@ -136,6 +136,8 @@ impl Reader<'_> {
             MetaQuery::PrefetchFiles { .. } | MetaQuery::PrefetchDir { .. } => {
                 Ok(Err(FsError::Invalid.into()))
             }
+            // Only a leader starts and renews change logs.
+            MetaQuery::Feed(_) => Ok(Err(FsError::Invalid.into())),
             MetaQuery::Named { chunks } => self.named(chunks),
             MetaQuery::Audit {
                 from,

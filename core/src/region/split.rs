@@ -101,12 +101,14 @@ pub fn apply(state: &mut dyn Kv, split: &Split) -> Result<Option<Pieces>, KvErro
         };
         RegionRecord { level, descriptor }.to_stored()
     };
+    let change_logs = super::feed::log::split(state, split)?;
     let mut born = Vec::with_capacity(cut_off.len());
     // From the right: each cut takes its entries out of what is left.
     for (places, birth) in cut_off.into_iter().rev() {
         let (start, end) = (before.places.start, places.end);
         entry::cut_fragments(state, Places { start, end }, Place(places.start))?;
-        super::old::cut_fragments(state, Places { start, end }, Place(places.start))?;if planted!("split_loses_key") {
+        super::old::cut_fragments(state, Places { start, end }, Place(places.start))?;
+        if planted!("split_loses_key") {
             let (from, to) = key::kind_in(Kind::Entry, places);
             for (key, _) in state.scan(&from, &to, 1)? {
                 state.delete(&key)?;
@@ -114,6 +116,7 @@ pub fn apply(state: &mut dyn Kv, split: &Split) -> Result<Option<Pieces>, KvErro
         }
         let mut records = alloc::vec![(key::descriptor(), describe(places))];
         records.extend(inherited(state, places)?);
+        records.extend_from_slice(&change_logs);
         born.push(Newborn {
             birth: birth.clone(),
             places,
@@ -142,10 +145,12 @@ fn inherited(state: &dyn KvRead, places: Places) -> Result<Vec<Pair>, KvError> {
         Kind::Admitted,
         Kind::Clock,
         Kind::CarriedOut,
-        Kind::Fences,Kind::Era,
+        Kind::Fences,
+        Kind::Era,
     ] {
         let forgotten = kind == Kind::Slot && planted!("split_forgets_slots")
-            || kind == Kind::Era && planted!("split_forgets_eras") || kind == Kind::Admitted && planted!("split_forgets_lease_holders");
+            || kind == Kind::Era && planted!("split_forgets_eras")
+            || kind == Kind::Admitted && planted!("split_forgets_lease_holders");
         if !forgotten {
             let (from, to) = key::all_of(kind);
             records.extend(state.scan(&from, &to, usize::MAX)?);

@@ -76,6 +76,8 @@ pub enum MetaQuery {
     /// Requests views of a directory, its first entries and their attributes ahead of their use. It recalls nothing, so
     /// attributes without a view may be stale. Level 5.
     PrefetchDir { dir: Ino },
+    /// Starts or reads a volume's change log. Level 6.
+    Feed(super::feed::FeedQuery),
 }
 
 /// Operations on a metadata region. Each is one log entry, or starts a transaction.
@@ -212,6 +214,8 @@ pub enum MetaOp {
     Batch(Box<OpBatch>),
     /// An operation on or under directory leases. Level 5.
     Deferred(super::deferred::DeferredOp),
+    /// Maintains change logs and writing marks. Level 6.
+    Feed(super::feed::FeedOp),
 }
 
 /// Changes of a regular file's content map (P9). The sender holds the exclusive content lease and names its fence.
@@ -308,4 +312,6 @@ pub enum MetaReply {
     Deferred(super::deferred::DeferredReply),
     /// The prefetched leases. Level 5.
     Grants(Vec<Grant>),
+    /// The response to [`MetaQuery::Feed`]. Level 6.
+    Feed(super::feed::FeedReply),
 }

@@ -12,6 +12,7 @@ pub mod deferred;
 pub mod error;
 pub mod extensions;
 pub mod extents;
+pub mod feed;
 pub mod finding;
 pub(crate) mod handover;
 pub mod handshake;

@@ -35,7 +35,10 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
         Call::RenewLeases(frame) => Permission::InSession(frame.session),
         Call::Master(request) => match request {
             MasterRequest::Renew { session, .. }
-            | MasterRequest::CloseSession { session } | MasterRequest::Operator(admin::Request::Snapshot(SnapshotRequest::Mount { session, .. } | SnapshotRequest::Ack { session, .. }))
+            | MasterRequest::CloseSession { session }
+            | MasterRequest::Operator(admin::Request::Snapshot(
+                SnapshotRequest::Mount { session, .. } | SnapshotRequest::Ack { session, .. },
+            ))
             | MasterRequest::Operator(admin::Request::Volume(
                 VolumeRequest::Stats { session } | VolumeRequest::Settings(Some(session)),
             )) => Permission::InSession(*session),
@@ -110,7 +113,9 @@ pub(crate) fn requirement(body: &RequestBody) -> (Access, Target) {
             | MetaQuery::ListXattr { ino }
             | MetaQuery::TestLock { ino, .. } => inode(ino, None),
             MetaQuery::ReadDir { dir, .. } | MetaQuery::Part { dir } => inode(dir, None),
-            MetaQuery::Named { .. } | MetaQuery::Audit { .. } => (Access::Cluster, Target::None),
+            MetaQuery::Feed(_) | MetaQuery::Named { .. } | MetaQuery::Audit { .. } => {
+                (Access::Cluster, Target::None)
+            }
         },
         // Apply confines these to the leases of the session, which were checked when it acquired them.
         RequestBody::MetaOp(MetaOp::Deferred(
@@ -130,7 +135,8 @@ pub(crate) fn requirement(body: &RequestBody) -> (Access, Target) {
                 Target::Inodes(footprint.inodes().collect()),
             )
         }
-        RequestBody::InEra(_, body) | RequestBody::AtSnapshot(_, body) => requirement(body),RequestBody::LeaseDone(_) => (Access::Read, Target::None),
+        RequestBody::InEra(_, body) | RequestBody::AtSnapshot(_, body) => requirement(body),
+        RequestBody::LeaseDone(_) => (Access::Read, Target::None),
         RequestBody::DataQuery(DataQuery::ReadAt { read, .. }) => {
             (Access::Read, Target::Chunk(read.chunk))
         }

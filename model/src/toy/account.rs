@@ -346,6 +346,7 @@ impl World {
     pub(super) fn party(&self, origin: Origin) -> Option<Party> {
         match origin {
             Origin::Client(client, _) | Origin::Lease(client, _) => Some(Party::Mount(client)),
+            Origin::Watcher(_) => None,
             Origin::Router(question) => {
                 let question = self.router.questions.get(&question)?;
                 Some(Party::Node(question.from.node))

@@ -270,6 +270,7 @@ impl World {
                     },
                 );
             }
+            Origin::Watcher(_) => {}
             Origin::Router(question) => self.router_answered(question, answer),
             Origin::Lease(..) => panic!("a lease frame is not answered as a request"),
         }

@@ -27,6 +27,8 @@ pub(super) enum Origin {
     Client(ClientId, MessageId),
     /// A leader's question to another region.
     Router(u64),
+    /// A request of the change feed's consumer.
+    Watcher(u64),
     /// A client's lease frame, one group's part of it.
     Lease(ClientId, MessageId),
 }
@@ -142,6 +144,8 @@ pub(super) enum Event {
     },
     /// The master looks for sessions that ran out.
     MasterTick,
+    /// The change feed's consumer polls.
+    WatcherTick,
     /// The next fault.
     Fault,
     /// Some region is split.
@@ -181,6 +185,7 @@ impl Event {
             | Self::Master { .. }
             | Self::MasterTick
             | Self::NextSplit
+            | Self::WatcherTick
             | Self::LearnSplits { .. }
             | Self::Fault => None,
         }

@@ -19,10 +19,12 @@ mod master;
 mod router;
 mod smaller;
 mod splits;
+mod watcher;
 mod world;
 
 pub use account::{Account, Lasting, Message, Moment, Party, State, Tell, Timed};
 pub use deferred::{DEFERRED_MARKS, Programs};
 pub use marks::MARKS;
 pub use smaller::{Case, Parts};
+pub use watcher::{FEED_MARKS, audit_feed, start_watcher};
 pub use world::{Config, Fault, World};

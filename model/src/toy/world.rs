@@ -104,6 +104,7 @@ pub struct World {
     pub(super) splits: Splits,
     pub(super) askers: BTreeMap<(GroupId, NodeId), Askers>,
     pub(super) router: Router,
+    pub(super) watcher: Option<Box<super::watcher::Watcher>>,
     pub(super) master: Master,
     pub(super) clients: BTreeMap<ClientId, Mount>,
     pub(super) history: History,
@@ -203,6 +204,7 @@ impl World {
             splits: Splits::new(root, ROOT_SALT),
             askers: BTreeMap::new(),
             router: Router::default(),
+            watcher: None,
             master: Master::new(root),
             clients: BTreeMap::new(),
             history: History::default(),
@@ -509,6 +511,7 @@ impl World {
     }
 
     pub(super) fn happen(&mut self, event: Event) {
+        super::watcher::observe(self, &event);
         let mount = event.at_mount();
         if mount.is_some_and(|mount| self.dead.contains(&mount)) {
             return;
@@ -589,6 +592,7 @@ impl World {
                 ..
             } => self.answered(origin, answer, payload),
             Event::MasterTick => self.master_tick(),
+            Event::WatcherTick => {}
             Event::Fault => self.fault(),
             Event::NextSplit => self.next_split(),
             Event::LearnSplits { count } => self.learn_splits(count),

@@ -50,6 +50,7 @@ mod tree;
 mod up;
 mod upgrade;
 mod volumes;
+mod watch;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -120,6 +121,7 @@ const TABLE: &[&Line] = &[
     &entries::UNTAR,
     &deferred::CRASH,
     &copy::COPY,
+    &watch::WATCH,
     &briefcase::COMMUTE,
     &posix::EXTENSIONS,
     &kernel::PAGE_CACHE,

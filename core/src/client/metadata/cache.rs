@@ -85,6 +85,7 @@ impl MetadataCache {
             | MetaQuery::Map { .. }
             | MetaQuery::PrefetchFiles { .. }
             | MetaQuery::PrefetchDir { .. }
+            | MetaQuery::Feed(_)
             | MetaQuery::ReadLink { .. }
             | MetaQuery::GetXattr { .. }
             | MetaQuery::ListXattr { .. }

@@ -71,6 +71,7 @@ impl Hints {
             | MetaReply::Reserved(_)
             | MetaReply::Map { .. }
             | MetaReply::Grants(_)
+            | MetaReply::Feed(_)
             | MetaReply::Bytes(_)
             | MetaReply::Names(_)
             | MetaReply::Entries { .. }

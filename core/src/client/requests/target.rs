@@ -10,7 +10,8 @@ pub(super) fn target(body: &RequestBody) -> (Space, Place) {
         RequestBody::DataQuery(query) => (Space::Data, data_query_place(query)),
         RequestBody::DataOp(op) => (Space::Data, data_op_place(op)),
         RequestBody::LeaseDone(done) => (Space::Meta, done.ino().place()),
-        RequestBody::InEra(_, body) | RequestBody::AtSnapshot(_, body) => target(body),RequestBody::Txn(_) => unreachable!("a mount takes no part in transactions"),
+        RequestBody::InEra(_, body) | RequestBody::AtSnapshot(_, body) => target(body),
+        RequestBody::Txn(_) => unreachable!("a mount takes no part in transactions"),
     }
 }
 
@@ -31,6 +32,7 @@ fn meta_query_place(query: &MetaQuery) -> Place {
         MetaQuery::Part { dir } => dir.place(),
         MetaQuery::ReadDir { dir, cookie, .. } => cookie.place(*dir),
         MetaQuery::Named { chunks } => chunks.first().map_or(Place(0), |name| name.ino.place()),
+        MetaQuery::Feed(query) => query.place,
         MetaQuery::Audit { .. } => Place(0),
     }
 }

@@ -239,9 +239,13 @@ impl Census {
             | Kind::Counter
             | Kind::Clock
             | Kind::CarriedOut
-            | Kind::Fences | Kind::Era
+            | Kind::Fences
+            | Kind::Era
             | Kind::LastSplit
             | Kind::DirLease
+            | Kind::LogHead
+            | Kind::Change
+            | Kind::Writing
             | Kind::Chunk
             | Kind::OldChunk
             | Kind::Tombstone => {}

@@ -324,6 +324,17 @@ impl LeaseTable {
             .is_some_and(|held| held.kind >= kind)
     }
 
+    /// All exclusive leases.
+    pub(super) fn exclusive_holders(&self) -> impl Iterator<Item = (Ino, SessionId)> {
+        self.files.iter().flat_map(|(ino, file)| {
+            let exclusive = file
+                .holders
+                .iter()
+                .filter(|(_, held)| held.kind == LeaseKind::Exclusive);
+            exclusive.map(|(session, _)| (*ino, *session))
+        })
+    }
+
     /// Who waits first, and for what.
     pub(super) fn first_waiting(&self, ino: Ino) -> Option<(SessionId, LeaseKind)> {
         let first = self.files.get(&ino)?.queue.front()?;

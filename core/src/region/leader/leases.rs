@@ -13,7 +13,7 @@ use super::inherit::Wait;
 use super::lease::{LeaseTable, RecallOut, Ticket};
 use super::pending::Query;
 use super::port::{Asker, Output};
-use super::{Job, Leader};
+use super::{Job, Leader, feed};
 use crate::ids::{Fence, SessionId};
 use crate::limits::{LEASE_RENEWAL, LEASE_TERM, PROGRESS_ROUND, RAFT_HEARTBEAT};
 use crate::place::Ino;
@@ -201,6 +201,7 @@ impl Leader {
             || self.leases.unsettled(ino, session)
             || self.leases.in_doubt(state, ino)?
             || dir_lease::foreign(state, session, [ino])?.is_some()
+            || feed::grant_needs_mark(self, state, ino, session, kind)?
         {
             return Ok(None);
         }
@@ -265,6 +266,10 @@ impl Leader {
         }
         if let Some(grant) = self.grant_if_free(now, state, ino, session, kind)? {
             return Ok(Wish::Granted(query.asker, grant));
+        }
+        if feed::grant_needs_mark(self, state, ino, session, kind)? {
+            feed::mark_for(self, now, ino, query);
+            return Ok(Wish::Waits);
         }
         if !patient {
             return Ok(Wish::Denied(query));

@@ -19,6 +19,7 @@ mod copy;
 mod delegations;
 mod directories;
 mod eras;
+mod feed;
 mod inherit;
 mod lease;
 mod leases;
@@ -122,8 +123,8 @@ enum Job {
     /// A session that is over is being ended here.
     End { session: SessionId },
     /// A volume's era is being raised.
-RaiseEra(crate::ids::VolumeId),
-/// Nobody waits for it.
+    RaiseEra(crate::ids::VolumeId),
+    /// Nobody waits for it.
     Unawaited,
 }
 
@@ -152,7 +153,9 @@ pub struct Leader {
     /// Requests that met an intent, by the transaction in the way.
     blocked: BTreeMap<TxnId, Vec<Token>>,
     reclaim: reclaim::Reclaim,
-    quota: quota::QuotaGate,eras: eras::EraGate,
+    writers: feed::Writers,
+    quota: quota::QuotaGate,
+    eras: eras::EraGate,
     /// The last applied entry, if the driver reports it.
     position: Option<LogPosition>,
     /// The longest round trip to another replica.
@@ -193,7 +196,9 @@ impl Leader {
             txns: BTreeMap::new(),
             blocked: BTreeMap::new(),
             reclaim: reclaim::Reclaim::new(now.mono),
-            quota: quota::QuotaGate::default(),eras: eras::EraGate::default(),
+            writers: feed::Writers::new(state)?,
+            quota: quota::QuotaGate::default(),
+            eras: eras::EraGate::default(),
             position: None,
             round_trip: Duration::ZERO,
             level: crate::region::level(state)?,
@@ -353,7 +358,8 @@ impl Leader {
         let locks = self
             .locks_timeout()
             .map(|at| (at, "recalled locks are asked for again"));
-        let eras = self.eras.timeout().map(|at| (at, "an era is to be raised"));[leases, txns, reclaim, views, locks, eras]
+        let eras = self.eras.timeout().map(|at| (at, "an era is to be raised"));
+        [leases, txns, reclaim, views, locks, eras]
             .into_iter()
             .flatten()
             .min()
@@ -396,11 +402,18 @@ impl Leader {
             );
             return Ok(());
         }
-        let Some(request) = eras::admit(self, now, state, asker, request, &payload)? else { return Ok(()); };
-match request.body {
-RequestBody::InEra(..) => unreachable!("the stamp was removed above"),
-// A client ignores a deposed leader's leases, and would ask it again forever.
-RequestBody::AtSnapshot(_, ref body) if matches!(**body, RequestBody::MetaQuery(_)) => self.start_query(asker, request),RequestBody::AtSnapshot(id, ref body) => { return snapshot_reads::respond(self, state, asker, &request.header, id, body); }
+        let Some(request) = eras::admit(self, now, state, asker, request, &payload)? else {
+            return Ok(());
+        };
+        match request.body {
+            RequestBody::InEra(..) => unreachable!("the stamp was removed above"),
+            // A client ignores a deposed leader's leases, and would ask it again forever.
+            RequestBody::AtSnapshot(_, ref body) if matches!(**body, RequestBody::MetaQuery(_)) => {
+                self.start_query(asker, request)
+            }
+            RequestBody::AtSnapshot(id, ref body) => {
+                return snapshot_reads::respond(self, state, asker, &request.header, id, body);
+            }
             // Some replicas might not decode it. If the client merely learned of a raise first, its retry succeeds.
             RequestBody::MetaOp(ref op) if op.footprint().level > self.level => {
                 self.refuse(asker, Refusal::Busy);
@@ -534,7 +547,8 @@ RequestBody::AtSnapshot(_, ref body) if matches!(**body, RequestBody::MetaQuery(
                 self.settled(ino);
                 Ok(())
             }
-            Some(Job::RaiseEra(volume)) => eras::applied(self, now, state, volume, &applied),Some(Job::End { session }) => self.ended(state, session),
+            Some(Job::RaiseEra(volume)) => eras::applied(self, now, state, volume, &applied),
+            Some(Job::End { session }) => self.ended(state, session),
             Some(Job::Unawaited) | None => Ok(()),
             Some(
                 job @ (Job::Query(_)
@@ -561,7 +575,8 @@ RequestBody::AtSnapshot(_, ref body) if matches!(**body, RequestBody::MetaQuery(
             Some(Job::FinishHere { txn }) => self.refuse_blocked(txn),
             Some(Job::Admit { session }) => self.admission_failed(session),
             Some(Job::Takeover { ino, dead }) => self.leases.takeover_failed(now, ino, dead),
-            Some(Job::Settle { ino }) => self.settling_failed(ino),Some(Job::RaiseEra(volume)) => eras::fail(self, volume, &Refusal::Busy),
+            Some(Job::Settle { ino }) => self.settling_failed(ino),
+            Some(Job::RaiseEra(volume)) => eras::fail(self, volume, &Refusal::Busy),
             Some(Job::Query(_) | Job::Unleased(_) | Job::Renew { .. } | Job::Resolve { .. })
             | Some(Job::Authorize(_) | Job::VerifyFence(..) | Job::Copy(..))
             | Some(Job::Reclaim { .. } | Job::End { .. } | Job::Unawaited)
@@ -632,7 +647,8 @@ RequestBody::AtSnapshot(_, ref body) if matches!(**body, RequestBody::MetaQuery(
         self.take_over_the_dead(now);
         self.expire_views(now);
         self.put_off_awaiting_locks(now);
-        eras::drive(self, now, state)?;self.retry_transactions(now, state)?;
+        eras::drive(self, now, state)?;
+        self.retry_transactions(now, state)?;
         self.reclaim_step(now, state)
     }
 
@@ -693,7 +709,8 @@ RequestBody::AtSnapshot(_, ref body) if matches!(**body, RequestBody::MetaQuery(
     }
 
     fn answer(&mut self, asker: Asker, answer: Answer) {
-        self.eras.prepares.remove(&asker);let is_write = matches!(answer, Answer::Data(Ok(_)));
+        self.eras.prepares.remove(&asker);
+        let is_write = matches!(answer, Answer::Data(Ok(_)));
         let position = self
             .position
             .filter(|_| is_write && self.level >= Level::BATCHES);

@@ -45,7 +45,18 @@ impl Leader {
             RequestBody::MetaQuery(
                 asked @ (MetaQuery::PrefetchFiles { .. } | MetaQuery::PrefetchDir { .. }),
             ) => prefetch::respond(self, now, state, query, &asked),
-            RequestBody::AtSnapshot(id, body) => super::snapshot_reads::respond(self, state, query.asker, &query.request.header, id, &body),RequestBody::MetaQuery(asked) => self.run_meta(now, state, query, &asked),
+            RequestBody::AtSnapshot(id, body) => super::snapshot_reads::respond(
+                self,
+                state,
+                query.asker,
+                &query.request.header,
+                id,
+                &body,
+            ),
+            RequestBody::MetaQuery(MetaQuery::Feed(asked)) => {
+                super::feed::respond(self, now, state, query, &asked)
+            }
+            RequestBody::MetaQuery(asked) => self.run_meta(now, state, query, &asked),
             RequestBody::DataQuery(asked) => self.run_data(now, state, query, &asked),
             RequestBody::Txn(TxnRequest::Outcome { txn, abort_if_old }) => {
                 self.run_outcome(now, state, &query, txn, abort_if_old)
@@ -53,7 +64,8 @@ impl Leader {
             body @ (RequestBody::MetaOp(_)
             | RequestBody::DataOp(_)
             | RequestBody::LeaseDone(_)
-            | RequestBody::InEra(..)  | RequestBody::Txn(_)) => panic!("only queries run as queries, not {body:?}"),
+            | RequestBody::InEra(..)
+            | RequestBody::Txn(_)) => panic!("only queries run as queries, not {body:?}"),
         }
     }
 
@@ -255,6 +267,7 @@ fn wanted_lease(asked: &MetaQuery, reply: &MetaReply) -> Option<(Ino, LeaseKind,
         | MetaQuery::Map { .. }
         | MetaQuery::PrefetchFiles { .. }
         | MetaQuery::PrefetchDir { .. }
+        | MetaQuery::Feed(_)
         | MetaQuery::ReadLink { .. }
         | MetaQuery::ReadDir { .. }
         | MetaQuery::GetXattr { .. }
@@ -279,6 +292,7 @@ fn shown(reply: &MetaReply) -> impl Iterator<Item = &Attr> + '_ {
         | MetaReply::Batch(_)
         | MetaReply::Map { .. }
         | MetaReply::Grants(_)
+        | MetaReply::Feed(_)
         | MetaReply::Content { .. }
         | MetaReply::Bytes(_)
         | MetaReply::Names(_)

@@ -79,6 +79,7 @@ impl Leader {
             self.delete_garbage(state)?;
         }
         directories::review(self, now, state)?;
+        super::feed::review(self, now, state)?;
         self.resume_transactions(now, state)?;
         self.resolve_old_intents(now, state)?;
         self.ask_about_orphans(state)

@@ -26,7 +26,10 @@ use crate::vfs::DirEntry;
 
 /// What may become views.
 #[derive(Default)]
-pub(super) struct Found { pub(super) names: Vec<NameView>, pub(super) attrs: Vec<Attr>, pub(super) parts: Vec<DirPart>,
+pub(super) struct Found {
+    pub(super) names: Vec<NameView>,
+    pub(super) attrs: Vec<Attr>,
+    pub(super) parts: Vec<DirPart>,
 }
 
 impl Leader {
@@ -207,27 +210,29 @@ impl Leader {
 }
 
 /// The names and attributes in a query's reply.
-pub(super) fn found_in(asked: &MetaQuery, reply: &MetaReply) -> Found {let mut found = Found::default();
-        let Found {
-            names,
-            attrs,
-            parts,
-        } = &mut found;
-        if let MetaQuery::Lookup { dir, name, .. } = asked {
-            let (dir, name, seen) = (*dir, name.clone(), seen_in(reply));
-            names.push(NameView { dir, name, seen });
+pub(super) fn found_in(asked: &MetaQuery, reply: &MetaReply) -> Found {
+    let mut found = Found::default();
+    let Found {
+        names,
+        attrs,
+        parts,
+    } = &mut found;
+    if let MetaQuery::Lookup { dir, name, .. } = asked {
+        let (dir, name, seen) = (*dir, name.clone(), seen_in(reply));
+        names.push(NameView { dir, name, seen });
+    }
+    match (asked, reply) {
+        (_, MetaReply::Inode { attr, .. }) => attrs.push(attr.clone()),
+        (MetaQuery::ReadDir { dir, .. }, MetaReply::Entries { entries, .. }) => {
+            names.extend(entries.iter().map(|entry| listed(*dir, entry)));
+            attrs.extend(entries.iter().filter_map(|entry| entry.attr.clone()));
         }
-        match (asked, reply) {
-            (_, MetaReply::Inode { attr, .. }) => attrs.push(attr.clone()),
-            (MetaQuery::ReadDir { dir, .. }, MetaReply::Entries { entries, .. }) => {
-                names.extend(entries.iter().map(|entry| listed(*dir, entry)));
-                attrs.extend(entries.iter().filter_map(|entry| entry.attr.clone()));
-            }
-            (_, MetaReply::Grants(grants)) => attrs.extend(grants.iter().map(|it| it.attr.clone())),
-            (_, MetaReply::Part(part)) => parts.push(*part),
-            (_, _) => {}
-        }
-        found }
+        (_, MetaReply::Grants(grants)) => attrs.extend(grants.iter().map(|it| it.attr.clone())),
+        (_, MetaReply::Part(part)) => parts.push(*part),
+        (_, _) => {}
+    }
+    found
+}
 
 fn seen_in(reply: &MetaReply) -> Option<Seen> {
     match reply {
@@ -243,6 +248,7 @@ fn seen_in(reply: &MetaReply) -> Option<Seen> {
         | MetaReply::Batch(_)
         | MetaReply::Map { .. }
         | MetaReply::Grants(_)
+        | MetaReply::Feed(_)
         | MetaReply::Content { .. }
         | MetaReply::Bytes(_)
         | MetaReply::Names(_)

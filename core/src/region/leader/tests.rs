@@ -2,6 +2,7 @@
 
 mod copy;
 mod ended;
+mod feed;
 mod rename;
 mod waiters;
 

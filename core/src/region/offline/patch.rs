@@ -1,6 +1,7 @@
 //! Region state in memory: an extract of a replica's records, and edits on top of read-only state.
 
-use alloc::collections::BTreeSet;use alloc::vec::Vec;
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
 
 use bytes::Bytes;
 
@@ -16,7 +17,8 @@ impl Extract {
     /// # Errors
     /// As [`KvError`].
     pub fn of(state: &dyn KvRead) -> Result<Self, KvError> {
-        let saved = saved_by_repair(state)?;let (mut from, mut pairs) = (key::descriptor(), Vec::new());
+        let saved = saved_by_repair(state)?;
+        let (mut from, mut pairs) = (key::descriptor(), Vec::new());
         loop {
             let page = state.scan(&from, &[u8::MAX], super::PAGE)?;
             let Some((last, _)) = page.last() else {
@@ -26,9 +28,14 @@ impl Extract {
             for (key, value) in page {
                 let is = |kind: Kind| key.first() == Some(&(kind as u8));
                 let is_content = is(Kind::Xattr) || is(Kind::Inline);
-if is_content && key::number(&key, 0).is_some_and(|ino| saved.contains(&ino)) { pairs.push((key, value)); } else if is(Kind::Xattr) || is_old_of(&key, Kind::Xattr) || is_old_of(&key, Kind::Inline) {
+                if is_content && key::number(&key, 0).is_some_and(|ino| saved.contains(&ino)) {
+                    pairs.push((key, value));
+                } else if is(Kind::Xattr)
+                    || is_old_of(&key, Kind::Xattr)
+                    || is_old_of(&key, Kind::Inline)
+                {
                     pairs.push((key, Vec::new()));
-                } else if !is(Kind::Inline) && !is(Kind::Slot) {
+                } else if !is(Kind::Inline) && !is(Kind::Slot) && !is(Kind::Change) {
                     pairs.push((key, value));
                 }
             }
@@ -42,12 +49,18 @@ if is_content && key::number(&key, 0).is_some_and(|ino| saved.contains(&ino)) { 
 
 /// The inodes that a repair may free, and whose content it must then save for snapshots.
 fn saved_by_repair(state: &dyn KvRead) -> Result<BTreeSet<u64>, KvError> {
-let mut inos = BTreeSet::new();
-if !crate::region::era::list(state, 1)?.is_empty() {
-for (from, to) in [Kind::Orphan, Kind::Intent].map(key::all_of) {
-inos.extend(state.scan(&from, &to, usize::MAX)?.iter().filter_map(|(key, _)| key::number(key, 0)));
-} }
-Ok(inos)
+    let mut inos = BTreeSet::new();
+    if !crate::region::era::list(state, 1)?.is_empty() {
+        for (from, to) in [Kind::Orphan, Kind::Intent].map(key::all_of) {
+            inos.extend(
+                state
+                    .scan(&from, &to, usize::MAX)?
+                    .iter()
+                    .filter_map(|(key, _)| key::number(key, 0)),
+            );
+        }
+    }
+    Ok(inos)
 }
 
 fn no_content<T>() -> Result<T, KvError> {

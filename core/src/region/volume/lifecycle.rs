@@ -41,12 +41,18 @@ pub(in crate::region) fn apply(
             Err(FsError::NotPermitted)
         }
         VolumeAction::PurgeNames(volumes, from) => {
+            volumes
+                .iter()
+                .try_for_each(|it| crate::region::feed::log::stop(state, *it))?;
             progress(purge_names(state, here.places, volumes, from)?)
         }
         VolumeAction::PurgeInodes(volumes, from) => {
             progress(purge_inodes(state, here.places, volumes, from)?)
         }
-        VolumeAction::RaiseEra(_) | VolumeAction::SweepOld(..) => unreachable!("the caller applies these itself"),VolumeAction::RefuseOverQuota => Err(FsError::QuotaExceeded),
+        VolumeAction::RaiseEra(_) | VolumeAction::SweepOld(..) => {
+            unreachable!("the caller applies these itself")
+        }
+        VolumeAction::RefuseOverQuota => Err(FsError::QuotaExceeded),
     }))
 }
 
