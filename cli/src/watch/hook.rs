@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::process::{Command, Stdio};
 
 use super::report::Report;
-use crate::output::usage;
+use crate::output::{notice, usage};
 
 /// The word that stands for the path.
 const PLACEHOLDER: &str = "{}";
@@ -27,6 +27,11 @@ impl Hook {
             || program.contains('=')
             || SHELL_BUILTINS.contains(program)
         {
+            if text.contains(PLACEHOLDER) && !text.contains('$') {
+                notice(
+                    r#"warning: {} is not replaced in a command with shell syntax; the path is in "$1""#,
+                );
+            }
             words = vec!["/bin/sh", "-c", text, "polyfs-watch"];
         }
         if !words.contains(&PLACEHOLDER) {
