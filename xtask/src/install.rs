@@ -28,6 +28,14 @@ const TOOLS: &[Tool] = &[
     },
 ];
 
+/// The mirror tests' S3 server, from conda-forge.
+const SEAWEEDFS: Tool = Tool {
+    name: "seaweedfs",
+    version: "4.18",
+};
+/// Their Debian servers. These are unpacked into the cache, since an installation would enable them on all interfaces.
+const SERVERS: &[&str] = &["openssh-server", "vsftpd"];
+
 /// Linters from PyPI, pinned for the same reason.
 const PYTHON_TOOLS: &[(&str, &str)] = &[("ruff", "0.17.8"), ("mypy", "2.5.0")];
 /// Debian packages that the linters and the acceptance runner need.
@@ -59,11 +67,30 @@ pub(crate) fn install(packages: &[&str]) -> Result<()> {
         toolchain(component)?;
     }
     for tool in TOOLS {
-        if find(tool.name).is_none() && !fetch_built(tool) {
+        if find(tool.name).is_none() && !fetch_built(tool, tool.name) {
             cargo_install(tool)?;
         }
     }
-    python_tools()
+    python_tools()?;
+    mirror_servers()
+}
+
+/// Installs [`SERVERS`] and [`SEAWEEDFS`] into the cache.
+fn mirror_servers() -> Result<()> {
+    let script = r#"mkdir -p "$1"; work=$(mktemp -d -p "$1"); trap 'rm -rf "$work"' EXIT; cd "$work"
+        apt-get download "$2" || { apt-get update; apt-get download "$2"; }
+        DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=300 satisfy -y --no-install-recommends "$(dpkg-deb -f ./*.deb Depends)"
+        dpkg-deb -x ./*.deb tree; mv tree "../$2""#;
+    for name in SERVERS.iter().filter(|name| !cache().join(name).is_dir()) {
+        process::check(name, process::bash(script, &[cache()]).arg(name), APT_LIMIT)?;
+    }
+    let weed = cache().join("bin/weed");
+    ensure!(
+        weed.is_file() || fetch_built(&SEAWEEDFS, "weed"),
+        "cannot install SeaweedFS from conda-forge; install micromamba, or put the program at {}",
+        weed.display()
+    );
+    Ok(())
 }
 
 /// Installs [`PYTHON_TOOLS`] into a virtual environment in the cache.
@@ -82,7 +109,7 @@ fn python_tools() -> Result<()> {
 }
 
 /// From conda-forge, where there is micromamba: building one takes minutes. Whether that worked.
-fn fetch_built(tool: &Tool) -> bool {
+fn fetch_built(tool: &Tool, name: &str) -> bool {
     let (prefix, bin) = (cache().join(tool.name), cache().join("bin"));
     let mut create = process::command("micromamba");
     create
@@ -96,11 +123,11 @@ fn fetch_built(tool: &Tool) -> bool {
         ])
         .arg(&prefix)
         .arg(format!("{}={}", tool.name, tool.version));
-    let program = prefix.join("bin").join(tool.name);
+    let program = prefix.join("bin").join(name);
     process::check(tool.name, &mut create, APT_LIMIT).is_ok()
         && std::fs::create_dir_all(&bin).is_ok()
-        && std::os::unix::fs::symlink(program, bin.join(tool.name)).is_ok()
-        && find(tool.name).is_some()
+        && std::os::unix::fs::symlink(program, bin.join(name)).is_ok()
+        && find(name).is_some()
 }
 
 fn cargo_install(tool: &Tool) -> Result<()> {

@@ -118,6 +118,10 @@ impl VolumeTree {
         }
     }
 
+    fn losses(&self) -> u64 {
+        self.live.client.write_losses() + self.live.client.deferred_stats().losses
+    }
+
     fn changed(&self, path: &TreePath) -> io::Error {
         self.busy.lock().insert(path.clone());
         io::Error::new(ErrorKind::ResourceBusy, "the file is being written")
@@ -307,7 +311,7 @@ impl Remote for VolumeTree {
     }
 
     fn begin(&self) -> io::Result<()> {
-        *self.known_losses.lock() = self.live.client.write_losses();
+        *self.known_losses.lock() = self.losses();
         Ok(())
     }
 
@@ -418,14 +422,13 @@ impl Remote for VolumeTree {
 
     /// Content is durable once it is written. Names may be deferred, and any fsync commits all of them.
     fn sync(&self, _paths: &[TreePath]) -> io::Result<()> {
-        let client = &self.live.client;
         self.live.call(Call::Sync {
             ino: self.live.root,
             handle: None,
             data_only: false,
         })?;
         // Another thread's fsync may have consumed the error.
-        let losses = client.write_losses();
+        let losses = self.losses();
         if std::mem::replace(&mut *self.known_losses.lock(), losses) != losses {
             return Err(io::Error::other("the volume could not save some changes"));
         }

@@ -31,6 +31,7 @@ mod links;
 mod live;
 mod load;
 mod locks;
+mod mirrors;
 mod outage;
 mod packages;
 mod posix;
@@ -133,6 +134,12 @@ const TABLE: &[&Line] = &[
     &faults::MAJORITY,
     &outage::QUORUM,
     &outage::PAUSED,
+    &mirrors::DIRECTORY,
+    &mirrors::SFTP,
+    &mirrors::S3,
+    &mirrors::FTP,
+    &mirrors::LOCK,
+    &mirrors::GUARDS,
     &live::POSTGRES,
     &bad_input::NETWORK,
     &bad_input::STRANGER,
@@ -191,6 +198,8 @@ const LONG: &[&Line] = &[
     &elastic::LARGE,
     &scale::REGIONS,
     &scale::MILLION,
+    &mirrors::LARGE,
+    &mirrors::BENCHMARK,
     &links::SLOW_NEAR,
     &links::SLOW_FAR,
     &links::FAST_NEAR,

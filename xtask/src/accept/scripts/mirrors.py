@@ -1,0 +1,435 @@
+"""Tests `polyfs mirror`: mirrors.py BINARY TOOLS CASE [FILES...].
+
+Runs in an empty directory, as the first process of new PID, mount and network
+namespaces, so its processes and mounts end with it. Prints a line per check.
+"""
+
+import json
+import os
+import random
+import re
+import signal
+import statistics
+import subprocess
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+from mirror_targets import CONTROL, TARGETS, Bucket, Tree, sh, until
+
+BINARY, TOOLS, CASE, *SIZES = sys.argv[1:]
+STARTED = time.monotonic()
+Process = subprocess.Popen[str]
+# Each name, and how reports show it.
+ODD_NAMES = {
+    "new\nline": r"new\nline",
+    "cr\r\nlf": r"cr\r\nlf",
+    "latin\udce9": r"latin\xe9",
+    "tab\t": r"tab\t",
+} | {it: it for it in ["Aa", "aA", "-l", " a ", "é", "a%2F", "*?[#+", "..\\x", "..."]}
+
+
+def passed(check: str) -> None:
+    print(f"ok {check} ({time.monotonic() - STARTED:.0f} s)", flush=True)
+
+
+def run(words: str, code: int = 0, says: str = "") -> str:
+    done = subprocess.run(
+        [BINARY, *words.split()], capture_output=True, text=True, check=False
+    )
+    assert done.returncode == code and says in done.stderr, done
+    assert "test-password" not in done.stdout + done.stderr, done
+    return done.stdout
+
+
+def spawn(words: str) -> Process:
+    with open("log", "a") as log:
+        return Process([BINARY, *words.split()], stdout=log, stderr=log, text=True)
+
+
+def stop(process: Process) -> None:
+    process.terminate()
+    assert process.wait(60) == 0
+
+
+def cluster(size: int) -> list[Process]:
+    spawn("waypoint --listen 127.0.0.1")
+    nodes = [spawn(f"node --data n{i} --listen 127.0.1.{i + 1}") for i in range(size)]
+
+    def is_ready() -> bool:
+        command = [BINARY, "status", "--json"]
+        done = subprocess.run(command, capture_output=True, check=False)
+        is_replicated = size == 1 or json.loads(done.stdout)["health"] == "ok"
+        return done.returncode == 0 and is_replicated
+
+    until("a cluster", is_ready)
+    return nodes
+
+
+def mount(volume: str) -> Tree:
+    tree = Tree(f"mnt/{volume}")
+    spawn(f"mount {tree.root} --volume {volume}")
+    until("a mount", tree.root.is_mount, 0.05)
+    return tree
+
+
+def create(volume: str, metadata: str = "durable") -> Tree:
+    run(f"volume create {volume} --metadata {metadata}")
+    return mount(volume)
+
+
+def populate(tree: Tree, count: int) -> None:
+    for number in range(count):
+        rng = random.Random(number)
+        size = 2_500_000 if number % 1000 == 7 else rng.choice([0, 90, 3000, 20_000])
+        tree.put(f"d{number // 1000}/{number // 25}/{number}", rng.randbytes(size))
+    run(f"sync {tree.root}")
+
+
+def command(volume: Tree, target: Tree) -> str:
+    return f"mirror {volume.root.name} {target.url}"
+
+
+def once(volume: Tree, target: Tree, flags: str = "") -> Any:
+    return json.loads(run(f"{command(volume, target)} --once --json {flags}"))
+
+
+def status() -> Any:
+    (only,) = json.loads(run("status --json"))["mirrors"] or [{"state": None}]
+    return only
+
+
+def same(one: dict[str, bytes], two: dict[str, bytes]) -> None:
+    different = [name for name in one | two if one.get(name) != two.get(name)]
+    assert not different, different[:10]
+
+
+def arrives(source: Tree, destination: Tree, name: str) -> float:
+    content = random.randbytes(10_000)
+    source.put(name, content)
+    saved = time.monotonic()
+    until(f"{name} arrives", lambda: destination.get(name) == content, 0.02)
+    return time.monotonic() - saved
+
+
+def kill_after(volume: Tree, target: Tree, files: int) -> None:
+    """Kills a runner once the target has this many files, temporary ones included."""
+    runner = spawn(command(volume, target))
+
+    def has_enough() -> bool:
+        runner.send_signal(signal.SIGCONT)
+        time.sleep(0.002 + files / 20_000)
+        runner.send_signal(signal.SIGSTOP)
+        assert runner.poll() is None
+        return len(list(target.names())) >= files
+
+    until("a transfer", has_enough, 0)
+    runner.kill()
+    runner.wait()
+
+
+def first_copy(volume: Tree, target: Tree, kills: list[int]) -> None:
+    expected = volume.files()
+    assert "d0/0/7" in run(f"{command(volume, target)} --dry-run")
+    assert not list(target.names())
+    for files in kills:
+        kill_after(volume, target, files)
+        found = target.files()
+        assert found.items() < expected.items(), "a partial file, or a late kill"
+    assert once(volume, target)["target"]["copied"] <= len(expected) - len(found)
+    same(expected, target.files())
+    assert not any(once(volume, target)["target"].values())
+    passed(f"{len(expected)} files are equal after kill -9")
+
+
+def continuous(volume: Tree, target: Tree) -> None:
+    runner = spawn(command(volume, target))
+    arrives(volume, target, "saved")
+    arrives(volume, target, "saved")
+    sh(f"""cd {volume.root}; mv d0/2 moved; rm d0/0/1; mkdir d0/0/1; ln d0/0/7 d0/0/1/x
+        echo overwritten | dd of=d0/0/7 conv=notrunc status=none""")
+    expected = volume.files()
+    until("equal trees", lambda: target.files() == expected)
+    stop(runner)
+    assert status()["state"] == "stopped"
+    passed("saves, overwrites, renames and deletions follow")
+
+
+def unavailable(volume: Tree, target: Tree) -> None:
+    expected = volume.files()
+    words = command(volume, target) + " --once" + " --two-way" * (CASE != "ftp")
+    with target.unmounted():
+        run(words, 1, "mounted")
+    # Root can list every local directory.
+    if CASE != "directory":
+        with target.unlistable():
+            run(words, 1)
+    assert status()["error"]
+    run(words)
+    same(expected, volume.files())
+    same(expected, target.files())
+    passed("an unavailable target deletes nothing")
+
+
+def two_way(volume: Tree, target: Tree) -> None:
+    for name in ["both", "edited", "deleted", "contested", "old"]:
+        volume.put(name, name.encode())
+    once(volume, target, "--two-way")
+    volume.put("both", b"office")
+    volume.delete("contested")
+    incoming = {"edited": b"EDITED", "contested": b"kept", "new": b"old"}
+    for name, content in (incoming | {"both": b"home"}).items():
+        target.put(name, content)
+    expected = volume.files() | incoming
+    for name in ["deleted", "old"]:
+        target.delete(name)
+        del expected[name]
+    before = time.time()
+    (conflict,) = once(volume, target, "--two-way")["conflicts"]
+    for side in volume, target:
+        same(expected | {conflict: b"home"}, side.files())
+    assert (volume.root / "edited").stat().st_mtime >= before
+    runner = spawn(command(volume, target) + " --two-way")
+    arrives(volume, target, "outgoing")
+    arrives(target, volume, "incoming")
+    stop(runner)
+    passed("offline work merges, and a conflict keeps both versions")
+
+
+def confined(volume: Tree, target: Tree) -> None:
+    outside = Tree(f"{target.root.parent}/outside")
+    outside.root.chmod(0o777)
+    (target.root / "link").symlink_to("../outside")
+    volume.put("link/file", b"inside")
+    once(volume, target)
+    assert not outside.files() and target.files()["link/file"] == b"inside"
+    outside.root.rmdir()
+    passed("a symbolic link in the target is not followed")
+
+
+def restore(volume: Tree, target: Tree) -> None:
+    for name in ODD_NAMES:
+        volume.put(f"odd/{name}", os.fsencode(name))
+    sh(f"""cd {volume.root}; mkfifo fifo; ln -s ../nowhere symlink; mkdir empty
+        chmod 751 saved; truncate -s 2M sparse""")
+    skipped = {it["path"] for it in once(volume, target)["skipped"]}
+    assert "fifo" in skipped and (CASE != "directory" or len(skipped) == 1), skipped
+    expected = volume.files()
+    for name, shown in ODD_NAMES.items():
+        if f"odd/{shown}" in skipped:
+            del expected[f"odd/{name}"]
+    before = sorted(target.names())
+    run(f"mirror restored {target.url} --restore --dry-run")
+    assert "restored" not in run("volume list")
+    run(f"mirror restored {target.url} --restore")
+    restored = mount("restored")
+    same(expected, restored.files())
+    assert sorted(target.names()) == before and status()["volume"] == "source"
+    assert not (restored.root / CONTROL).exists() and (restored.root / "empty").is_dir()
+    if CASE != "ftp":
+        assert os.readlink(restored.root / "symlink") == "../nowhere"
+        assert (restored.root / "saved").stat().st_mode & 0o7777 == 0o751
+    assert CASE == "s3" or os.listdir(target.root.parent) == ["copy"]
+    passed(f"a restore has all names but the reported {sorted(skipped)}")
+
+
+def tour() -> None:
+    with ThreadPoolExecutor() as pool:
+        server = pool.submit(TARGETS[CASE], Path(TOOLS))
+        cluster(1)
+        volume = create("source", "deferred" if CASE == "sftp" else "durable")
+        populate(volume, 60)
+        target = server.result()
+        first_copy(volume, target, [4])
+        continuous(volume, target)
+        unavailable(volume, target)
+        if CASE == "ftp":
+            run(f"{command(volume, target)} --two-way", 2, "one-way")
+        else:
+            two_way(volume, target)
+        if not isinstance(target, Bucket):
+            confined(volume, target)
+        restore(volume, target)
+
+
+def lock() -> None:
+    (node,) = cluster(1)
+    volume, target = mount("default"), Tree("copy")
+    words = command(volume, target) + " --two-way"
+    first = spawn(words)
+    arrives(volume, target, "a")
+    until("a small lag", lambda: (status()["lag_seconds"] or 9) < 2)
+    assert re.search(f"{target.url} +two-way .* running +[0-9.]+s", run("status"))
+    for flags in ["", "--state-dir other", "--forget"]:
+        run(f"{words} {flags}", 1, "already running")
+    sh("mkdir alias; mount --bind copy alias")
+    run("mirror default alias", 1, "already running")
+    passed("a second runner is refused")
+
+    node.send_signal(signal.SIGSTOP)
+    until("a pause", lambda: "mirror lock expired" in Path("log").read_text())
+    target.put("offline", b"work")
+    node.send_signal(signal.SIGCONT)
+    until("offline work", lambda: volume.get("offline") == b"work")
+    passed("the runner continues after an outage")
+
+    first.send_signal(signal.SIGSTOP)
+    until("an expired lock", lambda: status()["state"] == "unreachable", 1)
+    assert status()["lag_seconds"] >= 9
+    second = spawn(words + " --state-dir other")
+    arrives(volume, target, "b")
+    second.send_signal(signal.SIGSTOP)
+    first.send_signal(signal.SIGCONT)
+    target.put("c", b"waits")
+    time.sleep(2)
+    assert not (volume.root / "c").exists()
+    second.send_signal(signal.SIGCONT)
+    assert first.wait(60) == 1
+    stop(second)
+    passed("a replaced runner copies nothing and exits")
+
+    run(f"mirror default {status()['target']} --forget")
+    assert status()["state"] is None and not list(Path("state").glob("*/journal"))
+    run(f"{words} --forget", 1, "no such mirror")
+    passed("a stopped mirror can be forgotten")
+
+
+def busy_file(volume: Tree, target: Tree) -> None:
+    """The writer counts up at the start and then at the end of a file."""
+    size, done = 8 << 20, threading.Event()
+    volume.put("db", bytes(size))
+
+    def write() -> None:
+        with open(volume.root / "db", "r+b") as file:
+            count = 0
+            while not done.wait(0.002):
+                count += 1
+                for offset in 0, size - 8:
+                    os.pwrite(file.fileno(), count.to_bytes(8, "big"), offset)
+
+    def mirrored() -> int:
+        content = target.get("db")
+        head, tail = (int.from_bytes(it, "big") for it in (content[:8], content[-8:]))
+        assert len(content) == size and head - tail in (0, 1), f"torn: {head} {tail}"
+        return head
+
+    writer = threading.Thread(target=write, daemon=True)
+    writer.start()
+    once(volume, target)
+    first = mirrored()
+    runner = spawn(command(volume, target))
+    until("a later version", lambda: mirrored() > first)
+    assert writer.is_alive()
+    done.set()
+    writer.join()
+    until("the last version", lambda: target.get("db") == volume.get("db"))
+    passed("a file that is being written arrives untorn")
+    with target.unmounted():
+        volume.put("late", b"late")
+        until("a reported failure", lambda: status()["state"] == "failing")
+    until("a retry", lambda: target.get("late") and status()["state"] == "running")
+    stop(runner)
+    passed("the runner waits for its target")
+
+
+def guards() -> None:
+    cluster(1)
+    volume, target = mount("default"), Tree("copy")
+    words = command(volume, target)
+    run("mirror absent copy", 1, "no volume absent")
+    run("mirror default gopher://127.0.0.1/x", 2, "sftp://")
+    run("mirror default ftp://127.0.0.1/x", 1, "refused")
+    run(f"mirror default {volume.root}/copy", 2, "inside volume")
+    run(f"{words} --two-way --state-dir copy/state", 2, "--state-dir")
+    run("mirror new copy --restore", 1, "empty")
+    assert status()["state"] is None and not os.listdir("copy")
+    passed("wrong usage changes nothing")
+
+    populate(volume, 30)
+    once(volume, target)
+    expected = volume.files()
+    sh(f"rm -r {volume.root}/d0")
+    run(f"{words} --once", 1, "--allow-mass-delete")
+    run(f"{words} --restore")
+    same(expected, volume.files())
+    sh("rm -r copy")
+    run(f"{words} --once --two-way", 1, "--reset")
+    once(volume, target, "--two-way --reset")
+    same(expected, target.files())
+    sh(f"rm -r {volume.root}/d0")
+    once(volume, target, "--allow-mass-delete")
+    assert not target.files()
+    passed("a mass deletion needs consent, and can be undone")
+    busy_file(volume, target)
+
+
+def large() -> None:
+    cluster(3)
+    volume, count = create("source", "deferred"), int(SIZES[0])
+    populate(volume, count)
+    for start in TARGETS.values():
+        first_copy(volume, start(Path(TOOLS)), [count // 10, count // 2])
+
+
+def measure(count: int) -> bool:
+    """Both copies start with a cold client, but only the mirror syncs its files."""
+    name = f"files{count}"
+    volume, target = create(name, "deferred"), Tree(f"copy{count}")
+    populate(volume, count)
+    run(f"umount {volume.root}")
+    run(f"volume set {name} --metadata durable")
+    mount(name)
+    sh("sync -f .")
+    start = time.monotonic()
+    sh(f"rsync -a {volume.root}/ rsync{count}")
+    rsync = time.monotonic() - start
+    sh("sync -f .")
+    start = time.monotonic()
+    words = [BINARY, *command(volume, target).split()]
+    runner = Process(words, stdout=subprocess.PIPE, text=True)
+    assert runner.stdout and f"{count} copied" in runner.stdout.readline()
+    copy = time.monotonic() - start
+    sh(f"diff -r -x {CONTROL} rsync{count} {target.root}")
+    delays = []
+    for number in range(20):
+        time.sleep(random.random() / 2)
+        delays.append(arrives(volume, target, f"d0/0/{number * 2}"))
+    usage = Path(f"/proc/{runner.pid}/status").read_text()
+    megabytes = int(usage.split("VmHWM:")[1].split()[0]) * 1024 / 1e6
+    stop(runner)
+    print(
+        f"figure {count} files: a save arrives in {statistics.median(delays):.2f} s",
+        f"(at most {max(delays):.2f} s), first copy {copy:.2f} s,",
+        f"{copy / rsync:.2f} times rsync, {megabytes:.0f} MB",
+        flush=True,
+    )
+    return max(delays) <= 2 and copy <= 1.5 * rsync and megabytes <= 200
+
+
+def benchmark() -> None:
+    cluster(3)
+    missed = [size for size in SIZES if not measure(int(size))]
+    assert not missed, f"a target is missed at {missed} files"
+    passed("all targets are met")
+
+
+def main() -> None:
+    assert os.getpid() == 1, "run this in new namespaces"
+    path = os.environ["PATH"]
+    os.environ.clear()
+    os.environ.update(PATH=path, POLYFS_WAYPOINT="127.0.0.1", POLYFS_STATE_DIR="state")
+    os.umask(0o022)
+    sh("ip link set lo up; mount -t tmpfs -o mode=755 run /run; touch log server.log")
+    cases = {"lock": lock, "guards": guards, "large": large, "benchmark": benchmark}
+    try:
+        (dict.fromkeys(TARGETS, tour) | cases)[CASE]()
+    except Exception:
+        sh("tail -n 12 server.log log")
+        raise
+
+
+if __name__ == "__main__":
+    main()
