@@ -42,7 +42,11 @@ pub(super) struct MountEra {
 
 impl MountEra {
     pub(super) fn import((current, snapshot): EraRecord) -> Self {
-        Self { current, snapshot, ..Self::default() }
+        Self {
+            current,
+            snapshot,
+            ..Self::default()
+        }
     }
 
     pub(super) fn export(&self) -> EraRecord {
@@ -102,7 +106,10 @@ impl MountEra {
 
     /// Whether a request must not be sent yet.
     pub(super) fn withholds(&self, body: &RequestBody) -> bool {
-        self.is_unresolved() || (matches!(self.hold, Hold::Until(_)) && is_change(body) && !planted!("era_hold_ignored"))
+        self.is_unresolved()
+            || (matches!(self.hold, Hold::Until(_))
+                && is_change(body)
+                && !planted!("era_hold_ignored"))
     }
 
     /// The body to send. A retry may carry a later era than its original; the slot lets only one take effect.
@@ -110,7 +117,9 @@ impl MountEra {
         let is_query = matches!(body, RequestBody::MetaQuery(_) | RequestBody::DataQuery(_));
         match (self.current, &self.snapshot) {
             (Some(era), None) if is_change(&body) => RequestBody::InEra(era, body.into()),
-            (Some(id), Some(_)) if is_query && body.snapshot().is_none() => RequestBody::AtSnapshot(id, body.into()),
+            (Some(id), Some(_)) if is_query && body.snapshot().is_none() => {
+                RequestBody::AtSnapshot(id, body.into())
+            }
             _ => body,
         }
     }

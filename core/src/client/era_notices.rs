@@ -12,7 +12,9 @@ use crate::snapshot::{EraNotice, SnapshotRequest};
 use crate::vfs::Call;
 
 pub(super) fn handle(parts: &mut Parts, session: SessionId, notice: EraNotice) {
-    if parts.session.live().is_none_or(|live| live.id != session) || parts.env.era.snapshot().is_some() {
+    if parts.session.live().is_none_or(|live| live.id != session)
+        || parts.env.era.snapshot().is_some()
+    {
         return;
     }
     let now = parts.env.now.mono;
@@ -22,7 +24,10 @@ pub(super) fn handle(parts: &mut Parts, session: SessionId, notice: EraNotice) {
             Some(Flush::Running(_)) => return,
             Some(Flush::Done(_)) | None => {
                 parts.env.era.flush = Some(Flush::Running(attempt));
-                parts.env.deadlines.start(now, FLUSH_CALL, &Call::SYNC_MOUNT);
+                parts
+                    .env
+                    .deadlines
+                    .start(now, FLUSH_CALL, &Call::SYNC_MOUNT);
                 return dispatch::start(parts, FLUSH_CALL, Call::SYNC_MOUNT);
             }
         },
@@ -46,7 +51,9 @@ pub(super) fn on_timer(parts: &mut Parts) {
 
 /// [`FLUSH_CALL`] has ended. After a failure, the master's next notice starts it again.
 pub(super) fn on_flushed(parts: &mut Parts, has_succeeded: bool) {
-    if let Some(Flush::Running(attempt)) = parts.env.era.flush.take() && has_succeeded {
+    if let Some(Flush::Running(attempt)) = parts.env.era.flush.take()
+        && has_succeeded
+    {
         parts.env.era.flush = Some(Flush::Done(attempt));
         acknowledge(parts, EraNotice::Flush(attempt), true);
     }
@@ -55,9 +62,16 @@ pub(super) fn on_flushed(parts: &mut Parts, has_succeeded: bool) {
 /// The master repeats its notice, so the response is ignored.
 fn acknowledge(parts: &mut Parts, notice: EraNotice, ok: bool) {
     if let Some(live) = parts.session.live() {
-        let ack = SnapshotRequest::Ack { session: live.id, notice, ok };
+        let ack = SnapshotRequest::Ack {
+            session: live.id,
+            notice,
+            ok,
+        };
         let request = MasterRequest::Operator(admin::Request::Snapshot(ack));
         let message = parts.env.next_message();
-        parts.env.out.push_back(Output::SendMaster { message, request });
+        parts
+            .env
+            .out
+            .push_back(Output::SendMaster { message, request });
     }
 }

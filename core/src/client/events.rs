@@ -65,7 +65,8 @@ pub(super) fn handle(parts: &mut Parts, input: Input) {
         },
         Input::AskOpen { inos } => runner::on_orphan_query(parts, inos),
         Input::Invalidated { ino } => recall::on_invalidated(&mut parts.content_context(), ino),
-        Input::Era { session, notice } => era_notices::handle(parts, session, notice),Input::Unmount => unmount::start(parts),
+        Input::Era { session, notice } => era_notices::handle(parts, session, notice),
+        Input::Unmount => unmount::start(parts),
         Input::Tick => {}
     }
     runner::run_deferred(parts);
@@ -89,7 +90,8 @@ fn on_timer(parts: &mut Parts, wake: Wake) {
         Wake::Session => parts.session.drive(&mut parts.env),
         // The layer is driven after every input.
         Wake::Deferred => {}
-        Wake::Era => era_notices::on_timer(parts),Wake::Leases => leaders::drive(&mut parts.content_context()),
+        Wake::Era => era_notices::on_timer(parts),
+        Wake::Leases => leaders::drive(&mut parts.content_context()),
         Wake::Request(id) => {
             if parts
                 .requests

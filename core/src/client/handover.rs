@@ -85,8 +85,12 @@ impl Handover {
     /// Fills new parts from a record. Also returns the root inode.
     pub(super) fn import(parts: &mut Parts, record: &[u8]) -> Result<(Self, Ino), ImportError> {
         let record = ClientRecord::from_stored(record)?;
-        let (volume, read_only) = (record.volume, record.read_only); parts.env.era = super::era::MountEra::import(record.era);
-if parts.env.era.snapshot().is_some() { parts.env.config.read_only = true; parts.locks.delegations.keep_private(&record.locks); }
+        let (volume, read_only) = (record.volume, record.read_only);
+        parts.env.era = super::era::MountEra::import(record.era);
+        if parts.env.era.snapshot().is_some() {
+            parts.env.config.read_only = true;
+            parts.locks.delegations.keep_private(&record.locks);
+        }
         if volume != parts.env.config.volume || read_only != parts.env.config.read_only {
             return Err(ImportError::Mismatch { volume, read_only });
         }
@@ -248,7 +252,8 @@ fn export(parts: &Parts, session: SessionRecord) -> ClientRecord {
     ClientRecord {
         volume: parts.env.config.volume.clone(),
         read_only: parts.env.config.read_only,
-        level: parts.env.level,era: parts.env.era.export(),
+        level: parts.env.level,
+        era: parts.env.era.export(),
         session,
         regions: parts.regions.export(),
         slots: parts.requests.export_slots(),

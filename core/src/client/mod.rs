@@ -87,20 +87,22 @@ impl Client {
     }
 
     /// Creates a read-only client of a snapshot. If there is none of that name, [`Output::Refused`] names `VOLUME@NAME`.
-#[must_use]
-pub fn at_snapshot(mut config: ClientConfig, name: &str, seed: u64, now: Now) -> Self {
-config.read_only = true;
-let mut client = Self::new(config, seed, now);
-client.parts.env.era = era::MountEra::import((None, Some(name.into())));
-client.parts.locks.delegations.keep_private(&[]);
-client
-}
+    #[must_use]
+    pub fn at_snapshot(mut config: ClientConfig, name: &str, seed: u64, now: Now) -> Self {
+        config.read_only = true;
+        let mut client = Self::new(config, seed, now);
+        client.parts.env.era = era::MountEra::import((None, Some(name.into())));
+        client.parts.locks.delegations.keep_private(&[]);
+        client
+    }
 
-/// The name of the snapshot that it reads.
-#[must_use]
-pub fn snapshot(&self) -> Option<&str> { self.parts.env.era.snapshot() }
+    /// The name of the snapshot that it reads.
+    #[must_use]
+    pub fn snapshot(&self) -> Option<&str> {
+        self.parts.env.era.snapshot()
+    }
 
-/// Sets how long later calls, and an unmount, may go without progress before they fail. `None` waits forever.
+    /// Sets how long later calls, and an unmount, may go without progress before they fail. `None` waits forever.
     pub fn set_timeout(&mut self, timeout: Option<Duration>) {
         let timeout = timeout.unwrap_or(Duration::MAX);
         self.parts.env.deadlines.set_timeout(timeout);
@@ -187,10 +189,19 @@ pub fn snapshot(&self) -> Option<&str> { self.parts.env.era.snapshot() }
 
     /// The next action for the driver.
     pub fn poll_output(&mut self) -> Option<Output> {
-        if let Some(ino) = self.parts.metadata.views.outdated() { return Some(Output::DropAttr { ino }); }
-let output = self.parts.env.out.pop_front()?;
-if let Output::Reply { id: era::FLUSH_CALL, outcome } = &output { era_notices::on_flushed(&mut self.parts, outcome.is_ok()); return self.poll_output(); }
-Some(output)
+        if let Some(ino) = self.parts.metadata.views.outdated() {
+            return Some(Output::DropAttr { ino });
+        }
+        let output = self.parts.env.out.pop_front()?;
+        if let Output::Reply {
+            id: era::FLUSH_CALL,
+            outcome,
+        } = &output
+        {
+            era_notices::on_flushed(&mut self.parts, outcome.is_ok());
+            return self.poll_output();
+        }
+        Some(output)
     }
 
     /// The next notice. Each [`Output::Lost`] has one.

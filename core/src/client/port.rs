@@ -94,13 +94,13 @@ pub enum Input {
     Unmount,
     /// Time has passed. Spurious ones do nothing.
     Tick,
-/// The master is taking a snapshot of the volume.
-Era {
-/// The addressed session.
-session: crate::ids::SessionId,
-/// The required action.
-notice: crate::snapshot::EraNotice,
-},
+    /// The master is taking a snapshot of the volume.
+    Era {
+        /// The addressed session.
+        session: crate::ids::SessionId,
+        /// The required action.
+        notice: crate::snapshot::EraNotice,
+    },
 }
 
 /// What a client wants done.

@@ -14,8 +14,9 @@ use crate::ids::{Renewal, SessionId};
 use crate::limits::{CLOCK_DRIFT_PPM, REQUEST_DEADLINE, SESSION_RENEWAL, SESSION_TERM};
 use crate::place::Ino;
 use crate::planted;
+use crate::schema::admin;
 use crate::schema::handover::SessionRecord;
-use crate::schema::admin;use crate::snapshot::{SnapshotReply, SnapshotRequest, VolumeEra};
+use crate::snapshot::{SnapshotReply, SnapshotRequest, VolumeEra};
 use crate::time::Instant;
 use crate::vfs::FsStats;
 
@@ -30,8 +31,9 @@ enum Purpose {
     Close,
     Map,
     Stats(TaskId),
-/// Makes this session a holder of the mounted snapshot.
-Pin(SessionId), }
+    /// Makes this session a holder of the mounted snapshot.
+    Pin(SessionId),
+}
 
 /// An open session.
 #[derive(Clone, Copy, Debug)]
@@ -71,8 +73,8 @@ pub(super) struct Session {
     map_version: u64,
     /// The root of the mounted volume, once the first session has opened.
     root: Option<Ino>,
-/// The last session that became a holder of the mounted snapshot.
-pinned: Option<SessionId>,
+    /// The last session that became a holder of the mounted snapshot.
+    pinned: Option<SessionId>,
 }
 
 impl Session {
@@ -87,7 +89,8 @@ impl Session {
             map_wanted: true,
             low_on_space: true,
             map_version: 0,
-            root: None,pinned: None,
+            root: None,
+            pinned: None,
         }
     }
 
@@ -146,12 +149,15 @@ impl Session {
                 );
             }
             Stage::Open(live) => {
-if let Some(name) = env.era.snapshot().filter(|_| self.pinned != Some(live.id)) {
-let mount = SnapshotRequest::Mount { session: live.id, name: name.into() };
-let request = MasterRequest::Operator(admin::Request::Snapshot(mount));
-self.send_once(env, Purpose::Pin(live.id), request);
-}
-if now >= self.renew_at {
+                if let Some(name) = env.era.snapshot().filter(|_| self.pinned != Some(live.id)) {
+                    let mount = SnapshotRequest::Mount {
+                        session: live.id,
+                        name: name.into(),
+                    };
+                    let request = MasterRequest::Operator(admin::Request::Snapshot(mount));
+                    self.send_once(env, Purpose::Pin(live.id), request);
+                }
+                if now >= self.renew_at {
                     self.renew_at = now + SESSION_RENEWAL;
                     self.send_once(
                         env,
@@ -232,7 +238,9 @@ if now >= self.renew_at {
                 self.renew_at = again;
                 env.timers.set(again, Wake::Session);
             }
-            Purpose::Open | Purpose::Close | Purpose::Map | Purpose::Pin(_) => env.timers.set(again, Wake::Session),
+            Purpose::Open | Purpose::Close | Purpose::Map | Purpose::Pin(_) => {
+                env.timers.set(again, Wake::Session)
+            }
         }
     }
 
@@ -258,13 +266,20 @@ if now >= self.renew_at {
                     },
                 );
             }
-            MasterReply::OpenedInEra { session: id, renewal, root, era } => {
-let event = self.on_opened(env, Live { id, renewal, root })?;
-env.era.enter(era);
-return Some(event);
-}
-MasterReply::Operator(admin::Answer::Snapshot(SnapshotReply::Snapshot(found))) => { return self.on_pinned(env, purpose, found.ok().map(|it| it.id)); }
-MasterReply::Renewed {
+            MasterReply::OpenedInEra {
+                session: id,
+                renewal,
+                root,
+                era,
+            } => {
+                let event = self.on_opened(env, Live { id, renewal, root })?;
+                env.era.enter(era);
+                return Some(event);
+            }
+            MasterReply::Operator(admin::Answer::Snapshot(SnapshotReply::Snapshot(found))) => {
+                return self.on_pinned(env, purpose, found.ok().map(|it| it.id));
+            }
+            MasterReply::Renewed {
                 renewal,
                 map,
                 low_on_space,
@@ -332,22 +347,37 @@ MasterReply::Renewed {
         Some(SessionEvent::Opened { root: live.root })
     }
 
-    fn on_pinned(&mut self, env: &mut Env, purpose: Purpose, found: Option<VolumeEra>) -> Option<SessionEvent> {
-let live = self.live().filter(|live| purpose == Purpose::Pin(live.id))?;
-if !found.is_some_and(|id| env.era.resolve(id)) {
-self.stage = self.root.map_or(Stage::Gone, |_| Stage::Denied);
-self.send(env, Purpose::Close, MasterRequest::CloseSession { session: live.id });
-self.in_flight.retain(|_, (purpose, _)| *purpose != Purpose::Close);
-let volume = alloc::format!("{}@{}", env.config.volume, env.era.snapshot()?).into_bytes();
-env.out.push_back(Output::Refused { volume });
-return None;
-}
-self.pinned = Some(live.id);
-if self.root.replace(live.root).is_none() { env.out.push_back(Output::Mounted { root: live.root }); }
-Some(SessionEvent::Reconfirmed)
-}
+    fn on_pinned(
+        &mut self,
+        env: &mut Env,
+        purpose: Purpose,
+        found: Option<VolumeEra>,
+    ) -> Option<SessionEvent> {
+        let live = self
+            .live()
+            .filter(|live| purpose == Purpose::Pin(live.id))?;
+        if !found.is_some_and(|id| env.era.resolve(id)) {
+            self.stage = self.root.map_or(Stage::Gone, |_| Stage::Denied);
+            self.send(
+                env,
+                Purpose::Close,
+                MasterRequest::CloseSession { session: live.id },
+            );
+            self.in_flight
+                .retain(|_, (purpose, _)| *purpose != Purpose::Close);
+            let volume =
+                alloc::format!("{}@{}", env.config.volume, env.era.snapshot()?).into_bytes();
+            env.out.push_back(Output::Refused { volume });
+            return None;
+        }
+        self.pinned = Some(live.id);
+        if self.root.replace(live.root).is_none() {
+            env.out.push_back(Output::Mounted { root: live.root });
+        }
+        Some(SessionEvent::Reconfirmed)
+    }
 
-/// Discards the open session so that a new one is opened. Returns false if none was open.
+    /// Discards the open session so that a new one is opened. Returns false if none was open.
     pub(super) fn reset(&mut self, env: &mut Env) -> bool {
         if !matches!(self.stage, Stage::Open(_)) {
             return false;

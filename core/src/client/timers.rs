@@ -18,7 +18,8 @@ pub(super) enum Wake {
     Probe(GroupId),
     Task(TaskId),
     File(Ino),
-    Deferred,Era,
+    Deferred,
+    Era,
 }
 
 impl Wake {
@@ -30,7 +31,8 @@ impl Wake {
             Self::Probe(_) => "leader probe",
             Self::Task(_) => "pause",
             Self::File(_) => "write-back",
-            Self::Deferred => "deferred metadata",Self::Era => "snapshot hold",
+            Self::Deferred => "deferred metadata",
+            Self::Era => "snapshot hold",
         }
     }
 }

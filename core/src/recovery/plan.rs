@@ -122,14 +122,16 @@ pub fn plan(inventories: &[Inventory], root: Ino) -> Result<(Plan, Loss), PlanEr
     planner.rebuild(GroupId::MASTER, None, &masters);
     let (empty, mut drafts, mut groups) = (Extract::default(), Vec::new(), Vec::new());
     let mut held = alloc::collections::BTreeSet::new();
-    let mut eras = super::snapshots::Eras::default();let summaries: Vec<_> = all.iter().map(|it| it.summary).collect();
+    let mut eras = super::snapshots::Eras::default();
+    let summaries: Vec<_> = all.iter().map(|it| it.summary).collect();
     for space in [Space::Meta, Space::Data] {
         for tile in tiles(space, &summaries) {
             let sources: Vec<_> = tile.sources.iter().map(|index| all[*index]).collect();
             let (group, descriptor) = planner.region(space, tile.places, &sources);
             let extract = sources.first().map_or(&empty, |it| it.extract);
             held.extend(super::volumes::held_by(extract)?);
-            eras.add(extract)?;drafts.push(Draft::new(descriptor, extract));
+            eras.add(extract)?;
+            drafts.push(Draft::new(descriptor, extract));
             groups.push(group);
         }
     }
@@ -156,7 +158,8 @@ pub fn plan(inventories: &[Inventory], root: Ino) -> Result<(Plan, Loss), PlanEr
             .map(Draft::into_edits)
             .unwrap_or_default();
     }
-    eras.reconcile(&mut state.snapshots, repairs.last_change);master::record_event(&mut state, old.header.cluster, repairs.last_change);
+    eras.reconcile(&mut state.snapshots, repairs.last_change);
+    master::record_event(&mut state, old.header.cluster, repairs.last_change);
     let mut nodes: BTreeMap<_, _> = survivors
         .iter()
         .flat_map(|it| it.addresses.clone())

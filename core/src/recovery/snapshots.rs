@@ -33,9 +33,22 @@ impl Eras {
             let first_unknown = table.era_for_new_session();
             let newest = known.newest_before(known.era);
             let possible = core::iter::successors(newest, |era: &Era| known.newest_before(*era));
-            for era in possible.take_while(|era| *era >= first_unknown).take(SNAPSHOTS_MAX) {
+            for era in possible
+                .take_while(|era| *era >= first_unknown)
+                .take(SNAPSHOTS_MAX)
+            {
                 let (id, name) = (VolumeEra { volume, era }, format!("recovered-{}", era.0));
-                table.snapshots.insert(era, SnapshotInfo { id, name, created, nonce: 0, is_temporary: false, holders: BTreeSet::new() });
+                table.snapshots.insert(
+                    era,
+                    SnapshotInfo {
+                        id,
+                        name,
+                        created,
+                        nonce: 0,
+                        is_temporary: false,
+                        holders: BTreeSet::new(),
+                    },
+                );
             }
             // All sessions have ended, so no mount is in an earlier era.
             table.era = table.era.max(known.era);
@@ -58,15 +71,35 @@ mod tests {
     #[test]
     fn a_lost_catalog_is_rebuilt_from_the_regions() {
         let volume = VolumeId::DEFAULT;
-        let (mut swept, mut ahead, mut eras) = (MemKv::default(), MemKv::default(), Eras::default());
-        era::learn(&mut swept, volume, &SnapshotList { revision: 7, until: Era(4), kept: [Era(1)].into() }).unwrap();
-        era::raise(&mut ahead, VolumeEra { volume, era: Era(6) }).unwrap();
+        let (mut swept, mut ahead, mut eras) =
+            (MemKv::default(), MemKv::default(), Eras::default());
+        era::learn(
+            &mut swept,
+            volume,
+            &SnapshotList {
+                revision: 7,
+                until: Era(4),
+                kept: [Era(1)].into(),
+            },
+        )
+        .unwrap();
+        era::raise(
+            &mut ahead,
+            VolumeEra {
+                volume,
+                era: Era(6),
+            },
+        )
+        .unwrap();
         eras.add(&swept).unwrap();
         eras.add(&ahead).unwrap();
         let mut catalog = SnapshotCatalog::default();
         eras.reconcile(&mut catalog, Timestamp::default());
         let names: Vec<_> = catalog.snapshots().map(|it| it.name.as_str()).collect();
         assert_eq!(names, ["recovered-1", "recovered-4", "recovered-5"]);
-        assert_eq!((catalog.table(volume).era, catalog.table(volume).revision), (Era(6), 8));
+        assert_eq!(
+            (catalog.table(volume).era, catalog.table(volume).revision),
+            (Era(6), 8)
+        );
     }
 }

@@ -43,17 +43,20 @@ pub(super) fn check(
         return Ok(Verdict::Respond(Answer::Refused(Refusal::SessionEnded)));
     }
     if let RequestBody::InEra(era, body) | RequestBody::AtSnapshot(era, body) = &request.body {
-let plain = Request { header: request.header.clone(), body: (**body).clone() };
-return Ok(match request.body.snapshot() {
-_ if is_foreign(rights, era.volume) => deny(&plain, FsError::Access),
-// The read itself is confined to the snapshot's volume.
-Some(_) if requirement(body).0 == Access::Read => Verdict::Allow,
-Some(_) => deny(&plain, FsError::NotPermitted),
-None if rights.read_only => deny(&plain, FsError::ReadOnly),
-None => check(state, rights, &plain)?,
-});
-}
-match requirement(&request.body) {
+        let plain = Request {
+            header: request.header.clone(),
+            body: (**body).clone(),
+        };
+        return Ok(match request.body.snapshot() {
+            _ if is_foreign(rights, era.volume) => deny(&plain, FsError::Access),
+            // The read itself is confined to the snapshot's volume.
+            Some(_) if requirement(body).0 == Access::Read => Verdict::Allow,
+            Some(_) => deny(&plain, FsError::NotPermitted),
+            None if rights.read_only => deny(&plain, FsError::ReadOnly),
+            None => check(state, rights, &plain)?,
+        });
+    }
+    match requirement(&request.body) {
         (Access::Cluster, _) => Ok(deny(request, FsError::NotPermitted)),
         (Access::Write, _) if rights.read_only && !planted!("read_only_token_writes") => {
             Ok(deny(request, FsError::ReadOnly))

@@ -55,12 +55,20 @@ pub fn of(state: &dyn KvRead, volume: VolumeId) -> Result<RegionEra, KvError> {
 }
 
 /// The first `limit` records.
-pub(crate) fn list(state: &dyn KvRead, limit: usize) -> Result<Vec<(VolumeId, RegionEra)>, KvError> {
+pub(crate) fn list(
+    state: &dyn KvRead,
+    limit: usize,
+) -> Result<Vec<(VolumeId, RegionEra)>, KvError> {
     let (from, to) = key::all_of(Kind::Era);
     let mut records = Vec::new();
     for (key, value) in state.scan(&from, &to, limit)? {
-        let id = key.last_chunk().ok_or_else(|| KvError::Corrupt("truncated era key".into()))?;
-        records.push((VolumeId(u32::from_be_bytes(*id)), RegionEra::from_stored(&value)?));
+        let id = key
+            .last_chunk()
+            .ok_or_else(|| KvError::Corrupt("truncated era key".into()))?;
+        records.push((
+            VolumeId(u32::from_be_bytes(*id)),
+            RegionEra::from_stored(&value)?,
+        ));
     }
     Ok(records)
 }
@@ -74,7 +82,14 @@ pub fn raise(state: &mut dyn Kv, to: VolumeEra) -> Result<(), KvError> {
     if known.era >= to.era {
         return Ok(());
     }
-    record::write(state, &key::era(to.volume), &RegionEra { era: to.era, ..known })
+    record::write(
+        state,
+        &key::era(to.volume),
+        &RegionEra {
+            era: to.era,
+            ..known
+        },
+    )
 }
 
 /// Stores a volume's list, unless the region has a newer one.
@@ -86,7 +101,14 @@ pub fn learn(state: &mut dyn Kv, volume: VolumeId, list: &SnapshotList) -> Resul
     if (known.list.revision, known.list.until) >= (list.revision, list.until) {
         return Ok(());
     }
-    record::write(state, &key::era(volume), &RegionEra { era: known.era, list: list.clone() })
+    record::write(
+        state,
+        &key::era(volume),
+        &RegionEra {
+            era: known.era,
+            list: list.clone(),
+        },
+    )
 }
 
 /// A transaction that must finish before the era rises, because all its steps belong to one era.
@@ -119,5 +141,7 @@ fn volume_of_step(state: &dyn KvRead, step: &Step) -> Result<Option<VolumeId>, K
     if let Step::Create { volume, .. } | Step::RenameLock { volume } = step {
         return Ok(Some(*volume));
     }
-    step.key().ino().map_or(Ok(None), |ino| volume_of(state, ino))
+    step.key()
+        .ino()
+        .map_or(Ok(None), |ino| volume_of(state, ino))
 }

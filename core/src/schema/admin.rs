@@ -22,8 +22,8 @@ pub enum Request {
     Token(super::security::TokenRequest),
     /// A request about mirrors. Level 6.
     Mirror(super::mirror::MirrorRequest),
-/// A request about snapshots. Level 6.
-Snapshot(super::snapshot::SnapshotRequest),
+    /// A request about snapshots. Level 6.
+    Snapshot(super::snapshot::SnapshotRequest),
 }
 
 /// An idempotent admin command.
@@ -77,8 +77,8 @@ pub enum Answer {
     Token(super::security::TokenResponse),
     /// The response to [`Request::Mirror`].
     Mirror(super::mirror::MirrorReply),
-/// The response to [`Request::Snapshot`].
-Snapshot(super::snapshot::SnapshotReply),
+    /// The response to [`Request::Snapshot`].
+    Snapshot(super::snapshot::SnapshotReply),
 }
 
 /// The category of an event.

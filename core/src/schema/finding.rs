@@ -60,6 +60,12 @@ pub enum Finding {
     WrongVolume { dir: Ino, child: Ino },
     /// Pages that are kept for snapshots are missing, or their checksums do not match.
     SnapshotDataDamaged { chunk: ChunkName },
+    /// A snapshot's metadata violates one of the other invariants.
+    SnapshotDamaged {
+        volume: super::ids::VolumeId,
+        name: String,
+        what: String,
+    },
 }
 
 impl Finding {
@@ -85,6 +91,7 @@ impl Finding {
             Self::SnapshotDataDamaged { .. } => "snapshot-data-damaged",
             Self::ChunkUnclaimed { .. } => "chunk-unclaimed",
             Self::WrongVolume { .. } => "wrong-volume",
+            Self::SnapshotDamaged { .. } => "snapshot-damaged",
             Self::Cycle { .. } => "cycle",
         }
     }
@@ -113,7 +120,7 @@ impl Finding {
             | Self::SnapshotDataDamaged { chunk }
             | Self::ChunkUnclaimed { chunk } => alloc::vec![chunk.ino],
             Self::Cycle { dirs } => dirs.clone(),
-            Self::Undecodable { .. } => Vec::new(),
+            Self::SnapshotDamaged { .. } | Self::Undecodable { .. } => Vec::new(),
         }
     }
 }
@@ -167,6 +174,9 @@ impl fmt::Display for Finding {
                 f,
                 "{child:?} is named in {dir:?}, which is in another volume"
             ),
+            Self::SnapshotDamaged { volume, name, what } => {
+                write!(f, "snapshot {name} of volume {volume}: {what}")
+            }
             Self::NoFragment { dir } => write!(f, "directory {dir:?} has entries but no fragment"),
             Self::Forgotten { ino } => {
                 write!(f, "{ino:?} has no name and nobody waits for its end")

@@ -38,9 +38,9 @@ pub(crate) struct ClientRecord {
     pub(crate) latest_time: Timestamp,
     pub(crate) locks: Vec<OwnerRecord>,
     pub(crate) content: ContentRecord,
-/// Version 2 appends it.
-#[serde(skip)]
-pub(crate) era: EraRecord,
+    /// Version 2 appends it.
+    #[serde(skip)]
+    pub(crate) era: EraRecord,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -251,8 +251,8 @@ pub enum Entry {
     Token(super::security::TokenEntry),
     /// A change to the mirror registry. Level 6.
     Mirror(super::mirror::MirrorEntry),
-/// A change to the catalog of snapshots. Level 6.
-Snapshot(super::snapshot::SnapshotEntry),
+    /// A change to the catalog of snapshots. Level 6.
+    Snapshot(super::snapshot::SnapshotEntry),
 }
 
 impl Entry {
@@ -314,6 +314,6 @@ pub enum Reply {
     Removed,
     /// The result of [`Entry::Volume`].
     VolumeChanged(Result<(VolumeId, super::volume::VolumeRecord), super::volume::VolumeError>),
-/// The result of [`Entry::Snapshot`].
-Snapshot(Result<(), super::snapshot::SnapshotError>),
+    /// The result of [`Entry::Snapshot`].
+    Snapshot(Result<(), super::snapshot::SnapshotError>),
 }

@@ -136,15 +136,15 @@ pub enum MasterReply {
     Removed,
     /// The response to an admin request.
     Operator(admin::Answer),
-/// [`Self::Opened`] for a writable session of a volume that has left its first era. Level 6.
-OpenedInEra {
-/// The new session's ID.
-session: SessionId,
-/// Its first renewal number.
-renewal: Renewal,
-/// The root of its volume.
-root: Ino,
-/// The stamp for its changes.
-era: super::snapshot::VolumeEra,
-},
+    /// [`Self::Opened`] for a writable session of a volume that has left its first era. Level 6.
+    OpenedInEra {
+        /// The new session's ID.
+        session: SessionId,
+        /// Its first renewal number.
+        renewal: Renewal,
+        /// The root of its volume.
+        root: Ino,
+        /// The stamp for its changes.
+        era: super::snapshot::VolumeEra,
+    },
 }

@@ -149,6 +149,6 @@ pub enum Piece {
     VolumeSettings(VolumeId, super::volume::VolumeSettings),
     /// A mirror. Level 6.
     Mirror(super::mirror::MirrorKey, super::mirror::MirrorRecord),
-/// A volume's snapshots. Level 6.
-Snapshots(VolumeId, super::snapshot::SnapshotTable),
+    /// A volume's snapshots. Level 6.
+    Snapshots(VolumeId, super::snapshot::SnapshotTable),
 }

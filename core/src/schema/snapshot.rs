@@ -11,7 +11,9 @@ use super::ids::{SessionId, VolumeId};
 use super::time::Timestamp;
 
 /// A period in a volume's history. Each attempt at a snapshot ends one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct Era(pub u64);
 
 impl Era {
@@ -35,7 +37,10 @@ impl VolumeEra {
     /// The volume's following era.
     #[must_use]
     pub const fn next(self) -> Self {
-        Self { era: self.era.next(), ..self }
+        Self {
+            era: self.era.next(),
+            ..self
+        }
     }
 }
 
@@ -171,9 +176,15 @@ pub enum SnapshotRequest {
     /// Finds a snapshot of the session's volume, and makes the session a holder.
     Mount { session: SessionId, name: String },
     /// Acknowledges a notice. `ok` is false if the mount's hold ended early.
-    Ack { session: SessionId, notice: EraNotice, ok: bool },
+    Ack {
+        session: SessionId,
+        notice: EraNotice,
+        ok: bool,
+    },
     /// The eras that a token may name.
     Eras(VolumeId),
+    /// So many of the newest named snapshots of all volumes.
+    Newest(u8),
 }
 
 /// The response to a [`SnapshotRequest`].
@@ -196,7 +207,9 @@ pub enum SnapshotReply {
 #[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum SnapshotError {
     /// The name breaks the naming rule.
-    #[error("a snapshot name has 1 to 255 characters: an ASCII letter or digit, then letters, digits, '_', '.' or '-'")]
+    #[error(
+        "a snapshot name has 1 to 255 characters: an ASCII letter or digit, then letters, digits, '_', '.' or '-'"
+    )]
     InvalidName,
     /// No snapshot has this name.
     #[error("the volume has no snapshot {0}; see `polyfs snapshot list`")]
@@ -222,9 +235,13 @@ pub enum SnapshotError {
     #[error("no snapshot was taken: the mounts on {} did not write back or respond in time; check them and `polyfs status`, then retry", .0.join(", "))]
     Unresponsive(Vec<String>),
     /// The cluster's feature level is too low.
-    #[error("snapshots need feature level 6; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)")]
+    #[error(
+        "snapshots need feature level 6; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
+    )]
     Unsupported,
     /// The outcome is unknown.
-    #[error("the cluster is unavailable; run `polyfs status` for the cause. It is safe to retry this command")]
+    #[error(
+        "the cluster is unavailable; run `polyfs status` for the cause. It is safe to retry this command"
+    )]
     Unavailable,
 }

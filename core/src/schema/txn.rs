@@ -149,8 +149,12 @@ pub enum TxnRequest {
     /// Asks the coordinator for the outcome, on behalf of a request that an intent blocks. With `abort_if_old`, it aborts a
     /// transaction older than `limits::INTENT_LIFE`.
     Outcome { txn: TxnId, abort_if_old: bool },
-/// [`Self::Prepare`] from a coordinator that has left the volume's first era. Level 6.
-PrepareInEra { txn: TxnId, steps: Vec<Step>, era: VolumeEra },
+    /// [`Self::Prepare`] from a coordinator that has left the volume's first era. Level 6.
+    PrepareInEra {
+        txn: TxnId,
+        steps: Vec<Step>,
+        era: VolumeEra,
+    },
 }
 
 /// How a transaction ended.
@@ -179,8 +183,8 @@ pub enum TxnReply {
     Undecided,
     /// The decision. An unknown transaction is reported as aborted.
     Decided(Decision),
-/// The participant is in this later era. The coordinator must abort, and enter it too. Level 6.
-LaterEra(VolumeEra),
+    /// The participant is in this later era. The coordinator must abort, and enter it too. Level 6.
+    LaterEra(VolumeEra),
 }
 
 /// The coordinator's record of a transaction, kept until every participant has confirmed a commit.

@@ -157,17 +157,19 @@ pub enum VolumeAction {
     PurgeInodes(BTreeSet<VolumeId>, Vec<u8>),
     /// Replaces a client's operation and records EDQUOT in its slot, so that a late duplicate is refused too.
     RefuseOverQuota,
-/// Raises a volume's era, in a region of either space. Level 6.
-RaiseEra(VolumeEra),
-/// In a region of either space: raises these eras, stores their volumes' lists, and deletes a batch of versions that no
-/// snapshot reads, from a cursor on. Returns the next cursor, if there is more. Level 6.
-SweepOld(Vec<(VolumeEra, SnapshotList)>, Vec<u8>),
+    /// Raises a volume's era, in a region of either space. Level 6.
+    RaiseEra(VolumeEra),
+    /// In a region of either space: raises these eras, stores their volumes' lists, and deletes a batch of versions that no
+    /// snapshot reads, from a cursor on. Returns the next cursor, if there is more. Level 6.
+    SweepOld(Vec<(VolumeEra, SnapshotList)>, Vec<u8>),
 }
 
 impl VolumeAction {
-/// Whether it concerns snapshots, and therefore data regions too.
-#[must_use]
-pub const fn is_for_snapshots(&self) -> bool { matches!(self, Self::RaiseEra(_) | Self::SweepOld(..)) }
+    /// Whether it concerns snapshots, and therefore data regions too.
+    #[must_use]
+    pub const fn is_for_snapshots(&self) -> bool {
+        matches!(self, Self::RaiseEra(_) | Self::SweepOld(..))
+    }
 }
 
 /// A request to the master.

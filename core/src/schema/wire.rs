@@ -126,13 +126,13 @@ pub enum Message<R: RaftTypes> {
     Alerts(Alerts),
     /// Region requests with extensible headers. Sent only if both ends support level 4.
     Batch(Vec<BatchedRequest>),
-/// The master is taking a snapshot. Level 6.
-Era {
-/// The addressed session.
-session: SessionId,
-/// The required action.
-notice: super::snapshot::EraNotice,
-},
+    /// The master is taking a snapshot. Level 6.
+    Era {
+        /// The addressed session.
+        session: SessionId,
+        /// The required action.
+        notice: super::snapshot::EraNotice,
+    },
 }
 
 impl<R: RaftTypes> Message<R> {

@@ -6,7 +6,10 @@ use alloc::vec::Vec;
 
 use crate::ids::VolumeId;
 use crate::planted;
-use crate::schema::snapshot::{Era, Holder, NewSnapshot, SnapshotEntry, SnapshotError, SnapshotInfo, SnapshotList, SnapshotTable, VolumeEra};
+use crate::schema::snapshot::{
+    Era, Holder, NewSnapshot, SnapshotEntry, SnapshotError, SnapshotInfo, SnapshotList,
+    SnapshotTable, VolumeEra,
+};
 use crate::time::Timestamp;
 use crate::volume::check_name;
 
@@ -14,7 +17,14 @@ use crate::volume::check_name;
 pub const SNAPSHOTS_MAX: usize = 1024;
 
 static EMPTY: SnapshotTable = SnapshotTable {
-    era: Era(0), floor: Era(0), attempt: None, snapshots: BTreeMap::new(), revision: 0, urgent: 0, swept: 0, is_purged: false,
+    era: Era(0),
+    floor: Era(0),
+    attempt: None,
+    snapshots: BTreeMap::new(),
+    revision: 0,
+    urgent: 0,
+    swept: 0,
+    is_purged: false,
 };
 
 impl SnapshotTable {
@@ -33,7 +43,10 @@ impl SnapshotTable {
     /// The result of a request for a snapshot, if it has succeeded already or cannot succeed.
     #[must_use]
     pub fn outcome(&self, new: &NewSnapshot) -> Option<Result<SnapshotInfo, SnapshotError>> {
-        let alike = self.snapshots.values().filter(|it| it.is_temporary == new.is_temporary);
+        let alike = self
+            .snapshots
+            .values()
+            .filter(|it| it.is_temporary == new.is_temporary);
         Some(match self.named(&new.name) {
             Some(found) if found.nonce == new.nonce => Ok(found.clone()),
             Some(_) => Err(SnapshotError::Exists(new.name.clone())),
@@ -46,7 +59,11 @@ impl SnapshotTable {
     /// The list for regions.
     #[must_use]
     pub fn list(&self) -> SnapshotList {
-        SnapshotList { revision: self.revision, until: self.era_for_new_session(), kept: self.snapshots.keys().copied().collect() }
+        SnapshotList {
+            revision: self.revision,
+            until: self.era_for_new_session(),
+            kept: self.snapshots.keys().copied().collect(),
+        }
     }
 
     /// Whether all regions have swept since the last removal.
@@ -73,17 +90,38 @@ impl SnapshotTable {
         if self.outcome(&new).is_some() {
             return self.abort();
         }
-        let NewSnapshot { volume, name, nonce, is_temporary } = new;
-        let id = VolumeEra { volume, era: self.era_for_new_session() };
+        let NewSnapshot {
+            volume,
+            name,
+            nonce,
+            is_temporary,
+        } = new;
+        let id = VolumeEra {
+            volume,
+            era: self.era_for_new_session(),
+        };
         let holders = BTreeSet::new();
-        self.snapshots.insert(id.era, SnapshotInfo { id, name, created, nonce, is_temporary, holders });
+        self.snapshots.insert(
+            id.era,
+            SnapshotInfo {
+                id,
+                name,
+                created,
+                nonce,
+                is_temporary,
+                holders,
+            },
+        );
         (self.attempt, self.floor) = (None, self.era);
     }
 
     fn remove(&mut self, era: Era) -> Result<(), SnapshotError> {
         if let Some(used) = self.snapshots.get(&era).filter(|it| !it.holders.is_empty()) {
             // Hosts are not replicated: the master that responds adds them.
-            return Err(SnapshotError::InUse { name: used.name.clone(), users: Vec::new() });
+            return Err(SnapshotError::InUse {
+                name: used.name.clone(),
+                users: Vec::new(),
+            });
         }
         if let Some(removed) = self.snapshots.remove(&era) {
             self.request_sweep(!removed.is_temporary);
@@ -162,12 +200,16 @@ impl SnapshotCatalog {
     }
 
     fn attempting(&mut self, volume: VolumeId, attempt: u64) -> Option<&mut SnapshotTable> {
-        self.0.get_mut(&volume).filter(|it| it.attempt == Some(attempt))
+        self.0
+            .get_mut(&volume)
+            .filter(|it| it.attempt == Some(attempt))
     }
 
     /// A writable session was opened. It missed the hold of a running attempt, which therefore aborts.
     pub fn session_opened(&mut self, volume: VolumeId) {
-        if let Some(table) = self.0.get_mut(&volume) && !planted!("snapshot_misses_new_session") {
+        if let Some(table) = self.0.get_mut(&volume)
+            && !planted!("snapshot_misses_new_session")
+        {
             table.abort();
         }
     }
@@ -177,7 +219,10 @@ impl SnapshotCatalog {
     /// # Errors
     /// If there is no such snapshot.
     pub fn pin(&mut self, id: VolumeEra, holder: Holder) -> Result<(), SnapshotError> {
-        let found = self.0.get_mut(&id.volume).and_then(|it| it.snapshots.get_mut(&id.era));
+        let found = self
+            .0
+            .get_mut(&id.volume)
+            .and_then(|it| it.snapshots.get_mut(&id.era));
         let missing = || SnapshotError::NotFound(format!("with ID {}", id.era.0));
         found.ok_or_else(missing)?.holders.insert(holder);
         Ok(())
@@ -186,7 +231,10 @@ impl SnapshotCatalog {
     /// The snapshots that have this holder.
     #[must_use]
     pub fn pinned_by(&self, holder: Holder) -> Vec<VolumeEra> {
-        self.snapshots().filter(|it| it.holders.contains(&holder)).map(|it| it.id).collect()
+        self.snapshots()
+            .filter(|it| it.holders.contains(&holder))
+            .map(|it| it.id)
+            .collect()
     }
 
     /// Drops every holder for which `keep` is false.
@@ -207,6 +255,7 @@ impl SnapshotCatalog {
                 table.request_sweep(true);
             }
         }
-        self.0.retain(|_, it| !(it.is_purged && it.snapshots.is_empty() && it.is_swept()));
+        self.0
+            .retain(|_, it| !(it.is_purged && it.snapshots.is_empty() && it.is_swept()));
     }
 }

@@ -13,7 +13,9 @@ use super::catalog::SnapshotCatalog;
 use crate::ids::SessionId;
 use crate::limits::ERA_HOLD;
 use crate::planted;
-use crate::schema::snapshot::{EraNotice, NewSnapshot, SnapshotEntry, SnapshotError, SnapshotInfo, SnapshotTable, VolumeEra};
+use crate::schema::snapshot::{
+    EraNotice, NewSnapshot, SnapshotEntry, SnapshotError, SnapshotInfo, SnapshotTable, VolumeEra,
+};
 use crate::time::Instant;
 
 /// A snapshot fails after this long. It covers a failover, a dead mount's session and write-back over a slow link.
@@ -62,7 +64,17 @@ impl Cut {
     /// Starts a snapshot. `seed` must be random.
     #[must_use]
     pub const fn new(new: NewSnapshot, seed: u64, now: Instant) -> Self {
-        Self { new, attempt: seed, stage: Stage::Flush, members: BTreeSet::new(), acked: BTreeSet::new(), is_broken: false, started: now, stage_started: now, send_at: now }
+        Self {
+            new,
+            attempt: seed,
+            stage: Stage::Flush,
+            members: BTreeSet::new(),
+            acked: BTreeSet::new(),
+            is_broken: false,
+            started: now,
+            stage_started: now,
+            send_at: now,
+        }
     }
 
     /// Its arguments.
@@ -85,7 +97,12 @@ impl Cut {
     }
 
     /// Advances as far as possible. `writers` are the volume's sessions that may still change it, in the same state as `catalog`.
-    pub fn step(&mut self, now: Instant, catalog: &SnapshotCatalog, writers: &BTreeSet<SessionId>) -> Vec<CutAction> {
+    pub fn step(
+        &mut self,
+        now: Instant,
+        catalog: &SnapshotCatalog,
+        writers: &BTreeSet<SessionId>,
+    ) -> Vec<CutAction> {
         let table = catalog.table(self.new.volume);
         if let Some(result) = table.outcome(&self.new) {
             return [CutAction::Done(result)].into();
@@ -98,24 +115,35 @@ impl Cut {
             self.enter(now, next);
         }
         if matches!(self.stage, Stage::Flush) && now.since(self.started) >= CUT_TIMEOUT {
-            actions.push(CutAction::Done(Err(SnapshotError::Unresponsive(Vec::new()))));
+            actions.push(CutAction::Done(Err(
+                SnapshotError::Unresponsive(Vec::new()),
+            )));
         } else if now >= self.send_at {
             self.send_at = now + REPEAT;
             actions.extend(self.entry().map(CutAction::Propose));
             if let Some(notice) = self.notice() {
-                actions.extend(self.awaited().map(|session| CutAction::Notify(session, notice)));
+                actions.extend(
+                    self.awaited()
+                        .map(|session| CutAction::Notify(session, notice)),
+                );
             }
         }
         actions
     }
 
-    fn restart_if_failed(&mut self, now: Instant, table: &SnapshotTable, writers: &BTreeSet<SessionId>) -> Vec<CutAction> {
+    fn restart_if_failed(
+        &mut self,
+        now: Instant,
+        table: &SnapshotTable,
+        writers: &BTreeSet<SessionId>,
+    ) -> Vec<CutAction> {
         let is_current = table.attempt == Some(self.attempt);
         let (id, has_failed) = match self.stage {
             Stage::Flush => return Vec::new(),
             Stage::Begin(id) => (id, table.era != id.era && !is_current),
             Stage::Hold(id) | Stage::Resume(id) => {
-                let is_stuck = now.since(self.stage_started) >= ERA_HOLD || self.awaited().any(|it| !writers.contains(&it));
+                let is_stuck = now.since(self.stage_started) >= ERA_HOLD
+                    || self.awaited().any(|it| !writers.contains(&it));
                 (id, !is_current || self.is_broken || is_stuck)
             }
             Stage::Commit(id) => (id, !is_current),
@@ -124,9 +152,17 @@ impl Cut {
             return Vec::new();
         }
         // Another attempt may own this era, and only the owner may end its holds.
-        let held = self.members.iter().filter(|_| !matches!(self.stage, Stage::Begin(_)));
-        let mut actions: Vec<_> = held.map(|it| CutAction::Notify(*it, EraNotice::Resume(id.next()))).collect();
-        actions.push(CutAction::Propose(SnapshotEntry::Abort { volume: id.volume, attempt: self.attempt }));
+        let held = self
+            .members
+            .iter()
+            .filter(|_| !matches!(self.stage, Stage::Begin(_)));
+        let mut actions: Vec<_> = held
+            .map(|it| CutAction::Notify(*it, EraNotice::Resume(id.next())))
+            .collect();
+        actions.push(CutAction::Propose(SnapshotEntry::Abort {
+            volume: id.volume,
+            attempt: self.attempt,
+        }));
         // Writers get at least as much time as the attempt may have cost them.
         let pause = now.since(self.stage_started).min(ERA_HOLD);
         self.enter(now, Stage::Flush);
@@ -137,8 +173,14 @@ impl Cut {
     fn next_stage(&self, table: &SnapshotTable) -> Option<Stage> {
         let all_acked = self.awaited().next().is_none();
         match self.stage {
-            Stage::Flush => (all_acked || planted!("snapshot_skips_flush")).then_some(Stage::Begin(VolumeEra { volume: self.new.volume, era: table.era })),
-            Stage::Begin(id) => (table.attempt == Some(self.attempt) && table.era == id.era.next()).then_some(Stage::Hold(id)),
+            Stage::Flush => {
+                (all_acked || planted!("snapshot_skips_flush")).then_some(Stage::Begin(VolumeEra {
+                    volume: self.new.volume,
+                    era: table.era,
+                }))
+            }
+            Stage::Begin(id) => (table.attempt == Some(self.attempt) && table.era == id.era.next())
+                .then_some(Stage::Hold(id)),
             Stage::Hold(id) => all_acked.then_some(Stage::Resume(id)),
             Stage::Resume(id) => all_acked.then_some(Stage::Commit(id)),
             Stage::Commit(_) => None,
@@ -164,7 +206,10 @@ impl Cut {
         let attempt = self.attempt;
         match self.stage {
             Stage::Begin(id) => Some(SnapshotEntry::Begin { id, attempt }),
-            Stage::Commit(_) => Some(SnapshotEntry::Commit { new: self.new.clone(), attempt }),
+            Stage::Commit(_) => Some(SnapshotEntry::Commit {
+                new: self.new.clone(),
+                attempt,
+            }),
             Stage::Flush | Stage::Hold(_) | Stage::Resume(_) => None,
         }
     }

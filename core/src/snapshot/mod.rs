@@ -5,6 +5,8 @@
 mod catalog;
 mod cut;
 mod sweep;
+#[cfg(test)]
+mod tests;
 
 pub use self::catalog::{SNAPSHOTS_MAX, SnapshotCatalog};
 pub use self::cut::{CUT_TIMEOUT, Cut, CutAction};

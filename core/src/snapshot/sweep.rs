@@ -33,16 +33,30 @@ impl OldSweep {
     pub fn new(catalog: &SnapshotCatalog, volumes: impl IntoIterator<Item = VolumeId>) -> Self {
         let list = |volume| {
             let table = catalog.table(volume);
-            (VolumeEra { volume, era: table.floor }, table.list())
+            (
+                VolumeEra {
+                    volume,
+                    era: table.floor,
+                },
+                table.list(),
+            )
         };
-        Self { lists: volumes.into_iter().map(list).collect(), at: Some((Space::Meta, Place(0))), cursor: Vec::new() }
+        Self {
+            lists: volumes.into_iter().map(list).collect(),
+            at: Some((Space::Meta, Place(0))),
+            cursor: Vec::new(),
+        }
     }
 
     /// The operation to send until it succeeds; `None` at the end.
     #[must_use]
     pub fn operation(&self) -> Option<(Space, VolumeOp)> {
         let (space, place) = self.at?;
-        let lists = if self.cursor.is_empty() { self.lists.clone() } else { Vec::new() };
+        let lists = if self.cursor.is_empty() {
+            self.lists.clone()
+        } else {
+            Vec::new()
+        };
         let action = VolumeAction::SweepOld(lists, self.cursor.clone());
         Some((space, VolumeOp { place, action }))
     }
@@ -64,7 +78,13 @@ impl OldSweep {
     /// The entries to propose at the end.
     #[must_use]
     pub fn entries(&self) -> Vec<SnapshotEntry> {
-        self.lists.iter().map(|(id, list)| SnapshotEntry::Swept { volume: id.volume, revision: list.revision }).collect()
+        self.lists
+            .iter()
+            .map(|(id, list)| SnapshotEntry::Swept {
+                volume: id.volume,
+                revision: list.revision,
+            })
+            .collect()
     }
 }
 
@@ -78,17 +98,30 @@ pub struct Cleanup {
 impl Cleanup {
     /// The removals of abandoned temporary snapshots. Call it about once a second.
     pub fn expired(&mut self, now: Instant, catalog: &SnapshotCatalog) -> Vec<SnapshotEntry> {
-        let unheld = catalog.snapshots().filter(|it| it.is_temporary && it.holders.is_empty());
+        let unheld = catalog
+            .snapshots()
+            .filter(|it| it.is_temporary && it.holders.is_empty());
         track(&mut self.unheld_since, now, unheld.map(|it| it.id));
-        let expired = self.unheld_since.iter().filter(|(_, since)| now.since(**since) >= TEMPORARY_LIFE);
+        let expired = self
+            .unheld_since
+            .iter()
+            .filter(|(_, since)| now.since(**since) >= TEMPORARY_LIFE);
         expired.map(|(id, _)| SnapshotEntry::Remove(*id)).collect()
     }
 
     /// The next sweep, if one is due. Call it about once a second while none runs.
     pub fn next_sweep(&mut self, now: Instant, catalog: &SnapshotCatalog) -> Option<OldSweep> {
         let unswept = catalog.iter().filter(|(_, table)| !table.is_swept());
-        track(&mut self.unswept_since, now, unswept.map(|(volume, _)| volume));
-        let mut waiting: Vec<_> = self.unswept_since.iter().map(|(volume, since)| (*since, *volume)).collect();
+        track(
+            &mut self.unswept_since,
+            now,
+            unswept.map(|(volume, _)| volume),
+        );
+        let mut waiting: Vec<_> = self
+            .unswept_since
+            .iter()
+            .map(|(volume, since)| (*since, *volume))
+            .collect();
         let is_due = |(since, volume): &(Instant, VolumeId)| {
             let table = catalog.table(*volume);
             table.urgent > table.swept || now.since(*since) >= SWEEP_DELAY
@@ -101,11 +134,20 @@ impl Cleanup {
         for (_, volume) in &waiting {
             self.unswept_since.remove(volume);
         }
-        Some(OldSweep::new(catalog, waiting.into_iter().map(|(_, volume)| volume)))
+        Some(OldSweep::new(
+            catalog,
+            waiting.into_iter().map(|(_, volume)| volume),
+        ))
     }
 }
 
 /// Keeps exactly `keys`, each with the time at which it first appeared.
-fn track<K: Ord + Copy>(since: &mut BTreeMap<K, Instant>, now: Instant, keys: impl Iterator<Item = K>) {
-    *since = keys.map(|key| (key, since.get(&key).copied().unwrap_or(now))).collect();
+fn track<K: Ord + Copy>(
+    since: &mut BTreeMap<K, Instant>,
+    now: Instant,
+    keys: impl Iterator<Item = K>,
+) {
+    *since = keys
+        .map(|key| (key, since.get(&key).copied().unwrap_or(now)))
+        .collect();
 }

@@ -12,6 +12,7 @@
 //! than the chunk's.
 
 mod reader;
+mod snapshots;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -241,6 +242,9 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         for chunk in self.reader.verify_old_pages(progress).await? {
             report.findings.push(Finding::SnapshotDataDamaged { chunk });
         }
+        report
+            .findings
+            .extend(snapshots::check(&mut self.reader).await?);
         report.regions = self
             .reader
             .regions()

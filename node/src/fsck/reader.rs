@@ -42,7 +42,9 @@ pub(super) type Record = (Vec<u8>, Vec<u8>);
 
 /// Reads the regions of a cluster.
 pub(super) struct Reader<R: Runtime> {
-    access: Access<R>,
+    pub(super) access: Access<R>,
+    /// Scans read this snapshot instead of the live state.
+    pub(super) snapshot: Option<polyfs_core::snapshot::VolumeEra>,
     lines: Vec<RegionLine>,
     /// The regions that did not respond; `None` if that is an error.
     skipped: Option<Vec<RegionLine>>,
@@ -55,6 +57,7 @@ impl<R: Runtime> Reader<R> {
         let mut reader = Self {
             access,
             lines,
+            snapshot: None,
             skipped: skips.then(Vec::new),
         };
         reader.fetch_map().await?;
@@ -171,6 +174,10 @@ impl<R: Runtime> Reader<R> {
                 aside: Aside::default(),
             };
             let (places, body) = (line.places, body(line.places));
+            let body = match self.snapshot {
+                Some(id) => RequestBody::AtSnapshot(id, body.into()),
+                None => body,
+            };
             let request = Request { header, body };
             let asked = self.access.request_once(target, request, PAGE_DEADLINE);
             match asked.await {

@@ -215,6 +215,16 @@ pub(crate) async fn respond<R: Runtime>(
             perform(master, actions.unwrap_or_default());
             SnapshotReply::Done(Ok(()))
         }
+        SnapshotRequest::Newest(count) => {
+            let mut all: Vec<_> = state
+                .snapshots
+                .snapshots()
+                .filter(|it| !it.is_temporary)
+                .cloned()
+                .collect();
+            all.sort_by_key(|it| it.created);
+            SnapshotReply::List(all.split_off(all.len().saturating_sub(count.into())))
+        }
         SnapshotRequest::Eras(volume) => {
             let table = state.snapshots.table(volume);
             SnapshotReply::Eras {

@@ -44,7 +44,9 @@ pub(in crate::client) fn admit(
     }
     layer.calls.forget_finished(&cx.env.deadlines);
     // A snapshot's sync must not consume an error that a program has yet to receive.
-let answer = if id != crate::client::era::FLUSH_CALL && let Some(error) = take_loss(layer, cx, &call) {
+    let answer = if id != crate::client::era::FLUSH_CALL
+        && let Some(error) = take_loss(layer, cx, &call)
+    {
         Err(Miss::Error(error))
     } else if layer.leases.is_abandoning() && !matches!(call, Call::ReleaseDir { .. }) {
         Err(Miss::Retry)

@@ -57,23 +57,32 @@ pub(in crate::client) struct Delegations {
     last_request: u64,
     /// The number of lock calls after which a delegation is requested.
     threshold: u32,
-/// The locks of a snapshot mount. Regions never see them, because they would apply to the live files.
-private: Option<BTreeMap<Ino, Locks<LockOwner>>>,
+    /// The locks of a snapshot mount. Regions never see them, because they would apply to the live files.
+    private: Option<BTreeMap<Ino, Locks<LockOwner>>>,
 }
 
 impl Delegations {
-/// Runs all lock calls locally from now on, starting with the locks in `held`.
-pub(in crate::client) fn keep_private(&mut self, held: &[OwnerRecord]) {
-let files = self.private.insert(BTreeMap::new());
-for record in held { for range in record.ranges.iter().flatten() {
-// They were held together, so they do not conflict.
-let _ = files.entry(record.ino).or_default().set(record.owner, *range);
-} }
-}
+    /// Runs all lock calls locally from now on, starting with the locks in `held`.
+    pub(in crate::client) fn keep_private(&mut self, held: &[OwnerRecord]) {
+        let files = self.private.insert(BTreeMap::new());
+        for record in held {
+            for range in record.ranges.iter().flatten() {
+                // They were held together, so they do not conflict.
+                let _ = files
+                    .entry(record.ino)
+                    .or_default()
+                    .set(record.owner, *range);
+            }
+        }
+    }
 
     /// Decides where a lock call runs.
     pub(in crate::client) fn route(&mut self, ino: Ino, session_valid: bool) -> LockRoute<'_> {
-        if let Some(files) = &mut self.private { files.retain(|_, locks| locks.iter().next().is_some()); return LockRoute::Local(files.entry(ino).or_default()); }match self.files.get_mut(&ino).map(|file| &mut file.stage) {
+        if let Some(files) = &mut self.private {
+            files.retain(|_, locks| locks.iter().next().is_some());
+            return LockRoute::Local(files.entry(ino).or_default());
+        }
+        match self.files.get_mut(&ino).map(|file| &mut file.stage) {
             Some(Stage::Local { locks, .. })
                 if session_valid || planted!("locks_outlive_session") =>
             {
@@ -257,7 +266,8 @@ impl Default for Delegations {
     fn default() -> Self {
         Self {
             files: BTreeMap::new(),
-            last_request: 0,private: None,
+            last_request: 0,
+            private: None,
             threshold: LOCK_CALLS_ASKED,
         }
     }

@@ -294,7 +294,10 @@ impl Cluster {
                 self.lease_done(header.session, done);
                 Some(Answer::Meta(Ok(MetaReply::Done)))
             }
-            RequestBody::InEra(..) | RequestBody::AtSnapshot(..) => panic!("the mock has no snapshots"),RequestBody::Txn(_) => panic!("a client takes no part in transactions"),
+            RequestBody::InEra(..) | RequestBody::AtSnapshot(..) => {
+                panic!("the mock has no snapshots")
+            }
+            RequestBody::Txn(_) => panic!("a client takes no part in transactions"),
         };
         if let Some(answer) = answer {
             self.sent.push(Sent::Answer(reply_to, answer));

@@ -34,4 +34,5 @@ mod real;
 mod replica_reads;
 mod replicated;
 mod slow_links;
+mod snapshots;
 mod times;

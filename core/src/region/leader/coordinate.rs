@@ -27,7 +27,8 @@ use crate::region::command::{Applied, CommandBody, TxnFailure};
 use crate::region::kv::{KvError, KvRead};
 use crate::region::plan::refusal;
 use crate::region::touch;
-use crate::region::txn as records;use crate::region::{era, volume::boundary};
+use crate::region::txn as records;
+use crate::region::{era, volume::boundary};
 use crate::request::{Answer, Aside, Header, MetaQuery, MetaReply, Refusal, RequestBody, SlotUse};
 use crate::time::{Instant, Now, Timestamp};
 use crate::txn::{Decision, Step, TxnId, TxnReply, TxnRequest};
@@ -97,7 +98,11 @@ impl Leader {
             .op
             .clone()
             .expect("an attempt that begins has its operation");
-        if boundary::volume_of_op(state, &op)?.is_some_and(|it| self.eras.is_raising(it)) { self.pause(now, txn); return Ok(()); }let mut inos = also;
+        if boundary::volume_of_op(state, &op)?.is_some_and(|it| self.eras.is_raising(it)) {
+            self.pause(now, txn);
+            return Ok(());
+        }
+        let mut inos = also;
         inos.extend(touch::by_op(state, &op)?);
         let aside = running.header.aside.clone();
         let command = self.command(now, &running.header, CommandBody::Begin { txn, op });
@@ -167,7 +172,8 @@ impl Leader {
             .op
             .as_ref()
             .filter(|_| record.steps.iter().any(is_lock));
-        running.walks = op.map(walks).unwrap_or_default();running.era = era::of_steps(state, &record.steps)?;
+        running.walks = op.map(walks).unwrap_or_default();
+        running.era = era::of_steps(state, &record.steps)?;
         running.remote = record
             .steps
             .into_iter()
@@ -197,7 +203,10 @@ impl Leader {
             running.pending = by_places.len();
         }
         for (places, steps) in by_places {
-            let request = match self.txns.get(&txn).and_then(|running| running.era) { Some(era) => TxnRequest::PrepareInEra { txn, steps, era }, None => TxnRequest::Prepare { txn, steps }, };
+            let request = match self.txns.get(&txn).and_then(|running| running.era) {
+                Some(era) => TxnRequest::PrepareInEra { txn, steps, era },
+                None => TxnRequest::Prepare { txn, steps },
+            };
             self.ask_txn(Job::Coordinate { txn, stage }, places, request);
         }
     }
@@ -292,7 +301,11 @@ impl Leader {
             return;
         }
         let failure = match answer {
-            Some(TxnReply::Prepared) => None,Some(TxnReply::LaterEra(era)) => { self.eras.request(now.mono, era); Some(TxnFailure::Conflict) }
+            Some(TxnReply::Prepared) => None,
+            Some(TxnReply::LaterEra(era)) => {
+                self.eras.request(now.mono, era);
+                Some(TxnFailure::Conflict)
+            }
             Some(TxnReply::Failed(error)) => Some(TxnFailure::Error(error)),
             Some(TxnReply::Changed) => Some(TxnFailure::Changed),
             Some(
@@ -579,7 +592,9 @@ impl Leader {
         request: TxnRequest,
     ) -> Result<(), KvError> {
         let body = match request {
-            TxnRequest::Prepare { txn, steps } | TxnRequest::PrepareInEra { txn, steps, .. } => CommandBody::Prepare { txn, steps },
+            TxnRequest::Prepare { txn, steps } | TxnRequest::PrepareInEra { txn, steps, .. } => {
+                CommandBody::Prepare { txn, steps }
+            }
             TxnRequest::Finish {
                 txn,
                 decision,
@@ -705,7 +720,8 @@ impl Leader {
                 TxnReply::Prepared
                 | TxnReply::Failed(_)
                 | TxnReply::Changed
-                | TxnReply::Conflict(_) | TxnReply::LaterEra(_)
+                | TxnReply::Conflict(_)
+                | TxnReply::LaterEra(_)
                 | TxnReply::Finished,
             )
             | None => self.refuse_blocked(txn),

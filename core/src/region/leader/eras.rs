@@ -50,7 +50,12 @@ impl EraGate {
     }
 
     fn raise(&mut self, now: Instant, to: VolumeEra) -> &mut Raise {
-        self.raises.entry(to.volume).or_insert(Raise { to, since: now, check_at: Some(now), waiting: Vec::new() })
+        self.raises.entry(to.volume).or_insert(Raise {
+            to,
+            since: now,
+            check_at: Some(now),
+            waiting: Vec::new(),
+        })
     }
 
     /// Whether a new transaction of this volume could starve a raise.
@@ -64,9 +69,21 @@ impl EraGate {
 }
 
 /// Returns the request, without its stamp, if the region has reached the era that it needs.
-pub(super) fn admit(leader: &mut Leader, now: Now, state: &dyn KvRead, asker: Asker, mut request: Request, payload: &Bytes) -> Result<Option<Request>, KvError> {
-    let snapshot = request.body.snapshot().filter(|_| !planted!("snapshot_read_raises_no_era"));
-    let Some(needed) = request.body.stamp().or(snapshot.map(VolumeEra::next)) else { return Ok(Some(request)) };
+pub(super) fn admit(
+    leader: &mut Leader,
+    now: Now,
+    state: &dyn KvRead,
+    asker: Asker,
+    mut request: Request,
+    payload: &Bytes,
+) -> Result<Option<Request>, KvError> {
+    let snapshot = request
+        .body
+        .snapshot()
+        .filter(|_| !planted!("snapshot_read_raises_no_era"));
+    let Some(needed) = request.body.stamp().or(snapshot.map(VolumeEra::next)) else {
+        return Ok(Some(request));
+    };
     if era::of(state, needed.volume)?.era >= needed.era {
         if let RequestBody::InEra(_, body) = request.body {
             request.body = *body;
@@ -75,10 +92,16 @@ pub(super) fn admit(leader: &mut Leader, now: Now, state: &dyn KvRead, asker: As
         }
         return Ok(Some(request));
     }
-    if leader.level < Level::SNAPSHOTS || leader.eras.raise(now.mono, needed).waiting.len() >= WAITING_MAX {
+    if leader.level < Level::SNAPSHOTS
+        || leader.eras.raise(now.mono, needed).waiting.len() >= WAITING_MAX
+    {
         leader.refuse(asker, Refusal::Busy);
     } else {
-        leader.eras.raise(now.mono, needed).waiting.push((asker, request, payload.clone()));
+        leader
+            .eras
+            .raise(now.mono, needed)
+            .waiting
+            .push((asker, request, payload.clone()));
         drive(leader, now, state)?;
     }
     Ok(None)
@@ -98,7 +121,10 @@ pub(super) fn drive(leader: &mut Leader, now: Now, state: &dyn KvRead) -> Result
                 leader.resolve(now, state, txn)?;
             }
         } else {
-            let op = VolumeOp { place: Place(leader.descriptor.places.start), action: VolumeAction::RaiseEra(to) };
+            let op = VolumeOp {
+                place: Place(leader.descriptor.places.start),
+                action: VolumeAction::RaiseEra(to),
+            };
             let command = leader.own_command(now, None, CommandBody::Meta(MetaOp::Volume(op)));
             leader.propose(Job::RaiseEra(to.volume), command, Bytes::new());
         }
@@ -107,7 +133,13 @@ pub(super) fn drive(leader: &mut Leader, now: Now, state: &dyn KvRead) -> Result
 }
 
 /// Admits the waiting requests again. If an intent came first, they start another raise.
-pub(super) fn applied(leader: &mut Leader, now: Now, state: &dyn KvRead, volume: VolumeId, applied: &Applied) -> Result<(), KvError> {
+pub(super) fn applied(
+    leader: &mut Leader,
+    now: Now,
+    state: &dyn KvRead,
+    volume: VolumeId,
+    applied: &Applied,
+) -> Result<(), KvError> {
     if let Applied::Answer(Answer::Refused(refusal)) = applied {
         fail(leader, volume, refusal);
     }
@@ -124,11 +156,22 @@ pub(super) fn fail(leader: &mut Leader, volume: VolumeId, refusal: &Refusal) {
 }
 
 fn take_waiting(leader: &mut Leader, volume: VolumeId) -> Vec<(Asker, Request, Bytes)> {
-    leader.eras.raises.remove(&volume).map(|it| it.waiting).unwrap_or_default()
+    leader
+        .eras
+        .raises
+        .remove(&volume)
+        .map(|it| it.waiting)
+        .unwrap_or_default()
 }
 
 /// A participant's vote. Its intents now keep its era from rising, so this check cannot race with a raise.
-pub(super) fn vote(gate: &EraGate, state: &dyn KvRead, asker: Asker, body: &CommandBody, reply: TxnReply) -> Result<TxnReply, KvError> {
+pub(super) fn vote(
+    gate: &EraGate,
+    state: &dyn KvRead,
+    asker: Asker,
+    body: &CommandBody,
+    reply: TxnReply,
+) -> Result<TxnReply, KvError> {
     if let (CommandBody::Prepare { steps, .. }, TxnReply::Prepared) = (body, &reply)
         && let Some(here) = era::of_steps(state, steps)?
         && gate.prepares.get(&asker) != Some(&here.era)

@@ -49,7 +49,9 @@ impl Leader {
             RequestBody::MetaQuery(_)
             | RequestBody::DataQuery(_)
             | RequestBody::LeaseDone(_)
-            | RequestBody::InEra(..) | RequestBody::AtSnapshot(..) | RequestBody::Txn(_) => panic!("only operations are started as operations"),
+            | RequestBody::InEra(..)
+            | RequestBody::AtSnapshot(..)
+            | RequestBody::Txn(_) => panic!("only operations are started as operations"),
         };
         if let Some(slot) = header.slot {
             let same = |other: &Operation| {
@@ -297,7 +299,8 @@ impl Leader {
                 } else {
                     None
                 };
-                let reply = super::eras::vote(&self.eras, state, asker, &operation.body, reply)?;self.answer(asker, Answer::Txn(reply));
+                let reply = super::eras::vote(&self.eras, state, asker, &operation.body, reply)?;
+                self.answer(asker, Answer::Txn(reply));
                 // Its coordinator may be gone without having told: nobody else may ever ask for the rename lock.
                 match in_the_way.filter(|txn| !self.is_resolving(*txn)) {
                     Some(txn) => self.resolve(now, state, txn),

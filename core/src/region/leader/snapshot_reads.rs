@@ -16,18 +16,33 @@ use crate::region::old::SnapshotView;
 use crate::region::query::{self, DataFound, Miss};
 use crate::region::volume::boundary::volume_of;
 use crate::region::{era, old_pages, xattr};
-use crate::request::{Answer, Header, LeaseKind, LeaseSerial, MetaQuery, MetaReply, NameView, Refusal, RequestBody, Views};
+use crate::request::{
+    Answer, Header, LeaseKind, LeaseSerial, MetaQuery, MetaReply, NameView, Refusal, RequestBody,
+    Views,
+};
 use crate::security::policy::{Target, requirement};
 use crate::snapshot::VolumeEra;
 
 /// Responds to `body`. The region's era is later than the snapshot's.
-pub(super) fn respond(leader: &mut Leader, state: &dyn KvRead, asker: Asker, header: &Header, id: VolumeEra, body: &RequestBody) -> Result<(), KvError> {
+pub(super) fn respond(
+    leader: &mut Leader,
+    state: &dyn KvRead,
+    asker: Asker,
+    header: &Header,
+    id: VolumeEra,
+    body: &RequestBody,
+) -> Result<(), KvError> {
     let is_removed = era::of(state, id.volume)?.is_removed(id.era);
     let RequestBody::MetaQuery(query) = body else {
-        let found = match body.chunk_read().filter(|it| it.chunk.volume() == id.volume) {
+        let found = match body
+            .chunk_read()
+            .filter(|it| it.chunk.volume() == id.volume)
+        {
             None => DataFound::Error(FsError::Invalid),
             Some(_) if is_removed => DataFound::Error(FsError::Stale),
-            Some(read) if !leader.descriptor.places.contains(read.chunk.place()) => DataFound::Refused(Refusal::NoRegion),
+            Some(read) if !leader.descriptor.places.contains(read.chunk.place()) => {
+                DataFound::Refused(Refusal::NoRegion)
+            }
             Some(read) => old_pages::read(state, id.era, &read)?,
         };
         let (answer, payload) = match found {
@@ -36,7 +51,11 @@ pub(super) fn respond(leader: &mut Leader, state: &dyn KvRead, asker: Asker, hea
             DataFound::Refused(refusal) => (Answer::Refused(refusal), Bytes::new()),
             DataFound::RaiseFence { .. } => unreachable!("a snapshot has no fences"),
         };
-        leader.outputs.push_back(Output::Answer { asker, answer, payload });
+        leader.outputs.push_back(Output::Answer {
+            asker,
+            answer,
+            payload,
+        });
         return Ok(());
     };
     let view = SnapshotView::new(state, id);
@@ -65,9 +84,19 @@ fn is_foreign(view: &dyn KvRead, id: VolumeEra, body: &RequestBody) -> Result<bo
     Ok(false)
 }
 
-fn read(view: &dyn KvRead, id: VolumeEra, query: &MetaQuery, serial: LeaseSerial) -> Result<(Answer, Views), KvError> {
+fn read(
+    view: &dyn KvRead,
+    id: VolumeEra,
+    query: &MetaQuery,
+    serial: LeaseSerial,
+) -> Result<(Answer, Views), KvError> {
     if let MetaQuery::PrefetchDir { dir } = *query {
-        let list = MetaQuery::ReadDir { dir, cookie: Cookie::DOT_DOT, limit: PREFETCH_ENTRIES_MAX, plus: true };
+        let list = MetaQuery::ReadDir {
+            dir,
+            cookie: Cookie::DOT_DOT,
+            limit: PREFETCH_ENTRIES_MAX,
+            plus: true,
+        };
         let (answer, mut views) = read(view, id, &list, serial)?;
         let (_, own) = read(view, id, &MetaQuery::GetAttr { ino: dir }, serial)?;
         views.attrs.splice(..0, own.attrs);
@@ -81,28 +110,53 @@ fn read(view: &dyn KvRead, id: VolumeEra, query: &MetaQuery, serial: LeaseSerial
         }
         Err(Miss::Error(error)) => {
             if let (MetaQuery::Lookup { dir, name, .. }, FsError::NotFound) = (query, error) {
-                found.names.push(NameView { dir: *dir, name: name.clone(), seen: None });
+                found.names.push(NameView {
+                    dir: *dir,
+                    name: name.clone(),
+                    seen: None,
+                });
             }
             Answer::Meta(Err(error))
         }
         Err(Miss::Refused(refusal)) => Answer::Refused(refusal),
-        Err(Miss::Blocked(_) | Miss::Delegated(..)) => unreachable!("a snapshot has no intents or locks"),
+        Err(Miss::Blocked(_) | Miss::Delegated(..)) => {
+            unreachable!("a snapshot has no intents or locks")
+        }
     };
-    let show::Found { names, mut attrs, parts } = found;
+    let show::Found {
+        names,
+        mut attrs,
+        parts,
+    } = found;
     for attr in &mut attrs {
         if xattr::has_none(view, attr.ino)? {
             attr.mode |= Views::NO_XATTRS;
         }
     }
-    Ok((answer, Views { serial, names, attrs, parts }))
+    Ok((
+        answer,
+        Views {
+            serial,
+            names,
+            attrs,
+            parts,
+        },
+    ))
 }
 
-fn reply(view: &dyn KvRead, id: VolumeEra, query: &MetaQuery, serial: LeaseSerial) -> Result<Result<MetaReply, Miss>, KvError> {
+fn reply(
+    view: &dyn KvRead,
+    id: VolumeEra,
+    query: &MetaQuery,
+    serial: LeaseSerial,
+) -> Result<Result<MetaReply, Miss>, KvError> {
     let lease = |ino| query::grant(view, ino, LeaseKind::Shared, serial);
     if let MetaQuery::PrefetchFiles { first, others } = query {
         let mut grants = Vec::new();
         for ino in [first].into_iter().chain(others).take(PREFETCH_FILES_MAX) {
-            grants.extend(lease(*ino)?.filter(|it| it.attr.volume == id.volume && it.attr.size <= prefetch::FILE_BYTES_MAX));
+            grants.extend(lease(*ino)?.filter(|it| {
+                it.attr.volume == id.volume && it.attr.size <= prefetch::FILE_BYTES_MAX
+            }));
         }
         return Ok(Ok(MetaReply::Grants(grants)));
     }

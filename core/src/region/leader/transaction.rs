@@ -35,8 +35,8 @@ pub(super) struct Txn {
     /// What was decided; participants that have not confirmed are told again.
     pub(super) decision: Option<Decision>,
     pub(super) attempts: u32,
-/// The era of all its steps; `None` for the first.
-pub(super) era: Option<crate::snapshot::VolumeEra>,
+    /// The era of all its steps; `None` for the first.
+    pub(super) era: Option<crate::snapshot::VolumeEra>,
     /// When to go on after a pause.
     pub(super) resume_at: Option<Instant>,
 }
@@ -69,7 +69,8 @@ impl Txn {
             untold: false,
             failure: None,
             decision: None,
-            attempts: 0,era: None,
+            attempts: 0,
+            era: None,
             resume_at: None,
         }
     }

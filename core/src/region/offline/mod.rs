@@ -141,7 +141,9 @@ pub fn finish_transactions(
     for (_, value) in all(state, Kind::Intent, places)? {
         let id = decode::<intent::Intent>(&value)?.txn;
         let decision = decided.get(&id).copied().unwrap_or(Decision::Abort);
-        super::old::preserving(state, |state| txn::finish(state, places, &id, decision, places))?;
+        super::old::preserving(state, |state| {
+            txn::finish(state, places, &id, decision, places)
+        })?;
     }
     let records = all(state, Kind::Txn, places)?;
     records.iter().try_for_each(|(key, _)| state.delete(key))

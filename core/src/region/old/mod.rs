@@ -6,6 +6,8 @@
 mod fragments;
 mod save;
 mod sweep;
+#[cfg(test)]
+mod tests;
 mod version;
 mod view;
 

@@ -24,19 +24,29 @@ const ERAS_CHECKED: usize = 4;
 type Before = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
 /// Makes a change to a metadata region without affecting any snapshot. The change must not raise an era as well.
-pub(in crate::region) fn preserving<T>(state: &mut dyn Kv, change: impl FnOnce(&mut dyn Kv) -> Result<T, KvError>) -> Result<T, KvError> {
+pub(in crate::region) fn preserving<T>(
+    state: &mut dyn Kv,
+    change: impl FnOnce(&mut dyn Kv) -> Result<T, KvError>,
+) -> Result<T, KvError> {
     let eras = era::list(state, ERAS_CHECKED)?;
     if eras.len() < ERAS_CHECKED && eras.iter().all(|(_, it)| it.newest_snapshot().is_none()) {
         return change(state);
     }
-    let mut recorder = Recorder { state, before: Before::new() };
+    let mut recorder = Recorder {
+        state,
+        before: Before::new(),
+    };
     let result = change(&mut recorder)?;
     save_all(recorder.state, recorder.before, eras.into_iter().collect())?;
     Ok(result)
 }
 
 /// Keys name no volume. It is that of the inode or fragment, which exists before or after the change.
-fn save_all(state: &mut dyn Kv, before: Before, mut eras: BTreeMap<VolumeId, RegionEra>) -> Result<(), KvError> {
+fn save_all(
+    state: &mut dyn Kv,
+    before: Before,
+    mut eras: BTreeMap<VolumeId, RegionEra>,
+) -> Result<(), KvError> {
     let ino = |key: &[u8]| Ino(key::number(key, 0).unwrap_or_default());
     let mut volumes = BTreeMap::new();
     for (key, value) in &before {
@@ -57,18 +67,36 @@ fn save_all(state: &mut dyn Kv, before: Before, mut eras: BTreeMap<VolumeId, Reg
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(unknown) => unknown.insert(era::of(state, volume)?),
         };
-        save(state, known, &key, &OldRecord { volume, value: value.map(Bytes::from) })?;
+        save(
+            state,
+            known,
+            &key,
+            &OldRecord {
+                volume,
+                value: value.map(Bytes::from),
+            },
+        )?;
     }
     Ok(())
 }
 
-fn save(state: &mut dyn Kv, known: &RegionEra, live: &[u8], old: &OldRecord) -> Result<(), KvError> {
-    let Some(snapshot) = known.newest_snapshot() else { return Ok(()) };
+fn save(
+    state: &mut dyn Kv,
+    known: &RegionEra,
+    live: &[u8],
+    old: &OldRecord,
+) -> Result<(), KvError> {
+    let Some(snapshot) = known.newest_snapshot() else {
+        return Ok(());
+    };
     let current = state.get(live)?;
     if current.as_deref() == old.value.as_deref() {
         return Ok(());
     }
-    let absence = OldRecord { volume: old.volume, value: None };
+    let absence = OldRecord {
+        volume: old.volume,
+        value: None,
+    };
     match &version::after(state, live, snapshot, 2)?[..] {
         [] => state.put(&version::key_of(live, known.era), &old.to_stored()),
         // A file that comes and goes between two snapshots leaves nothing.
@@ -101,7 +129,12 @@ impl KvRead for Recorder<'_> {
         self.state.scan(from, to, limit)
     }
 
-    fn read_chunk(&self, chunk: &ChunkName, offset: u32, len: u32) -> Result<Option<Bytes>, KvError> {
+    fn read_chunk(
+        &self,
+        chunk: &ChunkName,
+        offset: u32,
+        len: u32,
+    ) -> Result<Option<Bytes>, KvError> {
         self.state.read_chunk(chunk, offset, len)
     }
 }
@@ -117,7 +150,12 @@ impl Kv for Recorder<'_> {
         self.state.delete(key)
     }
 
-    fn write_chunk(&mut self, chunk: &ChunkName, offset: u32, payload: &Bytes) -> Result<(), KvError> {
+    fn write_chunk(
+        &mut self,
+        chunk: &ChunkName,
+        offset: u32,
+        payload: &Bytes,
+    ) -> Result<(), KvError> {
         self.state.write_chunk(chunk, offset, payload)
     }
 

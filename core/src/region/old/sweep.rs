@@ -14,7 +14,10 @@ use crate::schema::snapshot::{Era, SnapshotList, VolumeEra};
 /// The versions that one log entry examines. Other requests wait behind it.
 const BATCH: usize = 1024;
 
-pub(in crate::region) fn apply_raise(state: &mut dyn Kv, to: VolumeEra) -> Result<Applied, KvError> {
+pub(in crate::region) fn apply_raise(
+    state: &mut dyn Kv,
+    to: VolumeEra,
+) -> Result<Applied, KvError> {
     if let Some(txn) = era::blocking(state, to)? {
         return Ok(Applied::Blocked(txn));
     }
@@ -22,7 +25,11 @@ pub(in crate::region) fn apply_raise(state: &mut dyn Kv, to: VolumeEra) -> Resul
     Ok(Applied::Answer(Answer::Meta(Ok(MetaReply::Done))))
 }
 
-pub(in crate::region) fn apply_sweep(state: &mut dyn Kv, lists: &[(VolumeEra, SnapshotList)], cursor: &[u8]) -> Result<Applied, KvError> {
+pub(in crate::region) fn apply_sweep(
+    state: &mut dyn Kv,
+    lists: &[(VolumeEra, SnapshotList)],
+    cursor: &[u8],
+) -> Result<Applied, KvError> {
     for (floor, _) in lists {
         if let Some(txn) = era::blocking(state, *floor)? {
             return Ok(Applied::Blocked(txn));
@@ -55,7 +62,9 @@ fn sweep(state: &mut dyn Kv, cursor: &[u8]) -> Result<Option<Vec<u8>>, KvError> 
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(unknown) => unknown.insert(era::of(state, record.volume)?),
         };
-        let since = previous.filter(|(key, _)| *key == live).map_or(Era(0), |(_, era)| era);
+        let since = previous
+            .filter(|(key, _)| *key == live)
+            .map_or(Era(0), |(_, era)| era);
         if !known.is_read_between(since, era) {
             state.delete(&pair.0)?;
         }

@@ -15,7 +15,16 @@ const TERMINATOR: [u8; 2] = [0, 0];
 pub(super) const ALL: ([u8; 1], [u8; 1]) = ([0x50], [0x60]);
 
 /// The kinds that snapshots include, in order.
-pub(super) const KINDS: &[Kind] = &[Kind::Inode, Kind::Entry, Kind::Fragment, Kind::Xattr, Kind::Inline, Kind::Run, Kind::Orphan, Kind::Blocks];
+pub(super) const KINDS: &[Kind] = &[
+    Kind::Inode,
+    Kind::Entry,
+    Kind::Fragment,
+    Kind::Xattr,
+    Kind::Inline,
+    Kind::Run,
+    Kind::Orphan,
+    Kind::Blocks,
+];
 
 /// A decoded version.
 pub(super) struct Version {
@@ -27,8 +36,13 @@ pub(super) struct Version {
 
 impl Version {
     pub(super) fn decode((key, value): &Pair) -> Result<Self, KvError> {
-        let (live, era) = parse(key).ok_or_else(|| KvError::Corrupt("invalid key of an old record".into()))?;
-        Ok(Self { live, era, record: OldRecord::from_stored(value)? })
+        let (live, era) =
+            parse(key).ok_or_else(|| KvError::Corrupt("invalid key of an old record".into()))?;
+        Ok(Self {
+            live,
+            era,
+            record: OldRecord::from_stored(value)?,
+        })
     }
 }
 
@@ -45,7 +59,9 @@ pub fn is_old_of(key: &[u8], kind: Kind) -> bool {
 }
 
 pub(super) fn is_versioned(live: &[u8]) -> bool {
-    KINDS.iter().any(|kind| live.first() == Some(&(*kind as u8)))
+    KINDS
+        .iter()
+        .any(|kind| live.first() == Some(&(*kind as u8)))
 }
 
 /// Translates a bound on live keys to one on their versions. Escaping zeros keeps the order when one name is a prefix of another.
@@ -75,7 +91,9 @@ pub(super) fn key_of(live: &[u8], era: Era) -> Vec<u8> {
 /// The inverse of [`key_of`].
 pub(super) fn parse(key: &[u8]) -> Option<(Vec<u8>, Era)> {
     let (stem, era) = key.split_last_chunk()?;
-    let (head, rest) = stem.strip_suffix(&TERMINATOR)?.split_at_checked(HEAD_BYTES)?;
+    let (head, rest) = stem
+        .strip_suffix(&TERMINATOR)?
+        .split_at_checked(HEAD_BYTES)?;
     let (mut live, mut rest) = (head.to_vec(), rest.iter());
     live[0] = live[0].checked_sub(KIND_OFFSET)?;
     while let Some(&byte) = rest.next() {
@@ -88,6 +106,15 @@ pub(super) fn parse(key: &[u8]) -> Option<(Vec<u8>, Era)> {
 }
 
 /// The first `limit` versions of a record after an era.
-pub(super) fn after(state: &dyn KvRead, live: &[u8], era: Era, limit: usize) -> Result<Vec<Pair>, KvError> {
-    state.scan(&key_of(live, era.next()), &key::prefix(&stem(live)).1, limit)
+pub(super) fn after(
+    state: &dyn KvRead,
+    live: &[u8],
+    era: Era,
+    limit: usize,
+) -> Result<Vec<Pair>, KvError> {
+    state.scan(
+        &key_of(live, era.next()),
+        &key::prefix(&stem(live)).1,
+        limit,
+    )
 }

@@ -32,9 +32,16 @@ impl<'a> SnapshotView<'a> {
     fn page(&self, from: &[u8], to: &[u8], size: usize) -> Result<(Vec<Pair>, Vec<u8>), KvError> {
         let successor = |key: &[u8]| [key, &[0]].concat();
         let live = self.state.scan(from, to, size)?;
-        let mut end = live.get(size - 1).map_or_else(|| to.to_vec(), |(key, _)| successor(key));
-        let versions = self.state.scan(&version::bound(from), &version::bound(&end), size)?;
-        let mut merged: BTreeMap<_, _> = live.into_iter().map(|(key, value)| (key, Some(value))).collect();
+        let mut end = live
+            .get(size - 1)
+            .map_or_else(|| to.to_vec(), |(key, _)| successor(key));
+        let versions = self
+            .state
+            .scan(&version::bound(from), &version::bound(&end), size)?;
+        let mut merged: BTreeMap<_, _> = live
+            .into_iter()
+            .map(|(key, value)| (key, Some(value)))
+            .collect();
         for pair in versions.iter().rev() {
             let Version { live, era, record } = Version::decode(pair)?;
             if era > self.id.era && record.volume == self.id.volume {
@@ -49,7 +56,12 @@ impl<'a> SnapshotView<'a> {
             merged.insert(key, value);
         }
         let complete = merged.into_iter().take_while(|(key, _)| *key < end);
-        Ok((complete.filter_map(|(key, value)| Some((key, value?))).collect(), end))
+        Ok((
+            complete
+                .filter_map(|(key, value)| Some((key, value?)))
+                .collect(),
+            end,
+        ))
     }
 }
 

@@ -37,7 +37,8 @@ fn stored_types(sampler: &mut Sampler) {
     versions::sample_first_versions(sampler);
     record::<command::LoggedCommand>(sampler);
     record::<command::RegionRecord>(sampler);
-    record::<records::Inode>(sampler);record::<handover::ClientRecord>(sampler);
+    record::<records::Inode>(sampler);
+    record::<handover::ClientRecord>(sampler);
     record::<records::Fragment>(sampler);
     record::<records::LockRecord>(sampler);
     record::<node::VoteRecord<u8>>(sampler);
