@@ -178,7 +178,8 @@ impl<R: Runtime> Master<R> {
             }
             MasterRequest::CloseSession { session } => {
                 self.end(session).await?;
-                self.steering(|steering, _| steering.cuts.closed.insert(session));
+                let state = self.state()?;
+                self.steering(|steering, _| steering.cuts.close(session, &state));
                 self.notify_controller(ControllerInput::Unmounted(session));
                 Some(MasterReply::Closed)
             }

@@ -1,5 +1,6 @@
 //! The master's background work for snapshots: it drops abandoned ones, and sweeps the regions after removals.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use polyfs_core::snapshot::{Cleanup, OldSweep};
@@ -10,17 +11,40 @@ use crate::runtime::Runtime;
 
 /// A sweep runs this long in each turn. The pause between turns leaves the regions time for other work.
 const TURN: Duration = Duration::from_secs(3);
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Starts the work once the cluster uses snapshots, and returns whether it did. It runs until the node stops.
+pub(crate) fn start_if_needed<R: Runtime>(master: &Arc<Master<R>>) -> bool {
+    let is_needed = master
+        .state()
+        .is_some_and(|it| it.snapshots.iter().next().is_some());
+    if is_needed {
+        master.node.runtime().spawn(run(Arc::clone(master)));
+    }
+    is_needed
+}
+
+async fn run<R: Runtime>(master: Arc<Master<R>>) {
+    let mut cleaner = Cleaner::default();
+    while !master.node.is_stopped() {
+        match master.steering(|_, _| ()) {
+            Some(()) => drop(cleaner.turn(&master).await),
+            None => cleaner = Cleaner::default(),
+        }
+        master.node.runtime().rest(PAUSE).await;
+    }
+}
 
 /// The work in progress.
 #[derive(Debug, Default)]
-pub(crate) struct Cleaner {
+struct Cleaner {
     timers: Cleanup,
     sweep: Option<OldSweep>,
 }
 
 impl Cleaner {
-    /// Does one turn of work, up to the first failure. The master calls it about once a second.
-    pub(crate) async fn turn<R: Runtime>(&mut self, master: &Master<R>) -> Option<()> {
+    /// Does one turn of work, up to the first failure.
+    async fn turn<R: Runtime>(&mut self, master: &Master<R>) -> Option<()> {
         let (state, now) = (master.state()?, master.node.runtime().now().mono);
         let mut entries = master.steering(|steering, _| steering.cuts.expire(now, &state))?;
         entries.extend(self.timers.expired(now, &state.snapshots));

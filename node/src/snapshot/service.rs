@@ -37,13 +37,18 @@ pub(crate) struct Cuts {
     /// Each with the time at which its sender last asked.
     running: BTreeMap<VolumeId, (Cut, Instant)>,
     /// Sessions whose mounts have closed them, and so send nothing more.
-    pub(crate) closed: BTreeSet<SessionId>,
+    closed: BTreeSet<SessionId>,
 }
 
 impl Cuts {
+    /// A mount has closed its session.
+    pub(crate) fn close(&mut self, session: SessionId, state: &MasterState) {
+        self.closed.retain(|id| state.sessions.contains_key(id));
+        self.closed.insert(session);
+    }
+
     /// Drops abandoned snapshots. Returns the entries that abort them, and those of earlier masters.
     pub(super) fn expire(&mut self, now: Instant, state: &MasterState) -> Vec<SnapshotEntry> {
-        self.closed.retain(|id| state.sessions.contains_key(id));
         self.running
             .retain(|_, (_, asked)| now.since(*asked) < ABANDONED);
         let idle = state
@@ -75,6 +80,8 @@ impl Cuts {
         {
             return vec![CutAction::Done(Err(SnapshotError::NoVolume))];
         }
+        self.running
+            .retain(|_, (_, asked)| now.since(*asked) < ABANDONED);
         let (cut, asked) = self
             .running
             .entry(new.volume)

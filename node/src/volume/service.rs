@@ -244,11 +244,11 @@ async fn run<R: Runtime>(master: &Master<R>, sweep: &mut Sweep) -> Option<()> {
 /// Finishes interrupted creations, and purges removed volumes. Runs until the node stops.
 pub(crate) async fn maintain<R: Runtime>(master: Arc<Master<R>>) {
     let (mut expiry, mut purge) = (Expiry::default(), None);
-    let mut cleaner = crate::snapshot::cleanup::Cleaner::default();
+    let mut has_cleaner = false;
     while !master.node.is_stopped() {
         master.node.runtime().rest(CHECK_INTERVAL).await;
         if master.steering(|_, _| ()).is_some() {
-            cleaner.turn(&master).await;
+            has_cleaner = has_cleaner || crate::snapshot::cleanup::start_if_needed(&master);
             maintain_once(&master, &mut expiry, &mut purge).await;
         }
     }
