@@ -87,6 +87,9 @@ pub(crate) enum Command {
     /// Create, list, limit, remove and restore volumes.
     #[command(subcommand)]
     Volume(VolumeCommand),
+    /// Take, list, remove and restore snapshots of volumes.
+    #[command(subcommand)]
+    Snapshot(super::snapshot_options::SnapshotCommand),
     /// Check the consistency of all metadata and file data.
     Fsck(Ask),
     /// Verify the checksums of all replicas and compare them with each other; bad ones are replaced.

@@ -37,6 +37,8 @@ mod security_options;
 mod serving;
 mod setting_change;
 mod signals;
+mod snapshot;
+mod snapshot_options;
 mod status;
 mod stopped;
 mod timeout;
@@ -111,6 +113,7 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         Command::Node(Node::Run(options)) => node::run(&options)?,
         Command::Node(Node::Order(command)) => operator::node(&command)?,
         Command::Volume(command) => volume::run(&command)?,
+        Command::Snapshot(command) => snapshot::run(&command)?,
         Command::Settings(command) => operator::settings(&command)?,
         Command::Token(command) => token::run(&command)?,
         Command::Secure(options) => secure::run(&options)?,

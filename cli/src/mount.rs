@@ -16,8 +16,11 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use polyfs_core::client::ClientConfig;
 use polyfs_core::place::Ino;
+use polyfs_core::volume::VolumeError;
 use polyfs_node::client::{self, ClientHandle};
 use polyfs_node::find::FindError;
+use polyfs_node::volume::clones::CloneError;
+use polyfs_node::volume::{self, history};
 
 use crate::arguments::{Cluster, Mount};
 use crate::cluster::Reached;
@@ -50,11 +53,25 @@ pub(crate) fn run(options: &Mount) -> anyhow::Result<()> {
     keeper::run(options)
 }
 
-fn client_config(options: &Mount) -> ClientConfig {
-    ClientConfig {
-        volume: options.tree.volume().into(),
-        ..up::client_config(options.read_only)
+/// A snapshot from before a restore is mounted from the volume that the restore replaced, which a token cannot look up.
+async fn client_config(options: &Mount, access: &Reached) -> anyhow::Result<ClientConfig> {
+    let mut volume = options.tree.volume().to_owned();
+    if let Some(snapshot) = &options.tree.snapshot
+        && crate::token::installed().is_none()
+    {
+        let found =
+            async { history::find(access, &volume::find(access, &volume).await?, snapshot).await };
+        match found.await {
+            Ok(found) => volume = found.volume,
+            // Opening the session waits for the master.
+            Err(CloneError::Volume(VolumeError::Unavailable)) => {}
+            Err(error) => return Err(error.into()),
+        }
     }
+    Ok(ClientConfig {
+        volume,
+        ..up::client_config(options.read_only)
+    })
 }
 
 /// The first worker's client, the volume's root, and the directory to mount. Later workers inherit the directory.
@@ -71,11 +88,14 @@ async fn open_session(
     access: &Reached,
     end: Instant,
 ) -> anyhow::Result<(ClientHandle, Ino)> {
-    let config = client_config(options);
+    let config = client_config(options, access).await?;
     let deadline = access.links().deadline(MASTER_DEADLINE);
     let opened = async {
         crate::token::check(access, &config).await?;
-        anyhow::Ok(client::open_through(access.clone(), config).await?)
+        anyhow::Ok(match &options.tree.snapshot {
+            Some(name) => client::open_snapshot(access.clone(), config, name).await?,
+            None => client::open_through(access.clone(), config).await?,
+        })
     };
     let left = end.saturating_duration_since(Instant::now());
     match tokio::time::timeout(deadline.max(left), opened).await {

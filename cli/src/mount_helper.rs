@@ -229,6 +229,7 @@ mod tests {
                 "-o volume=a,volume=b,subdir=x_=y",
                 "--subdir=x_=y --volume=b",
             ),
+            ("-o rw,volume=a,snapshot=b", "--snapshot=b --volume=a"),
             ("-o secret_file=/s", "--secret-file=/s"),
             ("-s -o typo,sync-on-close", "--sync-on-close"),
         ] {

@@ -132,12 +132,13 @@ async fn revoke(id: &str, options: &Ask) -> anyhow::Result<()> {
 }
 
 /// The token of this process.
-fn installed() -> Option<Token> {
+pub(crate) fn installed() -> Option<Token> {
     Credentials::installed()?.token()
 }
 
-/// Takes a mount's volume and access mode from its token, if it has one.
+/// Takes a mount's volume and access mode from its token, if it has one. A snapshot is always read-only.
 pub(crate) fn with_defaults(mut options: Mount) -> Mount {
+    options.read_only |= options.tree.snapshot.is_some();
     if let Some(token) = installed() {
         options.read_only |= token.read_only;
         options.tree.volume.get_or_insert(token.volume);

@@ -6,14 +6,17 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Component;
 
 use anyhow::bail;
+use indicatif::{ProgressBar, ProgressStyle};
 use polyfs_core::attr::FileKind;
 use polyfs_core::error::FsError;
 use polyfs_core::ids::VolumeId;
 use polyfs_core::place::Ino;
+use polyfs_core::snapshot::SnapshotError;
 use polyfs_core::vfs::{Call, Reply};
 use polyfs_core::volume::{Quota, Setting, VolumeError, VolumeInfo, VolumeSettings};
 use polyfs_node::client::ClientHandle;
 use polyfs_node::volume;
+use polyfs_node::volume::clones::{self, CloneError, Overrides, Progress};
 use serde_json::{Value, json};
 
 use crate::arguments::Ask;
@@ -21,7 +24,9 @@ use crate::cluster::{self, Reached};
 use crate::operator::utc;
 use crate::output::{self, usage};
 use crate::status::{bytes, table};
-use crate::volume_options::{Create, Limits, Modes, MountTree, VolumeCommand, bare_name};
+use crate::volume_options::{
+    CloneVolume, Create, Limits, Modes, MountTree, VolumeCommand, bare_name,
+};
 
 type Settings = BTreeMap<VolumeId, VolumeSettings>;
 
@@ -73,13 +78,27 @@ pub(crate) fn run(command: &VolumeCommand) -> anyhow::Result<()> {
         } => {
             return Err(usage("nothing to set: give --size, --files or --metadata"));
         }
-        VolumeCommand::List { ask, .. } => ask,
+        VolumeCommand::Clone(CloneVolume {
+            source: (_, Some(_)),
+            snapshot: Some(_),
+            ..
+        }) => {
+            return Err(usage(
+                "name the snapshot once: as VOLUME@SNAPSHOT or with --snapshot",
+            ));
+        }
+        VolumeCommand::List { ask, .. } | VolumeCommand::Clone(CloneVolume { ask, .. }) => ask,
         VolumeCommand::Create(Create { target, .. })
         | VolumeCommand::Set { target, .. }
         | VolumeCommand::Remove { target, .. }
         | VolumeCommand::Restore { target, .. } => &target.ask,
     };
-    match cluster::block_on(execute(command, ask)) {
+    report(ask, cluster::block_on(execute(command, ask)))
+}
+
+/// Prints a command's result, which is given as JSON and as text.
+pub(crate) fn report(ask: &Ask, result: anyhow::Result<(Value, String)>) -> anyhow::Result<()> {
+    match result {
         Ok((json, _)) if ask.json => output::print(&format!("{json:#}")),
         Ok((_, text)) => output::print(&text),
         Err(error) => {
@@ -103,6 +122,7 @@ async fn execute(command: &VolumeCommand, ask: &Ask) -> anyhow::Result<(Value, S
             volumes.sort_by(|a, b| a.record.name.cmp(&b.record.name));
             return Ok((listing.to_json(), to_table(&listing)));
         }
+        VolumeCommand::Clone(options) => clone(access, options).await?,
         VolumeCommand::Create(options) => create(access, options).await?,
         VolumeCommand::Set {
             target,
@@ -111,14 +131,7 @@ async fn execute(command: &VolumeCommand, ask: &Ask) -> anyhow::Result<(Value, S
         } => {
             let found = volume::find(access, &target.name).await?;
             let found = volume::configure(access, &found, &modes.choices()).await?;
-            let quota = Quota {
-                bytes: limits
-                    .size
-                    .map_or(found.record.quota.bytes, |limit| limit.0),
-                files: limits
-                    .files
-                    .map_or(found.record.quota.files, |limit| limit.0),
-            };
+            let quota = limits.over(found.record.quota);
             match limits.size.or(limits.files) {
                 Some(_) => volume::set_quota(access, &found, quota).await?,
                 None => found,
@@ -159,8 +172,58 @@ async fn create(access: &Reached, create: &Create) -> Result<VolumeInfo, VolumeE
     volume::create_with(access, name, &options, &create.modes.choices()).await
 }
 
+async fn clone(access: &Reached, options: &CloneVolume) -> Result<VolumeInfo, CloneError> {
+    let source = volume::find(access, &options.source.0).await?;
+    let snapshot = options.source.1.as_deref().or(options.snapshot.as_deref());
+    let mut overrides = Overrides::default();
+    overrides.quota = Some(options.limits.over(source.record.quota));
+    overrides.choices = options.modes.choices();
+    clones::create_with(
+        access,
+        (&source, snapshot),
+        &options.name,
+        &overrides,
+        &progress_bar(&options.ask),
+    )
+    .await
+}
+
+/// Shows the progress of a clone on a terminal, until it is dropped.
+pub(crate) fn progress_bar(ask: &Ask) -> impl Fn(Progress) + Sync + use<> {
+    let style = ProgressStyle::with_template("{spinner} cloning {wide_bar} {pos}/{len} files");
+    let bar = if ask.json {
+        ProgressBar::hidden()
+    } else {
+        ProgressBar::new(0)
+    };
+    bar.set_style(style.expect("the template is well formed"));
+    move |progress: Progress| {
+        bar.set_length(progress.total);
+        bar.set_position(progress.done);
+    }
+}
+
 fn code(error: &anyhow::Error) -> &'static str {
-    match error.downcast_ref() {
+    match (error.downcast_ref(), error.downcast_ref()) {
+        (Some(CloneError::Snapshot(error)), _) | (_, Some(error)) => snapshot_code(error),
+        (Some(CloneError::Volume(error)), _) => volume_code(Some(error)),
+        (Some(CloneError::Exists(_)), _) => "exists",
+        (Some(CloneError::Stalled(_)) | None, None) => volume_code(error.downcast_ref()),
+    }
+}
+
+const fn snapshot_code(error: &SnapshotError) -> &'static str {
+    match error {
+        SnapshotError::NotFound(_) | SnapshotError::NoVolume => "not_found",
+        SnapshotError::InUse { .. } => "mounted",
+        SnapshotError::Exists(_) => "exists",
+        SnapshotError::Unavailable | SnapshotError::Unresponsive(_) => "unavailable",
+        _ => "refused",
+    }
+}
+
+const fn volume_code(error: Option<&VolumeError>) -> &'static str {
+    match error {
         Some(VolumeError::NotFound(_)) => "not_found",
         Some(VolumeError::Mounted { .. }) => "mounted",
         Some(VolumeError::Exists(_) | VolumeError::NameTaken(_)) => "exists",
@@ -220,7 +283,7 @@ fn quota_warning(volume: &VolumeInfo) -> Option<String> {
     })
 }
 
-fn to_json(
+pub(crate) fn to_json(
     VolumeInfo {
         id,
         record,

@@ -5,7 +5,8 @@ use std::path::{Component, PathBuf};
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::{Args, Subcommand, ValueEnum};
 use polyfs_core::attr::MODE_ALL;
-use polyfs_core::volume::{DEFAULT_NAME, Setting, VolumeOptions, check_name};
+use polyfs_core::snapshot::SnapshotError;
+use polyfs_core::volume::{DEFAULT_NAME, Quota, Setting, VolumeOptions, check_name};
 
 use super::arguments::Ask;
 use super::units;
@@ -17,6 +18,8 @@ const SIZE_MIN: u64 = 8 << 10;
 pub(crate) enum VolumeCommand {
     /// Create a volume. Succeeds if it already exists with the given options.
     Create(Create),
+    /// Create a writable copy of a volume or snapshot that shares its file data.
+    Clone(CloneVolume),
     /// List the volumes with their usage, quotas and mounts.
     #[command(visible_alias = "ls")]
     List {
@@ -96,6 +99,26 @@ impl Create {
     }
 }
 
+/// `polyfs volume clone`.
+#[derive(Args, Debug)]
+pub(crate) struct CloneVolume {
+    /// The volume as it is now, or one of its snapshots.
+    #[arg(value_name = "VOLUME[@SNAPSHOT]", value_parser = source)]
+    pub(crate) source: (String, Option<String>),
+    /// The name of the clone. Its options default to those of the source.
+    #[arg(value_parser = name)]
+    pub(crate) name: String,
+    /// Clone this snapshot of the volume.
+    #[arg(long, value_parser = snapshot_name)]
+    pub(crate) snapshot: Option<String>,
+    #[command(flatten)]
+    pub(crate) limits: Limits,
+    #[command(flatten)]
+    pub(crate) modes: Modes,
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+}
+
 /// The quota flags.
 #[derive(Args, Debug)]
 pub(crate) struct Limits {
@@ -105,6 +128,16 @@ pub(crate) struct Limits {
     /// Limit the number of files, directories and symlinks: such as 5000, 100k, 2M or `none`.
     #[arg(long, value_name = "N", allow_hyphen_values = true, value_parser = files)]
     pub(crate) files: Option<Limit>,
+}
+
+impl Limits {
+    /// `quota` with the limits that were given.
+    pub(crate) fn over(&self, quota: Quota) -> Quota {
+        Quota {
+            bytes: self.size.map_or(quota.bytes, |limit| limit.0),
+            files: self.files.map_or(quota.files, |limit| limit.0),
+        }
+    }
 }
 
 /// The flags for a volume's settings.
@@ -142,6 +175,9 @@ pub(crate) struct MountTree {
     /// The volume to mount [default: the token's volume, or `default`].
     #[arg(long, value_name = "NAME", value_parser = name)]
     pub(crate) volume: Option<String>,
+    /// Mount this snapshot of the volume, read-only.
+    #[arg(long, value_name = "NAME", value_parser = snapshot_name)]
+    pub(crate) snapshot: Option<String>,
     /// Mount only this existing directory of the volume.
     #[arg(long, value_name = "PATH", value_parser = PathBufValueParser::new().try_map(subdir))]
     pub(crate) subdir: Option<PathBuf>,
@@ -157,6 +193,17 @@ pub(crate) fn name(text: &str) -> Result<String, String> {
     check_name(text)
         .map(|()| text.into())
         .map_err(|error| error.to_string())
+}
+
+pub(crate) fn snapshot_name(text: &str) -> Result<String, String> {
+    name(text).map_err(|_| SnapshotError::InvalidName.to_string())
+}
+
+fn source(text: &str) -> Result<(String, Option<String>), String> {
+    match text.split_once('@') {
+        Some((volume, snapshot)) => Ok((name(volume)?, Some(snapshot_name(snapshot)?))),
+        None => Ok((name(text)?, None)),
+    }
 }
 
 /// The name in a removed volume's label.

@@ -15,6 +15,7 @@ use crate::place::{Ino, NameHash, Place, Places, Salt};
 use crate::request::{ContentOp, FollowUp, LeaseKind, MetaOp, OpBatch};
 use crate::txn::{Step, rename_lock_place};
 use crate::vfs::LockKind;
+use crate::volume::{VolumeAction, VolumeOp};
 
 /// The key of a directory entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,7 +138,7 @@ impl<'a> Footprint<'a> {
 
     fn batch(batch: &'a OpBatch) -> Self {
         let change = Self {
-            level: Level::BATCHES,
+            level: level_of(&batch.change).max(Level::BATCHES),
             needs_space: needs_space(&batch.change),
             needs_lease: Some(batch.ino),
             ..Self::changing(batch.ino)
@@ -276,7 +277,7 @@ impl MetaOp {
                 ..Footprint::changing(*ino)
             },
             Self::Content { ino, change, .. } | Self::TrackedContent { ino, change, .. } => Footprint {
-                level: if matches!(self, Self::Content { .. }) { Level::FIRST } else { Level::VOLUMES },
+                level: level_of(change).max(if matches!(self, Self::Content { .. }) { Level::FIRST } else { Level::VOLUMES }),
                 needs_space: needs_space(change),
                 needs_lease: Some(*ino),
                 ..Footprint::changing(*ino)
@@ -296,11 +297,24 @@ impl MetaOp {
             Self::Volume(op) if op.action.is_for_snapshots() => {
                 Footprint { level: Level::SNAPSHOTS, ..Footprint::new(Some(op.place), Access::Cluster) }
             }
+            Self::Volume(VolumeOp { place, action: action @ (VolumeAction::Import(..) | VolumeAction::Seal(_)) }) => Footprint {
+                level: Level::SNAPSHOTS,
+                needs_space: matches!(action, VolumeAction::Import(..)),
+                ..Footprint::new(Some(*place), Access::Cluster)
+            },
             Self::Volume(op) => Footprint { level: Level::VOLUMES, ..Footprint::new(Some(op.place), Access::Cluster) },
             Self::Feed(_) => Footprint { level: Level::SNAPSHOTS, ..Footprint::new(None, Access::Cluster) },
             Self::Takeover { ino, .. } => Footprint { access: Access::Cluster, ..Footprint::changing(*ino) },
             Self::AdmitSession { .. } | Self::EndSession { .. } => Footprint::new(None, Access::Cluster),
         }
+    }
+}
+
+const fn level_of(change: &ContentOp) -> Level {
+    if matches!(change, ContentOp::Unshare { .. }) {
+        Level::SNAPSHOTS
+    } else {
+        Level::FIRST
     }
 }
 
@@ -311,6 +325,7 @@ const fn needs_space(change: &ContentOp) -> bool {
         ContentOp::Commit { .. }
         | ContentOp::Times { .. }
         | ContentOp::Truncate { .. }
+        | ContentOp::Unshare { .. }
         | ContentOp::CutDone { .. }
         | ContentOp::Free { .. } => false,
     }

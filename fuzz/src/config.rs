@@ -28,6 +28,8 @@ mod mount_options;
 mod recovery_options;
 #[path = "../../cli/src/security_options.rs"]
 mod security_options;
+#[path = "../../cli/src/snapshot_options.rs"]
+mod snapshot_options;
 #[path = "../../cli/src/units.rs"]
 mod units;
 #[path = "../../cli/src/values.rs"]

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use polyfs_core::ids::{GroupId, NodeId, VolumeId};
 use polyfs_core::master::state::{Founder, MasterState};
-use polyfs_core::place::{Bucket, Ino, Place, Salt};
+use polyfs_core::place::{Ino, Salt};
 use polyfs_core::region::command::Descriptor;
 use polyfs_core::region::kv::{Kv, KvError};
 use polyfs_core::region::{self, Root};
@@ -32,7 +32,7 @@ pub struct Founding {
 }
 
 /// The root directory of the first volume: the first number of a bucket that lies in the first meta region.
-pub(crate) const ROOT: Ino = Ino::new(Place::new(Bucket(1), 0), 1);
+pub(crate) const ROOT: Ino = polyfs_core::ids::VolumeId::DEFAULT.root();
 const ROOT_MODE: u16 = 0o755;
 
 /// A founder's store says here that the founding is through: it never makes a group 0 again, whatever became of its own.

@@ -45,7 +45,10 @@ pub fn is_taken(body: &RequestBody) -> bool {
         RequestBody::InEra(_, body) | RequestBody::AtSnapshot(_, body) => is_taken(body),
         RequestBody::MetaOp(op) => !op.footprint().needs_space,
         RequestBody::DataOp(op) => match op {
-            DataOp::Write { .. } | DataOp::Scatter { .. } | DataOp::Copy { .. } => false,
+            DataOp::Write { .. }
+            | DataOp::Scatter { .. }
+            | DataOp::Copy { .. }
+            | DataOp::Unshare { .. } => false,
             DataOp::Zero { .. }
             | DataOp::RaiseFence { .. }
             | DataOp::Delete { .. }

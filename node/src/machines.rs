@@ -185,6 +185,7 @@ fn key(piece: &Piece) -> Vec<u8> {
         Piece::VolumeRecord(id, _) => (0x0f, id.0.to_be_bytes().to_vec()),
         Piece::VolumeSettings(id, _) => (0x11, id.0.to_be_bytes().to_vec()),
         Piece::Snapshots(id, _) => (0x18, id.0.to_be_bytes().to_vec()),
+        Piece::Clone(id, _) => (0x1c, id.0.to_be_bytes().to_vec()),
         Piece::Session(id, _) => (0x05, id.0.to_be_bytes().to_vec()),
         Piece::Setting(name, _) => (0x06, name.as_bytes().to_vec()),
         Piece::Token(key, _) => (0x10, key.0.to_vec()),

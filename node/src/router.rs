@@ -101,8 +101,8 @@ impl<R: Runtime> Router<R> {
     /// Reads the source of a copy for the leader that asked under `token`.
     pub(crate) async fn read_source(self, token: Token, query: DataQuery) -> Input {
         let mut bytes = None;
-        if let DataQuery::Read { chunk, .. } = query {
-            let body = |_| RequestBody::DataQuery(query.clone());
+        if let Some(chunk) = query.chunk_read().map(|read| read.chunk) {
+            let body = |_| RequestBody::from(query.clone());
             if let Some((Answer::Data(Ok(_)), payload, _)) = self
                 .ask_within(READ_DEADLINE, Space::Data, chunk.place(), body)
                 .await
@@ -111,6 +111,21 @@ impl<R: Runtime> Router<R> {
             }
         }
         Input::SourceRead { token, bytes }
+    }
+
+    /// Sends a request that moves many records to a metadata region. Also returns that region's places.
+    pub(crate) async fn bulk_meta(
+        &self,
+        place: Place,
+        body: RequestBody,
+    ) -> Option<(Result<MetaReply, polyfs_core::error::FsError>, Places)> {
+        match self
+            .ask_within(READ_DEADLINE, Space::Meta, place, |_| body.clone())
+            .await?
+        {
+            (Answer::Meta(result), _, held) => Some((result, held)),
+            _ => None,
+        }
     }
 
     /// Runs a volume operation. On success, returns the reply and the places of the region that applied it.

@@ -157,9 +157,14 @@ async fn mount(options: &Mount, keeper: &Keeper) -> anyhow::Result<()> {
 
 /// Workers of different builds compare this text, so its form is fixed.
 fn source(options: &Mount, access: &Reached) -> String {
+    let snapshot = options
+        .tree
+        .snapshot
+        .as_ref()
+        .map_or_else(String::new, |name| format!("@{name}"));
     format!(
-        "volume {} of cluster {:032x}",
-        super::client_config(options).volume,
+        "volume {}{snapshot} of cluster {:032x}",
+        options.tree.volume(),
         access.cluster().0
     )
 }
@@ -213,6 +218,7 @@ async fn adopt(
     attached: Attached,
 ) -> anyhow::Result<Worker> {
     let access = reach_again(options, &inheritance).await?;
+    let config = super::client_config(options, &access).await?;
     access.await_level().await;
     let connection = Connection::from_parts(inheritance.info, attached.pair()?);
     keeper.report(&Report::Connected);
@@ -227,8 +233,7 @@ async fn adopt(
         record.token == own_token(),
         "the mount's session cannot pass to another token, or between a token and a secret; unmount and mount again"
     );
-    let (client, _) =
-        client::import_through(access, super::client_config(options), record.client())?;
+    let (client, _) = client::import_through(access, config, record.client())?;
     options.mounting.apply(&client);
     Ok(Worker::adopt(
         &client,

@@ -57,6 +57,11 @@ impl MountEra {
         self.snapshot.as_deref()
     }
 
+    /// The era of the mounted snapshot.
+    pub(super) fn snapshot_era(&self) -> Option<crate::snapshot::Era> {
+        self.snapshot.as_ref().and(self.current).map(|id| id.era)
+    }
+
     /// Takes the ID for the snapshot's name. Returns false if the name now belongs to another snapshot.
     pub(super) fn resolve(&mut self, id: VolumeEra) -> bool {
         *self.current.get_or_insert(id) == id

@@ -3,6 +3,7 @@
 //! Owns [`MasterState`] and what each [`Entry`] does to it: a pure function, the same on every replica. Stored and
 //! sent as pieces, one per thing ([`Piece`]). Deliberately knows no liveness: heartbeats are not replicated.
 
+mod clones;
 mod groups;
 mod level;
 mod nodes;
@@ -298,6 +299,7 @@ impl MasterState {
                 by,
             } => self.draw_split(group, epoch, births, by),
             Entry::Split { group, split } => self.split(group, &split),
+            Entry::Clone(entry) => clones::apply(self, entry),
             Entry::Volume(entry) => self.change_volume(entry),
             Entry::CreateVolume { name, root } => self.create_volume(name, root),
             Entry::RemoveVolume { name } => match self.volumes.remove(&name) {
@@ -409,7 +411,7 @@ impl MasterState {
         Reply::VolumeChanged(result.map(|outcome| {
             let (id, record) = (outcome.id, outcome.record);
             self.header.wrote = true;
-            if id != VolumeId::DEFAULT {
+            if record.name != crate::volume::DEFAULT_NAME {
                 self.volumes.retain(|_, volume| volume.id != id);
                 if record.phase == Phase::Ready {
                     self.volumes.insert(
@@ -592,6 +594,12 @@ impl MasterState {
                     .iter()
                     .map(|(id, v)| Piece::Snapshots(id, v.clone())),
             )
+            .chain(
+                self.catalog
+                    .clones()
+                    .iter()
+                    .map(|(id, v)| Piece::Clone(*id, *v)),
+            )
             .chain(sessions)
             .chain(settings)
             .chain(self.tokens.iter().map(|(k, v)| Piece::Token(*k, v.clone())))
@@ -624,6 +632,7 @@ impl MasterState {
                 Piece::Level(level) => state.level = level,
                 Piece::Node(id, value) => drop(state.nodes.insert(id, value)),
                 Piece::Group(id, value) => drop(state.groups.insert(id, value)),
+                Piece::Clone(id, value) => state.catalog.insert_clone(id, value),
                 Piece::VolumeRecord(id, value) => state.catalog.insert(id, value),
                 Piece::VolumeSettings(id, value) => state.catalog.configure(id, value),
                 Piece::Volume(id, value) => drop(state.volumes.insert(id, value)),

@@ -3,6 +3,7 @@
 //! A [`Plan`] is a pure function of the survivors' [`Inventory`]s, so machines that exchange inventories reach the same
 //! plan without a connection. This module reads no disk.
 
+mod clones;
 mod master;
 mod plan;
 mod snapshots;

@@ -122,6 +122,7 @@ pub fn plan(inventories: &[Inventory], root: Ino) -> Result<(Plan, Loss), PlanEr
     planner.rebuild(GroupId::MASTER, None, &masters);
     let (empty, mut drafts, mut groups) = (Extract::default(), Vec::new(), Vec::new());
     let mut held = alloc::collections::BTreeSet::new();
+    let mut pins = super::clones::Pins::default();
     let mut eras = super::snapshots::Eras::default();
     let summaries: Vec<_> = all.iter().map(|it| it.summary).collect();
     for space in [Space::Meta, Space::Data] {
@@ -131,6 +132,7 @@ pub fn plan(inventories: &[Inventory], root: Ino) -> Result<(Plan, Loss), PlanEr
             let extract = sources.first().map_or(&empty, |it| it.extract);
             held.extend(super::volumes::held_by(extract)?);
             eras.add(extract)?;
+            pins.add(extract)?;
             drafts.push(Draft::new(descriptor, extract));
             groups.push(group);
         }
@@ -159,6 +161,7 @@ pub fn plan(inventories: &[Inventory], root: Ino) -> Result<(Plan, Loss), PlanEr
             .unwrap_or_default();
     }
     eras.reconcile(&mut state.snapshots, repairs.last_change);
+    pins.restore(&mut state.snapshots);
     master::record_event(&mut state, old.header.cluster, repairs.last_change);
     let mut nodes: BTreeMap<_, _> = survivors
         .iter()

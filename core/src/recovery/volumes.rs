@@ -46,6 +46,23 @@ pub(super) fn reconcile(
     for &id in held {
         let record = match state.catalog.get(id).cloned() {
             None => VolumeRecord::plain(unused_name(state, format!("recovered-{}", id.0))),
+            // It may be incomplete, so it must not get its name. A stale master cannot tell whether it was used.
+            Some(old)
+                if old.phase == Phase::Creating && state.catalog.clones().contains_key(&id) =>
+            {
+                if !is_stale {
+                    state.catalog.insert(
+                        id,
+                        VolumeRecord {
+                            phase: Phase::Purging,
+                            ..old
+                        },
+                    );
+                    continue;
+                }
+                let name = unused_name(state, format!("{:.200}.recovered-{}", old.name, id.0));
+                VolumeRecord { name, ..old }
+            }
             Some(old) if old.phase == Phase::Creating => old,
             // The lost end of the log may have restored it, so it must not expire.
             Some(old) if is_stale && old.phase.purge_at().is_some() => {

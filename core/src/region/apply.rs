@@ -189,6 +189,7 @@ fn is_here(places: Places, body: &CommandBody) -> bool {
             DataOp::Write { chunk, .. }
             | DataOp::Scatter { chunk, .. }
             | DataOp::Copy { chunk, .. }
+            | DataOp::Unshare { chunk, .. }
             | DataOp::Zero { chunk, .. }
             | DataOp::RaiseFence { chunk, .. } => places.contains(chunk.place()),
             DataOp::Delete { chunks } | DataOp::DeleteInEras { chunks, .. } => {

@@ -12,9 +12,10 @@ use crate::ids::{Fence, VolumeId};
 use crate::place::{Ino, Places};
 use crate::planted;
 use crate::request::{
-    Answer, Assertion, ChunkName, ChunkRead, DataOp, LeaseKind, MetaOp, Refusal, Request,
-    RequestBody,
+    Answer, Assertion, ChunkName, ChunkRead, DataOp, DataQuery, LeaseKind, MetaOp, Refusal,
+    Request, RequestBody,
 };
+use crate::schema::clone::{Borrower, CloneQuery};
 use crate::security::Rights;
 use crate::security::policy::{Target, requirement};
 
@@ -32,6 +33,8 @@ pub(super) enum Verdict {
     Missing,
     /// Allowed if the file's fence is at least this. A read raises its chunk's fence, and a false one would lock out all mounts.
     VerifyFence(Ino, Fence),
+    /// Allowed if this query succeeds: the request reads another volume's chunk for a cloned file.
+    VerifyBorrowed(CloneQuery),
 }
 
 pub(super) fn check(
@@ -41,6 +44,17 @@ pub(super) fn check(
 ) -> Result<Verdict, KvError> {
     if session::is_over(state, request.header.session)? {
         return Ok(Verdict::Respond(Answer::Refused(Refusal::SessionEnded)));
+    }
+    if let RequestBody::DataQuery(DataQuery::ReadBorrowed { read, borrower, .. }) =
+        *request.body.plain()
+        && let Some(snapshot) = request.body.snapshot()
+    {
+        return Ok(Verdict::VerifyBorrowed(CloneQuery::Borrows {
+            volume: rights.volume,
+            borrower,
+            snapshot,
+            chunk: read.chunk,
+        }));
     }
     if let RequestBody::InEra(era, body) | RequestBody::AtSnapshot(era, body) = &request.body {
         let plain = Request {
@@ -92,6 +106,20 @@ fn check_chunk(
         if is_foreign(rights, source.chunk.volume()));
     if reads_foreign || is_foreign(rights, chunk.volume()) {
         return Ok(deny(request, FsError::Access));
+    }
+    // A chunk that has data takes nothing from its origin.
+    if let RequestBody::DataOp(DataOp::Unshare { origin, .. }) = request.body
+        && !data::chunk(state, &chunk)?.is_some_and(|it| it.written)
+    {
+        return Ok(Verdict::VerifyBorrowed(CloneQuery::Borrows {
+            volume: rights.volume,
+            borrower: Borrower {
+                ino: chunk.ino,
+                at: None,
+            },
+            snapshot: origin.snapshot,
+            chunk: origin.chunk(chunk.number),
+        }));
     }
     if let Some(ChunkRead { fence, .. }) = request.body.chunk_read()
         && rights.read_only

@@ -73,6 +73,7 @@ pub(super) fn change_with(
         // Steps on the way, of which nothing is to be seen.
         ContentOp::Allocate { size: None, .. }
         | ContentOp::ToChunks
+        | ContentOp::Unshare { .. }
         | ContentOp::CutDone { .. } => inode.change += 1,
         ContentOp::Allocate { size: Some(_), .. }
         | ContentOp::Truncate { .. }
@@ -109,6 +110,7 @@ fn grows(inode: &Inode, change: &ContentOp) -> bool {
         ContentOp::WriteInline { .. }
         | ContentOp::ToChunks
         | ContentOp::Times { .. }
+        | ContentOp::Unshare { .. }
         | ContentOp::CutDone { .. }
         | ContentOp::Free { .. } => false,
     }
@@ -167,6 +169,12 @@ fn carry_out(
                 mark_written(state, ino, *first, *count)?;
             }
             inode.size = inode.size.max(*size);
+            Ok(Ok(Vec::new()))
+        }
+        ContentOp::Unshare { chunks } => {
+            for (first, count) in chunks {
+                mark_written(state, ino, *first, *count)?;
+            }
             Ok(Ok(Vec::new()))
         }
         ContentOp::Times { .. } => Ok(Ok(Vec::new())),
@@ -278,7 +286,9 @@ pub(super) fn take_over(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
     let at = inode.size / CHUNK_BYTES;
     let inside = !inode.size.is_multiple_of(CHUNK_BYTES);
     let last = runs::list(state, ino, at, at + 1, 1)?;
-    let stays = inside && last.iter().any(|run| run.written);
+    let has_content =
+        |run: &Run| run.written || run.is_borrowed() && !planted!("takeover_frees_borrowed_tail");
+    let stays = inside && last.iter().any(has_content);
     if stays {
         inode.cut = Some(inode.cut.map_or(inode.size, |cut| cut.min(inode.size)));
     }

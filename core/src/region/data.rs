@@ -72,6 +72,24 @@ pub(super) fn apply(
                 pieces.try_for_each(|(offset, piece)| state.write_chunk(chunk, *offset, piece))
             })
         }
+        DataOp::Unshare {
+            chunk: name, fence, ..
+        } => {
+            // A delayed copy must not undo the writes that followed an earlier one.
+            if chunk(state, name)?.is_some_and(|it| it.written) && !planted!("unshare_overwrites") {
+                return under_fence(state, name, *fence, &[], |_| Ok(()));
+            }
+            apply(
+                state,
+                time,
+                &DataOp::Write {
+                    chunk: *name,
+                    fence: *fence,
+                    offset: 0,
+                },
+                payload,
+            )
+        }
         DataOp::Copy { .. } => Ok(Answer::Data(Err(FsError::Stale))),
         DataOp::RaiseFence { chunk: name, fence } => {
             let before = chunk(state, name)?;

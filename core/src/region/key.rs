@@ -16,6 +16,7 @@
 //! | 0x0a | era | volume | every region |
 //! | 0x0d | state of a change log | volume | meta |
 //! | 0x0e | change record; a split leaves it with the parent | volume, time | meta |
+//! | 0x0f | import seal | - | meta |
 //! | 0x10 | inode | place, ino | meta |
 //! | 0x11 | entry | place of the name, directory, cookie | meta |
 //! | 0x12 | fragment | first place of the bucket in this region, directory | meta |
@@ -27,6 +28,7 @@
 //! | 0x18 | garbage | place, ino, version, first chunk | meta |
 //! | 0x19 | block bitmap | place, ino, last chunk | meta |
 //! | 0x1a | directory lease | first place of the bucket | meta |
+//! | 0x1b | base of a cloned file | place, ino, last chunk | meta |
 //! | 0x1c | writing mark | place, ino, session | meta |
 //! | 0x20 | intent | place, ino, rest of the guarded key | meta |
 //! | 0x21 | transaction record | place, session, slot, sequence | meta |
@@ -63,6 +65,7 @@ pub enum Kind {
     Era = 0x0a,
     LogHead = 0x0d,
     Change = 0x0e,
+    ImportSeal = 0x0f,
     Inode = 0x10,
     Entry = 0x11,
     Fragment = 0x12,
@@ -74,6 +77,7 @@ pub enum Kind {
     Garbage = 0x18,
     Blocks = 0x19,
     DirLease = 0x1a,
+    Base = 0x1b,
     Writing = 0x1c,
     Intent = 0x20,
     Txn = 0x21,
@@ -263,6 +267,18 @@ pub fn run(ino: Ino, first: u64) -> Vec<u8> {
 #[must_use]
 pub fn blocks(ino: Ino, last: u64) -> Vec<u8> {
     Key::at(Kind::Blocks, ino.place()).u64(ino.0).u64(last).0
+}
+
+/// The origin of a run of borrowed chunks.
+#[must_use]
+pub fn base(ino: Ino, last: u64) -> Vec<u8> {
+    Key::at(Kind::Base, ino.place()).u64(ino.0).u64(last).0
+}
+
+/// The clones that accept no more imports.
+#[must_use]
+pub fn import_seal() -> Vec<u8> {
+    Key::of(Kind::ImportSeal).0
 }
 
 /// A run of freed chunk names.

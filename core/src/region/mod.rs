@@ -19,6 +19,7 @@ mod batch;
 mod blocks;
 mod bootstrap;
 mod clock;
+mod clone;
 mod content;
 pub mod cuts;
 mod data;

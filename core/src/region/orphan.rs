@@ -140,6 +140,7 @@ pub fn list_after(
 /// Nobody names it, nobody holds it open: everything of it goes, its chunks' names become garbage.
 pub(super) fn free(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
     let freed = runs::rewrite(state, ino, 0, u64::MAX, |_| None)?;
+    super::clone::bases::drop_all(state, ino)?;
     if !planted!("freed_chunks_forgotten") {
         garbage::add(state, ino, &freed)?;
     }

@@ -131,6 +131,15 @@ impl Reader<'_> {
                     lock::Outcome::Elsewhere(by) => Err(Miss::Delegated(*ino, by)),
                 })
             }
+            MetaQuery::Clone(query) if !self.places.contains(query.place()) => {
+                Ok(Err(Miss::Refused(Refusal::NoRegion)))
+            }
+            MetaQuery::Clone(query) => {
+                Ok(
+                    super::clone::export::respond(self.state, self.places, query)?
+                        .ok_or(Miss::Error(FsError::NotFound)),
+                )
+            }
             MetaQuery::Part { dir } => self.part(*dir),
             // Only a leader grants leases and views.
             MetaQuery::PrefetchFiles { .. } | MetaQuery::PrefetchDir { .. } => {
@@ -408,6 +417,8 @@ pub fn data(state: &dyn KvRead, query: &DataQuery) -> Result<DataFound, KvError>
             }
             read(state, chunk, *fence, (*offset, *len), *absent_is_hole)
         }
+        // It is valid only at a snapshot.
+        DataQuery::ReadBorrowed { .. } => Ok(DataFound::Error(FsError::Invalid)),
         DataQuery::List { after, limit } => {
             let places = record::descriptor(state)?.places;
             let limit = usize::try_from((*limit).min(LISTED_MAX)).unwrap_or(usize::MAX);

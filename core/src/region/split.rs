@@ -145,6 +145,7 @@ fn inherited(state: &dyn KvRead, places: Places) -> Result<Vec<Pair>, KvError> {
         Kind::Admitted,
         Kind::Clock,
         Kind::CarriedOut,
+        Kind::ImportSeal,
         Kind::Fences,
         Kind::Era,
     ] {

@@ -108,6 +108,12 @@ pub enum DataQuery {
     },
     /// Verifies the checksums of the next few old chunk versions. Level 6.
     VerifyOld { after: Option<OldChunk> },
+    /// Reads a chunk that a cloned file borrows. It is sent at `snapshot`, by converting it into a `RequestBody`. Level 6.
+    ReadBorrowed {
+        read: ChunkRead,
+        snapshot: super::snapshot::VolumeEra,
+        borrower: super::clone::Borrower,
+    },
 }
 
 impl DataQuery {
@@ -129,7 +135,7 @@ impl DataQuery {
                 len,
                 absent_is_hole,
             }),
-            Self::ReadAt { read, .. } => Some(read),
+            Self::ReadAt { read, .. } | Self::ReadBorrowed { read, .. } => Some(read),
             Self::List { .. } | Self::Verify { .. } | Self::VerifyOld { .. } => None,
         }
     }
@@ -176,6 +182,14 @@ pub enum DataOp {
     DeleteInEras {
         chunks: Vec<ChunkName>,
         eras: Vec<VolumeEra>,
+    },
+    /// Fills a borrowed chunk with the first `len` bytes of its origin, unless it has data. The leader reads them, and logs
+    /// them as the payload. Level 6.
+    Unshare {
+        chunk: ChunkName,
+        fence: Fence,
+        origin: super::clone::Origin,
+        len: u32,
     },
 }
 

@@ -253,6 +253,8 @@ pub enum Entry {
     Mirror(super::mirror::MirrorEntry),
     /// A change to the catalog of snapshots. Level 6.
     Snapshot(super::snapshot::SnapshotEntry),
+    /// A step in cloning or restoring a volume. Level 6.
+    Clone(super::clone::CloneEntry),
 }
 
 impl Entry {

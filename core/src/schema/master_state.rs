@@ -151,4 +151,6 @@ pub enum Piece {
     Mirror(super::mirror::MirrorKey, super::mirror::MirrorRecord),
     /// A volume's snapshots. Level 6.
     Snapshots(VolumeId, super::snapshot::SnapshotTable),
+    /// The origin of a cloned volume. Level 6.
+    Clone(VolumeId, super::clone::CloneRecord),
 }

@@ -78,6 +78,8 @@ pub enum MetaQuery {
     PrefetchDir { dir: Ino },
     /// Starts or reads a volume's change log. Level 6.
     Feed(super::feed::FeedQuery),
+    /// A query for or about a clone. Level 6.
+    Clone(super::clone::CloneQuery),
 }
 
 /// Operations on a metadata region. Each is one log entry, or starts a transaction.
@@ -248,6 +250,8 @@ pub enum ContentOp {
     CutDone { size: u64 },
     /// Frees whole chunks, to punch a hole or zero a range.
     Free { first: u64, count: u64 },
+    /// Marks borrowed chunks written, as first and count, after their origins have been copied into them. Level 6.
+    Unshare { chunks: Vec<(u64, u64)> },
 }
 
 /// The effects of a [`ContentOp`] on the inode that only the client knows. Ranges are in bytes, as start and end.
@@ -314,4 +318,6 @@ pub enum MetaReply {
     Grants(Vec<Grant>),
     /// The response to [`MetaQuery::Feed`]. Level 6.
     Feed(super::feed::FeedReply),
+    /// The response to [`MetaQuery::Clone`]. Level 6.
+    Clone(super::clone::CloneReply),
 }

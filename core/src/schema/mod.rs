@@ -6,6 +6,7 @@
 pub mod admin;
 pub mod attr;
 pub mod batch;
+pub mod clone;
 pub mod command;
 pub mod data;
 pub mod deferred;

@@ -52,6 +52,15 @@ pub enum RequestBody {
     ),
 }
 
+impl From<DataQuery> for RequestBody {
+    fn from(query: DataQuery) -> Self {
+        let DataQuery::ReadBorrowed { snapshot, .. } = query else {
+            return Self::DataQuery(query);
+        };
+        Self::AtSnapshot(snapshot, Box::new(Self::DataQuery(query)))
+    }
+}
+
 impl RequestBody {
     /// The query or operation without its era.
     #[must_use]

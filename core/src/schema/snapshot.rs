@@ -142,7 +142,7 @@ pub enum SnapshotEntry {
     Commit { new: NewSnapshot, attempt: u64 },
     /// Gives up an attempt.
     Abort { volume: VolumeId, attempt: u64 },
-    /// Removes a snapshot that has no holder.
+    /// Removes a snapshot that is not mounted. One with clones becomes temporary.
     Remove(VolumeEra),
     /// Adds a holder.
     Pin(VolumeEra, Holder),

@@ -30,6 +30,8 @@ macro_rules! stored {
 stored! {
     // Region state.
     records::BlockRun => "block bitmap",
+    super::clone::Base => "base",
+    super::clone::ImportSeal => "import seal",
     records::Entry => "directory entry",
     records::Chunk => "chunk",
     super::old_pages::OldChunkRecord => "old chunk",

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use super::clone::{CloneEntry, CloneRecord, Import, ImportSeal};
 use super::ids::{Epoch, GroupId, SessionId, VolumeId};
 use super::level::Level;
 use super::place::{Place, Salt};
@@ -162,6 +163,10 @@ pub enum VolumeAction {
     /// In a region of either space: raises these eras, stores their volumes' lists, and deletes a batch of versions that no
     /// snapshot reads, from a cursor on. Returns the next cursor, if there is more. Level 6.
     SweepOld(Vec<(VolumeEra, SnapshotList)>, Vec<u8>),
+    /// Adds to the tree of a clone. Level 6.
+    Import(VolumeId, alloc::boxed::Box<Import>),
+    /// Refuses further imports. Level 6.
+    Seal(ImportSeal),
 }
 
 impl VolumeAction {
@@ -190,12 +195,19 @@ pub enum VolumeRequest {
     Report(UsageReport),
     /// The settings of a session's volume, or of all volumes. Level 5.
     Settings(Option<SessionId>),
+    /// An admin command that clones or restores. Level 6.
+    Clone(CloneEntry),
+    /// The records of all clones. Level 6.
+    Clones,
 }
 
 impl VolumeRequest {
     /// The feature level that introduced it.
     #[must_use]
     pub const fn level(&self) -> Level {
+        if matches!(self, Self::Clone(_) | Self::Clones) {
+            return Level::SNAPSHOTS;
+        }
         let has_settings = matches!(
             self,
             Self::Settings(_)
@@ -230,6 +242,8 @@ pub enum VolumeReply {
     Quotas(QuotaUpdate),
     /// The settings of each requested volume.
     Settings(BTreeMap<VolumeId, VolumeSettings>),
+    /// The records of all clones. Level 6.
+    Clones(BTreeMap<VolumeId, CloneRecord>),
 }
 
 /// A volume as an operator sees it.

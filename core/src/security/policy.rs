@@ -9,6 +9,7 @@ use crate::footprint::Access;
 use crate::ids::SessionId;
 use crate::place::Ino;
 use crate::request::{ChunkName, DataOp, DataQuery, LeaseKind, MetaOp, MetaQuery, RequestBody};
+use crate::schema::clone::CloneQuery;
 use crate::schema::master_rpc::MasterRequest;
 use crate::schema::raft::RaftTypes;
 use crate::schema::snapshot::SnapshotRequest;
@@ -106,6 +107,7 @@ pub(crate) fn requirement(body: &RequestBody) -> (Access, Target) {
             MetaQuery::Open { ino, lease, .. } => inode(ino, Some(*lease)),
             MetaQuery::GetAttr { ino }
             | MetaQuery::Map { ino, .. }
+            | MetaQuery::Clone(CloneQuery::Bases { ino, .. })
             | MetaQuery::PrefetchFiles { first: ino, .. }
             | MetaQuery::PrefetchDir { dir: ino }
             | MetaQuery::ReadLink { ino }
@@ -113,9 +115,10 @@ pub(crate) fn requirement(body: &RequestBody) -> (Access, Target) {
             | MetaQuery::ListXattr { ino }
             | MetaQuery::TestLock { ino, .. } => inode(ino, None),
             MetaQuery::ReadDir { dir, .. } | MetaQuery::Part { dir } => inode(dir, None),
-            MetaQuery::Feed(_) | MetaQuery::Named { .. } | MetaQuery::Audit { .. } => {
-                (Access::Cluster, Target::None)
-            }
+            MetaQuery::Feed(_)
+            | MetaQuery::Named { .. }
+            | MetaQuery::Clone(_)
+            | MetaQuery::Audit { .. } => (Access::Cluster, Target::None),
         },
         // Apply confines these to the leases of the session, which were checked when it acquired them.
         RequestBody::MetaOp(MetaOp::Deferred(
@@ -137,9 +140,9 @@ pub(crate) fn requirement(body: &RequestBody) -> (Access, Target) {
         }
         RequestBody::InEra(_, body) | RequestBody::AtSnapshot(_, body) => requirement(body),
         RequestBody::LeaseDone(_) => (Access::Read, Target::None),
-        RequestBody::DataQuery(DataQuery::ReadAt { read, .. }) => {
-            (Access::Read, Target::Chunk(read.chunk))
-        }
+        RequestBody::DataQuery(
+            DataQuery::ReadAt { read, .. } | DataQuery::ReadBorrowed { read, .. },
+        ) => (Access::Read, Target::Chunk(read.chunk)),
         RequestBody::DataQuery(DataQuery::Read { chunk, .. }) => {
             (Access::Read, Target::Chunk(*chunk))
         }
@@ -147,6 +150,7 @@ pub(crate) fn requirement(body: &RequestBody) -> (Access, Target) {
             DataOp::Write { chunk, .. }
             | DataOp::Scatter { chunk, .. }
             | DataOp::Copy { chunk, .. }
+            | DataOp::Unshare { chunk, .. }
             | DataOp::Zero { chunk, .. },
         ) => (Access::Write, Target::Chunk(*chunk)),
         RequestBody::DataQuery(

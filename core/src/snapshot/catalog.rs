@@ -116,6 +116,17 @@ impl SnapshotTable {
     }
 
     fn remove(&mut self, era: Era) -> Result<(), SnapshotError> {
+        // Clones keep the data but not the name. No user can type the new one.
+        if let Some(cloned) = self.snapshots.get_mut(&era)
+            && !cloned.holders.is_empty()
+            && cloned
+                .holders
+                .iter()
+                .all(|it| matches!(it, Holder::Volume(_)))
+        {
+            (cloned.name, cloned.is_temporary) = (format!("+removed-{}", era.0), true);
+            return Ok(());
+        }
         if let Some(used) = self.snapshots.get(&era).filter(|it| !it.holders.is_empty()) {
             // Hosts are not replicated: the master that responds adds them.
             return Err(SnapshotError::InUse {
@@ -164,7 +175,7 @@ impl SnapshotCatalog {
     /// Applies an entry. A repeated or outdated one changes nothing.
     ///
     /// # Errors
-    /// If it removes a snapshot that has a holder, or pins a missing one.
+    /// If it removes a mounted snapshot, or pins a missing one.
     pub fn apply(&mut self, entry: SnapshotEntry, now: Timestamp) -> Result<(), SnapshotError> {
         match entry {
             SnapshotEntry::Begin { id, attempt } => {
@@ -226,6 +237,30 @@ impl SnapshotCatalog {
         let missing = || SnapshotError::NotFound(format!("with ID {}", id.era.0));
         found.ok_or_else(missing)?.holders.insert(holder);
         Ok(())
+    }
+
+    /// Makes these the only snapshots with this holder.
+    pub(crate) fn set_pins(&mut self, holder: Holder, pins: &BTreeSet<VolumeEra>) {
+        for snapshot in self.0.values_mut().flat_map(|it| it.snapshots.values_mut()) {
+            match pins.contains(&snapshot.id) {
+                true => snapshot.holders.insert(holder),
+                false => snapshot.holders.remove(&holder),
+            };
+        }
+    }
+
+    /// Removes the temporary snapshots whose only holders are purged clones, so that their space returns at once.
+    pub(crate) fn follow_clones(&mut self, exists: impl Fn(VolumeId) -> bool) {
+        let is_gone = |holder: &Holder| matches!(holder, Holder::Volume(id) if !exists(*id));
+        for table in self.0.values_mut() {
+            let before = table.snapshots.len();
+            table.snapshots.retain(|_, it| {
+                !it.is_temporary || it.holders.is_empty() || !it.holders.iter().all(is_gone)
+            });
+            if table.snapshots.len() < before {
+                table.request_sweep(true);
+            }
+        }
     }
 
     /// The snapshots that have this holder.

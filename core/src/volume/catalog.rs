@@ -14,6 +14,7 @@ use super::options::{VolumeOptions, check_name};
 use crate::ids::VolumeId;
 use crate::place::Salt;
 use crate::planted;
+use crate::schema::clone::{CloneRecord, ImportSeal};
 use crate::schema::volume::{
     Phase, VolumeChange, VolumeEntry, VolumeError, VolumeInfo, VolumeRecord, VolumeSettings,
 };
@@ -25,6 +26,12 @@ pub const DEFAULT_NAME: &str = "default";
 pub const RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
 /// The list of all volumes must fit in one frame.
 const VOLUMES_MAX: usize = 4096;
+
+/// The name under which a restore keeps the volume that it replaces.
+#[must_use]
+pub fn replaced_name(name: &str, id: VolumeId) -> String {
+    format!("{name:.200}.before-restore-{}", id.0)
+}
 
 impl Phase {
     /// Whether the volume holds its name.
@@ -102,6 +109,7 @@ pub struct Catalog {
     records: BTreeMap<VolumeId, VolumeRecord>,
     /// Only those that differ from the default.
     settings: BTreeMap<VolumeId, VolumeSettings>,
+    clones: BTreeMap<VolumeId, CloneRecord>,
 }
 
 impl Default for Catalog {
@@ -109,6 +117,7 @@ impl Default for Catalog {
         Self {
             records: [(VolumeId::DEFAULT, VolumeRecord::plain(DEFAULT_NAME.into()))].into(),
             settings: BTreeMap::new(),
+            clones: BTreeMap::new(),
         }
     }
 }
@@ -132,7 +141,42 @@ impl Catalog {
     }
 
     pub(crate) fn insert(&mut self, id: VolumeId, record: VolumeRecord) {
+        // The first volume is no longer implied once a restore has replaced it.
+        if record.name == DEFAULT_NAME
+            && self
+                .get(VolumeId::DEFAULT)
+                .is_some_and(|it| it.revision == 0)
+        {
+            self.records.remove(&VolumeId::DEFAULT);
+        }
         self.records.insert(id, record);
+    }
+
+    /// The volumes that began as clones.
+    #[must_use]
+    pub const fn clones(&self) -> &BTreeMap<VolumeId, CloneRecord> {
+        &self.clones
+    }
+
+    pub(crate) fn insert_clone(&mut self, id: VolumeId, record: CloneRecord) {
+        self.clones.insert(id, record);
+    }
+
+    /// The clones whose trees the master has to copy.
+    pub fn copying(&self) -> impl Iterator<Item = (VolumeId, CloneRecord)> {
+        let all = self.clones.iter().map(|(id, clone)| (*id, *clone));
+        all.filter(|(id, clone)| {
+            !clone.is_copied && self.get(*id).is_some_and(|it| it.phase == Phase::Creating)
+        })
+    }
+
+    /// The seal for all other volumes. `last` is the highest ID issued.
+    #[must_use]
+    pub fn import_seal(&self, last: VolumeId) -> ImportSeal {
+        ImportSeal {
+            last,
+            open: self.copying().map(|(id, _)| id).collect(),
+        }
     }
 
     /// A volume's settings.
@@ -270,7 +314,7 @@ impl Catalog {
             if self.named(&name).is_some_and(|(holder, _)| holder != id) {
                 return Err(VolumeError::NameTaken(name));
             }
-        } else if id == VolumeId::DEFAULT {
+        } else if name == DEFAULT_NAME {
             return Err(VolumeError::IsDefault);
         } else if is_mounted && !planted!("mounted_volume_removed") {
             // Hosts are not replicated: the master that responds adds them.
@@ -281,6 +325,9 @@ impl Catalog {
         }
         record.revision += 1;
         self.configure(id, settings);
+        if forgets {
+            self.clones.remove(&id);
+        }
         match forgets {
             true => self.records.remove(&id),
             false => self.records.insert(id, record.clone()),

@@ -11,20 +11,35 @@ use crate::request::{ChunkName, Run};
 const TAGGED: u64 = 1 << 63;
 const CHANGE_BITS: u32 = 40;
 const CHANGE_MASK: u64 = (1 << CHANGE_BITS) - 1;
+/// The change number in the chunks that a file has had since it was cloned.
+pub(crate) const BORROWED_CHANGE: u64 = 0;
 /// Odd, so multiplication permutes the buckets; near 2^23 over the golden ratio, so consecutive IDs spread evenly.
 const ROOT_STRIDE: u32 = 5_184_445;
 
 impl VolumeId {
-    /// The volume `default`, which every cluster has.
+    /// The first volume. It is named `default` until a restore replaces it.
     pub const DEFAULT: Self = Self(1);
     /// The highest ID. IDs are never reused.
     pub const MAX: Self = Self((1 << 23) - 1);
 
-    /// The root directory of a volume other than `default`. Regions never allocate number 0, so it needs no reservation.
+    /// The volume's root directory. Later volumes use number 0, which regions never allocate, so it needs no reservation.
     #[must_use]
     pub const fn root(self) -> Ino {
+        if self.0 == Self::DEFAULT.0 {
+            return Ino::new(Place::new(Bucket(1), 0), 1);
+        }
         let bucket = Bucket(self.0.wrapping_mul(ROOT_STRIDE) & Self::MAX.0);
         Ino::new(Place::new(bucket, 0), 0)
+    }
+}
+
+impl Run {
+    /// Whether its content is still that of its [`Base`](super::Base) in a snapshot.
+    #[must_use]
+    pub const fn is_borrowed(&self) -> bool {
+        !self.written
+            && self.version & TAGGED != 0
+            && change_number(self.version) == BORROWED_CHANGE
     }
 }
 

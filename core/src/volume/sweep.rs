@@ -40,6 +40,12 @@ impl Sweep {
         Self::new(Places::ALL, passes.into())
     }
 
+    /// Makes all regions refuse further imports. It precedes a clone's first mount, or its purge.
+    #[must_use]
+    pub fn seal(seal: crate::schema::clone::ImportSeal) -> Self {
+        Self::new(Places::ALL, [VolumeAction::Seal(seal)].into())
+    }
+
     const fn new(places: Places, passes: VecDeque<VolumeAction>) -> Self {
         Self {
             places,

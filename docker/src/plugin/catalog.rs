@@ -17,6 +17,10 @@ use crate::host_dir::{Entry, HostDir};
 
 /// The driver options, each a flag of `polyfs volume create`.
 const OPTIONS: [&str; 6] = ["size", "files", "uid", "gid", "mode", "metadata"];
+/// The option that names a volume or snapshot to clone.
+const FROM: &str = "from";
+/// Docker waits two minutes for a new volume. The cluster finishes a longer copy by itself.
+const CLONE_TIMEOUT: Duration = Duration::from_secs(110);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(25);
@@ -106,11 +110,15 @@ impl Catalog {
         name: &str,
         options: &BTreeMap<String, String>,
     ) -> Result<()> {
-        let flags = flags(options)?;
-        let mut arguments = vec!["volume", "create", "--json"];
-        arguments.extend(flags.iter().map(String::as_str).chain(["--", name]));
+        let words = create_command(name, options)?;
+        let arguments: Vec<_> = words.iter().map(String::as_str).collect();
+        let limit = if options.contains_key(FROM) {
+            CLONE_TIMEOUT
+        } else {
+            COMMAND_TIMEOUT
+        };
         let deadline = Instant::now() + START_WAIT;
-        while let Some(failure) = self.run(&arguments).await? {
+        while let Some(failure) = self.run(&arguments, limit).await? {
             match failure.code.as_str() {
                 "exists" => break,
                 "unavailable" if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
@@ -127,7 +135,7 @@ impl Catalog {
     /// Succeeds if the volume is already gone.
     pub(super) async fn remove(&self, name: &str) -> Result<()> {
         if let Some(failure) = self
-            .run(&["volume", "remove", "--json", "--", name])
+            .run(&["volume", "remove", "--json", "--", name], COMMAND_TIMEOUT)
             .await?
         {
             ensure!(failure.code == "not_found", failure.why);
@@ -139,8 +147,8 @@ impl Catalog {
         Ok(())
     }
 
-    async fn run(&self, arguments: &[&str]) -> Result<Option<Failure>> {
-        let output = command::output(&self.dir, arguments, COMMAND_TIMEOUT).await?;
+    async fn run(&self, arguments: &[&str], limit: Duration) -> Result<Option<Failure>> {
+        let output = command::output(&self.dir, arguments, limit).await?;
         match serde_json::from_slice(&output.stdout) {
             Ok(failure) if !output.status.success() => Ok(Some(failure)),
             _ => command::checked(output).map(|_| None),
@@ -216,11 +224,32 @@ fn entry(name: String) -> (String, Volume) {
     )
 }
 
+fn create_command(name: &str, options: &BTreeMap<String, String>) -> Result<Vec<String>> {
+    let mut options = options.clone();
+    let source = options.remove(FROM);
+    if source.is_some()
+        && let Some(key) = ["uid", "gid", "mode"]
+            .into_iter()
+            .find(|key| options.contains_key(*key))
+    {
+        bail!(
+            "the option {key} cannot be combined with {FROM}: a clone keeps the owner and mode of its source"
+        );
+    }
+    let verb = if source.is_some() { "clone" } else { "create" };
+    let mut words = Vec::from(["volume", verb, "--json"].map(String::from));
+    words.extend(flags(&options)?);
+    words.push("--".into());
+    words.extend(source);
+    words.push(name.into());
+    Ok(words)
+}
+
 fn flags(options: &BTreeMap<String, String>) -> Result<Vec<String>> {
     let flag = |(key, value): (&String, &String)| {
         ensure!(
             OPTIONS.contains(&key.as_str()),
-            "unknown volume option {key:?}; the options are {}",
+            "unknown volume option {key:?}; the options are {}, {FROM}",
             OPTIONS.join(", ")
         );
         Ok(format!("--{key}={value}"))
@@ -242,6 +271,26 @@ mod tests {
         );
         let error = flag("config", "file").unwrap_err().to_string();
         assert!(error.contains("size, files, uid, gid, mode"), "{error}");
+    }
+
+    #[test]
+    fn from_makes_a_clone() {
+        let command = |key: &str| {
+            create_command(
+                "new",
+                &[(FROM.into(), "db@monday".into()), (key.into(), "7".into())].into(),
+            )
+        };
+        assert_eq!(
+            command("files").unwrap().join(" "),
+            "volume clone --json --files=7 -- db@monday new"
+        );
+        assert!(
+            command("uid")
+                .unwrap_err()
+                .to_string()
+                .contains("uid cannot be combined")
+        );
     }
 
     #[tokio::test]

@@ -197,6 +197,7 @@ fn of_request(body: &RequestBody) -> Option<&'static str> {
 fn of_command(body: &CommandBody) -> Option<&'static str> {
     match body {
         CommandBody::Meta(MetaOp::TrackedContent { change, .. }) => Some(match change {
+            ContentOp::Unshare { .. } => "borrowed chunk copied",
             ContentOp::ToChunks => "inline to chunks",
             ContentOp::CutDone { .. } => "cut carried out",
             ContentOp::Truncate { .. } => "truncated",

@@ -220,6 +220,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         let mut unclaimed: Vec<ChunkName> = unclaimed.collect();
         unclaimed.retain(|chunk| self.reader.gap(Space::Meta, chunk.ino.place()).is_none());
         let mut written: Vec<ChunkName> = census.written().collect();
+        self.judge_borrowed(&census, &mut report).await?;
         drop(census);
         written.sort_by_key(|chunk| (chunk.place(), *chunk));
         unclaimed.sort_by_key(|chunk| (chunk.place(), *chunk));
@@ -366,6 +367,43 @@ impl<'a, R: Runtime> Auditor<'a, R> {
             census.take(&key, &value);
         }
         Ok(census)
+    }
+
+    /// A missing origin is damage if the file still borrows the chunk afterwards.
+    async fn judge_borrowed(
+        &mut self,
+        census: &Census,
+        report: &mut Report,
+    ) -> Result<(), FsckError> {
+        let borrowed: Vec<_> = census.borrowed().collect();
+        let (total, mut present) = (borrowed.len(), BTreeSet::new());
+        for (done, (chunk, origin)) in borrowed.into_iter().enumerate() {
+            self.tell("checking clones", done, Some(total));
+            let Some(origin) = origin else { continue };
+            let source = (origin.snapshot, origin.chunk(chunk.number));
+            if present.contains(&source) {
+                continue;
+            }
+            match self.reader.has_origin(chunk, origin).await? {
+                Some(true) => {
+                    present.insert(source);
+                }
+                None => {
+                    self.unchecked.insert(chunk.ino);
+                }
+                Some(false) => {
+                    if self
+                        .map_of(chunk.ino)
+                        .await?
+                        .borrowed()
+                        .any(|(it, _)| it == chunk)
+                    {
+                        report.findings.push(Finding::ChunkMissing { chunk });
+                    }
+                }
+            }
+        }
+        Ok(())
     }
 
     /// A written chunk that is not whole: its name must be in the map before and after it is looked at.

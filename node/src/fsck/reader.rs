@@ -16,6 +16,7 @@ use polyfs_core::request::{
     Refusal, Request, RequestBody, Space,
 };
 use polyfs_core::time::Timestamp;
+use polyfs_core::volume::{Borrower, Origin};
 
 use super::FsckError;
 use super::volumes::Volumes;
@@ -284,6 +285,7 @@ impl<R: Runtime> Reader<R> {
             Kind::Xattr,
             Kind::Inline,
             Kind::Run,
+            Kind::Base,
             Kind::Blocks,
             Kind::Locks,
             Kind::Orphan,
@@ -365,6 +367,23 @@ impl<R: Runtime> Reader<R> {
             }
         }
         Err(FsckError::NoMaster)
+    }
+
+    /// Whether the origin of a borrowed chunk exists; `None` in a skipped region.
+    pub(super) async fn has_origin(
+        &mut self,
+        chunk: ChunkName,
+        origin: Origin,
+    ) -> Result<Option<bool>, FsckError> {
+        let borrower = Borrower {
+            ino: chunk.ino,
+            at: None,
+        };
+        let query = |_| RequestBody::from(origin.read(borrower, chunk.number, 0, 0));
+        let (answer, _) = self
+            .ask_or_skip(Space::Data, origin.chunk(chunk.number).place(), query)
+            .await?;
+        Ok(answer.map(|it| matches!(it, Answer::Data(Ok(_)))))
     }
 
     /// How the first of these chunks are: of as many as one answer covers, at least of one. They are sorted by place.

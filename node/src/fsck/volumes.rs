@@ -21,18 +21,20 @@ impl Volumes {
         }
     }
 
-    /// A purge deletes names before inodes, which looks like damage.
+    /// A purge deletes names before inodes, and a clone gets its links one by one. Either looks like damage.
     pub(super) fn purging(&self) -> BTreeSet<VolumeId> {
         self.0
             .iter()
-            .filter(|it| it.record.phase == Phase::Purging)
+            .filter(|it| matches!(it.record.phase, Phase::Purging | Phase::Creating))
             .map(|it| it.id)
             .collect()
     }
 
     /// The root and the label of each volume but `default`.
     pub(super) fn roots(&self) -> impl Iterator<Item = (Ino, String)> {
-        let others = self.0.iter().filter(|it| it.id != VolumeId::DEFAULT);
+        let others = self.0.iter().filter(|it| {
+            it.id != VolumeId::DEFAULT || it.record.name != polyfs_core::volume::DEFAULT_NAME
+        });
         others.map(|it| (it.id.root(), it.record.label(it.id)))
     }
 }

@@ -72,7 +72,8 @@ fn place_of(body: &RequestBody) -> Option<Place> {
         RequestBody::DataOp(
             DataOp::Write { chunk, .. }
             | DataOp::Scatter { chunk, .. }
-            | DataOp::Copy { chunk, .. },
+            | DataOp::Copy { chunk, .. }
+            | DataOp::Unshare { chunk, .. },
         ) => Some(chunk.place()),
         _ => body.chunk_read().map(|read| read.chunk.place()),
     }

@@ -319,7 +319,28 @@ impl<K: Disk> Walk<'_, K> {
                         version: run.version,
                         number,
                     };
-                    self.chunk(&chunk, run.written, size, &mut gaps)?;
+                    let origin = match run.is_borrowed() {
+                        true => self
+                            .read("content", ino.place(), |state| {
+                                offline::origin(state, ino, number)
+                            })
+                            .flatten(),
+                        false => None,
+                    };
+                    match origin {
+                        Some(it) => self.chunk(
+                            (&it.chunk(number), Some(it.snapshot.era)),
+                            it.written,
+                            size,
+                            &mut gaps,
+                        )?,
+                        None => self.chunk(
+                            (&chunk, None),
+                            run.written || run.is_borrowed(),
+                            size,
+                            &mut gaps,
+                        )?,
+                    }
                 }
                 next = run.first + run.count;
             }
@@ -333,14 +354,18 @@ impl<K: Disk> Walk<'_, K> {
 
     fn chunk(
         &mut self,
-        chunk: &ChunkName,
+        (chunk, snapshot): (&ChunkName, Option<polyfs_core::snapshot::Era>),
         written: bool,
         size: u64,
         gaps: &mut Gaps,
     ) -> io::Result<()> {
         let start = chunk.number * CHUNK_BYTES;
         let whole = start..size.min(start + CHUNK_BYTES);
-        match self.regions.chunk(chunk) {
+        let found = match snapshot {
+            Some(era) => self.regions.chunk_at(chunk, era),
+            None => self.regions.chunk(chunk),
+        };
+        match found {
             Ok((Some(parts), is_stale)) => {
                 let stored_end = parts.last().map_or(start, |(offset, bytes)| {
                     start + offset + bytes.as_ref().map_or(PAGE_BYTES, |it| it.len()) as u64

@@ -259,7 +259,7 @@ async fn propose<R: Runtime>(
     }
 }
 
-async fn request<R: Runtime>(
+pub(super) async fn request<R: Runtime>(
     access: &Access<R>,
     request: VolumeRequest,
 ) -> Result<VolumeReply, VolumeError> {

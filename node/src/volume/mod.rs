@@ -3,6 +3,9 @@
 //! The rules are in [`polyfs_core::volume`].
 
 mod admin;
+pub mod clones;
+mod copier;
+pub mod history;
 pub(crate) mod mount_settings;
 pub(crate) mod quotas;
 pub(crate) mod reporter;

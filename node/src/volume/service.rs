@@ -32,6 +32,8 @@ pub(crate) struct VolumeView {
     /// The version of the region map that the ledger has.
     map_version: u64,
     hosts: BTreeMap<SessionId, String>,
+    /// The clones that have a copier.
+    copying: BTreeSet<VolumeId>,
 }
 
 impl VolumeView {
@@ -136,7 +138,7 @@ pub(crate) fn is_near_quota<R: Runtime>(master: &Master<R>, session: SessionId) 
 }
 
 pub(crate) async fn respond<R: Runtime>(
-    master: &Master<R>,
+    master: &Arc<Master<R>>,
     request: VolumeRequest,
 ) -> Option<VolumeReply> {
     if master.state()?.level < request.level() {
@@ -169,6 +171,17 @@ pub(crate) async fn respond<R: Runtime>(
                     .collect(),
             )
         }),
+        VolumeRequest::Clone(entry) => {
+            let Reply::VolumeChanged(result) = master.propose_dated(&[Entry::Clone(entry)]).await?
+            else {
+                return None;
+            };
+            start_copiers(master);
+            with_view(master, |view, state, _| view.changed(state, result))
+        }
+        VolumeRequest::Clones => Some(VolumeReply::Clones(
+            master.state()?.catalog.clones().clone(),
+        )),
         VolumeRequest::Stats { session } => stats(master, session),
         VolumeRequest::Report(report) => with_view(master, |view, state, now| {
             let last = state.header.last_volume;
@@ -183,7 +196,9 @@ fn stats<R: Runtime>(master: &Master<R>, session: SessionId) -> Option<VolumeRep
     with_view(master, |view, state, now| {
         let volume = state.sessions.get(&session)?.volume;
         let quota = state.catalog.get(volume)?.quota;
-        if volume == VolumeId::DEFAULT && !quota.is_limited() {
+        if state.catalog.get(volume)?.name == polyfs_core::volume::DEFAULT_NAME
+            && !quota.is_limited()
+        {
             return Some(VolumeReply::ClusterStats(cluster));
         }
         let stats = VolumeStats {
@@ -227,6 +242,9 @@ async fn activate<R: Runtime>(
     id: VolumeId,
     record: &VolumeRecord,
 ) -> Option<Changed> {
+    if master.state()?.catalog.clones().contains_key(&id) {
+        return Some(Err(VolumeError::Exists(record.name.clone())));
+    }
     run(master, &mut Sweep::create(id, record.root)).await?;
     change(master, id, record, VolumeChange::Activate).await
 }
@@ -241,6 +259,25 @@ async fn run<R: Runtime>(master: &Master<R>, sweep: &mut Sweep) -> Option<()> {
     Some(())
 }
 
+/// Starts a task for each unfinished clone that has none.
+fn start_copiers<R: Runtime>(master: &Arc<Master<R>>) {
+    let new = with_view(master, |view, state, _| {
+        Vec::from_iter(
+            state
+                .catalog
+                .copying()
+                .filter(|(id, _)| view.copying.insert(*id)),
+        )
+    });
+    for (id, clone) in new.into_iter().flatten() {
+        let owned = Arc::clone(master);
+        master.node.runtime().spawn(async move {
+            super::copier::run(&owned, id, clone.origin).await;
+            with_view(&owned, |view, _, _| view.copying.remove(&id));
+        });
+    }
+}
+
 /// Finishes interrupted creations, and purges removed volumes. Runs until the node stops.
 pub(crate) async fn maintain<R: Runtime>(master: Arc<Master<R>>) {
     let (mut expiry, mut purge) = (Expiry::default(), None);
@@ -248,6 +285,7 @@ pub(crate) async fn maintain<R: Runtime>(master: Arc<Master<R>>) {
     while !master.node.is_stopped() {
         master.node.runtime().rest(CHECK_INTERVAL).await;
         if master.steering(|_, _| ()).is_some() {
+            start_copiers(&master);
             has_cleaner = has_cleaner || crate::snapshot::cleanup::start_if_needed(&master);
             maintain_once(&master, &mut expiry, &mut purge).await;
         }
@@ -282,6 +320,20 @@ async fn maintain_once<R: Runtime>(
     }
     if due.is_empty() {
         return None;
+    }
+    let is_unsealed = |id: &VolumeId| {
+        state
+            .catalog
+            .clones()
+            .get(id)
+            .is_some_and(|it| !it.is_copied)
+    };
+    if purge.is_none() && due.iter().any(is_unsealed) {
+        run(
+            master,
+            &mut Sweep::seal(state.catalog.import_seal(state.header.last_volume)),
+        )
+        .await?;
     }
     let (_, sweep) = purge.get_or_insert_with(|| (due.clone(), Sweep::purge(&due)));
     run(master, sweep).await?;

@@ -108,6 +108,7 @@ pub(in crate::client) fn finish(
         Owner::Task(id, _) => runner::on_response(parts, id, answer, route),
         Owner::Part(id, cells, _) => gather::on_response(parts, id, cells, &answer, route.as_ref()),
         Owner::Acquire(ino) => grant::on_response(&mut parts.content_context(), ino, answer, route),
+        Owner::Bases(ino) => grant::on_bases(&mut parts.content_context(), ino, answer),
         Owner::Map(ino) => grant::on_map(&mut parts.content_context(), ino, answer),
         Owner::Job(ino, _) => batched::on_response(parts, ino, retired, answer, route),
         Owner::Batch(ino, batch) => {

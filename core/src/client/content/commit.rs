@@ -17,7 +17,7 @@ use super::pipeline::{Pipeline, Watermark};
 use super::plan::{Piece, PieceWhat, Plan, Step, cut_up, join};
 use super::prefetch_state::Head;
 use super::queued::ContentCall;
-use super::{copy, follow_up, lease, pages, queue, replies};
+use super::{borrowed, copy, follow_up, lease, pages, queue, replies};
 use crate::attr::SetAttr;
 use crate::client::notices::LossCause;
 use crate::client::ops::single::Single;
@@ -84,6 +84,15 @@ fn data_op(content: &Content, fence: Fence, piece: Piece) -> Option<(DataOp, Byt
             },
             Bytes::new(),
         ),
+        PieceWhat::Unshare(origin, len) => (
+            DataOp::Unshare {
+                chunk,
+                fence,
+                origin: origin?,
+                len,
+            },
+            Bytes::new(),
+        ),
         PieceWhat::Zero(offset, len) => (
             DataOp::Zero {
                 chunk,
@@ -107,6 +116,7 @@ pub(super) fn start_job(cx: &mut ContentContext<'_>, ino: Ino, mut plan: Plan, f
     if !planted!("prefetched_bytes_outlive_write") {
         file.content.head = Head::Absent;
     }
+    borrowed::unshare_first(file, &mut plan);
     let pipeline = match finish {
         Finish::WriteBack(writes) => Pipeline::from_tail(&mut plan, writes),
         Finish::Call(_) => Pipeline::default(),

@@ -130,6 +130,9 @@ fn read_source(cx: &ContentContext<'_>, copy: &mut CopyCall) -> Result<VecDeque<
     while done < limit
         && let Some((chunk, written)) = content.chunk((from + done) / CHUNK_BYTES)
     {
+        if content.map.is_borrowed(chunk.number) {
+            return Err(FsError::Unsupported);
+        }
         let (offset, to) = (in_chunk(from + done), copy.offset + done);
         let bytes = (limit - done).min(CHUNK_BYTES - u64::from(offset.max(in_chunk(to))));
         let len = u32::try_from(bytes).expect("within a chunk");

@@ -92,6 +92,7 @@ pub(super) struct FileState {
     pub(super) lease: LeaseState,
     pub(super) content: Content,
     pub(super) pages: Pages,
+    pub(super) bases: super::bases::Bases,
     pub(super) back: WriteBack,
     pub(super) queue: VecDeque<ContentCall>,
     pub(super) reads: u32,
@@ -180,6 +181,11 @@ impl FileState {
         self.back.writes > self.back.committed
     }
 
+    /// Whether reads and jobs must wait for the origins of borrowed chunks.
+    pub(super) const fn lacks_bases(&self) -> bool {
+        self.content.map.may_borrow() && !self.bases.is_complete()
+    }
+
     /// Whether no work is queued or running.
     pub(super) fn is_idle(&self) -> bool {
         self.queue.is_empty()
@@ -189,6 +195,7 @@ impl FileState {
             && self.lease.acquiring.is_none()
             && self.lease.recall.is_none()
             && !self.lease.mapping
+            && !self.bases.is_requested
             && self.back.syncs.is_empty()
     }
 

@@ -17,6 +17,7 @@ use crate::request::{
     Answer, CONTENT_RESERVED, Grant, LeaseDone, LeaseKind, LeaseSerial, MetaQuery, MetaReply,
     RequestBody,
 };
+use crate::schema::clone::CloneReply;
 
 pub(in crate::client) fn on_response(
     cx: &mut ContentContext<'_>,
@@ -270,6 +271,18 @@ pub(in crate::client) fn on_map(cx: &mut ContentContext<'_>, ino: Ino, answer: A
         file.lease.held = None;
     }
     cx.files.file(ino).lease.mapping = false;
+    queue::advance(cx, ino);
+}
+
+pub(in crate::client) fn on_bases(cx: &mut ContentContext<'_>, ino: Ino, answer: Answer) {
+    let file = cx.files.file(ino);
+    file.bases.is_requested = false;
+    if let Answer::Meta(Ok(MetaReply::Clone(CloneReply::Bases(page, is_last)))) = answer {
+        file.bases.extend(page, is_last);
+    } else {
+        // The next grant repeats the request.
+        file.lease.lapsed = file.lease.held.take().or(file.lease.lapsed);
+    }
     queue::advance(cx, ino);
 }
 

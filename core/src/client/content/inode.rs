@@ -101,7 +101,7 @@ impl Content {
             ContentOp::Allocate { size, .. } => {
                 self.size = self.size.max(size.unwrap_or(0));
             }
-            ContentOp::Commit { written, .. } => {
+            ContentOp::Commit { written, .. } | ContentOp::Unshare { chunks: written } => {
                 for (first, count) in written {
                     self.map.mark_written(*first, first + count);
                 }
@@ -196,9 +196,10 @@ impl Content {
             ContentOp::Commit { size, mtime, .. } => (before.size.max(*size), *mtime),
             ContentOp::WriteInline { content, mtime } => (content.len() as u64, *mtime),
             ContentOp::Times { mtime } => (before.size, *mtime),
-            ContentOp::Allocate { .. } | ContentOp::ToChunks | ContentOp::CutDone { .. } => {
-                (before.size, before.mtime)
-            }
+            ContentOp::Allocate { .. }
+            | ContentOp::ToChunks
+            | ContentOp::Unshare { .. }
+            | ContentOp::CutDone { .. } => (before.size, before.mtime),
             ContentOp::Truncate { .. } | ContentOp::Free { .. } => return false,
         };
         let has_data = if let ContentOp::WriteInline { content, .. } = op {

@@ -8,7 +8,10 @@ use crate::request::Run;
 
 /// Runs by first chunk; they don't overlap.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ChunkMap(BTreeMap<u64, Run>);
+pub(super) struct ChunkMap {
+    runs: BTreeMap<u64, Run>,
+    may_borrow: bool,
+}
 
 impl ChunkMap {
     /// The map of these runs.
@@ -21,24 +24,33 @@ impl ChunkMap {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.runs.is_empty()
+    }
+
+    /// Whether it has ever had a borrowed run.
+    pub(super) const fn may_borrow(&self) -> bool {
+        self.may_borrow
+    }
+
+    pub(super) fn is_borrowed(&self, chunk: u64) -> bool {
+        self.may_borrow && self.find(chunk).is_some_and(|run| run.is_borrowed())
     }
 
     /// The run that names a chunk.
     pub(super) fn find(&self, chunk: u64) -> Option<Run> {
-        let (_, run) = self.0.range(..=chunk).next_back()?;
+        let (_, run) = self.runs.range(..=chunk).next_back()?;
         (chunk < run.first + run.count).then_some(*run)
     }
 
     /// The first run that ends after a chunk.
     pub(super) fn from(&self, chunk: u64) -> Option<Run> {
         self.find(chunk)
-            .or_else(|| self.0.range(chunk..).next().map(|(_, run)| *run))
+            .or_else(|| self.runs.range(chunk..).next().map(|(_, run)| *run))
     }
 
     /// One past the last chunk.
     pub(super) fn end(&self) -> u64 {
-        self.0
+        self.runs
             .last_key_value()
             .map_or(0, |(_, run)| run.first + run.count)
     }
@@ -48,10 +60,14 @@ impl ChunkMap {
         let before = self.find(first).map(|run| run.first);
         let touched: Vec<u64> = before
             .into_iter()
-            .chain(self.0.range(first..end.max(first)).map(|(start, _)| *start))
+            .chain(
+                self.runs
+                    .range(first..end.max(first))
+                    .map(|(start, _)| *start),
+            )
             .collect();
         for start in touched {
-            let Some(run) = self.0.remove(&start) else {
+            let Some(run) = self.runs.remove(&start) else {
                 continue;
             };
             let run_end = run.first + run.count;
@@ -72,7 +88,8 @@ impl ChunkMap {
     }
 
     pub(super) fn put(&mut self, run: Run) {
-        self.0.insert(run.first, run);
+        self.may_borrow |= run.is_borrowed();
+        self.runs.insert(run.first, run);
     }
 
     /// Inserts a run, replacing those it overlaps.
@@ -124,7 +141,7 @@ impl ChunkMap {
     }
 
     pub(super) fn runs(&self) -> Vec<Run> {
-        self.0.values().copied().collect()
+        self.runs.values().copied().collect()
     }
 }
 

@@ -4,6 +4,8 @@
 //! spawned task or a [`cache::Close`].
 
 pub(super) mod barrier;
+mod bases;
+mod borrowed;
 pub(super) mod cache;
 pub(super) mod commit;
 pub(super) mod context;

@@ -57,6 +57,8 @@ pub(super) enum PieceWhat {
     Zero(u32, u32),
     /// An offset, and the bytes that the nodes copy there.
     Copy(u32, ChunkRange),
+    /// The origin of a borrowed chunk, unless that record is lost, and the length to copy from it.
+    Unshare(Option<crate::schema::clone::Origin>, u32),
 }
 
 /// One step of a job. The next begins when all its requests have completed.

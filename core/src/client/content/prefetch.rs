@@ -176,6 +176,7 @@ fn head_query(cx: &ContentContext<'_>, ino: Ino) -> Option<(usize, DataQuery)> {
     let file = cx.files.by_ino.get(&ino)?;
     if !matches!(file.content.head, Head::Queued)
         || file.is_dirty()
+        || file.content.map.may_borrow()
         || !file.allows(LeaseKind::Shared, cx.env.now.mono)
     {
         return None;

@@ -10,7 +10,9 @@ use super::job::Finish;
 use super::lease_state::RecallStage;
 use super::queued::ContentCall;
 use super::write::Started;
-use super::{commit, copy, follow_up, lease, pages, plan, read, replies, timeouts, write};
+use super::{
+    borrowed, commit, copy, follow_up, lease, pages, plan, read, replies, timeouts, write,
+};
 use crate::client::port::CallId;
 use crate::client::routing::Route;
 use crate::client::timers::Wake;
@@ -38,6 +40,7 @@ pub(in crate::client) fn advance(cx: &mut ContentContext<'_>, ino: Ino) {
     if !cx.files.by_ino.contains_key(&ino) {
         return;
     }
+    borrowed::request_bases(cx, ino);
     let mut want = run_queue(cx, ino);
     if timeouts::end_overdue(cx, ino) {
         want = run_queue(cx, ino);
@@ -112,7 +115,7 @@ fn try_start(cx: &mut ContentContext<'_>, ino: Ino, call: &ContentCall) -> Start
         .job
         .as_ref()
         .is_some_and(|job| matches!(job.finish, Finish::Call(_)));
-    if changing {
+    if changing || file.lacks_bases() && !matches!(call, ContentCall::Write { .. }) {
         return Started::Waits;
     }
     match call {

@@ -9,7 +9,7 @@ use super::file::FileState;
 use super::inode::Content;
 use super::pending_read::{Part, PendingRead, near};
 use super::queued::ContentCall;
-use super::replies;
+use super::{borrowed, replies};
 use crate::client::requests::pending::Owner;
 use crate::client::requests::send;
 use crate::client::routing::RegionMap;
@@ -18,7 +18,7 @@ use crate::ids::Fence;
 use crate::level::Level;
 use crate::limits::CHUNK_BYTES;
 use crate::place::Ino;
-use crate::request::{ChunkRead, DataQuery, Leadership, LeaseKind, RequestBody, Space};
+use crate::request::{ChunkRead, DataQuery, Leadership, LeaseKind, Space};
 use crate::vfs::{Reply, SeekWhat};
 
 /// The queries that read a range, each with its offset and length.
@@ -121,7 +121,7 @@ pub(super) fn start(cx: &mut ContentContext<'_>, ino: Ino, call: ContentCall) {
             .collect(),
         outstanding: parts.len(),
         over: file.overlay(offset, end),
-        cut: content.cut_range(),
+        cut: content.cut_range().filter(|(from, _)| *from < end),
         failed: None,
         told: false,
         lost: false,
@@ -135,6 +135,7 @@ pub(super) fn start(cx: &mut ContentContext<'_>, ino: Ino, call: ContentCall) {
         return finish(cx, id);
     }
     for (index, (.., query)) in parts.into_iter().enumerate() {
+        let body = borrowed::redirect(cx.files.file(ino), cx.env.era.snapshot_era(), query);
         send::submit(
             &mut cx.request_context(),
             Owner::Read {
@@ -143,7 +144,7 @@ pub(super) fn start(cx: &mut ContentContext<'_>, ino: Ino, call: ContentCall) {
                 ino,
                 call: call_id,
             },
-            RequestBody::DataQuery(query),
+            body,
             Bytes::new(),
         );
     }
@@ -223,7 +224,7 @@ fn stretch(content: &Content, file: &FileState, offset: u64) -> Option<(u64, u64
     }
     let mut chunk = offset / CHUNK_BYTES;
     while let Some(run) = content.map.from(chunk) {
-        if run.written {
+        if run.written || run.is_borrowed() {
             take(
                 run.first * CHUNK_BYTES,
                 (run.first + run.count) * CHUNK_BYTES,

@@ -190,6 +190,9 @@ pub(super) fn start_write_back(cx: &mut ContentContext<'_>, ino: Ino) -> bool {
     if !recalled && !file.allows(LeaseKind::Exclusive, now) {
         return true;
     }
+    if file.lacks_bases() {
+        return false;
+    }
     file.back.after_reads = file.reads > 0 && !planted!("write_back_under_reads");
     if file.back.after_reads {
         return false;

@@ -92,6 +92,7 @@ impl MetadataCache {
             | MetaQuery::TestLock { .. }
             | MetaQuery::Named { .. }
             | MetaQuery::Part { .. }
+            | MetaQuery::Clone(_)
             | MetaQuery::Audit { .. } => None,
         }
     }

@@ -71,6 +71,7 @@ impl Hints {
             | MetaReply::Reserved(_)
             | MetaReply::Map { .. }
             | MetaReply::Grants(_)
+            | MetaReply::Clone(_)
             | MetaReply::Feed(_)
             | MetaReply::Bytes(_)
             | MetaReply::Names(_)

@@ -129,6 +129,7 @@ impl Single {
             | MetaReply::Batch(_)
             | MetaReply::Map { .. }
             | MetaReply::Grants(_)
+            | MetaReply::Clone(_)
             | MetaReply::Feed(_)
             | MetaReply::Entries { .. }
             | MetaReply::Named(_)

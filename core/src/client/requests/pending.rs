@@ -39,6 +39,8 @@ pub(in crate::client) enum Owner {
     Acquire(Ino),
     /// The rest of a file's chunk map.
     Map(Ino),
+    /// A page of a cloned file's bases.
+    Bases(Ino),
     /// The job that changes a file's content.
     Job(Ino, Option<CallId>),
     /// A data write of one batch in that job's pipeline.
@@ -67,6 +69,7 @@ impl Owner {
             Self::Batch(..)
             | Self::Acquire(_)
             | Self::Map(_)
+            | Self::Bases(_)
             | Self::Prefetch(_)
             | Self::Deferred(_)
             | Self::Detached => None,
@@ -163,6 +166,9 @@ impl PendingRequest {
         }
         if let RequestBody::DataOp(DataOp::Copy { source, .. }) = self.body {
             bytes = source.len as usize;
+        }
+        if let RequestBody::DataOp(DataOp::Unshare { len, .. }) = self.body {
+            bytes = len as usize;
         }
         (bytes >= BULK_BYTES_MIN).then_some(bytes)
     }

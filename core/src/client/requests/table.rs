@@ -330,6 +330,7 @@ impl Requests {
                 Owner::Task(..)
                 | Owner::Part(..)
                 | Owner::Map(_)
+                | Owner::Bases(_)
                 | Owner::Prefetch(_)
                 | Owner::Deferred(_)
                 | Owner::Detached => None,

@@ -29,6 +29,7 @@ fn meta_query_place(query: &MetaQuery) -> Place {
         | MetaQuery::GetXattr { ino, .. }
         | MetaQuery::ListXattr { ino }
         | MetaQuery::TestLock { ino, .. } => ino.place(),
+        MetaQuery::Clone(query) => query.place(),
         MetaQuery::Part { dir } => dir.place(),
         MetaQuery::ReadDir { dir, cookie, .. } => cookie.place(*dir),
         MetaQuery::Named { chunks } => chunks.first().map_or(Place(0), |name| name.ino.place()),
@@ -40,7 +41,7 @@ fn meta_query_place(query: &MetaQuery) -> Place {
 fn data_query_place(query: &DataQuery) -> Place {
     match query {
         DataQuery::Read { chunk, .. } => chunk.place(),
-        DataQuery::ReadAt { read, .. } => read.chunk.place(),
+        DataQuery::ReadAt { read, .. } | DataQuery::ReadBorrowed { read, .. } => read.chunk.place(),
         DataQuery::List { after, .. } => after.as_ref().map_or(Place(0), |(place, _)| *place),
         DataQuery::VerifyOld { after } => after.map_or(Place(0), |old| old.chunk.place()),
         DataQuery::Verify { chunks } => chunks.first().map_or(Place(0), |name| name.place()),
@@ -52,6 +53,7 @@ fn data_op_place(op: &DataOp) -> Place {
         DataOp::Write { chunk, .. }
         | DataOp::Scatter { chunk, .. }
         | DataOp::Copy { chunk, .. }
+        | DataOp::Unshare { chunk, .. }
         | DataOp::Zero { chunk, .. }
         | DataOp::RaiseFence { chunk, .. } => chunk.place(),
         DataOp::Delete { chunks } | DataOp::DeleteInEras { chunks, .. } => {

@@ -658,6 +658,7 @@ impl Cluster {
                 inode.attr.size = inode.attr.size.max(content.len() as u64);
                 inode.inline = Some(content.clone());
             }
+            ContentOp::Unshare { .. } => panic!("the mock has no clones"),
             ContentOp::ToChunks => {
                 inode.inline = None;
                 inode.map.get_mut(&0).expect("allocated").1 = true;

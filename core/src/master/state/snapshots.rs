@@ -40,6 +40,9 @@ pub(super) fn apply(state: &mut MasterState, entry: SnapshotEntry) -> Reply {
 
 /// Follows ended sessions and purged volumes, after any entry.
 pub(super) fn settle(state: &mut MasterState) {
+    state
+        .snapshots
+        .follow_clones(|id| state.catalog.get(id).is_some());
     state.snapshots.release(|holder| match holder {
         Holder::Session(id) => state.sessions.get(&id).is_some_and(|it| !it.ended),
         Holder::Volume(id) => state.catalog.get(id).is_some(),

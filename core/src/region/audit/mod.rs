@@ -28,6 +28,7 @@ use crate::codec;
 use crate::ids::VolumeId;
 use crate::place::Ino;
 use crate::request::{CONTENT_RESERVED, ChunkName, Run};
+use crate::schema::clone::{Base, Origin};
 use crate::schema::stored::Stored;
 use crate::txn::Step;
 
@@ -39,6 +40,7 @@ pub const KINDS: &[Kind] = &[
     Kind::Xattr,
     Kind::Inline,
     Kind::Run,
+    Kind::Base,
     Kind::Locks,
     Kind::Blocks,
     Kind::Orphan,
@@ -80,6 +82,8 @@ pub struct Census {
     counted: BTreeMap<Ino, u64>,
     orphans: BTreeSet<Ino>,
     runs: BTreeMap<Ino, Vec<Run>>,
+    /// By file and first chunk.
+    bases: BTreeMap<(Ino, u64), Base>,
     garbage: BTreeMap<Ino, Vec<Run>>,
     kept: BTreeMap<Ino, BTreeSet<&'static str>>,
     /// Inodes that a transaction under way concerns: what looks wrong about them may not be.
@@ -220,6 +224,11 @@ impl Census {
                 self.runs.entry(ino).or_default().push(run);
                 self.keep(ino, "a chunk map");
             }
+            Kind::Base => {
+                let base = Base::from_stored(value)?;
+                self.bases.insert((ino, base.first), base);
+                self.keep(ino, "the origin of borrowed chunks");
+            }
             Kind::Garbage => {
                 let (ino, run) = garbage::decode(key, value)?;
                 self.garbage.entry(ino).or_default().push(run);
@@ -241,6 +250,7 @@ impl Census {
             | Kind::CarriedOut
             | Kind::Fences
             | Kind::Era
+            | Kind::ImportSeal
             | Kind::LastSplit
             | Kind::DirLease
             | Kind::LogHead
@@ -302,6 +312,11 @@ impl Census {
                 findings.extend(kept.iter().map(stray));
             }
         }
+        findings.extend(
+            self.borrowed()
+                .filter(|(_, origin)| origin.is_none())
+                .map(|(chunk, _)| Finding::ChunkMissing { chunk }),
+        );
         findings.sort();
         findings
     }
@@ -439,6 +454,31 @@ impl Census {
                 })
         };
         self.runs.iter().flat_map(written)
+    }
+
+    /// All borrowed chunks, each with its origin unless that record is lost.
+    pub fn borrowed(&self) -> impl Iterator<Item = (ChunkName, Option<Origin>)> + '_ {
+        let runs = self
+            .runs
+            .iter()
+            .flat_map(|(ino, runs)| runs.iter().map(move |run| (*ino, *run)));
+        runs.filter(|(_, run)| run.is_borrowed())
+            .flat_map(move |(ino, run)| {
+                (run.first..run.first + run.count).map(move |number| {
+                    let base = self.bases.range((ino, 0)..=(ino, number)).next_back();
+                    let origin = base
+                        .filter(|(_, it)| number < it.end)
+                        .map(|(_, it)| it.origin);
+                    (
+                        ChunkName {
+                            ino,
+                            version: run.version,
+                            number,
+                        },
+                        origin,
+                    )
+                })
+            })
     }
 
     /// Whether a chunk is mapped, reserved or recorded as garbage.

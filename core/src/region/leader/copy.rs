@@ -10,20 +10,21 @@ use crate::level::Level;
 use crate::limits::EXTENT_PAYLOAD_BYTES_MIN;
 use crate::planted;
 use crate::region::kv::{KvError, KvRead};
-use crate::region::slot;
+use crate::region::{data, slot};
 use crate::request::{Answer, ChunkRange, DataOp, DataQuery, Refusal, Request, RequestBody};
+use crate::schema::clone::Borrower;
 use crate::time::Now;
 
 /// Copies wait while a leader holds this many payloads, because a small request costs it up to a chunk of memory.
 const PAYLOADS_MAX: usize = 48;
 
-/// Starts to read the source of an admitted [`DataOp::Copy`].
+/// Starts to read the source of an admitted copy.
 pub(super) fn start(
     leader: &mut Leader,
     state: &dyn KvRead,
     asker: Asker,
     request: Request,
-    source: ChunkRange,
+    source: DataQuery,
 ) -> Result<(), KvError> {
     let holds_payload = |job: &&Job| {
         matches!(job, Job::Copy(..))
@@ -36,27 +37,65 @@ pub(super) fn start(
     {
         leader.refuse(asker, Refusal::Busy);
     } else {
-        let ChunkRange {
-            chunk,
-            fence,
-            offset,
-            len,
-            absent_is_hole,
-        } = source;
         let token = leader.begin(Job::Copy(asker, request));
-        leader.source_reads.push_back((
-            token,
-            DataQuery::Read {
-                chunk,
-                fence,
-                offset,
-                len,
-                absent_is_hole,
-                led: None,
-            },
-        ));
+        leader.source_reads.push_back((token, source));
     }
     Ok(())
+}
+
+pub(super) const fn read_of(source: ChunkRange) -> DataQuery {
+    let ChunkRange {
+        chunk,
+        fence,
+        offset,
+        len,
+        absent_is_hole,
+    } = source;
+    DataQuery::Read {
+        chunk,
+        fence,
+        offset,
+        len,
+        absent_is_hole,
+        led: None,
+    }
+}
+
+/// Starts to read the origin of an admitted [`DataOp::Unshare`], or proposes it once it has those bytes.
+pub(super) fn unshare(
+    leader: &mut Leader,
+    now: Now,
+    state: &dyn KvRead,
+    asker: Asker,
+    request: Request,
+    payload: Bytes,
+) -> Result<(), KvError> {
+    if leader.level < Level::SNAPSHOTS {
+        leader.refuse(asker, Refusal::Busy);
+        return Ok(());
+    }
+    if let RequestBody::DataOp(DataOp::Unshare {
+        chunk,
+        origin,
+        len: len @ 1..,
+        ..
+    }) = request.body
+        && payload.is_empty()
+        && !data::chunk(state, &chunk)?.is_some_and(|it| it.written)
+    {
+        let borrower = Borrower {
+            ino: chunk.ino,
+            at: None,
+        };
+        return start(
+            leader,
+            state,
+            asker,
+            request,
+            origin.read(borrower, chunk.number, 0, len),
+        );
+    }
+    leader.start_operation(now, state, asker, request, payload)
 }
 
 /// Logs the source's bytes, or that they could not be read.
@@ -70,6 +109,14 @@ pub(super) fn on_source_read(
     let Some(Job::Copy(asker, mut request)) = leader.jobs.remove(&token) else {
         return Ok(());
     };
+    if let RequestBody::DataOp(DataOp::Unshare { len, .. }) = request.body {
+        // It is idempotent, so a failure needs no entry. The client keeps its writes and retries.
+        let Some(bytes) = bytes.filter(|bytes| bytes.len() == len as usize) else {
+            leader.refuse(asker, Refusal::Busy);
+            return Ok(());
+        };
+        return leader.admit(now, state, asker, request, bytes);
+    }
     if let RequestBody::DataOp(DataOp::Copy {
         chunk,
         fence,

@@ -91,7 +91,7 @@ enum Job {
     Unleased(pending::Operation),
     /// A token's request for a missing inode waits for a read index.
     Authorize(Restricted),
-    /// A read-only token's read waits for confirmation of its fence.
+    /// A token's request waits for confirmation of its fence, or that its file borrows a chunk.
     VerifyFence(Restricted, crate::ids::Fence),
     /// A copy waits for the bytes of its source.
     Copy(Asker, Request),
@@ -425,7 +425,10 @@ impl Leader {
                 self.start_query(asker, request);
             }
             RequestBody::DataOp(DataOp::Copy { source, .. }) => {
-                return copy::start(self, state, asker, request, source);
+                return copy::start(self, state, asker, request, copy::read_of(source));
+            }
+            RequestBody::DataOp(DataOp::Unshare { .. }) => {
+                return copy::unshare(self, now, state, asker, request, payload);
             }
             RequestBody::MetaOp(_) | RequestBody::DataOp(_) => {
                 return self.start_operation(now, state, asker, request, payload);

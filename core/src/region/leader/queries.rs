@@ -275,6 +275,7 @@ fn wanted_lease(asked: &MetaQuery, reply: &MetaReply) -> Option<(Ino, LeaseKind,
         | MetaQuery::TestLock { .. }
         | MetaQuery::Named { .. }
         | MetaQuery::Part { .. }
+        | MetaQuery::Clone(_)
         | MetaQuery::Audit { .. } => None,
     }
 }
@@ -292,6 +293,7 @@ fn shown(reply: &MetaReply) -> impl Iterator<Item = &Attr> + '_ {
         | MetaReply::Batch(_)
         | MetaReply::Map { .. }
         | MetaReply::Grants(_)
+        | MetaReply::Clone(_)
         | MetaReply::Feed(_)
         | MetaReply::Content { .. }
         | MetaReply::Bytes(_)

@@ -5,6 +5,7 @@ use super::port::{Output, Token};
 use super::{Job, Leader};
 use crate::error::FsError;
 use crate::ids::Fence;
+use crate::place::Place;
 use crate::region::authorize::{self, Verdict};
 use crate::region::kv::{KvError, KvRead};
 use crate::request::{Answer, MetaQuery, MetaReply, Refusal};
@@ -33,16 +34,23 @@ impl Restricted {
             }
             Verdict::Missing => leader.read_index(Job::Authorize(self)),
             Verdict::VerifyFence(ino, fence) => {
-                let token = leader.begin(Job::VerifyFence(self, fence));
-                let (place, query) = (ino.place(), MetaQuery::GetAttr { ino });
-                leader.outputs.push_back(Output::AskQuery {
-                    token,
-                    place,
-                    query,
-                });
+                self.verify(leader, fence, ino.place(), MetaQuery::GetAttr { ino })
+            }
+            Verdict::VerifyBorrowed(query) => {
+                self.verify(leader, Fence(0), query.place(), MetaQuery::Clone(query))
             }
         }
         Ok(())
+    }
+
+    /// Waits for a query in the region of the request's file.
+    fn verify(self, leader: &mut Leader, claimed: Fence, place: Place, query: MetaQuery) {
+        let token = leader.begin(Job::VerifyFence(self, claimed));
+        leader.outputs.push_back(Output::AskQuery {
+            token,
+            place,
+            query,
+        });
     }
 
     /// Takes the request that waits for the query `token`, with the fence that it claims.
@@ -55,7 +63,7 @@ impl Restricted {
         None
     }
 
-    /// Continues a read with the attributes of its file.
+    /// Continues a request with the attributes of its file, or the confirmation that the file borrows the chunk.
     pub(super) fn verify_fence(
         self,
         leader: &mut Leader,
@@ -70,6 +78,7 @@ impl Restricted {
             {
                 return self.admit(leader, now, state);
             }
+            Some(Answer::Meta(Ok(MetaReply::Done))) => return self.admit(leader, now, state),
             Some(_) => leader.refuse(self.asker, Refusal::Fenced),
             None => leader.refuse(self.asker, Refusal::Busy),
         }

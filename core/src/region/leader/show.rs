@@ -248,6 +248,7 @@ fn seen_in(reply: &MetaReply) -> Option<Seen> {
         | MetaReply::Batch(_)
         | MetaReply::Map { .. }
         | MetaReply::Grants(_)
+        | MetaReply::Clone(_)
         | MetaReply::Feed(_)
         | MetaReply::Content { .. }
         | MetaReply::Bytes(_)

@@ -16,6 +16,7 @@ pub use self::patch::{Edits, Extract, Patch};
 pub use self::paths::Paths;
 pub(crate) use self::repair::repair_labelled;
 pub use self::repair::{Draft, Repairs, repair};
+pub use super::clone::bases::origin;
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead, Pair};
 use super::{data, entry, inode, intent, record, runs, session, txn, xattr};

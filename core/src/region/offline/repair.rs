@@ -96,6 +96,10 @@ pub(crate) fn repair_labelled(
         }
         bootstrap::found(state, region, None)?;
         state.delete(&key::last_split())?;
+        // A stale master may issue the ID of a sealed clone again.
+        if state.get(&key::import_seal())?.is_some() {
+            state.delete(&key::import_seal())?;
+        }
     }
     let count = drafts.partition_point(|it| it.region.space == Space::Meta);
     let (meta, data) = drafts.split_at_mut(count);
@@ -182,13 +186,30 @@ fn incomplete_files(
     for Draft { region, state } in meta {
         for (key, value) in all(state, Kind::Run, region.places)? {
             let (ino, run) = (ino_in(&key)?, runs::decode(&key, &value)?);
-            for number in (run.first..run.first + run.count).take_while(|_| run.written) {
+            for number in
+                (run.first..run.first + run.count).take_while(|_| run.written || run.is_borrowed())
+            {
                 let chunk = ChunkName {
                     ino,
                     version: run.version,
                     number,
                 };
-                if !super::has_chunk(&at(data, chunk.place())?.state, &chunk)? {
+                let origin = if run.written {
+                    None
+                } else {
+                    super::origin(state, ino, number)?
+                };
+                let chunk = origin.map_or(chunk, |it| it.chunk(number));
+                let region = &at(data, chunk.place())?.state;
+                let survives = match origin {
+                    Some(it) => {
+                        !it.written
+                            || crate::region::old_pages::locate(region, it.snapshot.era, &chunk)?
+                                .is_some()
+                    }
+                    None => super::has_chunk(region, &chunk)?,
+                };
+                if !survives {
                     files.insert(ino);
                     break;
                 }

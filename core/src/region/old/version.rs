@@ -24,6 +24,7 @@ pub(super) const KINDS: &[Kind] = &[
     Kind::Run,
     Kind::Orphan,
     Kind::Blocks,
+    Kind::Base,
 ];
 
 /// A decoded version.

@@ -9,6 +9,7 @@ use crate::error::FsError;
 use crate::ids::VolumeId;
 use crate::place::{Cookie, Ino, Places};
 use crate::region::clock::Here;
+use crate::region::clone::import;
 use crate::region::entry::{self, Fragment};
 use crate::region::key::{self, Kind};
 use crate::region::kv::{Kv, KvError, KvRead};
@@ -32,11 +33,18 @@ pub(in crate::region) fn apply(
             create_root(state, here, *volume, root)?;
             Ok(MetaReply::Done)
         }
+        VolumeAction::Import(volume, step) => import::apply(state, here.places, *volume, step)?,
+        VolumeAction::Seal(seal) => {
+            import::seal(state, seal)?;
+            Ok(MetaReply::Done)
+        }
         VolumeAction::Drain => is_drained(state, here.places)?
             .then_some(MetaReply::Done)
             .ok_or(FsError::Busy),
+        // From level 6, a restore can give the name `default` to another volume.
         VolumeAction::PurgeNames(volumes, _) | VolumeAction::PurgeInodes(volumes, _)
-            if volumes.contains(&VolumeId::DEFAULT) =>
+            if volumes.contains(&VolumeId::DEFAULT)
+                && crate::region::level(state)? < crate::level::Level::SNAPSHOTS =>
         {
             Err(FsError::NotPermitted)
         }

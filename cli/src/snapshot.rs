@@ -1,0 +1,120 @@
+//! `polyfs snapshot`: runs the commands and prints their results.
+
+use polyfs_core::snapshot::{Holder, SnapshotError};
+use polyfs_core::volume::{Phase, replaced_name};
+use polyfs_node::snapshot::admin;
+use polyfs_node::volume::history::{self, Found};
+use polyfs_node::volume::{self, clones};
+use serde_json::{Value, json};
+
+use crate::arguments::Ask;
+use crate::cluster;
+use crate::operator::utc;
+use crate::snapshot_options::{SnapshotCommand, SnapshotTarget};
+use crate::status::table;
+use crate::volume::{progress_bar, report};
+
+/// A command's result, as JSON and as text.
+type Outcome = anyhow::Result<(Value, String)>;
+
+pub(crate) fn run(command: &SnapshotCommand) -> anyhow::Result<()> {
+    match command {
+        SnapshotCommand::Create(target) => report(&target.ask, cluster::block_on(create(target))),
+        SnapshotCommand::List { volume, ask } => {
+            report(ask, cluster::block_on(list(volume.as_deref(), ask)))
+        }
+        SnapshotCommand::Remove(target) => report(&target.ask, cluster::block_on(remove(target))),
+        SnapshotCommand::Restore(target) => report(&target.ask, cluster::block_on(restore(target))),
+    }
+}
+
+async fn create(SnapshotTarget { volume, name, ask }: &SnapshotTarget) -> Outcome {
+    let access = &cluster::reach(&ask.cluster).await?;
+    let source = volume::find(access, volume).await?;
+    if history::list(access, &source)
+        .await?
+        .iter()
+        .any(|it| it.snapshot.name == *name)
+    {
+        return Err(SnapshotError::Exists(name.clone()).into());
+    }
+    let created = Found {
+        volume: volume.clone(),
+        snapshot: admin::create(access, source.id, name).await?,
+    };
+    Ok((
+        json!({ "done": true, "snapshot": to_json(&created) }),
+        format!("created snapshot {name} of volume {volume}"),
+    ))
+}
+
+async fn list(volume: Option<&str>, ask: &Ask) -> Outcome {
+    let access = &cluster::reach(&ask.cluster).await?;
+    let mut all = Vec::new();
+    if let Some(name) = volume {
+        all = history::list(access, &volume::find(access, name).await?).await?;
+    } else {
+        for volume in volume::list(access).await? {
+            if volume.record.phase == Phase::Ready {
+                all.extend(history::own(access, &volume).await?);
+            }
+        }
+    }
+    let mut table = table(&["volume", "name", "created", "clones"]);
+    for it in &all {
+        table.add_row([
+            it.volume.clone(),
+            it.snapshot.name.clone(),
+            utc(it.snapshot.created),
+            clone_count(it).to_string(),
+        ]);
+    }
+    let text = if all.is_empty() {
+        "no snapshots".to_owned()
+    } else {
+        table.to_string()
+    };
+    Ok((all.iter().map(to_json).collect(), text))
+}
+
+async fn remove(SnapshotTarget { volume, name, ask }: &SnapshotTarget) -> Outcome {
+    let access = &cluster::reach(&ask.cluster).await?;
+    let found = history::find(access, &volume::find(access, volume).await?, name).await?;
+    admin::remove(access, found.snapshot.id).await?;
+    let mut text = format!("removed snapshot {name} of volume {volume}");
+    if clone_count(&found) > 0 {
+        text += "; its space is freed once the volumes cloned or restored from it are purged";
+    }
+    Ok((json!({ "done": true, "snapshot": to_json(&found) }), text))
+}
+
+async fn restore(SnapshotTarget { volume, name, ask }: &SnapshotTarget) -> Outcome {
+    let access = &cluster::reach(&ask.cluster).await?;
+    let previous = replaced_name(volume, volume::find(access, volume).await?.id);
+    let restored = clones::restore(access, volume, name, &progress_bar(ask)).await?;
+    let restored = crate::volume::to_json(&restored, &volume::settings(access).await?);
+    Ok((
+        json!({ "done": true, "volume": restored, "previous": previous }),
+        format!(
+            "restored volume {volume} to snapshot {name}; its previous state and snapshots are kept until you remove volume {previous}"
+        ),
+    ))
+}
+
+fn clone_count(found: &Found) -> usize {
+    found
+        .snapshot
+        .holders
+        .iter()
+        .filter(|it| matches!(it, Holder::Volume(_)))
+        .count()
+}
+
+fn to_json(found: &Found) -> Value {
+    json!({
+        "volume": found.volume,
+        "name": found.snapshot.name,
+        "created": utc(found.snapshot.created),
+        "clones": clone_count(found),
+    })
+}
