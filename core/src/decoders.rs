@@ -85,6 +85,8 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<Timestamp>("clock or tombstone"),
     Decoder::of::<crate::snapshot::RegionEra>("era"),
     Decoder::of::<crate::schema::snapshot::OldRecord>("old record"),
+    Decoder::of::<crate::schema::clone::Base>("base"),
+    Decoder::of::<crate::schema::clone::ImportSeal>("import seal"),
 ];
 
 /// All of them.

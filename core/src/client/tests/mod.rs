@@ -9,6 +9,7 @@
 mod barriers;
 mod batches;
 mod cached_queries;
+mod clones;
 mod cluster;
 mod content;
 mod copy;

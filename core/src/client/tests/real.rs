@@ -19,9 +19,10 @@ use crate::region::kv::KvRead as _;
 use crate::region::leader::port::{Asker, Input, Output, Token};
 use crate::region::leader::{Config, Leader};
 use crate::region::mem::MemKv;
+use crate::region::query::DataFound;
 use crate::region::split::{self, Birth, Seat, Split};
 use crate::region::{self, Root};
-use crate::request::{Answer, Aside, DataQuery, Header, Renewed, Request, RequestBody, Space};
+use crate::request::{Answer, Aside, ChunkRead, Header, Renewed, Request, RequestBody, Space};
 use crate::time::{Instant, Now, Timestamp};
 use crate::txn::TxnRequest;
 use crate::vfs::{Call, CallContext, Outcome};
@@ -73,6 +74,18 @@ fn lead(group: GroupId, now: Now, state: MemKv) -> (MemKv, Leader) {
     };
     let leader = Leader::new(config, 1, now, &state).unwrap();
     (state, leader)
+}
+
+fn peer_header(group: GroupId, epoch: Epoch) -> Header {
+    Header {
+        group,
+        epoch,
+        session: SessionId::CLUSTER,
+        renewal: Renewal(0),
+        slot: None,
+        seen: Timestamp::default(),
+        aside: Aside::default(),
+    }
 }
 
 fn master(request: &MasterRequest, session: SessionId, has_data: bool) -> MasterReply {
@@ -188,16 +201,23 @@ impl Real {
 
     /// Splits a region at these cells of the root's bucket; the new ones get the next numbers.
     pub(super) fn split(&mut self, group: u64, cells: &[u8]) {
+        self.split_at(
+            group,
+            &Vec::from_iter(cells.iter().map(|cell| Place::new(ROOT.bucket(), *cell))),
+        );
+    }
+
+    pub(super) fn split_at(&mut self, group: u64, places: &[Place]) {
         let numbers = self.regions.len() as u64 + 1..;
         let (mut state, leader) = self.regions.remove(&GroupId(group)).unwrap();
-        let cut = |(cell, number): (&u8, u64)| {
+        let cut = |(place, number): (&Place, u64)| {
             let seats = vec![Seat {
                 old: ReplicaId(group),
                 new: ReplicaId(number),
                 node: NODE,
             }];
             (
-                Place::new(ROOT.bucket(), *cell),
+                *place,
                 Birth {
                     group: GroupId(number),
                     seats,
@@ -206,7 +226,7 @@ impl Real {
         };
         let split = Split {
             epoch: region::descriptor(&state).unwrap().epoch,
-            cuts: cells.iter().zip(numbers).map(cut).collect(),
+            cuts: places.iter().zip(numbers).map(cut).collect(),
         };
         for born in split::apply(&mut state, &split).unwrap().unwrap().born {
             let group = born.birth.group;
@@ -224,6 +244,58 @@ impl Real {
         self.regions
             .values()
             .any(|(state, _)| state.pairs().contains_key(&key))
+    }
+
+    pub(super) fn states(&mut self, space: Space) -> impl Iterator<Item = &mut MemKv> {
+        self.regions
+            .values_mut()
+            .map(|(state, _)| state)
+            .filter(move |it| region::descriptor(&**it).unwrap().space == space)
+    }
+
+    /// Applies an entry in the first region of a space, without its leader.
+    pub(super) fn apply(
+        &mut self,
+        space: Space,
+        body: region::command::CommandBody,
+        payload: &Bytes,
+    ) {
+        let command = region::command::Command {
+            epoch: Epoch(1),
+            session: SessionId::CLUSTER,
+            renewal: Renewal(0),
+            slot: None,
+            time: self.now.wall,
+            unseen: Vec::new(),
+            body,
+        };
+        region::apply(self.states(space).next().unwrap(), &command, payload).unwrap();
+    }
+
+    /// A request that bypasses the mount. Also returns the places of the region that responded.
+    pub(super) fn request(
+        &mut self,
+        space: Space,
+        place: Place,
+        body: RequestBody,
+        rights: Option<crate::security::Rights>,
+    ) -> (Answer, Places) {
+        let mut all = self
+            .regions
+            .iter()
+            .map(|(group, (state, _))| (*group, region::descriptor(state).unwrap()));
+        let (group, found) = all
+            .find(|(_, it)| it.space == space && it.places.contains(place))
+            .unwrap();
+        let request = Request {
+            header: peer_header(group, found.epoch),
+            body,
+        };
+        self.give(group, Input::request(PEER, rights, request, Bytes::new()));
+        (
+            self.replies.pop().expect("it waits for nothing"),
+            found.places,
+        )
     }
 
     pub(super) fn first_region(&mut self) -> &mut (MemKv, Leader) {
@@ -352,17 +424,19 @@ impl Real {
     fn give(&mut self, group: GroupId, input: Input) {
         let (state, leader) = self.regions.get_mut(&group).unwrap();
         leader.handle_input(self.now, state, input).unwrap();
-        if let Some((
-            token,
-            DataQuery::Read {
+        if let Some((token, query)) = leader.poll_source_read() {
+            let read @ ChunkRead {
                 chunk, offset, len, ..
-            },
-        )) = leader.poll_source_read()
-        {
-            let bytes = state
-                .read_chunk(&chunk, offset, len)
-                .unwrap()
-                .filter(|_| self.unreadable_chunk != Some(chunk.number));
+            } = query.chunk_read().unwrap();
+            let bytes = match RequestBody::from(query)
+                .snapshot()
+                .map(|id| region::old_pages::read(state, id.era, &read))
+            {
+                None => state.read_chunk(&chunk, offset, len).unwrap(),
+                Some(Ok(DataFound::Reply(_, bytes))) => Some(bytes),
+                Some(_) => None,
+            };
+            let bytes = bytes.filter(|_| self.unreadable_chunk != Some(chunk.number));
             self.give(group, Input::SourceRead { token, bytes });
         }
         while let Some(output) = self.regions.get_mut(&group).unwrap().1.poll_output() {
@@ -409,6 +483,17 @@ impl Real {
                     places,
                     request,
                 } => self.ask_txn((group, token), places, &request),
+                Output::AskQuery {
+                    token,
+                    place,
+                    query,
+                } => {
+                    let answer = Some(
+                        self.request(Space::Meta, place, RequestBody::MetaQuery(query), None)
+                            .0,
+                    );
+                    self.give(group, Input::QueryAnswer { token, answer });
+                }
                 other => panic!("nothing here needs {other:?}"),
             }
             self.answer_txn();
@@ -428,15 +513,7 @@ impl Real {
             "one at a time"
         );
         for (group, Descriptor { epoch, .. }) in asked {
-            let header = Header {
-                group,
-                epoch,
-                session: SessionId::CLUSTER,
-                renewal: Renewal(0),
-                slot: None,
-                seen: Timestamp::default(),
-                aside: Aside::default(),
-            };
+            let header = peer_header(group, epoch);
             let request = Request {
                 header,
                 body: RequestBody::Txn(request.clone()),

@@ -194,3 +194,176 @@ fn replace(
     state.tell(Topic::Operator, what, super::nodes::ORDERED);
     Ok(new)
 }
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec::Vec;
+
+    use super::super::tests::founded;
+    use super::*;
+    use crate::master::entry::Entry;
+    use crate::place::Salt;
+    use crate::security::{NewToken, PublicKey, TokenEntry};
+    use crate::snapshot::{NewSnapshot, SnapshotEntry};
+    use crate::time::Timestamp;
+    use crate::volume::{Quota, VolumeSettings};
+
+    const FIRST: VolumeId = VolumeId::DEFAULT;
+
+    fn snapshot(state: &mut MasterState, volume: VolumeId) -> VolumeEra {
+        let id = VolumeEra {
+            volume,
+            era: state.snapshots.table(volume).era,
+        };
+        let new = NewSnapshot {
+            volume,
+            name: "s".into(),
+            nonce: id.era.0,
+            is_temporary: false,
+        };
+        state.apply(Entry::Snapshot(SnapshotEntry::Begin { id, attempt: 1 }));
+        state.apply(Entry::Snapshot(SnapshotEntry::Commit { new, attempt: 1 }));
+        id
+    }
+
+    /// Applies an entry twice, and reloads the state.
+    fn run(state: &mut MasterState, entry: CloneEntry) -> Result<VolumeId, VolumeError> {
+        let reply = state.apply(Entry::Clone(entry.clone()));
+        assert_eq!(state.apply(Entry::Clone(entry)), reply);
+        assert_eq!(
+            MasterState::from_pieces(state.pieces()).as_ref(),
+            Some(&*state)
+        );
+        let Reply::VolumeChanged(result) = reply else {
+            panic!("{reply:?}")
+        };
+        result.map(|(id, _)| id)
+    }
+
+    fn start(
+        state: &mut MasterState,
+        name: &str,
+        origin: VolumeEra,
+        replaces: Option<VolumeId>,
+    ) -> Result<VolumeId, VolumeError> {
+        let (quota, settings, nonce) = (
+            Quota::default(),
+            VolumeSettings::default(),
+            Salt(state.header.last_volume.0.into()),
+        );
+        run(
+            state,
+            CloneEntry::Create(NewClone {
+                name: name.into(),
+                origin,
+                replaces,
+                quota,
+                settings,
+                nonce,
+            }),
+        )
+    }
+
+    fn purge(state: &mut MasterState, id: VolumeId) {
+        for change in [VolumeChange::Purge, VolumeChange::Forget] {
+            let revision = state.catalog.get(id).unwrap().revision;
+            state.apply(Entry::Volume(VolumeEntry::Change {
+                id,
+                revision,
+                change,
+            }));
+        }
+    }
+
+    fn kept(state: &MasterState) -> Vec<VolumeEra> {
+        state.snapshots.snapshots().map(|it| it.id).collect()
+    }
+
+    #[test]
+    fn a_clone_keeps_every_snapshot_that_it_may_borrow_from() {
+        let state = &mut founded();
+        let first = snapshot(state, FIRST);
+        let child = start(state, "child", first, None).unwrap();
+        assert_eq!(
+            start(state, "child", first, None),
+            Ok(child),
+            "the command resumes"
+        );
+        assert!(!state.volumes.contains_key("child"));
+        run(state, CloneEntry::Copied(child, None)).unwrap();
+        assert_eq!(state.volumes["child"].id, child);
+        assert_eq!(
+            start(state, "child", first, None),
+            Err(VolumeError::Exists("child".into()))
+        );
+        state.apply(Entry::Snapshot(SnapshotEntry::Remove(first)));
+        assert_eq!(state.snapshots.table(FIRST).named("s"), None);
+        let second = snapshot(state, child);
+        let grandchild = start(state, "grandchild", second, None).unwrap();
+        purge(state, child);
+        assert_eq!(kept(state), [first, second]);
+        run(state, CloneEntry::Copied(grandchild, Some([first].into()))).unwrap();
+        assert_eq!(kept(state), [first]);
+        purge(state, grandchild);
+        assert_eq!((kept(state).len(), state.catalog.clones().len()), (0, 0));
+        assert!(start(state, "late", first, None).is_err());
+    }
+
+    #[test]
+    fn a_restore_moves_the_name_and_tokens_of_an_unmounted_volume() {
+        let (state, key) = (&mut founded(), PublicKey([1; 32]));
+        let token = NewToken {
+            key,
+            issuer: key,
+            volume: "default".into(),
+            read_only: false,
+        };
+        state.apply(Entry::Token(TokenEntry::Create {
+            token,
+            at: Timestamp::default(),
+        }));
+        let origin = snapshot(state, FIRST);
+        let new = start(state, "copy", origin, Some(FIRST)).unwrap();
+        let replace = CloneEntry::Replace {
+            old: FIRST,
+            revision: 0,
+            new,
+        };
+        assert!(matches!(
+            run(state, replace.clone()),
+            Err(VolumeError::Conflict(_))
+        ));
+        run(state, CloneEntry::Copied(new, None)).unwrap();
+        state.apply(Entry::CreateSession {
+            volume: "default".into(),
+            read_only: true,
+            nonce: 1,
+        });
+        assert!(matches!(
+            run(state, replace.clone()),
+            Err(VolumeError::Mounted { .. })
+        ));
+        state.apply(Entry::EndSession {
+            session: state.header.last_session,
+        });
+        assert_eq!(run(state, replace.clone()), Ok(new));
+        let names: Vec<_> = state
+            .volumes
+            .iter()
+            .map(|(name, it)| (name.as_str(), it.id))
+            .collect();
+        assert_eq!(
+            names,
+            [("default", new), ("default.before-restore-1", FIRST)]
+        );
+        assert_eq!(state.tokens[&key].rights.volume, new);
+        purge(state, new);
+        purge(state, FIRST);
+        assert!(run(state, replace).is_err());
+        assert!(
+            state.catalog.iter().map(|(id, _)| id).eq([new]),
+            "only `default` is permanent"
+        );
+        assert_eq!(kept(state), [origin]);
+    }
+}
