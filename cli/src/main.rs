@@ -31,6 +31,8 @@ mod recover;
 mod recovery_options;
 mod rollback;
 mod salvage;
+mod schedule;
+mod schedule_options;
 mod scrub;
 mod secure;
 mod security_options;

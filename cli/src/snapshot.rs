@@ -24,6 +24,10 @@ pub(crate) fn run(command: &SnapshotCommand) -> anyhow::Result<()> {
             report(ask, cluster::block_on(list(volume.as_deref(), ask)))
         }
         SnapshotCommand::Remove(target) => report(&target.ask, cluster::block_on(remove(target))),
+        SnapshotCommand::Schedule(options) => report(
+            &options.ask,
+            cluster::block_on(crate::schedule::execute(options)),
+        ),
         SnapshotCommand::Restore(target) => report(&target.ask, cluster::block_on(restore(target))),
     }
 }
@@ -116,5 +120,6 @@ fn to_json(found: &Found) -> Value {
         "name": found.snapshot.name,
         "created": utc(found.snapshot.created),
         "clones": clone_count(found),
+        "scheduled": found.snapshot.interval().is_some(),
     })
 }

@@ -23,6 +23,8 @@ pub(crate) enum SnapshotCommand {
     Remove(SnapshotTarget),
     /// Return an unmounted volume to a snapshot. Its present state is kept under another name.
     Restore(SnapshotTarget),
+    /// Have the cluster take snapshots regularly and remove the oldest, or show such schedules.
+    Schedule(super::schedule_options::ScheduleOptions),
 }
 
 /// The snapshot that a command applies to.

@@ -73,10 +73,16 @@ pub(crate) fn run(command: &VolumeCommand) -> anyhow::Result<()> {
                 size: None,
                 files: None,
             },
-            modes: Modes { metadata: None },
+            modes:
+                Modes {
+                    metadata: None,
+                    schedule: None,
+                },
             ..
         } => {
-            return Err(usage("nothing to set: give --size, --files or --metadata"));
+            return Err(usage(
+                "nothing to set: give --size, --files, --metadata or --schedule",
+            ));
         }
         VolumeCommand::Clone(CloneVolume {
             source: (_, Some(_)),
@@ -129,7 +135,10 @@ async fn execute(command: &VolumeCommand, ask: &Ask) -> anyhow::Result<(Value, S
             limits,
             modes,
         } => {
-            let found = volume::find(access, &target.name).await?;
+            let mut found = volume::find(access, &target.name).await?;
+            if let Some(schedule) = &modes.schedule {
+                found = volume::schedule::set(access, &found, schedule).await?;
+            }
             let found = volume::configure(access, &found, &modes.choices()).await?;
             let quota = limits.over(found.record.quota);
             match limits.size.or(limits.files) {
@@ -158,7 +167,7 @@ async fn execute(command: &VolumeCommand, ask: &Ask) -> anyhow::Result<(Value, S
 }
 
 /// A new root belongs to the caller, as a new directory would.
-async fn create(access: &Reached, create: &Create) -> Result<VolumeInfo, VolumeError> {
+async fn create(access: &Reached, create: &Create) -> Result<VolumeInfo, CloneError> {
     let (name, mut options) = (&create.target.name, create.options());
     match volume::find(access, name).await {
         Ok(_) => {}
@@ -167,9 +176,20 @@ async fn create(access: &Reached, create: &Create) -> Result<VolumeInfo, VolumeE
             options.uid = options.uid.or(caller.as_ref().map(|it| it.uid()));
             options.gid = options.gid.or(caller.as_ref().map(|it| it.gid()));
         }
-        Err(error) => return Err(error),
+        Err(error) => return Err(error.into()),
     }
-    volume::create_with(access, name, &options, &create.modes.choices()).await
+    let choices = create.modes.choices();
+    let creation = volume::create_with(access, name, &options, &choices);
+    let Some(wanted) = &create.modes.schedule else {
+        return Ok(creation.await?);
+    };
+    // A cluster without schedules must refuse before the volume exists. A repeated command adds a missing one.
+    let schedules = volume::schedule::list(access).await?;
+    let created = creation.await?;
+    if schedules.get(&created.id).is_some_and(|it| it != wanted) {
+        return Err(VolumeError::Exists(name.clone()).into());
+    }
+    volume::schedule::set(access, &created, wanted).await
 }
 
 async fn clone(access: &Reached, options: &CloneVolume) -> Result<VolumeInfo, CloneError> {
@@ -178,6 +198,7 @@ async fn clone(access: &Reached, options: &CloneVolume) -> Result<VolumeInfo, Cl
     let mut overrides = Overrides::default();
     overrides.quota = Some(options.limits.over(source.record.quota));
     overrides.choices = options.modes.choices();
+    overrides.schedule.clone_from(&options.modes.schedule);
     clones::create_with(
         access,
         (&source, snapshot),

@@ -5,7 +5,7 @@ use std::path::{Component, PathBuf};
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::{Args, Subcommand, ValueEnum};
 use polyfs_core::attr::MODE_ALL;
-use polyfs_core::snapshot::SnapshotError;
+use polyfs_core::snapshot::{Schedule, SnapshotError};
 use polyfs_core::volume::{DEFAULT_NAME, Quota, Setting, VolumeOptions, check_name};
 
 use super::arguments::Ask;
@@ -29,7 +29,7 @@ pub(crate) enum VolumeCommand {
         #[command(flatten)]
         ask: Ask,
     },
-    /// Change a volume's quota or metadata mode, also while it is mounted.
+    /// Change a volume's quota, metadata mode or schedule of snapshots, also while it is mounted.
     Set {
         #[command(flatten)]
         target: Target,
@@ -146,6 +146,9 @@ pub(crate) struct Modes {
     /// When creates, renames, deletes and attribute changes become durable.
     #[arg(long, value_name = "MODE", ignore_case = true)]
     pub(crate) metadata: Option<MetadataMode>,
+    /// Take snapshots regularly and keep so many: such as 15m:4, hourly:24,daily:7 or `none`.
+    #[arg(long, value_name = "RULES", value_parser = super::schedule_options::schedule)]
+    pub(crate) schedule: Option<Schedule>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -222,7 +225,7 @@ fn subdir(path: PathBuf) -> Result<PathBuf, String> {
     }
 }
 
-fn is_unlimited(text: &str) -> bool {
+pub(crate) fn is_unlimited(text: &str) -> bool {
     ["none", "unlimited", "off"]
         .iter()
         .any(|word| text.trim().eq_ignore_ascii_case(word))

@@ -26,6 +26,8 @@ mod mirror_options;
 mod mount_options;
 #[path = "../../cli/src/recovery_options.rs"]
 mod recovery_options;
+#[path = "../../cli/src/schedule_options.rs"]
+mod schedule_options;
 #[path = "../../cli/src/security_options.rs"]
 mod security_options;
 #[path = "../../cli/src/snapshot_options.rs"]

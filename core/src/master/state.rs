@@ -600,6 +600,12 @@ impl MasterState {
                     .iter()
                     .map(|(id, v)| Piece::Clone(*id, *v)),
             )
+            .chain(
+                self.catalog
+                    .schedules()
+                    .iter()
+                    .map(|(id, v)| Piece::Schedule(*id, v.clone())),
+            )
             .chain(sessions)
             .chain(settings)
             .chain(self.tokens.iter().map(|(k, v)| Piece::Token(*k, v.clone())))
@@ -632,6 +638,7 @@ impl MasterState {
                 Piece::Level(level) => state.level = level,
                 Piece::Node(id, value) => drop(state.nodes.insert(id, value)),
                 Piece::Group(id, value) => drop(state.groups.insert(id, value)),
+                Piece::Schedule(id, value) => drop(state.catalog.set_schedule(id, value)),
                 Piece::Clone(id, value) => state.catalog.insert_clone(id, value),
                 Piece::VolumeRecord(id, value) => state.catalog.insert(id, value),
                 Piece::VolumeSettings(id, value) => state.catalog.configure(id, value),

@@ -153,4 +153,6 @@ pub enum Piece {
     Snapshots(VolumeId, super::snapshot::SnapshotTable),
     /// The origin of a cloned volume. Level 6.
     Clone(VolumeId, super::clone::CloneRecord),
+    /// A volume's schedule of snapshots, unless it is empty. Level 6.
+    Schedule(VolumeId, super::schedule::Schedule),
 }

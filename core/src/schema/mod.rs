@@ -37,6 +37,7 @@ pub(crate) mod records;
 pub mod recovery;
 pub mod request;
 pub mod rollback;
+pub mod schedule;
 pub mod scrub;
 pub mod security;
 pub mod snapshot;

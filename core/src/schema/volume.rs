@@ -10,6 +10,7 @@ use super::clone::{CloneEntry, CloneRecord, Import, ImportSeal};
 use super::ids::{Epoch, GroupId, SessionId, VolumeId};
 use super::level::Level;
 use super::place::{Place, Salt};
+use super::schedule::Schedule;
 use super::snapshot::{SnapshotList, VolumeEra};
 use super::time::Timestamp;
 
@@ -134,6 +135,8 @@ pub enum VolumeChange {
     Forget,
     /// Replaces the settings. Level 5.
     Configure(VolumeSettings),
+    /// Replaces the schedule of snapshots. Level 6.
+    Schedule(Schedule),
 }
 
 /// A metadata operation that only the cluster itself proposes.
@@ -199,13 +202,24 @@ pub enum VolumeRequest {
     Clone(CloneEntry),
     /// The records of all clones. Level 6.
     Clones,
+    /// The schedules of all volumes. Level 6.
+    Schedules,
 }
 
 impl VolumeRequest {
     /// The feature level that introduced it.
     #[must_use]
     pub const fn level(&self) -> Level {
-        if matches!(self, Self::Clone(_) | Self::Clones) {
+        if matches!(
+            self,
+            Self::Clone(_)
+                | Self::Clones
+                | Self::Schedules
+                | Self::Propose(VolumeEntry::Change {
+                    change: VolumeChange::Schedule(_),
+                    ..
+                })
+        ) {
             return Level::SNAPSHOTS;
         }
         let has_settings = matches!(
@@ -244,6 +258,8 @@ pub enum VolumeReply {
     Settings(BTreeMap<VolumeId, VolumeSettings>),
     /// The records of all clones. Level 6.
     Clones(BTreeMap<VolumeId, CloneRecord>),
+    /// The schedules that are not empty. Level 6.
+    Schedules(BTreeMap<VolumeId, Schedule>),
 }
 
 /// A volume as an operator sees it.

@@ -4,11 +4,15 @@
 
 mod catalog;
 mod cut;
+mod schedule;
+mod scheduler;
 mod sweep;
 #[cfg(test)]
 mod tests;
 
 pub use self::catalog::{SNAPSHOTS_MAX, SnapshotCatalog};
 pub use self::cut::{CUT_TIMEOUT, Cut, CutAction};
+pub use self::scheduler::Scheduler;
 pub use self::sweep::{Cleanup, OldSweep};
+pub use crate::schema::schedule::{Interval, Schedule};
 pub use crate::schema::snapshot::*;

@@ -15,6 +15,7 @@ use crate::ids::VolumeId;
 use crate::place::Salt;
 use crate::planted;
 use crate::schema::clone::{CloneRecord, ImportSeal};
+use crate::schema::schedule::Schedule;
 use crate::schema::volume::{
     Phase, VolumeChange, VolumeEntry, VolumeError, VolumeInfo, VolumeRecord, VolumeSettings,
 };
@@ -110,6 +111,7 @@ pub struct Catalog {
     /// Only those that differ from the default.
     settings: BTreeMap<VolumeId, VolumeSettings>,
     clones: BTreeMap<VolumeId, CloneRecord>,
+    schedules: BTreeMap<VolumeId, Schedule>,
 }
 
 impl Default for Catalog {
@@ -118,6 +120,7 @@ impl Default for Catalog {
             records: [(VolumeId::DEFAULT, VolumeRecord::plain(DEFAULT_NAME.into()))].into(),
             settings: BTreeMap::new(),
             clones: BTreeMap::new(),
+            schedules: BTreeMap::new(),
         }
     }
 }
@@ -177,6 +180,21 @@ impl Catalog {
             last,
             open: self.copying().map(|(id, _)| id).collect(),
         }
+    }
+
+    /// The schedules of snapshots that are not empty.
+    #[must_use]
+    pub const fn schedules(&self) -> &BTreeMap<VolumeId, Schedule> {
+        &self.schedules
+    }
+
+    /// Returns the previous schedule.
+    pub(crate) fn set_schedule(&mut self, id: VolumeId, schedule: Schedule) -> Schedule {
+        let previous = match schedule.0.is_empty() {
+            true => self.schedules.remove(&id),
+            false => self.schedules.insert(id, schedule),
+        };
+        previous.unwrap_or_default()
     }
 
     /// A volume's settings.
@@ -300,7 +318,8 @@ impl Catalog {
         } else if forgets {
             settings = VolumeSettings::default();
         }
-        if record == *old && settings == self.settings(id) && !forgets {
+        let reschedules = matches!(change, VolumeChange::Schedule(new) if *new != self.schedules.get(&id).cloned().unwrap_or_default());
+        if record == *old && settings == self.settings(id) && !forgets && !reschedules {
             return Ok(Outcome {
                 id,
                 record,
@@ -327,6 +346,9 @@ impl Catalog {
         self.configure(id, settings);
         if forgets {
             self.clones.remove(&id);
+            self.schedules.remove(&id);
+        } else if let VolumeChange::Schedule(new) = change {
+            self.set_schedule(id, new.clone());
         }
         match forgets {
             true => self.records.remove(&id),
@@ -355,6 +377,9 @@ fn transition(
         }
         (VolumeChange::Configure(_), Phase::Creating | Phase::Ready) => {
             (old.phase, "has new settings")
+        }
+        (VolumeChange::Schedule(new), Phase::Creating | Phase::Ready) if new.check().is_ok() => {
+            (old.phase, "has a new schedule of snapshots")
         }
         (VolumeChange::Remove, Phase::Ready) => (
             Phase::Removed {

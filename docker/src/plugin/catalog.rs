@@ -16,7 +16,9 @@ use crate::command;
 use crate::host_dir::{Entry, HostDir};
 
 /// The driver options, each a flag of `polyfs volume create`.
-const OPTIONS: [&str; 6] = ["size", "files", "uid", "gid", "mode", "metadata"];
+const OPTIONS: [&str; 7] = [
+    "size", "files", "uid", "gid", "mode", "metadata", "schedule",
+];
 /// The option that names a volume or snapshot to clone.
 const FROM: &str = "from";
 /// Docker waits two minutes for a new volume. The cluster finishes a longer copy by itself.
@@ -268,6 +270,10 @@ mod tests {
         assert_eq!(
             flag("metadata", "deferred").unwrap(),
             ["--metadata=deferred"]
+        );
+        assert_eq!(
+            flag("schedule", "1h:24,1d:7").unwrap(),
+            ["--schedule=1h:24,1d:7"]
         );
         let error = flag("config", "file").unwrap_err().to_string();
         assert!(error.contains("size, files, uid, gid, mode"), "{error}");

@@ -2,5 +2,6 @@
 
 pub mod admin;
 pub(crate) mod cleanup;
+pub(crate) mod schedules;
 pub(crate) mod service;
 pub(crate) mod token_eras;

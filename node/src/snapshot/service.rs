@@ -242,7 +242,10 @@ pub(crate) async fn respond<R: Runtime>(
     })
 }
 
-async fn create<R: Runtime>(master: &Arc<Master<R>>, new: &NewSnapshot) -> Option<SnapshotReply> {
+pub(super) async fn create<R: Runtime>(
+    master: &Arc<Master<R>>,
+    new: &NewSnapshot,
+) -> Option<SnapshotReply> {
     let runtime = master.node.runtime();
     let (deadline, seed) = (runtime.now().mono + RESPOND_WITHIN, runtime.random());
     while runtime.now().mono < deadline {

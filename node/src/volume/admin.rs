@@ -232,7 +232,7 @@ fn volumes_in(reply: VolumeReply) -> Result<Vec<VolumeInfo>, VolumeError> {
     }
 }
 
-async fn change<R: Runtime>(
+pub(super) async fn change<R: Runtime>(
     access: &Access<R>,
     volume: &VolumeInfo,
     change: VolumeChange,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use polyfs_core::ids::VolumeId;
 use polyfs_core::place::Salt;
-use polyfs_core::snapshot::SnapshotError;
+use polyfs_core::snapshot::{Schedule, SnapshotError};
 use polyfs_core::volume::{
     CloneEntry, CloneRecord, NewClone, Phase, Quota, Setting, VolumeError, VolumeInfo, VolumeReply,
     VolumeRequest, VolumeSettings, check_name,
@@ -59,6 +59,8 @@ pub struct Overrides {
     pub quota: Option<Quota>,
     /// The settings to turn on or off.
     pub choices: Vec<(Setting, bool)>,
+    /// Its schedule of snapshots. The source's is not inherited.
+    pub schedule: Option<Schedule>,
 }
 
 /// Clones a snapshot, or the volume as it is now, and waits until the clone can be mounted.
@@ -124,7 +126,14 @@ pub async fn create_with<R: Runtime>(
         settings: settings.with_all(&overrides.choices),
         nonce: Salt(access.runtime().random()),
     };
-    copy(access, new, source.usage.files, progress).await
+    copy(
+        access,
+        new,
+        overrides.schedule.as_ref(),
+        source.usage.files,
+        progress,
+    )
+    .await
 }
 
 /// Replaces an unmounted volume by a clone of its snapshot. The old volume gets the name that
@@ -155,7 +164,7 @@ pub async fn restore<R: Runtime>(
         settings: VolumeSettings::default(),
         nonce: Salt(access.runtime().random()),
     };
-    let new = copy(access, new, old.usage.files, progress).await?.id;
+    let new = copy(access, new, None, old.usage.files, progress).await?.id;
     propose(
         access,
         CloneEntry::Replace {
@@ -184,12 +193,18 @@ pub async fn records<R: Runtime>(
 async fn copy<R: Runtime>(
     access: &Access<R>,
     new: NewClone,
+    schedule: Option<&Schedule>,
     total: u64,
     progress: &(dyn Fn(Progress) + Sync),
 ) -> Result<VolumeInfo, CloneError> {
     let now = || access.runtime().now().mono;
     let name = new.name.clone();
-    let id = propose(access, CloneEntry::Create(new)).await?.id;
+    let created = propose(access, CloneEntry::Create(new)).await?;
+    // The copy may outlast this command.
+    if let Some(schedule) = schedule {
+        super::schedule::set(access, &created, schedule).await?;
+    }
+    let id = created.id;
     let (mut done, mut advanced) = (0, now());
     while now().since(advanced) < STALL_TIMEOUT {
         let is_copied = records(access)

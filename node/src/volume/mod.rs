@@ -9,6 +9,7 @@ pub mod history;
 pub(crate) mod mount_settings;
 pub(crate) mod quotas;
 pub(crate) mod reporter;
+pub mod schedule;
 pub(crate) mod service;
 pub(crate) mod statfs;
 

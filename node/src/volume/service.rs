@@ -179,6 +179,9 @@ pub(crate) async fn respond<R: Runtime>(
             start_copiers(master);
             with_view(master, |view, state, _| view.changed(state, result))
         }
+        VolumeRequest::Schedules => Some(VolumeReply::Schedules(
+            master.state()?.catalog.schedules().clone(),
+        )),
         VolumeRequest::Clones => Some(VolumeReply::Clones(
             master.state()?.catalog.clones().clone(),
         )),
@@ -281,12 +284,13 @@ fn start_copiers<R: Runtime>(master: &Arc<Master<R>>) {
 /// Finishes interrupted creations, and purges removed volumes. Runs until the node stops.
 pub(crate) async fn maintain<R: Runtime>(master: Arc<Master<R>>) {
     let (mut expiry, mut purge) = (Expiry::default(), None);
-    let mut has_cleaner = false;
+    let (mut has_cleaner, mut has_scheduler) = (false, false);
     while !master.node.is_stopped() {
         master.node.runtime().rest(CHECK_INTERVAL).await;
         if master.steering(|_, _| ()).is_some() {
             start_copiers(&master);
             has_cleaner = has_cleaner || crate::snapshot::cleanup::start_if_needed(&master);
+            has_scheduler = has_scheduler || crate::snapshot::schedules::start_if_needed(&master);
             maintain_once(&master, &mut expiry, &mut purge).await;
         }
     }

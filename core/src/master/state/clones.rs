@@ -8,7 +8,7 @@ use crate::ids::VolumeId;
 use crate::master::entry::Reply;
 use crate::master::events::Topic;
 use crate::planted;
-use crate::snapshot::{Holder, VolumeEra};
+use crate::snapshot::{Holder, Schedule, VolumeEra};
 use crate::volume::{
     CloneEntry, CloneRecord, NewClone, Phase, VolumeChange, VolumeEntry, VolumeError,
     VolumeOptions, VolumeRecord, replaced_name,
@@ -184,6 +184,8 @@ fn replace(
         },
     );
     state.catalog.configure(new, state.catalog.settings(old));
+    let schedule = state.catalog.set_schedule(old, Schedule::default());
+    state.catalog.set_schedule(new, schedule);
     for token in state
         .tokens
         .values_mut()

@@ -20,7 +20,11 @@ pub(super) fn apply(state: &mut MasterState, entry: SnapshotEntry) -> Reply {
         }
         state.header.wrote = true;
     } else if let SnapshotEntry::Remove(id) = entry {
-        let named = state.snapshots.get(id).filter(|it| !it.is_temporary);
+        // Retention would crowd all other events out.
+        let named = state
+            .snapshots
+            .get(id)
+            .filter(|it| !it.is_temporary && it.interval().is_none());
         removed = named.zip(state.catalog.get(id.volume)).map(|(it, volume)| {
             format!("snapshot {} of volume {} was removed", it.name, volume.name)
         });
@@ -29,11 +33,7 @@ pub(super) fn apply(state: &mut MasterState, entry: SnapshotEntry) -> Reply {
         .snapshots
         .apply(entry, state.applying_at.unwrap_or_default());
     if let (Some(what), Ok(())) = (removed, &result) {
-        state.tell(
-            Topic::Operator,
-            what,
-            "an operator or a schedule requested it",
-        );
+        state.tell(Topic::Operator, what, super::nodes::ORDERED);
     }
     Reply::Snapshot(result)
 }
