@@ -14,5 +14,6 @@ pub mod linearize;
 pub mod marks;
 pub mod reference;
 pub mod script;
+pub mod snapshots;
 pub mod toy;
 pub mod words;

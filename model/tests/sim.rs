@@ -6,6 +6,7 @@
 mod deferred;
 mod explain;
 mod feed;
+mod snapshots;
 
 use std::ops::Range;
 use std::panic::AssertUnwindSafe;

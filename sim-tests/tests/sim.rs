@@ -6,6 +6,7 @@ mod deferred;
 mod links;
 mod scenarios;
 mod sequences;
+mod snapshots;
 mod support;
 mod tokens;
 mod volumes;

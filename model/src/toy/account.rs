@@ -347,6 +347,7 @@ impl World {
         match origin {
             Origin::Client(client, _) | Origin::Lease(client, _) => Some(Party::Mount(client)),
             Origin::Watcher(_) => None,
+            Origin::Cluster(_) => Some(Party::Master),
             Origin::Router(question) => {
                 let question = self.router.questions.get(&question)?;
                 Some(Party::Node(question.from.node))

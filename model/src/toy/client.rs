@@ -26,6 +26,7 @@ use super::account::Party;
 use super::course::{Made, Next};
 use super::dentries::Dentries;
 use super::events::{Event, Origin, Timer};
+use super::snapshots;
 use super::world::World;
 use crate::generate::Workload;
 use crate::history::ClientId;
@@ -150,13 +151,20 @@ impl Mount {
 
 impl World {
     pub(super) fn mount(&mut self, id: ClientId) {
+        self.mount_tree(id, "default", None);
+    }
+
+    pub(super) fn mount_tree(&mut self, id: ClientId, volume: &str, snapshot: Option<&str>) {
         let seed = self.random.next_u64();
         let config = ClientConfig {
-            volume: "default".into(),
-            read_only: false,
+            volume: volume.into(),
+            read_only: snapshot.is_some(),
             write_back_bytes_max: 1 << 20,
         };
-        let mut client = Client::new(config.clone(), seed, self.now());
+        let mut client = match snapshot {
+            Some(name) => Client::at_snapshot(config.clone(), name, seed, self.now()),
+            None => Client::new(config.clone(), seed, self.now()),
+        };
         client.set_level(Levels::BUILD.newest);
         // Scattered directories need transactions.
         client.scatter_directories(!seed.is_multiple_of(3));
@@ -270,7 +278,7 @@ impl World {
                     },
                 );
             }
-            Origin::Watcher(_) => {}
+            Origin::Watcher(_) | Origin::Cluster(_) => {}
             Origin::Router(question) => self.router_answered(question, answer),
             Origin::Lease(..) => panic!("a lease frame is not answered as a request"),
         }
@@ -309,7 +317,7 @@ impl World {
         }
     }
 
-    fn give_client(&mut self, id: ClientId, input: Input) {
+    pub(super) fn give_client(&mut self, id: ClientId, input: Input) {
         let now = self.now();
         self.clients
             .get_mut(&id)
@@ -320,12 +328,15 @@ impl World {
     }
 
     fn drain_client(&mut self, id: ClientId) {
+        let is_recorded = !snapshots::is_guest(self, id);
         loop {
-            self.watch_deferral(id);
+            if is_recorded {
+                self.watch_deferral(id);
+            }
             let mount = self.clients.get_mut(&id).expect("a known client");
             while let Some(notice) = mount.client.poll_notice() {
                 // Other mounts may have read the file without writes that are saved late.
-                if notice.loss.is_none() {
+                if notice.loss.is_none() && is_recorded {
                     self.history.lost(id, notice.ino);
                 }
             }
@@ -339,7 +350,9 @@ impl World {
                 }
                 return;
             };
-            self.carry_out_for(id, output);
+            if let Some(output) = snapshots::intercept_output(self, id, output) {
+                self.carry_out_for(id, output);
+            }
         }
     }
 
@@ -560,7 +573,7 @@ impl World {
         self.upgrade_every = calls;
     }
 
-    fn begin_upgrade(&mut self, id: ClientId) {
+    pub(super) fn begin_upgrade(&mut self, id: ClientId) {
         let now = self.now();
         let mount = self.clients.get_mut(&id).expect("a known client");
         if mount.client.suspend(now, SUSPEND_LIMIT).is_ok() {

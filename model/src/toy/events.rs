@@ -18,6 +18,7 @@ use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
 use super::consensus::{Proposal, Reign};
+use super::snapshots::SnapshotEvent;
 use crate::history::ClientId;
 
 /// Who waits for the answer to a request at a node.
@@ -29,6 +30,8 @@ pub(super) enum Origin {
     Router(u64),
     /// A request of the change feed's consumer.
     Watcher(u64),
+    /// A request of the master, or a leader's read of another region.
+    Cluster(u64),
     /// A client's lease frame, one group's part of it.
     Lease(ClientId, MessageId),
 }
@@ -146,6 +149,8 @@ pub(super) enum Event {
     MasterTick,
     /// The change feed's consumer polls.
     WatcherTick,
+    /// An event of the snapshot workload.
+    Snapshot(SnapshotEvent),
     /// The next fault.
     Fault,
     /// Some region is split.
@@ -165,6 +170,7 @@ impl Event {
             | Self::Invalidated { client, .. }
             | Self::MasterAnswer { client, .. }
             | Self::ClientTick { client }
+            | Self::Snapshot(SnapshotEvent::Notice(client, ..))
             | Self::NextCall { client, .. }
             | Self::Ended { client, .. }
             | Self::Answer {
@@ -186,6 +192,7 @@ impl Event {
             | Self::MasterTick
             | Self::NextSplit
             | Self::WatcherTick
+            | Self::Snapshot(_)
             | Self::LearnSplits { .. }
             | Self::Fault => None,
         }

@@ -170,6 +170,7 @@ impl World {
             .handle_input(now, &replica.state, input.clone())
             .expect("memory does not fail");
         self.drain(group, node, Some(&input));
+        super::snapshots::start_source_reads(self, group, node);
     }
 
     fn drain(&mut self, group: GroupId, node: NodeId, after: Option<&Input>) {

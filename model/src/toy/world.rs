@@ -105,6 +105,7 @@ pub struct World {
     pub(super) askers: BTreeMap<(GroupId, NodeId), Askers>,
     pub(super) router: Router,
     pub(super) watcher: Option<Box<super::watcher::Watcher>>,
+    pub(super) snapshots: Option<Box<super::snapshots::Snapshots>>,
     pub(super) master: Master,
     pub(super) clients: BTreeMap<ClientId, Mount>,
     pub(super) history: History,
@@ -205,6 +206,7 @@ impl World {
             askers: BTreeMap::new(),
             router: Router::default(),
             watcher: None,
+            snapshots: None,
             master: Master::new(root),
             clients: BTreeMap::new(),
             history: History::default(),
@@ -527,6 +529,12 @@ impl World {
             let waits = Duration::from_micros(self.random.random_range(0..WAKE_MICROS));
             return self.schedule.at(until + nanos(waits), event);
         }
+        if let Some(event) = super::snapshots::intercept_event(self, event) {
+            self.dispatch(event);
+        }
+    }
+
+    fn dispatch(&mut self, event: Event) {
         match event {
             Event::Request {
                 node,

@@ -17,7 +17,7 @@ use super::{
 const SEEDS: u64 = 24;
 const LIMIT: Duration = Duration::from_secs(3600);
 
-fn judge(world: &mut World, weather: Weather, marks: &mut Marks) -> Result<(), Failure> {
+pub(crate) fn judge(world: &mut World, weather: Weather, marks: &mut Marks) -> Result<(), Failure> {
     world.run(LIMIT);
     world.read_back(LIMIT);
     world.settle(Duration::from_secs(60));

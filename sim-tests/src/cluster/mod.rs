@@ -18,6 +18,7 @@ mod operator;
 mod plan;
 mod programs;
 pub mod shaped;
+pub mod snapshots;
 mod story;
 pub mod tokens;
 pub mod volumes;

@@ -1,0 +1,88 @@
+//! The workload's admin commands, repeated as an operator would while the cluster is unavailable.
+
+use std::time::Duration;
+
+use polyfs_core::snapshot::SnapshotError;
+use polyfs_core::volume::{Setting, VolumeError, VolumeOptions};
+use polyfs_model::snapshots::Command;
+use polyfs_node::access::Access;
+use polyfs_node::snapshot::admin;
+use polyfs_node::volume::clones::{self, CloneError};
+use polyfs_node::{Runtime as _, volume};
+use polyfs_runtime_sim::SimRuntime;
+
+use crate::cluster::LOOK;
+
+/// Usually enough for a sweep.
+const SWEEP: Duration = Duration::from_secs(2);
+
+pub(super) async fn execute(
+    access: Access<SimRuntime>,
+    name: String,
+    command: Command,
+    is_deferred: bool,
+) {
+    let (mut is_retry, removes) = (
+        false,
+        matches!(command, Command::Remove(_) | Command::Purge),
+    );
+    while let Err(error) = attempt(&access, &name, &command, is_deferred).await {
+        match error {
+            CloneError::Volume(VolumeError::Unavailable | VolumeError::Mounted { .. })
+            | CloneError::Snapshot(
+                SnapshotError::Unavailable
+                | SnapshotError::Unresponsive(_)
+                | SnapshotError::InUse { .. },
+            )
+            | CloneError::Stalled(_) => is_retry = true,
+            CloneError::Exists(_) | CloneError::Snapshot(SnapshotError::Exists(_)) if is_retry => {
+                return;
+            }
+            CloneError::Volume(VolumeError::NotFound(_))
+            | CloneError::Snapshot(SnapshotError::NotFound(_))
+                if is_retry && removes =>
+            {
+                return;
+            }
+            _ => panic!("{command:?} of {name} failed: {error}"),
+        }
+        access.runtime().sleep(LOOK).await;
+    }
+}
+
+async fn attempt(
+    access: &Access<SimRuntime>,
+    name: &str,
+    command: &Command,
+    is_deferred: bool,
+) -> Result<(), CloneError> {
+    match command {
+        Command::Create => {
+            volume::create_with(
+                access,
+                name,
+                &VolumeOptions::default(),
+                &[(Setting::DeferredMetadata, is_deferred)],
+            )
+            .await?;
+        }
+        Command::Snapshot(snapshot) => {
+            drop(admin::create(access, volume::find(access, name).await?.id, snapshot).await?)
+        }
+        Command::Remove(snapshot) => {
+            let found = admin::find(access, volume::find(access, name).await?.id, snapshot).await?;
+            admin::remove(access, found.id).await?;
+            access.runtime().sleep(SWEEP).await;
+        }
+        Command::Clone { snapshot, new } => {
+            drop(clones::create(access, name, Some(snapshot), new, &|_| ()).await?)
+        }
+        Command::Purge => {
+            let id = volume::remove(access, name, true).await?.id;
+            while volume::list(access).await?.iter().any(|it| it.id == id) {
+                access.runtime().sleep(LOOK).await;
+            }
+        }
+    }
+    Ok(())
+}

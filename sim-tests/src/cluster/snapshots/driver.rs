@@ -1,0 +1,180 @@
+//! A simulated cluster as the workload's [`Cluster`].
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::channel::oneshot;
+use futures::future::LocalBoxFuture;
+use polyfs_core::client::ClientConfig;
+use polyfs_core::ids::GroupId;
+use polyfs_core::region::kv::Kv as _;
+use polyfs_core::region::mem::MemKv;
+use polyfs_core::security::{NewToken, Principal, PublicKey, TokenRequest};
+use polyfs_core::snapshot::VolumeEra;
+use polyfs_core::vfs::{Call, Outcome};
+use polyfs_model::snapshots::{Cluster, Command, Mount};
+use polyfs_node::client::{self, ClientHandle};
+use polyfs_node::machines::master_state;
+use polyfs_node::{Runtime as _, security};
+use polyfs_runtime_sim::Machine;
+
+use super::commands;
+use super::process::Process;
+use crate::cluster::{Course, LOOK, programs};
+use crate::workload::ask;
+
+pub(super) struct Driver<'a> {
+    course: &'a Course,
+    is_deferred: bool,
+    uses_tokens: bool,
+    console: Process,
+    free: RefCell<Vec<&'a Machine>>,
+    mounts: RefCell<BTreeMap<u32, (&'a Machine, Process, ClientHandle)>>,
+    last_id: Cell<u32>,
+}
+
+impl<'a> Driver<'a> {
+    pub(super) fn start(course: &'a Course, is_deferred: bool, uses_tokens: bool) -> Self {
+        let guests = &course.machines.guests;
+        let console = Process::start(course, &guests[0], Principal::Cluster);
+        Self {
+            course,
+            is_deferred,
+            uses_tokens,
+            console,
+            free: RefCell::new(guests[1..].iter().collect()),
+            mounts: RefCell::default(),
+            last_id: 0.into(),
+        }
+    }
+
+    async fn principal(&self, id: u32, volume: &str, read_only: bool) -> Principal {
+        if !self.uses_tokens {
+            return Principal::Cluster;
+        }
+        let key = PublicKey(std::array::from_fn(|at| id.to_le_bytes()[at % 4]));
+        let token = NewToken {
+            key,
+            issuer: PublicKey([0; 32]),
+            volume: volume.into(),
+            read_only,
+        };
+        let created = self.console.clone().run(|access| async move {
+            while security::admin::request(&access, TokenRequest::Create(token.clone()))
+                .await
+                .is_err()
+            {
+                access.runtime().sleep(LOOK).await;
+            }
+        });
+        created.await;
+        Principal::Token(key)
+    }
+
+    /// The records of a group's leader.
+    fn records(&self, group: GroupId) -> Option<MemKv> {
+        let leader = self.course.shared.leader(group)?;
+        let replica = self.course.shared.nodes.lock()[&leader].replica(group)?;
+        let mut copy = MemKv::default();
+        for (key, value) in replica
+            .state()
+            .read(|state| state.scan(&[0], &[u8::MAX], usize::MAX))
+            .ok()?
+        {
+            copy.put(&key, &value).ok()?;
+        }
+        Some(copy)
+    }
+}
+
+impl Cluster for Driver<'_> {
+    fn sleep(&self, span: Duration) -> LocalBoxFuture<'_, ()> {
+        Box::pin(self.course.world.sleep(span))
+    }
+
+    fn administer<'a>(&'a self, volume: &'a str, command: Command) -> LocalBoxFuture<'a, ()> {
+        self.course.note(format!("{command:?} of volume {volume}"));
+        let (volume, is_deferred) = (volume.to_owned(), self.is_deferred);
+        Box::pin(
+            self.console
+                .clone()
+                .run(move |access| commands::execute(access, volume, command, is_deferred)),
+        )
+    }
+
+    fn mount<'a>(
+        &'a self,
+        volume: &'a str,
+        snapshot: Option<&'a str>,
+    ) -> LocalBoxFuture<'a, Mount> {
+        let (id, machine) = (self.last_id.get() + 1, self.free.borrow_mut().remove(0));
+        self.last_id.set(id);
+        let (config, snapshot) = (
+            ClientConfig {
+                volume: volume.into(),
+                ..programs::client_config()
+            },
+            snapshot.map(str::to_owned),
+        );
+        Box::pin(async move {
+            let process = Process::start(
+                self.course,
+                machine,
+                self.principal(id, volume, snapshot.is_some()).await,
+            );
+            let opened = process.clone().run(|access| async move {
+                match snapshot {
+                    Some(name) => client::open_snapshot(access, config, &name).await,
+                    None => client::open_through(access, config).await,
+                }
+            });
+            let (client, root) = opened.await.expect("the mount succeeds");
+            self.mounts
+                .borrow_mut()
+                .insert(id, (machine, process, client));
+            Mount { id, root }
+        })
+    }
+
+    fn call(&self, mount: Mount, call: Call) -> LocalBoxFuture<'_, Outcome> {
+        let (_, process, client) = self.mounts.borrow()[&mount.id].clone();
+        Box::pin(process.run(|_| async move { ask(&client, call).await }))
+    }
+
+    fn unmount(&self, mount: Mount) -> LocalBoxFuture<'_, ()> {
+        let (_, process, client) = self.mounts.borrow()[&mount.id].clone();
+        Box::pin(async move {
+            let (done, unmounted) = oneshot::channel::<()>();
+            process
+                .run(|_| async move { client.unmount(Box::new(|| drop(done))) })
+                .await;
+            let _ = unmounted.await;
+            self.crash(mount);
+        })
+    }
+
+    fn crash(&self, mount: Mount) {
+        let (machine, _process, _client) = self
+            .mounts
+            .borrow_mut()
+            .remove(&mount.id)
+            .expect("the mount is running");
+        machine.crash();
+        self.free.borrow_mut().push(machine);
+    }
+
+    fn inspect(&self) -> Option<(Vec<VolumeEra>, Vec<MemKv>)> {
+        let master = master_state(&self.records(GroupId::MASTER)?).ok()?;
+        let regions = self
+            .course
+            .shared
+            .groups()
+            .into_iter()
+            .filter(|it| *it != GroupId::MASTER);
+        Some((
+            master.snapshots.snapshots().map(|it| it.id).collect(),
+            regions.map(|it| self.records(it)).collect::<Option<_>>()?,
+        ))
+    }
+}

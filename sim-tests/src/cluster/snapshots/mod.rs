@@ -1,0 +1,106 @@
+//! The [snapshot workload](polyfs_model::snapshots) on real nodes, beside the usual workload, faults and splits.
+//!
+//! Odd seeds defer metadata. In half of the seeds, the workload's mounts hold tokens.
+
+mod commands;
+mod driver;
+mod process;
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use futures::future::{Either, join, select};
+use polyfs_core::security::Principal;
+use polyfs_model::snapshots;
+use polyfs_runtime_sim::World;
+
+use self::driver::Driver;
+use super::{Course, Fault, Plan, Run, Witnesses};
+use crate::workload::Seat;
+
+const GUESTS: Seat = Seat(202);
+/// For the commands, a reader, and each writer's mount of each volume.
+const MACHINES: usize = 11;
+const FAULT_PAUSE: Duration = Duration::from_secs(15);
+const LIMIT: Duration = Duration::from_secs(900);
+
+/// Runs a seed. [`Run::marks`] are those of [`snapshots::MARKS`].
+///
+/// # Panics
+/// When an invariant of snapshots is violated, or the cluster stops making progress.
+#[must_use]
+pub fn run(seed: u64) -> Run {
+    World::run(seed, async move |world| {
+        let mut plan = Plan {
+            bulk: false,
+            fills: false,
+            singly: false,
+            ..Plan::draw(&world).made_elastic(&world)
+        };
+        plan.mix
+            .extend([Fault::Blackout, Fault::LeaderCrash].repeat(plan.mix.len().div_ceil(5)));
+        let mut course = Course::begin(world, plan, Witnesses::default());
+        course.machines.guests = (0..MACHINES)
+            .map(|number| course.world.machine(&format!("guest{number}")))
+            .collect();
+        for machine in course.machines.all() {
+            course
+                .world
+                .network()
+                .set_principal(machine, Principal::Cluster);
+        }
+        let _listening = course.shared.seen.listen();
+        let formed = course.form().await;
+        course.disturbed.lock().insert(GUESTS);
+        let (driver, marks) = (
+            Driver::start(&course, seed % 2 == 1, seed % 4 >= 2),
+            Cell::new(None),
+        );
+        let is_over = Cell::new(false);
+        let workload = async {
+            let plan = snapshots::Plan {
+                snapshots: 7,
+                has_large_files: seed % 5 == 4,
+                has_faults: true,
+            };
+            match select(
+                Box::pin(snapshots::run(&driver, plan, seed)),
+                Box::pin(course.world.sleep(LIMIT)),
+            )
+            .await
+            {
+                Either::Left((met, _)) => marks.set(Some(met)),
+                Either::Right(_) => course.despair(&format!(
+                    "does the snapshot workload end\n{}",
+                    course.shared.story
+                )),
+            }
+            is_over.set(true);
+        };
+        select(
+            Box::pin(join(workload, disturb(&course, &is_over))),
+            Box::pin(course.operate()),
+        )
+        .await;
+        drop(driver);
+        course.come_to_rest().await;
+        let served = course.recover().await;
+        Run {
+            marks: marks.take().expect("the workload has ended"),
+            ..course.end(formed, served).await
+        }
+    })
+}
+
+async fn disturb(course: &Course, is_over: &Cell<bool>) {
+    course.work().await;
+    while !is_over.get() {
+        course.some_faults().await;
+        let next = course.world.now() + FAULT_PAUSE;
+        course
+            .until("does a pause end", |course| {
+                is_over.get() || course.world.now() >= next
+            })
+            .await;
+    }
+}

@@ -1,0 +1,59 @@
+//! A process on a simulated machine that runs the test's jobs.
+
+use futures::StreamExt as _;
+use futures::channel::{mpsc, oneshot};
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use polyfs_core::security::Principal;
+use polyfs_node::Runtime as _;
+use polyfs_node::access::Access;
+use polyfs_node::find::Finder;
+use polyfs_runtime_sim::{Machine, SimRuntime};
+
+use crate::cluster::{Course, LOOK, programs};
+
+type Job = Box<dyn FnOnce(Access<SimRuntime>) -> BoxFuture<'static, ()> + Send>;
+
+/// It exits when the last clone is dropped.
+#[derive(Clone)]
+pub(super) struct Process(mpsc::UnboundedSender<Job>);
+
+impl Process {
+    pub(super) fn start(course: &Course, machine: &Machine, principal: Principal) -> Self {
+        let (sender, jobs) = mpsc::unbounded::<Job>();
+        let (jobs, waypoints) = (Mutex::new(Some(jobs)), programs::waypoints(&course.plan));
+        course.world.network().set_principal(machine, principal);
+        machine.start(move |runtime| {
+            let jobs = jobs.lock().take().expect("the process never restarts");
+            let finder = Finder::waypoints(runtime.clone(), waypoints.clone());
+            async move {
+                loop {
+                    match Access::outside(runtime.clone(), finder.clone()).await {
+                        Ok(access) => {
+                            return jobs
+                                .for_each_concurrent(None, |job| job(access.clone()))
+                                .await;
+                        }
+                        Err(_) => runtime.sleep(LOOK).await,
+                    }
+                }
+            }
+        });
+        Self(sender)
+    }
+
+    pub(super) async fn run<T, F>(
+        self,
+        job: impl FnOnce(Access<SimRuntime>) -> F + Send + 'static,
+    ) -> T
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send,
+    {
+        let (done, result) = oneshot::channel();
+        let job: Job =
+            Box::new(|access| Box::pin(async move { drop(done.send(job(access).await)) }));
+        self.0.unbounded_send(job).expect("the process is running");
+        result.await.expect("the process outlives its jobs")
+    }
+}
