@@ -121,7 +121,9 @@ impl MountEra {
     pub(super) fn wrap(&self, body: RequestBody) -> RequestBody {
         let is_query = matches!(body, RequestBody::MetaQuery(_) | RequestBody::DataQuery(_));
         match (self.current, &self.snapshot) {
-            (Some(era), None) if is_change(&body) => RequestBody::InEra(era, body.into()),
+            (Some(era), None) if is_change(&body) && !planted!("change_without_era") => {
+                RequestBody::InEra(era, body.into())
+            }
             (Some(id), Some(_)) if is_query && body.snapshot().is_none() => {
                 RequestBody::AtSnapshot(id, body.into())
             }

@@ -45,6 +45,7 @@ mod scrub;
 mod security;
 mod shaper;
 mod sharing;
+mod snapshots;
 mod space;
 mod suites;
 mod tree;
@@ -119,6 +120,8 @@ const TABLE: &[&Line] = &[
     &locks::OUTAGE,
     &sharing::CONTENDED,
     &volumes::VOLUMES,
+    &snapshots::COMMANDS,
+    &snapshots::SCHEDULE,
     &entries::UNTAR,
     &deferred::CRASH,
     &copy::COPY,
@@ -183,6 +186,9 @@ const LONG: &[&Line] = &[
     &keeper::IDLE,
     &damage::THREE,
     &space::FULL,
+    &snapshots::FULL,
+    &snapshots::POSTGRES,
+    &snapshots::BENCHMARK,
     &security::COST,
     &suites::FSX,
     &suites::APPS,
@@ -228,6 +234,7 @@ const DEFERRED: &[&Line] = &[
     &kernel::PAGE_CACHE,
     &keeper::UPGRADE,
     &faults::KILL,
+    &snapshots::POSTGRES,
     &live::POSTGRES,
     &jepsen::KILL,
     &jepsen::HALVES,

@@ -13,12 +13,12 @@ use super::files::{BATCH, Files};
 use super::{Context, Figure, Line, Needs, up};
 
 /// One more than a region has replicas.
-const NODES: usize = 4;
-const MIB: u64 = 1 << 20;
+pub(super) const NODES: usize = 4;
+pub(super) const MIB: u64 = 1 << 20;
 /// A disk with so much free has room beyond doubt: data files and the log grow by 64 MiB.
 const ROOMY: u64 = 128 * MIB;
 /// What the data files of all nodes may keep free: each some for the next burst, and runs too short to give back.
-const SPARE: u64 = NODES as u64 * 64 * MIB;
+pub(super) const SPARE: u64 = NODES as u64 * 64 * MIB;
 /// What truncated files keep.
 const STUMP: usize = 5_000;
 const RETURN_LIMIT: Duration = Duration::from_secs(120);
@@ -40,7 +40,7 @@ fn free(path: &Path) -> Result<u64> {
 }
 
 /// Bytes that a filesystem says are in use.
-fn used(path: &Path) -> Result<u64> {
+pub(super) fn used(path: &Path) -> Result<u64> {
     let found = statvfs(path)?;
     Ok((found.blocks() - found.blocks_free()) * found.fragment_size())
 }
@@ -58,7 +58,7 @@ pub(super) fn data_files(data: &Path) -> Result<Vec<PathBuf>> {
 }
 
 /// Bytes of their disks that the data files of all nodes take.
-fn taken(cluster: &Cluster) -> Result<u64> {
+pub(super) fn taken(cluster: &Cluster) -> Result<u64> {
     let mut bytes = 0;
     for node in 0..NODES {
         for path in data_files(cluster.data(node))? {
@@ -69,14 +69,14 @@ fn taken(cluster: &Cluster) -> Result<u64> {
 }
 
 /// Somebody else takes all that is left of a node's disk.
-fn fill(context: &Context, cluster: &Cluster, node: usize) -> Result<()> {
+pub(super) fn fill(context: &Context, cluster: &Cluster, node: usize) -> Result<()> {
     let script =
         r#"said=$(LC_ALL=C cat /dev/zero 2>&1 >>"$1/filler") || [[ $said == *"No space"* ]]"#;
     let filled = context.bash("filling a disk", script, &[cluster.data(node)], HEAL_LIMIT);
     filled.map(drop)
 }
 
-fn start(context: &Context) -> Result<Cluster> {
+pub(super) fn start(context: &Context) -> Result<Cluster> {
     for node in 1..=NODES {
         let disk = context.directory(&format!("n{node}"))?;
         let script = r#"mount -t tmpfs -o "$1" none "$2""#;

@@ -60,6 +60,13 @@ def basics(host: Host) -> None:
     host.sh("polyfs volume restore seeded")
     until("a volume is restored", lambda: "seeded" in host.sh("docker volume ls"))
 
+    host.sh(f"{CREATE} -o from=data -o schedule=hourly:24,daily:7 copy")
+    assert host.sh(f"{RUN} --rm -v copy:/data app cat /data/file") == "kept"
+    until("a schedule runs", lambda: "auto-1d" in host.sh("polyfs snapshot list copy"))
+    until("the clone is unmounted", lambda: not is_mounted(host, "copy"))
+    host.sh("docker volume rm copy")
+    passed("options make a clone with a schedule")
+
     for name in ["../up", "'two words'", "--now", "x" * 256]:
         host.refuses(f"{CREATE} -- {name}", "name")
     host.refuses(f"{CREATE} -o colour=red bad", "size, files, uid, gid, mode")
