@@ -55,6 +55,8 @@ pub struct Options {
     pub allow_mass_delete: bool,
     /// How long deleted files stay in the trash.
     pub trash_life: Duration,
+    /// The wait before a path is hashed again or retried. It doubles with each failure, up to 32 times this value.
+    pub retry_delay: Duration,
     /// The most paths that share one sync and commit.
     pub batch_files: usize,
     /// The amount of content that ends a batch early.
@@ -73,6 +75,7 @@ impl Options {
             dry_run: false,
             allow_mass_delete: false,
             trash_life: Duration::from_secs(7 * 24 * 3600),
+            retry_delay: Duration::from_millis(2100),
             batch_files: 2048,
             batch_bytes: 256 << 20,
             segment_bytes: 16 << 20,

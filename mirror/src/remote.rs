@@ -160,7 +160,7 @@ pub struct Upload {
     /// The file's size after this write, in bytes.
     pub size: u64,
     /// With 0, a new file replaces any old one. Otherwise ([`Writes::Staged`] only) the existing file keeps this many
-    /// bytes, and is no longer than `size`.
+    /// bytes, and is no longer than `size`. A tree that cannot do that returns `NotSeekable`.
     pub offset: u64,
     /// The attributes to set, as far as permitted.
     pub attributes: Attributes,

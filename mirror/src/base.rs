@@ -1,0 +1,160 @@
+//! The last agreed state of two trees, and the changes that were in flight.
+
+pub(crate) mod format;
+
+use std::{collections::BTreeMap, io, ops::Bound};
+
+use crate::{Attributes, Entry, Hash, Identity, Kind, Side, Stability, TreePath, Version};
+
+/// What a path holds, regardless of side.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Content {
+    pub kind: Kind,
+    pub size: u64,
+    pub hash: Hash,
+}
+
+impl Content {
+    pub(crate) const DIRECTORY: Self = Self { kind: Kind::Directory, size: 0, hash: [0; 32] };
+    /// A file that was not hashed yet. It equals no real file.
+    pub(crate) const UNKNOWN: Self = Self { kind: Kind::File, ..Self::DIRECTORY };
+
+    /// `None` for a file that was not hashed.
+    pub(crate) fn of(entry: &Entry) -> Option<Self> {
+        if entry.is_dir() {
+            return Some(Self::DIRECTORY);
+        }
+        Some(Self { kind: entry.kind, size: entry.size, hash: entry.hash? })
+    }
+}
+
+/// How one side presented the agreed content.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Observed {
+    /// `None` for directories, and if the file must be hashed again.
+    pub version: Option<Version>,
+    /// Kept per side, so that a side that ignores a mode or owner does not send its own back.
+    pub attributes: Attributes,
+}
+
+/// The agreed state of one path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Record {
+    pub content: Content,
+    pub sides: [Observed; 2],
+}
+
+impl Record {
+    /// Whether the version of `entry` proves that it still has the agreed content.
+    pub(crate) fn matches(&self, side: Side, entry: &Entry) -> bool {
+        self.sides[side].version == Some(entry.version)
+            && self.content.size == entry.size
+            && entry.stability != Stability::Volatile
+            && !entry.is_dir()
+    }
+}
+
+/// A change that was journaled, and may or may not have been made.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Intent {
+    pub side: Side,
+    /// `None` for a removal.
+    pub content: Option<Content>,
+}
+
+/// One update of the base.
+#[derive(Clone, Debug)]
+pub(crate) enum Change {
+    Identity(Side, Identity),
+    /// Sets or removes the path's record, and ends its intent.
+    Record(TreePath, Option<Record>),
+    Intent(TreePath, Intent),
+}
+
+/// The persistent state of a mirror. With an empty base, equal files are adopted and nothing is deleted.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Base {
+    identities: [Option<Identity>; 2],
+    records: BTreeMap<TreePath, Record>,
+    intents: BTreeMap<TreePath, Intent>,
+    files: usize,
+}
+
+impl Base {
+    /// The number of files, links and directories.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.records.len()
+    }
+
+    /// Whether no path is recorded.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.records.is_empty()
+    }
+
+    /// The stored form (docs/format.md).
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let identities = Side::BOTH.into_iter().filter_map(|side| Some(Change::Identity(side, self.identities[side]?)));
+        let records = self.records.iter().map(|(path, record)| Change::Record(path.clone(), Some(*record)));
+        let intents = self.intents.iter().map(|(path, intent)| Change::Intent(path.clone(), *intent));
+        format::encode(identities.chain(records).chain(intents))
+    }
+
+    /// Reads the result of [`Self::encode`], followed by any deltas. Returns `InvalidData` for any damage.
+    pub fn decode(bytes: &[u8]) -> io::Result<Self> {
+        let (base, length) = format::decode(bytes)?;
+        if length == bytes.len() { Ok(base) } else { Err(format::damaged()) }
+    }
+
+    pub(crate) fn apply(&mut self, change: Change) {
+        match change {
+            Change::Identity(side, identity) => self.identities[side] = Some(identity),
+            Change::Intent(path, intent) => {
+                self.intents.insert(path, intent);
+            }
+            Change::Record(path, new) => {
+                self.intents.remove(&path);
+                let old = match new {
+                    Some(record) => self.records.insert(path, record),
+                    None => self.records.remove(&path),
+                };
+                let files = |r: Option<Record>| usize::from(r.is_some_and(|r| r.content.kind != Kind::Directory));
+                self.files = self.files + files(new) - files(old);
+            }
+        }
+    }
+
+    pub(crate) fn identity(&self, side: Side) -> Option<Identity> {
+        self.identities[side]
+    }
+
+    pub(crate) fn records(&self) -> &BTreeMap<TreePath, Record> {
+        &self.records
+    }
+
+    pub(crate) fn intent(&self, path: &TreePath) -> Option<Intent> {
+        self.intents.get(path).copied()
+    }
+
+    /// The number of files and links.
+    pub(crate) fn files(&self) -> usize {
+        self.files
+    }
+
+    /// The children of `dir` with a record or intent at or below them. A child may appear twice.
+    pub(crate) fn children(&self, dir: &TreePath) -> impl Iterator<Item = TreePath> {
+        children(&self.records, dir).chain(children(&self.intents, dir))
+    }
+}
+
+/// The children of `dir` with a key at or below them, at one lookup each.
+pub(crate) fn children<V>(map: &BTreeMap<TreePath, V>, dir: &TreePath) -> impl Iterator<Item = TreePath> {
+    let after = move |bound: &TreePath| {
+        let mut later = map.range((Bound::Excluded(bound), Bound::Unbounded));
+        let (path, _) = later.next().filter(|(path, _)| path.starts_with(dir))?;
+        dir.join(path.components().nth(dir.components().count())?).ok()
+    };
+    std::iter::successors(after(dir), move |child| after(&child.subtree_end()))
+}

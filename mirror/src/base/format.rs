@@ -1,0 +1,189 @@
+//! The stored form of a base: a header, then checksummed frames of changes (docs/format.md).
+
+use std::io;
+
+use super::{Base, Change, Content, Intent, Observed, Record};
+use crate::{Attributes, Identity, Kind, Side, TreePath, Version};
+
+const MAGIC: &[u8; 8] = b"PFSMBASE";
+const FORMAT: u8 = 1;
+
+pub(crate) fn damaged() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "the mirror's state is damaged")
+}
+
+/// The header and a first frame.
+pub(crate) fn encode(changes: impl Iterator<Item = Change>) -> Vec<u8> {
+    append_frame([&MAGIC[..], &[FORMAT]].concat(), changes)
+}
+
+pub(crate) fn append_frame(mut out: Vec<u8>, changes: impl Iterator<Item = Change>) -> Vec<u8> {
+    out.extend([0; 8]);
+    let start = out.len();
+    changes.for_each(|change| change.put(&mut out));
+    let length = (out.len() - start) as u64;
+    out[start - 8..start].copy_from_slice(&length.to_le_bytes());
+    let checksum = blake3::hash(&out[start..]);
+    out.extend(checksum.as_bytes());
+    out
+}
+
+/// Returns the base and the number of bytes used, which excludes a torn last frame.
+pub(crate) fn decode(bytes: &[u8]) -> io::Result<(Base, usize)> {
+    let (&format, mut rest) = bytes.strip_prefix(MAGIC).and_then(<[u8]>::split_first).ok_or_else(damaged)?;
+    if format != FORMAT {
+        let message = format!("the mirror's state has format {format}, which needs a newer polyfs");
+        return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+    }
+    let (mut base, mut used) = (Base::default(), 0);
+    while let Some(mut payload) = take_frame(&mut rest) {
+        while !payload.is_empty() {
+            base.apply(Change::take(&mut payload).ok_or_else(damaged)?);
+        }
+        used = bytes.len() - rest.len();
+    }
+    // The first frame is written atomically, and a frame with a successor was synced.
+    if used == 0 || take_frame(&mut rest).is_some() {
+        return Err(damaged());
+    }
+    Ok((base, used))
+}
+
+fn take_frame<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = usize::try_from(u64::from_le_bytes(Field::take(input)?)).ok()?;
+    let payload = input.split_off(..length)?;
+    (blake3::hash(payload) == <[u8; 32]>::take(input)?).then_some(payload)
+}
+
+trait Field: Sized {
+    fn put(&self, out: &mut Vec<u8>);
+    fn take(input: &mut &[u8]) -> Option<Self>;
+}
+
+/// Decodes one byte as an index into `values`.
+fn one_of<T: Copy>(input: &mut &[u8], values: &[T]) -> Option<T> {
+    values.get(usize::from(*input.split_off_first()?)).copied()
+}
+
+impl<const N: usize> Field for [u8; N] {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.extend(self);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        input.split_off(..N)?.try_into().ok()
+    }
+}
+
+impl Field for u32 {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.to_le_bytes().put(out);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        Field::take(input).map(Self::from_le_bytes)
+    }
+}
+
+impl<A: Field, B: Field> Field for (A, B) {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.put(out);
+        self.1.put(out);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        Some((A::take(input)?, B::take(input)?))
+    }
+}
+
+impl<T: Field> Field for Option<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.push(self.is_some().into());
+        if let Some(value) = self {
+            value.put(out);
+        }
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        if one_of(input, &[false, true])? { T::take(input).map(Some) } else { Some(None) }
+    }
+}
+
+impl Field for TreePath {
+    fn put(&self, out: &mut Vec<u8>) {
+        u32::try_from(self.as_bytes().len()).expect("paths are bounded").put(out);
+        out.extend(self.as_bytes());
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        let length = usize::try_from(u32::take(input)?).ok()?;
+        Self::new(input.split_off(..length)?).ok()
+    }
+}
+
+impl Field for Content {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.push(self.kind as u8);
+        (self.size.to_le_bytes(), self.hash).put(out);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        let kind = one_of(input, &[Kind::File, Kind::Directory, Kind::Symlink])?;
+        let (size, hash) = Field::take(input)?;
+        Some(Self { kind, size: u64::from_le_bytes(size), hash })
+    }
+}
+
+impl Field for Observed {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.version.map(|version| version.0).put(out);
+        (self.attributes.mode, self.attributes.owner).put(out);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        let version = <Option<_> as Field>::take(input)?.map(Version);
+        let (mode, owner) = Field::take(input)?;
+        Some(Self { version, attributes: Attributes { mode, owner } })
+    }
+}
+
+impl Field for Record {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.content.put(out);
+        self.sides.iter().for_each(|side| side.put(out));
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        Some(Self { content: Field::take(input)?, sides: [Field::take(input)?, Field::take(input)?] })
+    }
+}
+
+impl Field for Change {
+    fn put(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Identity(side, identity) => ([0, *side as u8], identity.0).put(out),
+            Self::Record(path, record) => {
+                out.push(1);
+                path.put(out);
+                record.put(out);
+            }
+            Self::Intent(path, intent) => {
+                out.push(2);
+                path.put(out);
+                ([intent.side as u8], intent.content).put(out);
+            }
+        }
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        Some(match input.split_off_first()? {
+            0 => Self::Identity(one_of(input, &Side::BOTH)?, Identity(Field::take(input)?)),
+            1 => Self::Record(Field::take(input)?, Field::take(input)?),
+            2 => {
+                let (path, side) = (Field::take(input)?, one_of(input, &Side::BOTH)?);
+                Self::Intent(path, Intent { side, content: Field::take(input)? })
+            }
+            _ => return None,
+        })
+    }
+}

@@ -1,0 +1,165 @@
+//! Reading, hashing and copying the content of one file.
+
+use std::io::{self, BufReader, Read};
+
+use crate::{
+    Attributes, Entry, Event, Hash, Kind, Side, Stability, TreePath, Upload,
+    pass::{Pass, changed, is_fatal},
+    planted,
+};
+
+/// Hashes what it reads, and reports end of file only if that was exactly the expected version.
+struct VerifiedReader<'a> {
+    pass: &'a Pass<'a>,
+    side: Side,
+    path: &'a TreePath,
+    entry: &'a Entry,
+    /// `None` after the verified end of the file.
+    inner: Option<Box<dyn Read + 'a>>,
+    hasher: blake3::Hasher,
+    counts_progress: bool,
+}
+
+impl<'a> VerifiedReader<'a> {
+    /// Continues after the bytes that `hasher` has seen.
+    fn open(pass: &'a Pass<'a>, side: Side, path: &'a TreePath, entry: &'a Entry, hasher: blake3::Hasher) -> io::Result<Self> {
+        let inner = Some(pass.trees[side].remote.read(path, entry, hasher.count())?);
+        Ok(Self { pass, side, path, entry, inner, hasher, counts_progress: false })
+    }
+
+    /// Hashes up to `limit` more bytes.
+    fn consume(&mut self, limit: u64) -> io::Result<()> {
+        let capacity = usize::try_from(self.entry.size.clamp(1 << 13, 1 << 18)).expect("clamped");
+        io::copy(&mut BufReader::with_capacity(capacity, self.take(limit)), &mut io::sink()).map(drop)
+    }
+
+    fn finish(mut self) -> io::Result<Hash> {
+        if self.read(&mut [0])? != 0 {
+            return Err(io::Error::other("the target stored only part of the file"));
+        }
+        Ok(self.hasher.finalize().into())
+    }
+}
+
+impl Read for VerifiedReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let Some(inner) = self.inner.as_mut().filter(|_| !buffer.is_empty()) else { return Ok(0) };
+        if self.pass.is_stopping() {
+            return Err(io::Error::new(io::ErrorKind::NotConnected, "the round has ended"));
+        }
+        let count = inner.read(buffer)?;
+        let position = self.hasher.update(&buffer[..count]).count();
+        if position > self.entry.size {
+            return Err(changed());
+        }
+        if count == 0 {
+            let tree = &self.pass.trees[self.side];
+            let stable = tree.capabilities.stable_reads || planted!("mirror_copies_torn_read");
+            if position < self.entry.size || !(stable || tree.still_has(self.path, self.entry)?) {
+                return Err(changed());
+            }
+            self.inner = None;
+        } else if self.counts_progress {
+            self.pass.outcome().report.bytes += count as u64;
+            self.pass.observer.event(Event::Transferred(count as u64));
+        }
+        Ok(count)
+    }
+}
+
+/// Reads and hashes a file or link.
+pub(crate) fn hash(pass: &Pass<'_>, side: Side, path: &TreePath, entry: &Entry) -> io::Result<Hash> {
+    let mut reader = VerifiedReader::open(pass, side, path, entry, blake3::Hasher::new())?;
+    reader.consume(u64::MAX)?;
+    reader.finish()
+}
+
+/// A copy of one file to side `to`.
+pub(crate) struct Transfer<'a> {
+    pub pass: &'a Pass<'a>,
+    pub to: Side,
+    pub path: &'a TreePath,
+    pub source: &'a Entry,
+    pub attributes: Attributes,
+}
+
+impl Transfer<'_> {
+    fn open(&self, hasher: blake3::Hasher) -> io::Result<VerifiedReader<'_>> {
+        let reader = VerifiedReader::open(self.pass, self.to.other(), self.path, self.source, hasher)?;
+        Ok(VerifiedReader { counts_progress: true, ..reader })
+    }
+
+    fn upload(&self) -> Upload {
+        Upload { kind: self.source.kind, attributes: self.attributes, ..Upload::file(self.source.size) }
+    }
+
+    /// Writes to the final path of a tree with atomic writes. The result has its hash.
+    pub(crate) fn write_in_place(&self, replaces: Option<Entry>) -> io::Result<Entry> {
+        let mut reader = self.open(blake3::Hasher::new())?;
+        let upload = Upload { replaces: replaces.map(|entry| entry.version), ..self.upload() };
+        let written = self.pass.trees[self.to].remote.write(self.path, &upload, &mut reader)?;
+        Ok(Entry { hash: Some(reader.finish()?), ..written })
+    }
+
+    /// Writes a temporary file, or completes the one of an interrupted round. The result has its hash.
+    pub(crate) fn stage(&self) -> io::Result<(TreePath, Entry)> {
+        let tree = &self.pass.trees[self.to];
+        let mut key = blake3::Hasher::new();
+        key.update(&self.source.size.to_le_bytes()).update(&self.pass.options.segment_bytes.to_le_bytes());
+        key.update(&self.source.version.0).update(&[self.source.stability as u8]).update(self.path.as_bytes());
+        let temporary = tree.temporary_dir.join(&key.finalize().to_hex()[..32])?;
+        tree.prepare_parents(&temporary)?;
+        let written = match self.write_segments(&temporary, self.pass.options.segment_bytes) {
+Err(error) if error.kind() == io::ErrorKind::NotSeekable => self.write_segments(&temporary, u64::MAX),
+result => result,
+};
+let written = written.inspect_err(|error| {
+            if !is_fatal(error) {
+                drop(tree.remote.remove_file(&temporary));
+            }
+        })?;
+        if !planted!("mirror_renames_before_sync") {
+            tree.mark_unsynced(&temporary);
+        }
+        Ok((temporary, written))
+    }
+
+    fn write_segments(&self, temporary: &TreePath, segment: u64) -> io::Result<Entry> {
+        let remote = &self.pass.trees[self.to].remote;
+        let prefix = self.resume(temporary, segment)?;
+        let mut offset = prefix.count();
+        let mut reader = self.open(prefix)?;
+        while self.source.kind == Kind::File && self.source.size - offset > segment {
+            let upload = Upload { offset, ..Upload::file(offset + segment) };
+            remote.write(temporary, &upload, &mut reader.by_ref().take(segment))?;
+            remote.sync(std::slice::from_ref(temporary))?;
+            offset += segment;
+        }
+        let written = remote.write(temporary, &Upload { offset, ..self.upload() }, &mut reader)?;
+        if written.size != self.source.size {
+            return Err(io::Error::other(format!("the target stored {} of {} bytes", written.size, self.source.size)));
+        }
+        Ok(Entry { hash: Some(reader.finish()?), ..written })
+    }
+
+    /// Hashes the part of the file that need not be transferred again.
+    fn resume(&self, temporary: &TreePath, segment: u64) -> io::Result<blake3::Hasher> {
+        let (pass, fresh) = (self.pass, blake3::Hasher::new());
+        if self.source.size <= segment || self.source.stability != Stability::Settled {
+            return Ok(fresh);
+        }
+        let usable = |entry: &Entry| entry.kind == Kind::File && (segment + 1..=self.source.size).contains(&entry.size);
+        let Some(partial) = pass.trees[self.to].remote.stat(temporary)?.filter(usable) else { return Ok(fresh) };
+        // A segment is synced before the next one starts, so only the last can be damaged.
+        let durable = if planted!("mirror_resumes_unsynced") { partial.size } else { (partial.size - 1) / segment * segment };
+        let mut reader = if pass.trees[self.to].capabilities.slow_reads {
+            VerifiedReader::open(pass, self.to.other(), self.path, self.source, fresh)?
+        } else {
+            VerifiedReader::open(pass, self.to, temporary, &partial, fresh)?
+        };
+        reader.consume(durable)?;
+        pass.outcome().report.resumed_bytes += durable;
+        pass.observer.event(Event::Transferred(durable));
+        Ok(reader.hasher)
+    }
+}
