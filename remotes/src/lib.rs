@@ -1,1 +1,9 @@
-//! Mirror targets on SFTP, S3 and FTP servers.
+//! Mirror targets on SFTP, S3 and FTP servers (docs/design/mirrors.md).
+
+mod ftp;
+mod s3;
+mod sftp;
+mod support;
+mod target;
+
+pub use target::{Settings, Target};

@@ -1,0 +1,182 @@
+//! Open SFTP handles, with pipelined reads and writes.
+
+use std::{
+    collections::VecDeque,
+    io::{self, ErrorKind, Read},
+    sync::Arc,
+};
+
+use russh_sftp::protocol::{Data, FileAttributes, OpenFlags};
+
+use super::connection::{Connection, Pending, WINDOW};
+use crate::support::read_up_to;
+
+/// The largest request that every server accepts.
+const REQUEST_BYTES: u32 = 32 * 1024;
+
+/// A file or directory handle, closed on drop.
+///
+/// Servers reuse handles, so no request may be left to be sent after the close.
+pub(super) struct OpenFile {
+    connection: Arc<Connection>,
+    pub handle: String,
+    closed: bool,
+}
+
+impl OpenFile {
+    pub(super) fn open(
+        connection: &Arc<Connection>,
+        name: &str,
+        flags: OpenFlags,
+    ) -> io::Result<Self> {
+        let handle = connection
+            .call(
+                connection
+                    .session
+                    .open(name, flags, FileAttributes::empty()),
+            )?
+            .handle;
+        Ok(Self {
+            connection: connection.clone(),
+            handle,
+            closed: false,
+        })
+    }
+
+    pub(super) fn open_dir(connection: &Arc<Connection>, name: &str) -> io::Result<Self> {
+        let handle = connection.call(connection.session.opendir(name))?.handle;
+        Ok(Self {
+            connection: connection.clone(),
+            handle,
+            closed: false,
+        })
+    }
+
+    pub(super) fn write(&self, mut offset: u64, content: &mut dyn Read) -> io::Result<()> {
+        let (connection, mut pending) = (&self.connection, VecDeque::new());
+        let mut send = || loop {
+            let data = read_up_to(content, REQUEST_BYTES.into())?;
+            let (session, handle, start) =
+                (connection.session.clone(), self.handle.clone(), offset);
+            if data.is_empty() {
+                return Ok(());
+            }
+            offset += data.len() as u64;
+            pending.push_back(
+                connection.start(async move { session.write(handle, start, data).await }),
+            );
+            if pending.len() >= WINDOW
+                && let Some(oldest) = pending.pop_front()
+            {
+                connection.finish(oldest)?;
+            }
+        };
+        let mut result = send();
+        for request in pending {
+            result = result.and(connection.finish(request).map(drop));
+        }
+        result
+    }
+
+    /// Does nothing on a server without the extension.
+    pub(super) fn sync(&self) -> io::Result<()> {
+        self.connection
+            .extension("fsync@openssh.com", &[&self.handle])
+            .map(drop)
+    }
+
+    pub(super) fn close(&mut self) -> io::Result<()> {
+        if std::mem::replace(&mut self.closed, true) {
+            return Ok(());
+        }
+        self.connection
+            .call(self.connection.session.close(&self.handle))
+            .map(drop)
+    }
+}
+
+impl Drop for OpenFile {
+    fn drop(&mut self) {
+        drop(self.close());
+    }
+}
+
+/// Reads a file up to a known size.
+pub(super) struct Reader {
+    file: OpenFile,
+    received: u64,
+    requested: u64,
+    size: u64,
+    pending: VecDeque<(u64, Pending<Data>)>,
+    buffer: VecDeque<u8>,
+}
+
+impl Reader {
+    pub(super) fn new(file: OpenFile, offset: u64, size: u64) -> Self {
+        Self {
+            file,
+            received: offset,
+            requested: offset,
+            size,
+            pending: VecDeque::new(),
+            buffer: VecDeque::new(),
+        }
+    }
+
+    fn receive(&mut self) -> io::Result<Data> {
+        let connection = &self.file.connection;
+        while self.pending.len() < WINDOW && self.requested < self.size {
+            let (session, handle, start) = (
+                connection.session.clone(),
+                self.file.handle.clone(),
+                self.requested,
+            );
+            self.pending.push_back((
+                start,
+                connection.start(async move { session.read(handle, start, REQUEST_BYTES).await }),
+            ));
+            self.requested += u64::from(REQUEST_BYTES);
+        }
+        if let Some((_, request)) = self
+            .pending
+            .pop_front_if(|(start, _)| *start == self.received)
+        {
+            return connection.finish(request);
+        }
+        // The last response was short.
+        let next = self
+            .pending
+            .front()
+            .map_or(self.requested, |(start, _)| *start);
+        let gap = next
+            .checked_sub(self.received)
+            .and_then(|gap| u32::try_from(gap).ok())
+            .ok_or(ErrorKind::InvalidData)?;
+        connection.call(
+            connection
+                .session
+                .read(&self.file.handle, self.received, gap),
+        )
+    }
+}
+
+impl Read for Reader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.buffer.is_empty() && self.received < self.size {
+            self.buffer = match self.receive() {
+                Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(0),
+                response => response?.data.into(),
+            };
+            self.received += self.buffer.len() as u64;
+        }
+        self.buffer.read(buffer)
+    }
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        self.pending
+            .drain(..)
+            .for_each(|(_, request)| drop(self.file.connection.finish(request)));
+    }
+}
