@@ -22,7 +22,9 @@ use anyhow::{Context as _, ensure};
 use polyfs_core::master::mirrors::{MirrorKey, MirrorMode};
 use polyfs_core::volume::{VolumeError, VolumeOptions};
 use polyfs_mirror::memory::Memory;
-use polyfs_mirror::{Base, CONTROL_DIR, Engine, Journal, Options, Remote, Scope, TreePath};
+use polyfs_mirror::{
+    Attributes, Base, CONTROL_DIR, Engine, Journal, Options, Remote, Scope, TreePath,
+};
 use polyfs_node::volume::admin;
 use polyfs_remotes::{Settings, Target};
 
@@ -55,8 +57,9 @@ pub(crate) fn run(options: &Mirror) -> anyhow::Result<ExitCode> {
         Engine::new(left, right, base, journal, engine_options(options, &key))
     };
     if options.restore {
-        check_source(&*remote).with_context(|| format!("cannot restore from {target}"))?;
-        if !cluster::block_on(ensure_volume(options))? {
+        let root =
+            check_source(&*remote).with_context(|| format!("cannot restore from {target}"))?;
+        if !cluster::block_on(ensure_volume(options, root))? {
             let engine = engine(Arc::new(Memory::new()), Base::default(), Box::new(()))?;
             return preview(options, engine, Progress::new(labels(options), true));
         }
@@ -158,25 +161,34 @@ fn engine_options(options: &Mirror, key: &MirrorKey) -> Options {
     }
 }
 
-/// A mistyped or unmounted source must not yield an empty volume and exit code 0.
-fn check_source(source: &dyn Remote) -> anyhow::Result<()> {
-    let listed = source.begin().and_then(|()| source.list(&TreePath::root()));
+/// The attributes of a restore's source. A mistyped or unmounted one must not yield an empty volume and exit code 0.
+fn check_source(source: &dyn Remote) -> anyhow::Result<Attributes> {
+    let root = TreePath::root();
+    let found = source
+        .begin()
+        .and_then(|()| Ok((source.list(&root)?, source.stat(&root)?)));
     source.end();
+    let (children, entry) = found?;
     ensure!(
-        !listed?.is_empty(),
+        !children.is_empty(),
         "it is empty; check the path, and that it is mounted"
     );
-    Ok(())
+    Ok(entry.map(|it| it.attributes).unwrap_or_default())
 }
 
 /// Creates the volume of a restore, except in a dry run. Returns whether it exists.
-async fn ensure_volume(options: &Mirror) -> anyhow::Result<bool> {
+async fn ensure_volume(options: &Mirror, root: Attributes) -> anyhow::Result<bool> {
+    let (uid, gid) = root.owner.unzip();
+    let wanted = VolumeOptions {
+        uid,
+        gid,
+        mode: volume_tree::mode(root),
+        ..VolumeOptions::default()
+    };
     let access = cluster::reach(&options.ask.cluster).await?;
     match admin::find(&access, &options.volume).await {
         Err(VolumeError::NotFound(_)) if options.dry_run => return Ok(false),
-        Err(VolumeError::NotFound(_)) => {
-            admin::create(&access, &options.volume, &VolumeOptions::default()).await?
-        }
+        Err(VolumeError::NotFound(_)) => admin::create(&access, &options.volume, &wanted).await?,
         found => found?,
     };
     Ok(true)

@@ -93,6 +93,12 @@ impl Base {
         self.records.is_empty()
     }
 
+    /// The version under which a side's file counts as unchanged.
+    #[must_use]
+    pub fn version(&self, side: Side, path: &TreePath) -> Option<Version> {
+        self.records.get(path)?.sides[side].version
+    }
+
     /// The stored form (docs/format.md).
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {

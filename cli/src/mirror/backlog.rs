@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use polyfs_core::place::Ino;
 use polyfs_core::time::Instant;
 use polyfs_mirror::{Hint, TreePath};
 
@@ -18,7 +17,15 @@ pub(super) struct Change {
     /// Its descendants may have changed too.
     pub(super) recursive: bool,
     /// This file's content may have changed, whatever its version says.
-    pub(super) rewritten: Option<Ino>,
+    pub(super) rewritten: bool,
+}
+
+impl Change {
+    /// The engine forgets a failure only when it examines the whole subtree again.
+    pub(super) const RETRY: Self = Self {
+        recursive: true,
+        rewritten: false,
+    };
 }
 
 /// The input of one round.
@@ -73,13 +80,13 @@ impl Backlog {
         }
         let known = self.waiting.changes.entry(path).or_default();
         known.recursive |= change.recursive;
-        known.rewritten = change.rewritten.or(known.rewritten);
+        known.rewritten |= change.rewritten;
     }
 
     /// Queues a file again that changed while it was read.
     pub(super) fn add_busy(&mut self, now: Instant, path: TreePath) {
         self.busy.insert(path.clone(), now);
-        self.add(now, path, Change::default());
+        self.add(now, path, Change::RETRY);
     }
 
     /// Removes the work that is due.

@@ -79,8 +79,8 @@ impl<'c> Follower<'c> {
             let (now, count) = (self.connection.now(), batch.events.len());
             for event in batch.events {
                 let change = Change {
-                    recursive: matches!(event.kind, EventKind::Created | EventKind::Removed),
-                    rewritten: matches!(event.kind, EventKind::Modified).then_some(event.ino),
+                    recursive: !matches!(event.kind, EventKind::Attributes),
+                    rewritten: matches!(event.kind, EventKind::Modified),
                 };
                 match TreePath::new(&event.path) {
                     Ok(path) => backlog.add(now, path, change),

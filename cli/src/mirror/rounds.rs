@@ -1,10 +1,9 @@
 //! Runs the engine's rounds under the lock, with a snapshot where needed, and publishes their results.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use anyhow::anyhow;
-use polyfs_core::place::Ino;
-use polyfs_mirror::{Engine, Error, Report, Scope, TreePath};
+use polyfs_mirror::{Engine, Error, Report, Scope, Side, TreePath};
 
 use super::backlog::{Change, Work};
 use super::connection::Connection;
@@ -21,7 +20,8 @@ pub(super) struct Rounds<'c> {
     pub(super) engine: Engine,
     pub(super) labels: [&'static str; 2],
     /// Rewritten files that have not been compared yet.
-    rewritten: BTreeMap<TreePath, Ino>,
+    rewritten: BTreeSet<TreePath>,
+    /// Each of these is reported once.
     skipped: BTreeSet<TreePath>,
 }
 
@@ -37,7 +37,7 @@ impl<'c> Rounds<'c> {
             lock,
             engine,
             labels,
-            rewritten: BTreeMap::new(),
+            rewritten: BTreeSet::new(),
             skipped: BTreeSet::new(),
         }
     }
@@ -45,18 +45,22 @@ impl<'c> Rounds<'c> {
     /// Runs one round. Also returns the files that changed while they were read.
     pub(super) fn run(&mut self, work: &Work) -> anyhow::Result<(Report, BTreeSet<TreePath>)> {
         let tree = self.connection.tree();
-        let changes = work.changes.iter();
+        let rewritten = work.changes.iter().filter(|(_, change)| change.rewritten);
         self.rewritten
-            .extend(changes.filter_map(|(path, change)| Some((path.clone(), change.rewritten?))));
-        tree.set_rewritten(self.rewritten.values().copied().collect());
-        let report = self.synchronise(work).map_err(|error| match error {
+            .extend(rewritten.map(|(path, _)| path.clone()));
+        tree.set_rewritten(
+            self.rewritten
+                .iter()
+                .filter_map(|path| self.engine.base().version(Side::Left, path)),
+        );
+        let mut report = self.synchronise(work).map_err(|error| match error {
             Error::Cancelled if !self.connection.is_stopping() => {
                 anyhow!("the mirror's lock was lost, because the master was unreachable")
             }
             error => explain(error),
         })?;
         let failed: BTreeSet<_> = report.failed.iter().map(|it| &it.path).collect();
-        self.rewritten.retain(|path, _| {
+        self.rewritten.retain(|path| {
             failed.contains(path) || path.ancestors().any(|it| failed.contains(&it))
         });
         let was_examined = |path: &TreePath| {
@@ -66,9 +70,10 @@ impl<'c> Rounds<'c> {
                     .ancestors()
                     .any(|it| work.changes.get(&it).is_some_and(|it| it.recursive))
         };
+        let skipped: Vec<_> = report.skipped.iter().map(|it| it.path.clone()).collect();
+        report.skipped.retain(|it| !self.skipped.contains(&it.path));
         self.skipped.retain(|path| !was_examined(path));
-        self.skipped
-            .extend(report.skipped.iter().map(|it| it.path.clone()));
+        self.skipped.extend(skipped);
         self.lock
             .report_counts(self.engine.pending() as u64, self.skipped.len() as u64);
         let mut busy = tree.take_busy();
@@ -128,7 +133,7 @@ impl<'c> Rounds<'c> {
             let changes = total
                 .failed
                 .iter()
-                .map(|it| (it.path.clone(), Change::default()))
+                .map(|it| (it.path.clone(), Change::RETRY))
                 .collect();
             let frozen = if retry == 0 { BTreeSet::new() } else { busy };
             let report;

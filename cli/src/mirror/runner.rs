@@ -181,7 +181,7 @@ impl<'c> Runner<'c> {
                 hint.path,
                 Change {
                     recursive: hint.recursive,
-                    rewritten: None,
+                    rewritten: false,
                 },
             );
         }

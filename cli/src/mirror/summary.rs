@@ -50,8 +50,6 @@ pub(super) fn add_retry(total: &mut Report, retry: Report) {
     total.conflicts.extend(retry.conflicts);
     total.preserved.extend(retry.preserved);
     total.skipped.extend(retry.skipped);
-    total.skipped.sort_by(|a, b| a.path.cmp(&b.path));
-    total.skipped.dedup();
     total.failed = retry.failed;
     total.held_deletes = total.held_deletes.max(retry.held_deletes);
 }

@@ -10,7 +10,7 @@ use polyfs_core::limits::{CHUNK_BYTES, NAME_BYTES_MAX};
 use polyfs_core::place::Ino;
 use polyfs_core::vfs::{Call, OpenFlags, RenameMode};
 use polyfs_mirror::{
-    Attributes, Capabilities, Entry, Kind, Remote, Rename, Stability, TreePath, Upload,
+    Attributes, Capabilities, Entry, Kind, Remote, Rename, Stability, TreePath, Upload, Version,
 };
 
 use super::reader::{FileReader, version};
@@ -23,8 +23,8 @@ pub(super) struct VolumeTree {
     live: Session,
     /// The owner of the root, who gets incoming files that have none.
     default_owner: (u32, u32),
-    /// Files whose content may differ although their version does not.
-    rewritten: RwLock<BTreeSet<Ino>>,
+    /// Versions under which the content may have changed.
+    rewritten: RwLock<BTreeSet<[u8; 16]>>,
     /// Files that are read from a snapshot, with their attributes there.
     frozen: RwLock<BTreeMap<Ino, (Session, Attr)>>,
     /// Files that changed while they were read.
@@ -50,9 +50,9 @@ impl VolumeTree {
         &self.live
     }
 
-    /// Makes the engine compare these files by content.
-    pub(super) fn set_rewritten(&self, files: BTreeSet<Ino>) {
-        *self.rewritten.write() = files;
+    /// Makes the engine compare the files with these versions by content.
+    pub(super) fn set_rewritten(&self, versions: impl Iterator<Item = Version>) {
+        *self.rewritten.write() = versions.map(|version| version.0).collect();
     }
 
     /// The files that have changed during a read since the last call.
@@ -100,6 +100,7 @@ impl VolumeTree {
             FileKind::Symlink => Kind::Symlink,
             _ => Kind::Special,
         };
+        let version = version(attr);
         Entry {
             mtime_ns: attr
                 .mtime
@@ -110,11 +111,11 @@ impl VolumeTree {
                 mode: Some((attr.mode & MODE_ALL).into()),
                 owner: Some((attr.uid, attr.gid)),
             },
-            stability: match self.rewritten.read().contains(&attr.ino) {
+            stability: match self.rewritten.read().contains(&version.0) {
                 true => Stability::Volatile,
                 false => Stability::Settled,
             },
-            ..Entry::new(kind, attr.size, version(attr))
+            ..Entry::new(kind, attr.size, version)
         }
     }
 
@@ -251,7 +252,7 @@ impl VolumeTree {
     }
 }
 
-fn mode(attributes: Attributes) -> Option<u16> {
+pub(super) fn mode(attributes: Attributes) -> Option<u16> {
     u16::try_from(attributes.mode? & u32::from(MODE_ALL)).ok()
 }
 
