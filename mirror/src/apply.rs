@@ -42,13 +42,20 @@ impl Step<'_> {
 
     /// The size of the file, if this is a copy.
     fn bytes(&self) -> Option<u64> {
-        let Action::Copy(to) = self.action else { return None };
+        let Action::Copy(to) = self.action else {
+            return None;
+        };
         Some(self.item.entries[to.other()]?.size)
     }
 
     fn intent(&self, staged: Option<&Staged>) -> Option<Intent> {
         let (side, content) = match self.action {
-            Action::Copy(to) => (to, staged.and_then(|staged| Content::of(&staged.entry)).or(Some(Content::UNKNOWN))),
+            Action::Copy(to) => (
+                to,
+                staged
+                    .and_then(|staged| Content::of(&staged.entry))
+                    .or(Some(Content::UNKNOWN)),
+            ),
             Action::CreateDir(to) => (to, Some(Content::DIRECTORY)),
             Action::Remove(side) | Action::Conflict(side) => (side, None),
             _ => return None,
@@ -68,13 +75,21 @@ struct Applier<'a> {
 }
 
 /// Applies the actions, or only reports them in a dry run.
-pub(crate) fn apply(pass: &Pass<'_>, state: &mut State, items: &[Item], actions: &[Action]) -> Result<(), Error> {
+pub(crate) fn apply(
+    pass: &Pass<'_>,
+    state: &mut State,
+    items: &[Item],
+    actions: &[Action],
+) -> Result<(), Error> {
     let mut steps = Vec::new();
     for (item, &action) in items.iter().zip(actions) {
         match action {
             Action::None => {}
             Action::Foreign => pass.outcome().report.foreign += 1,
-            Action::Obstructed => pass.skip(&item.path, "the target has a directory with its own files here; move it aside"),
+            Action::Obstructed => pass.skip(
+                &item.path,
+                "the target has a directory with its own files here; move it aside",
+            ),
             _ => steps.push(Step { item, action }),
         }
     }
@@ -89,15 +104,22 @@ pub(crate) fn apply(pass: &Pass<'_>, state: &mut State, items: &[Item], actions:
         steps.iter().for_each(|step| announce(pass, step));
         return Ok(());
     }
-    let applier = Applier { pass, reusable: Mutex::new(reusable(pass, &steps)), missing_dirs: Mutex::default() };
+    let applier = Applier {
+        pass,
+        reusable: Mutex::new(reusable(pass, &steps)),
+        missing_dirs: Mutex::default(),
+    };
     applier.record_resolved_intents(state, items)?;
     let mut rest = &steps[..];
     while !rest.is_empty() {
         let mut bytes = 0_u64;
-        let batch = rest.iter().take(pass.options.batch_files).take_while(|step| {
-            bytes = bytes.saturating_add(step.bytes().unwrap_or(0));
-            bytes <= pass.options.batch_bytes
-        });
+        let batch = rest
+            .iter()
+            .take(pass.options.batch_files)
+            .take_while(|step| {
+                bytes = bytes.saturating_add(step.bytes().unwrap_or(0));
+                bytes <= pass.options.batch_bytes
+            });
         let length = batch.count().max(1);
         rest = &rest[applier.run_batch(state, &rest[..length])?..];
     }
@@ -111,13 +133,26 @@ fn announce(pass: &Pass<'_>, step: &Step<'_>) {
             Action::CreateDir(s) if s == side => Operation::CreateDir,
             Action::Remove(s) if s == side => Operation::Remove,
             Action::Conflict(s) if s == side => Operation::Conflict,
-            Action::Agree if step.item.attribute_changes(side, pass.options.two_way) != Attributes::default() => Operation::SetAttributes,
+            Action::Agree
+                if step.item.attribute_changes(side, pass.options.two_way)
+                    != Attributes::default() =>
+            {
+                Operation::SetAttributes
+            }
             _ => continue,
         };
         pass.applied(side, operation, &step.item.path);
         // After a change of type, a real round creates the replacement in its next pass.
         if let (Operation::Remove, Some(other)) = (operation, step.item.entries[side.other()]) {
-            pass.applied(side, if other.is_dir() { Operation::CreateDir } else { Operation::Copy }, &step.item.path);
+            pass.applied(
+                side,
+                if other.is_dir() {
+                    Operation::CreateDir
+                } else {
+                    Operation::Copy
+                },
+                &step.item.path,
+            );
         }
     }
 }
@@ -126,12 +161,21 @@ fn reusable<'a>(pass: &Pass<'_>, steps: &[Step<'a>]) -> Reusable<'a> {
     let mut files = Reusable::new();
     for step in steps {
         if let Action::Remove(side) = step.action
-            && let Some(Content { kind: Kind::File, size, hash }) = step.item.content(side)
+            && let Some(Content {
+                kind: Kind::File,
+                size,
+                hash,
+            }) = step.item.content(side)
             && step.item.is_unchanged(side)
             && size > pass.options.segment_bytes / 256
             && !pass.trees[side.other()].capabilities.slow_reads
         {
-            files.entry((side, size)).or_default().entry(hash).or_default().push(step.item);
+            files
+                .entry((side, size))
+                .or_default()
+                .entry(hash)
+                .or_default()
+                .push(step.item);
         }
     }
     files
@@ -141,7 +185,10 @@ impl Applier<'_> {
     /// Records the outcome of old intents before new ones replace them.
     fn record_resolved_intents(&self, state: &mut State, items: &[Item]) -> Result<(), Error> {
         let mut changes = Vec::new();
-        for item in items.iter().filter(|item| !item.blocked && state.base().intent(&item.path).is_some()) {
+        for item in items
+            .iter()
+            .filter(|item| !item.blocked && state.base().intent(&item.path).is_some())
+        {
             self.mark_unsynced(&item.path);
             changes.push(Change::Record(item.path.clone(), item.base));
         }
@@ -156,14 +203,22 @@ impl Applier<'_> {
         let (pass, started) = (self.pass, Instant::now());
         self.verify_identities(state)?;
         let proceed = || started.elapsed() < STAGING_TIME;
-        let staged = parallel::map_while(pass.threads(), steps, proceed, |step| self.attempt(step, || self.stage(step)));
+        let staged = parallel::map_while(pass.threads(), steps, proceed, |step| {
+            self.attempt(step, || self.stage(step))
+        });
         pass.check()?;
         let taken = staged.len();
-        let ready: Vec<_> = steps.iter().zip(staged).filter_map(|(step, staged)| Some((step, staged?))).collect();
+        let ready: Vec<_> = steps
+            .iter()
+            .zip(staged)
+            .filter_map(|(step, staged)| Some((step, staged?)))
+            .collect();
 
         let mut intents = Vec::new();
         for (step, staged) in &ready {
-            let Some(intent) = step.intent(staged.as_ref()) else { continue };
+            let Some(intent) = step.intent(staged.as_ref()) else {
+                continue;
+            };
             if pass.options.two_way {
                 pass.trees[intent.side.other()].mark_unsynced(&step.item.path);
             }
@@ -171,23 +226,46 @@ impl Applier<'_> {
                 intents.push(Change::Intent(step.item.path.clone(), intent));
             }
             if let Some(renamed) = staged.as_ref().filter(|staged| !staged.path.is_control()) {
-                intents.push(Change::Intent(renamed.path.clone(), Intent { content: None, ..intent }));
+                intents.push(Change::Intent(
+                    renamed.path.clone(),
+                    Intent {
+                        content: None,
+                        ..intent
+                    },
+                ));
             }
         }
         self.commit(state, intents)?;
 
         // Where `NoReplace` is a lookup and a rename, two spellings of one name must not race.
-        let threads = if pass.trees.iter().any(|tree| tree.folds_case()) { 1 } else { pass.threads() };
+        let threads = if pass.trees.iter().any(|tree| tree.folds_case()) {
+            1
+        } else {
+            pass.threads()
+        };
         let mut changes = Vec::new();
         for group in ready.chunk_by(|a, b| a.0.rank() == b.0.rank()) {
             let records = parallel::map(threads, group, |(step, staged)| {
-                self.attempt(step, || Installer { pass, item: step.item }.run(step.action, staged.as_ref()))
+                self.attempt(step, || {
+                    Installer {
+                        pass,
+                        item: step.item,
+                    }
+                    .run(step.action, staged.as_ref())
+                })
             });
             for ((Step { item, action }, _), record) in group.iter().zip(records) {
-                let Some(record) = record.filter(|new| *action != Action::Agree || *new != item.base) else { continue };
+                let Some(record) =
+                    record.filter(|new| *action != Action::Agree || *new != item.base)
+                else {
+                    continue;
+                };
                 match *action {
                     _ if planted!("mirror_records_before_sync") => {}
-                    Action::Copy(side) | Action::CreateDir(side) | Action::Remove(side) | Action::Conflict(side) => {
+                    Action::Copy(side)
+                    | Action::CreateDir(side)
+                    | Action::Remove(side)
+                    | Action::Conflict(side) => {
                         pass.trees[side].mark_unsynced(&item.path);
                     }
                     _ if item.is_unchanged(Side::Left) => {}
@@ -203,8 +281,14 @@ impl Applier<'_> {
     /// Runs work for a step, unless its directory is missing.
     fn attempt<T>(&self, step: &Step<'_>, work: impl FnOnce() -> io::Result<T>) -> Option<T> {
         let path = &step.item.path;
-        let orphaned = path.parent().is_some_and(|dir| self.missing_dirs.lock().contains(&dir));
-        let result = if orphaned { None } else { self.pass.attempt(path, work) };
+        let orphaned = path
+            .parent()
+            .is_some_and(|dir| self.missing_dirs.lock().contains(&dir));
+        let result = if orphaned {
+            None
+        } else {
+            self.pass.attempt(path, work)
+        };
         if result.is_none() && matches!(step.action, Action::CreateDir(_)) {
             self.missing_dirs.lock().insert(path.clone());
         }
@@ -212,7 +296,9 @@ impl Applier<'_> {
     }
 
     fn stage(&self, step: &Step<'_>) -> io::Result<Option<Staged>> {
-        let (Action::Copy(to) | Action::CreateDir(to)) = step.action else { return Ok(None) };
+        let (Action::Copy(to) | Action::CreateDir(to)) = step.action else {
+            return Ok(None);
+        };
         let (pass, item) = (self.pass, step.item);
         let installer = Installer { pass, item };
         installer.check_collision(to)?;
@@ -221,15 +307,31 @@ impl Applier<'_> {
         }
         let transfer = installer.transfer(to);
         let (source, key) = (transfer.source, (to, transfer.source.size));
-        if source.kind == Kind::File && item.entries[to].is_none() && self.reusable.lock().contains_key(&key) {
-            let hash = source.hash.map_or_else(|| transfer::hash(pass, to.other(), &item.path, source), Ok)?;
-            let old = self.reusable.lock().get_mut(&key).and_then(|files| files.get_mut(&hash)?.pop());
-            if let Some(old) = old && let Some(entry) = old.entries[to] {
+        if source.kind == Kind::File
+            && item.entries[to].is_none()
+            && self.reusable.lock().contains_key(&key)
+        {
+            let hash = source
+                .hash
+                .map_or_else(|| transfer::hash(pass, to.other(), &item.path, source), Ok)?;
+            let old = self
+                .reusable
+                .lock()
+                .get_mut(&key)
+                .and_then(|files| files.get_mut(&hash)?.pop());
+            if let Some(old) = old
+                && let Some(entry) = old.entries[to]
+            {
                 pass.observer.event(Event::Transferred(entry.size));
-                return Ok(Some(Staged { path: old.path.clone(), entry }));
+                return Ok(Some(Staged {
+                    path: old.path.clone(),
+                    entry,
+                }));
             }
         }
-        transfer.stage().map(|(path, entry)| Some(Staged { path, entry }))
+        transfer
+            .stage()
+            .map(|(path, entry)| Some(Staged { path, entry }))
     }
 
     /// If a side lost a recorded version in a power failure, that would look like a user's change.
@@ -241,11 +343,17 @@ impl Applier<'_> {
     }
 
     fn verify_identities(&self, state: &State) -> Result<(), Error> {
-        Side::BOTH.into_iter().try_for_each(|side| verify_identity(&self.pass.trees[side], side, state.base()))
+        Side::BOTH
+            .into_iter()
+            .try_for_each(|side| verify_identity(&self.pass.trees[side], side, state.base()))
     }
 
     fn commit(&self, state: &mut State, changes: Vec<Change>) -> Result<(), Error> {
-        self.pass.trees.iter().try_for_each(|tree| tree.sync()).map_err(Error::Unavailable)?;
+        self.pass
+            .trees
+            .iter()
+            .try_for_each(|tree| tree.sync())
+            .map_err(Error::Unavailable)?;
         state.commit(changes)
     }
 }

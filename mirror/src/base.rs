@@ -15,16 +15,27 @@ pub(crate) struct Content {
 }
 
 impl Content {
-    pub(crate) const DIRECTORY: Self = Self { kind: Kind::Directory, size: 0, hash: [0; 32] };
+    pub(crate) const DIRECTORY: Self = Self {
+        kind: Kind::Directory,
+        size: 0,
+        hash: [0; 32],
+    };
     /// A file that was not hashed yet. It equals no real file.
-    pub(crate) const UNKNOWN: Self = Self { kind: Kind::File, ..Self::DIRECTORY };
+    pub(crate) const UNKNOWN: Self = Self {
+        kind: Kind::File,
+        ..Self::DIRECTORY
+    };
 
     /// `None` for a file that was not hashed.
     pub(crate) fn of(entry: &Entry) -> Option<Self> {
         if entry.is_dir() {
             return Some(Self::DIRECTORY);
         }
-        Some(Self { kind: entry.kind, size: entry.size, hash: entry.hash? })
+        Some(Self {
+            kind: entry.kind,
+            size: entry.size,
+            hash: entry.hash?,
+        })
     }
 }
 
@@ -102,16 +113,28 @@ impl Base {
     /// The stored form (docs/format.md).
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let identities = Side::BOTH.into_iter().filter_map(|side| Some(Change::Identity(side, self.identities[side]?)));
-        let records = self.records.iter().map(|(path, record)| Change::Record(path.clone(), Some(*record)));
-        let intents = self.intents.iter().map(|(path, intent)| Change::Intent(path.clone(), *intent));
+        let identities = Side::BOTH
+            .into_iter()
+            .filter_map(|side| Some(Change::Identity(side, self.identities[side]?)));
+        let records = self
+            .records
+            .iter()
+            .map(|(path, record)| Change::Record(path.clone(), Some(*record)));
+        let intents = self
+            .intents
+            .iter()
+            .map(|(path, intent)| Change::Intent(path.clone(), *intent));
         format::encode(identities.chain(records).chain(intents))
     }
 
     /// Reads the result of [`Self::encode`], followed by any deltas. Returns `InvalidData` for any damage.
     pub fn decode(bytes: &[u8]) -> io::Result<Self> {
         let (base, length) = format::decode(bytes)?;
-        if length == bytes.len() { Ok(base) } else { Err(format::damaged()) }
+        if length == bytes.len() {
+            Ok(base)
+        } else {
+            Err(format::damaged())
+        }
     }
 
     pub(crate) fn apply(&mut self, change: Change) {
@@ -126,7 +149,9 @@ impl Base {
                     Some(record) => self.records.insert(path, record),
                     None => self.records.remove(&path),
                 };
-                let files = |r: Option<Record>| usize::from(r.is_some_and(|r| r.content.kind != Kind::Directory));
+                let files = |r: Option<Record>| {
+                    usize::from(r.is_some_and(|r| r.content.kind != Kind::Directory))
+                };
                 self.files = self.files + files(new) - files(old);
             }
         }
@@ -156,11 +181,15 @@ impl Base {
 }
 
 /// The children of `dir` with a key at or below them, at one lookup each.
-pub(crate) fn children<V>(map: &BTreeMap<TreePath, V>, dir: &TreePath) -> impl Iterator<Item = TreePath> {
+pub(crate) fn children<V>(
+    map: &BTreeMap<TreePath, V>,
+    dir: &TreePath,
+) -> impl Iterator<Item = TreePath> {
     let after = move |bound: &TreePath| {
         let mut later = map.range((Bound::Excluded(bound), Bound::Unbounded));
         let (path, _) = later.next().filter(|(path, _)| path.starts_with(dir))?;
-        dir.join(path.components().nth(dir.components().count())?).ok()
+        dir.join(path.components().nth(dir.components().count())?)
+            .ok()
     };
     std::iter::successors(after(dir), move |child| after(&child.subtree_end()))
 }

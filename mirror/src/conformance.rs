@@ -9,12 +9,17 @@ use crate::{Attributes, Entry, Kind, Remote, Rename, TreePath, Upload, Writes};
 /// # Panics
 /// If the tree breaks the contract.
 pub fn check(remote: &dyn Remote) {
-    remote.begin().and_then(|()| exercise(remote)).expect("valid calls succeed");
+    remote
+        .begin()
+        .and_then(|()| exercise(remote))
+        .expect("valid calls succeed");
     remote.end();
 }
 
 fn entry(remote: &dyn Remote, path: &TreePath) -> io::Result<Entry> {
-    remote.stat(path)?.ok_or_else(|| io::Error::other(format!("{path} is missing")))
+    remote
+        .stat(path)?
+        .ok_or_else(|| io::Error::other(format!("{path} is missing")))
 }
 
 fn content(remote: &dyn Remote, path: &TreePath, offset: u64) -> io::Result<String> {
@@ -39,42 +44,95 @@ fn exercise(remote: &dyn Remote) -> io::Result<()> {
     assert!(entry(remote, &TreePath::root())?.is_dir());
     assert_eq!(remote.stat(&a)?, None);
     remote.create_dir(&dir, Attributes::default())?;
-    assert_eq!(failure(remote.create_dir(&dir, Attributes::default())), Some(ErrorKind::AlreadyExists));
+    assert_eq!(
+        failure(remote.create_dir(&dir, Attributes::default())),
+        Some(ErrorKind::AlreadyExists)
+    );
     assert_eq!(remote.list(&dir)?, []);
 
     let written = remote.write(&a, &Upload::file(5), &mut &b"first"[..])?;
-    let listed: Vec<_> = remote.list(&dir)?.into_iter().map(|(name, e)| (name, e.size, e.version)).collect();
-    assert_eq!(listed, [(a.name().to_vec(), written.size, entry(remote, &a)?.version)]);
+    let listed: Vec<_> = remote
+        .list(&dir)?
+        .into_iter()
+        .map(|(name, e)| (name, e.size, e.version))
+        .collect();
+    assert_eq!(
+        listed,
+        [(a.name().to_vec(), written.size, entry(remote, &a)?.version)]
+    );
     assert_eq!(content(remote, &a, 2)?, "rst");
     assert_eq!(remote.stat(&a.join("below")?)?, None);
-    assert_eq!(failure(remote.remove_dir(&dir)), Some(ErrorKind::DirectoryNotEmpty));
+    assert_eq!(
+        failure(remote.remove_dir(&dir)),
+        Some(ErrorKind::DirectoryNotEmpty)
+    );
 
     remote.write(&b, &Upload::file(0), &mut io::empty())?;
     assert_eq!(content(remote, &b, 0)?, "");
-    assert_eq!(failure(remote.rename(&a, &b, Rename::NoReplace)), Some(ErrorKind::AlreadyExists));
+    assert_eq!(
+        failure(remote.rename(&a, &b, Rename::NoReplace)),
+        Some(ErrorKind::AlreadyExists)
+    );
     remote.rename(&a, &c, Rename::NoReplace)?;
     assert_eq!(remote.stat(&a)?, None);
     if remote.capabilities().writes == Writes::Staged {
         assert_eq!(entry(remote, &c)?.mtime_ns, written.mtime_ns);
-        remote.write(&c, &Upload { offset: 3, ..Upload::file(6) }, &mut &b"mer"[..])?;
+        remote.write(
+            &c,
+            &Upload {
+                offset: 3,
+                ..Upload::file(6)
+            },
+            &mut &b"mer"[..],
+        )?;
         remote.rename(&c, &b, Rename::Replace)?;
     } else {
-        let upload = Upload { replaces: Some(entry(remote, &b)?.version), ..Upload::file(6) };
-        assert!(remote.write(&b, &upload, &mut b"broken".chain(Failing)).is_err());
+        let upload = Upload {
+            replaces: Some(entry(remote, &b)?.version),
+            ..Upload::file(6)
+        };
+        assert!(
+            remote
+                .write(&b, &upload, &mut b"broken".chain(Failing))
+                .is_err()
+        );
         assert_eq!(content(remote, &b, 0)?, "");
         remote.write(&b, &upload, &mut &b"firmer"[..])?;
-        assert_eq!(failure(remote.write(&b, &upload, &mut &b"stale!"[..])), Some(ErrorKind::AlreadyExists));
+        assert_eq!(
+            failure(remote.write(&b, &upload, &mut &b"stale!"[..])),
+            Some(ErrorKind::AlreadyExists)
+        );
         remote.remove_file(&c)?;
     }
-    remote.set_attributes(&b, Attributes { mode: Some(0o751), owner: None })?;
-    assert!(matches!(entry(remote, &b)?.attributes.mode, None | Some(0o751)));
+    remote.set_attributes(
+        &b,
+        Attributes {
+            mode: Some(0o751),
+            owner: None,
+        },
+    )?;
+    assert!(matches!(
+        entry(remote, &b)?.attributes.mode,
+        None | Some(0o751)
+    ));
     assert_eq!(content(remote, &b, 0)?, "firmer");
 
     if remote.accepts(&a, Kind::Symlink).is_ok() {
-        remote.write(&a, &Upload { kind: Kind::Symlink, ..Upload::file(1) }, &mut &b"."[..])?;
+        remote.write(
+            &a,
+            &Upload {
+                kind: Kind::Symlink,
+                ..Upload::file(1)
+            },
+            &mut &b"."[..],
+        )?;
         assert_eq!(entry(remote, &a)?.kind, Kind::Symlink);
         assert_eq!(content(remote, &a, 0)?, ".");
-        assert_eq!(remote.stat(&a.join(b.name())?)?, None, "a link was followed");
+        assert_eq!(
+            remote.stat(&a.join(b.name())?)?,
+            None,
+            "a link was followed"
+        );
         remote.remove_file(&a)?;
     }
     remote.sync(&[a, b.clone(), dir.clone()])?;

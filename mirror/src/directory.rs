@@ -29,7 +29,8 @@ use nix::{
 use parking_lot::Mutex;
 
 use crate::{
-    Attributes, Capabilities, Entry, Kind, Remote, Rename, Stability, TreePath, Upload, Version, parallel,
+    Attributes, Capabilities, Entry, Kind, Remote, Rename, Stability, TreePath, Upload, Version,
+    parallel,
     pass::{changed, unix_time},
 };
 
@@ -42,7 +43,16 @@ const SYNCFS_PATHS: usize = 64;
 /// FAT, exFAT, CIFS and SMB2: Windows naming rules, and synthesised inode numbers, modes and owners.
 const WINDOWS_FILESYSTEMS: [u32; 4] = [0x4d44, 0x2011_bab0, 0xff53_4d42, 0xfe53_4d42];
 /// ext4, XFS, Btrfs, F2FS, ZFS, tmpfs, overlayfs and NFS. Elsewhere, as on FUSE, `syncfs` may do nothing.
-const SYNCFS_FILESYSTEMS: [u32; 8] = [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010, 0x2fc1_2fc1, 0x0102_1994, 0x794c_7630, 0x6969];
+const SYNCFS_FILESYSTEMS: [u32; 8] = [
+    0xef53,
+    0x5846_5342,
+    0x9123_683e,
+    0xf2f5_2010,
+    0x2fc1_2fc1,
+    0x0102_1994,
+    0x794c_7630,
+    0x6969,
+];
 
 /// A directory tree on one filesystem.
 #[derive(Debug)]
@@ -62,22 +72,36 @@ struct Root {
 impl Directory {
     /// Does no I/O. `path` itself may be or contain a symbolic link.
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        Self { path: path.into(), pinned: Mutex::default() }
+        Self {
+            path: path.into(),
+            pinned: Mutex::default(),
+        }
     }
 
     fn root(&self) -> io::Result<Root> {
         if let Some(root) = &*self.pinned.lock() {
             return Ok(root.clone());
         }
-        let opened = fcntl::open(&self.path, OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty());
+        let opened = fcntl::open(
+            &self.path,
+            OFlag::O_DIRECTORY | OFlag::O_CLOEXEC,
+            Mode::empty(),
+        );
         let dir = File::from(opened.map_err(|errno| self.root_error("open", &errno.into()))?);
         let magic = i128::from(statfs::fstatfs(&dir)?.filesystem_type().0) & 0xffff_ffff;
         let among = |magics: &[u32]| magics.iter().any(|&known| i128::from(known) == magic);
-        Ok(Root { dir: Arc::new(dir), windows: among(&WINDOWS_FILESYSTEMS), has_syncfs: among(&SYNCFS_FILESYSTEMS) })
+        Ok(Root {
+            dir: Arc::new(dir),
+            windows: among(&WINDOWS_FILESYSTEMS),
+            has_syncfs: among(&SYNCFS_FILESYSTEMS),
+        })
     }
 
     fn root_error(&self, verb: &str, error: &io::Error) -> io::Error {
-        io::Error::new(error.kind(), format!("cannot {verb} {}: {error}", self.path.display()))
+        io::Error::new(
+            error.kind(),
+            format!("cannot {verb} {}: {error}", self.path.display()),
+        )
     }
 }
 
@@ -86,7 +110,9 @@ impl Root {
     fn locate<'a>(&self, path: &'a TreePath) -> io::Result<(Arc<File>, &'a [u8])> {
         let mut components = path.components();
         let name = components.next_back().unwrap_or(b".");
-        let descend = |dir: Arc<File>, name| open_at(&dir, name, OFlag::O_PATH | OFlag::O_DIRECTORY).map(Arc::new);
+        let descend = |dir: Arc<File>, name| {
+            open_at(&dir, name, OFlag::O_PATH | OFlag::O_DIRECTORY).map(Arc::new)
+        };
         Ok((components.try_fold(self.dir.clone(), descend)?, name))
     }
 
@@ -109,22 +135,57 @@ impl Root {
             libc::S_IFLNK => Kind::Symlink,
             _ => Kind::Special,
         };
-        let nanoseconds = |seconds: i64, rest: i64| seconds.saturating_mul(SECOND_NS).saturating_add(rest);
-        let (size, mtime_ns) = (status.st_size.cast_unsigned(), nanoseconds(status.st_mtime, status.st_mtime_nsec));
+        let nanoseconds =
+            |seconds: i64, rest: i64| seconds.saturating_mul(SECOND_NS).saturating_add(rest);
+        let (size, mtime_ns) = (
+            status.st_size.cast_unsigned(),
+            nanoseconds(status.st_mtime, status.st_mtime_nsec),
+        );
         let (inode, ctime_ns, attributes) = if self.windows {
             (0, 0, Attributes::default())
         } else {
-            let attributes = Attributes { mode: Some(status.st_mode & 0o7777), owner: Some((status.st_uid, status.st_gid)) };
-            (status.st_ino, nanoseconds(status.st_ctime, status.st_ctime_nsec), attributes)
+            let attributes = Attributes {
+                mode: Some(status.st_mode & 0o7777),
+                owner: Some((status.st_uid, status.st_gid)),
+            };
+            (
+                status.st_ino,
+                nanoseconds(status.st_ctime, status.st_ctime_nsec),
+                attributes,
+            )
         };
-        let recent = [mtime_ns, ctime_ns].iter().any(|time| time.abs_diff(now_ns) <= TICK_NS);
-        let stability = if recent { Stability::Recent } else { Stability::Settled };
-        let version = Version::of_numbers(&[inode, size, mtime_ns.cast_unsigned(), ctime_ns.cast_unsigned()]);
-        Entry { kind, size, mtime_ns, attributes, version, stability, hash: None }
+        let recent = [mtime_ns, ctime_ns]
+            .iter()
+            .any(|time| time.abs_diff(now_ns) <= TICK_NS);
+        let stability = if recent {
+            Stability::Recent
+        } else {
+            Stability::Settled
+        };
+        let version = Version::of_numbers(&[
+            inode,
+            size,
+            mtime_ns.cast_unsigned(),
+            ctime_ns.cast_unsigned(),
+        ]);
+        Entry {
+            kind,
+            size,
+            mtime_ns,
+            attributes,
+            version,
+            stability,
+            hash: None,
+        }
     }
 
     fn fsync(&self, path: &TreePath) -> io::Result<()> {
-        let Err(error) = self.open(path, OFlag::empty()).and_then(|file| file.sync_all()) else { return Ok(()) };
+        let Err(error) = self
+            .open(path, OFlag::empty())
+            .and_then(|file| file.sync_all())
+        else {
+            return Ok(());
+        };
         match error.raw_os_error().map(Errno::from_raw) {
             Some(Errno::EACCES) => Ok(unistd::syncfs(&self.dir)?),
             // Links are synced with their directory, and some filesystems cannot sync a directory.
@@ -137,19 +198,33 @@ impl Root {
 /// `O_NONBLOCK` keeps a FIFO in place of a file from blocking the call.
 fn open_at(dir: &File, name: &[u8], flags: OFlag) -> io::Result<File> {
     let flags = flags | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
-    Ok(fcntl::openat(dir, name, flags, Mode::from_bits_truncate(0o666)).map_err(name_error)?.into())
+    Ok(
+        fcntl::openat(dir, name, flags, Mode::from_bits_truncate(0o666))
+            .map_err(name_error)?
+            .into(),
+    )
 }
 
 fn name_error(errno: Errno) -> io::Error {
     match errno {
-        Errno::EINVAL | Errno::EILSEQ => io::Error::new(ErrorKind::InvalidFilename, "the filesystem does not allow this name"),
+        Errno::EINVAL | Errno::EILSEQ => io::Error::new(
+            ErrorKind::InvalidFilename,
+            "the filesystem does not allow this name",
+        ),
         _ => errno.into(),
     }
 }
 
 fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
-        Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::InvalidFilename) => Ok(None),
+        Err(e)
+            if matches!(
+                e.kind(),
+                ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::InvalidFilename
+            ) =>
+        {
+            Ok(None)
+        }
         result => result.map(Some),
     }
 }
@@ -157,7 +232,14 @@ fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 /// Returns whether an optional change of metadata was permitted.
 fn if_permitted(result: io::Result<()>) -> io::Result<bool> {
     match result {
-        Err(e) if matches!(e.kind(), ErrorKind::PermissionDenied | ErrorKind::Unsupported | ErrorKind::InvalidInput) => Ok(false),
+        Err(e)
+            if matches!(
+                e.kind(),
+                ErrorKind::PermissionDenied | ErrorKind::Unsupported | ErrorKind::InvalidInput
+            ) =>
+        {
+            Ok(false)
+        }
         result => result.map(|()| true),
     }
 }
@@ -165,10 +247,15 @@ fn if_permitted(result: io::Result<()>) -> io::Result<bool> {
 fn apply_attributes(file: &File, attributes: Attributes) -> io::Result<()> {
     let current = file.metadata()?;
     let has_owner = match attributes.owner {
-        Some((user, group)) => (user, group) == (current.uid(), current.gid()) || if_permitted(fchown(file, Some(user), Some(group)))?,
+        Some((user, group)) => {
+            (user, group) == (current.uid(), current.gid())
+                || if_permitted(fchown(file, Some(user), Some(group)))?
+        }
         None => false,
     };
-    let Some(mut mode) = attributes.mode else { return Ok(()) };
+    let Some(mut mode) = attributes.mode else {
+        return Ok(());
+    };
     if !has_owner && !current.is_dir() {
         mode &= 0o1777;
     }
@@ -183,16 +270,28 @@ fn apply_attributes(file: &File, attributes: Attributes) -> io::Result<()> {
 }
 
 fn write_content(file: &File, upload: &Upload, content: &mut dyn Read) -> io::Result<()> {
-    let capacity = upload.size.saturating_sub(upload.offset).saturating_add(1).min(BUFFER_BYTES);
+    let capacity = upload
+        .size
+        .saturating_sub(upload.offset)
+        .saturating_add(1)
+        .min(BUFFER_BYTES);
     let mut buffer = vec![0; usize::try_from(capacity).expect("at most a mebibyte")];
     let (mut position, mut written, mut flushed) = (upload.offset, upload.offset, upload.offset);
     loop {
         let count = content.read(&mut buffer)?;
         if count == 0 {
-            return if written == position { Ok(()) } else { file.write_all_at(&[0], position - 1) };
+            return if written == position {
+                Ok(())
+            } else {
+                file.write_all_at(&[0], position - 1)
+            };
         }
         // Runs of zeros become holes.
-        if count < 1 << 16 || buffer[..count].chunks(4096).any(|page| *page != [0; 4096][..page.len()]) {
+        if count < 1 << 16
+            || buffer[..count]
+                .chunks(4096)
+                .any(|page| *page != [0; 4096][..page.len()])
+        {
             file.write_all_at(&buffer[..count], position)?;
             written = position + count as u64;
         }
@@ -200,7 +299,8 @@ fn write_content(file: &File, upload: &Upload, content: &mut dyn Read) -> io::Re
         if position - flushed >= BUFFER_BYTES {
             // This advice starts writeback, so the disk works while the source is read.
             let (start, length) = (flushed.cast_signed(), (position - flushed).cast_signed());
-            let _ = fcntl::posix_fadvise(file, start, length, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+            let _ =
+                fcntl::posix_fadvise(file, start, length, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
             flushed = position;
         }
     }
@@ -211,11 +311,20 @@ fn write_link(dir: &File, name: &[u8], upload: &Upload, content: &mut dyn Read) 
     content.take(1 << 16).read_to_end(&mut target)?;
     if_exists(unlink(dir, name))?;
     unistd::symlinkat(&target[..], dir, name).map_err(|errno| match errno {
-        Errno::EPERM | Errno::EOPNOTSUPP | Errno::ENOSYS => io::Error::new(ErrorKind::Unsupported, "the filesystem has no symbolic links"),
+        Errno::EPERM | Errno::EOPNOTSUPP | Errno::ENOSYS => io::Error::new(
+            ErrorKind::Unsupported,
+            "the filesystem has no symbolic links",
+        ),
         _ => errno.into(),
     })?;
     if let Some((user, group)) = upload.attributes.owner {
-        let result = unistd::fchownat(dir, name, Some(user.into()), Some(group.into()), AtFlags::AT_SYMLINK_NOFOLLOW);
+        let result = unistd::fchownat(
+            dir,
+            name,
+            Some(user.into()),
+            Some(group.into()),
+            AtFlags::AT_SYMLINK_NOFOLLOW,
+        );
         if_permitted(result.map_err(Into::into))?;
     }
     Ok(())
@@ -258,7 +367,10 @@ impl Remote for Directory {
         let mut entries = Vec::new();
         for child in Dir::from_fd(dir.try_clone()?.into())? {
             let name = child?.file_name().to_bytes().to_vec();
-            if name != b"." && name != b".." && let Some(entry) = if_exists(root.entry(&dir, &name))? {
+            if name != b"."
+                && name != b".."
+                && let Some(entry) = if_exists(root.entry(&dir, &name))?
+            {
                 entries.push((name, entry));
             }
         }
@@ -275,7 +387,9 @@ impl Remote for Directory {
     fn read(&self, path: &TreePath, entry: &Entry, offset: u64) -> io::Result<Box<dyn Read + '_>> {
         let (dir, name) = self.root()?.locate(path)?;
         if entry.kind == Kind::Symlink {
-            return Ok(Box::new(io::Cursor::new(fcntl::readlinkat(&dir, name)?.into_vec())));
+            return Ok(Box::new(io::Cursor::new(
+                fcntl::readlinkat(&dir, name)?.into_vec(),
+            )));
         }
         let mut file = open_at(&dir, name, OFlag::O_RDONLY)?;
         if !file.metadata()?.is_file() {
@@ -293,8 +407,14 @@ impl Remote for Directory {
             return root.entry(&dir, name);
         }
         let create = || open_at(&dir, name, OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL);
-        let file = match if upload.offset == 0 { create() } else { open_at(&dir, name, OFlag::O_WRONLY) } {
-            Err(error) if error.kind() == ErrorKind::AlreadyExists => unlink(&dir, name).and_then(|()| create())?,
+        let file = match if upload.offset == 0 {
+            create()
+        } else {
+            open_at(&dir, name, OFlag::O_WRONLY)
+        } {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+                unlink(&dir, name).and_then(|()| create())?
+            }
             opened => opened?,
         };
         if upload.offset > 0 {
@@ -308,8 +428,17 @@ impl Remote for Directory {
         // Network filesystems report write errors at close.
         unistd::close(file)?;
         let entry = root.entry(&dir, name)?;
-        let precise = stamped && u128::from(entry.mtime_ns.unsigned_abs()).abs_diff(now.as_nanos()) < 1000 && entry.mtime_ns % 1_000_000 != 0;
-        Ok(Entry { stability: if precise { Stability::Settled } else { Stability::Recent }, ..entry })
+        let precise = stamped
+            && u128::from(entry.mtime_ns.unsigned_abs()).abs_diff(now.as_nanos()) < 1000
+            && entry.mtime_ns % 1_000_000 != 0;
+        Ok(Entry {
+            stability: if precise {
+                Stability::Settled
+            } else {
+                Stability::Recent
+            },
+            ..entry
+        })
     }
 
     fn create_dir(&self, path: &TreePath, attributes: Attributes) -> io::Result<()> {
@@ -339,7 +468,11 @@ impl Remote for Directory {
             Rename::Exchange => fcntl::RenameFlags::RENAME_EXCHANGE,
         };
         match fcntl::renameat2(&from_dir, from, &to_dir, to, flags).map_err(io::Error::from) {
-            Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported) => {}
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::InvalidInput | ErrorKind::Unsupported
+                ) => {}
             result => return result,
         }
         // NFS and old kernels have no rename flags, and FAT has no hard links either.
@@ -374,7 +507,13 @@ impl Remote for Directory {
         if root.has_syncfs && paths.len() >= SYNCFS_PATHS {
             return Ok(unistd::syncfs(&root.dir)?);
         }
-        let all: BTreeSet<_> = paths.iter().cloned().chain(paths.iter().filter_map(TreePath::parent)).collect();
-        parallel::map(8, &Vec::from_iter(all), |path| root.fsync(path)).into_iter().collect()
+        let all: BTreeSet<_> = paths
+            .iter()
+            .cloned()
+            .chain(paths.iter().filter_map(TreePath::parent))
+            .collect();
+        parallel::map(8, &Vec::from_iter(all), |path| root.fsync(path))
+            .into_iter()
+            .collect()
     }
 }

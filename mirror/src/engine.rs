@@ -10,7 +10,8 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{
-    Attributes, Base, Error, Journal, Observer, Options, Poll, Problem, Remote, Report, Scope, Side, TreePath,
+    Attributes, Base, Error, Journal, Observer, Options, Poll, Problem, Remote, Report, Scope,
+    Side, TreePath,
     apply::apply,
     base::Change,
     guard, identity,
@@ -47,8 +48,19 @@ pub struct Engine {
 
 impl Engine {
     /// Does no I/O. `base` is what `journal` last stored. Retries are not stored, so the first round should be full.
-    pub fn new(left: Arc<dyn Remote>, right: Arc<dyn Remote>, base: Base, journal: Box<dyn Journal>, mut options: Options) -> Result<Self, Error> {
-        options.name = options.name.chars().take(40).map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
+    pub fn new(
+        left: Arc<dyn Remote>,
+        right: Arc<dyn Remote>,
+        base: Base,
+        journal: Box<dyn Journal>,
+        mut options: Options,
+    ) -> Result<Self, Error> {
+        options.name = options
+            .name
+            .chars()
+            .take(40)
+            .map(|c| if c.is_ascii_alphanumeric() { c } else { '-' })
+            .collect();
         options.segment_bytes = options.segment_bytes.max(1);
         let trees = [left, right].map(|remote| Tree::new(remote, &options.name));
         if options.two_way && trees.iter().any(|tree| !tree.capabilities.two_way) {
@@ -83,16 +95,25 @@ impl Engine {
     #[must_use]
     pub fn is_due(&self) -> bool {
         let now = Instant::now();
-        !self.selection.is_empty() || self.pending.due(now).next().is_some() || self.watched.is_due(now) || self.next_expiry <= now
+        !self.selection.is_empty()
+            || self.pending.due(now).next().is_some()
+            || self.watched.is_due(now)
+            || self.next_expiry <= now
     }
 
     /// Lists one side for about `budget`, continuing the previous call's walk, and returns hints for a round.
     pub fn poll(&mut self, side: Side, budget: Duration) -> Result<Poll, Error> {
         let (tree, base) = (&mut self.trees[side], self.state.base());
-        let result = tree.remote.begin().map_err(Error::Unavailable).and_then(|()| {
-            verify_identity(tree, side, base)?;
-            self.pollers[side].poll(tree, side, base, budget).map_err(Error::Unavailable)
-        });
+        let result = tree
+            .remote
+            .begin()
+            .map_err(Error::Unavailable)
+            .and_then(|()| {
+                verify_identity(tree, side, base)?;
+                self.pollers[side]
+                    .poll(tree, side, base, budget)
+                    .map_err(Error::Unavailable)
+            });
         tree.end();
         let mut poll = result?;
         poll.hints.retain(|hint| !self.pending.contains(&hint.path));
@@ -103,9 +124,13 @@ impl Engine {
     pub fn round(&mut self, scope: Scope<'_>, observer: &dyn Observer) -> Result<Report, Error> {
         match scope {
             Scope::Full => self.selection.add(&TreePath::root(), true),
-            Scope::Hinted(hints) => hints.iter().for_each(|hint| self.selection.add(&hint.path, hint.recursive)),
+            Scope::Hinted(hints) => hints
+                .iter()
+                .for_each(|hint| self.selection.add(&hint.path, hint.recursive)),
         }
-        self.pending.due(Instant::now()).for_each(|path| self.selection.add(path, true));
+        self.pending
+            .due(Instant::now())
+            .for_each(|path| self.selection.add(path, true));
         let outcome = Mutex::default();
         let result = self.run_passes(observer, &outcome);
         let report = self.carry_over(outcome.into_inner());
@@ -125,7 +150,10 @@ impl Engine {
 
     /// Connects to a tree and checks or creates its identity. Returns whether its root exists.
     fn open(&mut self, side: Side) -> Result<bool, Error> {
-        self.trees[side].remote.begin().map_err(Error::Unavailable)?;
+        self.trees[side]
+            .remote
+            .begin()
+            .map_err(Error::Unavailable)?;
         verify_identity(&self.trees[side], side, self.state.base())?;
         if self.base().identity(side).is_none() {
             if !self.ensure_root(side).map_err(Error::Unavailable)? {
@@ -138,7 +166,9 @@ impl Engine {
                 (true, true) => identity::ensure(&*tree.remote).map(Some),
             };
             match identity.map_err(Error::Unavailable)? {
-                Some(identity) if !self.options.dry_run => self.state.commit(vec![Change::Identity(side, identity)])?,
+                Some(identity) if !self.options.dry_run => {
+                    self.state.commit(vec![Change::Identity(side, identity)])?
+                }
                 _ => return Ok(true),
             }
         }
@@ -153,19 +183,29 @@ impl Engine {
             Some(entry) if entry.is_dir() => Ok(true),
             Some(_) => Err(ErrorKind::NotADirectory.into()),
             None if !self.base().is_empty() || (side == Side::Left && !self.options.two_way) => {
-                Err(io::Error::new(ErrorKind::NotFound, "the directory does not exist"))
+                Err(io::Error::new(
+                    ErrorKind::NotFound,
+                    "the directory does not exist",
+                ))
             }
             None if self.options.dry_run => Ok(false),
-            None => remote.create_dir(&root, Attributes::default()).map(|()| true),
+            None => remote
+                .create_dir(&root, Attributes::default())
+                .map(|()| true),
         }
     }
 
-    fn run_passes(&mut self, observer: &dyn Observer, outcome: &Mutex<Outcome>) -> Result<(), Error> {
+    fn run_passes(
+        &mut self,
+        observer: &dyn Observer,
+        outcome: &Mutex<Outcome>,
+    ) -> Result<(), Error> {
         if observer.cancelled() {
             return Err(Error::Cancelled);
         }
         let present = [self.open(Side::Left)?, self.open(Side::Right)?];
-        self.watched.check(&Pass::new(&self.trees, &self.options, observer, outcome));
+        self.watched
+            .check(&Pass::new(&self.trees, &self.options, observer, outcome));
         let mut selection = self.selection.clone();
         for _ in 0..MAX_PASSES {
             let pass = Pass::new(&self.trees, &self.options, observer, outcome);
@@ -175,18 +215,38 @@ impl Engine {
                     selection.add(&path, true);
                     self.selection.add(&path, true);
                 }
-                report.failed.retain(|problem| !selection.covers(&problem.path));
-                report.skipped.retain(|problem| !selection.covers(&problem.path));
+                report
+                    .failed
+                    .retain(|problem| !selection.covers(&problem.path));
+                report
+                    .skipped
+                    .retain(|problem| !selection.covers(&problem.path));
                 report.removed
             };
             self.pending.remove_covered(&selection);
-            let items = Scanner { pass: &pass, base: self.state.base(), selection: &selection }.scan(present)?;
+            let items = Scanner {
+                pass: &pass,
+                base: self.state.base(),
+                selection: &selection,
+            }
+            .scan(present)?;
             let mut actions = plan::plan(&items, self.options.two_way);
             if !self.options.allow_mass_delete {
-                withhold(&mut self.pending, self.state.base(), &items, &mut actions, self.options.retry_delay);
+                withhold(
+                    &mut self.pending,
+                    self.state.base(),
+                    &items,
+                    &mut actions,
+                    self.options.retry_delay,
+                );
             }
             apply(&pass, &mut self.state, &items, &actions)?;
-            let Outcome { again, after_removals, report, .. } = &mut *pass.outcome();
+            let Outcome {
+                again,
+                after_removals,
+                report,
+                ..
+            } = &mut *pass.outcome();
             if report.removed != removed {
                 again.extend(after_removals.drain(..));
             }
@@ -200,9 +260,18 @@ impl Engine {
 
     /// Schedules what the round left undone.
     fn carry_over(&mut self, outcome: Outcome) -> Report {
-        let Outcome { mut report, again, unsettled, displaced, .. } = outcome;
+        let Outcome {
+            mut report,
+            again,
+            unsettled,
+            displaced,
+            ..
+        } = outcome;
         let (now, delay) = (Instant::now(), self.options.retry_delay);
-        report.failed.extend(again.into_iter().map(|path| Problem { path, reason: "it keeps changing".to_owned() }));
+        report.failed.extend(again.into_iter().map(|path| Problem {
+            path,
+            reason: "it keeps changing".to_owned(),
+        }));
         for problems in [&mut report.failed, &mut report.skipped] {
             problems.sort_by(|a, b| a.path.cmp(&b.path));
             problems.dedup_by(|a, b| a.path == b.path);
@@ -211,36 +280,56 @@ impl Engine {
             self.pending.add(path, Reason::Unsettled, now, delay);
         }
         for problem in &report.failed {
-            self.pending.add(problem.path.clone(), Reason::Failed, now, delay);
+            self.pending
+                .add(problem.path.clone(), Reason::Failed, now, delay);
         }
         self.pending.end_round();
         self.watched.extend(displaced, now + delay);
-        report.held_deletes = self.pending.count(|reason| matches!(reason, Reason::HeldFile(_))) as u64;
+        report.held_deletes =
+            self.pending
+                .count(|reason| matches!(reason, Reason::HeldFile(_))) as u64;
         report
     }
 
     /// Removes temporary files and expired trash. A failure only wastes space.
     fn clean_up(&mut self, scope: Scope<'_>, observer: &dyn Observer) {
         let (now, full) = (Instant::now(), matches!(scope, Scope::Full));
-        let (sweep, expire) = (mem::take(&mut self.has_leftovers) || full, self.next_expiry <= now);
+        let (sweep, expire) = (
+            mem::take(&mut self.has_leftovers) || full,
+            self.next_expiry <= now,
+        );
         let proceed = || !observer.cancelled() && (full || now.elapsed() < EXPIRY_BUDGET);
         for side in Side::BOTH.into_iter().filter(|&side| self.is_written(side)) {
             let tree = &self.trees[side];
             if sweep && let Err(error) = tree.remove_temporaries() {
                 tracing::warn!(%error, "cannot remove the mirror's temporary files");
             }
-            if expire && let Err(error) = trash::expire(tree, unix_time(), self.options.trash_life, &proceed) {
+            if expire
+                && let Err(error) =
+                    trash::expire(tree, unix_time(), self.options.trash_life, &proceed)
+            {
                 tracing::warn!(%error, "cannot empty the mirror's trash");
             }
         }
         if expire {
-            self.next_expiry = now + if proceed() { EXPIRY_INTERVAL } else { 10 * EXPIRY_BUDGET };
+            self.next_expiry = now
+                + if proceed() {
+                    EXPIRY_INTERVAL
+                } else {
+                    10 * EXPIRY_BUDGET
+                };
         }
     }
 }
 
 /// Moves mass deletions from the plan to `pending`. They count against later plans, so they cannot pass in portions.
-fn withhold(pending: &mut Pending, base: &Base, items: &[Item], actions: &mut [Action], delay: Duration) {
+fn withhold(
+    pending: &mut Pending,
+    base: &Base,
+    items: &[Item],
+    actions: &mut [Action],
+    delay: Duration,
+) {
     for item in items {
         if pending.is_held(&item.path) {
             pending.remove(&item.path);
@@ -252,9 +341,17 @@ fn withhold(pending: &mut Pending, base: &Base, items: &[Item], actions: &mut [A
         if !guard::is_mass_delete(base, items, actions, side, held) {
             continue;
         }
-        for (item, action) in items.iter().zip(&mut *actions).filter(|(_, action)| **action == Action::Remove(side)) {
+        for (item, action) in items
+            .iter()
+            .zip(&mut *actions)
+            .filter(|(_, action)| **action == Action::Remove(side))
+        {
             *action = Action::None;
-            let reason = if item.is_dir(side) { Reason::HeldDir } else { Reason::HeldFile(side) };
+            let reason = if item.is_dir(side) {
+                Reason::HeldDir
+            } else {
+                Reason::HeldFile(side)
+            };
             pending.add(item.path.clone(), reason, now, delay);
         }
     }

@@ -21,8 +21,13 @@ impl Identity {
     /// Parses the content of an identity file.
     #[must_use]
     pub fn parse(bytes: &[u8]) -> Option<Self> {
-        let digits = str::from_utf8(bytes).ok()?.trim_end().strip_prefix(PREFIX)?;
-        let number = u128::from_str_radix(digits, 16).ok().filter(|_| digits.len() == 32)?;
+        let digits = str::from_utf8(bytes)
+            .ok()?
+            .trim_end()
+            .strip_prefix(PREFIX)?;
+        let number = u128::from_str_radix(digits, 16)
+            .ok()
+            .filter(|_| digits.len() == 32)?;
         Some(Self(number.to_be_bytes()))
     }
 }
@@ -36,13 +41,20 @@ impl fmt::Display for Identity {
 /// Reads a tree's identity, if it has one. Returns `InvalidData` for a damaged file.
 pub fn read(remote: &dyn Remote) -> io::Result<Option<Identity>> {
     let path = control_dir().join(FILE)?;
-    let Some(entry) = remote.stat(&path)? else { return Ok(None) };
+    let Some(entry) = remote.stat(&path)? else {
+        return Ok(None);
+    };
     let mut bytes = Vec::new();
     if entry.kind == Kind::File {
-        remote.read(&path, &entry, 0)?.take(256).read_to_end(&mut bytes)?;
+        remote
+            .read(&path, &entry, 0)?
+            .take(256)
+            .read_to_end(&mut bytes)?;
     }
     let damaged = || format!("the identity file {path} is damaged, or needs a newer polyfs");
-    Identity::parse(&bytes).map(Some).ok_or_else(|| io::Error::new(ErrorKind::InvalidData, damaged()))
+    Identity::parse(&bytes)
+        .map(Some)
+        .ok_or_else(|| io::Error::new(ErrorKind::InvalidData, damaged()))
 }
 
 /// Reads a tree's identity, after creating it if there is none. The result is durable. The root must exist.
@@ -54,14 +66,22 @@ pub fn ensure(remote: &dyn Remote) -> io::Result<Identity> {
         }
     }
     remote.sync(&[control_dir(), control_dir().join(FILE)?])?;
-    read(remote)?.ok_or_else(|| io::Error::other("the new identity file is not visible; the target may hide dot files"))
+    read(remote)?.ok_or_else(|| {
+        io::Error::other("the new identity file is not visible; the target may hide dot files")
+    })
 }
 
 fn create(remote: &dyn Remote) -> io::Result<()> {
     let (path, identity) = (control_dir().join(FILE)?, Identity(rand::random()));
     let text = format!("{PREFIX}{identity}\n");
-    let attributes = Attributes { mode: Some(0o644), owner: None };
-    let upload = Upload { attributes, ..Upload::file(text.len() as u64) };
+    let attributes = Attributes {
+        mode: Some(0o644),
+        owner: None,
+    };
+    let upload = Upload {
+        attributes,
+        ..Upload::file(text.len() as u64)
+    };
     ensure_dir(remote, &control_dir())?;
     if remote.capabilities().writes != Writes::Staged {
         return remote.write(&path, &upload, &mut text.as_bytes()).map(drop);
@@ -69,5 +89,7 @@ fn create(remote: &dyn Remote) -> io::Result<()> {
     let temporary = control_dir().join(format!("{FILE}-{identity}"))?;
     remote.write(&temporary, &upload, &mut text.as_bytes())?;
     remote.sync(std::slice::from_ref(&temporary))?;
-    remote.rename(&temporary, &path, Rename::NoReplace).inspect_err(|_| drop(remote.remove_file(&temporary)))
+    remote
+        .rename(&temporary, &path, Rename::NoReplace)
+        .inspect_err(|_| drop(remote.remove_file(&temporary)))
 }

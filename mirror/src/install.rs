@@ -27,7 +27,11 @@ pub(crate) struct Installer<'a> {
 
 impl Installer<'_> {
     /// Returns the path's new record.
-    pub(crate) fn run(&self, action: Action, staged: Option<&Staged>) -> io::Result<Option<Record>> {
+    pub(crate) fn run(
+        &self,
+        action: Action,
+        staged: Option<&Staged>,
+    ) -> io::Result<Option<Record>> {
         match action {
             Action::Agree => self.agree(),
             Action::CreateDir(to) => self.create_dir(to).map(Some),
@@ -37,7 +41,8 @@ impl Installer<'_> {
                 let path = &self.item.path;
                 self.verify(side)?;
                 self.pass.revisit(path);
-                trash::keep_as_conflict(self.pass, side, path, self.entry(side), path).map(|()| None)
+                trash::keep_as_conflict(self.pass, side, path, self.entry(side), path)
+                    .map(|()| None)
             }
             Action::None | Action::Foreign | Action::Obstructed => Ok(self.item.base),
         }
@@ -45,37 +50,67 @@ impl Installer<'_> {
 
     pub(crate) fn transfer(&self, to: Side) -> Transfer<'_> {
         let source = self.entry(to.other());
-        let attributes = self.item.copy_attributes(source, to, self.pass.options.two_way);
-        Transfer { pass: self.pass, to, path: &self.item.path, source, attributes }
+        let attributes = self
+            .item
+            .copy_attributes(source, to, self.pass.options.two_way);
+        Transfer {
+            pass: self.pass,
+            to,
+            path: &self.item.path,
+            source,
+            attributes,
+        }
     }
 
     /// Fails if a new name is taken by another spelling.
     pub(crate) fn check_collision(&self, to: Side) -> io::Result<()> {
         let (tree, path) = (&self.pass.trees[to], &self.item.path);
-        if !tree.folds_case() || self.item.entries[to].is_some() || tree.remote.stat(path)?.is_none() {
+        if !tree.folds_case()
+            || self.item.entries[to].is_some()
+            || tree.remote.stat(path)?.is_none()
+        {
             return Ok(());
         }
-        if tree.remote.list(&path.parent().unwrap_or_default())?.iter().any(|(name, _)| name == path.name()) {
+        if tree
+            .remote
+            .list(&path.parent().unwrap_or_default())?
+            .iter()
+            .any(|(name, _)| name == path.name())
+        {
             return Err(changed());
         }
-        Err(io::Error::new(ErrorKind::InvalidFilename, "the name collides with another, because the other side ignores case; rename one of them"))
+        Err(io::Error::new(
+            ErrorKind::InvalidFilename,
+            "the name collides with another, because the other side ignores case; rename one of them",
+        ))
     }
 
     fn entry(&self, side: Side) -> &Entry {
-        self.item.entries[side].as_ref().expect("the planner acts only on existing entries")
+        self.item.entries[side]
+            .as_ref()
+            .expect("the planner acts only on existing entries")
     }
 
     fn stat(&self, side: Side) -> io::Result<Entry> {
-        self.pass.trees[side].remote.stat(&self.item.path)?.ok_or_else(changed)
+        self.pass.trees[side]
+            .remote
+            .stat(&self.item.path)?
+            .ok_or_else(changed)
     }
 
     fn verify(&self, side: Side) -> io::Result<()> {
-        if self.pass.trees[side].still_has(&self.item.path, self.entry(side))? { Ok(()) } else { Err(changed()) }
+        if self.pass.trees[side].still_has(&self.item.path, self.entry(side))? {
+            Ok(())
+        } else {
+            Err(changed())
+        }
     }
 
     fn record(&self, content: Content, entries: [Entry; 2]) -> Record {
         let record = plan::record(content, entries, self.item.base, self.pass.options.two_way);
-        let unsettled = |side: Side| record.sides[side].version.is_none() && entries[side].stability == Stability::Recent;
+        let unsettled = |side: Side| {
+            record.sides[side].version.is_none() && entries[side].stability == Stability::Recent
+        };
         if content != Content::DIRECTORY && Side::BOTH.into_iter().any(unsettled) {
             self.pass.outcome().unsettled.push(self.item.path.clone());
         }
@@ -89,7 +124,9 @@ impl Installer<'_> {
     }
 
     fn agree(&self) -> io::Result<Option<Record>> {
-        let Some(content) = self.item.content(Side::Left) else { return Ok(None) };
+        let Some(content) = self.item.content(Side::Left) else {
+            return Ok(None);
+        };
         let mut entries = Side::BOTH.map(|side| *self.entry(side));
         for side in Side::BOTH {
             let changes = self.item.attribute_changes(side, self.pass.options.two_way);
@@ -98,15 +135,20 @@ impl Installer<'_> {
                 tree.remote.set_attributes(&self.item.path, changes)?;
                 tree.mark_unsynced(&self.item.path);
                 entries[side].attributes = self.stat(side)?.attributes;
-                self.pass.applied(side, Operation::SetAttributes, &self.item.path);
+                self.pass
+                    .applied(side, Operation::SetAttributes, &self.item.path);
             }
         }
         Ok(Some(self.record(content, entries)))
     }
 
     fn create_dir(&self, to: Side) -> io::Result<Record> {
-        self.pass.trees[to].remote.create_dir(&self.item.path, self.transfer(to).attributes)?;
-        let created = Some(self.stat(to)?).filter(Entry::is_dir).ok_or_else(changed)?;
+        self.pass.trees[to]
+            .remote
+            .create_dir(&self.item.path, self.transfer(to).attributes)?;
+        let created = Some(self.stat(to)?)
+            .filter(Entry::is_dir)
+            .ok_or_else(changed)?;
         self.pass.applied(to, Operation::CreateDir, &self.item.path);
         Ok(self.record_copy(to, created))
     }
@@ -135,7 +177,9 @@ impl Installer<'_> {
         pass.applied(to, Operation::Copy, &item.path);
         let mut record = self.record_copy(to, copy);
         // The receiver's own attribute change must still travel the other way.
-        if let Some(base) = item.base && item.attribute_changes(to.other(), pass.options.two_way) != Attributes::default() {
+        if let Some(base) = item.base
+            && item.attribute_changes(to.other(), pass.options.two_way) != Attributes::default()
+        {
             record.sides[to].attributes = base.sides[to].attributes;
             pass.revisit(&item.path);
         }
@@ -150,7 +194,8 @@ impl Installer<'_> {
             }
             tree.remote.rename(&staged.path, path, Rename::NoReplace)?;
             if !staged.path.is_control() {
-                tree.remote.set_attributes(path, self.transfer(to).attributes)?;
+                tree.remote
+                    .set_attributes(path, self.transfer(to).attributes)?;
             }
         } else {
             self.verify(to)?;
@@ -165,16 +210,31 @@ impl Installer<'_> {
         // The rename may change the version, and so may a user before this lookup.
         let (now, written) = (self.stat(to)?, staged.entry);
         if (now.kind, now.size, now.mtime_ns) == (written.kind, written.size, written.mtime_ns) {
-            return Ok(Entry { hash: written.hash, stability: written.stability, ..now });
+            return Ok(Entry {
+                hash: written.hash,
+                stability: written.stability,
+                ..now
+            });
         }
         self.pass.revisit(path);
-        Ok(Entry { stability: Stability::Volatile, ..written })
+        Ok(Entry {
+            stability: Stability::Volatile,
+            ..written
+        })
     }
 
     /// Moves the file to the trash, and `replacement` to its path.
-    fn displace(&self, side: Side, category: Category, replacement: Option<&TreePath>) -> io::Result<()> {
+    fn displace(
+        &self,
+        side: Side,
+        category: Category,
+        replacement: Option<&TreePath>,
+    ) -> io::Result<()> {
         let (pass, path) = (self.pass, &self.item.path);
-        let (remote, place) = (&pass.trees[side].remote, trash::reserve(pass, side, category, path)?);
+        let (remote, place) = (
+            &pass.trees[side].remote,
+            trash::reserve(pass, side, category, path)?,
+        );
         let mut installed = Ok(());
         if let Some(replacement) = replacement {
             // Exchanging with the temporary name would leave the displaced file where a restart deletes it.
@@ -193,7 +253,12 @@ impl Installer<'_> {
         if category == Category::Preserved {
             pass.outcome().report.preserved.push(place);
         } else if pass.options.two_way && pass.trees[side].is_staged() {
-            let mut displaced = Displaced { side, path: path.clone(), place, entry: *self.entry(side) };
+            let mut displaced = Displaced {
+                side,
+                path: path.clone(),
+                place,
+                entry: *self.entry(side),
+            };
             if pass.attempt(path, || displaced.check(pass)) != Some(false) {
                 pass.outcome().displaced.push(displaced);
             }
@@ -216,10 +281,14 @@ impl Installer<'_> {
             Some(now) if now.is_dir() => tree.remote.remove_dir(path)?,
             Some(now) if now.version != self.entry(side).version => return Err(changed()),
             Some(_) if tree.is_transactional() => tree.remote.remove_file(path)?,
-            Some(_) if self.must_preserve(side) => self.displace(side, Category::Preserved, None)?,
+            Some(_) if self.must_preserve(side) => {
+                self.displace(side, Category::Preserved, None)?
+            }
             Some(_) => match self.displace(side, Category::Deleted, None) {
                 // A full one-way target has no space even for the trash directory.
-                Err(error) if error.kind() == ErrorKind::StorageFull && !pass.options.two_way => tree.remote.remove_file(path)?,
+                Err(error) if error.kind() == ErrorKind::StorageFull && !pass.options.two_way => {
+                    tree.remote.remove_file(path)?
+                }
                 result => result?,
             },
         }

@@ -34,7 +34,11 @@ pub(crate) struct State {
 
 impl State {
     pub(crate) fn new(base: Base, journal: Box<dyn Journal>) -> Self {
-        Self { base, journal, unsaved: Vec::new() }
+        Self {
+            base,
+            journal,
+            unsaved: Vec::new(),
+        }
     }
 
     pub(crate) fn base(&self) -> &Base {
@@ -42,11 +46,15 @@ impl State {
     }
 
     pub(crate) fn commit(&mut self, changes: Vec<Change>) -> Result<(), Error> {
-        changes.iter().for_each(|change| self.base.apply(change.clone()));
+        changes
+            .iter()
+            .for_each(|change| self.base.apply(change.clone()));
         self.unsaved.extend(changes);
         if !self.unsaved.is_empty() {
             let delta = format::append_frame(Vec::new(), self.unsaved.iter().cloned());
-            self.journal.commit(&self.base, &delta).map_err(Error::Journal)?;
+            self.journal
+                .commit(&self.base, &delta)
+                .map_err(Error::Journal)?;
             self.unsaved.clear();
         }
         Ok(())
@@ -75,13 +83,22 @@ impl FileJournal {
         let lock = create(&path.with_added_extension("lock"))?;
         lock.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => {
-                let message = format!("{} is in use: this mirror is already running", path.display());
+                let message = format!(
+                    "{} is in use: this mirror is already running",
+                    path.display()
+                );
                 io::Error::new(io::ErrorKind::ResourceBusy, message)
             }
             TryLockError::Error(error) => error,
         })?;
         let base = Self::load(&path)?;
-        let mut journal = Self { path, file: None, length: 0, compact_length: 0, _lock: lock };
+        let mut journal = Self {
+            path,
+            file: None,
+            length: 0,
+            compact_length: 0,
+            _lock: lock,
+        };
         // Compacting now keeps that cost out of the first change's latency.
         if !base.is_empty() {
             journal.rewrite(&base)?;
@@ -96,7 +113,10 @@ impl FileJournal {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Base::default()),
             Err(error) => {
                 let fix = "remove it to compare both sides afresh, which deletes nothing";
-                Err(io::Error::new(error.kind(), format!("cannot read {}: {error}; {fix}", path.display())))
+                Err(io::Error::new(
+                    error.kind(),
+                    format!("cannot read {}: {error}; {fix}", path.display()),
+                ))
             }
         }
     }
@@ -114,7 +134,12 @@ impl FileJournal {
 }
 
 fn create(path: &Path) -> io::Result<File> {
-    OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)
+    OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(path)
 }
 
 impl Journal for FileJournal {

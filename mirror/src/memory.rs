@@ -51,12 +51,19 @@ impl Memory {
     /// An empty tree.
     #[must_use]
     pub fn with_traits(traits: Traits) -> Self {
-        Self { traits, disk: Mutex::new(Disk::new(traits)), hook: Mutex::default() }
+        Self {
+            traits,
+            disk: Mutex::new(Disk::new(traits)),
+            hook: Mutex::default(),
+        }
     }
 
     /// Calls `hook` with the method's name before each call and each read, and with `"done"` after each change.
     /// Its error becomes the call's. It may act as a user.
-    pub fn set_hook(&self, hook: impl Fn(&str, &TreePath) -> io::Result<()> + Send + Sync + 'static) {
+    pub fn set_hook(
+        &self,
+        hook: impl Fn(&str, &TreePath) -> io::Result<()> + Send + Sync + 'static,
+    ) {
         *self.hook.lock() = Some(Arc::new(hook));
     }
 
@@ -83,14 +90,28 @@ impl Memory {
     /// The files and links outside the control directory.
     #[must_use]
     pub fn files(&self) -> BTreeMap<TreePath, Vec<u8>> {
-        self.disk.lock().files().filter(|(path, _)| !path.is_control()).collect()
+        self.disk
+            .lock()
+            .files()
+            .filter(|(path, _)| !path.is_control())
+            .collect()
     }
 
     /// The files and links in the trash.
     #[must_use]
     pub fn trash(&self) -> BTreeMap<TreePath, Vec<u8>> {
-        let in_trash = |path: &TreePath| path.is_control() && path.components().nth(1).is_some_and(|name| name.starts_with(b"trash-"));
-        self.disk.lock().files().filter(|(path, _)| in_trash(path)).collect()
+        let in_trash = |path: &TreePath| {
+            path.is_control()
+                && path
+                    .components()
+                    .nth(1)
+                    .is_some_and(|name| name.starts_with(b"trash-"))
+        };
+        self.disk
+            .lock()
+            .files()
+            .filter(|(path, _)| in_trash(path))
+            .collect()
     }
 
     /// Advances a coarse clock.
@@ -114,7 +135,12 @@ impl Memory {
         hook.map_or(Ok(()), |hook| hook(call, path))
     }
 
-    fn change<T>(&self, call: &str, path: &TreePath, change: impl FnOnce(&mut Disk) -> io::Result<T>) -> io::Result<T> {
+    fn change<T>(
+        &self,
+        call: &str,
+        path: &TreePath,
+        change: impl FnOnce(&mut Disk) -> io::Result<T>,
+    ) -> io::Result<T> {
         self.enter(call, path)?;
         let result = change(&mut self.disk.lock())?;
         self.enter("done", path).map(|()| result)
@@ -134,7 +160,11 @@ impl Read for Reader<'_> {
         self.memory.enter("read", &self.path)?;
         let disk = self.memory.disk.lock();
         let data = disk.data(self.inode);
-        let count = data.get(self.position..).unwrap_or_default().take(data.len() as u64 / 2 + 1).read(buffer)?;
+        let count = data
+            .get(self.position..)
+            .unwrap_or_default()
+            .take(data.len() as u64 / 2 + 1)
+            .read(buffer)?;
         self.position += count;
         Ok(count)
     }
@@ -142,9 +172,17 @@ impl Read for Reader<'_> {
 
 impl Remote for Memory {
     fn capabilities(&self) -> Capabilities {
-        let writes = if self.traits.atomic { Writes::Atomic } else { Writes::Staged };
+        let writes = if self.traits.atomic {
+            Writes::Atomic
+        } else {
+            Writes::Staged
+        };
         // One thread keeps seeded runs reproducible.
-        Capabilities { writes, concurrency: 1, ..Capabilities::default() }
+        Capabilities {
+            writes,
+            concurrency: 1,
+            ..Capabilities::default()
+        }
     }
 
     fn list(&self, dir: &TreePath) -> io::Result<Vec<(Vec<u8>, Entry)>> {
@@ -160,12 +198,25 @@ impl Remote for Memory {
     fn read(&self, path: &TreePath, _: &Entry, offset: u64) -> io::Result<Box<dyn Read + '_>> {
         self.enter("read", path)?;
         let disk = self.disk.lock();
-        let (inode, position) = (disk.inode(path)?, usize::try_from(offset).map_err(io::Error::other)?);
+        let (inode, position) = (
+            disk.inode(path)?,
+            usize::try_from(offset).map_err(io::Error::other)?,
+        );
         // Within one tick no reader could detect a torn read, so there is none.
         if self.traits.coarse_clock {
-            return Ok(Box::new(io::Cursor::new(disk.data(inode).get(position..).unwrap_or_default().to_vec())));
+            return Ok(Box::new(io::Cursor::new(
+                disk.data(inode)
+                    .get(position..)
+                    .unwrap_or_default()
+                    .to_vec(),
+            )));
         }
-        Ok(Box::new(Reader { memory: self, path: path.clone(), inode, position }))
+        Ok(Box::new(Reader {
+            memory: self,
+            path: path.clone(),
+            inode,
+            position,
+        }))
     }
 
     fn write(&self, path: &TreePath, upload: &Upload, content: &mut dyn Read) -> io::Result<Entry> {
@@ -186,12 +237,24 @@ impl Remote for Memory {
     fn create_dir(&self, path: &TreePath, attributes: Attributes) -> io::Result<()> {
         self.change("create_dir", path, |disk| match disk.stat(path) {
             Some(_) => Err(ErrorKind::AlreadyExists.into()),
-            None => disk.write(path, &Upload { kind: Kind::Directory, attributes, ..Upload::file(0) }, &[]).map(drop),
+            None => disk
+                .write(
+                    path,
+                    &Upload {
+                        kind: Kind::Directory,
+                        attributes,
+                        ..Upload::file(0)
+                    },
+                    &[],
+                )
+                .map(drop),
         })
     }
 
     fn set_attributes(&self, path: &TreePath, attributes: Attributes) -> io::Result<()> {
-        self.change("set_attributes", path, |disk| disk.set_attributes(path, attributes))
+        self.change("set_attributes", path, |disk| {
+            disk.set_attributes(path, attributes)
+        })
     }
 
     fn rename(&self, from: &TreePath, to: &TreePath, mode: Rename) -> io::Result<()> {

@@ -7,7 +7,11 @@ use std::{
 };
 
 /// Maps all items in order, on at most `threads` threads including the caller's.
-pub(crate) fn map<'a, T: Sync, R: Send>(threads: usize, items: &'a [T], work: impl Fn(&'a T) -> R + Sync) -> Vec<R> {
+pub(crate) fn map<'a, T: Sync, R: Send>(
+    threads: usize,
+    items: &'a [T],
+    work: impl Fn(&'a T) -> R + Sync,
+) -> Vec<R> {
     map_while(threads, items, || true, work)
 }
 
@@ -23,7 +27,9 @@ pub(crate) fn map_while<'a, T: Sync, R: Send>(
         let mut results = Vec::new();
         loop {
             let index = next.fetch_add(1, Ordering::Relaxed);
-            let Some(item) = items.get(index) else { return results };
+            let Some(item) = items.get(index) else {
+                return results;
+            };
             results.push((index, work(item)));
             if !proceed() {
                 return results;
@@ -36,7 +42,11 @@ pub(crate) fn map_while<'a, T: Sync, R: Send>(
         let workers: Vec<_> = (1..threads.min(items.len())).filter_map(spawn).collect();
         let mut results = worker();
         for handle in workers {
-            results.extend(handle.join().unwrap_or_else(|cause| panic::resume_unwind(cause)));
+            results.extend(
+                handle
+                    .join()
+                    .unwrap_or_else(|cause| panic::resume_unwind(cause)),
+            );
         }
         results
     });

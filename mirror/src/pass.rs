@@ -9,13 +9,16 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
-    Base, Error, Event, Observer, Operation, Options, Problem, Report, Side, TreePath, identity, planted, printable,
-    trash::Displaced, tree::Tree,
+    Base, Error, Event, Observer, Operation, Options, Problem, Report, Side, TreePath, identity,
+    planted, printable, trash::Displaced, tree::Tree,
 };
 
 /// The error for a path that changed after it was examined.
 pub(crate) fn changed() -> io::Error {
-    io::Error::new(ErrorKind::StaleNetworkFileHandle, "it changed during the transfer")
+    io::Error::new(
+        ErrorKind::StaleNetworkFileHandle,
+        "it changed during the transfer",
+    )
 }
 
 /// Whether an error ends the round.
@@ -31,7 +34,9 @@ pub(crate) fn unix_time() -> Duration {
 pub(crate) fn verify_identity(tree: &Tree, side: Side, base: &Base) -> Result<(), Error> {
     match base.identity(side) {
         _ if planted!("mirror_ignores_identity") => Ok(()),
-        Some(id) if identity::read(&*tree.remote).map_err(Error::Unavailable)? != Some(id) => Err(Error::Identity(side)),
+        Some(id) if identity::read(&*tree.remote).map_err(Error::Unavailable)? != Some(id) => {
+            Err(Error::Identity(side))
+        }
         _ => Ok(()),
     }
 }
@@ -60,8 +65,19 @@ pub(crate) struct Pass<'a> {
 }
 
 impl<'a> Pass<'a> {
-    pub(crate) fn new(trees: &'a [Tree; 2], options: &'a Options, observer: &'a dyn Observer, outcome: &'a Mutex<Outcome>) -> Self {
-        Self { trees, options, observer, started: unix_time(), outcome }
+    pub(crate) fn new(
+        trees: &'a [Tree; 2],
+        options: &'a Options,
+        observer: &'a dyn Observer,
+        outcome: &'a Mutex<Outcome>,
+    ) -> Self {
+        Self {
+            trees,
+            options,
+            observer,
+            started: unix_time(),
+            outcome,
+        }
     }
 
     pub(crate) fn outcome(&self) -> MutexGuard<'_, Outcome> {
@@ -69,7 +85,10 @@ impl<'a> Pass<'a> {
     }
 
     pub(crate) fn threads(&self) -> usize {
-        self.trees.iter().map(|tree| tree.capabilities.concurrency).fold(1, usize::max)
+        self.trees
+            .iter()
+            .map(|tree| tree.capabilities.concurrency)
+            .fold(1, usize::max)
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
@@ -81,7 +100,10 @@ impl<'a> Pass<'a> {
         if self.observer.cancelled() {
             return Err(Error::Cancelled);
         }
-        self.outcome().fatal.take().map_or(Ok(()), |error| Err(Error::Unavailable(error)))
+        self.outcome()
+            .fatal
+            .take()
+            .map_or(Ok(()), |error| Err(Error::Unavailable(error)))
     }
 
     pub(crate) fn revisit(&self, path: &TreePath) {
@@ -89,11 +111,18 @@ impl<'a> Pass<'a> {
     }
 
     pub(crate) fn skip(&self, path: &TreePath, reason: &str) {
-        self.outcome().report.skipped.push(Problem { path: path.clone(), reason: printable(reason.as_bytes()) });
+        self.outcome().report.skipped.push(Problem {
+            path: path.clone(),
+            reason: printable(reason.as_bytes()),
+        });
     }
 
     /// Runs work on one path unless the round is ending, and records a failure.
-    pub(crate) fn attempt<T>(&self, path: &TreePath, work: impl FnOnce() -> io::Result<T>) -> Option<T> {
+    pub(crate) fn attempt<T>(
+        &self,
+        path: &TreePath,
+        work: impl FnOnce() -> io::Result<T>,
+    ) -> Option<T> {
         if self.is_stopping() {
             return None;
         }
@@ -107,14 +136,26 @@ impl<'a> Pass<'a> {
             outcome.fatal.get_or_insert(error);
             return;
         }
-        let problem = Problem { path: path.clone(), reason: printable(error.to_string().as_bytes()) };
+        let problem = Problem {
+            path: path.clone(),
+            reason: printable(error.to_string().as_bytes()),
+        };
         match error.kind() {
-            E::InvalidFilename | E::Unsupported | E::FileTooLarge => outcome.report.skipped.push(problem),
+            E::InvalidFilename | E::Unsupported | E::FileTooLarge => {
+                outcome.report.skipped.push(problem)
+            }
             _ => outcome.report.failed.push(problem),
         }
         match error.kind() {
-            E::InvalidFilename | E::StorageFull | E::QuotaExceeded => outcome.after_removals.push(path.clone()),
-            E::StaleNetworkFileHandle | E::NotFound | E::AlreadyExists | E::NotADirectory | E::IsADirectory | E::DirectoryNotEmpty => {
+            E::InvalidFilename | E::StorageFull | E::QuotaExceeded => {
+                outcome.after_removals.push(path.clone())
+            }
+            E::StaleNetworkFileHandle
+            | E::NotFound
+            | E::AlreadyExists
+            | E::NotADirectory
+            | E::IsADirectory
+            | E::DirectoryNotEmpty => {
                 outcome.again.insert(path.clone());
             }
             _ => {}
@@ -123,7 +164,11 @@ impl<'a> Pass<'a> {
 
     /// Counts and announces a change.
     pub(crate) fn applied(&self, side: Side, operation: Operation, path: &TreePath) {
-        self.observer.event(Event::Applied { side, operation, path });
+        self.observer.event(Event::Applied {
+            side,
+            operation,
+            path,
+        });
         let report = &mut self.outcome().report;
         match operation {
             Operation::Copy => report.copied[side] += 1,

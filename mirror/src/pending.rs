@@ -63,13 +63,21 @@ impl Pending {
         let doublings = match reason {
             Reason::Unsettled => 0,
             Reason::HeldFile(_) | Reason::HeldDir => 4,
-            Reason::Failed => *self.failures.entry(path.clone()).and_modify(|n| *n = 5.min(*n + 1)).or_default(),
+            Reason::Failed => *self
+                .failures
+                .entry(path.clone())
+                .and_modify(|n| *n = 5.min(*n + 1))
+                .or_default(),
         };
-        self.paths.insert(path, (reason, now + delay * (1 << doublings)));
+        self.paths
+            .insert(path, (reason, now + delay * (1 << doublings)));
     }
 
     pub(crate) fn due(&self, now: Instant) -> impl Iterator<Item = &TreePath> {
-        self.paths.iter().filter(move |(_, (_, due))| *due <= now).map(|(path, _)| path)
+        self.paths
+            .iter()
+            .filter(move |(_, (_, due))| *due <= now)
+            .map(|(path, _)| path)
     }
 
     /// Forgets what a pass is about to examine.
@@ -91,10 +99,14 @@ impl Pending {
 
     /// Resets the backoff of paths that no longer fail.
     pub(crate) fn end_round(&mut self) {
-        self.failures.retain(|path, _| self.paths.contains_key(path));
+        self.failures
+            .retain(|path, _| self.paths.contains_key(path));
     }
 
     pub(crate) fn count(&self, wanted: impl Fn(Reason) -> bool) -> usize {
-        self.paths.values().filter(|(reason, _)| wanted(*reason)).count()
+        self.paths
+            .values()
+            .filter(|(reason, _)| wanted(*reason))
+            .count()
     }
 }

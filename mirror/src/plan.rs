@@ -45,15 +45,20 @@ impl Item {
     }
 
     pub(crate) fn is_unchanged(&self, side: Side) -> bool {
-        self.base.is_some_and(|base| Some(base.content) == self.content(side))
+        self.base
+            .is_some_and(|base| Some(base.content) == self.content(side))
     }
 
     /// Whether a decision depends on this side's hash. Different sizes settle most comparisons.
     pub(crate) fn needs_hash(&self, side: Side, intent: Option<Intent>) -> bool {
-        let Some(entry) = self.entries[side].filter(|e| !e.is_dir() && e.hash.is_none()) else { return false };
+        let Some(entry) = self.entries[side].filter(|e| !e.is_dir() && e.hash.is_none()) else {
+            return false;
+        };
         let sizes = [
             self.base.map(|base| base.content.size),
-            intent.and_then(|intent| intent.content).map(|content| content.size),
+            intent
+                .and_then(|intent| intent.content)
+                .map(|content| content.size),
             self.entries[side.other()].map(|other| other.size),
         ];
         sizes.contains(&Some(entry.size))
@@ -66,26 +71,40 @@ impl Item {
             return;
         };
         let mut sides = self.base.map(|base| base.sides).unwrap_or_default();
-        sides[intent.side] = Observed { version: None, attributes: entry.attributes };
+        sides[intent.side] = Observed {
+            version: None,
+            attributes: entry.attributes,
+        };
         sides[intent.side.other()].version = None;
         self.base = match intent.content {
-            Some(content) if Some(content) == Content::of(&entry) => Some(Record { content, sides }),
+            Some(content) if Some(content) == Content::of(&entry) => {
+                Some(Record { content, sides })
+            }
             _ if self.is_unchanged(intent.side) => self.base,
             // The common ancestor is unknown, so both sides count as changed.
             _ if two_way => None,
-            Some(Content::UNKNOWN) => Some(Record { content: Content::UNKNOWN, sides }),
+            Some(Content::UNKNOWN) => Some(Record {
+                content: Content::UNKNOWN,
+                sides,
+            }),
             _ => self.base,
         };
     }
 
     /// The attributes that `to` must take from the other side.
     pub(crate) fn attribute_changes(&self, to: Side, two_way: bool) -> Attributes {
-        let [Some(left), Some(right)] = self.entries else { return Attributes::default() };
+        let [Some(left), Some(right)] = self.entries else {
+            return Attributes::default();
+        };
         if left.kind != right.kind || left.kind == Kind::Symlink {
             return Attributes::default();
         }
         let now = [left.attributes, right.attributes];
-        let old = self.base.map(|base| base.sides).unwrap_or_default().map(|side| side.attributes);
+        let old = self
+            .base
+            .map(|base| base.sides)
+            .unwrap_or_default()
+            .map(|side| side.attributes);
         let mode = merge(now.map(|a| a.mode), old.map(|a| a.mode), to, two_way);
         let owner = merge(now.map(|a| a.owner), old.map(|a| a.owner), to, two_way);
         restrict(Attributes { mode, owner }, left.kind, to)
@@ -102,20 +121,39 @@ impl Item {
     }
 }
 
-fn merge<T: Copy + Eq>(now: [Option<T>; 2], old: [Option<T>; 2], to: Side, two_way: bool) -> Option<T> {
-    let changed = Side::BOTH.into_iter().find(|&side| now[side] != old[side])?;
+fn merge<T: Copy + Eq>(
+    now: [Option<T>; 2],
+    old: [Option<T>; 2],
+    to: Side,
+    two_way: bool,
+) -> Option<T> {
+    let changed = Side::BOTH
+        .into_iter()
+        .find(|&side| now[side] != old[side])?;
     let winner = if two_way { changed } else { Side::Left };
     now[winner].filter(|_| winner != to && now[winner] != now[to])
 }
 
 /// Write access to a target must not yield a set-ID program in the volume.
 fn restrict(attributes: Attributes, kind: Kind, to: Side) -> Attributes {
-    let mask = if to == Side::Left && kind == Kind::File { 0o1777 } else { 0o7777 };
-    Attributes { mode: attributes.mode.map(|mode| mode & mask), ..attributes }
+    let mask = if to == Side::Left && kind == Kind::File {
+        0o1777
+    } else {
+        0o7777
+    };
+    Attributes {
+        mode: attributes.mode.map(|mode| mode & mask),
+        ..attributes
+    }
 }
 
 /// The record for two entries that both hold `content`.
-pub(crate) fn record(content: Content, entries: [Entry; 2], old: Option<Record>, two_way: bool) -> Record {
+pub(crate) fn record(
+    content: Content,
+    entries: [Entry; 2],
+    old: Option<Record>,
+    two_way: bool,
+) -> Record {
     let sides = Side::BOTH.map(|side| {
         let entry = &entries[side];
         let trusted = match entry.stability {
@@ -128,7 +166,10 @@ pub(crate) fn record(content: Content, entries: [Entry; 2], old: Option<Record>,
                     || planted!("mirror_trusts_recent_version")
             }
         };
-        Observed { version: (trusted && !entry.is_dir()).then_some(entry.version), attributes: entry.attributes }
+        Observed {
+            version: (trusted && !entry.is_dir()).then_some(entry.version),
+            attributes: entry.attributes,
+        }
     });
     Record { content, sides }
 }
@@ -163,14 +204,28 @@ pub(crate) fn plan(items: &[Item], two_way: bool) -> Vec<Action> {
 /// `occupied` says that the item is a directory with a child that stays.
 fn decide(item: &Item, occupied: bool, two_way: bool) -> Action {
     use Side::{Left, Right};
-    let create = |to: Side| if item.is_dir(to.other()) { Action::CreateDir(to) } else { Action::Copy(to) };
+    let create = |to: Side| {
+        if item.is_dir(to.other()) {
+            Action::CreateDir(to)
+        } else {
+            Action::Copy(to)
+        }
+    };
     let dispensable = |side| item.is_unchanged(side) && !(occupied && item.is_dir(side));
     let same_type = item.is_dir(Left) == item.is_dir(Right);
-    let replace = |side| if same_type { Action::Copy(side) } else { Action::Remove(side) };
+    let replace = |side| {
+        if same_type {
+            Action::Copy(side)
+        } else {
+            Action::Remove(side)
+        }
+    };
     match (item.entries.map(|entry| entry.is_some()), two_way) {
         _ if item.blocked => Action::None,
         ([false, false], _) => Action::Agree,
-        _ if item.content(Left).is_some() && item.content(Left) == item.content(Right) => Action::Agree,
+        _ if item.content(Left).is_some() && item.content(Left) == item.content(Right) => {
+            Action::Agree
+        }
         ([true, false], false) => create(Right),
         ([false, true], false) if item.base.is_none() || occupied => Action::Foreign,
         ([false, true], false) => Action::Remove(Right),
@@ -194,10 +249,20 @@ fn decide(item: &Item, occupied: bool, two_way: bool) -> Action {
 
 /// `name.conflict-<mirror>-<hash>.ext`, shortened to 255 bytes. Later attempts get a number.
 pub(crate) fn conflict_name(name: &[u8], mirror: &str, hash: &Hash, attempt: u32) -> Vec<u8> {
-    let dot = name.iter().rposition(|&b| b == b'.').filter(|&at| at > 0 && name.len() - at <= 16);
+    let dot = name
+        .iter()
+        .rposition(|&b| b == b'.')
+        .filter(|&at| at > 0 && name.len() - at <= 16);
     let (stem, extension) = name.split_at(dot.unwrap_or(name.len()));
-    let number = if attempt == 0 { String::new() } else { format!("-{attempt}") };
-    let mark = format!(".conflict-{mirror}-{}{number}", &blake3::Hash::from(*hash).to_hex()[..8]);
+    let number = if attempt == 0 {
+        String::new()
+    } else {
+        format!("-{attempt}")
+    };
+    let mark = format!(
+        ".conflict-{mirror}-{}{number}",
+        &blake3::Hash::from(*hash).to_hex()[..8]
+    );
     let limit = stem.len().min(255 - mark.len() - extension.len());
     let end = str::from_utf8(stem).map_or(limit, |stem| stem.floor_char_boundary(limit));
     [&stem[..end], mark.as_bytes(), extension].concat()

@@ -13,6 +13,7 @@ macro_rules! planted {
 /// Whether `POLYFS_PLANTED` names the bug.
 #[must_use]
 pub fn is_chosen(name: &str) -> bool {
-    static CHOSEN: LazyLock<String> = LazyLock::new(|| env::var("POLYFS_PLANTED").unwrap_or_default());
+    static CHOSEN: LazyLock<String> =
+        LazyLock::new(|| env::var("POLYFS_PLANTED").unwrap_or_default());
     *CHOSEN == name
 }

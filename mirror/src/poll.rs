@@ -24,7 +24,13 @@ pub(crate) struct Poller {
 }
 
 impl Poller {
-    pub(crate) fn poll(&mut self, tree: &Tree, side: Side, base: &Base, budget: Duration) -> io::Result<Poll> {
+    pub(crate) fn poll(
+        &mut self,
+        tree: &Tree,
+        side: Side,
+        base: &Base,
+        budget: Duration,
+    ) -> io::Result<Poll> {
         let (started, threads) = (Instant::now(), tree.capabilities.concurrency.max(1));
         // An error drops the walk, so the next call finds its hints again.
         let mut queue = std::mem::take(&mut self.queue);
@@ -33,37 +39,59 @@ impl Poller {
         }
         let mut hints = Vec::new();
         loop {
-            let listings = parallel::map_while(threads, &queue, || started.elapsed() < budget, |dir| compare(tree, side, base, dir));
+            let listings = parallel::map_while(
+                threads,
+                &queue,
+                || started.elapsed() < budget,
+                |dir| compare(tree, side, base, dir),
+            );
             let dirs: Vec<_> = queue.drain(..listings.len()).collect();
             for (dir, listing) in dirs.into_iter().zip(listings) {
                 match listing {
                     Ok((changed, subdirs)) => {
-                        hints.extend(changed.into_iter().map(|path| Hint { path, recursive: false }));
+                        hints.extend(changed.into_iter().map(|path| Hint {
+                            path,
+                            recursive: false,
+                        }));
                         queue.extend(subdirs);
                     }
                     Err(error) if is_fatal(&error) || dir.is_root() => return Err(error),
-                    Err(_) => hints.push(Hint { path: dir, recursive: true }),
+                    Err(_) => hints.push(Hint {
+                        path: dir,
+                        recursive: true,
+                    }),
                 }
             }
             if queue.is_empty() || started.elapsed() >= budget {
                 self.queue = queue;
-                return Ok(Poll { hints, finished: self.queue.is_empty() });
+                return Ok(Poll {
+                    hints,
+                    finished: self.queue.is_empty(),
+                });
             }
         }
     }
 }
 
 /// The changed children of `dir`, and its known subdirectories.
-fn compare(tree: &Tree, side: Side, base: &Base, dir: &TreePath) -> io::Result<(BTreeSet<TreePath>, Vec<TreePath>)> {
+fn compare(
+    tree: &Tree,
+    side: Side,
+    base: &Base,
+    dir: &TreePath,
+) -> io::Result<(BTreeSet<TreePath>, Vec<TreePath>)> {
     let (mut changed, mut subdirs): (BTreeSet<_>, _) = (base.children(dir).collect(), Vec::new());
     for (name, entry) in tree.remote.list(dir)? {
-        let Some(path) = dir.join(name).ok().filter(|path| !path.is_control()) else { continue };
+        let Some(path) = dir.join(name).ok().filter(|path| !path.is_control()) else {
+            continue;
+        };
         let Some(record) = base.records().get(&path) else {
             changed.insert(path);
             continue;
         };
         let known_dir = entry.is_dir() && record.content.kind == Kind::Directory;
-        let same_attributes = tree.capabilities.brief_listings || entry.attributes == record.sides[side].attributes;
+        let same_attributes =
+            tree.capabilities.brief_listings || entry.attributes == record.sides[side].attributes;
         if (known_dir || record.matches(side, &entry)) && same_attributes {
             changed.remove(&path);
         }

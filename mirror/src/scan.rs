@@ -43,11 +43,17 @@ impl Scanner<'_> {
     /// Returns the selected items that need attention, sorted. `present` says which roots exist.
     pub(crate) fn scan(&self, present: [bool; 2]) -> Result<Vec<Item>, Error> {
         let (pass, root) = (self.pass, TreePath::root());
-        let mut queue = vec![Visit { recursive: self.selection.is_recursive(&root), dir: root, present }];
+        let mut queue = vec![Visit {
+            recursive: self.selection.is_recursive(&root),
+            dir: root,
+            present,
+        }];
         let (mut items, mut unlistable) = (Vec::new(), BTreeSet::new());
         while !queue.is_empty() {
             let visits = queue.split_off(queue.len().saturating_sub(DIRS_PER_STEP));
-            let listings = parallel::map(pass.threads(), &visits, |visit| pass.attempt(&visit.dir, || self.children(visit)));
+            let listings = parallel::map(pass.threads(), &visits, |visit| {
+                pass.attempt(&visit.dir, || self.children(visit))
+            });
             let mut candidates = Vec::new();
             for (visit, listing) in visits.iter().zip(listings) {
                 if listing.is_none() {
@@ -56,9 +62,16 @@ impl Scanner<'_> {
                 candidates.extend(listing.unwrap_or_default());
             }
             for chunk in candidates.chunks(4096) {
-                let examined = parallel::map(pass.threads(), chunk, |c| pass.attempt(&c.path, || self.examine(c)));
+                let examined = parallel::map(pass.threads(), chunk, |c| {
+                    pass.attempt(&c.path, || self.examine(c))
+                });
                 for (candidate, item) in chunk.iter().zip(examined) {
-                    let blocked = || Item { path: candidate.path.clone(), base: None, entries: [None; 2], blocked: true };
+                    let blocked = || Item {
+                        path: candidate.path.clone(),
+                        base: None,
+                        entries: [None; 2],
+                        blocked: true,
+                    };
                     let item = item.unwrap_or_else(blocked);
                     queue.extend(self.descend(&item, candidate.parent));
                     if !self.is_up_to_date(&item) {
@@ -69,7 +82,9 @@ impl Scanner<'_> {
             }
             pass.check()?;
         }
-        items.iter_mut().for_each(|item| item.blocked |= unlistable.contains(&item.path));
+        items
+            .iter_mut()
+            .for_each(|item| item.blocked |= unlistable.contains(&item.path));
         items.sort_unstable_by(|a, b| a.path.cmp(&b.path));
         Ok(items)
     }
@@ -86,10 +101,15 @@ impl Scanner<'_> {
         } else {
             self.selection.children(&visit.dir).map(unseen).collect()
         };
-        for side in Side::BOTH.into_iter().filter(|&side| self.lists(visit, side)) {
+        for side in Side::BOTH
+            .into_iter()
+            .filter(|&side| self.lists(visit, side))
+        {
             let listing = match self.pass.trees[side].remote.list(&visit.dir) {
                 Err(_) if planted!("mirror_failed_listing_is_empty") => Vec::new(),
-                result => result.map_err(|e| io::Error::new(e.kind(), format!("cannot list the directory: {e}")))?,
+                result => result.map_err(|e| {
+                    io::Error::new(e.kind(), format!("cannot list the directory: {e}"))
+                })?,
             };
             for (name, entry) in listing {
                 match visit.dir.join(name) {
@@ -106,28 +126,52 @@ impl Scanner<'_> {
                 }
             }
         }
-        Ok(children.into_iter().map(|(path, listed)| Candidate { parent: visit, path, listed }).collect())
+        Ok(children
+            .into_iter()
+            .map(|(path, listed)| Candidate {
+                parent: visit,
+                path,
+                listed,
+            })
+            .collect())
     }
 
     fn examine(&self, candidate: &Candidate<'_>) -> io::Result<Item> {
         let (pass, path) = (self.pass, &candidate.path);
-        let (base, intent) = (self.base.records().get(path).copied(), self.base.intent(path));
-        let entries = [self.look_up(candidate, Side::Left)?, self.look_up(candidate, Side::Right)?];
-        let mut item = Item { path: path.clone(), base, entries, blocked: false };
+        let (base, intent) = (
+            self.base.records().get(path).copied(),
+            self.base.intent(path),
+        );
+        let entries = [
+            self.look_up(candidate, Side::Left)?,
+            self.look_up(candidate, Side::Right)?,
+        ];
+        let mut item = Item {
+            path: path.clone(),
+            base,
+            entries,
+            blocked: false,
+        };
         if self.is_foreign(&item) {
             return Ok(item);
         }
         for side in Side::BOTH {
             let Some(entry) = entries[side] else { continue };
             if entry.kind == Kind::Special {
-                return Err(io::Error::new(io::ErrorKind::Unsupported, "sockets, FIFOs and devices are not mirrored"));
+                return Err(io::Error::new(
+                    io::ErrorKind::Unsupported,
+                    "sockets, FIFOs and devices are not mirrored",
+                ));
             }
             pass.trees[side].remote.accepts(path, Kind::File)?;
             if side == Side::Left || pass.options.two_way {
                 pass.trees[side.other()].accepts(path, entry.kind)?;
             }
             if item.needs_hash(side, intent) {
-                item.entries[side] = Some(Entry { hash: Some(transfer::hash(pass, side, path, &entry)?), ..entry });
+                item.entries[side] = Some(Entry {
+                    hash: Some(transfer::hash(pass, side, path, &entry)?),
+                    ..entry
+                });
             }
         }
         if let Some(intent) = intent.filter(|_| !planted!("mirror_ignores_intent")) {
@@ -139,7 +183,12 @@ impl Scanner<'_> {
     /// One side's entry, with the base's hash if its version is unchanged.
     fn look_up(&self, candidate: &Candidate<'_>, side: Side) -> io::Result<Option<Entry>> {
         let (tree, path) = (&self.pass.trees[side], &candidate.path);
-        let known = |entry: &Entry| self.base.records().get(path).filter(|record| record.matches(side, entry));
+        let known = |entry: &Entry| {
+            self.base
+                .records()
+                .get(path)
+                .filter(|record| record.matches(side, entry))
+        };
         let mut found = candidate.listed[side];
         if !self.lists(candidate.parent, side) {
             if candidate.parent.present[side] && tree.accepts(path, Kind::File).is_ok() {
@@ -147,11 +196,18 @@ impl Scanner<'_> {
             }
         } else if let Some(entry) = found.filter(|_| tree.capabilities.brief_listings) {
             found = match known(&entry) {
-                Some(record) => Some(Entry { kind: record.content.kind, attributes: record.sides[side].attributes, ..entry }),
+                Some(record) => Some(Entry {
+                    kind: record.content.kind,
+                    attributes: record.sides[side].attributes,
+                    ..entry
+                }),
                 None => tree.remote.stat(path)?,
             };
         }
-        Ok(found.map(|entry| Entry { hash: entry.hash.or_else(|| Some(known(&entry)?.content.hash)), ..entry }))
+        Ok(found.map(|entry| Entry {
+            hash: entry.hash.or_else(|| Some(known(&entry)?.content.hash)),
+            ..entry
+        }))
     }
 
     fn is_foreign(&self, item: &Item) -> bool {
@@ -161,11 +217,18 @@ impl Scanner<'_> {
 
     fn descend(&self, item: &Item, parent: &Visit) -> Option<Visit> {
         let present = Side::BOTH.map(|side| item.is_dir(side));
-        let has_children = (present.contains(&true) && !self.is_foreign(item)) || self.base.children(&item.path).next().is_some();
-        let established = Side::BOTH.into_iter().all(|side| present[side] && item.is_unchanged(side));
+        let has_children = (present.contains(&true) && !self.is_foreign(item))
+            || self.base.children(&item.path).next().is_some();
+        let established = Side::BOTH
+            .into_iter()
+            .all(|side| present[side] && item.is_unchanged(side));
         let recursive = parent.recursive || !established || self.selection.is_recursive(&item.path);
         let selected = || recursive || self.selection.children(&item.path).next().is_some();
-        (has_children && !item.blocked && selected()).then(|| Visit { dir: item.path.clone(), present, recursive })
+        (has_children && !item.blocked && selected()).then(|| Visit {
+            dir: item.path.clone(),
+            present,
+            recursive,
+        })
     }
 
     fn is_up_to_date(&self, item: &Item) -> bool {
@@ -174,8 +237,15 @@ impl Scanner<'_> {
             (None, [None, None]) => true,
             (Some(base), [Some(left), Some(right)]) => {
                 let settled = |side| item.is_dir(side) || base.sides[side].version.is_some();
-                Side::BOTH.into_iter().all(|side| item.is_unchanged(side) && settled(side))
-                    && plan::record(base.content, [left, right], item.base, self.pass.options.two_way) == base
+                Side::BOTH
+                    .into_iter()
+                    .all(|side| item.is_unchanged(side) && settled(side))
+                    && plan::record(
+                        base.content,
+                        [left, right],
+                        item.base,
+                        self.pass.options.two_way,
+                    ) == base
             }
             _ => false,
         }

@@ -22,15 +22,33 @@ struct VerifiedReader<'a> {
 
 impl<'a> VerifiedReader<'a> {
     /// Continues after the bytes that `hasher` has seen.
-    fn open(pass: &'a Pass<'a>, side: Side, path: &'a TreePath, entry: &'a Entry, hasher: blake3::Hasher) -> io::Result<Self> {
+    fn open(
+        pass: &'a Pass<'a>,
+        side: Side,
+        path: &'a TreePath,
+        entry: &'a Entry,
+        hasher: blake3::Hasher,
+    ) -> io::Result<Self> {
         let inner = Some(pass.trees[side].remote.read(path, entry, hasher.count())?);
-        Ok(Self { pass, side, path, entry, inner, hasher, counts_progress: false })
+        Ok(Self {
+            pass,
+            side,
+            path,
+            entry,
+            inner,
+            hasher,
+            counts_progress: false,
+        })
     }
 
     /// Hashes up to `limit` more bytes.
     fn consume(&mut self, limit: u64) -> io::Result<()> {
         let capacity = usize::try_from(self.entry.size.clamp(1 << 13, 1 << 18)).expect("clamped");
-        io::copy(&mut BufReader::with_capacity(capacity, self.take(limit)), &mut io::sink()).map(drop)
+        io::copy(
+            &mut BufReader::with_capacity(capacity, self.take(limit)),
+            &mut io::sink(),
+        )
+        .map(drop)
     }
 
     fn finish(mut self) -> io::Result<Hash> {
@@ -43,9 +61,14 @@ impl<'a> VerifiedReader<'a> {
 
 impl Read for VerifiedReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let Some(inner) = self.inner.as_mut().filter(|_| !buffer.is_empty()) else { return Ok(0) };
+        let Some(inner) = self.inner.as_mut().filter(|_| !buffer.is_empty()) else {
+            return Ok(0);
+        };
         if self.pass.is_stopping() {
-            return Err(io::Error::new(io::ErrorKind::NotConnected, "the round has ended"));
+            return Err(io::Error::new(
+                io::ErrorKind::NotConnected,
+                "the round has ended",
+            ));
         }
         let count = inner.read(buffer)?;
         let position = self.hasher.update(&buffer[..count]).count();
@@ -68,7 +91,12 @@ impl Read for VerifiedReader<'_> {
 }
 
 /// Reads and hashes a file or link.
-pub(crate) fn hash(pass: &Pass<'_>, side: Side, path: &TreePath, entry: &Entry) -> io::Result<Hash> {
+pub(crate) fn hash(
+    pass: &Pass<'_>,
+    side: Side,
+    path: &TreePath,
+    entry: &Entry,
+) -> io::Result<Hash> {
     let mut reader = VerifiedReader::open(pass, side, path, entry, blake3::Hasher::new())?;
     reader.consume(u64::MAX)?;
     reader.finish()
@@ -85,35 +113,56 @@ pub(crate) struct Transfer<'a> {
 
 impl Transfer<'_> {
     fn open(&self, hasher: blake3::Hasher) -> io::Result<VerifiedReader<'_>> {
-        let reader = VerifiedReader::open(self.pass, self.to.other(), self.path, self.source, hasher)?;
-        Ok(VerifiedReader { counts_progress: true, ..reader })
+        let reader =
+            VerifiedReader::open(self.pass, self.to.other(), self.path, self.source, hasher)?;
+        Ok(VerifiedReader {
+            counts_progress: true,
+            ..reader
+        })
     }
 
     fn upload(&self) -> Upload {
-        Upload { kind: self.source.kind, attributes: self.attributes, ..Upload::file(self.source.size) }
+        Upload {
+            kind: self.source.kind,
+            attributes: self.attributes,
+            ..Upload::file(self.source.size)
+        }
     }
 
     /// Writes to the final path of a tree with atomic writes. The result has its hash.
     pub(crate) fn write_in_place(&self, replaces: Option<Entry>) -> io::Result<Entry> {
         let mut reader = self.open(blake3::Hasher::new())?;
-        let upload = Upload { replaces: replaces.map(|entry| entry.version), ..self.upload() };
-        let written = self.pass.trees[self.to].remote.write(self.path, &upload, &mut reader)?;
-        Ok(Entry { hash: Some(reader.finish()?), ..written })
+        let upload = Upload {
+            replaces: replaces.map(|entry| entry.version),
+            ..self.upload()
+        };
+        let written = self.pass.trees[self.to]
+            .remote
+            .write(self.path, &upload, &mut reader)?;
+        Ok(Entry {
+            hash: Some(reader.finish()?),
+            ..written
+        })
     }
 
     /// Writes a temporary file, or completes the one of an interrupted round. The result has its hash.
     pub(crate) fn stage(&self) -> io::Result<(TreePath, Entry)> {
         let tree = &self.pass.trees[self.to];
         let mut key = blake3::Hasher::new();
-        key.update(&self.source.size.to_le_bytes()).update(&self.pass.options.segment_bytes.to_le_bytes());
-        key.update(&self.source.version.0).update(&[self.source.stability as u8]).update(self.path.as_bytes());
+        key.update(&self.source.size.to_le_bytes())
+            .update(&self.pass.options.segment_bytes.to_le_bytes());
+        key.update(&self.source.version.0)
+            .update(&[self.source.stability as u8])
+            .update(self.path.as_bytes());
         let temporary = tree.temporary_dir.join(&key.finalize().to_hex()[..32])?;
         tree.prepare_parents(&temporary)?;
         let written = match self.write_segments(&temporary, self.pass.options.segment_bytes) {
-Err(error) if error.kind() == io::ErrorKind::NotSeekable => self.write_segments(&temporary, u64::MAX),
-result => result,
-};
-let written = written.inspect_err(|error| {
+            Err(error) if error.kind() == io::ErrorKind::NotSeekable => {
+                self.write_segments(&temporary, u64::MAX)
+            }
+            result => result,
+        };
+        let written = written.inspect_err(|error| {
             if !is_fatal(error) {
                 drop(tree.remote.remove_file(&temporary));
             }
@@ -130,16 +179,32 @@ let written = written.inspect_err(|error| {
         let mut offset = prefix.count();
         let mut reader = self.open(prefix)?;
         while self.source.kind == Kind::File && self.source.size - offset > segment {
-            let upload = Upload { offset, ..Upload::file(offset + segment) };
+            let upload = Upload {
+                offset,
+                ..Upload::file(offset + segment)
+            };
             remote.write(temporary, &upload, &mut reader.by_ref().take(segment))?;
             remote.sync(std::slice::from_ref(temporary))?;
             offset += segment;
         }
-        let written = remote.write(temporary, &Upload { offset, ..self.upload() }, &mut reader)?;
+        let written = remote.write(
+            temporary,
+            &Upload {
+                offset,
+                ..self.upload()
+            },
+            &mut reader,
+        )?;
         if written.size != self.source.size {
-            return Err(io::Error::other(format!("the target stored {} of {} bytes", written.size, self.source.size)));
+            return Err(io::Error::other(format!(
+                "the target stored {} of {} bytes",
+                written.size, self.source.size
+            )));
         }
-        Ok(Entry { hash: Some(reader.finish()?), ..written })
+        Ok(Entry {
+            hash: Some(reader.finish()?),
+            ..written
+        })
     }
 
     /// Hashes the part of the file that need not be transferred again.
@@ -148,10 +213,18 @@ let written = written.inspect_err(|error| {
         if self.source.size <= segment || self.source.stability != Stability::Settled {
             return Ok(fresh);
         }
-        let usable = |entry: &Entry| entry.kind == Kind::File && (segment + 1..=self.source.size).contains(&entry.size);
-        let Some(partial) = pass.trees[self.to].remote.stat(temporary)?.filter(usable) else { return Ok(fresh) };
+        let usable = |entry: &Entry| {
+            entry.kind == Kind::File && (segment + 1..=self.source.size).contains(&entry.size)
+        };
+        let Some(partial) = pass.trees[self.to].remote.stat(temporary)?.filter(usable) else {
+            return Ok(fresh);
+        };
         // A segment is synced before the next one starts, so only the last can be damaged.
-        let durable = if planted!("mirror_resumes_unsynced") { partial.size } else { (partial.size - 1) / segment * segment };
+        let durable = if planted!("mirror_resumes_unsynced") {
+            partial.size
+        } else {
+            (partial.size - 1) / segment * segment
+        };
         let mut reader = if pass.trees[self.to].capabilities.slow_reads {
             VerifiedReader::open(pass, self.to.other(), self.path, self.source, fresh)?
         } else {

@@ -30,27 +30,51 @@ pub(crate) enum Category {
 }
 
 /// Returns an unused place in the trash for `path`, whose directory exists.
-pub(crate) fn reserve(pass: &Pass<'_>, side: Side, category: Category, path: &TreePath) -> io::Result<TreePath> {
+pub(crate) fn reserve(
+    pass: &Pass<'_>,
+    side: Side,
+    category: Category,
+    path: &TreePath,
+) -> io::Result<TreePath> {
     let tree = &pass.trees[side];
     let label = match category {
         Category::Deleted => "deleted",
         Category::Replaced => "replaced",
         Category::Preserved => "preserved",
     };
-    let dir = tree.trash_dir.join(format!("{label}-{}.{:09}", pass.started.as_secs(), pass.started.subsec_nanos()))?;
-    let place = path.components().try_fold(dir, |dir, name| dir.join(name))?;
+    let dir = tree.trash_dir.join(format!(
+        "{label}-{}.{:09}",
+        pass.started.as_secs(),
+        pass.started.subsec_nanos()
+    ))?;
+    let place = path
+        .components()
+        .try_fold(dir, |dir, name| dir.join(name))?;
     tree.prepare_parents(&place)?;
     tree.mark_unsynced(&place);
     Ok(place)
 }
 
 /// Renames the file at `from` to a conflict copy of `path`, which the next pass copies.
-pub(crate) fn keep_as_conflict(pass: &Pass<'_>, side: Side, from: &TreePath, entry: &Entry, path: &TreePath) -> io::Result<()> {
+pub(crate) fn keep_as_conflict(
+    pass: &Pass<'_>,
+    side: Side,
+    from: &TreePath,
+    entry: &Entry,
+    path: &TreePath,
+) -> io::Result<()> {
     let tree = &pass.trees[side];
-    let hash = entry.hash.map_or_else(|| transfer::hash(pass, side, from, entry), Ok)?;
+    let hash = entry
+        .hash
+        .map_or_else(|| transfer::hash(pass, side, from, entry), Ok)?;
     let dir = path.parent().unwrap_or_default();
     for attempt in 0..100 {
-        let copy = dir.join(plan::conflict_name(path.name(), &pass.options.name, &hash, attempt))?;
+        let copy = dir.join(plan::conflict_name(
+            path.name(),
+            &pass.options.name,
+            &hash,
+            attempt,
+        ))?;
         pass.revisit(&copy);
         match tree.remote.rename(from, &copy, Rename::NoReplace) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => continue,
@@ -77,9 +101,12 @@ impl Displaced {
     /// Brings the file back as a conflict copy if it has changed. Returns whether it is still in the trash.
     pub(crate) fn check(&mut self, pass: &Pass<'_>) -> io::Result<bool> {
         let (remote, old) = (&pass.trees[self.side].remote, self.entry);
-        let Some(now) = remote.stat(&self.place)? else { return Ok(false) };
+        let Some(now) = remote.stat(&self.place)? else {
+            return Ok(false);
+        };
         let intact = (now.kind, now.size, now.mtime_ns) == (old.kind, old.size, old.mtime_ns)
-            && (old.stability == Stability::Settled || Some(transfer::hash(pass, self.side, &self.place, &now)?) == old.hash);
+            && (old.stability == Stability::Settled
+                || Some(transfer::hash(pass, self.side, &self.place, &now)?) == old.hash);
         if intact || planted!("mirror_ignores_late_write") {
             if now.stability == Stability::Settled {
                 self.entry.stability = Stability::Settled;
@@ -95,8 +122,21 @@ impl Displaced {
             }
             dir = next;
         }
-        let now = if now.is_dir() { Entry { hash: Some([0; 32]), ..now } } else { now };
-        keep_as_conflict(pass, self.side, &self.place, &now, &dir.join(self.path.name())?)?;
+        let now = if now.is_dir() {
+            Entry {
+                hash: Some([0; 32]),
+                ..now
+            }
+        } else {
+            now
+        };
+        keep_as_conflict(
+            pass,
+            self.side,
+            &self.place,
+            &now,
+            &dir.join(self.path.name())?,
+        )?;
         Ok(false)
     }
 }
@@ -130,16 +170,32 @@ impl WatchList {
 }
 
 /// Removes expired files. `now` is the time since the Unix epoch.
-pub(crate) fn expire(tree: &Tree, now: Duration, life: Duration, proceed: &dyn Fn() -> bool) -> io::Result<()> {
-    if tree.is_transactional() || !tree.remote.stat(&tree.trash_dir)?.is_some_and(|entry| entry.is_dir()) {
+pub(crate) fn expire(
+    tree: &Tree,
+    now: Duration,
+    life: Duration,
+    proceed: &dyn Fn() -> bool,
+) -> io::Result<()> {
+    if tree.is_transactional()
+        || !tree
+            .remote
+            .stat(&tree.trash_dir)?
+            .is_some_and(|entry| entry.is_dir())
+    {
         return Ok(());
     }
     for (name, entry) in tree.remote.list(&tree.trash_dir)? {
-        let Some((label, trashed)) = parse_name(&name).filter(|_| entry.is_dir()) else { continue };
+        let Some((label, trashed)) = parse_name(&name).filter(|_| entry.is_dir()) else {
+            continue;
+        };
         let age = now.saturating_sub(trashed);
-        if age >= life && label == "deleted" || age >= life.min(REPLACED_LIFE) && label == "replaced" {
+        if age >= life && label == "deleted"
+            || age >= life.min(REPLACED_LIFE) && label == "replaced"
+        {
             // A file that was written in the trash stays for a full life after that write.
-            let cutoff = trashed.saturating_sub(Duration::from_secs(2)).max(now.saturating_sub(life));
+            let cutoff = trashed
+                .saturating_sub(Duration::from_secs(2))
+                .max(now.saturating_sub(life));
             let cutoff_ns = i64::try_from(cutoff.as_nanos()).unwrap_or(i64::MAX);
             remove_older(tree, tree.trash_dir.join(&name)?, cutoff_ns, proceed)?;
         }
@@ -149,10 +205,18 @@ pub(crate) fn expire(tree: &Tree, now: Duration, life: Duration, proceed: &dyn F
 
 fn parse_name(name: &[u8]) -> Option<(&str, Duration)> {
     let (label, time) = str::from_utf8(name).ok()?.split_once('-')?;
-    Some((label, Duration::from_secs(time.split_once('.')?.0.parse().ok()?)))
+    Some((
+        label,
+        Duration::from_secs(time.split_once('.')?.0.parse().ok()?),
+    ))
 }
 
-fn remove_older(tree: &Tree, top: TreePath, cutoff_ns: i64, proceed: &dyn Fn() -> bool) -> io::Result<()> {
+fn remove_older(
+    tree: &Tree,
+    top: TreePath,
+    cutoff_ns: i64,
+    proceed: &dyn Fn() -> bool,
+) -> io::Result<()> {
     let mut stack = vec![(top, false)];
     while let Some((dir, emptied)) = stack.pop().filter(|_| proceed()) {
         if emptied {

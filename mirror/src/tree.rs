@@ -20,12 +20,29 @@ pub(crate) fn ensure_dir(remote: &dyn Remote, path: &TreePath) -> io::Result<()>
     let mode = if *path == control_dir() { 0o755 } else { 0o700 };
     let created = match remote.stat(path)? {
         Some(entry) if entry.is_dir() => return Ok(()),
-        Some(_) => return Err(io::Error::other(format!("{path} is not a directory; move it aside"))),
-        None => remote.create_dir(path, Attributes { mode: Some(mode), owner: None }),
+        Some(_) => {
+            return Err(io::Error::other(format!(
+                "{path} is not a directory; move it aside"
+            )));
+        }
+        None => remote.create_dir(
+            path,
+            Attributes {
+                mode: Some(mode),
+                owner: None,
+            },
+        ),
     };
     match created {
-        Err(e) if e.kind() == ErrorKind::AlreadyExists && remote.stat(path)?.is_some_and(|e| e.is_dir()) => Ok(()),
-        result => result.map_err(|e| io::Error::new(e.kind(), format!("cannot create {path}: {e}"))),
+        Err(e)
+            if e.kind() == ErrorKind::AlreadyExists
+                && remote.stat(path)?.is_some_and(|e| e.is_dir()) =>
+        {
+            Ok(())
+        }
+        result => {
+            result.map_err(|e| io::Error::new(e.kind(), format!("cannot create {path}: {e}")))
+        }
     }
 }
 
@@ -44,7 +61,11 @@ pub(crate) struct Tree {
 
 impl Tree {
     pub(crate) fn new(remote: Arc<dyn Remote>, mirror: &str) -> Self {
-        let dir = |purpose| control_dir().join(format!("{purpose}-{mirror}")).expect("the name is sanitised");
+        let dir = |purpose| {
+            control_dir()
+                .join(format!("{purpose}-{mirror}"))
+                .expect("the name is sanitised")
+        };
         Self {
             capabilities: remote.capabilities(),
             remote,
@@ -86,7 +107,10 @@ impl Tree {
     pub(crate) fn accepts(&self, path: &TreePath, kind: Kind) -> io::Result<()> {
         // FAT and Windows would silently store a different name.
         if self.folds_case() && matches!(path.name(), [.., b'.' | b' ']) {
-            return Err(io::Error::new(ErrorKind::InvalidFilename, "names cannot end in a dot or space there"));
+            return Err(io::Error::new(
+                ErrorKind::InvalidFilename,
+                "names cannot end in a dot or space there",
+            ));
         }
         self.remote.accepts(path, kind)
     }
@@ -94,13 +118,18 @@ impl Tree {
     /// Whether the path still has the version of `entry`.
     pub(crate) fn still_has(&self, path: &TreePath, entry: &Entry) -> io::Result<bool> {
         let now = self.remote.stat(path)?;
-        Ok(now.is_some_and(|now| (now.kind, now.size, now.version) == (entry.kind, entry.size, entry.version)))
+        Ok(now.is_some_and(|now| {
+            (now.kind, now.size, now.version) == (entry.kind, entry.size, entry.version)
+        }))
     }
 
     /// Creates the ancestors of a path in the control directory.
     pub(crate) fn prepare_parents(&self, path: &TreePath) -> io::Result<()> {
         let mut prepared = self.prepared.lock();
-        let missing: Vec<_> = path.ancestors().take_while(|dir| !dir.is_root() && !prepared.contains(dir)).collect();
+        let missing: Vec<_> = path
+            .ancestors()
+            .take_while(|dir| !dir.is_root() && !prepared.contains(dir))
+            .collect();
         for dir in missing.into_iter().rev() {
             ensure_dir(&*self.remote, &dir)?;
             self.mark_unsynced(&dir);
@@ -115,12 +144,21 @@ impl Tree {
 
     pub(crate) fn sync(&self) -> io::Result<()> {
         let paths = std::mem::take(&mut *self.unsynced.lock());
-        if paths.is_empty() { Ok(()) } else { self.remote.sync(&paths) }
+        if paths.is_empty() {
+            Ok(())
+        } else {
+            self.remote.sync(&paths)
+        }
     }
 
     /// Removes what interrupted transfers left behind.
     pub(crate) fn remove_temporaries(&self) -> io::Result<()> {
-        if !self.is_staged() || !self.remote.stat(&self.temporary_dir)?.is_some_and(|e| e.is_dir()) {
+        if !self.is_staged()
+            || !self
+                .remote
+                .stat(&self.temporary_dir)?
+                .is_some_and(|e| e.is_dir())
+        {
             return Ok(());
         }
         for (name, _) in self.remote.list(&self.temporary_dir)? {

@@ -30,7 +30,10 @@ pub(crate) fn append_frame(mut out: Vec<u8>, changes: impl Iterator<Item = Chang
 
 /// Returns the base and the number of bytes used, which excludes a torn last frame.
 pub(crate) fn decode(bytes: &[u8]) -> io::Result<(Base, usize)> {
-    let (&format, mut rest) = bytes.strip_prefix(MAGIC).and_then(<[u8]>::split_first).ok_or_else(damaged)?;
+    let (&format, mut rest) = bytes
+        .strip_prefix(MAGIC)
+        .and_then(<[u8]>::split_first)
+        .ok_or_else(damaged)?;
     if format != FORMAT {
         let message = format!("the mirror's state has format {format}, which needs a newer polyfs");
         return Err(io::Error::new(io::ErrorKind::InvalidData, message));
@@ -105,13 +108,19 @@ impl<T: Field> Field for Option<T> {
     }
 
     fn take(input: &mut &[u8]) -> Option<Self> {
-        if one_of(input, &[false, true])? { T::take(input).map(Some) } else { Some(None) }
+        if one_of(input, &[false, true])? {
+            T::take(input).map(Some)
+        } else {
+            Some(None)
+        }
     }
 }
 
 impl Field for TreePath {
     fn put(&self, out: &mut Vec<u8>) {
-        u32::try_from(self.as_bytes().len()).expect("paths are bounded").put(out);
+        u32::try_from(self.as_bytes().len())
+            .expect("paths are bounded")
+            .put(out);
         out.extend(self.as_bytes());
     }
 
@@ -130,7 +139,11 @@ impl Field for Content {
     fn take(input: &mut &[u8]) -> Option<Self> {
         let kind = one_of(input, &[Kind::File, Kind::Directory, Kind::Symlink])?;
         let (size, hash) = Field::take(input)?;
-        Some(Self { kind, size: u64::from_le_bytes(size), hash })
+        Some(Self {
+            kind,
+            size: u64::from_le_bytes(size),
+            hash,
+        })
     }
 }
 
@@ -143,7 +156,10 @@ impl Field for Observed {
     fn take(input: &mut &[u8]) -> Option<Self> {
         let version = <Option<_> as Field>::take(input)?.map(Version);
         let (mode, owner) = Field::take(input)?;
-        Some(Self { version, attributes: Attributes { mode, owner } })
+        Some(Self {
+            version,
+            attributes: Attributes { mode, owner },
+        })
     }
 }
 
@@ -154,7 +170,10 @@ impl Field for Record {
     }
 
     fn take(input: &mut &[u8]) -> Option<Self> {
-        Some(Self { content: Field::take(input)?, sides: [Field::take(input)?, Field::take(input)?] })
+        Some(Self {
+            content: Field::take(input)?,
+            sides: [Field::take(input)?, Field::take(input)?],
+        })
     }
 }
 
@@ -181,7 +200,13 @@ impl Field for Change {
             1 => Self::Record(Field::take(input)?, Field::take(input)?),
             2 => {
                 let (path, side) = (Field::take(input)?, one_of(input, &Side::BOTH)?);
-                Self::Intent(path, Intent { side, content: Field::take(input)? })
+                Self::Intent(
+                    path,
+                    Intent {
+                        side,
+                        content: Field::take(input)?,
+                    },
+                )
             }
             _ => return None,
         })

@@ -6,7 +6,9 @@ use std::{
 };
 
 use super::Traits;
-use crate::{Attributes, Entry, Kind, Rename, Stability, TreePath, Upload, Version, base::children};
+use crate::{
+    Attributes, Entry, Kind, Rename, Stability, TreePath, Upload, Version, base::children,
+};
 
 struct Inode {
     kind: Kind,
@@ -32,7 +34,10 @@ pub(super) struct Disk {
 
 impl Disk {
     pub(super) fn new(traits: Traits) -> Self {
-        Self { traits, ..Self::default() }
+        Self {
+            traits,
+            ..Self::default()
+        }
     }
 
     pub(super) fn tick(&mut self) {
@@ -45,14 +50,24 @@ impl Disk {
 
     /// The stored spelling of a path.
     fn resolve(&self, path: &TreePath) -> TreePath {
-        let Some(parent) = path.parent().filter(|_| self.traits.folds_case) else { return path.clone() };
+        let Some(parent) = path.parent().filter(|_| self.traits.folds_case) else {
+            return path.clone();
+        };
         let parent = self.resolve(&parent);
-        let existing = children(&self.names, &parent).find(|child| child.name().eq_ignore_ascii_case(path.name()));
-        existing.unwrap_or_else(|| parent.join(path.name()).expect("a component of a valid path"))
+        let existing = children(&self.names, &parent)
+            .find(|child| child.name().eq_ignore_ascii_case(path.name()));
+        existing.unwrap_or_else(|| {
+            parent
+                .join(path.name())
+                .expect("a component of a valid path")
+        })
     }
 
     pub(super) fn inode(&self, path: &TreePath) -> io::Result<usize> {
-        self.names.get(&self.resolve(path)).copied().ok_or_else(|| ErrorKind::NotFound.into())
+        self.names
+            .get(&self.resolve(path))
+            .copied()
+            .ok_or_else(|| ErrorKind::NotFound.into())
     }
 
     pub(super) fn data(&self, inode: usize) -> &[u8] {
@@ -68,22 +83,45 @@ impl Disk {
             return Some(Entry::new(Kind::Directory, 0, Version::default()));
         }
         let number = self.inode(path).ok()?;
-        let Inode { kind, ref data, mtime, attributes, .. } = self.inodes[number];
+        let Inode {
+            kind,
+            ref data,
+            mtime,
+            attributes,
+            ..
+        } = self.inodes[number];
         let size = data.len() as u64;
         let version = Version::of_numbers(&[number as u64, size, mtime.cast_unsigned()]);
-        let stability = if self.traits.coarse_clock && mtime == self.clock { Stability::Recent } else { Stability::Settled };
-        Some(Entry { kind, size, mtime_ns: mtime, attributes, version, stability, hash: None })
+        let stability = if self.traits.coarse_clock && mtime == self.clock {
+            Stability::Recent
+        } else {
+            Stability::Settled
+        };
+        Some(Entry {
+            kind,
+            size,
+            mtime_ns: mtime,
+            attributes,
+            version,
+            stability,
+            hash: None,
+        })
     }
 
     pub(super) fn list(&self, dir: &TreePath) -> io::Result<Vec<(Vec<u8>, Entry)>> {
         if !self.is(dir, Kind::Directory) {
             return Err(ErrorKind::NotFound.into());
         }
-        Ok(children(&self.names, &self.resolve(dir)).filter_map(|path| Some((path.name().to_vec(), self.stat(&path)?))).collect())
+        Ok(children(&self.names, &self.resolve(dir))
+            .filter_map(|path| Some((path.name().to_vec(), self.stat(&path)?)))
+            .collect())
     }
 
     pub(super) fn files(&self) -> impl Iterator<Item = (TreePath, Vec<u8>)> {
-        let files = self.names.iter().filter(|&(_, &inode)| self.inodes[inode].kind != Kind::Directory);
+        let files = self
+            .names
+            .iter()
+            .filter(|&(_, &inode)| self.inodes[inode].kind != Kind::Directory);
         files.map(|(path, &inode)| (path.clone(), self.data(inode).to_vec()))
     }
 
@@ -107,7 +145,10 @@ impl Disk {
     fn check_destination(&mut self, path: &TreePath) -> io::Result<()> {
         let parent = path.parent().unwrap_or_default();
         self.escapes += u64::from(self.is(&parent, Kind::Symlink));
-        match (self.is(&parent, Kind::Directory), self.is(path, Kind::Directory)) {
+        match (
+            self.is(&parent, Kind::Directory),
+            self.is(path, Kind::Directory),
+        ) {
             (false, _) => Err(ErrorKind::NotFound.into()),
             (_, true) => Err(ErrorKind::AlreadyExists.into()),
             _ => Ok(()),
@@ -115,8 +156,20 @@ impl Disk {
     }
 
     fn create(&mut self, path: &TreePath, kind: Kind) -> usize {
-        let (number, attributes) = (self.inodes.len(), Attributes { mode: Some(0o755), owner: None });
-        self.inodes.push(Inode { kind, data: Vec::new(), synced_length: 0, mtime: self.clock, attributes });
+        let (number, attributes) = (
+            self.inodes.len(),
+            Attributes {
+                mode: Some(0o755),
+                owner: None,
+            },
+        );
+        self.inodes.push(Inode {
+            kind,
+            data: Vec::new(),
+            synced_length: 0,
+            mtime: self.clock,
+            attributes,
+        });
         self.bind(vec![(path.clone(), Some(number))]);
         number
     }
@@ -129,10 +182,23 @@ impl Disk {
         (inode.mtime, inode.synced_length) = (self.clock, inode.synced_length.min(offset));
     }
 
-    pub(super) fn write(&mut self, path: &TreePath, upload: &Upload, data: &[u8]) -> io::Result<Entry> {
+    pub(super) fn write(
+        &mut self,
+        path: &TreePath,
+        upload: &Upload,
+        data: &[u8],
+    ) -> io::Result<Entry> {
         self.check_destination(path)?;
-        let inode = if upload.offset == 0 { self.create(path, upload.kind) } else { self.inode(path)? };
-        self.store(inode, usize::try_from(upload.offset).map_err(io::Error::other)?, data);
+        let inode = if upload.offset == 0 {
+            self.create(path, upload.kind)
+        } else {
+            self.inode(path)?
+        };
+        self.store(
+            inode,
+            usize::try_from(upload.offset).map_err(io::Error::other)?,
+            data,
+        );
         self.set_attributes(path, upload.attributes)?;
         Ok(self.stat(path).expect("just written"))
     }
@@ -140,16 +206,26 @@ impl Disk {
     pub(super) fn set_attributes(&mut self, path: &TreePath, new: Attributes) -> io::Result<()> {
         let inode = self.inode(path)?;
         let old = &mut self.inodes[inode].attributes;
-        *old = Attributes { mode: new.mode.or(old.mode), owner: new.owner.or(old.owner) };
+        *old = Attributes {
+            mode: new.mode.or(old.mode),
+            owner: new.owner.or(old.owner),
+        };
         Ok(())
     }
 
-    pub(super) fn rename(&mut self, from: &TreePath, to: &TreePath, mode: Rename) -> io::Result<()> {
+    pub(super) fn rename(
+        &mut self,
+        from: &TreePath,
+        to: &TreePath,
+        mode: Rename,
+    ) -> io::Result<()> {
         let moved = self.inode(from)?;
         self.check_destination(to)?;
         let left_behind = match mode {
             _ if self.is(from, Kind::Directory) => return Err(ErrorKind::IsADirectory.into()),
-            Rename::NoReplace if self.inode(to).is_ok() => return Err(ErrorKind::AlreadyExists.into()),
+            Rename::NoReplace if self.inode(to).is_ok() => {
+                return Err(ErrorKind::AlreadyExists.into());
+            }
             Rename::Exchange => Some(self.inode(to)?),
             _ => None,
         };
@@ -173,7 +249,11 @@ impl Disk {
         if let Ok(inode) = self.inode(path) {
             self.inodes[inode].synced_length = self.data(inode).len();
         }
-        if let Some(last) = self.undo.iter().rposition(|step| step.iter().any(|(name, _)| name == path)) {
+        if let Some(last) = self
+            .undo
+            .iter()
+            .rposition(|step| step.iter().any(|(name, _)| name == path))
+        {
             self.undo.drain(..=last);
         }
     }
@@ -194,7 +274,9 @@ impl Disk {
     pub(super) fn take_subtree(&mut self, path: &TreePath) -> Vec<(TreePath, usize)> {
         self.undo.clear();
         let path = self.resolve(path);
-        self.names.extract_if(path.clone()..path.subtree_end(), |_, _| true).collect()
+        self.names
+            .extract_if(path.clone()..path.subtree_end(), |_, _| true)
+            .collect()
     }
 
     fn make_room(&mut self, path: &TreePath) {
@@ -223,7 +305,8 @@ impl Disk {
         }
         for (path, inode) in moved {
             let path = [to.as_bytes(), &path.as_bytes()[from.as_bytes().len()..]].concat();
-            self.names.insert(TreePath::new(path).expect("parts of valid paths"), inode);
+            self.names
+                .insert(TreePath::new(path).expect("parts of valid paths"), inode);
         }
     }
 }

@@ -1,0 +1,96 @@
+//! The stored formats and their recovery.
+
+use std::{fs, io::ErrorKind};
+
+use super::path;
+use crate::{
+    Attributes, Base, FileJournal, Identity, Kind, Side, Version,
+    base::{Change, Content, Intent, Observed, Record},
+    journal::State,
+};
+
+fn changes() -> [Change; 3] {
+    let content = Content {
+        kind: Kind::Symlink,
+        size: 5,
+        hash: [8; 32],
+    };
+    let left = Observed {
+        version: Some(Version([9; 16])),
+        attributes: Attributes {
+            mode: Some(0o644),
+            owner: Some((3, 4)),
+        },
+    };
+    [
+        Change::Identity(Side::Right, Identity([7; 16])),
+        Change::Record(
+            path("a/b"),
+            Some(Record {
+                content,
+                sides: [left, Observed::default()],
+            }),
+        ),
+        Change::Intent(
+            path("c"),
+            Intent {
+                side: Side::Left,
+                content: None,
+            },
+        ),
+    ]
+}
+
+#[test]
+fn golden_bytes() {
+    let payload = include_bytes!("../../testdata/changes-v1");
+    let bytes = [
+        &b"PFSMBASE\x01\x6e\0\0\0\0\0\0\0"[..],
+        payload,
+        blake3::hash(payload).as_bytes(),
+    ]
+    .concat();
+    let mut base = Base::default();
+    changes().into_iter().for_each(|change| base.apply(change));
+    assert_eq!(base.encode(), bytes);
+    assert_eq!(Base::decode(&bytes).unwrap(), base);
+    for at in 0..bytes.len() {
+        let mut damaged = bytes.clone();
+        damaged[at] ^= 0x80;
+        assert!(Base::decode(&damaged).is_err(), "byte {at}");
+    }
+    assert_eq!(
+        Identity::parse(b"polyfs-mirror 1 07070707070707070707070707070707\n"),
+        Some(Identity([7; 16]))
+    );
+}
+
+#[test]
+fn a_torn_journal_opens_at_its_last_commit() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("state");
+    let (journal, base) = FileJournal::open(&file).unwrap();
+    assert_eq!(
+        FileJournal::open(&file).unwrap_err().kind(),
+        ErrorKind::ResourceBusy
+    );
+    let mut state = State::new(base, Box::new(journal));
+    let commits = changes().map(|change| {
+        state.commit(vec![change]).unwrap();
+        (fs::read(&file).unwrap().len(), state.base().clone())
+    });
+    let mut bytes = fs::read(&file).unwrap();
+    for length in commits[0].0..=bytes.len() {
+        fs::write(&file, &bytes[..length]).unwrap();
+        assert_eq!(
+            FileJournal::load(&file).unwrap(),
+            commits.iter().rfind(|(end, _)| *end <= length).unwrap().1
+        );
+    }
+    bytes[commits[1].0 - 1] ^= 1;
+    fs::write(&file, &bytes).unwrap();
+    assert_eq!(
+        FileJournal::load(&file).unwrap_err().kind(),
+        ErrorKind::InvalidData
+    );
+}

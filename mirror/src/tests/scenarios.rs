@@ -1,0 +1,379 @@
+//! Single rules and races, on in-memory trees.
+
+use std::{
+    io::ErrorKind,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use super::{Pair, path};
+use crate::{
+    Attributes, CONTROL_DIR, Error, Hint, Observer, Remote, Scope, Side, conformance,
+    memory::{Memory, Traits},
+    pass::unix_time,
+    plan::conflict_name,
+    trash,
+    tree::Tree,
+};
+
+/// A synchronised pair with the files `d/0`, `d/1` and so on.
+fn synced(two_way: bool, files: usize) -> Pair {
+    let pair = Pair::new(two_way, Traits::default());
+    (0..files).for_each(|n| pair.left.put(&format!("d/{n}"), format!("v{n}").as_bytes()));
+    pair.sync();
+    pair
+}
+
+fn contents(tree: &Memory) -> Vec<String> {
+    tree.files()
+        .into_values()
+        .map(|bytes| String::from_utf8(bytes).unwrap())
+        .collect()
+}
+
+fn hint(text: &str) -> [Hint; 1] {
+    [Hint {
+        path: path(text),
+        recursive: false,
+    }]
+}
+
+/// Counts the calls whose name starts with `name`, and disconnects the tree at call number `limit`.
+fn count_calls(tree: &Memory, name: &'static str, limit: usize) -> Arc<AtomicUsize> {
+    let count = Arc::new(AtomicUsize::new(0));
+    let shared = count.clone();
+    tree.set_hook(move |call, _| {
+        shared.fetch_add(call.starts_with(name).into(), Relaxed);
+        if shared.load(Relaxed) < limit {
+            Ok(())
+        } else {
+            Err(ErrorKind::NotConnected.into())
+        }
+    });
+    count
+}
+
+#[test]
+fn memory_conforms() {
+    for atomic in [false, true] {
+        conformance::check(&Memory::with_traits(Traits {
+            atomic,
+            ..Traits::default()
+        }));
+    }
+}
+
+#[test]
+fn the_left_keeps_the_name_in_a_conflict() {
+    let pair = synced(true, 0);
+    pair.left.put("a.txt", b"left");
+    pair.right.put("a.txt", b"right");
+    let copy = format!(
+        "a.conflict-test-{}.txt",
+        &blake3::hash(b"right").to_hex()[..8]
+    );
+    assert_eq!(pair.sync().conflicts, [path(&copy)]);
+    assert_eq!(contents(&pair.left), ["right", "left"]);
+    assert_eq!(pair.left.files(), pair.right.files());
+}
+
+#[test]
+fn a_conflict_name_fits_and_stays_utf8() {
+    let name = conflict_name(
+        format!("{}.txt", "é".repeat(125)).as_bytes(),
+        "m",
+        &[0; 32],
+        1,
+    );
+    assert!(
+        name.len() <= 255
+            && str::from_utf8(&name)
+                .unwrap()
+                .ends_with("é.conflict-m-00000000-1.txt")
+    );
+}
+
+#[test]
+fn an_edit_beats_the_removal_of_its_directory() {
+    let pair = synced(true, 2);
+    pair.left.delete("d");
+    pair.right.put("d/1", b"edit");
+    pair.sync();
+    assert_eq!([contents(&pair.left), contents(&pair.right)], [["edit"]; 2]);
+}
+
+#[test]
+fn a_mode_change_and_an_edit_both_travel() {
+    let pair = synced(true, 1);
+    pair.left.put("d/0", b"edit");
+    pair.right
+        .set_attributes(
+            &path("d/0"),
+            Attributes {
+                mode: Some(0o4700),
+                owner: None,
+            },
+        )
+        .unwrap();
+    pair.sync();
+    assert_eq!(
+        pair.left
+            .stat(&path("d/0"))
+            .unwrap()
+            .unwrap()
+            .attributes
+            .mode,
+        Some(0o700)
+    );
+    assert_eq!(contents(&pair.right), ["edit"]);
+    assert_eq!(pair.sync().changes(), 0);
+}
+
+#[test]
+fn a_write_at_any_moment_of_a_replacement_or_removal_survives() {
+    for (moment, variant) in (0..70).flat_map(|moment| (0..3).map(move |variant| (moment, variant)))
+    {
+        let pair = Pair::new(
+            true,
+            Traits {
+                lacks_exchange: variant == 1,
+                ..Traits::default()
+            },
+        );
+        pair.left.put("f", b"old");
+        pair.sync();
+        if variant == 2 {
+            pair.left.delete("f")
+        } else {
+            pair.left.put("f", b"new")
+        }
+        let (calls, user) = (AtomicUsize::new(0), Arc::downgrade(&pair.right));
+        pair.right.set_hook(move |_, _| {
+            if calls.fetch_add(1, Relaxed) == moment {
+                user.upgrade().unwrap().put("f", b"own");
+            }
+            Ok(())
+        });
+        (0..10).for_each(|_| drop(pair.sync()));
+        assert!(
+            contents(&pair.left).contains(&"own".to_owned()),
+            "a version was lost at call {moment} of variant {variant}"
+        );
+    }
+}
+
+#[test]
+fn a_write_through_an_open_descriptor_becomes_a_conflict_copy() {
+    let pair = synced(true, 1);
+    let mut engine = pair.start();
+    pair.left.put("d/0", b"new");
+    engine.round(Scope::Full, &()).unwrap();
+    pair.right.put(
+        &pair.right.trash().keys().next().unwrap().to_string(),
+        b"late",
+    );
+    assert!(engine.is_due());
+    engine.round(Scope::Hinted(&[]), &()).unwrap();
+    assert_eq!(contents(&pair.left), ["new", "late"]);
+}
+
+#[test]
+fn an_unmounted_target_deletes_nothing() {
+    let pair = synced(true, 3);
+    pair.right.delete("d");
+    pair.right.delete(CONTROL_DIR);
+    let result = pair.start().round(Scope::Full, &());
+    assert_eq!(pair.left.files().len(), 3, "files were deleted");
+    assert!(matches!(result, Err(Error::Identity(Side::Right))));
+    assert_eq!(pair.right.list(&path("")).unwrap(), []);
+}
+
+#[test]
+fn an_unlistable_directory_deletes_nothing() {
+    let pair = Pair::new(
+        true,
+        Traits {
+            folds_case: true,
+            ..Traits::default()
+        },
+    );
+    pair.left.put("d/f", b"kept");
+    pair.sync();
+    pair.right.set_hook(|call, dir| {
+        if (call, dir) == ("list", &path("d")) {
+            Err(ErrorKind::PermissionDenied.into())
+        } else {
+            Ok(())
+        }
+    });
+    let report = pair.sync();
+    assert_eq!(contents(&pair.left), ["kept"], "files were deleted");
+    assert_eq!(report.failed[0].path, path("d"));
+}
+
+#[test]
+fn a_mass_delete_waits_for_permission() {
+    let mut pair = synced(true, 30);
+    pair.options.retry_delay = Duration::from_secs(60);
+    (0..25).for_each(|n| pair.right.delete(&format!("d/{n}")));
+    let mut engine = pair.start();
+    assert_eq!(
+        engine.round(Scope::Full, &()).unwrap().held_deletes,
+        25,
+        "files were deleted"
+    );
+    assert_eq!(
+        engine
+            .round(Scope::Hinted(&hint("d/3")), &())
+            .unwrap()
+            .held_deletes,
+        25
+    );
+    assert_eq!(pair.left.files().len(), 30);
+    pair.options.allow_mass_delete = true;
+    assert_eq!(pair.sync().removed, [25, 0]);
+    assert_eq!(pair.left.trash().len(), 25);
+}
+
+#[test]
+fn a_renamed_directory_is_no_mass_delete_and_no_transfer() {
+    let pair = synced(false, 30);
+    pair.left.move_to("d", "e");
+    let report = pair.sync();
+    assert_eq!((report.held_deletes, report.bytes), (0, 0));
+    assert_eq!(pair.left.files(), pair.right.files());
+}
+
+#[test]
+fn a_dry_run_predicts_and_writes_nothing() {
+    let mut pair = Pair::new(true, Traits::default());
+    pair.left.put("d/f", b"new");
+    pair.options.dry_run = true;
+    let predicted = pair.sync();
+    assert_eq!(pair.right.list(&path("")).unwrap(), []);
+    assert_eq!(*pair.start().base(), crate::Base::default());
+    pair.options.dry_run = false;
+    assert_eq!(pair.sync(), predicted);
+}
+
+#[test]
+fn a_hinted_round_costs_the_same_in_any_tree() {
+    let [small, large] = [1, 1000].map(|files| {
+        let pair = synced(true, files);
+        let mut engine = pair.start();
+        engine.round(Scope::Full, &()).unwrap();
+        pair.left.put("d/0", b"saved");
+        let lists = count_calls(&pair.left, "list", usize::MAX);
+        let calls = count_calls(&pair.right, "", usize::MAX);
+        assert_eq!(
+            engine
+                .round(Scope::Hinted(&hint("d/0")), &())
+                .unwrap()
+                .copied,
+            [0, 1]
+        );
+        assert_eq!(lists.load(Relaxed), 0);
+        calls.load(Relaxed)
+    });
+    assert_eq!(small, large);
+}
+
+#[test]
+fn a_batch_shares_its_syncs() {
+    let pair = synced(false, 0);
+    (0..100).for_each(|n| pair.left.put(&format!("{n}/f"), b"x"));
+    let syncs = count_calls(&pair.right, "sync", usize::MAX);
+    assert_eq!((pair.sync().copied, syncs.load(Relaxed)), ([0, 100], 2));
+}
+
+#[test]
+fn a_large_file_resumes_unless_it_has_changed() {
+    for (changed, resumed) in [(false, 48), (true, 0)] {
+        let pair = synced(false, 0);
+        pair.left.put("f", &Vec::from_iter(0..100));
+        count_calls(&pair.right, "sync", 4);
+        assert!(pair.start().round(Scope::Full, &()).is_err());
+        pair.right.set_hook(|_, _| Ok(()));
+        pair.right.lose_power(0);
+        if changed {
+            pair.left.put("f", &[7; 100]);
+        }
+        let report = pair.sync();
+        assert_eq!(pair.left.files(), pair.right.files(), "a file is not whole");
+        assert_eq!(
+            (report.resumed_bytes, report.bytes),
+            (resumed, 100 - resumed)
+        );
+        assert_eq!(pair.right.list(&path(CONTROL_DIR)).unwrap().len(), 1);
+    }
+}
+
+#[test]
+fn case_collisions_are_reported_and_case_renames_carried() {
+    let pair = Pair::new(
+        true,
+        Traits {
+            folds_case: true,
+            ..Traits::default()
+        },
+    );
+    for name in ["A", "a", "D/x", "d/y", "dot."] {
+        pair.left.put(name, name.as_bytes());
+    }
+    for _ in 0..2 {
+        let report = pair.sync();
+        assert!(report.is_complete());
+        assert_eq!(
+            Vec::from_iter(report.skipped.into_iter().map(|problem| problem.path)),
+            ["a", "d", "dot."].map(path)
+        );
+        assert_eq!(contents(&pair.right), ["A", "D/x"]);
+        assert_eq!(pair.left.files().len(), 5);
+    }
+    pair.left.move_to("D/x", "D/X");
+    pair.sync();
+    assert_eq!(
+        Vec::from_iter(pair.right.files().into_keys()),
+        ["A", "D/X"].map(path)
+    );
+}
+
+#[test]
+fn the_trash_expires_except_for_the_targets_own_files() {
+    let pair = synced(false, 2);
+    pair.left.delete("d/0");
+    pair.right.put("d/1", b"own");
+    assert_eq!(pair.sync().preserved.len(), 1);
+    let (tree, life) = (
+        Tree::new(pair.right.clone(), "test"),
+        pair.options.trash_life,
+    );
+    trash::expire(&tree, unix_time() + life / 2, life, &|| true).unwrap();
+    assert_eq!(pair.right.trash().len(), 2);
+    trash::expire(&tree, unix_time() + life, life, &|| true).unwrap();
+    assert_eq!(Vec::from_iter(pair.right.trash().into_values()), [b"own"]);
+}
+
+#[test]
+fn a_cancelled_round_stops_at_once_and_the_next_continues() {
+    struct AfterOneFile<'a>(&'a Memory);
+    impl Observer for AfterOneFile<'_> {
+        fn cancelled(&self) -> bool {
+            !self.0.files().is_empty()
+        }
+    }
+    let pair = synced(false, 0);
+    (0..5).for_each(|n| pair.left.put(&n.to_string(), b"x"));
+    let mut engine = pair.start();
+    assert!(matches!(
+        engine.round(Scope::Full, &AfterOneFile(&pair.right)),
+        Err(Error::Cancelled)
+    ));
+    assert_eq!(
+        engine.round(Scope::Hinted(&[]), &()).unwrap().copied,
+        [0, 4]
+    );
+}
