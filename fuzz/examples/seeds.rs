@@ -25,6 +25,8 @@ const CALLS: usize = 48;
 fn main() -> std::io::Result<()> {
     let manifest = include_bytes!("../../briefcase/testdata/manifest.json");
     write("briefcase", "manifest", manifest)?;
+    let changes = include_bytes!("../../mirror/testdata/changes-v1");
+    write("mirror", "changes", changes)?;
     write_values()?;
     write_frames()?;
     write_log()?;

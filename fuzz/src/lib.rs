@@ -9,6 +9,7 @@
 mod config;
 mod frames;
 mod log;
+mod mirror;
 mod records;
 mod region;
 mod requests;
@@ -33,6 +34,10 @@ pub const TARGETS: &[Target] = &[
     Target {
         name: "briefcase",
         run: polyfs_briefcase::exercise_decoders,
+    },
+    Target {
+        name: "mirror",
+        run: mirror::run,
     },
     Target {
         name: "values",
