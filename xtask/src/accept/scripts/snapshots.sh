@@ -7,7 +7,7 @@ export POLYFS_WAYPOINT=$2 POLYFS_SECRET_FILE=$3 LC_ALL=C
 
 polyfs() { "$binary" "$@"; }
 attach() { mkdir -p "$1" && polyfs mount "$@" --daemon --log-file "$PWD/mount.log"; }
-with_token() { (polyfs token create "$1" >token && unset POLYFS_SECRET_FILE && attach "${@:2}" --token-file token); }
+with_token() { (polyfs token create "$1" >volume.token && unset POLYFS_SECRET_FILE && attach "${@:2}" --token-file volume.token); }
 # Runs a command, which must exit with code $1 and print the text $2.
 gives() {
     local code=0
@@ -18,7 +18,7 @@ gives() {
     fi
 }
 attributes() { find "$1" -mindepth 1 -printf '%P %y %m %U %n %T@ %l\n' | sort; }
-is_original() { diff -r expected "$1" && attributes "$1" | diff attributes -; }
+is_original() { diff -r expected "$1" && attributes "$1" | diff original.txt -; }
 edit() {
     echo "$2" | dd of="$1/big" bs=1 seek=1048574 conv=notrunc status=none
     echo "$2" | tee -a "$1/dir/small" >>"$1/big"
@@ -40,7 +40,7 @@ head -c 50000 /dev/urandom >expected/gone
 echo small >expected/dir/small
 ln expected/dir/small expected/hard
 ln -s dir/small expected/soft
-attributes expected >attributes
+attributes expected >original.txt
 with_token db live
 cp -a expected/. live
 gives 0 '"name": "one"' polyfs snapshot create db one --json
