@@ -444,7 +444,9 @@ impl Remote for Directory {
     fn create_dir(&self, path: &TreePath, attributes: Attributes) -> io::Result<()> {
         if path.is_root() {
             fs::create_dir_all(&self.path).map_err(|error| self.root_error("create", &error))?;
-            return self.begin();
+            return self
+                .begin()
+                .and_then(|()| self.set_attributes(path, attributes));
         }
         let (dir, name) = self.root()?.locate(path)?;
         let mode = Mode::from_bits_truncate(attributes.mode.unwrap_or(0o777) | 0o700);

@@ -14,11 +14,12 @@ use crate::{
     Side, TreePath,
     apply::apply,
     base::Change,
-    guard, identity,
+    guard::Guard,
+    identity,
     journal::State,
     pass::{Outcome, Pass, unix_time, verify_identity},
     pending::{Pending, Reason, Selection},
-    plan::{self, Action, Item},
+    plan,
     poll::Poller,
     scan::Scanner,
     trash::{self, WatchList},
@@ -39,6 +40,7 @@ pub struct Engine {
     /// The scope of the current round. A failed round leaves it to the next.
     selection: Selection,
     pending: Pending,
+    guard: Guard,
     watched: WatchList,
     pollers: [Poller; 2],
     /// Whether an interrupted round may have left temporary files.
@@ -72,6 +74,7 @@ impl Engine {
             state: State::new(base, journal),
             selection: Selection::default(),
             pending: Pending::default(),
+            guard: Guard::default(),
             watched: WatchList::default(),
             pollers: Default::default(),
             has_leftovers: true,
@@ -131,6 +134,7 @@ impl Engine {
         self.pending
             .due(Instant::now())
             .for_each(|path| self.selection.add(path, true));
+        self.guard.start_round(&self.pending);
         let outcome = Mutex::default();
         let result = self.run_passes(observer, &outcome);
         let report = self.carry_over(outcome.into_inner());
@@ -189,9 +193,20 @@ impl Engine {
                 ))
             }
             None if self.options.dry_run => Ok(false),
-            None => remote
-                .create_dir(&root, Attributes::default())
-                .map(|()| true),
+            None => {
+                // The copy of a private tree must be private too.
+                let source = if side == Side::Right {
+                    self.trees[Side::Left].remote.stat(&root)?
+                } else {
+                    None
+                };
+                remote
+                    .create_dir(
+                        &root,
+                        source.map_or_else(Attributes::default, |entry| entry.attributes),
+                    )
+                    .map(|()| true)
+            }
         }
     }
 
@@ -232,7 +247,7 @@ impl Engine {
             .scan(present)?;
             let mut actions = plan::plan(&items, self.options.two_way);
             if !self.options.allow_mass_delete {
-                withhold(
+                self.guard.withhold(
                     &mut self.pending,
                     self.state.base(),
                     &items,
@@ -318,41 +333,6 @@ impl Engine {
                 } else {
                     10 * EXPIRY_BUDGET
                 };
-        }
-    }
-}
-
-/// Moves mass deletions from the plan to `pending`. They count against later plans, so they cannot pass in portions.
-fn withhold(
-    pending: &mut Pending,
-    base: &Base,
-    items: &[Item],
-    actions: &mut [Action],
-    delay: Duration,
-) {
-    for item in items {
-        if pending.is_held(&item.path) {
-            pending.remove(&item.path);
-        }
-    }
-    let now = Instant::now();
-    for side in Side::BOTH {
-        let held = pending.count(|reason| reason == Reason::HeldFile(side));
-        if !guard::is_mass_delete(base, items, actions, side, held) {
-            continue;
-        }
-        for (item, action) in items
-            .iter()
-            .zip(&mut *actions)
-            .filter(|(_, action)| **action == Action::Remove(side))
-        {
-            *action = Action::None;
-            let reason = if item.is_dir(side) {
-                Reason::HeldDir
-            } else {
-                Reason::HeldFile(side)
-            };
-            pending.add(item.path.clone(), reason, now, delay);
         }
     }
 }

@@ -1,26 +1,87 @@
 //! The mass-delete guard.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::{Duration, Instant},
+};
 
 use crate::{
     Base, Side,
+    pending::{Pending, Reason},
     plan::{Action, Item},
     planted,
 };
 
 /// Fewer deletions always pass.
 const MIN_DELETES: usize = 20;
+/// A continuous mirror sees one `rm -rf` as many rounds, so deletions add up over this time.
+const WINDOW: Duration = Duration::from_secs(600);
 
-/// Whether the plan, with the `held` deletions outside it, removes more than half of the files from `side`.
+#[derive(Default)]
+pub(crate) struct Guard {
+    /// The number of files before recent passes, in descending order.
+    sizes: VecDeque<(Instant, usize)>,
+}
+
+impl Guard {
+    /// Moves mass deletions from the plan to `pending`.
+    pub(crate) fn withhold(
+        &mut self,
+        pending: &mut Pending,
+        base: &Base,
+        items: &[Item],
+        actions: &mut [Action],
+        delay: Duration,
+    ) {
+        for item in items {
+            if pending.is_held(&item.path) {
+                pending.remove(&item.path);
+            }
+        }
+        let now = Instant::now();
+        self.sizes.retain(|&(_, files)| files > base.files());
+        self.sizes.push_back((now, base.files()));
+        let peak = self.sizes[0].1;
+        for side in Side::BOTH {
+            let held = pending.count(|reason| reason == Reason::HeldFile(side));
+            if !is_mass_delete(base, items, actions, side, held + peak - base.files(), peak) {
+                continue;
+            }
+            for (item, action) in items
+                .iter()
+                .zip(&mut *actions)
+                .filter(|(_, action)| **action == Action::Remove(side))
+            {
+                *action = Action::None;
+                let reason = if item.is_dir(side) {
+                    Reason::HeldDir
+                } else {
+                    Reason::HeldFile(side)
+                };
+                pending.add(item.path.clone(), reason, now, delay);
+            }
+        }
+    }
+
+    /// Forgets old deletions, unless that would release withheld ones.
+    pub(crate) fn start_round(&mut self, pending: &Pending) {
+        if pending.count(|reason| matches!(reason, Reason::HeldFile(_))) == 0 {
+            self.sizes.retain(|(time, _)| time.elapsed() < WINDOW);
+        }
+    }
+}
+
+/// Whether the plan, with the `earlier` deletions, removes more than half of `total` files from `side`.
 /// Files that were only renamed do not count.
-pub(crate) fn is_mass_delete(
+fn is_mass_delete(
     base: &Base,
     items: &[Item],
     actions: &[Action],
     side: Side,
-    held: usize,
+    earlier: usize,
+    total: usize,
 ) -> bool {
-    let is_mass = |count: usize| count + held >= MIN_DELETES && count + held > base.files() / 2;
+    let is_mass = |count: usize| count + earlier >= MIN_DELETES && count + earlier > total / 2;
     let planned = |wanted| {
         items
             .iter()

@@ -50,9 +50,19 @@ impl Installer<'_> {
 
     pub(crate) fn transfer(&self, to: Side) -> Transfer<'_> {
         let source = self.entry(to.other());
-        let attributes = self
+        let mut attributes = self
             .item
             .copy_attributes(source, to, self.pass.options.two_way);
+        if to == Side::Left && attributes.owner.is_none() {
+            // Otherwise a mirror that runs as root would create files that the directory's user cannot edit.
+            let remote = &self.pass.trees[to].remote;
+            let dir = self
+                .item
+                .path
+                .ancestors()
+                .find_map(|dir| remote.stat(&dir).ok()?);
+            attributes.owner = dir.and_then(|dir| dir.attributes.owner);
+        }
         Transfer {
             pass: self.pass,
             to,

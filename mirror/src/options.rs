@@ -51,7 +51,7 @@ pub struct Options {
     pub two_way: bool,
     /// Reports what a round would do, and writes neither to the trees nor to the journal.
     pub dry_run: bool,
-    /// Permits a round to delete more than half of the files, if that is 20 or more.
+    /// Permits deleting more than half of the files within ten minutes, if that is 20 or more.
     pub allow_mass_delete: bool,
     /// How long deleted files stay in the trash.
     pub trash_life: Duration,

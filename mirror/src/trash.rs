@@ -42,15 +42,21 @@ pub(crate) fn reserve(
         Category::Replaced => "replaced",
         Category::Preserved => "preserved",
     };
-    let dir = tree.trash_dir.join(format!(
-        "{label}-{}.{:09}",
-        pass.started.as_secs(),
-        pass.started.subsec_nanos()
-    ))?;
-    let place = path
-        .components()
-        .try_fold(dir, |dir, name| dir.join(name))?;
-    tree.prepare_parents(&place)?;
+    let prepare = |seconds: u64, nanoseconds: u32| {
+        let dir = tree
+            .trash_dir
+            .join(format!("{label}-{seconds}.{nanoseconds:09}"))?;
+        let place = path
+            .components()
+            .try_fold(dir, |dir, name| dir.join(name))?;
+        tree.prepare_parents(&place).map(|()| place)
+    };
+    // The deletions of ten minutes share a directory while their names allow it, so a tree can be copied back whole.
+    let seconds = pass.started.as_secs();
+    let place = match (category == Category::Deleted).then(|| prepare(seconds - seconds % 600, 0)) {
+        Some(Ok(shared)) if tree.remote.stat(&shared)?.is_none() => shared,
+        _ => prepare(seconds, pass.started.subsec_nanos())?,
+    };
     tree.mark_unsynced(&place);
     Ok(place)
 }

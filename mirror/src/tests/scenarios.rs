@@ -377,3 +377,36 @@ fn a_cancelled_round_stops_at_once_and_the_next_continues() {
         [0, 4]
     );
 }
+
+#[test]
+fn a_mass_delete_cannot_pass_in_portions() {
+    let pair = synced(false, 50);
+    let mut engine = pair.start();
+    for name in (0..50).map(|n| format!("d/{n}")) {
+        pair.left.delete(&name);
+        engine.round(Scope::Hinted(&hint(&name)), &()).unwrap();
+    }
+    assert_eq!(
+        (pair.right.files().len(), pair.right.trash().len()),
+        (25, 25)
+    );
+}
+
+#[test]
+fn a_file_without_an_owner_gets_that_of_its_directory() {
+    let (pair, owner) = (synced(true, 1), Some((5, 6)));
+    pair.left
+        .set_attributes(&path("d"), Attributes { mode: None, owner })
+        .unwrap();
+    pair.right.put("d/new/f", b"x");
+    pair.sync();
+    assert_eq!(
+        pair.left
+            .stat(&path("d/new/f"))
+            .unwrap()
+            .unwrap()
+            .attributes
+            .owner,
+        owner
+    );
+}
