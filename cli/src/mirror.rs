@@ -211,6 +211,22 @@ fn check_paths(
             options.volume
         )));
     }
+    let mounts = procfs::process::Process::myself()
+        .and_then(|it| it.mountinfo())
+        .into_iter()
+        .flatten();
+    for point in mounts.map(|it| it.mount_point) {
+        if (options.two_way || options.restore)
+            && directory.as_ref().is_some_and(|it| point.starts_with(it))
+            && connection.is_mounted_around(&point)
+        {
+            return Err(usage(format!(
+                "{target} contains volume {} itself, at {}; choose another target",
+                options.volume,
+                point.display()
+            )));
+        }
+    }
     let state = apart::real(state);
     if connection.is_mounted_around(&state)
         || directory.is_some_and(|it| options.two_way && state.starts_with(it))

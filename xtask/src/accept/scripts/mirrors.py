@@ -344,6 +344,7 @@ def guards() -> None:
     run("mirror default ftp://127.0.0.1/x", 1, "refused")
     run(f"mirror default {volume.root}/copy", 2, "inside volume")
     run(f"{words} --two-way --state-dir copy/state", 2, "--state-dir")
+    run("mirror default mnt --two-way", 2, "contains volume")
     run("mirror new copy --restore", 1, "empty")
     assert status()["state"] is None and not os.listdir("copy")
     passed("wrong usage changes nothing")
