@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use polyfs_core::client::ClientConfig;
 use polyfs_core::place::Ino;
+use polyfs_core::snapshot::SnapshotError;
 use polyfs_core::volume::VolumeError;
 use polyfs_node::client::{self, ClientHandle};
 use polyfs_node::find::FindError;
@@ -64,7 +65,10 @@ async fn client_config(options: &Mount, access: &Reached) -> anyhow::Result<Clie
         match found.await {
             Ok(found) => volume = found.volume,
             // Opening the session waits for the master.
-            Err(CloneError::Volume(VolumeError::Unavailable)) => {}
+            Err(
+                CloneError::Volume(VolumeError::Unavailable)
+                | CloneError::Snapshot(SnapshotError::Unavailable),
+            ) => {}
             Err(error) => return Err(error.into()),
         }
     }

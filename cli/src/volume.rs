@@ -228,6 +228,7 @@ fn code(error: &anyhow::Error) -> &'static str {
     match (error.downcast_ref(), error.downcast_ref()) {
         (Some(CloneError::Snapshot(error)), _) | (_, Some(error)) => snapshot_code(error),
         (Some(CloneError::Volume(error)), _) => volume_code(Some(error)),
+        (Some(CloneError::Mounted(..)), _) => "mounted",
         (Some(CloneError::Exists(_)), _) => "exists",
         (Some(CloneError::Stalled(_)) | None, None) => volume_code(error.downcast_ref()),
     }

@@ -33,8 +33,13 @@ pub enum CloneError {
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
     /// The clone's name is in use.
-    #[error("volume {0} already exists; choose another name for the clone")]
+    #[error(
+        "volume {0} already exists; unless an interrupted run of this command created it, choose another name"
+    )]
     Exists(String),
+    /// A restore found sessions on these hosts.
+    #[error("volume {0} or one of its snapshots is mounted on {hosts}; unmount it there first (a crashed mount expires after 10 s)", hosts = .1.join(", "))]
+    Mounted(String, Vec<String>),
     /// The copy has not advanced for a minute.
     #[error(
         "the copy to volume {0} is making no progress; `polyfs status` shows whether the cluster is full or unavailable. Run this command again to keep waiting, or cancel with `polyfs volume remove {0}`"
@@ -150,11 +155,7 @@ pub async fn restore<R: Runtime>(
     let old = admin::find(access, name).await?;
     let origin = history::find(access, &old, snapshot).await?.snapshot.id;
     if !old.mounts.is_empty() {
-        return Err(VolumeError::Mounted {
-            name: name.into(),
-            hosts: old.mounts,
-        }
-        .into());
+        return Err(CloneError::Mounted(name.into(), old.mounts));
     }
     let new = NewClone {
         name: format!("{name:.200}.restoring-{}-{}", origin.volume.0, origin.era.0),
@@ -234,6 +235,9 @@ async fn propose<R: Runtime>(
 ) -> Result<VolumeInfo, CloneError> {
     match admin::request(access, VolumeRequest::Clone(entry)).await? {
         VolumeReply::Changed(Err(VolumeError::Exists(name))) => Err(CloneError::Exists(name)),
+        VolumeReply::Changed(Err(VolumeError::Mounted { name, hosts })) => {
+            Err(CloneError::Mounted(name, hosts))
+        }
         VolumeReply::Changed(result) => Ok(result?),
         _ => Err(VolumeError::Unavailable.into()),
     }

@@ -34,6 +34,7 @@ pub(super) async fn execute(
                 | SnapshotError::Unresponsive(_)
                 | SnapshotError::InUse { .. },
             )
+            | CloneError::Mounted(..)
             | CloneError::Stalled(_) => is_retry = true,
             CloneError::Exists(_) | CloneError::Snapshot(SnapshotError::Exists(_)) if is_retry => {
                 return;
