@@ -13,6 +13,8 @@ use nix::sys::statvfs::fstatvfs;
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
 const LOCK: &str = "lock";
+/// What is written before the key.
+const FIRST_MANIFESTS: &[&str] = &["00000001", "00000001.ok", "00000002", "00000002.ok"];
 /// umount(8) returns before the mount has saved and unlocked, so the next command waits a little.
 const LOCK_ATTEMPTS: u32 = 60;
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
@@ -111,6 +113,9 @@ impl Folder {
                 "it is already a briefcase",
             ));
         }
+        if is_unfinished(path) {
+            return Ok(());
+        }
         let entries = match fs::read_dir(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
             entries => entries?,
@@ -130,15 +135,20 @@ impl Folder {
 
     pub(crate) fn init(path: &Path) -> io::Result<Self> {
         Self::check_unused(path)?;
-        fs::create_dir_all(path)?;
         for area in [Area::Manifests, Area::Packs] {
-            fs::create_dir(path.join(area.prefix()))?;
+            fs::create_dir_all(path.join(area.prefix()))?;
         }
         // The parent may be unreadable.
         if let Ok(parent) = File::open(path.join("..")) {
             sync_directory(&parent)?;
         }
-        Self::attach(path, true)
+        let folder = Self::attach(path, true)?;
+        // Another process may have finished while this one waited for the lock.
+        Self::check_unused(path)?;
+        for name in FIRST_MANIFESTS {
+            folder.remove(Area::Manifests, name)?;
+        }
+        Ok(folder)
     }
 
     /// Locks an existing briefcase. Fails with `ResourceBusy` if it is in use.
@@ -178,6 +188,20 @@ impl Folder {
     fn directory(&self, area: Area) -> &File {
         &self.directories[area as usize]
     }
+}
+
+/// Whether a directory without a key is the result of an interrupted creation.
+fn is_unfinished(path: &Path) -> bool {
+    let has_only = |area: Area, names: &[&str]| {
+        let is_listed = |entry: fs::DirEntry| {
+            names
+                .iter()
+                .any(|name| entry.file_name().eq_ignore_ascii_case(name))
+        };
+        fs::read_dir(path.join(area.prefix()))
+            .is_ok_and(|mut entries| entries.all(|entry| entry.is_ok_and(is_listed)))
+    };
+    has_only(Area::Manifests, FIRST_MANIFESTS) && has_only(Area::Packs, &[])
 }
 
 fn has_key(path: &Path) -> io::Result<bool> {
@@ -273,5 +297,22 @@ impl Medium for Folder {
             free_bytes: bytes(stat.blocks_available()),
             block_bytes,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_interrupted_creation_can_be_repeated_but_data_is_never_replaced() {
+        let scratch = tempfile::tempdir().unwrap();
+        for name in ["00000001", "00000001", "00000003"] {
+            Folder::init(scratch.path())
+                .unwrap()
+                .create(Area::Manifests, name, b"x")
+                .unwrap();
+        }
+        assert!(Folder::init(scratch.path()).is_err());
     }
 }

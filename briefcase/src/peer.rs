@@ -1,6 +1,6 @@
 //! The other side of a sync, and the ID that selects its base.
 
-use std::fs::{self, DirBuilder};
+use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
@@ -11,14 +11,22 @@ use polyfs_mirror::{CONTROL_DIR, Directory, Remote, identity};
 
 /// A tree that a briefcase syncs with.
 pub struct Peer {
-    /// Must differ between trees, also between a tree and its copy: against the original's base, a stale copy would
-    /// seem to have undone every later change. A new ID is always safe.
-    pub id: String,
-    /// The tree.
-    pub remote: Arc<dyn Remote>,
+    pub(crate) id: String,
+    pub(crate) remote: Arc<dyn Remote>,
+    _lock: Option<File>,
 }
 
 impl Peer {
+    /// `id` must differ between trees, also between a tree and its copy: against the original's base, a stale copy
+    /// would seem to have undone every later change. A new ID is always safe.
+    pub fn new(id: String, remote: Arc<dyn Remote>) -> Self {
+        Self {
+            id,
+            remote,
+            _lock: None,
+        }
+    }
+
     /// A directory. Except in a dry run, it and its identity file are created if they are missing.
     pub fn directory(path: &Path, dry_run: bool) -> io::Result<Self> {
         let remote = Arc::new(Directory::new(path));
@@ -32,7 +40,19 @@ impl Peer {
             Some(identity) => format!("directory {identity} {}", instance(path)?),
             None => String::new(),
         };
-        Ok(Self { id, remote })
+        // Copies of a briefcase share their temporary files. Where locks are unsupported, the sync goes ahead.
+        let lock = File::open(path.join(CONTROL_DIR).join("id")).ok();
+        if let Some(Err(TryLockError::WouldBlock)) = lock.as_ref().map(File::try_lock) {
+            return Err(io::Error::new(
+                io::ErrorKind::ResourceBusy,
+                "it is in use by another sync; wait until that ends",
+            ));
+        }
+        Ok(Self {
+            id,
+            remote,
+            _lock: lock,
+        })
     }
 }
 

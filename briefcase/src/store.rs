@@ -245,9 +245,9 @@ impl Briefcase {
     }
 
     /// Makes the next sync with a peer a first one, which deletes and overwrites nothing.
-    pub fn forget(&mut self, peer: &str) {
-        if self.bases.remove(peer).is_some() {
-            self.base_changes.push(Record::Forget(peer.to_owned()));
+    pub fn forget(&mut self, peer: &crate::Peer) {
+        if self.bases.remove(&peer.id).is_some() {
+            self.base_changes.push(Record::Forget(peer.id.clone()));
         }
     }
 

@@ -91,15 +91,15 @@ fn sync(options: &BriefcaseSync) -> anyhow::Result<ExitCode> {
                 .as_deref()
                 .expect("the parser requires --dir or --volume");
             connection = Connection::open(&options.cluster, volume, !dry_run)?;
-            let peer = Peer {
-                id: format!("volume {}", connection.identity()),
-                remote: connection.remote(),
-            };
+            let peer = Peer::new(
+                format!("volume {}", connection.identity()),
+                connection.remote(),
+            );
             (peer, connection.progress(labels, dry_run))
         }
     };
     if options.reset {
-        briefcase.forget(&peer.id);
+        briefcase.forget(&peer);
     }
     let settings = Options {
         dry_run,

@@ -89,10 +89,7 @@ impl Site {
     fn new(id: &str) -> Self {
         let tree = Arc::new(Memory::new());
         Self {
-            peer: Peer {
-                id: id.to_owned(),
-                remote: tree.clone(),
-            },
+            peer: Peer::new(id.to_owned(), tree.clone()),
             tree,
         }
     }
