@@ -101,7 +101,7 @@ impl Sink {
                 );
                 anyhow::ensure!(
                     self.cursor.is_none(),
-                    "{failure}; the next start repeats this event"
+                    "{failure}; the next start repeats this event. To ignore failures, write --exec 'CMD \"$1\" || true'"
                 );
                 output::notice(&failure);
             }

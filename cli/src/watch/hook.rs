@@ -10,15 +10,16 @@ use crate::output::{notice, usage};
 /// The word that stands for the path.
 const PLACEHOLDER: &str = "{}";
 /// A command with any of these needs a shell.
-const SHELL_SYNTAX: &str = "|&;<>()$`\\\"'*?[#~!\n";
+const SHELL_SYNTAX: &str = "|&;<>()$`\\*?[#!\n";
 /// So does one that starts with any of these.
-const SHELL_BUILTINS: [&str; 4] = [":", ".", "exec", "exit"];
+const SHELL_BUILTINS: [&str; 5] = [":", ".", "eval", "exec", "exit"];
 
 /// A program and its arguments, among them the placeholder.
 pub(super) struct Hook(Vec<String>);
 
 impl Hook {
     pub(super) fn parse(text: &str) -> anyhow::Result<Self> {
+        let with_path = format!(r#"{text} "$1""#);
         let mut words: Vec<&str> = text.split_ascii_whitespace().collect();
         let Some(program) = words.first().filter(|it| **it != PLACEHOLDER) else {
             return Err(usage("--exec needs a command"));
@@ -33,6 +34,13 @@ impl Hook {
                 );
             }
             words = vec!["/bin/sh", "-c", text, "polyfs-watch"];
+        } else if text.contains(['"', '\'', '~']) {
+            if text.contains(PLACEHOLDER) {
+                return Err(usage(
+                    r#"--exec cannot combine {} with quotes or ~; write "$1" for the path"#,
+                ));
+            }
+            words = vec!["/bin/sh", "-c", &with_path, "polyfs-watch"];
         }
         if !words.contains(&PLACEHOLDER) {
             words.push(PLACEHOLDER);
@@ -89,6 +97,7 @@ mod tests {
         };
         for text in [
             "printf %s",
+            "printf '%s'",
             "printf %s%.0s {} x",
             r#"printf %s "$1";"#,
             r#"printf %s "$POLYFS_PATH""#,

@@ -110,6 +110,11 @@ impl Index {
             // An inode without a name is reported when it gets one.
             replayed.has_unresolved |= paths.is_empty() && !names.is_empty();
             for path in paths {
+                if link.is_some() {
+                    for earlier in [EventKind::Modified, EventKind::Attributes] {
+                        reported.remove(&(ino, earlier, path.clone()));
+                    }
+                }
                 if link.is_some() || reported.insert((ino, kind, path.clone())) {
                     replayed.events.push(Event {
                         kind,
