@@ -65,6 +65,7 @@ pub struct Directory {
 #[derive(Clone, Debug)]
 struct Root {
     dir: Arc<File>,
+    device: u64,
     windows: bool,
     has_syncfs: bool,
 }
@@ -91,6 +92,7 @@ impl Directory {
         let magic = i128::from(statfs::fstatfs(&dir)?.filesystem_type().0) & 0xffff_ffff;
         let among = |magics: &[u32]| magics.iter().any(|&known| i128::from(known) == magic);
         Ok(Root {
+            device: dir.metadata()?.dev(),
             dir: Arc::new(dir),
             windows: among(&WINDOWS_FILESYSTEMS),
             has_syncfs: among(&SYNCFS_FILESYSTEMS),
@@ -124,14 +126,21 @@ impl Root {
     fn entry(&self, dir: &File, name: &[u8]) -> io::Result<Entry> {
         // The clock is read first: a version is settled only if its tick had ended before the lookup.
         let now = unix_time();
-        let status = stat::fstatat(dir, name, AtFlags::AT_SYMLINK_NOFOLLOW).map_err(name_error)?;
+        let status = match stat::fstatat(dir, name, AtFlags::AT_SYMLINK_NOFOLLOW) {
+            // A dead FUSE mount inside the tree.
+            Err(Errno::ENOTCONN) if statfs::fstatfs(&self.dir).is_ok() => {
+                return Ok(Entry::new(Kind::Special, 0, Version::default()));
+            }
+            result => result.map_err(name_error)?,
+        };
         Ok(self.describe(&status, i64::try_from(now.as_nanos()).unwrap_or(i64::MAX)))
     }
 
     fn describe(&self, status: &FileStat, now_ns: i64) -> Entry {
         let kind = match status.st_mode & libc::S_IFMT {
             libc::S_IFREG => Kind::File,
-            libc::S_IFDIR => Kind::Directory,
+            // The files of a nested mount would look deleted after an unmount.
+            libc::S_IFDIR if status.st_dev == self.device => Kind::Directory,
             libc::S_IFLNK => Kind::Symlink,
             _ => Kind::Special,
         };
@@ -444,6 +453,11 @@ impl Remote for Directory {
     fn create_dir(&self, path: &TreePath, attributes: Attributes) -> io::Result<()> {
         if path.is_root() {
             fs::create_dir_all(&self.path).map_err(|error| self.root_error("create", &error))?;
+            // Ancestors that existed before may be unreadable.
+            self.path
+                .ancestors()
+                .flat_map(File::open)
+                .for_each(|dir| drop(dir.sync_all()));
             return self
                 .begin()
                 .and_then(|()| self.set_attributes(path, attributes));

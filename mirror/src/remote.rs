@@ -16,7 +16,7 @@ pub enum Kind {
     Directory,
     /// A symbolic link. It is read and written like a file whose content is the target.
     Symlink,
-    /// A socket, FIFO or device. It is reported and left alone.
+    /// A socket, FIFO, device or mount point. It is reported and left alone.
     Special,
 }
 

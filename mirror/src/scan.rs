@@ -160,7 +160,7 @@ impl Scanner<'_> {
             if entry.kind == Kind::Special {
                 return Err(io::Error::new(
                     io::ErrorKind::Unsupported,
-                    "sockets, FIFOs and devices are not mirrored",
+                    "sockets, FIFOs, devices and mount points are not mirrored",
                 ));
             }
             pass.trees[side].remote.accepts(path, Kind::File)?;
