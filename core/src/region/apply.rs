@@ -275,17 +275,9 @@ fn operation(
         } => on_inode(state, *ino, |state| {
             content::change_with(state, here, *ino, *fence, change, Some(effects))
         }),
-        MetaOp::Batch(ops) => {
-            batch::apply(
-                state,
-                places,
-                ops,
-                &|state, op| match dir_lease::blocking_op(state, command.session, op)? {
-                    Some(lease) => Ok(Applied::Leased(lease.dir, lease.holder)),
-                    None => operation(state, places, command, op),
-                },
-            )
-        }
+        MetaOp::Batch(ops) => batch::apply(state, places, ops, &|state, op| {
+            batch_member(state, places, command, op)
+        }),
         MetaOp::NotOpen { inos } => {
             for ino in inos {
                 orphan::strike(state, *ino, command.session)?;
@@ -302,18 +294,32 @@ fn operation(
             content::take_over(state, *ino)?;
             done(MetaReply::Done)
         }
-        MetaOp::AdmitSession { session } => {
-            if session::is_over(state, *session)? {
-                return Ok(Applied::Answer(Answer::Refused(Refusal::SessionEnded)));
-            }
-            session::admit(state, *session)?;
-            done(MetaReply::Done)
-        }
+        MetaOp::AdmitSession { session } => admit(state, *session),
         MetaOp::EndSession { session, unheard } => {
             session::end(state, *session, *unheard)?;
             done(MetaReply::Done)
         }
     }
+}
+
+fn batch_member(
+    state: &mut dyn Kv,
+    places: Places,
+    command: &Command,
+    op: &MetaOp,
+) -> Result<Applied, KvError> {
+    match dir_lease::blocking_op(state, command.session, op)? {
+        Some(lease) => Ok(Applied::Leased(lease.dir, lease.holder)),
+        None => operation(state, places, command, op),
+    }
+}
+
+fn admit(state: &mut dyn Kv, session: SessionId) -> Result<Applied, KvError> {
+    if session::is_over(state, session)? {
+        return Ok(Applied::Answer(Answer::Refused(Refusal::SessionEnded)));
+    }
+    session::admit(state, session)?;
+    done(MetaReply::Done)
 }
 
 fn reserve(state: &mut dyn Kv, places: Places, buckets: &[Bucket]) -> Result<Applied, KvError> {
