@@ -494,13 +494,14 @@ impl Filesystem for Adapter {
 
     fn opendir(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
         let (ino, listings) = (self.numbers.ino(ino), Arc::clone(&self.dirs.listings));
+        let tid = request.pid();
         self.open_call(
             request,
             flags,
             false,
             Call::OpenDir { ino },
             move |outcome| match outcome {
-                Ok(Reply::Opened(opened)) => listings.open(ino, opened, reply),
+                Ok(Reply::Opened(opened)) => listings.open(ino, opened, tid, reply),
                 other => reply.error(failure(other)),
             },
         );

@@ -17,6 +17,7 @@ use crate::calls::ENTRIES_PER_READ;
 use crate::convert::Numbers;
 use crate::invalidator::Invalidator;
 use crate::notifier::Notifier;
+use crate::requests::Requests;
 use crate::signals;
 
 /// The lookups in a directory before its first batch of attributes is fetched.
@@ -34,26 +35,41 @@ pub(crate) struct CachedListings {
     pub(crate) table: Mutex<KernelListings>,
     prefetches: Mutex<BTreeMap<Ino, Prefetch>>,
     client: ClientHandle,
+    requests: Arc<Requests>,
     numbers: Numbers,
     invalidator: Invalidator,
 }
 
 impl CachedListings {
-    pub(crate) fn new(client: ClientHandle, numbers: Numbers, invalidator: Invalidator) -> Self {
+    pub(crate) fn new(
+        client: ClientHandle,
+        requests: Arc<Requests>,
+        numbers: Numbers,
+        invalidator: Invalidator,
+    ) -> Self {
         Self {
             table: Mutex::default(),
             prefetches: Mutex::default(),
             client,
+            requests,
             numbers,
             invalidator,
         }
     }
 
     /// Replies to OPENDIR. Not every kernel drops a directory's pages when `FOPEN_KEEP_CACHE` is absent.
-    pub(crate) fn open(self: Arc<Self>, dir: Ino, handle: Handle, reply: ReplyOpen) {
+    pub(crate) fn open(self: Arc<Self>, dir: Ino, handle: Handle, tid: u32, reply: ReplyOpen) {
         let cached = FopenFlags::FOPEN_CACHE_DIR | FopenFlags::FOPEN_KEEP_CACHE;
         let fh = FileHandle(handle.0);
         let opening = self.table.lock().open(dir, handle);
+        if opening != Opening::Uncached {
+            // `after` must be able to tell this caller's rewinddir(3) from a permission check.
+            if !signals::is_traceable(tid) {
+                self.table.lock().close(dir, handle);
+                return reply.opened(fh, FopenFlags::empty());
+            }
+            self.requests.add_listing(dir, handle);
+        }
         match opening {
             Opening::Uncached => reply.opened(fh, FopenFlags::empty()),
             Opening::Cached => {

@@ -111,6 +111,7 @@ impl Adapter {
                 names,
                 listings: Arc::new(CachedListings::new(
                     client.clone(),
+                    Arc::clone(&requests),
                     numbers,
                     invalidator.clone(),
                 )),

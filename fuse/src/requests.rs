@@ -145,6 +145,13 @@ impl Requests {
         }));
     }
 
+    /// See [`OpenFiles::add_listing`].
+    pub(crate) fn add_listing(&self, dir: Ino, handle: Handle) {
+        if let Some(files) = self.files.get() {
+            files.add_listing(dir, handle);
+        }
+    }
+
     /// See [`OpenFiles::admit_lock`].
     pub(crate) fn admit_lock(&self, handle: Handle) -> bool {
         self.files

@@ -59,6 +59,11 @@ pub(crate) fn is_syncing(tid: u32) -> bool {
     )
 }
 
+/// Whether this process can see a thread's system calls.
+pub(crate) fn is_traceable(tid: u32) -> bool {
+    read::<Syscall>(tid, "syscall").is_some()
+}
+
 /// Whether a thread is known to be in one of these system calls.
 fn is_in(tid: u32, system_calls: &[libc::c_long]) -> bool {
     let Some(Syscall::Blocked { syscall_number, .. }) = read(tid, "syscall") else {

@@ -9,7 +9,9 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use fuser::INodeNo;
+use polyfs_core::place::Ino;
 use polyfs_core::vfs::Call;
+use polyfs_core::vfs::Handle;
 use polyfs_node::client::ClientHandle;
 
 use super::record::{MountInfo, Record};
@@ -96,6 +98,11 @@ pub struct Handover {
 }
 
 impl Handover {
+    /// Takes over a crashed worker's handles of cached listings.
+    pub(super) fn inherit_listings(&self, handles: &[(Ino, Handle)]) {
+        self.state.dirs.listings.table.lock().import(handles);
+    }
+
     pub(super) fn new(
         state: AdapterState,
         notifier: Notifier,

@@ -20,6 +20,7 @@ const OPEN: u64 = 1 << 1;
 const WRITABLE: u64 = 1 << 2;
 const LOCKED: u64 = 1 << 3;
 const DAMAGED: u64 = 1 << 4;
+const LISTING: u64 = 1 << 5;
 
 /// An open regular file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +41,8 @@ pub(super) struct Journal {
     slots: Slots,
     files: BTreeMap<Handle, (usize, OpenFile)>,
     unsaved: BTreeMap<Ino, usize>,
+    /// Open directories that use the kernel's cached listing.
+    listings: BTreeMap<Handle, (usize, Ino)>,
 }
 
 #[derive(Debug)]
@@ -85,6 +88,7 @@ impl Journal {
         file.read_exact_at(&mut bytes, 0)?;
         let (slots, _) = bytes.as_chunks::<8>().0.as_chunks::<4>();
         let (mut files, mut unsaved, mut free) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+        let mut listings = BTreeMap::new();
         for (index, slot) in slots.iter().enumerate() {
             let [flags, ino, handle, reopened] = slot.map(u64::from_le_bytes);
             if flags & OPEN != 0 {
@@ -98,6 +102,8 @@ impl Journal {
                 files.insert(Handle(handle), (index, file));
             } else if flags & UNSAVED != 0 {
                 unsaved.insert(Ino(ino), index);
+            } else if flags & LISTING != 0 {
+                listings.insert(Handle(handle), (index, Ino(ino)));
             } else {
                 free.push(index);
             }
@@ -111,7 +117,27 @@ impl Journal {
             slots,
             files,
             unsaved,
+            listings,
         })
+    }
+
+    pub(super) fn listings(&self) -> Vec<(Ino, Handle)> {
+        self.listings
+            .iter()
+            .map(|(handle, (_, dir))| (*dir, *handle))
+            .collect()
+    }
+
+    pub(super) fn add_listing(&mut self, dir: Ino, handle: Handle) {
+        let index = self.slots.allocate();
+        self.slots.write(index, [LISTING, dir.0, handle.0, 0]);
+        self.listings.insert(handle, (index, dir));
+    }
+
+    pub(super) fn remove_listing(&mut self, handle: Handle) {
+        if let Some((index, _)) = self.listings.remove(&handle) {
+            self.slots.release(index);
+        }
     }
 
     pub(super) fn files(&self) -> Vec<(Handle, OpenFile)> {

@@ -2,7 +2,7 @@
 //!
 //! A handle that can write fails with EIO, because its program may rely on locks or writes that were lost, on any file. So
 //! does each handle of an inode that had locks or unsaved writes. Other file handles are reopened, which keeps
-//! programs running whose code is on the mount. Directory handles have no state and keep working.
+//! programs running whose code is on the mount. Directory handles keep working.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -42,6 +42,8 @@ pub(super) struct Damage {
     pub(super) open: BTreeSet<Ino>,
     /// Handles that can be reopened.
     pub(super) readers: Vec<(Ino, Handle)>,
+    /// Open directories that use the kernel's cached listing.
+    pub(super) listings: Vec<(Ino, Handle)>,
 }
 
 /// Keeps the journal up to date, and checks each call against it.
@@ -90,7 +92,13 @@ impl OpenFiles {
             locked,
             open,
             readers,
+            listings: journal.listings(),
         }
+    }
+
+    /// Call before the kernel learns that this handle may use its cached listing.
+    pub(crate) fn add_listing(&self, dir: Ino, handle: Handle) {
+        self.journal.lock().add_listing(dir, handle);
     }
 
     pub(crate) fn set_unsaved(&self, ino: Ino, is_unsaved: bool) {
@@ -170,6 +178,10 @@ impl OpenFiles {
                 *handle = file.and_then(|file| file.reopened).unwrap_or(*handle);
                 Verdict::Pass
             }
+            Call::ReleaseDir { handle } => {
+                self.journal.lock().remove_listing(*handle);
+                Verdict::Pass
+            }
             // It still frees the locks that the process has taken through newer descriptors.
             Call::Flush { handle, .. } => match self.inherited(*handle) {
                 Some(file) if file.damaged => Verdict::PassAndFail,
@@ -245,6 +257,18 @@ mod tests {
         files.opened(READER, INO, false);
         files.opened(WRITER, INO, true);
         (memory, files)
+    }
+
+    #[test]
+    fn a_cached_listing_is_tracked_across_crashes_until_it_is_closed() {
+        let (memory, files) = first_worker();
+        let (dir, handle) = (Ino(9), Handle(3));
+        files.add_listing(dir, handle);
+        assert_eq!(restart(&memory, 1).1.listings, [(dir, handle)]);
+        let (files, damage) = restart(&memory, 2);
+        assert_eq!(damage.listings, [(dir, handle)]);
+        assert_eq!(files.admit(&mut Call::ReleaseDir { handle }), Verdict::Pass);
+        assert_eq!(restart(&memory, 3).1.listings, []);
     }
 
     #[test]

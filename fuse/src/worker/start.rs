@@ -138,6 +138,7 @@ impl Worker {
         let (client, damage) = (self.mounted.client(), files.recover());
         client.start_handles_at(files.first_handle.0);
         client.mark_lost(&damage.lost);
+        self.handover.inherit_listings(&damage.listings);
         let mount = self.mounted.path().display();
         for ino in damage.lost {
             tracing::error!(target: polyfs_node::client::LOSS_LOG_TARGET, %mount, ino = ino.0, "writes may have been lost in a worker crash; `find -inum` shows the file");
