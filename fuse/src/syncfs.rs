@@ -101,10 +101,13 @@ impl MountSync {
         let before = reported.load(Ordering::Relaxed);
         self.requests
             .call(request.into(), Call::SYNC_MOUNT, move |outcome| {
-                if let Err(error) = outcome {
+                let losses = client.write_losses();
+                // A discarded queue also fails the call, but retrying would not save it.
+                if let Err(error) = outcome
+                    && losses == before
+                {
                     return reply.error(errno(error));
                 }
-                let losses = client.write_losses();
                 reported.fetch_max(losses, Ordering::Relaxed);
                 reply.ioctl(i32::from(losses > before), &[]);
             });

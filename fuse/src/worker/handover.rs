@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use fuser::INodeNo;
 use polyfs_core::place::Ino;
-use polyfs_core::vfs::Call;
-use polyfs_core::vfs::Handle;
+use polyfs_core::vfs::{Call, Handle};
 use polyfs_node::client::ClientHandle;
 
 use super::record::{MountInfo, Record};
