@@ -119,7 +119,8 @@ pub(crate) struct Modes {
 pub(crate) enum MetadataMode {
     /// Before the call returns. New volumes start with this.
     Durable,
-    /// In order, and at the latest at an fsync, as on ext4. Faster for small files.
+    /// In order, and at the latest at an fsync, as on ext4. Faster for small files, but a crashed mount loses its last changes
+    /// and blocks their directories for 10 s.
     Deferred,
 }
 
