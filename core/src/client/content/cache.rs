@@ -318,6 +318,17 @@ impl ContentCache {
         error
     }
 
+    /// The same for a directory handle of a crashed worker, which has no state here.
+    pub(super) fn take_inherited_error(&mut self, ino: Ino, by: Handle) -> Option<FsError> {
+        if self.handles.contains_key(&by) {
+            return None;
+        }
+        let error = self.unreported.remove(&ino)?;
+        self.unsaved.touch(ino);
+        self.barriers.take_loss(ino);
+        Some(error)
+    }
+
     /// Makes close(2) of every descriptor that writes wait until its file is durable.
     pub(in crate::client) const fn set_sync_on_close(&mut self, enabled: bool) {
         self.sync_on_close = enabled;

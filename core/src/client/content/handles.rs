@@ -186,7 +186,8 @@ pub(in crate::client) fn sync_call(
     by: Option<Handle>,
     data_only: bool,
 ) {
-    match cx.files.take_error(ino, by) {
+    let error = cx.files.take_error(ino, by);
+    match error.or_else(|| cx.files.take_inherited_error(ino, by?)) {
         Some(error) => replies::send(cx, call, Err(error)),
         None if cx.files.is_revoked(by) => replies::send(cx, call, Err(FsError::Io)),
         None => queue::sync(cx, ino, Some((call, by)), data_only),

@@ -575,6 +575,20 @@ fn a_slow_link_bounds_the_queue_and_causes_no_timeout() {
 }
 
 #[test]
+fn a_directory_that_was_open_during_a_worker_crash_reports_its_loss() {
+    let (mut world, dir) = start();
+    world.clients[0].start_handles_at(1000);
+    world.clients[0].mark_lost(dir);
+    let fsync = Call::Sync {
+        ino: dir,
+        handle: Some(Handle(999)),
+        data_only: false,
+    };
+    assert_eq!(world.call(0, fsync.clone()), Err(FsError::Io));
+    assert_eq!(world.call(0, fsync), Ok(Reply::Done));
+}
+
+#[test]
 fn an_fsync_that_times_out_discards_nothing() {
     let (mut world, dir) = start();
     world.clients[0].set_timeout(Some(Duration::from_secs(1)));
