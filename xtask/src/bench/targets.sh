@@ -82,7 +82,8 @@ remount() {
 }
 
 compare() {
-    local others=() options=()
+    # The harness's own pattern misses a mount's worker, and matches the nodes of all three clusters.
+    local others=() options=(--procs 'polyfs=^\S*polyfs node .*/data/polyfs/::^\S*polyfs\S* mount .*{path}')
     ip link set lo up
     mkdir -p "$root"/{data,log,run}
     for target in $1; do
