@@ -47,6 +47,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use self::calls::signals;
+pub use self::content::cache::DEFERRED_QUEUE;
 use self::content::pages;
 pub use self::deferred::state::DeferredStats;
 pub use self::env::ClientConfig;

@@ -140,14 +140,16 @@ impl Handover {
         self.poll("cached names to expire", || {
             Ok(names.is_empty().then_some(()))
         })?;
-        // While still serving: this shortens the pause.
-        let (sender, synced) = mpsc::channel();
-        client.call(
-            Call::SYNC_MOUNT,
-            Box::new(move |outcome| drop(sender.send(outcome))),
-        );
-        self.poll("buffered writes", || Ok(synced.try_recv().ok()))?
-            .map_err(io::Error::other)?;
+        // While still serving: this shortens the pause. But it must not consume an error that a program is owed.
+        if client.write_losses() == self.state.reported_losses.load(Ordering::Relaxed) {
+            let (sender, synced) = mpsc::channel();
+            client.call(
+                Call::SYNC_MOUNT,
+                Box::new(move |outcome| drop(sender.send(outcome))),
+            );
+            self.poll("buffered writes", || Ok(synced.try_recv().ok()))?
+                .map_err(io::Error::other)?;
+        }
         self.drain()?;
         let (sender, suspended) = mpsc::channel();
         client.suspend(

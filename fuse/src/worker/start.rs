@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use fuser::{Session, SessionACL};
 use nix::fcntl::OFlag;
+use polyfs_core::client::DEFERRED_QUEUE;
 use polyfs_core::kernel_cache::names;
 use polyfs_core::place::Ino;
 use polyfs_core::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
@@ -140,7 +141,7 @@ impl Worker {
         client.mark_lost(&damage.lost);
         self.handover.inherit_listings(&damage.listings);
         let mount = self.mounted.path().display();
-        for ino in damage.lost {
+        for ino in damage.lost.into_iter().filter(|ino| *ino != DEFERRED_QUEUE) {
             tracing::error!(target: polyfs_node::client::LOSS_LOG_TARGET, %mount, ino = ino.0, "writes may have been lost in a worker crash; `find -inum` shows the file");
         }
         if !damage.locked.is_empty() {

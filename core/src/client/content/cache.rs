@@ -23,8 +23,10 @@ use crate::request::LeaseKind;
 use crate::time::Instant;
 use crate::vfs::{Handle, LockOwner, OpenFlags, Outcome};
 
-/// The most files whose unreported write errors are kept for later opens.
-const UNREPORTED_MAX: usize = 1024;
+/// The most files whose unreported write errors are kept for later opens. Many times the size of a deferred queue.
+const UNREPORTED_MAX: usize = 1 << 16;
+/// Stands for the whole deferred queue among unsaved files and their errors, so that its loss outlives the worker.
+pub const DEFERRED_QUEUE: Ino = Ino(0);
 /// Files with lost writes that are remembered for rename.
 const INCOMPLETE_MAX: usize = 1 << 16;
 /// The unit of `st_blocks`.
@@ -171,7 +173,11 @@ impl ContentCache {
                 }
             }
         }
-        if self.unreported.len() < UNREPORTED_MAX && !planted!("later_openers_not_told") {
+        // A file whose creation was lost is never opened again, so a full table must make room.
+        if self.unreported.len() >= UNREPORTED_MAX {
+            self.unreported.pop_last();
+        }
+        if !planted!("later_openers_not_told") {
             self.unreported.entry(ino).or_insert(error);
         }
     }
@@ -492,10 +498,9 @@ impl ContentCache {
         self.last = self.last.max(floor);
     }
 
-    /// Records writes that a crashed predecessor lost. `UNREPORTED_MAX` does not apply.
+    /// Records writes that a crashed predecessor lost.
     pub(in crate::client) fn mark_lost(&mut self, ino: Ino) {
         self.lost_bytes(ino, FsError::Io);
-        self.unreported.entry(ino).or_insert(FsError::Io);
     }
 
     pub(in crate::client) fn track_unsaved(&mut self) {
@@ -507,6 +512,7 @@ impl ContentCache {
         self.unsaved.poll(|ino| {
             self.by_ino.get(&ino).is_some_and(FileState::has_bytes)
                 || self.deferred.contains(&ino)
+                || (ino == DEFERRED_QUEUE && !self.deferred.is_empty())
                 || self.unreported.contains_key(&ino)
         })
     }

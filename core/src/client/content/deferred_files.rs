@@ -1,7 +1,7 @@
 //! What the deferred layer needs of the content cache. It uses the cache's handles, so that a file can pass from one to the
 //! other while it is open.
 
-use super::cache::ContentCache;
+use super::cache::{ContentCache, DEFERRED_QUEUE};
 use super::context::ContentContext;
 use super::{handles, lease, pages, replies};
 use crate::attr::Attr;
@@ -83,7 +83,23 @@ pub(in crate::client) fn set_unsaved(files: &mut ContentCache, ino: Ino, is_unsa
     };
     if has_changed {
         files.unsaved.touch(ino);
+        files.unsaved.touch(DEFERRED_QUEUE);
     }
+}
+
+/// Records a loss that the next fsync of any file reports.
+pub(in crate::client) fn set_queue_error(files: &mut ContentCache, error: FsError) {
+    files.unreported.insert(DEFERRED_QUEUE, error);
+    files.unsaved.touch(DEFERRED_QUEUE);
+}
+
+pub(in crate::client) fn has_queue_error(files: &ContentCache) -> bool {
+    files.unreported.contains_key(&DEFERRED_QUEUE)
+}
+
+pub(in crate::client) fn take_queue_error(files: &mut ContentCache) -> Option<FsError> {
+    files.unsaved.touch(DEFERRED_QUEUE);
+    files.unreported.remove(&DEFERRED_QUEUE)
 }
 
 /// Logs that an inode's deferred changes are lost, and makes its next fsync fail.

@@ -393,7 +393,7 @@ pub(in crate::client) fn discard(
     }
     if !inos.is_empty() {
         layer.losses += 1;
-        layer.unreported = Some(error);
+        deferred_files::set_queue_error(cx.files, error);
         for returning in layer.leases.returning.values_mut() {
             returning.lease.unused = None;
         }

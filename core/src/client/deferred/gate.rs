@@ -28,7 +28,7 @@ pub(in crate::client) fn admit(
     call: Call,
 ) -> Option<Call> {
     if !layer.is_active {
-        if !is_configured(cx.env) {
+        if !is_configured(cx.env) && !deferred_files::has_queue_error(cx.files) {
             return Some(call);
         }
         layer.is_active = true;
@@ -98,8 +98,8 @@ fn is_sync(cx: &ContentContext<'_>, call: &Call) -> bool {
 }
 
 /// The error with which a sync reports a discarded queue.
-fn take_loss(layer: &mut Deferral, cx: &mut ContentContext<'_>, call: &Call) -> Option<FsError> {
-    let error = layer.unreported.take_if(|_| is_sync(cx, call));
+fn take_loss(layer: &Deferral, cx: &mut ContentContext<'_>, call: &Call) -> Option<FsError> {
+    let error = is_sync(cx, call).then(|| deferred_files::take_queue_error(cx.files))?;
     let Call::Sync { ino, handle, .. } = call else {
         return error;
     };

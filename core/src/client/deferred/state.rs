@@ -60,8 +60,6 @@ pub(in crate::client) struct Deferral {
     pub(super) is_active: bool,
     /// A change was rejected. The queue is discarded once nothing is in flight.
     pub(super) failure: Option<FsError>,
-    /// A loss that the next fsync of any file reports.
-    pub(super) unreported: Option<FsError>,
     /// Inodes whose creation was discarded.
     pub(super) lost: BTreeSet<Ino>,
     pub(super) losses: u64,

@@ -12,6 +12,7 @@ use self::world::World;
 use super::real::ROOT;
 use crate::acl::AclKind;
 use crate::attr::{Attr, FileKind, NewInode, SetAttr, SetTime};
+use crate::client::DEFERRED_QUEUE;
 use crate::client::port::Input;
 use crate::error::FsError;
 use crate::place::Ino;
@@ -589,6 +590,15 @@ fn a_directory_that_was_open_during_a_worker_crash_reports_its_loss() {
 }
 
 #[test]
+fn any_fsync_reports_the_queue_of_a_crashed_worker_once() {
+    let (mut world, dir) = start();
+    world.clients[0].mark_lost(DEFERRED_QUEUE);
+    let marker = put(&mut world, dir, "done", 10);
+    assert_eq!(sync(&mut world, marker), Err(FsError::Io));
+    assert_eq!(sync(&mut world, marker), Ok(Reply::Done));
+}
+
+#[test]
 fn an_fsync_that_times_out_discards_nothing() {
     let (mut world, dir) = start();
     world.clients[0].set_timeout(Some(Duration::from_secs(1)));
@@ -599,10 +609,16 @@ fn an_fsync_that_times_out_discards_nothing() {
         core::iter::from_fn(|| world.clients[0].poll_unsaved()).collect()
     };
     assert_eq!(sync(&mut world, dir), Err(FsError::Io));
-    assert_eq!(unsaved(&mut world), [(dir, true), (ino, true)]);
+    assert_eq!(
+        unsaved(&mut world),
+        [(DEFERRED_QUEUE, true), (dir, true), (ino, true)]
+    );
     world.drops = |_| false;
     sync(&mut world, dir).unwrap();
-    assert_eq!(unsaved(&mut world), [(dir, false), (ino, false)]);
+    assert_eq!(
+        unsaved(&mut world),
+        [(DEFERRED_QUEUE, false), (dir, false), (ino, false)]
+    );
     assert_content(&mut world, 1, ino, 10);
 }
 
