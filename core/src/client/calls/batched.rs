@@ -41,6 +41,19 @@ pub(super) fn on_response(
         commit::on_response(&mut parts.content_context(), ino, None, answer)
     };
     match (retired.follower, result) {
+        // The follow-up may be the cause, as below.
+        (None, _)
+            if retired.had_follower
+                && route.is_some()
+                && matches!(answer, Answer::Meta(Err(_))) =>
+        {
+            send::submit(
+                &mut parts.request_context(),
+                retired.owner,
+                retired.body,
+                Bytes::new(),
+            );
+        }
         (None, _) => continue_job(parts, answer),
         (Some(follower), _) if route.is_none() => {
             fail(parts, &follower, &answer);

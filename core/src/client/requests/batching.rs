@@ -179,6 +179,7 @@ fn join(cx: &mut RequestContext<'_>, ino: Ino, follow_up: FollowUp, follower: Fo
 pub(in crate::client) fn detach(cx: &mut RequestContext<'_>, id: RequestId) -> Option<Follower> {
     let pending = cx.requests.open.get_mut(&id)?;
     let follower = pending.follower.take()?;
+    pending.had_follower = true;
     remove_follow_up(&mut pending.body);
     pending.retry.deadline = None;
     cx.env

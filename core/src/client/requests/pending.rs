@@ -120,6 +120,8 @@ pub(super) struct PendingRequest {
     pub(super) submitted: Instant,
     pub(super) owner: Owner,
     pub(super) follower: Option<Follower>,
+    /// Earlier copies carried the follow-up of a call that has since failed.
+    pub(super) had_follower: bool,
     pub(super) space: Space,
     pub(super) place: Place,
     pub(super) body: RequestBody,

@@ -46,6 +46,8 @@ pub(in crate::client) enum RequestEvent {
 pub(in crate::client) struct Retired {
     pub(in crate::client) owner: Owner,
     pub(in crate::client) follower: Option<Follower>,
+    /// The response may be to a copy with a follow-up that `body` no longer has.
+    pub(in crate::client) had_follower: bool,
     pub(in crate::client) body: RequestBody,
     /// The views that it may have changed.
     pub(in crate::client) affected: Vec<ViewKey>,
@@ -252,6 +254,7 @@ pub(in crate::client) fn retire(
         is_settled: route.is_some() && (once || !matches!(answer, Answer::Refused(_))),
         owner: pending.owner,
         follower: pending.follower,
+        had_follower: pending.had_follower,
         body: pending.body,
         affected: pending.aside,
     })

@@ -78,6 +78,7 @@ pub(in crate::client) fn submit_at(
     let pending = PendingRequest {
         owner,
         follower: None,
+        had_follower: false,
         submitted: cx.env.now.mono,
         space,
         place,

@@ -440,6 +440,23 @@ fn a_failed_create_loses_no_data_of_the_previous_file() {
 }
 
 #[test]
+fn a_create_that_is_refused_after_its_timeout_loses_no_data_either() {
+    let real = &mut cluster();
+    let ino = closed(real, "a", 5);
+    real.first_region().1.set_quotas(Arc::new(NoMoreFiles));
+    real.held_back = Some(Vec::new());
+    let call = real.start(create("b"));
+    assert_eq!(wait(real, call), Err(FsError::Io));
+    for response in real.held_back.take().unwrap() {
+        real.input(response);
+    }
+    let call = real.start(Call::SYNC_MOUNT);
+    assert_eq!(wait(real, call), Ok(Reply::Done));
+    assert_eq!(real.client.write_losses(), 0);
+    assert_eq!(stored(real, ino).size, 5);
+}
+
+#[test]
 fn a_token_needs_write_access_to_the_volume() {
     for (volume, read_only, error) in [
         (1, false, None),
