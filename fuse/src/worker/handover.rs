@@ -9,7 +9,8 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use fuser::INodeNo;
-use polyfs_core::vfs::Call;
+use polyfs_core::place::Ino;
+use polyfs_core::vfs::{Call, Handle};
 use polyfs_node::client::ClientHandle;
 
 use super::record::{MountInfo, Record};
@@ -96,6 +97,11 @@ pub struct Handover {
 }
 
 impl Handover {
+    /// Takes over a crashed worker's handles of cached listings.
+    pub(super) fn inherit_listings(&self, handles: &[(Ino, Handle)]) {
+        self.state.dirs.listings.table.lock().import(handles);
+    }
+
     pub(super) fn new(
         state: AdapterState,
         notifier: Notifier,
@@ -134,14 +140,16 @@ impl Handover {
         self.poll("cached names to expire", || {
             Ok(names.is_empty().then_some(()))
         })?;
-        // While still serving: this shortens the pause.
-        let (sender, synced) = mpsc::channel();
-        client.call(
-            Call::SYNC_MOUNT,
-            Box::new(move |outcome| drop(sender.send(outcome))),
-        );
-        self.poll("buffered writes", || Ok(synced.try_recv().ok()))?
-            .map_err(io::Error::other)?;
+        // While still serving: this shortens the pause. But it must not consume an error that a program is owed.
+        if client.write_losses() == self.state.reported_losses.load(Ordering::Relaxed) {
+            let (sender, synced) = mpsc::channel();
+            client.call(
+                Call::SYNC_MOUNT,
+                Box::new(move |outcome| drop(sender.send(outcome))),
+            );
+            self.poll("buffered writes", || Ok(synced.try_recv().ok()))?
+                .map_err(io::Error::other)?;
+        }
         self.drain()?;
         let (sender, suspended) = mpsc::channel();
         client.suspend(
