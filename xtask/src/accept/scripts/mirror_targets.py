@@ -55,6 +55,9 @@ class Tree:
     def delete(self, name: str) -> None:
         (self.root / name).unlink()
 
+    def stored_bytes(self) -> int:
+        return sum((self.root / name).stat().st_size for name in Tree.names(self))
+
     def files(self) -> dict[str, bytes]:
         return {it: self.get(it) for it in self.names() if not it.startswith(CONTROL)}
 
@@ -117,9 +120,9 @@ def sftp(tools: Path) -> Tree:
 
 def ftp(tools: Path) -> Tree:
     tree = Tree("ftp/copy")
-    sh("mkdir -p /run/empty; chown nobody ftp/copy")
+    sh("mkdir -p /run/empty; chown daemon ftp/copy")
     settings = f"""listen=YES listen_address=127.0.0.1 secure_chroot_dir=/run/empty
-        anonymous_enable=YES ftp_username=nobody anon_root={tree.root.parent}
+        anonymous_enable=YES ftp_username=daemon anon_root={tree.root.parent}
         write_enable=YES anon_upload_enable=YES anon_mkdir_write_enable=YES
         anon_other_write_enable=YES anon_umask=022 anon_world_readable_only=NO
         seccomp_sandbox=NO isolate=NO isolate_network=NO"""

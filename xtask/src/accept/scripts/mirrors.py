@@ -115,8 +115,8 @@ def arrives(source: Tree, destination: Tree, name: str) -> float:
     return time.monotonic() - saved
 
 
-def kill_after(volume: Tree, target: Tree, files: int) -> None:
-    """Kills a runner once the target has this many files, temporary ones included."""
+def kill_after(volume: Tree, target: Tree, files: int, size: int = 0) -> None:
+    """Kills a runner once the target has this much, temporary files included."""
     runner = spawn(command(volume, target))
 
     def has_enough() -> bool:
@@ -124,7 +124,8 @@ def kill_after(volume: Tree, target: Tree, files: int) -> None:
         time.sleep(0.002 + files / 20_000)
         runner.send_signal(signal.SIGSTOP)
         assert runner.poll() is None
-        return len(list(target.names())) >= files
+        has_size = not size or target.stored_bytes() >= size
+        return has_size and len(list(target.names())) >= files
 
     until("a transfer", has_enough, 0)
     runner.kill()
@@ -371,8 +372,21 @@ def large() -> None:
     cluster(3)
     volume, count = create("source", "deferred"), int(SIZES[0])
     populate(volume, count)
-    for start in TARGETS.values():
-        first_copy(volume, start(Path(TOOLS)), [count // 10, count // 2])
+    targets = [start(Path(TOOLS)) for start in TARGETS.values()]
+    for target in targets:
+        first_copy(volume, target, [count // 10, count // 2])
+    content = random.randbytes(120 << 20)
+    volume.put("large", content)
+    for target in targets:
+        before = target.stored_bytes()
+        kill_after(volume, target, 0, before + (70 << 20))
+        assert "large" not in target.names()
+        report = once(volume, target)
+        assert target.get("large") == content
+        # SeaweedFS appends every uploaded part to its data files.
+        assert target.stored_bytes() - before < 170 << 20
+        assert isinstance(target, Bucket) or report["resumed_bytes"] >= 64 << 20
+        passed("a large file resumes")
 
 
 def measure(count: int) -> bool:
