@@ -5,5 +5,7 @@ mod s3;
 mod sftp;
 mod support;
 mod target;
+#[cfg(test)]
+mod tests;
 
 pub use target::{Settings, Target};

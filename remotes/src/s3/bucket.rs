@@ -108,7 +108,9 @@ impl Bucket {
             builder = builder.with_endpoint(url.as_str().trim_end_matches('/'));
         }
         // This fails only if a provider is already installed.
-        drop(rustls::crypto::ring::default_provider().install_default());
+        #[expect(deprecated, reason = "ring is the only provider in this build")]
+        let provider = rustls::crypto::ring::default_provider();
+        drop(provider.install_default());
         let build = |timeout| {
             builder
                 .clone()
