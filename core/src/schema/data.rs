@@ -111,7 +111,7 @@ pub enum DataQuery {
     /// Reads a chunk that a cloned file borrows. It is sent at `snapshot`, by converting it into a `RequestBody`. Level 6.
     ReadBorrowed {
         read: ChunkRead,
-        snapshot: super::snapshot::VolumeEra,
+        snapshot: VolumeEra,
         borrower: super::clone::Borrower,
     },
 }

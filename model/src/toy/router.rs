@@ -160,5 +160,6 @@ fn badness(reply: &TxnReply) -> u8 {
         TxnReply::Failed(_) => 2,
         TxnReply::Conflict(_) => 3,
         TxnReply::Changed => 4,
+        TxnReply::LaterEra(_) => 5,
     }
 }

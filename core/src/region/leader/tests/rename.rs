@@ -125,6 +125,7 @@ fn run(regions: &mut Regions, op: MetaOp, mut race: Vec<Step>) -> Answer {
                         txn::finish(state, own, &txn, decision, places)
                     }
                     TxnRequest::Outcome { .. } => panic!("no other transaction runs"),
+                    TxnRequest::PrepareInEra { .. } => panic!("the volume has no snapshot"),
                 };
                 let answer = Some(reply.expect("memory"));
                 inputs.push_back(Input::TxnAnswer { token, answer });
