@@ -19,7 +19,7 @@ use thiserror::Error;
 
 use crate::access::Access;
 use crate::runtime::Runtime;
-use crate::volume::admin;
+use crate::volume;
 use crate::wire::Reply;
 
 /// The pause between two rounds, and before a retry.
@@ -72,7 +72,7 @@ impl<R: Runtime> Feed<R> {
         cursor: Option<Cursor>,
     ) -> Result<Self, FeedError> {
         let volume = loop {
-            match admin::find(&access, name).await {
+            match volume::find(&access, name).await {
                 Err(VolumeError::Unsupported) => return Err(FeedError::Unsupported),
                 Ok(volume) if volume.record.phase != Phase::Ready => {
                     access.runtime().sleep(POLL_INTERVAL).await
@@ -157,7 +157,7 @@ impl<R: Runtime> Feed<R> {
         let timeout = self.access.links().deadline(CLIENT_RETRY) * 2;
         let found = self
             .access
-            .in_time(timeout, admin::find(&self.access, &self.name))
+            .in_time(timeout, volume::find(&self.access, &self.name))
             .await;
         match found {
             Some(Ok(volume)) if volume.record.phase == Phase::Ready => {

@@ -32,7 +32,7 @@ pub struct Founding {
 }
 
 /// The root directory of the first volume: the first number of a bucket that lies in the first meta region.
-pub(crate) const ROOT: Ino = polyfs_core::ids::VolumeId::DEFAULT.root();
+pub(crate) const ROOT: Ino = VolumeId::DEFAULT.root();
 const ROOT_MODE: u16 = 0o755;
 
 /// A founder's store says here that the founding is through: it never makes a group 0 again, whatever became of its own.
