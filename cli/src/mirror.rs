@@ -25,7 +25,7 @@ use polyfs_mirror::memory::Memory;
 use polyfs_mirror::{
     Attributes, Base, CONTROL_DIR, Engine, Journal, Options, Remote, Scope, TreePath,
 };
-use polyfs_node::volume::admin;
+use polyfs_node::volume;
 use polyfs_remotes::{Settings, Target};
 
 pub(crate) use self::connection::Connection;
@@ -186,9 +186,9 @@ async fn ensure_volume(options: &Mirror, root: Attributes) -> anyhow::Result<boo
         ..VolumeOptions::default()
     };
     let access = cluster::reach(&options.ask.cluster).await?;
-    match admin::find(&access, &options.volume).await {
+    match volume::find(&access, &options.volume).await {
         Err(VolumeError::NotFound(_)) if options.dry_run => return Ok(false),
-        Err(VolumeError::NotFound(_)) => admin::create(&access, &options.volume, &wanted).await?,
+        Err(VolumeError::NotFound(_)) => volume::create(&access, &options.volume, &wanted).await?,
         found => found?,
     };
     Ok(true)

@@ -9,7 +9,7 @@ use polyfs_core::master::mirrors::{MirrorInfo, MirrorMode, MirrorReply, MirrorRe
 use polyfs_core::master::operator::{Answer, Request};
 use polyfs_node::mirrors;
 use polyfs_node::status::{Known, operate};
-use polyfs_node::volume::admin;
+use polyfs_node::volume;
 use polyfs_remotes::Target;
 use serde_json::{Value, json};
 
@@ -167,7 +167,7 @@ pub(super) fn forget(options: &Mirror) -> anyhow::Result<()> {
         {
             bail!(lock::already_running(&info));
         }
-        if let (Some(target), Ok(volume)) = (&target, admin::find(&access, &key.volume).await) {
+        if let (Some(target), Ok(volume)) = (&target, volume::find(&access, &key.volume).await) {
             let state = State::locate(options, &connection::identity(&access, volume.id), target)?;
             if state.path().exists() {
                 let _lock = state.lock()?;
