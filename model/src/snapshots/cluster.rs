@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
+use polyfs_core::feed::Event;
 use polyfs_core::place::Ino;
 use polyfs_core::region::mem::MemKv;
 use polyfs_core::snapshot::VolumeEra;
@@ -52,6 +53,10 @@ pub trait Cluster {
     fn unmount(&self, mount: Mount) -> LocalBoxFuture<'_, ()>;
     /// Cuts the power of a mount's machine.
     fn crash(&self, mount: Mount);
+    /// The events in a volume's change feed since the last call. The first call starts the feed. `None` in a run without feeds.
+    fn changes<'a>(&'a self, _volume: &'a str) -> LocalBoxFuture<'a, Option<Vec<Event>>> {
+        Box::pin(async { None })
+    }
     /// The IDs of all snapshots, and a copy of each region. `None` if some are unavailable.
     fn inspect(&self) -> Option<(Vec<VolumeEra>, Vec<MemKv>)>;
 }

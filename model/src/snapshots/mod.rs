@@ -8,10 +8,12 @@
 //! | it passes the audit | `stored`, `image` |
 //! | it never changes | `operator` |
 //! | a clone starts equal to its snapshot, and no volume affects another | `operator`, `ledger` |
+//! | a copy of only the paths in the change feed ends up equal to the volume | `follower` |
 //! | nothing old remains after the last removal | `stored` |
 
 mod change;
 mod cluster;
+mod follower;
 mod image;
 mod ledger;
 mod operator;

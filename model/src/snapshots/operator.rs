@@ -12,6 +12,7 @@ use polyfs_core::snapshot::VolumeEra;
 use polyfs_core::volume::DEFAULT_NAME;
 
 use super::cluster::Command;
+use super::follower::Follower;
 use super::image::{Files, Image};
 use super::ledger::{Ledger, Time};
 use super::scenario::Scenario;
@@ -40,6 +41,7 @@ pub(super) struct Operator<'a> {
     snapshots: Vec<Snapshot>,
     /// The origin of each clone.
     origins: BTreeMap<String, String>,
+    followers: BTreeMap<String, Follower>,
 }
 
 impl<'a> Operator<'a> {
@@ -49,10 +51,43 @@ impl<'a> Operator<'a> {
             .ledgers
             .borrow_mut()
             .insert(ORIGIN.into(), Ledger::default());
-        Self {
+        let mut operator = Self {
             scenario,
             snapshots: Vec::new(),
             origins: BTreeMap::new(),
+            followers: BTreeMap::new(),
+        };
+        operator.watch(ORIGIN).await;
+        operator
+    }
+
+    /// No writer may use the volume yet.
+    async fn watch(&mut self, volume: &str) {
+        if self.scenario.cluster.changes(volume).await.is_some() {
+            let follower = Follower::new(self.read(volume, None).await.tree);
+            self.followers.insert(volume.into(), follower);
+        }
+    }
+
+    async fn verify_feed(&mut self, volume: &str, last: &Image) {
+        let Some(mut follower) = self.followers.remove(volume) else {
+            return;
+        };
+        for attempt in 0.. {
+            let events = self
+                .scenario
+                .cluster
+                .changes(volume)
+                .await
+                .unwrap_or_default();
+            let Some(wrong) = follower.catch_up(&events, &last.tree) else {
+                return;
+            };
+            assert!(
+                attempt < INSPECTIONS,
+                "the feed of {volume} missed a change: {wrong}"
+            );
+            self.scenario.cluster.sleep(INSPECTION_PAUSE).await;
         }
     }
 
@@ -116,6 +151,10 @@ impl<'a> Operator<'a> {
         if volume != DEFAULT_NAME {
             self.start_burst(volume.clone(), BURST / 2).await;
         }
+        if let Some(follower) = self.followers.get_mut(&volume) {
+            let events = self.scenario.cluster.changes(&volume).await;
+            follower.before_snapshot(&name, events.unwrap_or_default());
+        }
         let start = self.scenario.now();
         self.scenario
             .cluster
@@ -153,6 +192,7 @@ impl<'a> Operator<'a> {
         if origin == DEFAULT_NAME {
             return cluster.administer(&new, Command::Purge).await;
         }
+        self.watch(&new).await;
         self.scenario
             .ledgers
             .borrow_mut()
@@ -195,6 +235,7 @@ impl<'a> Operator<'a> {
         if let Err(wrong) = ledger.check(&image.tree, &(start..self.scenario.now())) {
             panic!("a volume {wrong} ({volume})");
         }
+        self.verify_feed(volume, &image).await;
         self.scenario
             .cluster
             .administer(volume, Command::Purge)
@@ -223,6 +264,9 @@ impl<'a> Operator<'a> {
             ledger
                 .marks(during)
                 .for_each(|mark| self.scenario.mark(mark));
+        }
+        if let Some(follower) = self.followers.get_mut(volume) {
+            follower.after_read(name, &image.tree);
         }
         self.snapshots[index].image = Some(image);
     }

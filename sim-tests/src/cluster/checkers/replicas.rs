@@ -1,6 +1,6 @@
 //! Whether all replicas of a group hold the same, byte by byte: their records, and the content of their chunks.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft_rt::watch::WatchReceiver as _;
@@ -9,7 +9,9 @@ use polyfs_core::limits::CHUNK_BYTES;
 use polyfs_core::place::Ino;
 use polyfs_core::region::key::{self, Kind};
 use polyfs_core::region::kv::{KvError, KvRead};
+use polyfs_core::region::old_pages::OldChunk;
 use polyfs_core::request::ChunkName;
+use polyfs_core::snapshot::Era;
 use polyfs_node::node::Node;
 use polyfs_runtime_sim::{SimRuntime, World};
 
@@ -64,6 +66,39 @@ fn compare(shared: &Shared, group: GroupId) -> Option<String> {
         let (one, other) = (first.id(), second.id());
         Some(format!("{group}: replicas {one} and {other} {wrong}"))
     })
+}
+
+/// Panics if replicas store different pages under the same record of an old version. They need not be at rest.
+pub(in crate::cluster) fn compare_old_pages(shared: &Shared) {
+    let whole = u32::try_from(CHUNK_BYTES).expect("a chunk is small");
+    let ((from, to), mut seen) = (key::all_of(Kind::OldChunk), BTreeMap::new());
+    let groups: Vec<_> = shared
+        .nodes
+        .lock()
+        .values()
+        .flat_map(Node::groups)
+        .collect();
+    for replica in groups
+        .iter()
+        .map(|it| it.replica())
+        .filter(|it| it.group() != GroupId::MASTER)
+    {
+        // Injected disk faults can make a replica unreadable.
+        let _ = replica.state().read(|state| {
+            for record in state.scan(&from, &to, usize::MAX)? {
+                let old = OldChunk {
+                    chunk: key::chunk_name(&record.0).expect("the key names a chunk"),
+                    era: Era(key::number(&record.0, 3).expect("the key names an era")),
+                };
+                let pages = state.read_old_pages(&old, 0, whole)?;
+                assert!(
+                    *seen.entry(record).or_insert_with(|| pages.clone()) == pages,
+                    "replicas differ in {old:?}"
+                );
+            }
+            Ok(())
+        });
+    }
 }
 
 fn unequal_record(one: &dyn KvRead, other: &dyn KvRead) -> Result<Option<String>, KvError> {

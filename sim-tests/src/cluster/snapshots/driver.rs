@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 use polyfs_core::client::ClientConfig;
+use polyfs_core::feed::Event;
 use polyfs_core::ids::GroupId;
 use polyfs_core::region::kv::Kv as _;
 use polyfs_core::region::mem::MemKv;
@@ -21,6 +22,8 @@ use polyfs_runtime_sim::Machine;
 
 use super::commands;
 use super::process::Process;
+use super::watcher::Watcher;
+use crate::cluster::checkers::replicas;
 use crate::cluster::{Course, LOOK, programs};
 use crate::workload::ask;
 
@@ -28,6 +31,7 @@ pub(super) struct Driver<'a> {
     course: &'a Course,
     is_deferred: bool,
     uses_tokens: bool,
+    watchers: Option<RefCell<BTreeMap<String, Watcher>>>,
     console: Process,
     free: RefCell<Vec<&'a Machine>>,
     mounts: RefCell<BTreeMap<u32, (&'a Machine, Process, ClientHandle)>>,
@@ -35,13 +39,14 @@ pub(super) struct Driver<'a> {
 }
 
 impl<'a> Driver<'a> {
-    pub(super) fn start(course: &'a Course, is_deferred: bool, uses_tokens: bool) -> Self {
+    pub(super) fn start(course: &'a Course, seed: u64) -> Self {
         let guests = &course.machines.guests;
         let console = Process::start(course, &guests[0], Principal::Cluster);
         Self {
             course,
-            is_deferred,
-            uses_tokens,
+            is_deferred: seed % 2 == 1,
+            uses_tokens: seed % 4 >= 2,
+            watchers: (seed % 3 != 1).then(RefCell::default),
             console,
             free: RefCell::new(guests[1..].iter().collect()),
             mounts: RefCell::default(),
@@ -95,6 +100,12 @@ impl Cluster for Driver<'_> {
 
     fn administer<'a>(&'a self, volume: &'a str, command: Command) -> LocalBoxFuture<'a, ()> {
         self.course.note(format!("{command:?} of volume {volume}"));
+        if let (Some(watchers), Command::Purge) = (&self.watchers, &command) {
+            watchers.borrow_mut().remove(volume);
+        }
+        if let Command::Remove(_) | Command::Purge = command {
+            replicas::compare_old_pages(&self.course.shared);
+        }
         let (volume, is_deferred) = (volume.to_owned(), self.is_deferred);
         Box::pin(
             self.console
@@ -162,6 +173,21 @@ impl Cluster for Driver<'_> {
             .expect("the mount is running");
         machine.crash();
         self.free.borrow_mut().push(machine);
+    }
+
+    fn changes<'a>(&'a self, volume: &'a str) -> LocalBoxFuture<'a, Option<Vec<Event>>> {
+        Box::pin(async move {
+            let (watchers, name) = (self.watchers.as_ref()?, volume.to_owned());
+            if !watchers.borrow().contains_key(volume) {
+                let watcher = self
+                    .console
+                    .clone()
+                    .run(|access| Watcher::start(access, name))
+                    .await;
+                watchers.borrow_mut().insert(volume.into(), watcher);
+            }
+            Some(watchers.borrow()[volume].take())
+        })
     }
 
     fn inspect(&self) -> Option<(Vec<VolumeEra>, Vec<MemKv>)> {

@@ -1,10 +1,11 @@
 //! The [snapshot workload](polyfs_model::snapshots) on real nodes, beside the usual workload, faults and splits.
 //!
-//! Odd seeds defer metadata. In half of the seeds, the workload's mounts hold tokens.
+//! Odd seeds defer metadata. In half of the seeds, the workload's mounts hold tokens. Two in three watch the volumes.
 
 mod commands;
 mod driver;
 mod process;
+mod watcher;
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -52,10 +53,7 @@ pub fn run(seed: u64) -> Run {
         let _listening = course.shared.seen.listen();
         let formed = course.form().await;
         course.disturbed.lock().insert(GUESTS);
-        let (driver, marks) = (
-            Driver::start(&course, seed % 2 == 1, seed % 4 >= 2),
-            Cell::new(None),
-        );
+        let (driver, marks) = (Driver::start(&course, seed), Cell::new(None));
         let is_over = Cell::new(false);
         let workload = async {
             let plan = snapshots::Plan {
