@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
-use super::contents;
 use super::stick::PASSPHRASE;
+use super::{ROOT, Site, Stick, contents, save};
+use crate::medium::Medium as _;
 use crate::record::Manifest;
-use crate::{Briefcase, Folder};
+use crate::{Briefcase, Folder, Kind};
 
 #[test]
 fn every_record_keeps_its_bytes() {
@@ -28,4 +29,24 @@ fn a_briefcase_of_version_1_opens() {
             .map(|(name, text)| (name.into(), text.into()))
             .into()
     );
+}
+
+/// Prints the path of a new sample, for `testdata/` when the format gets a new version.
+#[test]
+#[ignore = "it only generates test data"]
+fn write_a_sample() {
+    let (office, stick) = (Site::new("office"), Stick::new(64));
+    office.tree.put("dir/synced", b"one");
+    office.sync(&stick);
+    let mut fs = stick.mount();
+    save(&mut fs, "saved", b"two").unwrap();
+    fs.create(ROOT, b"link", Kind::Symlink, 0o777, b"dir")
+        .unwrap();
+    fs.tick().unwrap();
+    let path = tempfile::tempdir().unwrap().keep();
+    let folder = Folder::init(&path).unwrap();
+    for ((area, name), bytes) in stick.image().files {
+        folder.create(area, &name, &bytes).unwrap();
+    }
+    println!("{}", path.display());
 }
