@@ -198,7 +198,7 @@ impl Remote for BriefcaseRemote {
 
     fn set_attributes(&self, path: &TreePath, attributes: Attributes) -> io::Result<()> {
         self.store.lock().tree.update(path, |node| {
-            node.mode = attributes.mode.map_or(node.mode, stored_mode)
+            node.mode = attributes.mode.map_or(node.mode, stored_mode);
         })
     }
 

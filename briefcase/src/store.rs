@@ -377,7 +377,7 @@ impl Briefcase {
             }
             match self.packs.dissolve(usage.pack, &live, false) {
                 Err(error) if error.kind() == ErrorKind::InvalidData => {
-                    tracing::warn!(%error, "cannot compact a pack")
+                    tracing::warn!(%error, "cannot compact a pack");
                 }
                 result => result?,
             }

@@ -75,7 +75,7 @@ impl<R: Runtime> Feed<R> {
             match volume::find(&access, name).await {
                 Err(VolumeError::Unsupported) => return Err(FeedError::Unsupported),
                 Ok(volume) if volume.record.phase != Phase::Ready => {
-                    access.runtime().sleep(POLL_INTERVAL).await
+                    access.runtime().sleep(POLL_INTERVAL).await;
                 }
                 found => break found?.id,
             }
@@ -161,7 +161,7 @@ impl<R: Runtime> Feed<R> {
             .await;
         match found {
             Some(Ok(volume)) if volume.record.phase == Phase::Ready => {
-                self.consumer.set_volume(volume.id)
+                self.consumer.set_volume(volume.id);
             }
             Some(Err(VolumeError::NotFound(_))) => {
                 return Err(FeedError::Removed(self.name.clone()));
@@ -230,7 +230,7 @@ impl<R: Runtime> Feed<R> {
         match answer {
             Some(Answer::Meta(Ok(MetaReply::Feed(reply)))) => return Some(reply),
             Some(Answer::Refused(Refusal::NotLeader { leader })) => {
-                region.leader = leader.map(|(node, _)| node)
+                region.leader = leader.map(|(node, _)| node);
             }
             Some(Answer::Refused(Refusal::Busy | Refusal::Epoch { .. })) => {}
             _ => region.leader = None,

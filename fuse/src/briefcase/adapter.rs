@@ -415,7 +415,7 @@ impl fuser::Filesystem for Adapter {
     ) {
         match self.shared.change(|fs| fs.write(Ino(ino.0), offset, data)) {
             Ok(()) => {
-                reply.written(u32::try_from(data.len()).expect("the request has a 32-bit length"))
+                reply.written(u32::try_from(data.len()).expect("the request has a 32-bit length"));
             }
             Err(errno) => reply.error(errno),
         }
