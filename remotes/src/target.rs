@@ -15,7 +15,7 @@ use url::Url;
 
 use crate::{ftp::Ftp, s3::S3, sftp::Sftp};
 
-/// Credentials and connection settings. Nothing else is consulted, except by `ssh` itself.
+/// Credentials and connection settings. Nothing else is consulted, except by `ssh` itself and for HTTP proxies.
 #[derive(Clone, Default)]
 pub struct Settings {
     /// `POLYFS_SSH_COMMAND`: a shell command that replaces `ssh`, such as `ssh -i KEY`.

@@ -2,7 +2,9 @@
 
 use std::{io::ErrorKind, net::TcpListener, sync::Arc};
 
-use polyfs_mirror::{Base, Engine, Options, Remote, Scope, TreePath, conformance, memory::Memory};
+use polyfs_mirror::{
+    Base, Engine, Kind, Options, Remote, Scope, TreePath, conformance, memory::Memory,
+};
 
 use crate::{Settings, Target};
 
@@ -51,7 +53,7 @@ fn settle(engine: &mut Engine) {
 }
 
 #[test]
-#[ignore = "needs the URL of an empty target in POLYFS_TEST_TARGET"]
+#[ignore = "needs the URL of an empty target on loopback in POLYFS_TEST_TARGET"]
 fn a_real_server_conforms_and_restores() {
     let target = Target::parse(&std::env::var_os("POLYFS_TEST_TARGET").unwrap()).unwrap();
     let remote = target.open(&Settings::from_env()).unwrap();
@@ -77,6 +79,12 @@ fn a_real_server_conforms_and_restores() {
     }
     source.move_to("large", "moved");
     settle(&mut mirror);
+    if remote
+        .accepts(&TreePath::new("back\\slash").unwrap(), Kind::File)
+        .is_err()
+    {
+        source.delete("back\\slash");
+    }
     let restored = Arc::new(Memory::new());
     settle(&mut engine(remote, restored.clone()));
     assert!(

@@ -22,7 +22,7 @@ use tokio::{
     runtime::Runtime,
     sync::{OwnedSemaphorePermit, Semaphore},
 };
-use url::Url;
+use url::{Host, Url};
 
 use crate::{
     Settings,
@@ -47,6 +47,21 @@ pub(super) struct Bucket {
     buffers: Arc<Semaphore>,
     lacks_conditions: AtomicBool,
     pub runtime: Runtime,
+}
+
+fn parse_endpoint(endpoint: &str) -> anyhow::Result<Url> {
+    Url::parse(endpoint)
+        .ok()
+        .filter(|url| matches!(url.scheme(), "http" | "https") && url.password().is_none())
+        .context("invalid S3 endpoint; write https://HOST[:PORT] or http://HOST[:PORT]")
+}
+
+fn is_loopback(url: &Url) -> bool {
+    url.host().is_some_and(|host| match host {
+        Host::Domain(name) => name == "localhost",
+        Host::Ipv4(address) => address.is_loopback(),
+        Host::Ipv6(address) => address.is_loopback(),
+    })
 }
 
 impl Bucket {
@@ -95,12 +110,23 @@ impl Bucket {
         let mut options = ClientOptions::new()
             .with_timeout_disabled()
             .with_connect_timeout(RESPONSE_TIMEOUT / 2);
-        if let Some(endpoint) = &settings.s3_endpoint {
-            let url = Url::parse(endpoint)
-                .ok()
-                .filter(|url| matches!(url.scheme(), "http" | "https") && url.password().is_none());
-            let url = url
-                .context("invalid S3 endpoint; write https://HOST[:PORT] or http://HOST[:PORT]")?;
+        let endpoint = settings
+            .s3_endpoint
+            .as_deref()
+            .map(parse_endpoint)
+            .transpose()?;
+        #[cfg(test)]
+        ensure!(
+            endpoint.as_ref().is_some_and(is_loopback),
+            "tests need an S3 endpoint on loopback"
+        );
+        if let Some(url) = endpoint {
+            if is_loopback(&url) {
+                // Only an explicit proxy turns off the environment's, which cannot reach this machine's loopback.
+                options = options
+                    .with_proxy_url(url.as_str())
+                    .with_proxy_excludes("localhost,127.0.0.0/8,::1");
+            }
             let plain = url.scheme() == "http";
             options = options
                 .with_allow_http(plain)

@@ -28,7 +28,7 @@ use self::{
 };
 use crate::{
     Settings,
-    support::{below, error, read_up_to, text},
+    support::{below, error, read_up_to, text, unless_refused},
     target::Address,
 };
 
@@ -47,6 +47,13 @@ fn directory() -> Entry {
 }
 
 fn parse_key(key: &str) -> io::Result<Path> {
+    // SeaweedFS would store the object under another name, possibly outside the prefix.
+    if key.contains('\\') {
+        return Err(error(
+            ErrorKind::InvalidFilename,
+            "some S3 servers turn a backslash in a name into a slash",
+        ));
+    }
     let parsed = Path::parse(key)
         .ok()
         .filter(|_| !key.contains(['\u{fffe}', '\u{ffff}']));
@@ -333,6 +340,11 @@ impl Remote for S3 {
     fn remove_dir(&self, path: &TreePath) -> io::Result<()> {
         if !self.list(path)?.is_empty() {
             return Err(ErrorKind::DirectoryNotEmpty.into());
+        }
+        // SeaweedFS keeps an emptied directory, and refuses an object of that name until the key is deleted.
+        let key = self.key(path)?;
+        if self.object(&key)?.is_none() {
+            unless_refused(self.bucket.delete(&key))?;
         }
         self.bucket.delete(&self.marker(path)?)
     }

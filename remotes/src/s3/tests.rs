@@ -26,6 +26,14 @@ fn conforms_with_and_without_a_prefix() {
 }
 
 #[test]
+fn names_that_a_server_would_change_are_refused() {
+    for name in ["a\\b", "..\\a", "a\nb"] {
+        let error = in_memory("p").accepts(&path(name), Kind::File).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::InvalidFilename, "{name:?}");
+    }
+}
+
+#[test]
 fn a_restore_has_links_owners_and_empty_directories() {
     let (source, s3, restored) = (
         Arc::new(Memory::new()),

@@ -153,6 +153,8 @@ class Bucket(Tree):
             AWS_ACCESS_KEY_ID=self.KEY,
             AWS_SECRET_ACCESS_KEY=self.SECRET,
             AWS_REGION="us-east-1",
+            # A loopback endpoint must bypass this closed port.
+            HTTP_PROXY="http://127.0.0.1:1",
         )
         until("a bucket", lambda: self.request("PUT", "") is not None)
         until("an object", lambda: self.request("PUT", "/copy2", b"x") is not None)

@@ -148,15 +148,17 @@ def first_copy(volume: Tree, target: Tree, kills: list[int]) -> None:
 
 def continuous(volume: Tree, target: Tree) -> None:
     runner = spawn(command(volume, target))
+    arrives(volume, target, "d0/nested/a/b")
     arrives(volume, target, "saved")
     arrives(volume, target, "saved")
     sh(f"""cd {volume.root}; mv d0/2 moved; rm d0/0/1; mkdir d0/0/1; ln d0/0/7 d0/0/1/x
+        rm -r d0/nested; echo file >d0/nested
         echo overwritten | dd of=d0/0/7 conv=notrunc status=none""")
     expected = volume.files()
     until("equal trees", lambda: target.files() == expected)
     stop(runner)
     assert status()["state"] == "stopped"
-    passed("saves, overwrites, renames and deletions follow")
+    passed("saves, overwrites, renames, deletions and changes of type follow")
 
 
 def unavailable(volume: Tree, target: Tree) -> None:
