@@ -165,11 +165,13 @@ impl World {
         let Some(leader) = &mut replica.leader else {
             return;
         };
+        let snapshots = self.snapshots.as_ref();
+        let is_excused = snapshots.is_some_and(|it| it.awaits_only_unmounted(leader));
         leader.set_applied(term, index);
         leader
             .handle_input(now, &replica.state, input.clone())
             .expect("memory does not fail");
-        self.drain(group, node, Some(&input));
+        self.drain(group, node, (!is_excused).then_some(&input));
         super::snapshots::start_source_reads(self, group, node);
     }
 

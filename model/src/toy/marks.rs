@@ -13,6 +13,7 @@ use polyfs_core::request::{
 };
 use polyfs_core::txn::{Decision, Step, TxnId};
 use polyfs_core::vfs::RenameMode;
+use polyfs_core::volume::VolumeAction;
 
 use super::events::Event;
 use crate::marks::Table;
@@ -260,6 +261,8 @@ fn of_command(body: &CommandBody) -> Option<&'static str> {
 /// What an input to a leader sets going that was held up until then.
 pub(super) fn of_released(input: &Input, command: &CommandBody) -> Option<&'static str> {
     let changes = match command {
+        // A raise polls until the intents are gone. It waits for no mount.
+        CommandBody::Meta(MetaOp::Volume(op)) => !matches!(op.action, VolumeAction::RaiseEra(_)),
         CommandBody::Meta(op) => !matches!(op, MetaOp::AdmitSession { .. }),
         CommandBody::Begin { .. } | CommandBody::Prepare { .. } => true,
         _ => false,

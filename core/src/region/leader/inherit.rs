@@ -125,6 +125,12 @@ impl Leases {
 }
 
 impl Leader {
+    /// The sessions whose reassertions it still waits for.
+    pub fn awaited_sessions(&self) -> impl Iterator<Item = SessionId> {
+        let sessions = self.leases.before.iter().copied();
+        sessions.filter(|it| self.leases.awaits(*it))
+    }
+
     /// A lease frame, once it is confirmed that this leader still leads: what it asserts is taken up, what the session
     /// holds here lives on. None when the session is over.
     pub(super) fn renew(

@@ -10,7 +10,7 @@ use polyfs_core::master::entry::Entry;
 use polyfs_core::master::operator;
 use polyfs_core::master::state::{Founder, MasterState};
 use polyfs_core::place::{Ino, Place, Places};
-use polyfs_core::region::leader::port;
+use polyfs_core::region::leader::{Leader, port};
 use polyfs_core::request::{Answer, Aside, Header, Request, RequestBody, Space};
 use polyfs_core::snapshot::{
     Era, EraNotice, Holder, SnapshotEntry, SnapshotError, SnapshotReply, SnapshotRequest, VolumeEra,
@@ -89,6 +89,12 @@ impl Snapshots {
     pub(super) const fn next_id(&mut self) -> u64 {
         self.last_id += 1;
         self.last_id
+    }
+
+    /// Whether a new leader is waiting, but for no running mount. A mount that closes just before a split cannot reassert.
+    pub(in crate::toy) fn awaits_only_unmounted(&self, leader: &Leader) -> bool {
+        let mut awaited = leader.awaited_sessions().peekable();
+        awaited.peek().is_some() && awaited.all(|it| self.closed.contains(&it))
     }
 
     /// Corrects the toy master's reply, which knows only the volume `default`.
