@@ -149,7 +149,9 @@ impl<'a> Operator<'a> {
 
     async fn take(&mut self, volume: String, name: String) {
         if volume != DEFAULT_NAME {
+            self.scenario.upcoming.replace(Some(volume.clone()));
             self.start_burst(volume.clone(), BURST / 2).await;
+            self.scenario.upcoming.take();
         }
         if let Some(follower) = self.followers.get_mut(&volume) {
             let events = self.scenario.cluster.changes(&volume).await;
@@ -160,6 +162,7 @@ impl<'a> Operator<'a> {
             .cluster
             .administer(&volume, Command::Snapshot(name.clone()))
             .await;
+        self.scenario.taken.update(|count| count + 1);
         self.snapshots.push(Snapshot {
             volume,
             name,

@@ -45,6 +45,10 @@ pub(super) struct Scenario<'a> {
     /// The volume on which the writers concentrate, and for how many more turns. They are slow otherwise.
     pub(super) burst: RefCell<(String, usize)>,
     pub(super) is_over: Cell<bool>,
+    /// The volume of the snapshot that is about to be requested, until a writer decides to wait for it.
+    pub(super) upcoming: RefCell<Option<String>>,
+    /// The number of snapshots taken.
+    pub(super) taken: Cell<usize>,
     clock: Cell<Time>,
     marks: RefCell<Marks>,
 }
@@ -58,6 +62,8 @@ impl<'a> Scenario<'a> {
             ledgers: RefCell::default(),
             burst: RefCell::default(),
             is_over: false.into(),
+            upcoming: RefCell::default(),
+            taken: 0.into(),
             clock: 0.into(),
             marks: Marks::of(MARKS).into(),
         }
@@ -77,6 +83,16 @@ impl<'a> Scenario<'a> {
         self.cluster
             .sleep(Duration::from_millis(self.below(most_ms) as u64))
             .await;
+    }
+
+    /// Sometimes keeps one writer from its fsync until the next snapshot exists, however long faults delay that.
+    pub(super) async fn postpone_sync(&self, volume: &str) {
+        let is_chosen = |it: &mut String| it == volume && self.below(24) == 0;
+        let waits = self.upcoming.borrow_mut().take_if(is_chosen).is_some();
+        let taken = self.taken.get();
+        while waits && self.taken.get() == taken {
+            self.pause(200).await;
+        }
     }
 
     pub(super) fn any_volume(&self) -> String {

@@ -287,6 +287,7 @@ impl<'a> Turn<'a> {
             .await;
             return Err(FsError::Io);
         }
+        self.scenario.postpone_sync(self.volume).await;
         Ok(reply)
     }
 
