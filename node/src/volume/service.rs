@@ -152,7 +152,14 @@ pub(crate) async fn respond<R: Runtime>(
             with_view(master, |view, state, _| view.list(state, Some(&name)))
         }
         VolumeRequest::Propose(entry) => {
+            let is_change = matches!(entry, VolumeEntry::Change { .. });
             let result = match propose(master, entry).await? {
+                // An unfinished clone accepts new options, but only its copier activates it.
+                Ok((id, record))
+                    if is_change && master.state()?.catalog.clones().contains_key(&id) =>
+                {
+                    Ok((id, record))
+                }
                 Ok((id, record)) if record.phase == Phase::Creating => {
                     activate(master, id, &record).await?
                 }
