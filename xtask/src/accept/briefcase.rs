@@ -28,7 +28,7 @@ pub(super) const FAULTS: Line = Line {
 };
 
 fn commute(context: &Context) -> Result<Figure> {
-    let cluster = Cluster::whole(&context.binary, &context.scratch, 1)?;
+    let cluster = Cluster::whole(&context.binary, &context.scratch, 3)?;
     let office = cluster.mount("office")?;
     let figure = script(
         context,
