@@ -42,6 +42,10 @@ pub enum Command {
 pub trait Cluster {
     /// Lets simulated time pass.
     fn sleep(&self, span: Duration) -> LocalBoxFuture<'_, ()>;
+    /// Waits for the end of any faults that were aimed at earlier commands.
+    fn settle(&self) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
     /// Repeats a command until it has succeeded.
     fn administer<'a>(&'a self, volume: &'a str, command: Command) -> LocalBoxFuture<'a, ()>;
     /// Mounts a volume or one of its snapshots on a new machine.

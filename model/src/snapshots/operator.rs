@@ -95,6 +95,7 @@ impl<'a> Operator<'a> {
     pub(super) async fn work(&mut self) {
         let scenario = self.scenario;
         for number in 0..scenario.plan.snapshots {
+            scenario.cluster.settle().await;
             // The simulator's own workload runs on `default`, and ends early.
             let volume = if number == 1 {
                 DEFAULT_NAME.into()

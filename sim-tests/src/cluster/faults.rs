@@ -298,12 +298,17 @@ impl Course {
 
     /// Something goes wrong, often several things at a time, and is right again.
     pub(super) async fn some_faults(&self) {
+        self.some_faults_at(None).await;
+    }
+
+    /// As [`Self::some_faults`], with the node that the first fault hits.
+    pub(super) async fn some_faults_at(&self, mut first: Option<usize>) {
         let mut atlas = Atlas::default();
         let (mut together, mut is_of_one, began) = (Vec::new(), false, self.world.now());
         let count = [1, 1, 1, 2, 3, 4][self.below(6)];
         for _ in 0..if self.plan.singly { 1 } else { count } {
             let fault = self.plan.mix[self.below(self.plan.mix.len())];
-            let number = self.victim(fault);
+            let number = first.take().unwrap_or_else(|| self.victim(fault));
             if atlas.admits(fault, number, &self.shared) {
                 let delay = Duration::from_millis(self.world.random() % APART);
                 let is_first = together.is_empty();

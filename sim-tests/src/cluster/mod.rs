@@ -396,6 +396,10 @@ impl Course {
         while self.world.now() < end {
             self.world.sleep(LOOK).await;
         }
+        self.until_enough_calls().await;
+    }
+
+    async fn until_enough_calls(&self) {
         self.until("calls end", |course| {
             course.shared.notes.ended() as u64 >= CALLS_PER_SECOND * course.plan.work.as_secs()
         })

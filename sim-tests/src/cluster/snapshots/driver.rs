@@ -21,6 +21,7 @@ use polyfs_node::{Runtime as _, security};
 use polyfs_runtime_sim::Machine;
 
 use super::commands;
+use super::nemesis::Nemesis;
 use super::process::Process;
 use super::watcher::Watcher;
 use crate::cluster::checkers::replicas;
@@ -29,6 +30,7 @@ use crate::workload::ask;
 
 pub(super) struct Driver<'a> {
     course: &'a Course,
+    nemesis: &'a Nemesis<'a>,
     is_deferred: bool,
     uses_tokens: bool,
     watchers: Option<RefCell<BTreeMap<String, Watcher>>>,
@@ -39,11 +41,12 @@ pub(super) struct Driver<'a> {
 }
 
 impl<'a> Driver<'a> {
-    pub(super) fn start(course: &'a Course, seed: u64) -> Self {
+    pub(super) fn start(course: &'a Course, nemesis: &'a Nemesis<'a>, seed: u64) -> Self {
         let guests = &course.machines.guests;
         let console = Process::start(course, &guests[0], Principal::Cluster);
         Self {
             course,
+            nemesis,
             is_deferred: seed % 2 == 1,
             uses_tokens: seed % 4 >= 2,
             watchers: (seed % 3 != 1).then(RefCell::default),
@@ -98,6 +101,10 @@ impl Cluster for Driver<'_> {
         Box::pin(self.course.world.sleep(span))
     }
 
+    fn settle(&self) -> LocalBoxFuture<'_, ()> {
+        Box::pin(self.nemesis.until_idle())
+    }
+
     fn administer<'a>(&'a self, volume: &'a str, command: Command) -> LocalBoxFuture<'a, ()> {
         self.course.note(format!("{command:?} of volume {volume}"));
         if let (Some(watchers), Command::Purge) = (&self.watchers, &command) {
@@ -106,6 +113,7 @@ impl Cluster for Driver<'_> {
         if let Command::Remove(_) | Command::Purge = command {
             replicas::compare_old_pages(&self.course.shared);
         }
+        self.nemesis.aim_at(&command);
         let (volume, is_deferred) = (volume.to_owned(), self.is_deferred);
         Box::pin(
             self.console

@@ -4,6 +4,7 @@
 
 mod commands;
 mod driver;
+mod nemesis;
 mod process;
 mod watcher;
 
@@ -16,13 +17,13 @@ use polyfs_model::snapshots;
 use polyfs_runtime_sim::World;
 
 use self::driver::Driver;
+use self::nemesis::Nemesis;
 use super::{Course, Fault, Plan, Run, Witnesses};
 use crate::workload::Seat;
 
 const GUESTS: Seat = Seat(202);
 /// For the commands, a reader, and each writer's mount of each volume.
 const MACHINES: usize = 11;
-const FAULT_PAUSE: Duration = Duration::from_secs(15);
 const LIMIT: Duration = Duration::from_secs(900);
 
 /// Runs a seed. [`Run::marks`] are those of [`snapshots::MARKS`].
@@ -53,8 +54,8 @@ pub fn run(seed: u64) -> Run {
         let _listening = course.shared.seen.listen();
         let formed = course.form().await;
         course.disturbed.lock().insert(GUESTS);
-        let (driver, marks) = (Driver::start(&course, seed), Cell::new(None));
-        let is_over = Cell::new(false);
+        let nemesis = Nemesis::new(&course);
+        let (driver, marks) = (Driver::start(&course, &nemesis, seed), Cell::new(None));
         let workload = async {
             let plan = snapshots::Plan {
                 snapshots: 7,
@@ -73,14 +74,15 @@ pub fn run(seed: u64) -> Run {
                     course.shared.story
                 )),
             }
-            is_over.set(true);
+            nemesis.stop();
         };
         select(
-            Box::pin(join(workload, disturb(&course, &is_over))),
+            Box::pin(join(workload, nemesis.run())),
             Box::pin(course.operate()),
         )
         .await;
         drop(driver);
+        course.until_enough_calls().await;
         course.come_to_rest().await;
         let served = course.recover().await;
         Run {
@@ -88,17 +90,4 @@ pub fn run(seed: u64) -> Run {
             ..course.end(formed, served).await
         }
     })
-}
-
-async fn disturb(course: &Course, is_over: &Cell<bool>) {
-    course.work().await;
-    while !is_over.get() {
-        course.some_faults().await;
-        let next = course.world.now() + FAULT_PAUSE;
-        course
-            .until("does a pause end", |course| {
-                is_over.get() || course.world.now() >= next
-            })
-            .await;
-    }
 }

@@ -1,0 +1,74 @@
+//! Starts faults during admin commands. These take milliseconds, so faults at random times would rarely meet one.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use polyfs_core::ids::GroupId;
+use polyfs_model::snapshots::Command;
+
+use crate::cluster::Course;
+
+const POLL: Duration = Duration::from_millis(5);
+/// The shortest time between two rounds of faults.
+const PAUSE: Duration = Duration::from_secs(3);
+
+pub(super) struct Nemesis<'a> {
+    course: &'a Course,
+    /// The delay of the current round. It stays set until the pause after that round has ended.
+    round: Cell<Option<Duration>>,
+    is_stopped: Cell<bool>,
+}
+
+impl<'a> Nemesis<'a> {
+    pub(super) fn new(course: &'a Course) -> Self {
+        Self {
+            course,
+            round: None.into(),
+            is_stopped: false.into(),
+        }
+    }
+
+    /// May start a round of faults within the usual duration of a command that begins now.
+    pub(super) fn aim_at(&self, command: &Command) {
+        let (one_in, within_ms) = match command {
+            Command::Create => return,
+            Command::Snapshot(_) => (2, 80),
+            Command::Clone { .. } => (1, 800),
+            Command::Remove(_) | Command::Purge => (2, 1_200),
+        };
+        if self.round.get().is_none() && self.course.below(one_in) == 0 {
+            self.round.set(Some(Duration::from_millis(
+                self.course.world.random() % within_ms,
+            )));
+        }
+    }
+
+    pub(super) async fn until_idle(&self) {
+        while self.round.get().is_some() {
+            self.course.world.sleep(POLL).await;
+        }
+    }
+
+    pub(super) fn stop(&self) {
+        self.is_stopped.set(true);
+    }
+
+    /// Half of the rounds hit the master, which drives the commands.
+    pub(super) async fn run(&self) {
+        let course = self.course;
+        while !self.is_stopped.get() {
+            if let Some(delay) = self.round.get() {
+                course.world.sleep(delay).await;
+                let master = course.shared.leader(GroupId::MASTER);
+                course
+                    .some_faults_at(master.filter(|_| course.below(2) == 0))
+                    .await;
+                course.start_what_ended();
+                course.world.sleep(PAUSE).await;
+                self.round.set(None);
+            }
+            course.start_what_ended();
+            course.world.sleep(POLL).await;
+        }
+    }
+}
