@@ -102,7 +102,7 @@ faults() {
     printf changed | dd of="$pack" bs=1 seek=5000 conv=notrunc status=none
     fails damaged briefcase sync --dir office
     briefcase mount inside --daemon --read-only
-    fails 'Input/output error' cksum inside/large
+    fails 'Input/output error' sha256sum inside/large
     "$polyfs" umount inside
     briefcase verify --repair
 
