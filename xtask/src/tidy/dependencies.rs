@@ -16,6 +16,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("polyfs-runtime-sim", &["node", "store", "core"]),
     ("polyfs-fuse", &["node", "core", "briefcase"]),
     ("polyfs-docker", &[]),
+    ("polyfs-console", &[]),
     ("polyfs-mirror", &[]),
     ("polyfs-remotes", &["mirror"]),
     ("polyfs-briefcase", &["mirror"]),
@@ -31,6 +32,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "mirror",
             "remotes",
             "briefcase",
+            "console",
         ],
     ),
     (
@@ -51,7 +53,14 @@ const ALLOWED: &[(&str, &[&str])] = &[
 const AT_HOME: &[(&str, &[&str], &str)] = &[
     (
         "tokio",
-        &["runtime-tokio", "runtime-sim", "cli", "docker", "remotes"],
+        &[
+            "runtime-tokio",
+            "runtime-sim",
+            "cli",
+            "docker",
+            "remotes",
+            "console",
+        ],
         "node is generic over Runtime; async code takes what it needs from there",
     ),
     (
