@@ -155,7 +155,7 @@ impl<R: Runtime> Access<R> {
     }
 
     /// The node of this process, if it is `node`.
-    fn here(&self, node: NodeId) -> Option<&Node<R>> {
+    pub(crate) fn here(&self, node: NodeId) -> Option<&Node<R>> {
         match &self.inner.stand {
             Stand::Inside(here) if here.identity().node == node => Some(here),
             Stand::Inside(_) | Stand::Outside(_) => None,
@@ -338,7 +338,8 @@ impl<R: Runtime> Access<R> {
                 _ => None,
             },
         };
-        if let Some(members) = &members {
+        // A node takes addresses only from the master, since a peer's may be older than its own.
+        if let (Some(members), Stand::Outside(_)) = (&members, &self.inner.stand) {
             self.learn(members);
         }
         members

@@ -36,7 +36,7 @@ const ENDS_AT_ONCE: usize = 256;
 /// What one leadership knows of the nodes.
 pub(crate) struct Steering {
     pub(crate) mirrors: MirrorLocks,
-    controller: Controller,
+    pub(crate) controller: Controller,
     pub(crate) volumes: VolumeView,
     pub(crate) cuts: crate::snapshot::service::Cuts,
     /// Which regions hold an ended session to be over.

@@ -8,6 +8,7 @@ mod alarm;
 pub mod client;
 pub mod conn;
 mod controller;
+pub mod diagnosis;
 pub mod feed;
 pub mod find;
 pub mod founding;

@@ -13,6 +13,7 @@ use polyfs_core::planted;
 use polyfs_core::security::Principal;
 
 use crate::conn::{Conn, Incoming, Peer};
+use crate::diagnosis;
 use crate::log_event::LogEvent;
 use crate::node::Node;
 use crate::raft::failover;
@@ -159,6 +160,9 @@ impl<R: Runtime> Server<R> {
             Call::Master(request) => self.master_call(from, id, request),
             Call::Scrub { begin } => {
                 from.reply(id, Reply::Scrub(self.node.scrub(begin)), Bytes::new())
+            }
+            Call::Diagnose { probe } => {
+                self.reply_later(from, id, diagnosis::respond(self.node.clone(), probe))
             }
             Call::Fork { ends, request } => match self.replica(from, &ends) {
                 Ok(replica) => self.reply_later(from, id, async move {

@@ -171,6 +171,10 @@ impl Dir for TokioDir {
     fn can_punch(&self) -> bool {
         !self.limitations.no_hole_punching
     }
+
+    fn flaws(&self) -> Vec<polyfs_core::schema::diagnosis::FilesystemFlaw> {
+        self.limitations.flaws.clone()
+    }
 }
 
 pub(crate) fn space_at(path: &Path) -> io::Result<Space> {

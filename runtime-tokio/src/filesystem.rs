@@ -5,8 +5,10 @@ use std::io;
 use std::os::fd::AsRawFd as _;
 use std::path::Path;
 
-use nix::sys::statfs::{BTRFS_SUPER_MAGIC, statfs};
+use nix::sys::statfs::{BTRFS_SUPER_MAGIC, fstatfs, statfs};
+use polyfs_core::schema::diagnosis::FilesystemFlaw;
 use polyfs_store::disk::Space;
+use procfs::process::MountInfo;
 
 use crate::disk::{PUNCH_HOLE, fallocate, space_at};
 use crate::nocow;
@@ -23,10 +25,11 @@ const HEADROOM_BYTES_MAX: u64 = 1 << 30;
 const UNKNOWN_SIZE_BYTES: u64 = 16 << 30;
 
 /// The limitations of a filesystem. The default is none.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Limitations {
     pub(crate) no_hole_punching: bool,
     copy_on_write: bool,
+    pub(crate) flaws: Vec<FilesystemFlaw>,
 }
 
 impl Limitations {
@@ -39,21 +42,28 @@ impl Limitations {
         if space_at(dir).is_ok_and(|space| space.total == 0) {
             tracing::warn!(%data, "cannot reserve space: the filesystem reports no size. Set --capacity, or the node may stop when the disk is full");
         }
-        if lacks_fallocate(dir, 0) {
+        let no_fallocate = lacks_fallocate(dir, 0);
+        if no_fallocate {
             tracing::warn!(%data, "the filesystem does not support fallocate; reserving space by writing zeros, which is slower, and gives no reserve if the filesystem compresses them");
         }
         let no_hole_punching = lacks_fallocate(dir, PUNCH_HOLE);
         if no_hole_punching {
             tracing::warn!(%data, "the filesystem cannot punch holes; the node reuses the space of deleted files, but cannot return it to other programs");
         }
+        let mount = File::open(dir).ok().as_ref().and_then(mount_of);
         Self {
+            flaws: flaws(
+                mount,
+                copy_on_write.is_err(),
+                no_fallocate || no_hole_punching,
+            ),
             no_hole_punching,
             copy_on_write: copy_on_write.is_err(),
         }
     }
 
     /// The part of the reported space that the store may count on.
-    pub(crate) fn usable(self, mut space: Space) -> Space {
+    pub(crate) fn usable(&self, mut space: Space) -> Space {
         if space.total == 0 {
             (space.free, space.total) = (UNKNOWN_SIZE_BYTES, UNKNOWN_SIZE_BYTES);
         } else if self.copy_on_write {
@@ -63,6 +73,69 @@ impl Limitations {
         }
         space
     }
+}
+
+/// The flaws that a node would report for the filesystem of `scratch`, an empty temporary file.
+#[must_use]
+pub fn filesystem_flaws(scratch: &File) -> Vec<FilesystemFlaw> {
+    let kind = fstatfs(scratch).map(|it| i128::from(it.filesystem_type().0));
+    let lacks = |mode| {
+        fallocate(scratch.as_raw_fd(), mode, 0, 4096).is_err_and(|error| is_unsupported(&error))
+    };
+    let copy_on_write = COPY_ON_WRITE.iter().any(|(magic, _)| kind == Ok(*magic));
+    flaws(
+        mount_of(scratch),
+        copy_on_write,
+        lacks(0) || lacks(PUNCH_HOLE),
+    )
+}
+
+fn mount_of(file: &File) -> Option<MountInfo> {
+    let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).ok()?;
+    let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:"))?;
+    let table = fs::read("/proc/self/mountinfo").ok()?;
+    let table = String::from_utf8_lossy(&table);
+    let line = table
+        .lines()
+        .find(|line| line.split(' ').next() == Some(id.trim()))?;
+    MountInfo::from_line(line).ok()
+}
+
+fn flaws(mount: Option<MountInfo>, copy_on_write: bool, no_fallocate: bool) -> Vec<FilesystemFlaw> {
+    let mut flaws = Vec::new();
+    if let Some(MountInfo {
+        fs_type,
+        super_options,
+        ..
+    }) = mount
+    {
+        match fs_type.split('.').next().unwrap_or_default() {
+            "tmpfs" | "ramfs" | "devtmpfs" | "rootfs" => {
+                flaws.push(FilesystemFlaw::Volatile(fs_type))
+            }
+            "overlay" => flaws.push(FilesystemFlaw::Overlay),
+            "nfs" | "nfs4" | "cifs" | "smb3" | "9p" | "ceph" | "virtiofs" | "vboxsf" | "fuse"
+            | "fuseblk" => flaws.push(FilesystemFlaw::Remote(fs_type)),
+            _ => {}
+        }
+        for option in [
+            "nobarrier",
+            "volatile",
+            "fsync=volatile",
+            "fsync_mode=nobarrier",
+        ] {
+            let (key, value) = option.split_once('=').unzip();
+            if super_options
+                .get(key.unwrap_or(option))
+                .is_some_and(|it| it.as_deref() == value)
+            {
+                flaws.push(FilesystemFlaw::UnsafeOption(option.into()));
+            }
+        }
+    }
+    flaws.extend(copy_on_write.then_some(FilesystemFlaw::CopyOnWrite));
+    flaws.extend(no_fallocate.then_some(FilesystemFlaw::NoFallocate));
+    flaws
 }
 
 /// Turns off copy-on-write where the filesystem has it; the error says why it remains.

@@ -35,6 +35,7 @@ mod xattr;
 pub use allocator::Allocator;
 pub use disk::{FileDisk, TokioDir};
 pub use executor::{Executor, executor};
+pub use filesystem::filesystem_flaws;
 pub use heap::prepare_heap;
 pub use lock::{Lock, LockError, lock_data_dir, lock_data_dir_shared, lock_file};
 pub use net::{SocketListener, SocketNet, SocketReceiver, SocketSender};

@@ -104,6 +104,10 @@ pub trait Dir: Send + Sync + 'static {
     fn can_punch(&self) -> bool {
         true
     }
+    /// What was wrong with the filesystem when the directory was opened. Does no I/O.
+    fn flaws(&self) -> Vec<polyfs_core::schema::diagnosis::FilesystemFlaw> {
+        Vec::new()
+    }
 }
 
 /// What a filesystem says of its room, in bytes.

@@ -19,6 +19,7 @@ mod members;
 mod mounts;
 mod moves;
 mod orders;
+mod quorums;
 #[cfg(test)]
 mod sim_tests;
 mod splits;

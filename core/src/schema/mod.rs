@@ -10,6 +10,7 @@ pub mod clone;
 pub mod command;
 pub mod data;
 pub mod deferred;
+pub mod diagnosis;
 pub mod error;
 pub mod extensions;
 pub mod extents;

@@ -226,6 +226,11 @@ pub enum Call<R: RaftTypes> {
         /// End plaintext first.
         enforce: bool,
     },
+    /// To any node: report on its clock, disk and links. Sent only if both ends support level 6.
+    Diagnose {
+        /// The nodes to ping first.
+        probe: Vec<NodeId>,
+    },
 }
 
 /// A node's cached view of the cluster.
@@ -278,4 +283,6 @@ pub enum Reply<R: RaftTypes> {
     Released(Result<usize, String>),
     /// The response to [`Call::Security`].
     Security(super::security::SecurityReport),
+    /// The response to [`Call::Diagnose`].
+    Diagnosis(alloc::boxed::Box<super::diagnosis::Diagnosis>),
 }

@@ -60,6 +60,7 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
         | Call::Direct(_)
         | Call::EndSessions { .. }
         | Call::Scrub { .. }
+        | Call::Diagnose { .. }
         | Call::Fork { .. }
         | Call::CheckPosition(_)
         | Call::Compare(_)

@@ -93,6 +93,9 @@ pub async fn survey<R: Runtime>(
     timeout: Duration,
 ) -> BTreeMap<NodeId, SecurityReport> {
     let report = |node| async move {
+        if access.here(node).is_some() {
+            return Some((node, access.links().security(enforce).await));
+        }
         let conn = access.links().reach(node).await?;
         // This process tries TLS first, so that node has no secret, and may not know the call.
         if conn.principal() == Principal::Plaintext {

@@ -134,3 +134,19 @@ fn the_master_group_shrinks_when_its_dead_member_is_removed() {
     assert_eq!(world.settle(), Ok(()));
     assert_voters(&world, 3, 3);
 }
+
+#[test]
+fn quorums_count_neither_dead_voters_nor_learners() {
+    for (mut world, expected) in [
+        (with_dead(3, &[]), (3, 2)),
+        (with_dead(5, &[5]), (4, 3)),
+        (calm(2, 2), (1, 1)),
+    ] {
+        world.run(20);
+        let quorums = world.controller.quorums(world.now().mono, &world.state);
+        assert!(!quorums.is_empty());
+        for quorum in quorums {
+            assert_eq!((quorum.voters.len(), quorum.needed), expected);
+        }
+    }
+}
