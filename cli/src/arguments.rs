@@ -90,6 +90,11 @@ pub(crate) enum Command {
     /// Take, list, remove and restore snapshots of volumes.
     #[command(subcommand)]
     Snapshot(super::snapshot_options::SnapshotCommand),
+    /// Check this machine and the cluster for misconfigurations, and show how to fix each.
+    ///
+    /// Checks the kernel, FUSE, host filesystems, sync latency, reachability, round trips, clock skew, zones, versions,
+    /// plaintext and health. Without a cluster it checks only this machine. Exits with 1 if it finds an error.
+    Doctor(Doctor),
     /// Check the consistency of all metadata and file data.
     Fsck(Ask),
     /// Verify the checksums of all replicas and compare them with each other; bad ones are replaced.
@@ -176,7 +181,7 @@ impl FromArgMatches for Node {
 #[derive(Subcommand, Debug)]
 pub(crate) enum NodeCommand {
     /// Move all replicas off a node without downtime; `polyfs status` shows the progress.
-    Drain(Forcible),
+    Drain(Drain),
     /// Let a drained node hold replicas again.
     Undrain(OfNode),
     /// Permanently remove a drained or unreachable node. Its data directory cannot rejoin.
@@ -197,6 +202,32 @@ pub(crate) struct OfNode {
     /// The node ID from `polyfs status`, such as n3 or 3.
     #[arg(value_parser = values::node)]
     pub(crate) id: NodeId,
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+}
+
+/// `polyfs node drain`.
+#[derive(Args, Debug)]
+pub(crate) struct Drain {
+    #[command(flatten)]
+    pub(crate) of: OfNode,
+    /// Proceed even if replicas or data are lost, and report the loss.
+    #[arg(long)]
+    pub(crate) force: bool,
+    /// Return only when the node holds no replicas. Interrupting does not cancel the drain.
+    #[arg(long)]
+    pub(crate) wait: bool,
+}
+
+/// `polyfs doctor`.
+#[derive(Args, Debug)]
+pub(crate) struct Doctor {
+    /// A data directory on this machine to check; it need not exist [default without a cluster: that of `polyfs up`].
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data: Option<PathBuf>,
+    /// Exit with 1 after warnings too.
+    #[arg(long)]
+    pub(crate) strict: bool,
     #[command(flatten)]
     pub(crate) ask: Ask,
 }

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use bytesize::ByteSize;
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use indicatif::ProgressBar;
 use polyfs_briefcase::{Briefcase, Folder, Peer};
 use polyfs_mirror::Options;
 
@@ -138,10 +138,9 @@ fn resolve(path: &Path) -> anyhow::Result<PathBuf> {
 }
 
 fn verification_bar(bytes: u64) -> ProgressBar {
-    let style = ProgressStyle::with_template("verifying {wide_bar} {bytes}/{total_bytes}");
-    ProgressBar::new(bytes)
-        .with_style(style.expect("the template is valid"))
-        .with_finish(ProgressFinish::AndClear)
+    let bar = crate::progress::start("verifying", "{bytes}/{total_bytes}", false);
+    bar.set_length(bytes);
+    bar
 }
 
 fn scrub(briefcase: &Briefcase, limit_bytes: u64) -> std::io::Result<()> {

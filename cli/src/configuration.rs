@@ -87,6 +87,10 @@ pub(crate) fn before_operands(typed: &[OsString]) -> impl Iterator<Item = &OsStr
 }
 
 fn own(command: &clap::Command, key: &str) -> Option<Arg> {
+    // In a file, `wait` is the duration of `polyfs mount`.
+    if (command.get_name(), key) == ("drain", "wait") {
+        return None;
+    }
     let mut arguments = command.get_arguments();
     let found = arguments.find(|argument| argument.get_long() == Some(key));
     found.cloned()

@@ -41,6 +41,8 @@ pub(crate) fn install(invocation: &Invocation) -> anyhow::Result<()> {
         )
         | (_, None, None) => return Ok(()),
         (Command::Briefcase(command), ..) if !crate::briefcase::connects(command) => return Ok(()),
+        // The checks of this machine need no secret.
+        (Command::Doctor(_), None, _) => return Ok(()),
         // Only the worker connects, and a pipe can be read only once.
         (Command::Mount(command), secret, token) if !mount::worker::is_worker() => {
             if let Some(path) = token.as_ref().or(secret.as_ref())

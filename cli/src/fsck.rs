@@ -5,7 +5,7 @@
 
 use std::process::ExitCode;
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use polyfs_core::escape::escaped;
 use polyfs_core::place::Ino;
 use polyfs_core::region::audit::Finding;
@@ -14,15 +14,11 @@ use serde_json::{Value, json};
 
 use crate::arguments::Ask;
 use crate::wording::for_terminal;
-use crate::{cluster, output};
+use crate::{cluster, output, progress};
 
 /// Audits and prints.
 pub(crate) fn run(options: &Ask) -> anyhow::Result<ExitCode> {
-    let bar = if options.json {
-        ProgressBar::hidden()
-    } else {
-        ProgressBar::new_spinner()
-    };
+    let bar = progress::start("checking", "", options.json);
     let report = cluster::block_on(async {
         let access = cluster::reach(&options.cluster).await?;
         Ok(fsck::run_available(access, &|progress| show(&bar, progress)).await?)
@@ -47,18 +43,16 @@ pub(crate) fn run(options: &Ask) -> anyhow::Result<ExitCode> {
 fn show(bar: &ProgressBar, progress: Progress) {
     match progress.total {
         Some(total) => {
-            bar.set_style(style("{msg} {wide_bar} {pos}/{len} {eta}"));
+            bar.set_style(progress::style("{pos}/{len} {eta}"));
             bar.set_length(total);
         }
-        None => bar.set_style(style("{spinner} {msg} {pos}")),
+        None => {
+            bar.set_style(progress::style("{pos}"));
+            bar.unset_length();
+        }
     }
     bar.set_message(progress.stage);
     bar.set_position(progress.done);
-    bar.tick();
-}
-
-fn style(template: &str) -> ProgressStyle {
-    ProgressStyle::with_template(template).expect("the templates are well formed")
 }
 
 fn is_complete(report: &Report, coverage: &Coverage) -> bool {

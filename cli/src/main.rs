@@ -13,6 +13,8 @@ mod configuration;
 mod credentials;
 mod docker;
 mod docker_options;
+mod doctor;
+mod drain;
 mod farewell;
 mod fsck;
 mod logging;
@@ -26,6 +28,8 @@ mod node;
 mod open_files;
 mod operator;
 mod output;
+mod overview;
+mod progress;
 mod prompt;
 mod recover;
 mod recovery_options;
@@ -133,6 +137,7 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         Command::Status(options) => return status::run(&options),
         Command::Mirror(options) => return mirror::run(&options),
         Command::Fsck(options) => return fsck::run(&options),
+        Command::Doctor(options) => return doctor::run(&options),
         Command::Scrub(options) => return scrub::run(&options),
         Command::Briefcase(command) => return briefcase::run(&command),
         Command::Recover(options) => recover::run(&options)?,

@@ -11,19 +11,31 @@ use polyfs_core::master::settings::{self, SettingLine};
 use polyfs_core::time::Timestamp;
 use serde_json::{Value, json};
 
-use crate::arguments::{Ask, Forcible, NodeCommand, SettingsCommand};
+use crate::arguments::{Ask, Drain, Forcible, NodeCommand, SettingsCommand};
 use crate::output::{self, usage};
 use crate::prompt::{Confirmation, confirm};
 use crate::wording::for_terminal;
-use crate::{cluster, setting_change, status};
+use crate::{cluster, drain, setting_change, status};
 
 const OTHER_ANSWER: &str = "unexpected response from the master";
 
 /// An order about a node.
 pub(crate) fn node(command: &NodeCommand) -> anyhow::Result<()> {
     match command {
-        NodeCommand::Drain(Forcible { of, force }) => {
+        NodeCommand::Drain(Drain { of, force, wait }) => {
             let (node, force) = (of.id, *force);
+            if *wait {
+                let (json, warnings) = submit(&of.ask, Order::Drain { node, force })?;
+                if !warnings.is_empty() {
+                    output::notice(warnings.trim_start());
+                }
+                cluster::block_on(drain::wait(&of.ask, node))?;
+                return print(
+                    &of.ask,
+                    &json,
+                    &format!("{node} is drained; it can be stopped or removed"),
+                );
+            }
             let done = format!(
                 "{node} is being drained; when polyfs status shows no replicas on it, it can be stopped or removed"
             );
@@ -107,6 +119,12 @@ pub(crate) fn print(options: &Ask, json: &Value, text: &str) -> anyhow::Result<(
 }
 
 fn order(options: &Ask, order: Order, done: &str) -> anyhow::Result<()> {
+    let (json, warnings) = submit(options, order)?;
+    print(options, &json, &format!("{done}{warnings}"))
+}
+
+/// Returns the result as JSON, and its warnings, each after a newline.
+fn submit(options: &Ask, order: Order) -> anyhow::Result<(Value, String)> {
     let is_forced = matches!(
         order,
         Order::Drain { force: true, .. } | Order::Remove { force: true, .. }
@@ -119,7 +137,7 @@ fn order(options: &Ask, order: Order, done: &str) -> anyhow::Result<()> {
                 .map(|loss| format!("\n{label}: {}", for_terminal(loss)))
                 .collect();
             let json = json!({ "done": true, "losses": losses });
-            print(options, &json, &format!("{done}{lost}"))
+            Ok((json, lost))
         }
         Answer::Refused(why) => {
             if options.json {
@@ -170,7 +188,7 @@ const fn topic(topic: Topic) -> &'static str {
     }
 }
 
-fn event_json(event: &Event) -> Value {
+pub(crate) fn event_json(event: &Event) -> Value {
     json!({
         "time": utc(event.at),
         "topic": topic(event.topic),

@@ -10,6 +10,8 @@ use polyfs_core::escape::{escaped, needs_escape};
 use polyfs_node::find::FindError;
 use polyfs_node::join::JoinError;
 
+use crate::progress;
+
 /// The command was not given what it needs, or what contradicts itself: exit code 2.
 #[derive(Debug)]
 pub(crate) struct Usage(pub(crate) String);
@@ -47,7 +49,7 @@ pub(crate) fn redraw(text: &str) -> anyhow::Result<bool> {
 
 /// Prints to stderr, whatever the log level. A closed stderr is ignored.
 pub(crate) fn notice(text: &str) {
-    let _ = writeln!(std::io::stderr(), "{}", printable(text));
+    let _ = progress::suspend(|| writeln!(std::io::stderr(), "{}", printable(text)));
 }
 
 /// Escapes all control characters but newlines and tabs. Those that a JSON string may hold unescaped get JSON's own escape,
@@ -83,7 +85,7 @@ pub(crate) fn exit_with_usage(mut error: clap::Error) -> ! {
 
 fn write_line(text: &str) -> anyhow::Result<bool> {
     let mut out = std::io::stdout();
-    let printed = writeln!(out, "{text}").and_then(|()| out.flush());
+    let printed = progress::suspend(|| writeln!(out, "{text}").and_then(|()| out.flush()));
     match printed {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(false),
         other => Ok(other.map(|()| true)?),

@@ -19,7 +19,7 @@ use polyfs_runtime_tokio::{ReadOnlyDir, TokioDir, TokioRuntime, lock_data_dir};
 
 use crate::prompt::{self, Confirmation};
 use crate::recovery_options::Recover as Options;
-use crate::{cluster, output, stopped};
+use crate::{cluster, output, progress, stopped};
 
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let paths = stopped::directories(&options.data)?;
@@ -66,12 +66,18 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         }
     }
     let dirs = paths.iter().map(|path| TokioDir::open(path).map(Arc::new));
-    rebuild::apply(
+    let bar = progress::start("rebuilding", "{percent}% {elapsed}", false);
+    rebuild::apply_with_progress(
         &dirs.collect::<Result<Vec<_>, _>>()?,
         &plan,
         &StoreConfig::default(),
+        &|done, total| {
+            bar.set_position(done);
+            bar.set_length(total);
+        },
     )
     .context("the recovery is not finished; fix the cause and run the same command again")?;
+    drop(bar);
     output::print(&format!("Recovered as cluster {}.", plan.cluster))?;
     if plan.stores.len() > paths.len() {
         output::print(
@@ -95,10 +101,13 @@ pub(crate) fn check_owner(path: &Path) -> anyhow::Result<()> {
 }
 
 fn inventories(paths: &BTreeSet<PathBuf>) -> anyhow::Result<Vec<Inventory>> {
+    let bar = stopped::reading(2 * paths.len());
     let read = |path: &PathBuf| {
-        stopped::image(path)?
-            .inventory()
-            .with_context(|| format!("cannot recover from {}", path.display()))
+        let image = stopped::image(path)?;
+        bar.inc(1);
+        let inventory = image.inventory();
+        bar.inc(1);
+        inventory.with_context(|| format!("cannot recover from {}", path.display()))
     };
     paths.iter().map(read).collect()
 }

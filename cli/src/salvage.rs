@@ -24,7 +24,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         .map(|path| stopped::lock(path))
         .collect::<anyhow::Result<Vec<_>>>()?;
     let mut images = Vec::new();
-    for path in &paths {
+    for path in stopped::reading(paths.len()).wrap_iter(paths.iter()) {
         match stopped::image(path) {
             Err(error) if paths.len() > 1 => output::print(&format!("skipped: {error:#}"))?,
             opened => images.push(opened?),

@@ -5,24 +5,18 @@
 use std::process::ExitCode;
 
 use anyhow::bail;
-use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
+use indicatif::{HumanBytes, ProgressBar};
 use polyfs_core::ids::{GroupId, NodeId};
 use polyfs_node::scrub::{self, Comparison, Divergence, Scrubs};
 use polyfs_node::status::{self, Known};
 use serde_json::{Value, json};
 
 use crate::arguments::Ask;
-use crate::{cluster, output};
+use crate::{cluster, output, progress};
 
 /// Scrubs and prints.
 pub(crate) fn run(options: &Ask) -> anyhow::Result<ExitCode> {
-    let bar = if options.json {
-        ProgressBar::hidden()
-    } else {
-        ProgressBar::new(1)
-    };
-    let style = ProgressStyle::with_template("{msg} {wide_bar} {pos}/{len} replicas {eta}");
-    bar.set_style(style.expect("the template is well formed"));
+    let bar = progress::start("scrubbing", "{pos}/{len} replicas {eta}", options.json);
     let scrubs = cluster::block_on(async {
         let access = cluster::reach(&options.cluster).await?;
         let Known::Cluster(cluster) = status::look(&access).await else {
@@ -31,8 +25,18 @@ pub(crate) fn run(options: &Ask) -> anyhow::Result<ExitCode> {
         let holders = cluster.nodes.iter().filter(|node| node.replicas > 0);
         let nodes: Vec<_> = holders.map(|node| node.id).collect();
         let scrubs = scrub::run(&access, &nodes, &|scrubs| show(&bar, scrubs)).await;
-        bar.set_message("comparing replicas");
-        Ok((scrubs, scrub::compare(&access, &cluster).await))
+        bar.finish_and_clear();
+        let bar = progress::start(
+            "comparing replicas",
+            "{pos}/{len} groups {eta}",
+            options.json,
+        );
+        bar.set_length((1 + cluster.regions.meta + cluster.regions.data) as u64);
+        let show = |done| bar.set_position(done as u64);
+        Ok((
+            scrubs,
+            scrub::compare_with_progress(&access, &cluster, &show).await,
+        ))
     });
     bar.finish_and_clear();
     let (scrubs, comparison) = scrubs?;

@@ -105,7 +105,9 @@ fn once(options: &Ask) -> anyhow::Result<ExitCode> {
 }
 
 /// The volumes are left out if they would delay the status, as they do just after a failover.
-async fn look_with_volumes(access: &cluster::Reached) -> (Known, Option<volume::Listing>) {
+pub(crate) async fn look_with_volumes(
+    access: &cluster::Reached,
+) -> (Known, Option<volume::Listing>) {
     let known = look(access).await;
     if matches!(known, Known::Headless(_)) {
         return (known, None);
@@ -116,7 +118,7 @@ async fn look_with_volumes(access: &cluster::Reached) -> (Known, Option<volume::
 }
 
 /// The status as JSON and as text.
-fn present(known: &Known, volumes: Option<&volume::Listing>) -> (Value, String) {
+pub(crate) fn present(known: &Known, volumes: Option<&volume::Listing>) -> (Value, String) {
     let mut json = to_json(known);
     json["volumes"] = volumes.map_or(Value::Null, volume::Listing::to_json);
     (

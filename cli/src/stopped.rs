@@ -10,7 +10,7 @@ use polyfs_node::store::StoreConfig;
 use polyfs_runtime_tokio::{Lock, ReadOnlyDir, ReadOnlyFile, lock_data_dir_shared};
 
 use crate::arguments::NODES_MAX;
-use crate::{open_files, up};
+use crate::{open_files, progress, up};
 
 pub(crate) fn cannot_read(path: &Path) -> String {
     format!("cannot read the data directory {}", path.display())
@@ -50,4 +50,11 @@ pub(crate) fn lock(path: &Path) -> anyhow::Result<Option<Lock>> {
 
 pub(crate) fn image(path: &Path) -> anyhow::Result<Image<ReadOnlyFile>> {
     Image::open(&ReadOnlyDir::new(path), &StoreConfig::default()).with_context(|| cannot_read(path))
+}
+
+/// A progress bar for reading data directories.
+pub(crate) fn reading(steps: usize) -> indicatif::ProgressBar {
+    let bar = progress::start("reading data directories", "{percent}% {elapsed}", false);
+    bar.set_length(steps as u64);
+    bar
 }

@@ -323,7 +323,7 @@ pub(crate) async fn serve(
 }
 
 /// Where data is kept: as asked, else the system's place for root and the user's own for others (XDG).
-fn data_dir(asked: Option<&Path>) -> anyhow::Result<PathBuf> {
+pub(crate) fn data_dir(asked: Option<&Path>) -> anyhow::Result<PathBuf> {
     if let Some(asked) = asked {
         return Ok(asked.to_path_buf());
     }

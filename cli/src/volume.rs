@@ -6,7 +6,6 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Component;
 
 use anyhow::bail;
-use indicatif::{ProgressBar, ProgressStyle};
 use polyfs_core::attr::FileKind;
 use polyfs_core::error::FsError;
 use polyfs_core::ids::VolumeId;
@@ -211,13 +210,7 @@ async fn clone(access: &Reached, options: &CloneVolume) -> Result<VolumeInfo, Cl
 
 /// Shows the progress of a clone on a terminal, until it is dropped.
 pub(crate) fn progress_bar(ask: &Ask) -> impl Fn(Progress) + Sync + use<> {
-    let style = ProgressStyle::with_template("{spinner} cloning {wide_bar} {pos}/{len} files");
-    let bar = if ask.json {
-        ProgressBar::hidden()
-    } else {
-        ProgressBar::new(0)
-    };
-    bar.set_style(style.expect("the template is well formed"));
+    let bar = crate::progress::start("cloning", "{pos}/{len} files", ask.json);
     move |progress: Progress| {
         bar.set_length(progress.total);
         bar.set_position(progress.done);

@@ -12,7 +12,7 @@ use futures::future::join_all;
 use polyfs_core::ids::NodeId;
 use polyfs_core::limits::REQUEST_DEADLINE;
 
-pub use self::compare::{Comparison, Divergence, compare};
+pub use self::compare::{Comparison, Divergence, compare, compare_with_progress};
 use crate::access::Access;
 use crate::node::ScrubStatus;
 use crate::runtime::Runtime;

@@ -3,7 +3,7 @@
 use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use parking_lot::Mutex;
 use polyfs_mirror::{Event, Observer, Operation};
 
@@ -13,7 +13,7 @@ use crate::status::bytes;
 /// Shorter rounds show nothing.
 const DRAW_INTERVAL: Duration = Duration::from_millis(100);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-const TEMPLATE: &str = "{msg} {wide_bar} {bytes}/{total_bytes} {bytes_per_sec} {eta}";
+const FIGURES: &str = "{bytes}/{total_bytes} {bytes_per_sec} {eta}";
 
 #[derive(Default)]
 struct Counts {
@@ -39,9 +39,8 @@ pub(crate) struct Progress {
 impl Progress {
     /// `labels` name the left and the right side.
     pub(crate) fn new(labels: [&'static str; 2], dry_run: bool) -> Self {
-        let style = || ProgressStyle::with_template(TEMPLATE).expect("the template is well formed");
         let bar = (!dry_run && std::io::stderr().is_terminal())
-            .then(|| ProgressBar::new(1).with_style(style()));
+            .then(|| ProgressBar::new(1).with_style(crate::progress::style(FIGURES)));
         Self {
             labels,
             lists_changes: dry_run,

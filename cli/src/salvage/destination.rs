@@ -9,6 +9,7 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
 use std::path::{Path, PathBuf};
 
+use indicatif::ProgressBar;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat};
 use nix::sys::stat::{self, FchmodatFlags, Mode, SFlag, UtimensatFlags};
@@ -21,7 +22,7 @@ use polyfs_core::region::offline::InodeRecord;
 use polyfs_node::offline::salvage::Sink;
 use polyfs_runtime_tokio::set_xattr_at;
 
-use crate::output;
+use crate::{output, progress};
 
 /// Holds one more link to each file with several names until the end, so that no table of paths is needed.
 const LINKS: &str = ".salvage-in-progress";
@@ -44,6 +45,14 @@ pub(super) struct Destination {
     links: OwnedFd,
     file: Option<File>,
     totals: Totals,
+    bar: ProgressBar,
+    /// The [`work`] of the finished inodes.
+    work_done: u64,
+}
+
+/// An inode's share of the progress bar, in bytes. Creating it costs about as much as writing 64 KiB.
+const fn work(attr: &Attr) -> u64 {
+    attr.size.saturating_add(64 << 10)
 }
 
 fn component(name: &[u8]) -> io::Result<&[u8]> {
@@ -78,11 +87,15 @@ impl Destination {
             left: None,
             file: None,
             totals: Totals::default(),
+            bar: progress::start("copying", "{percent}% {eta}", false),
+            work_done: 0,
         })
     }
 
     /// Makes the copy durable.
     pub(super) fn close(self) -> io::Result<Totals> {
+        self.bar.set_message("syncing");
+        self.bar.force_draw();
         std::fs::remove_dir_all(self.path.join(LINKS))?;
         unistd::syncfs(&self.current)?;
         Ok(self.totals)
@@ -90,6 +103,12 @@ impl Destination {
 }
 
 impl Sink for Destination {
+    fn announce(&mut self, attr: &Attr) -> bool {
+        self.bar
+            .set_length(self.bar.length().unwrap_or(0).saturating_add(work(attr)));
+        !self.bar.is_hidden()
+    }
+
     fn enter(&mut self, name: &[u8]) -> io::Result<()> {
         let child = make_directory(&self.current, name)?;
         self.ancestors
@@ -140,6 +159,7 @@ impl Sink for Destination {
     }
 
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.bar.set_position(self.work_done.saturating_add(offset));
         self.totals.bytes += bytes.len() as u64;
         self.file
             .as_ref()
@@ -169,6 +189,8 @@ impl Sink for Destination {
             mtime,
             ..
         } = inode.attr;
+        self.work_done = self.work_done.saturating_add(work(&inode.attr));
+        self.bar.set_position(self.work_done);
         let left = self.left.take().filter(|_| kind == FileKind::Directory);
         let (dir, name) = left
             .as_ref()

@@ -99,6 +99,20 @@ pub fn apply<D: Dir>(
     plan: &Plan,
     config: &StoreConfig,
 ) -> Result<(), OfflineError> {
+    apply_with_progress(dirs, plan, config, &|_, _| ())
+}
+
+/// As [`apply`]; `progress` receives the steps done and their total.
+///
+/// # Errors
+/// As [`apply`].
+pub fn apply_with_progress<D: Dir>(
+    dirs: &[Arc<D>],
+    plan: &Plan,
+    config: &StoreConfig,
+    progress: &dyn Fn(u64, u64),
+) -> Result<(), OfflineError> {
+    const STEPS: u64 = 4;
     let bytes = recovery::to_file(plan);
     for dir in dirs {
         if !plan.stores.contains(&identity_of(&**dir)?.store) {
@@ -109,17 +123,24 @@ pub fn apply<D: Dir>(
             sealed_file::write(&**dir, RECOVERY_PLAN, &bytes)
         })?;
     }
-    for dir in dirs {
+    for (index, dir) in (0..).zip(dirs) {
+        let step = |done| progress(index * STEPS + done, dirs.len() as u64 * STEPS);
         if !is_applied(&**dir, plan)? {
-            rebuild(dir, plan, config)?;
+            rebuild(dir, plan, config, &step)?;
         }
         identity::reinstate(&**dir)?;
         sealed_file::remove(&**dir, RECOVERY_PLAN)?;
+        step(STEPS);
     }
     Ok(())
 }
 
-fn rebuild<D: Dir>(dir: &Arc<D>, plan: &Plan, config: &StoreConfig) -> Result<(), OfflineError> {
+fn rebuild<D: Dir>(
+    dir: &Arc<D>,
+    plan: &Plan,
+    config: &StoreConfig,
+    step: &dyn Fn(u64),
+) -> Result<(), OfflineError> {
     let mut identity = identity_of(&**dir)?;
     let (_, node) = identity
         .member
@@ -128,14 +149,17 @@ fn rebuild<D: Dir>(dir: &Arc<D>, plan: &Plan, config: &StoreConfig) -> Result<()
         wal::recover(&**dir, &config.log)?.ok_or(OfflineError::NoStore("the log is missing"))?;
     let opened = StateDb::open(Arc::clone(dir), config.state, &log.report.extents)?;
     let db = &opened.db;
+    step(1);
     let save = |identity: StoreIdentity| {
         sealed_file::with_reserve(db.reserve(), || identity::write(&**dir, &identity))
     };
     if db.view()?.get_node(RECOVERED)? != Some(plan.cluster.to_stored()) {
         rebuild_state(db, &log, plan, node)?;
     }
+    step(2);
     // Kept groups have applied nothing new, and the others need no log.
     db.prepare_checkpoint()?.commit(|_| u64::MAX)?;
+    step(3);
     identity.boot.0 = identity.boot.0.max(log.report.boot) + 1;
     save(identity)?;
     let mut stale: BTreeSet<GroupId> = log.report.groups.keys().copied().collect();

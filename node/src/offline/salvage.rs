@@ -43,6 +43,10 @@ pub trait Sink {
     fn missing(&mut self, path: &[u8], what: &str);
     /// Reports that the end of the file at `path` is either a hole or an append that these replicas missed.
     fn uncertain_tail(&mut self, _path: &[u8], _bytes: Range<u64>) {}
+    /// Announces an inode before the copy starts, for showing progress. Returns whether to announce the others too.
+    fn announce(&mut self, _attr: &Attr) -> bool {
+        false
+    }
 }
 
 /// The replicas to copy from.
@@ -114,6 +118,7 @@ impl<'a, K: Disk> Salvage<'a, K> {
             visited: BTreeSet::new(),
             incomplete: BTreeSet::new(),
         };
+        walk.announce();
         for problem in &walk.regions.problems {
             walk.report(problem);
         }
@@ -160,6 +165,25 @@ struct Walk<'a, K: Disk> {
 impl<K: Disk> Walk<'_, K> {
     fn report(&mut self, what: &str) {
         self.sink.missing(&self.path.join(&b'/'), what);
+    }
+
+    /// Skips unreadable inodes, which the copy reports.
+    fn announce(&mut self) {
+        for part in self.regions.parts(Places::ALL) {
+            let mut after = Ino(0);
+            while let Ok((page, _)) = self.regions.meta(Place(part.start), |state| {
+                offline::inodes(state, part, after)
+            }) && let Some(last) = page.last()
+            {
+                after = last.ino;
+                if !page
+                    .iter()
+                    .all(|attr| attr.nlink == 0 || self.sink.announce(attr))
+                {
+                    return;
+                }
+            }
+        }
     }
 
     /// Reports a failure of the sink; only a full destination ends the walk.

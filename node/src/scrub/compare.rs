@@ -62,6 +62,15 @@ impl Comparison {
 
 /// Compares all groups of the cluster that `status` describes. A replica that differs from a quorum is set aside.
 pub async fn compare<R: Runtime>(access: &Access<R>, status: &ClusterStatus) -> Comparison {
+    compare_with_progress(access, status, &|_| ()).await
+}
+
+/// As [`compare`]; `progress` receives the number of groups compared so far.
+pub async fn compare_with_progress<R: Runtime>(
+    access: &Access<R>,
+    status: &ClusterStatus,
+    progress: &(dyn Fn(usize) + Sync),
+) -> Comparison {
     let mut result = Comparison::default();
     if status.regions.unavailable > 0 {
         let count = status.regions.unavailable;
@@ -114,6 +123,7 @@ pub async fn compare<R: Runtime>(access: &Access<R>, status: &ClusterStatus) -> 
                 Ok(Some(divergence)) => drop(result.diverged.insert(group, divergence)),
                 Err(why) => drop(failed.insert(group, format!("{group}: {why}"))),
             }
+            progress(result.equal.len() + result.diverged.len());
         }
         if !failed.is_empty() {
             access.runtime().sleep(RETRY_PAUSE).await;

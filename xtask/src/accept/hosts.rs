@@ -57,9 +57,14 @@ pub(super) const UNIT: Line = Line {
 };
 
 fn case(context: &Context, name: &str) -> Result<Figure> {
+    script_case(context, "hosts.py", name)
+}
+
+/// Runs one case of a script in new namespaces, and counts its checks.
+pub(super) fn script_case(context: &Context, script: &str, name: &str) -> Result<Figure> {
     let mut command = process::command("unshare");
     command.args(["--net", "--pid", "--mount-proc", "--kill-child", "python3"]);
-    command.arg(context.root.join("xtask/src/accept/scripts/hosts.py"));
+    command.arg(context.root.join("xtask/src/accept/scripts").join(script));
     command.arg(name).args([&context.binary, &context.root]);
     command.current_dir(context.directory("host")?);
     let output = process::check(name, &mut command, LIMIT)?;

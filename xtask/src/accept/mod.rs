@@ -15,6 +15,7 @@ mod damage;
 mod databases;
 mod deferred;
 mod docker;
+mod doctor;
 mod durability;
 mod elastic;
 mod entries;
@@ -159,6 +160,9 @@ const TABLE: &[&Line] = &[
     &hosts::FALLOCATE,
     &hosts::MOUNTPOINT,
     &hosts::UNIT,
+    &doctor::HOST,
+    &doctor::CLUSTER,
+    &doctor::PROGRESS,
     &damage::SINGLE,
     &links::SHORT,
     &recovery::ONE_SURVIVOR,

@@ -1,0 +1,156 @@
+//! The result of a check. A problem cannot be made without a fix.
+
+use polyfs_core::escape::escaped;
+use polyfs_core::ids::NodeId;
+use serde_json::{Value, json};
+
+/// Advice, and a shell command with placeholders in capitals.
+pub(super) type Fix<'a> = (&'a str, &'a str);
+
+pub(super) const ADD_NODE: Fix<'_> = (
+    "Start nodes on further machines; three survive the loss of one.",
+    "polyfs node --data DIR --listen ADDR --waypoint WAYPOINT",
+);
+pub(super) const START_NODES: Fix<'_> = (
+    "Start the missing nodes on their machines, and open their ports in the firewall.",
+    "systemctl start polyfs-node",
+);
+pub(super) const START_WAYPOINT: Fix<'_> = (
+    "Correct --waypoint, or start the waypoint and open its port in the firewall.",
+    "polyfs waypoint --listen ADDR",
+);
+
+/// In the order of the report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Check {
+    Kernel,
+    Fuse,
+    Filesystem,
+    SyncLatency,
+    Reachability,
+    RoundTrip,
+    ClockSkew,
+    Zones,
+    Versions,
+    Plaintext,
+    Health,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Severity {
+    Skipped,
+    Ok,
+    Warning,
+    Error,
+}
+
+#[derive(Debug)]
+pub(crate) struct Finding {
+    pub(super) check: Check,
+    pub(crate) severity: Severity,
+    pub(super) message: String,
+    pub(super) fix: Option<(String, String)>,
+}
+
+impl Check {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Kernel => "kernel",
+            Self::Fuse => "fuse",
+            Self::Filesystem => "filesystem",
+            Self::SyncLatency => "sync-latency",
+            Self::Reachability => "reachability",
+            Self::RoundTrip => "round-trip",
+            Self::ClockSkew => "clock-skew",
+            Self::Zones => "zones",
+            Self::Versions => "versions",
+            Self::Plaintext => "plaintext",
+            Self::Health => "health",
+        }
+    }
+
+    fn finding(self, severity: Severity, message: String, fix: Option<Fix<'_>>) -> Finding {
+        let fix = fix.map(|(advice, command)| (advice.into(), command.into()));
+        Finding {
+            check: self,
+            severity,
+            message,
+            fix,
+        }
+    }
+
+    pub(super) fn ok(self, message: &str) -> Finding {
+        self.finding(Severity::Ok, message.into(), None)
+    }
+
+    pub(super) fn skipped(self, message: &str) -> Finding {
+        self.finding(Severity::Skipped, message.into(), None)
+    }
+
+    pub(super) fn warning(self, message: String, fix: Fix<'_>) -> Finding {
+        self.finding(Severity::Warning, message, Some(fix))
+    }
+
+    pub(super) fn error(self, message: String, fix: Fix<'_>) -> Finding {
+        self.finding(Severity::Error, message, Some(fix))
+    }
+
+    /// Records a pass, unless this check has found something.
+    pub(super) fn conclude(self, found: &mut Vec<Finding>, message: &str) {
+        if found.iter().all(|it| it.check != self) {
+            found.push(self.ok(message));
+        }
+    }
+}
+
+impl Severity {
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Skipped => "skipped",
+            Self::Ok => "ok",
+            Self::Warning => "warning",
+            Self::Error => "error",
+        }
+    }
+}
+
+impl Finding {
+    pub(crate) fn to_json(&self) -> Value {
+        let (fix, command) = self.fix.clone().unzip();
+        json!({
+            "check": self.check.name(),
+            "severity": self.severity.name(),
+            "message": self.message,
+            "fix": fix,
+            "command": command,
+        })
+    }
+
+    pub(super) fn to_text(&self) -> String {
+        let (severity, check) = (self.severity.name(), self.check.name());
+        let mut text = format!("{severity:<8} {check:<13} {}\n", escaped(&self.message));
+        if let Some((advice, command)) = &self.fix {
+            text += &format!(
+                "{:>22} {}\n{:>22} {command}\n",
+                "fix:",
+                escaped(advice),
+                "$"
+            );
+        }
+        text
+    }
+}
+
+pub(super) fn list(nodes: &[NodeId]) -> String {
+    let names: Vec<_> = nodes.iter().map(ToString::to_string).collect();
+    names.join(", ")
+}
+
+/// `text` if it is safe to paste into a shell, else the placeholder.
+pub(super) fn shell_word<'a>(text: &'a str, placeholder: &'a str) -> &'a str {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-:/@".contains(c);
+    match text.chars().all(is_plain) && text.starts_with(|c| c != '-') {
+        true => text,
+        false => placeholder,
+    }
+}

@@ -1,0 +1,221 @@
+//! Gives each problem that `polyfs status` reports its fix.
+
+use polyfs_core::master::status::NodeState;
+use polyfs_core::recovery;
+use polyfs_node::status::Known;
+use serde_json::Value;
+
+use super::facts::{Facts, Node};
+use super::finding::{ADD_NODE, Check, Finding, START_NODES, shell_word};
+use crate::wording::for_terminal;
+
+const QUOTA_WARNING_PERCENT: u128 = 90;
+
+pub(crate) fn headline(facts: &Facts) -> &'static str {
+    match (&facts.known, facts.status["health"].as_str()) {
+        (Known::Headless(_), _) => {
+            "The cluster has no quorum. It resumes by itself when enough nodes are back."
+        }
+        (_, Some("ok")) => "All data is available and fully replicated.",
+        (_, Some("degraded")) => "All data is available, with reduced redundancy.",
+        _ => "Some data is unavailable until its groups have a quorum again.",
+    }
+}
+
+pub(crate) fn check(facts: &Facts) -> Vec<Finding> {
+    let reasons = facts.listed("why").iter().filter_map(Value::as_str);
+    let mut found: Vec<_> = reasons.filter_map(|why| reason(facts, why)).collect();
+    let missing = facts.nodes.iter().filter(|it| it.response.is_none());
+    found.extend(missing.map(|node| unreachable(facts, node)));
+    Check::Reachability.conclude(&mut found, "this machine reaches every node");
+    Check::Health.conclude(&mut found, headline(facts));
+    found.extend(facts.listed("volumes").iter().filter_map(quota));
+    found.extend(facts.listed("mirrors").iter().filter_map(mirror));
+    found
+}
+
+/// The text of the reasons is frozen, so it identifies them in every release.
+fn reason(facts: &Facts, why: &str) -> Option<Finding> {
+    let (has, text) = (|phrase: &str| why.contains(phrase), for_terminal(why));
+    let node = facts
+        .nodes
+        .iter()
+        .find(|it| has(&format!("node {} ", it.id)));
+    let node = node.map_or("NODE".to_owned(), |it| it.id.to_string());
+    // Other findings cover these.
+    if has("is not heard")
+        || has("not reached:")
+        || has("regions without a leader")
+        || has("the only vote of")
+    {
+        return None;
+    }
+    let check = Check::Health;
+    Some(if why == recovery::HINT {
+        check.warning("without the missing nodes, only a recovery restores the quorum".into(), (
+            "Only if their disks are lost for good: stop the survivors, and preview what a recovery would lose.",
+            "polyfs recover --dry-run --data DIR",
+        ))
+    } else if has("no master answers") || has("no living majority") || has("was rolled back") {
+        check.error(text, START_NODES)
+    } else if has("can't commit") {
+        check.error(
+            text,
+            (
+                "Look for disk and network errors on its members.",
+                "journalctl -u polyfs-node",
+            ),
+        )
+    } else if has("keeps its log waiting") {
+        check.error(
+            text,
+            (
+                "If dmesg shows that the disk is failing, move the data off it.",
+                &format!("polyfs node drain {node} --wait"),
+            ),
+        )
+    } else if has("is full") {
+        check.error(
+            text,
+            (
+                "Delete files or snapshots, raise --capacity, or add a node.",
+                ADD_NODE.1,
+            ),
+        )
+    } else if has("diverged from their leaders") {
+        check.error(
+            text,
+            (
+                "Stop the restored node on its machine.",
+                "systemctl stop polyfs-node",
+            ),
+        )
+    } else if has("has set aside") {
+        check.warning(
+            text,
+            (
+                "Stop the node, and copy the files before you release them.",
+                "polyfs salvage --set-aside --data DIR --to OUT",
+            ),
+        )
+    } else if has("are damaged") {
+        check.warning(
+            text,
+            (
+                "Find the damaged replicas, and check their disks.",
+                "polyfs scrub",
+            ),
+        )
+    } else if has("these mounts are upgraded") {
+        Check::Versions.warning(
+            text,
+            (
+                "Install the new release there, then reload or remount.",
+                "polyfs reload MOUNTPOINT",
+            ),
+        )
+    } else if has("only voter") && facts.nodes.len() >= 3 && facts.status["health"] == "ok" {
+        check.warning(
+            text,
+            (
+                "Keep at least three replicas of everything.",
+                "polyfs settings set replicas 3 && polyfs settings set master_replicas 5",
+            ),
+        )
+    } else if has("fewer living copies") && facts.nodes.iter().any(|it| !it.is_up) {
+        check.warning(text, START_NODES)
+    } else if has("fewer living copies") && !facts.listed("moves").is_empty() {
+        check.warning(
+            text,
+            (
+                "Wait for the repair, which is in progress.",
+                "polyfs status --watch",
+            ),
+        )
+    } else if has("fewer living copies")
+        || has("one copy")
+        || has("only voter")
+        || has("no node is free")
+    {
+        check.warning(text, ADD_NODE)
+    } else {
+        check.warning(
+            text,
+            (
+                "Look for the cause in the master's recent actions.",
+                "polyfs events",
+            ),
+        )
+    })
+}
+
+fn unreachable(facts: &Facts, node: &Node) -> Finding {
+    let (check, Node { id, address, .. }) = (Check::Reachability, node);
+    let (text, remove) = (
+        format!("node {id} at {address} is unreachable"),
+        format!("polyfs node remove {id}"),
+    );
+    let mut advice = "Start it on its machine, and open its port in the firewall.".to_owned();
+    if let Known::Cluster(status) = &facts.known {
+        if node.is_up {
+            return check.error(format!("{text} from this machine, but the master had a recent heartbeat"), (
+                "Unless it has just stopped, correct its --advertise or open its port in the firewall. Test with:",
+                &port_test(node),
+            ));
+        }
+        if status
+            .nodes
+            .iter()
+            .any(|it| it.id == *id && it.state == NodeState::Dead && it.replicas == 0)
+        {
+            return check.warning(
+                format!("{text} and holds no data"),
+                ("Start it again, or remove it.", &remove),
+            );
+        }
+        advice += &format!(" If it is lost for good, add a node and then run `{remove}`.");
+    }
+    check.error(text, (&advice, START_NODES.1))
+}
+
+pub(super) fn port_test(node: &Node) -> String {
+    let (host, port) = node.host_and_port();
+    format!(
+        "nc -vz {} {}",
+        shell_word(host, "HOST"),
+        shell_word(port, "PORT")
+    )
+}
+
+fn quota(volume: &Value) -> Option<Finding> {
+    let name = volume["name"]
+        .as_str()
+        .filter(|_| volume["state"] == "ready")?;
+    [("size", "used_bytes"), ("files", "used_files")]
+        .into_iter()
+        .find_map(|(flag, used)| {
+            let (limit, used) = (volume[flag].as_u64()?, volume[used].as_u64()?);
+            let percent = (u128::from(used) * 100).checked_div(limit.into())?;
+            let command = format!(
+                "polyfs volume set {} --{flag} {}",
+                shell_word(name, "VOLUME"),
+                limit.max(used).saturating_mul(2)
+            );
+            let text = format!("volume {name} uses {percent}% of its quota");
+            (percent >= QUOTA_WARNING_PERCENT).then(|| {
+                Check::Health.warning(text, ("Delete files, or raise the quota.", &command))
+            })
+        })
+}
+
+fn mirror(mirror: &Value) -> Option<Finding> {
+    let [volume, target, host, state] =
+        ["volume", "target", "host", "state"].map(|key| mirror[key].as_str().unwrap_or_default());
+    let cause = mirror["error"]
+        .as_str()
+        .or((state == "unreachable").then_some("its process does not report"))?;
+    Some(Check::Health.warning(format!("the mirror of {volume} at {target} is {state}: {cause}"), (
+        &format!("Check the target, and restart the mirror on {host}. `polyfs mirror --forget` drops one that is no longer needed."),
+        "systemctl restart polyfs-mirror@NAME",
+    )))
+}

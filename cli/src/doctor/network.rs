@@ -1,0 +1,108 @@
+//! Checks the links between nodes, as the nodes measure them, and those to the waypoints.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use polyfs_core::ids::NodeId;
+use polyfs_core::schema::diagnosis::Quorum;
+use polyfs_node::diagnosis::Response;
+use polyfs_node::waypoint;
+use polyfs_runtime_tokio::TokioRuntime;
+use serde_json::{Value, json};
+
+use super::facts::Facts;
+use super::finding::{Check, Finding, START_WAYPOINT, list, shell_word};
+use super::health::port_test;
+
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(50);
+
+/// The best round trip of each pair, with the lower ID first; `None` if neither reached the other.
+#[derive(Default)]
+pub(super) struct Links(BTreeMap<(NodeId, NodeId), Option<Duration>>);
+
+impl Links {
+    pub(super) fn new(responses: &BTreeMap<NodeId, Response>) -> Self {
+        let mut links = BTreeMap::new();
+        for (node, response) in responses {
+            for (peer, time) in response.diagnosis.iter().flat_map(|it| &it.round_trips) {
+                let best = links
+                    .entry((*node.min(peer), *node.max(peer)))
+                    .or_insert(*time);
+                *best = best.iter().chain(time).min().copied();
+            }
+        }
+        Self(links)
+    }
+
+    /// Leaves out one end of each broken link, so that the other voters can all reach each other.
+    pub(super) fn connected(&self, mut quorum: Quorum) -> Quorum {
+        for ((a, b), time) in &self.0 {
+            if time.is_none() && quorum.voters.contains(a) {
+                quorum.voters.remove(b);
+            }
+        }
+        quorum
+    }
+
+    pub(super) fn check(&self, facts: &Facts) -> Vec<Finding> {
+        let (mut found, mut unmeasured) = (Vec::new(), 0);
+        let running = || facts.nodes.iter().filter(|it| it.response.is_some());
+        for node in running() {
+            let (mut broken, mut slow, mut worst) = (Vec::new(), Vec::new(), Duration::ZERO);
+            for peer in running().filter(|it| it.id < node.id) {
+                match self.0.get(&(peer.id, node.id)) {
+                    None => unmeasured += 1,
+                    Some(None) => broken.push(peer.id),
+                    Some(Some(time)) => {
+                        slow.extend((*time > ROUND_TRIP_MAX).then_some(peer.id));
+                        worst = worst.max(*time);
+                    }
+                }
+            }
+            if !broken.is_empty() {
+                found.push(Check::Reachability.error(
+                    format!("{} cannot reach {} at {}", list(&broken), node.id, node.address),
+                    ("Correct the firewall, routes or host names between them. Test from there with:", &port_test(node)),
+                ));
+            }
+            if !slow.is_empty() {
+                found.push(Check::RoundTrip.warning(
+                    format!("a round trip from {} to {} takes up to {worst:.0?}, which can delay every commit", list(&slow), node.id),
+                    ("Keep the nodes at one site, and use a mirror for distant ones. To find the slow hop:", &format!("tracepath {}", shell_word(node.host_and_port().0, "HOST"))),
+                ));
+            }
+        }
+        if let Some(worst) = self.0.values().flatten().max() {
+            Check::RoundTrip.conclude(&mut found, &format!("at most {worst:.1?} between nodes"));
+        }
+        if unmeasured > 0 {
+            found.push(Check::RoundTrip.skipped(&format!(
+                "{unmeasured} links were not measured; one end must support feature level 6"
+            )));
+        } else if found.is_empty() {
+            found.push(Check::RoundTrip.skipped("needs two running nodes"));
+        }
+        found
+    }
+
+    pub(super) fn to_json(&self) -> Vec<Value> {
+        let links = self.0.iter().map(|((a, b), time)| {
+            let seconds = time.map(|it| it.as_secs_f64());
+            json!({ "nodes": [a.0, b.0], "round_trip_seconds": seconds })
+        });
+        links.collect()
+    }
+}
+
+pub(super) async fn waypoints(addresses: &[String]) -> Vec<Finding> {
+    let (runtime, mut found) = (TokioRuntime::new(), Vec::new());
+    for address in addresses {
+        if let Err(error) = waypoint::probe(&runtime, address).await {
+            found.push(Check::Reachability.warning(
+                format!("waypoint {address} is unreachable: {error}"),
+                START_WAYPOINT,
+            ));
+        }
+    }
+    found
+}

@@ -1,0 +1,256 @@
+//! Checks how the nodes are set up: disks, clocks, links, zones, versions and encryption.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use polyfs_core::ids::NodeId;
+use polyfs_core::level::Levels;
+use polyfs_core::master::status::ClusterStatus;
+use polyfs_core::time::Timestamp;
+use polyfs_node::status::Known;
+use serde_json::Value;
+
+use super::facts::{Facts, Node};
+use super::finding::{ADD_NODE, Check, Finding, Fix, list};
+use super::host;
+use super::tolerance::Tolerance;
+
+const SKEW_MAX_SECONDS: f64 = 1.0;
+
+pub(crate) fn check(facts: &Facts, tolerance: &Tolerance) -> Vec<Finding> {
+    let mut found = disks_and_clocks(facts);
+    match &facts.known {
+        Known::Cluster(status) => {
+            zones(facts, tolerance, &mut found);
+            versions(facts, status, &mut found);
+        }
+        Known::Headless(_) => {
+            found.extend([Check::Zones, Check::Versions].map(|it| it.skipped("needs the master")))
+        }
+    }
+    found.extend(facts.links.check(facts));
+    plaintext(facts, &mut found);
+    found
+}
+
+fn disks_and_clocks(facts: &Facts) -> Vec<Finding> {
+    let (mut found, mut unknown, mut slowest) = (Vec::new(), Vec::new(), None::<Duration>);
+    let reference = cluster_clock(facts);
+    for node in &facts.nodes {
+        let Some(diagnosis) = node.diagnosis() else {
+            unknown.push(node.id);
+            continue;
+        };
+        let (name, drain) = (
+            format!("node {}", node.id),
+            format!("polyfs node drain {} --wait", node.id),
+        );
+        let replace = (
+            "Add a node on a local SSD with ext4 or XFS, then drain this one.",
+            drain.as_str(),
+        );
+        found.extend(
+            diagnosis
+                .flaws
+                .iter()
+                .map(|it| host::flaw(&name, it, replace)),
+        );
+        found.extend(host::slow_sync(&name, diagnosis.sync_time, replace));
+        found.extend(Offset::of(node).and_then(|it| it.skew(&name, reference?)));
+        slowest = slowest.max(Some(diagnosis.sync_time));
+    }
+    if let Some(slowest) = slowest {
+        Check::Filesystem.conclude(&mut found, "the nodes' filesystems are suitable");
+        Check::SyncLatency.conclude(&mut found, &format!("{slowest:.1?} on the slowest node"));
+        Check::ClockSkew.conclude(&mut found, "the nodes' clocks agree");
+    }
+    if !unknown.is_empty() {
+        let text = format!("{}: unreachable, or below feature level 6", list(&unknown));
+        found.extend(
+            [Check::Filesystem, Check::SyncLatency, Check::ClockSkew].map(|it| it.skipped(&text)),
+        );
+    }
+    found
+}
+
+/// How far a clock is ahead of this machine's.
+#[derive(Clone, Copy, Default)]
+struct Offset {
+    seconds: f64,
+    /// Half the round trip of the measurement.
+    error_seconds: f64,
+}
+
+impl Offset {
+    fn of(node: &Node) -> Option<Self> {
+        let seconds = |time: Timestamp| time.seconds as f64 + f64::from(time.nanos) / 1e9;
+        let response = node.response.as_ref()?;
+        let error_seconds = response.elapsed.as_secs_f64() / 2.0;
+        let seconds = seconds(node.diagnosis()?.clock) - seconds(response.sent) - error_seconds;
+        Some(Self {
+            seconds,
+            error_seconds,
+        })
+    }
+
+    fn skew(self, name: &str, reference: Self) -> Option<Finding> {
+        let skew = self.seconds - reference.seconds;
+        let (size, side) = (skew.abs(), if skew > 0.0 { "ahead of" } else { "behind" });
+        (size > SKEW_MAX_SECONDS + self.error_seconds + reference.error_seconds).then(|| Check::ClockSkew.warning(
+            format!("the clock of {name} is {size:.1} s {side} the cluster's, which distorts file times and schedules"),
+            ("Turn on time synchronisation there.", "timedatectl set-ntp true"),
+        ))
+    }
+}
+
+/// The median of the nodes' clocks. This machine's clock breaks a tie.
+fn cluster_clock(facts: &Facts) -> Option<Offset> {
+    let mut all: Vec<_> = facts.nodes.iter().filter_map(Offset::of).collect();
+    all.sort_by(|a, b| a.seconds.total_cmp(&b.seconds));
+    let (low, high) = (all[all.len().checked_sub(1)? / 2], all[all.len() / 2]);
+    Some(if low.seconds.abs() < high.seconds.abs() {
+        low
+    } else {
+        high
+    })
+}
+
+pub(super) fn local_clock(facts: &Facts) -> Option<Finding> {
+    Offset::default().skew("this machine", cluster_clock(facts)?)
+}
+
+fn zones(facts: &Facts, tolerance: &Tolerance, found: &mut Vec<Finding>) {
+    const SET_ZONE: &str = "polyfs node --zone NAME ...";
+    let mut warn = |text, fix: Fix<'_>| found.push(Check::Zones.warning(text, fix));
+    let mut zones = BTreeMap::<&str, Vec<NodeId>>::new();
+    for node in &facts.nodes {
+        zones.entry(&node.zone).or_default().push(node.id);
+    }
+    let unnamed = zones.remove("").unwrap_or_default();
+    for zone in &tolerance.zones {
+        let is_crowded = zones.len() + unnamed.len() < 3 && zone.nodes.len() > 1 && !zone.may_fail;
+        if is_crowded || tolerance.is_concentrated(zone) {
+            warn(
+                format!(
+                    "the failure of zone {} ({}) would make data unavailable",
+                    zone.name,
+                    list(&zone.nodes)
+                ),
+                (
+                    "Spread the nodes evenly over at least three zones.",
+                    SET_ZONE,
+                ),
+            );
+        }
+    }
+    for machine in tolerance
+        .machines
+        .iter()
+        .filter(|it| tolerance.is_concentrated(it))
+    {
+        warn(
+            format!(
+                "{} share the machine {}, whose failure would make data unavailable",
+                list(&machine.nodes),
+                machine.name
+            ),
+            (
+                "Use at least three machines, and give the nodes of one machine the same zone.",
+                &format!("{} --zone NAME", ADD_NODE.1),
+            ),
+        );
+    }
+    if !zones.is_empty() && !unnamed.is_empty() {
+        warn(
+            format!(
+                "only some nodes have a zone; it is missing on {}",
+                list(&unnamed)
+            ),
+            ("Restart each with its zone.", SET_ZONE),
+        );
+    }
+    let mut spellings = BTreeMap::new();
+    for zone in zones.keys() {
+        if let Some(other) = spellings.insert(zone.to_lowercase(), zone) {
+            warn(
+                format!("{other} and {zone} count as different zones"),
+                ("Restart their nodes with one spelling.", SET_ZONE),
+            );
+        }
+    }
+    let text = match zones.len() {
+        0 => "none are named, so each node is its own zone".to_owned(),
+        _ => zones.into_keys().collect::<Vec<_>>().join(", "),
+    };
+    Check::Zones.conclude(found, &text);
+}
+
+fn versions(facts: &Facts, status: &ClusterStatus, found: &mut Vec<Finding>) {
+    let is_up = |id: &NodeId| facts.nodes.iter().any(|it| it.id == *id && it.is_up);
+    let mut versions = BTreeMap::<&str, Vec<NodeId>>::new();
+    for node in status
+        .nodes
+        .iter()
+        .filter(|it| is_up(&it.id) && !it.version.is_empty())
+    {
+        versions.entry(&node.version).or_default().push(node.id);
+    }
+    let each: Vec<_> = versions
+        .iter()
+        .map(|(version, nodes)| format!("{version} on {}", list(nodes)))
+        .collect();
+    let (each, level, own) = (each.join("; "), status.level.current, Levels::BUILD.newest);
+    let behind: Vec<_> = status
+        .level
+        .held_back_by
+        .iter()
+        .copied()
+        .filter(is_up)
+        .collect();
+    let text = if !behind.is_empty() {
+        format!(
+            "feature level {level} of {} is held back by {}",
+            status.level.newest,
+            list(&behind)
+        )
+    } else if versions.len() > 1 {
+        format!("the nodes run different versions: {each}")
+    } else if status.level.newest < own {
+        format!(
+            "the nodes run an older release: feature level {level}, while this binary supports {own}"
+        )
+    } else {
+        return found.push(Check::Versions.ok(&format!("{each}; feature level {level}")));
+    };
+    found.push(Check::Versions.warning(text, (
+        "Install the newest release, remove any --max-feature-level, and restart the nodes one at a time.",
+        "systemctl restart polyfs-node",
+    )));
+}
+
+fn plaintext(facts: &Facts, found: &mut Vec<Finding>) {
+    for warning in facts.listed("warnings").iter().filter_map(Value::as_str) {
+        let problem = warning.split_once("; ").map_or(warning, |it| it.0);
+        let fix = if problem.contains("rotation") {
+            (
+                "Finish the rotation, until every secret file holds only the new secret. To compare fingerprints:",
+                "polyfs status",
+            )
+        } else if problem.contains("still") {
+            (
+                "Once every process runs with --secret-file, end the migration.",
+                "polyfs secure",
+            )
+        } else {
+            (
+                "Create a secret, restart every process with --secret-file FILE --allow-plaintext, then run `polyfs secure`.",
+                "polyfs secret new > FILE",
+            )
+        };
+        found.push(Check::Plaintext.warning(problem.into(), fix));
+    }
+    if facts.status["security"]["tls"].is_null() {
+        found.push(Check::Plaintext.skipped("no node reported its TLS mode"));
+    }
+    Check::Plaintext.conclude(found, "the nodes require TLS");
+}

@@ -1,0 +1,204 @@
+//! Checks of constructed clusters.
+
+use std::time::Duration;
+
+use polyfs_core::ids::{ClusterId, NodeId};
+use polyfs_core::level::Levels;
+use polyfs_core::schema::diagnosis::{Diagnosis, Quorum};
+use polyfs_core::schema::status::*;
+use polyfs_node::diagnosis::Response;
+use polyfs_node::status::{Headless, Known};
+use serde_json::json;
+
+use super::facts::{Facts, Node};
+use super::finding::{Severity, shell_word};
+use super::host;
+use super::tolerance::Tolerance;
+use crate::overview::Overview;
+
+fn facts(known: Known, groups: &[&[u64]]) -> Facts {
+    let mut nodes = Node::all(&known);
+    for node in nodes.iter_mut().filter(|it| it.is_up) {
+        node.response = Some(Response {
+            diagnosis: Some(Diagnosis::default()),
+            ..Response::default()
+        });
+    }
+    let quorums = groups.iter().map(|ids| Quorum {
+        voters: ids.iter().copied().map(NodeId).collect(),
+        needed: ids.len() / 2 + 1,
+    });
+    Facts {
+        status: crate::status::present(&known, None).0,
+        known,
+        nodes,
+        links: Default::default(),
+        quorums: quorums.collect(),
+        is_estimate: false,
+    }
+}
+
+/// A healthy cluster with one letter per node for its host and its zone.
+fn cluster(hosts: &str, zones: &str, groups: &[&[u64]]) -> Facts {
+    let nodes = (1..)
+        .zip(hosts.chars().zip(zones.chars()))
+        .map(|(id, (host, zone))| NodeLine {
+            id: NodeId(id),
+            address: format!("{host}:{id}"),
+            zone: zone.to_string().trim().into(),
+            state: NodeState::Alive,
+            version: "1".into(),
+            used_bytes: 5,
+            capacity_bytes: 9,
+            replicas: 1,
+            leaders: 0,
+        });
+    let (master, newest) = (NodeId(1), Levels::BUILD.newest);
+    let status = ClusterStatus {
+        cluster_id: ClusterId(1),
+        health: Verdict::Ok,
+        why: Vec::new(),
+        master,
+        mrg: MrgStatus {
+            members: Vec::new(),
+            leader: master,
+        },
+        nodes: nodes.collect(),
+        regions: RegionCounts::default(),
+        moves: Vec::new(),
+        level: LevelStatus {
+            current: newest,
+            newest,
+            held_back_by: Vec::new(),
+        },
+    };
+    facts(Known::Cluster(status), groups)
+}
+
+fn problems(facts: &Facts) -> String {
+    Overview::default().present(facts)["problems"].to_string()
+}
+
+#[test]
+fn tolerance_follows_the_weakest_group_and_shared_machines() {
+    let (three, five): (&[u64], &[u64]) = (&[1, 2, 3], &[1, 2, 3, 4, 5]);
+    for (hosts, groups, stopped, expected) in [
+        ("abcde", &[five][..], 0, "Any 2 machines may fail now."),
+        ("abcde", &[five, three], 0, "Any one machine may fail now."),
+        ("aabcd", &[five], 0, "Any one machine may fail now."),
+        (
+            "abcde",
+            &[five, three],
+            1,
+            "One machine may fail now, but not b, c.",
+        ),
+        (
+            "aaa",
+            &[three],
+            0,
+            "Any one node may fail now, but no whole machine.",
+        ),
+        ("abc", &[three], 1, "No machine may fail now."),
+        ("abc", &[], 0, "No machine may fail now."),
+    ] {
+        let mut facts = cluster(hosts, "     ", groups);
+        facts.nodes[..stopped]
+            .iter_mut()
+            .for_each(|it| it.response = None);
+        assert_eq!(
+            Tolerance::of(&facts).summary(),
+            expected,
+            "{hosts} {groups:?}"
+        );
+    }
+}
+
+#[test]
+fn risky_zones_are_named() {
+    for (hosts, zones, expected) in [
+        ("abc", "xyz", "[]"),
+        ("abc", "   ", "[]"),
+        ("abc", "xxy", "zone x (n1, n2)"),
+        ("abc", "xy ", "missing on n3"),
+        ("abc", "xXy", "X and x"),
+        ("abb", "xyz", "n2, n3 share the machine b"),
+    ] {
+        let found = problems(&cluster(hosts, zones, &[&[1, 2, 3]]));
+        assert!(found.contains(expected), "{zones}: {found}");
+    }
+}
+
+#[test]
+fn a_slow_response_is_not_clock_skew() {
+    for (elapsed, expected) in [(0, "node n1 is 8.0 s ahead"), (8, "[]")] {
+        let mut facts = cluster("abc", "xyz", &[&[1, 2, 3]]);
+        let response = facts.nodes[0].response.as_mut().unwrap();
+        response.diagnosis.as_mut().unwrap().clock.seconds = 8;
+        response.elapsed = Duration::from_secs(elapsed);
+        assert!(problems(&facts).contains(expected), "{}", problems(&facts));
+    }
+}
+
+#[test]
+fn the_overview_keeps_zones_and_leads_with_a_restart_without_a_quorum() {
+    let mut overview = Overview::default();
+    overview.present(&cluster("abc", "xyz", &[&[1, 2, 3]]));
+    let left = Headless {
+        cluster: ClusterId(1),
+        reachable: [(NodeId(1), "a:1".into())].into(),
+        unreachable: [(NodeId(2), "b:2".into()), (NodeId(3), "c:3".into())].into(),
+        nobody_at: Vec::new(),
+        unled: Default::default(),
+    };
+    let json = overview.present(&facts(Known::Headless(left), &[]));
+    assert_eq!(json["nodes"][1]["zone"], "y");
+    assert_eq!(json["nodes"][1]["state"], "silent");
+    assert_eq!(
+        json["tolerance"]["nodes"],
+        json!([{ "id": 1, "may_fail": false }])
+    );
+    assert_eq!(
+        json["problems"][0]["command"],
+        "systemctl start polyfs-node"
+    );
+}
+
+#[test]
+fn problems_of_the_status_get_commands() {
+    let mut facts = cluster("abc", "xyz", &[&[1, 2, 3]]);
+    facts.status["why"] = json!([
+        "the disk of node n2 at b:2 keeps its log waiting",
+        "a new reason"
+    ]);
+    facts.status["volumes"] =
+        json!([{ "name": "db", "state": "ready", "files": 10, "used_files": 9 }]);
+    facts.status["mirrors"] = json!([{ "state": "unreachable" }]);
+    for expected in [
+        "node drain n2",
+        "a new reason",
+        "volume set db --files 20",
+        "polyfs-mirror@",
+    ] {
+        assert!(problems(&facts).contains(expected), "{expected}");
+    }
+    for name in ["", "-f", "a b", "$(a)", "a\nb"] {
+        assert_eq!(shell_word(name, "NAME"), "NAME");
+    }
+}
+
+#[test]
+fn kernel_releases_are_compared_as_numbers() {
+    for (release, expected) in [
+        ("5.4.0-150-generic", Severity::Error),
+        ("5.10.0-28-amd64", Severity::Ok),
+        ("5.15.167.4-microsoft-standard-WSL2", Severity::Ok),
+        ("10.0.1+rpt", Severity::Ok),
+        ("", Severity::Skipped),
+    ] {
+        assert_eq!(
+            host::kernel_release(release).severity,
+            expected,
+            "{release}"
+        );
+    }
+}
