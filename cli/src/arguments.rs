@@ -70,6 +70,8 @@ pub(crate) enum Command {
     Status(Status),
     /// List the master's recent actions and their reasons.
     Events(Ask),
+    /// Show the live load of each volume and mount, and who holds contended locks.
+    Top(Top),
     /// Create the secret that authenticates and encrypts a cluster's traffic.
     #[command(subcommand)]
     Secret(SecretCommand),
@@ -373,6 +375,19 @@ pub(crate) struct Mount {
     /// Append logs to this file instead of writing them to stderr.
     #[arg(long, value_name = "FILE")]
     pub(crate) log_file: Option<PathBuf>,
+}
+
+/// `polyfs top`.
+#[derive(Args, Debug)]
+pub(crate) struct Top {
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+    /// Print once and exit. This is the default with --json or without a terminal.
+    #[arg(long, conflicts_with = "watch")]
+    pub(crate) once: bool,
+    /// Refresh every second until interrupted; with --json, print one line each time.
+    #[arg(long)]
+    pub(crate) watch: bool,
 }
 
 /// `polyfs status`.

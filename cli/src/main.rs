@@ -17,6 +17,7 @@ mod farewell;
 mod fsck;
 mod logging;
 mod man_pages;
+mod metrics;
 mod mirror;
 mod mirror_options;
 mod mount;
@@ -45,6 +46,7 @@ mod status;
 mod stopped;
 mod timeout;
 mod token;
+mod top;
 mod units;
 mod up;
 mod values;
@@ -123,6 +125,7 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
             credentials::print_private(&polyfs_runtime_tokio::new_secret())?;
         }
         Command::Events(options) => operator::events(&options)?,
+        Command::Top(options) => top::run(&options)?,
         Command::Watch(options) => watch::run(&options)?,
         Command::Waypoint(options) => waypoint::run(&options)?,
         Command::Mount(options) => mount::run(&token::with_defaults(options))?,

@@ -105,7 +105,7 @@ pub(crate) async fn mount_and_serve(
     end: &mut End,
 ) -> anyhow::Result<Ended> {
     let mut over = std::pin::pin!(over);
-    let access = Access::inside(node);
+    let access = Access::inside(node.clone());
     let mut opening = std::pin::pin!(async {
         let opened = client::open_through(access.clone(), client_config(false)).await;
         access.await_level().await;
@@ -123,6 +123,7 @@ pub(crate) async fn mount_and_serve(
         }
     };
     options.apply(&client);
+    crate::metrics::reporter::start_inside(&client, node, VOLUME, mountpoint);
     let mounted = mount(client, root, mountpoint, false).await?;
     serve(mounted, over, end).await
 }

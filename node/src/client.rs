@@ -5,6 +5,7 @@
 //! held while anything is answered or sent. Deliberately knows no rule of the protocol.
 
 mod losses;
+pub mod meter;
 mod snapshot;
 
 use std::collections::BTreeMap;
@@ -354,6 +355,7 @@ fn start<R: Runtime>(
     let inner = Inner {
         client,
         waiting: BTreeMap::new(),
+        meter: meter::Meter::default(),
         next_call: 0,
         armed: None,
         mounted,
@@ -380,7 +382,8 @@ fn start<R: Runtime>(
 
 struct Inner {
     client: Client,
-    waiting: BTreeMap<CallId, Done>,
+    waiting: BTreeMap<CallId, (Done, Option<meter::Started>)>,
+    meter: meter::Meter,
     next_call: u64,
     /// When the timer's task wakes.
     armed: Option<Instant>,
@@ -636,8 +639,9 @@ impl Inner {
         while let Some(output) = self.client.poll_output() {
             match output {
                 Output::Reply { id, outcome } => {
-                    let done = self.waiting.remove(&id);
-                    deeds.push(Deed::Finish(done.expect("a call has one outcome"), outcome));
+                    let (done, started) = self.waiting.remove(&id).expect("a call has one outcome");
+                    self.meter.end(started, &outcome);
+                    deeds.push(Deed::Finish(done, outcome));
                 }
                 Output::Mounted { root } => {
                     deeds.extend(
@@ -684,7 +688,7 @@ impl<R: Runtime> Calls for Arc<Driver<R>> {
         self.drive(|inner| {
             inner.next_call += 1;
             name = CallId(inner.next_call);
-            inner.waiting.insert(name, done);
+            inner.waiting.insert(name, (done, inner.meter.begin(&call)));
             inner.client.set_context(name, context);
             Input::Call { id: name, call }
         });

@@ -40,6 +40,7 @@ use self::load::Load;
 use self::reads::Reads;
 use crate::full::FullNodes;
 use crate::links::Links;
+use crate::metrics::NodeMetrics;
 use crate::raft::consensus::{Metrics, Roles};
 use crate::raft::quiet::SHELVE_AFTER;
 use crate::raft::replica::Replica;
@@ -150,6 +151,7 @@ pub struct Group<R: Runtime> {
     /// Requests that wait for the disk to read what they are about.
     fetching: Arc<AtomicUsize>,
     load: Arc<Mutex<Load>>,
+    metrics: Arc<NodeMetrics>,
     /// When a request came, or a leader's machine was made, last.
     stirred: Arc<Mutex<Option<Instant>>>,
 }
@@ -162,6 +164,7 @@ impl<R: Runtime> Clone for Group<R> {
             inbox: self.inbox.clone(),
             fetching: Arc::clone(&self.fetching),
             load: Arc::clone(&self.load),
+            metrics: Arc::clone(&self.metrics),
             stirred: Arc::clone(&self.stirred),
         }
     }
@@ -179,6 +182,7 @@ impl<R: Runtime> Group<R> {
         full_nodes: Arc<FullNodes>,
         quotas: Arc<Quotas>,
         router: Router<R>,
+        metrics: Arc<NodeMetrics>,
     ) -> Self {
         let (inbox, events) = mpsc::unbounded();
         let stirred = Arc::default();
@@ -191,6 +195,7 @@ impl<R: Runtime> Group<R> {
             full_nodes,
             quotas,
             router,
+            metrics: Arc::clone(&metrics),
             inbox: inbox.clone(),
             leading: None,
             term: 0,
@@ -210,6 +215,7 @@ impl<R: Runtime> Group<R> {
             inbox,
             fetching: Arc::default(),
             load: Arc::default(),
+            metrics,
             stirred,
         }
     }
@@ -234,6 +240,7 @@ impl<R: Runtime> Group<R> {
         answer: Answerer,
     ) {
         self.load().note(&request.body);
+        let answer = self.metrics.timed(&request.body, &payload, answer);
         *self.stirred.lock() = Some(self.runtime.now().mono);
         let asked = Asked {
             rights,
@@ -319,6 +326,7 @@ struct Driver<R: Runtime> {
     full_nodes: Arc<FullNodes>,
     quotas: Arc<Quotas>,
     router: Router<R>,
+    metrics: Arc<NodeMetrics>,
     inbox: mpsc::UnboundedSender<Event>,
     leading: Option<Box<dyn Leading>>,
     /// Of which term `leading` is, and since when it is awake.
@@ -495,6 +503,9 @@ impl<R: Runtime> Driver<R> {
                     }
                     self.leadership += 1;
                     self.leading = leading;
+                    if term != self.term {
+                        self.metrics.count_election();
+                    }
                     self.term = term;
                     self.led_since = now.mono;
                     *self.stirred.lock() = Some(now.mono);

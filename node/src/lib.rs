@@ -23,6 +23,7 @@ pub mod links;
 pub mod log_event;
 pub mod machines;
 pub mod master;
+pub mod metrics;
 pub mod mirrors;
 pub mod node;
 mod notify;

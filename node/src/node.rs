@@ -42,6 +42,7 @@ use crate::health::{Health, NodeEnd};
 use crate::heartbeat::Known;
 use crate::links::Links;
 use crate::master::Master;
+use crate::metrics::NodeMetrics;
 use crate::raft::log_driver::SharedLog;
 use crate::raft::network::Backlogs;
 use crate::raft::pace::Pace;
@@ -86,6 +87,7 @@ struct Inner<R: Runtime> {
     groups: Mutex<BTreeMap<GroupId, Group<R>>>,
     sessions: Arc<Sessions>,
     full_nodes: Arc<FullNodes>,
+    metrics: Arc<NodeMetrics>,
     quotas: Arc<volume::quotas::Quotas>,
     master: OnceLock<Arc<Master<R>>>,
     router: OnceLock<Router<R>>,
@@ -262,6 +264,7 @@ impl<R: Runtime> Node<R> {
             groups: Mutex::default(),
             sessions: Arc::default(),
             full_nodes,
+            metrics: Arc::default(),
             quotas: Arc::default(),
             master: OnceLock::new(),
             router: OnceLock::new(),
@@ -354,6 +357,12 @@ impl<R: Runtime> Node<R> {
     #[must_use]
     pub fn groups(&self) -> Vec<Group<R>> {
         self.inner.groups.lock().values().cloned().collect()
+    }
+
+    /// Its measurements.
+    #[must_use]
+    pub fn metrics(&self) -> &NodeMetrics {
+        &self.inner.metrics
     }
 
     /// The ways to mounts.
@@ -564,6 +573,7 @@ impl<R: Runtime> Node<R> {
             full,
             Arc::clone(&self.inner.quotas),
             router,
+            Arc::clone(&self.inner.metrics),
         );
         self.inner.groups.lock().insert(group, started);
     }

@@ -14,6 +14,7 @@ use polyfs_core::security::Principal;
 
 use crate::conn::{Conn, Incoming, Peer};
 use crate::log_event::LogEvent;
+use crate::metrics;
 use crate::node::Node;
 use crate::raft::failover;
 use crate::raft::network::append_request;
@@ -157,6 +158,9 @@ impl<R: Runtime> Server<R> {
                 });
             }
             Call::Master(request) => self.master_call(from, id, request),
+            Call::ReportMount(_) | Call::MountReports => {
+                from.reply(id, metrics::respond(&self.node, from, body), Bytes::new())
+            }
             Call::Scrub { begin } => {
                 from.reply(id, Reply::Scrub(self.node.scrub(begin)), Bytes::new())
             }

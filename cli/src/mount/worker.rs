@@ -21,6 +21,7 @@ use super::channel::{Attached, Channel, Command, Failure, Inheritance, Report};
 use super::process::WORKER_NAME;
 use crate::arguments::Mount;
 use crate::cluster::{self, Reached};
+use crate::metrics::reporter;
 use crate::{background, timeout};
 
 /// Set in a worker's environment.
@@ -131,6 +132,7 @@ async fn mount(options: &Mount, keeper: &Keeper) -> anyhow::Result<()> {
         opened = super::open(options) => opened?,
     };
     options.mounting.apply(&client);
+    reporter::start(&client, &access, options);
     let (path, mut flags) = (
         options.mountpoint.clone(),
         polyfs_fuse::MountFlags::default(),
@@ -203,6 +205,7 @@ async fn recover(
         );
     }
     options.mounting.apply(&client);
+    reporter::start(&client, &access, options);
     let connection = Connection::from_parts(inheritance.info, attached.pair()?);
     Ok(Worker::recover(
         &client,
@@ -233,8 +236,9 @@ async fn adopt(
         record.token == own_token(),
         "the mount's session cannot pass to another token, or between a token and a secret; unmount and mount again"
     );
-    let (client, _) = client::import_through(access, config, record.client())?;
+    let (client, _) = client::import_through(access.clone(), config, record.client())?;
     options.mounting.apply(&client);
+    reporter::start(&client, &access, options);
     Ok(Worker::adopt(
         &client,
         connection,

@@ -65,7 +65,7 @@ use crate::attr::Attr;
 use crate::level::Level;
 use crate::place::Ino;
 use crate::time::{Instant, Now};
-use crate::vfs::{CallContext, Handle};
+use crate::vfs::{CallContext, Handle, LockOwner, LockRange};
 use crate::volume::VolumeSettings;
 
 /// A mount's state machine. After each input the driver drains the outputs and rearms its timer.
@@ -273,6 +273,23 @@ impl Client {
     #[must_use]
     pub fn unsaved_paths(&self) -> Vec<Vec<u8>> {
         self.parts.files.unsaved_paths(&self.parts.metadata)
+    }
+
+    /// The path in the volume by which this mount last reached an inode.
+    #[must_use]
+    pub fn last_path(&self, ino: Ino) -> Vec<u8> {
+        self.parts.metadata.hints.paths.of(ino)
+    }
+
+    /// The locks that this mount's programs hold.
+    pub fn held_locks(&self) -> impl Iterator<Item = (Ino, LockOwner, LockRange)> {
+        self.parts.locks.held()
+    }
+
+    /// The open session.
+    #[must_use]
+    pub fn session_id(&self) -> Option<crate::ids::SessionId> {
+        self.parts.session.live().map(|live| live.id)
     }
 
     /// Begins a handover: finishes running calls, writes back, and returns delegations and the leases of closed files.

@@ -27,6 +27,7 @@ pub mod master_log;
 pub mod master_rpc;
 pub mod master_state;
 pub mod meta;
+pub mod metrics;
 pub mod mirror;
 pub mod node;
 pub mod old_pages;

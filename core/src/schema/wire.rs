@@ -226,6 +226,10 @@ pub enum Call<R: RaftTypes> {
         /// End plaintext first.
         enforce: bool,
     },
+    /// From a mount to any node: its measurements. Level 6.
+    ReportMount(alloc::boxed::Box<super::metrics::MountReport>),
+    /// To any node: returns the reports that it has received. Level 6.
+    MountReports,
 }
 
 /// A node's cached view of the cluster.
@@ -278,4 +282,8 @@ pub enum Reply<R: RaftTypes> {
     Released(Result<usize, String>),
     /// The response to [`Call::Security`].
     Security(super::security::SecurityReport),
+    /// The node keeps the mount's report.
+    Reported,
+    /// The response to [`Call::MountReports`].
+    MountReports(super::metrics::MountReports),
 }

@@ -34,6 +34,7 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
     match call {
         Call::Request(request) => Permission::InSession(request.header.session),
         Call::RenewLeases(frame) => Permission::InSession(frame.session),
+        Call::ReportMount(report) => Permission::InSession(report.session),
         Call::Master(request) => match request {
             MasterRequest::Renew { session, .. }
             | MasterRequest::CloseSession { session }
@@ -58,6 +59,7 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
         | Call::Heartbeat(_)
         | Call::HeartbeatWithTerms(..)
         | Call::Direct(_)
+        | Call::MountReports
         | Call::EndSessions { .. }
         | Call::Scrub { .. }
         | Call::Fork { .. }

@@ -245,6 +245,8 @@ impl Mounts {
         command
             .arg("--config")
             .arg(self.dir.path(Entry::MountConfig));
+        // The directory is new for each mount, so as a label it would start new series.
+        command.env("POLYFS_MOUNT_LABEL", "docker");
         command.args(&settings.mount_flags).arg(&directory.0);
         let keeper = Process::spawn(&format!("mount {name}"), &mut command)?;
         keeper.printed(1).await?;

@@ -155,6 +155,7 @@ pub(super) struct Books<R: Runtime> {
     writing_since: Option<Instant>,
     /// What a batch has taken of late.
     write_time: Duration,
+    sync_times: polyfs_core::schema::metrics::Histogram,
     /// Nothing is carried forward before this.
     carry_from: Instant,
     /// The log is full, and staged entries wait until it is not.
@@ -238,6 +239,7 @@ impl<R: Runtime> SharedLog<R> {
             last_ticket: Ticket(0),
             writing_since: None,
             write_time: Duration::ZERO,
+            sync_times: Default::default(),
             carry_from: Instant::default(),
             no_room: false,
             no_disk: BTreeMap::new(),

@@ -175,6 +175,9 @@ impl<R: Runtime> Gateway<R> {
                     None => answer(Reply::NotMaster { leader: None }, Bytes::new()),
                 }
             }
+            (call @ Call::ReportMount(_), Some(_)) => {
+                answer(crate::metrics::respond(node, &from, call), Bytes::new())
+            }
             (Call::Members, _) => answer(
                 Reply::Members(node.members()),
                 node.links().gate().announcement(&from),

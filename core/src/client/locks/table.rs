@@ -125,6 +125,19 @@ impl LockTable {
         matches!(self.owners.get(&(ino, owner)), Some(OwnerLocks::Lost))
     }
 
+    pub(in crate::client) fn held(&self) -> impl Iterator<Item = (Ino, LockOwner, LockRange)> {
+        let owners = self
+            .owners
+            .iter()
+            .filter_map(|(&(ino, owner), locks)| match locks {
+                OwnerLocks::Has(locks) => {
+                    Some(locks.iter().map(move |held| (ino, owner, held.range)))
+                }
+                OwnerLocks::Lost => None,
+            });
+        owners.flatten()
+    }
+
     /// The owners that hold locks.
     pub(in crate::client) fn lock_holders(&self) -> Vec<(Ino, LockOwner)> {
         let held = self.owners.iter().filter(|(_, told)| told.has_some());

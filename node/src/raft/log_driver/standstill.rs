@@ -51,6 +51,10 @@ impl<R: Runtime> SharedLog<R> {
         !self.books().waiting_groups(now).is_empty()
     }
 
+    pub(crate) fn sync_times(&self) -> polyfs_core::schema::metrics::Histogram {
+        self.books().sync_times
+    }
+
     /// What the disk has taken for a batch of late.
     pub(crate) fn write_time(&self) -> Duration {
         self.books().write_time
@@ -82,6 +86,7 @@ impl<R: Runtime> Books<R> {
     /// A batch is on the disk.
     pub(super) fn end_writing(&mut self, now: Instant) {
         let took = now.since(self.writing_since.take().unwrap_or(now));
+        self.sync_times.observe(took);
         let sum = self.write_time * (WRITES_WEIGHED - 1) + took.min(WRITE_TIME_MAX);
         self.write_time = sum / WRITES_WEIGHED;
     }

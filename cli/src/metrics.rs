@@ -1,0 +1,200 @@
+//! Collects the measurements of nodes and mounts for Prometheus, the console and `polyfs top` (docs/monitoring.md).
+//!
+//! Each mount reports to one node. A reader asks all nodes, so it needs no quorum.
+
+mod exposition;
+pub(crate) mod live;
+pub(crate) mod reporter;
+mod series;
+
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
+
+use polyfs_core::client::port::{MasterReply, MasterRequest};
+use polyfs_core::ids::NodeId;
+use polyfs_core::level::Level;
+use polyfs_core::master::mirrors::{MirrorReply, MirrorRequest};
+use polyfs_core::schema::metrics::{Load, MountReport, MountReports};
+use polyfs_node::metrics::HISTORY_STEPS;
+use polyfs_node::node::Node;
+use polyfs_node::wire::{Call, Reply};
+use polyfs_node::{Runtime as _, mirrors, volume};
+use polyfs_runtime_tokio::TokioRuntime;
+use serde_json::Value;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+use self::exposition::Exposition;
+use crate::cluster::Reached;
+
+/// The media type of [`Exporter::text`].
+pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+/// Bounds the work that HTTP requests can cause.
+const CACHE_TIME: Duration = Duration::from_secs(1);
+/// How long connecting to a node may take, and then its response.
+const NODE_TIMEOUT: Duration = Duration::from_millis(1500);
+const MASTER_TIMEOUT: Duration = Duration::from_secs(3);
+
+fn clock() -> polyfs_core::time::Instant {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    polyfs_core::time::Instant::default() + START.elapsed()
+}
+
+/// The reports at all reachable nodes.
+#[derive(Default)]
+pub(crate) struct Collected {
+    mounts: Vec<MountReport>,
+    /// Newest first.
+    history: Vec<Load>,
+    pub(crate) responses: usize,
+    /// Connected nodes that are too old or too slow. Unreachable ones are not listed: their mounts report elsewhere.
+    pub(crate) missing: Vec<NodeId>,
+}
+
+impl Collected {
+    /// `local` is the node that `access` belongs to.
+    pub(crate) async fn fetch(access: &Reached, local: Option<&Node<TokioRuntime>>) -> Self {
+        let (mut all, mut nodes) = (Self::default(), access.links().addresses());
+        if let Some(node) = local {
+            nodes.remove(&node.identity().node);
+            all.add(node.metrics().reports().collect(node.runtime().now().mono));
+        }
+        let ask = |node| {
+            (
+                node,
+                tokio::spawn(request(access.clone(), node, Call::MountReports)),
+            )
+        };
+        for (node, response) in nodes.into_keys().map(ask).collect::<Vec<_>>() {
+            match response.await {
+                Ok(Some(Reply::MountReports(reports))) => all.add(reports),
+                _ if access.links().reaches(node) => all.missing.push(node),
+                _ => {}
+            }
+        }
+        all
+    }
+
+    fn add(&mut self, reports: MountReports) {
+        self.responses += 1;
+        self.history.resize(HISTORY_STEPS, Load::default());
+        for (sum, load) in self.history.iter_mut().zip(&reports.history) {
+            sum.add(load);
+        }
+        // A mount that has changed nodes has an old report at the previous one.
+        self.mounts.extend(reports.mounts);
+        self.mounts
+            .sort_by(|a, b| (&a.labels, a.id, b.sequence).cmp(&(&b.labels, b.id, a.sequence)));
+        self.mounts.dedup_by_key(|report| report.id);
+    }
+}
+
+async fn request(access: Reached, node: NodeId, call: Call) -> Option<Reply> {
+    let conn = timeout(NODE_TIMEOUT, access.links().reach(node))
+        .await
+        .ok()?;
+    let conn = conn.filter(|conn| conn.peer_knows(Level::SNAPSHOTS))?;
+    Some(
+        timeout(NODE_TIMEOUT, conn.call(call, vec![]))
+            .await
+            .ok()?
+            .ok()?
+            .0,
+    )
+}
+
+/// The metrics that a process serves over HTTP.
+pub(crate) struct Exporter {
+    nodes: Vec<Node<TokioRuntime>>,
+    access: Reached,
+    /// With and without the cluster's series.
+    texts: [Mutex<(Instant, String)>; 2],
+    live: Mutex<(Instant, Value)>,
+}
+
+impl Exporter {
+    /// `nodes` are those of this process, at least one.
+    pub(crate) fn new(nodes: Vec<Node<TokioRuntime>>) -> Self {
+        for node in &nodes {
+            node.metrics().measure_requests(clock);
+        }
+        let expired = Instant::now();
+        Self {
+            access: Reached::inside(nodes[0].clone()),
+            nodes,
+            texts: [(); 2].map(|()| Mutex::new((expired, String::new()))),
+            live: Mutex::new((expired, Value::Null)),
+        }
+    }
+
+    /// The body of `/metrics`.
+    pub(crate) async fn text(&self, node_only: bool) -> String {
+        let mut cached = self.texts[usize::from(node_only)].lock().await;
+        if Instant::now() >= cached.0 {
+            let mut out = Exposition::default();
+            let mut mounts = None;
+            if !node_only {
+                mounts = Some(
+                    tokio::join!(self.collect(), self.ask_master(&mut out))
+                        .0
+                        .mounts,
+                );
+            }
+            for node in &self.nodes {
+                series::node(&mut out, node);
+            }
+            // Hundreds of mounts take too long for the thread that runs Raft.
+            let text = tokio::task::spawn_blocking(move || {
+                if let Some(mounts) = mounts {
+                    series::mounts(&mut out, &mounts);
+                }
+                out.into_text()
+            });
+            let text = text.await.unwrap_or_default();
+            *cached = (Instant::now() + CACHE_TIME, text);
+        }
+        cached.1.clone()
+    }
+
+    /// The current load and its history, for the console.
+    pub(crate) async fn live(&self) -> Value {
+        let mut cached = self.live.lock().await;
+        if Instant::now() >= cached.0 {
+            let json = live::with_history(&self.collect().await);
+            *cached = (Instant::now() + CACHE_TIME, json);
+        }
+        cached.1.clone()
+    }
+
+    async fn collect(&self) -> Collected {
+        Collected::fetch(&self.access, self.nodes.first()).await
+    }
+
+    /// Adds what the master returns in time.
+    async fn ask_master(&self, out: &mut Exposition) {
+        let (access, mut is_reachable) = (&self.access, false);
+        let requests = async {
+            let Some(MasterReply::Status(status)) = access.ask_master(MasterRequest::Status).await
+            else {
+                return;
+            };
+            is_reachable = true;
+            series::cluster(out, &status);
+            if let Ok(volumes) = volume::list(access).await {
+                series::volumes(out, volumes);
+            }
+            if status.level.current >= Level::SNAPSHOTS
+                && let Some(MirrorReply::Mirrors(all)) =
+                    mirrors::request(access, MirrorRequest::List).await
+            {
+                series::mirrors(out, &all);
+            }
+        };
+        let _ = timeout(MASTER_TIMEOUT, requests).await;
+        out.with(&[]).flag(
+            "cluster_master_reachable",
+            "Whether the master responded to this scrape.",
+            is_reachable,
+        );
+    }
+}
