@@ -33,8 +33,8 @@ const SEAWEEDFS: Tool = Tool {
     name: "seaweedfs",
     version: "4.18",
 };
-/// Their Debian servers. These are unpacked into the cache, since an installation would enable them on all interfaces.
-const SERVERS: &[&str] = &["openssh-server", "vsftpd"];
+/// The Debian servers of the mirror and metrics tests. These are unpacked into the cache, since an installation would enable them on all interfaces.
+const SERVERS: &[&str] = &["openssh-server", "prometheus", "vsftpd"];
 
 /// Linters from PyPI, pinned for the same reason.
 const PYTHON_TOOLS: &[(&str, &str)] = &[("ruff", "0.17.8"), ("mypy", "2.5.0")];
@@ -72,11 +72,11 @@ pub(crate) fn install(packages: &[&str]) -> Result<()> {
         }
     }
     python_tools()?;
-    mirror_servers()
+    test_servers()
 }
 
 /// Installs [`SERVERS`] and [`SEAWEEDFS`] into the cache.
-fn mirror_servers() -> Result<()> {
+fn test_servers() -> Result<()> {
     let script = r#"mkdir -p "$1"; work=$(mktemp -d -p "$1"); trap 'rm -rf "$work"' EXIT; cd "$work"
         apt-get download "$2" || { apt-get update; apt-get download "$2"; }
         DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=300 satisfy -y --no-install-recommends "$(dpkg-deb -f ./*.deb Depends)"

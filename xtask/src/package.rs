@@ -28,6 +28,7 @@ const COPIED: &[(&str, &str)] = &[
     ("README.md", "share/doc/polyfs/README.md"),
     ("CHANGELOG.md", "share/doc/polyfs/CHANGELOG.md"),
     ("docs", "share/doc/polyfs/docs"),
+    ("contrib/monitoring", "share/doc/polyfs/contrib/monitoring"),
     ("docker/polyfs.yml", "share/doc/polyfs/docker/polyfs.yml"),
     ("docker/compose.yml", "share/doc/polyfs/docker/compose.yml"),
     ("docker/examples", "share/doc/polyfs/docker/examples"),

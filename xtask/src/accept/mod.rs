@@ -31,6 +31,7 @@ mod links;
 mod live;
 mod load;
 mod locks;
+mod metrics;
 mod mirrors;
 mod outage;
 mod packages;
@@ -116,6 +117,7 @@ const TABLE: &[&Line] = &[
     &security::ROTATION,
     &sharing::SHARED,
     &sharing::KERNEL_CACHES,
+    &metrics::METRICS,
     &locks::LOCKS,
     &locks::OUTAGE,
     &sharing::CONTENDED,

@@ -1,0 +1,122 @@
+# Prometheus alert rules for PolyFS, with one job per cluster.
+# Every node exports the series of the cluster and its mounts; `max` removes the duplicates.
+groups:
+  - name: polyfs
+    rules:
+      - alert: PolyFSNodeDown
+        expr: max by (job, node) (polyfs_cluster_node_up) == 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.node }} is unreachable."
+          description: "Start it, or run `polyfs node remove {{ $labels.node }}` if it is gone for good."
+      - alert: PolyFSNoQuorum
+        expr: max by (job) (polyfs_cluster_master_reachable) == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "No scraped node reaches the master."
+          description: "Start the nodes that `polyfs status` lists as unreachable."
+      - alert: PolyFSDataUnavailable
+        expr: max by (job) (polyfs_cluster_unavailable_groups) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} groups have no quorum."
+          description: "Start the nodes that `polyfs status` lists as unreachable."
+      - alert: PolyFSScrapeFailing
+        expr: up == 0 and on (job, instance) last_over_time(polyfs_node_info[1d])
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} no longer serves metrics."
+          description: "Check that the node runs with --http."
+      - alert: PolyFSMetricsMissing
+        expr: absent(polyfs_cluster_master_reachable)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No node serves the metrics of the cluster."
+          description: "Run `polyfs status`. The whole cluster may be down."
+      - alert: PolyFSLoginMissing
+        expr: max by (job) (polyfs_cluster_mounts) > 0 unless on (job) polyfs_mount_io_errors_total
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The metrics of volumes, mounts and mirrors are hidden."
+          description: "Give Prometheus a new token from `polyfs console --token-only --valid-for 1y`."
+      - alert: PolyFSRepairBacklog
+        expr: max by (job) (polyfs_cluster_repair_backlog_groups) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} groups have too few replicas."
+          description: "Run `polyfs status` to see what the repair waits for."
+      - alert: PolyFSNodeAlmostFull
+        expr: polyfs_node_free_bytes / polyfs_node_capacity_bytes < 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.node }} is over 90% full."
+          description: "Add a node, or delete files and snapshots."
+      - alert: PolyFSDiskStalled
+        expr: polyfs_node_disk_stalled == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Node {{ $labels.node }} cannot write to its disk."
+          description: "Check the disk and the kernel log, or run `polyfs node drain {{ $labels.node }}`."
+      - alert: PolyFSDiskSlow
+        expr: histogram_quantile(0.9, rate(polyfs_node_disk_sync_duration_seconds_bucket[5m])) > 0.25
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.node }} takes over 250 ms for a tenth of its syncs."
+          description: "Run `polyfs doctor`, and look for other users of the disk."
+      - alert: PolyFSReplicaDamaged
+        expr: polyfs_node_damaged_replicas > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.node }} has damaged replicas."
+          description: "Check its disk, and run `polyfs scrub`."
+      - alert: PolyFSFrequentElections
+        expr: sum by (job) (increase(polyfs_node_elections_total[10m])) > 3 * sum by (job) (polyfs_node_leaders)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Leaders keep changing."
+          description: "Run `polyfs doctor` to find slow disks and links."
+      - alert: PolyFSVolumeAlmostFull
+        expr: max by (job, volume) (polyfs_volume_used_bytes / polyfs_volume_quota_bytes > 0.9 or polyfs_volume_files / polyfs_volume_quota_files > 0.9)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Volume {{ $labels.volume }} uses over 90% of a quota."
+          description: "Delete files, or raise --size or --files with `polyfs volume set {{ $labels.volume }}`."
+      - alert: PolyFSMirrorBehind
+        expr: max by (job, volume, target) ((polyfs_mirror_lag_seconds > 900 and polyfs_mirror_running == 1) or polyfs_mirror_lag_seconds > 26 * 3600 or polyfs_mirror_failing == 1)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The mirror of {{ $labels.volume }} to {{ $labels.target }} is behind."
+          description: "Run `polyfs status` for its last error."
+      - alert: PolyFSMountStalled
+        expr: max by (job, volume, host, mountpoint) (polyfs_mount_oldest_operation_seconds) > 5
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Operations on {{ $labels.volume }} on {{ $labels.host }} are waiting."
+          description: "Run `polyfs doctor` on that host."
+      - alert: PolyFSMountErrors
+        expr: max by (job, volume, host, mountpoint) (increase(polyfs_mount_io_errors_total[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Operations on {{ $labels.volume }} on {{ $labels.host }} failed with EIO."
+          description: "Read the log of the mount."
+      - alert: PolyFSWritesLost
+        expr: max by (job, volume, host, mountpoint) (increase(polyfs_mount_write_losses_total[1h])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Buffered writes to {{ $labels.volume }} on {{ $labels.host }} were lost."
+          description: "The log of the mount names the files."

@@ -1,0 +1,210 @@
+"""Checks the monitoring of three nodes and the mounts m1 and m2 of volume web. Kills the first two nodes.
+
+Usage: metrics.py POLYFS PROMETHEUS_BIN REPOSITORY PROMETHEUS_ADDRESS HTTP_ADDRESS=PID...
+"""
+
+import fcntl
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+import time
+import urllib.error
+import urllib.parse
+import urllib.request
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+POLYFS, TOOLS, REPOSITORY, PROMETHEUS = sys.argv[1:5]
+NODES = [word.split("=")[0] for word in sys.argv[5:]]
+PIDS = [int(word.split("=")[1]) for word in sys.argv[5:]]
+RULES = Path(REPOSITORY, "contrib/monitoring/alerts.yml")
+DASHBOARD = RULES.with_name("grafana-dashboard.json")
+HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+SIZE = 1 << 20
+
+
+def run(*command: str, text: str = "") -> str:
+    done = subprocess.run(
+        command, input=text, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done
+    return done.stdout
+
+
+def until(what: str, condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + 90
+    while not condition():
+        assert time.monotonic() < deadline, f"timed out: {what}"
+        time.sleep(0.3)
+
+
+def scrape(node: int, suffix: str = "") -> str:
+    login = {"Authorization": "Bearer " + Path("login").read_text().strip()}
+    with HTTP.open(
+        urllib.request.Request(f"http://{NODES[node]}/metrics{suffix}", headers=login)
+    ) as response:
+        return str(response.read().decode())
+
+
+def query(expression: str) -> Any:
+    try:
+        with HTTP.open(
+            f"http://{PROMETHEUS}/api/v1/query?query={urllib.parse.quote(expression)}"
+        ) as response:
+            return json.load(response)["data"]["result"]
+    except urllib.error.URLError:
+        return None
+
+
+def expect(expression: str) -> None:
+    until(expression, lambda: query(expression))
+
+
+def top() -> Any:
+    return json.loads(run(POLYFS, "top", "--json"))
+
+
+def write() -> None:
+    with open("m1/data", "wb", buffering=0) as file:
+        file.write(os.urandom(SIZE))
+        os.fsync(file)
+
+
+def check_values() -> None:
+    write()
+    assert len(Path("m2/data").read_bytes()) == SIZE
+    Path("copy").mkdir()
+    run(POLYFS, "volume", "set", "web", "--files", "1000")
+    run(
+        POLYFS,
+        "mirror",
+        "web",
+        os.path.abspath("copy"),
+        "--once",
+        "--state-dir",
+        os.path.abspath("state"),
+    )
+    expect(
+        f'polyfs_mount_written_bytes_total{{mountpoint=~".*/m1",volume="web"}} == {SIZE}'
+    )
+    expect(
+        f'polyfs_mount_read_bytes_total{{mountpoint=~".*/m2",volume="web"}} >= {SIZE}'
+    )
+    expect('polyfs_mount_operation_duration_seconds_count{operation="fsync"} == 1')
+    expect(f"sum(polyfs_node_written_bytes_total) >= {SIZE}")
+    expect(f"sum(polyfs_node_read_bytes_total) >= {SIZE}")
+    expect(f'polyfs_volume_used_bytes{{volume="web"}} >= {SIZE}')
+    expect("polyfs_volume_quota_bytes == 2^30")
+    expect("polyfs_node_disk_sync_duration_seconds_sum > 0")
+    expect("polyfs_node_elections_total > 0")
+    expect("polyfs_cluster_repair_backlog_groups > 0")
+    expect("polyfs_mirror_lag_seconds > 0")
+
+
+def check_names() -> None:
+    """The manual lists every metric, and the rules and panels use only existing ones."""
+    until("a complete scrape", lambda: "polyfs_mirror_lag_seconds" in scrape(2))
+    text, manual = scrape(2), Path(REPOSITORY, "docs/monitoring.md").read_text()
+    run(f"{TOOLS}/promtool", "check", "metrics", text=text)
+    for name in re.findall(r"# TYPE polyfs_[a-z]+_(\w+)", text):
+        assert f"`{name}`" in manual, name
+    for name in set(
+        re.findall(r"polyfs_\w+", RULES.read_text() + DASHBOARD.read_text())
+    ):
+        expect(name)
+    for panel in json.loads(DASHBOARD.read_text())["panels"]:
+        for target in panel["targets"]:
+            expect(
+                target["expr"]
+                .replace("$job", "polyfs")
+                .replace("$__rate_interval", "1m")
+            )
+    assert set(re.findall(r"polyfs_([a-z]+)", scrape(2, "?scope=node"))) == {"node"}
+
+
+def check_top() -> None:
+    def is_busy() -> bool:
+        write()
+        return any(
+            it["name"] == "web" and it["write_bytes_per_second"] > 0
+            for it in top()["volumes"]
+        )
+
+    def holders() -> list[int]:
+        return [holder["pid"] for lock in top()["locks"] for holder in lock["holders"]]
+
+    def retry() -> bool:
+        assert (
+            subprocess.run(
+                ["flock", "--nonblock", f"m2/{name}", "true"], check=False
+            ).returncode
+            == 1
+        )
+        return holders() == [os.getpid()]
+
+    until("top shows writes", is_busy)
+    name = "db\x1b[2J"
+    with open(f"m1/{name}", "w") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        until("top shows a lock that a program polls", retry)
+        until("top omits an uncontended lock", lambda: not top()["locks"])
+        waiter = subprocess.Popen(["flock", f"m2/{name}", "true"])
+        row = rf"db\\x1b\[2J +python3\[{os.getpid()}\] on \S+/m1 +flock\[{waiter.pid}\] on \S+/m2"
+        until(
+            "top shows the holder and the waiter",
+            lambda: re.search(row, run(POLYFS, "top")),
+        )
+    assert waiter.wait() == 0
+
+
+def check() -> None:
+    expect('count(polyfs_cluster_health{state="ok"} == 1) == 3')
+    assert query('ALERTS{alertstate="firing"}') == []
+    victim = re.findall(r'node="(\w+)"', scrape(0, "?scope=node"))[0]
+    os.kill(PIDS[0], signal.SIGKILL)
+    killed = time.monotonic()
+    check_values()
+    check_names()
+    check_top()
+    firing = 'ALERTS{alertname="PolyFSNodeDown",alertstate="firing"}'
+    expect(firing)
+    print(time.monotonic() - killed)
+    assert [it["metric"]["node"] for it in query(firing)] == [victim]
+    os.kill(PIDS[1], signal.SIGKILL)
+    expect('ALERTS{alertname="PolyFSNoQuorum"}')
+    until("both mounts report without a quorum", lambda: len(top()["mounts"]) == 2)
+
+
+def main() -> None:
+    Path("login").write_text(
+        run(POLYFS, "console", "--token-only", "--valid-for", "1y")
+    )
+    job = {
+        "job_name": "polyfs",
+        "authorization": {"credentials_file": "login"},
+        "static_configs": [{"targets": NODES}],
+    }
+    intervals = {"scrape_interval": "4s", "evaluation_interval": "1s"}
+    config = {"global": intervals, "rule_files": [str(RULES)], "scrape_configs": [job]}
+    Path("prometheus.yml").write_text(json.dumps(config))
+    run(f"{TOOLS}/promtool", "check", "rules", "--lint-fatal", str(RULES))
+    flags = [
+        "--config.file=prometheus.yml",
+        "--storage.tsdb.path=tsdb",
+        f"--web.listen-address={PROMETHEUS}",
+    ]
+    with (
+        open("prometheus.log", "w") as log,
+        subprocess.Popen([f"{TOOLS}/prometheus", *flags], stderr=log) as server,
+    ):
+        try:
+            check()
+        finally:
+            server.kill()
+
+
+main()
