@@ -74,11 +74,10 @@ groups:
           summary: "Node {{ $labels.node }} takes over 250 ms for a tenth of its syncs."
           description: "Run `polyfs doctor`, and look for other users of the disk."
       - alert: PolyFSReplicaDamaged
-        expr: polyfs_node_damaged_replicas > 0
-        for: 5m
+        expr: increase(polyfs_node_damaged_replicas_total[1h]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "Node {{ $labels.node }} has damaged replicas."
+          summary: "Node {{ $labels.node }} found a damaged replica."
           description: "Check its disk, and run `polyfs scrub`."
       - alert: PolyFSFrequentElections
         expr: sum by (job) (increase(polyfs_node_elections_total[10m])) > 3 * sum by (job) (polyfs_node_leaders)

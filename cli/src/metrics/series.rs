@@ -45,10 +45,10 @@ pub(super) fn node(out: &mut Exposition, node: &Node<TokioRuntime>) {
         "Groups that the node leads.",
         leaders.count() as f64,
     );
-    out.gauge(
+    out.counter(
         "node_damaged_replicas",
-        "Damaged replicas that await replacement.",
-        status.lost.len() as f64,
+        "Replicas that were ever retired as damaged.",
+        status.lost.len() as u64,
     );
     out.flag(
         "node_disk_stalled",

@@ -18,6 +18,8 @@ pub(super) struct Losses {
     /// Prefixed to paths in the log.
     pub(super) mount_point: Mutex<Vec<u8>>,
     pub(super) on_late: Mutex<Option<Told>>,
+    /// Losses of data that a program still relied on.
+    pub(super) count: Mutex<u64>,
     /// `Some` once the unmount has begun.
     at_unmount: Mutex<Option<BTreeSet<Vec<u8>>>>,
     /// A program that keeps failing on one file is logged through the rate limiter.
@@ -39,6 +41,7 @@ impl Losses {
             notice.loss,
             None | Some(LossCause::Deleted | LossCause::IncompleteCall)
         );
+        *self.count.lock() += u64::from(!is_harmless);
         if let Some(lost) = self.at_unmount.lock().as_mut().filter(|_| !is_harmless) {
             lost.insert(notice.path.clone());
         }

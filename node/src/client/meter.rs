@@ -91,6 +91,7 @@ pub fn start(client: &ClientHandle, clock: Clock) {
 /// Takes a sample, without the names of processes. `None` before [`start`] and after the unmount.
 #[must_use]
 pub fn sample(client: &ClientHandle) -> Option<(SessionId, MountSample)> {
+    let write_losses = *client.0.losses().count.lock();
     let inner = &mut *client.0.inner().lock();
     let (meter, client) = (&mut inner.meter, &inner.client);
     let now = meter.clock.filter(|_| !inner.over)?();
@@ -98,7 +99,7 @@ pub fn sample(client: &ClientHandle) -> Option<(SessionId, MountSample)> {
     meter.sample.total.add(&recent);
     let mut sample = MountSample {
         recent,
-        write_losses: client.write_losses(),
+        write_losses,
         ..meter.sample.clone()
     };
     let mut wanted = std::mem::take(&mut meter.refused);

@@ -181,12 +181,23 @@ mod tests {
     use polyfs_core::codec;
     use polyfs_core::place::Ino;
     use polyfs_core::schema::metrics::{Histogram, LockUse, MountLabels};
+    use polyfs_core::security::PublicKey;
+    use polyfs_core::security::policy::{Permission, permission};
     use polyfs_core::vfs::{LockKind, LockOwner, LockRange};
 
     use super::*;
+    use crate::wire::Call;
 
     fn at(millis: u64) -> Instant {
         Instant::default() + Duration::from_millis(millis)
+    }
+
+    #[test]
+    fn a_token_reports_only_in_its_session_and_reads_no_reports() {
+        let (key, report) = (PublicKey([1; 32]), Box::<MountReport>::default());
+        let expected = Permission::InSession(report.session);
+        assert_eq!(permission(key, &Call::ReportMount(report)), expected);
+        assert_eq!(permission(key, &Call::MountReports), Permission::Denied);
     }
 
     #[test]
