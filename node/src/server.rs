@@ -15,6 +15,7 @@ use polyfs_core::security::Principal;
 use crate::conn::{Conn, Incoming, Peer};
 use crate::diagnosis;
 use crate::log_event::LogEvent;
+use crate::metrics;
 use crate::node::Node;
 use crate::raft::failover;
 use crate::raft::network::append_request;
@@ -158,6 +159,9 @@ impl<R: Runtime> Server<R> {
                 });
             }
             Call::Master(request) => self.master_call(from, id, request),
+            Call::ReportMount(_) | Call::MountReports => {
+                from.reply(id, metrics::respond(&self.node, from, body), Bytes::new())
+            }
             Call::Scrub { begin } => {
                 from.reply(id, Reply::Scrub(self.node.scrub(begin)), Bytes::new())
             }

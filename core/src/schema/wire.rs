@@ -231,6 +231,10 @@ pub enum Call<R: RaftTypes> {
         /// The nodes to ping first.
         probe: Vec<NodeId>,
     },
+    /// From a mount to any node: its measurements. Level 6.
+    ReportMount(alloc::boxed::Box<super::metrics::MountReport>),
+    /// To any node: returns the reports that it has received. Level 6.
+    MountReports,
 }
 
 /// A node's cached view of the cluster.
@@ -285,4 +289,8 @@ pub enum Reply<R: RaftTypes> {
     Security(super::security::SecurityReport),
     /// The response to [`Call::Diagnose`].
     Diagnosis(alloc::boxed::Box<super::diagnosis::Diagnosis>),
+    /// The node keeps the mount's report.
+    Reported,
+    /// The response to [`Call::MountReports`].
+    MountReports(super::metrics::MountReports),
 }
