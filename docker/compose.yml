@@ -7,6 +7,7 @@ services:
     command: docker agent
     environment:
       - POLYFS_DIR=${POLYFS_DIR:-/var/lib}
+      # - POLYFS_HTTP=127.0.0.1:7780  # serve the web console and metrics
     network_mode: host
     restart: always
     volumes:

@@ -78,6 +78,8 @@ pub(crate) enum Command {
     /// Manage tokens, which let a machine mount one volume without the cluster secret.
     #[command(subcommand)]
     Token(TokenCommand),
+    /// Print a login token for the web console, which nodes serve with --http. It works without a quorum.
+    Console(super::security_options::Console),
     /// Finish a migration to a secret: make all nodes and waypoints refuse plaintext permanently.
     ///
     /// First create a secret with `polyfs secret new`. Then restart each waypoint, node and mount, one at a time, with
@@ -146,6 +148,9 @@ pub(crate) struct Up {
     /// this process].
     #[arg(long, value_name = "ADDR", value_parser = values::listening_here)]
     pub(crate) listen: Option<SocketAddr>,
+    /// Serve the web console, /metrics and /healthz at HOST or HOST:PORT [default port: 7780].
+    #[arg(long, value_name = "ADDR", env = "POLYFS_HTTP", value_parser = values::http_listen)]
+    pub(crate) http: Option<String>,
 }
 
 /// `polyfs node`. Not derived: a flag that comes from the environment would make every order an attempt to run one.
@@ -311,6 +316,9 @@ pub(crate) struct NodeOptions {
     /// Never bootstrap a new cluster.
     #[arg(long)]
     pub(crate) join_only: bool,
+    /// Serve the web console, /metrics and /healthz at HOST or HOST:PORT [default port: 7780].
+    #[arg(long, value_name = "ADDR", env = "POLYFS_HTTP", value_parser = values::http_listen)]
+    pub(crate) http: Option<String>,
     /// Also mount the filesystem here.
     #[arg(long, value_name = "MOUNTPOINT")]
     pub(crate) mount: Option<PathBuf>,

@@ -28,6 +28,8 @@ fn config(options: Agent, credentials: &CredentialOptions) -> agent::Config {
     config.secret_file = credentials.secret_file.clone();
     config.waypoints = options.waypoint;
     config.node_flags.extend(capacity);
+    let http = options.http.map(|address| format!("--http={address}"));
+    config.node_flags.extend(http);
     config.mount_flags.extend(timeout);
     config
 }

@@ -34,6 +34,9 @@ pub(crate) struct Agent {
     /// Disk space to offer on this host, such as 500GB [default: the whole disk].
     #[arg(long, value_name = "SIZE", env = "POLYFS_CAPACITY", value_parser = values::capacity)]
     pub(crate) capacity: Option<u64>,
+    /// Serve the web console, /metrics and /healthz at HOST or HOST:PORT [default port: 7780].
+    #[arg(long, value_name = "ADDR", env = "POLYFS_HTTP", value_parser = values::http_listen)]
+    pub(crate) http: Option<String>,
     /// Fail a system call on a volume with EIO after this long without progress [default: 30s].
     #[arg(long, value_name = "DURATION|never", env = "POLYFS_TIMEOUT", value_parser = timeout)]
     pub(crate) timeout: Option<String>,

@@ -10,6 +10,7 @@ mod briefcase;
 mod briefcase_options;
 mod cluster;
 mod configuration;
+mod console;
 mod credentials;
 mod docker;
 mod docker_options;
@@ -17,6 +18,7 @@ mod doctor;
 mod drain;
 mod farewell;
 mod fsck;
+mod http;
 mod logging;
 mod man_pages;
 mod metrics;
@@ -124,6 +126,7 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         Command::Snapshot(command) => snapshot::run(&command)?,
         Command::Settings(command) => operator::settings(&command)?,
         Command::Token(command) => token::run(&command)?,
+        Command::Console(options) => console::run(&options)?,
         Command::Secure(options) => secure::run(&options)?,
         Command::Secret(security_options::SecretCommand::New) => {
             credentials::print_private(&polyfs_runtime_tokio::new_secret())?;

@@ -7,6 +7,7 @@ use polyfs_node::join::JoinConfig;
 use polyfs_runtime_tokio::TokioRuntime;
 
 use crate::arguments::NodeOptions;
+use crate::http::Http;
 use crate::output::usage;
 use crate::serving::{Ground, Serving, is_unspecified, warn_if_open};
 use crate::up::Ended;
@@ -37,6 +38,7 @@ async fn serve(options: &NodeOptions) -> anyhow::Result<()> {
     }
     let advertise = options.advertise.as_deref();
     let mut ground = Ground::open(&runtime, &options.data, &options.listen, advertise).await?;
+    let http = Http::listen(options.http.as_deref()).await?;
     if let Some(level) = options.max_feature_level {
         ground.know_up_to(Level(level));
     }
@@ -54,6 +56,7 @@ async fn serve(options: &NodeOptions) -> anyhow::Result<()> {
         () = end.wait() => return Ok(()),
         serving = ground.serve(config) => serving?,
     };
+    http.attach(std::slice::from_ref(&serving));
     signals::say("ready", &serving.node.address())?;
     let result = until_end(&mut serving, options, &mut end).await;
     serving.stop().await;

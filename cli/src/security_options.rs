@@ -65,6 +65,19 @@ pub(crate) enum TokenCommand {
     },
 }
 
+/// `polyfs console`.
+#[derive(Args, Debug)]
+pub(crate) struct Console {
+    /// How long the token works. Only rotating the secret ends it earlier.
+    #[arg(long, value_name = "DURATION", default_value = "12h", allow_hyphen_values = true, value_parser = super::values::duration)]
+    pub(crate) valid_for: std::time::Duration,
+    /// The HTTP address of a node, to show a link that logs in.
+    #[arg(long, value_name = "ADDR", env = "POLYFS_HTTP", value_parser = super::values::http_listen)]
+    pub(crate) http: Option<String>,
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+}
+
 /// `polyfs secure`.
 #[derive(Args, Debug)]
 pub(crate) struct Secure {

@@ -22,6 +22,7 @@ use tokio::task::spawn_blocking;
 
 use crate::arguments::{NODES_MAX, Up};
 use crate::farewell::Door;
+use crate::http::Http;
 use crate::mount_options::MountOptions;
 use crate::output::usage;
 use crate::serving::{Ground, Serving, warn_if_open};
@@ -57,12 +58,14 @@ async fn up(options: &Up, addresses: &Addresses, data: &Path) -> anyhow::Result<
     if options.listen.is_some() {
         runtime.keep_log_apart();
     }
+    let http = Http::listen(options.http.as_deref()).await?;
     let mut end = signals::end()?;
     let mut nodes = tokio::select! {
         biased;
         () = end.wait() => return Ok(()),
         nodes = start_nodes(&runtime, options, addresses, data) => nodes?,
     };
+    http.attach(&nodes);
     let first = nodes.first_mut().context("there is at least one node")?;
     let (node, over) = (first.node.clone(), first.over());
     let result = mount_and_serve(node, over, &options.mountpoint, options.mounting, &mut end).await;

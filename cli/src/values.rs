@@ -17,6 +17,8 @@ pub(crate) use super::units::duration;
 pub(crate) const WAYPOINT_PORT: u16 = 7790;
 /// The default port of a node.
 const NODE_PORT: u16 = 7791;
+/// The default port of `--http`.
+const HTTP_PORT: u16 = 7780;
 /// The longest host name (RFC 1035), in bytes.
 const HOST_BYTES_MAX: usize = 253;
 /// The longest zone, in bytes.
@@ -54,6 +56,14 @@ pub(crate) fn waypoint_listen(text: &str) -> Result<String, String> {
 /// `HOST[:PORT]` for a node to listen at.
 pub(crate) fn node_listen(text: &str) -> Result<String, String> {
     listening(&with_port(text, NODE_PORT)?)
+}
+
+/// `HOST[:PORT]` to serve HTTP at. As in other exporters, `:PORT` means all interfaces.
+pub(crate) fn http_listen(text: &str) -> Result<String, String> {
+    match text.trim().rsplit_once(':') {
+        Some(("", port)) => listening(&format!("0.0.0.0:{port}")),
+        _ => listening(&with_port(text, HTTP_PORT)?),
+    }
 }
 
 /// `HOST[:PORT]` that a node advertises. A missing port is added once the node listens.

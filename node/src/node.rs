@@ -696,7 +696,9 @@ impl<R: Runtime> Node<R> {
         ground.state.stays_full() || ground.log.waits_for_room()
     }
 
-    pub(crate) fn is_log_stalled(&self) -> bool {
+    /// Whether a write to the log is overdue.
+    #[must_use]
+    pub fn is_log_stalled(&self) -> bool {
         self.inner.ground.log.anything_stands_still()
     }
 

@@ -13,6 +13,7 @@ use polyfs_core::security::{PublicKey, TlsMode};
 
 use super::config::KeySet;
 use super::files::{self, CredentialsError, Token};
+use super::keys::login_expiry;
 
 const RELOAD_EVERY: Duration = Duration::from_secs(1);
 
@@ -112,6 +113,22 @@ impl Credentials {
         let keys = self.0.keys.read();
         let issue = || Token::issue(&keys.own, volume, read_only);
         keys.token.is_none().then(issue)
+    }
+
+    /// A console login that expires at the Unix time `expires`, signed with the first secret; `None` without a secret.
+    #[must_use]
+    pub fn issue_login(&self, expires: u64) -> Option<Vec<u8>> {
+        let keys = self.0.keys.read();
+        keys.token.is_none().then(|| keys.own.sign_login(expires))
+    }
+
+    /// The Unix time at which a console login expires; `None` unless a current secret signed it.
+    #[must_use]
+    pub fn login_expiry(&self, login: &[u8]) -> Option<u64> {
+        self.keys()
+            .cluster
+            .iter()
+            .find_map(|key| login_expiry(login, *key))
     }
 
     /// Keeps [`TlsMode::Enforced`] across restarts: it applies if `marker` exists, and creates `marker` when it begins.

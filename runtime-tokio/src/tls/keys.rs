@@ -14,6 +14,8 @@ const PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x
 const SPKI_PREFIX: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
 /// Keeps endorsements apart from TLS signatures, whose input begins with 64 spaces.
 const ENDORSEMENT_CONTEXT: &[u8] = b"polyfs token v1\0";
+/// Keeps console logins apart from both.
+const LOGIN_CONTEXT: &[u8] = b"polyfs console login v1\0";
 
 /// The cluster key's signature on a token's public key.
 pub(super) type Endorsement = [u8; 64];
@@ -57,6 +59,13 @@ impl Key {
         Endorsement::try_from(signature.as_ref()).expect("an Ed25519 signature has 64 bytes")
     }
 
+    /// A console login: `expires`, then this key's signature on it.
+    pub(super) fn sign_login(&self, expires: u64) -> Vec<u8> {
+        let expires = expires.to_be_bytes();
+        let signature = self.pair().sign(&[LOGIN_CONTEXT, &expires].concat());
+        [&expires, signature.as_ref()].concat()
+    }
+
     /// The key as rustls takes it.
     pub(super) fn certified(&self) -> Arc<CertifiedKey> {
         let der = Zeroizing::new([PKCS8_PREFIX, &self.seed[..]].concat());
@@ -85,4 +94,14 @@ pub(super) fn is_endorsed(token: PublicKey, cluster: PublicKey, endorsement: &[u
     let message = [ENDORSEMENT_CONTEXT, &token.0].concat();
     let cluster = UnparsedPublicKey::new(&ED25519, cluster.0);
     cluster.verify(&message, endorsement).is_ok()
+}
+
+/// When a console login expires, if `cluster` signed it.
+pub(super) fn login_expiry(login: &[u8], cluster: PublicKey) -> Option<u64> {
+    let (expires, signature) = login.split_first_chunk::<8>()?;
+    let cluster = UnparsedPublicKey::new(&ED25519, cluster.0);
+    cluster
+        .verify(&[LOGIN_CONTEXT, expires].concat(), signature)
+        .ok()?;
+    Some(u64::from_be_bytes(*expires))
 }

@@ -1,0 +1,73 @@
+// The parts of the node's JSON that the page uses. Only the type checker reads this file.
+
+/** /api/status */
+export interface Status {
+  cluster_id: string;
+  health: "ok" | "degraded" | "unavailable";
+  headline: string;
+  /** No master responds, so zones, fill and events are the last known. */
+  stale: boolean;
+  master: number | null;
+  tolerance: { summary: string; machines: FailureDomain[]; zones: FailureDomain[] };
+  problems: { severity: "error" | "warning"; message: string; fix: string; command: string }[];
+  nodes: StorageNode[];
+  volumes: Volume[] | null;
+  mirrors: { volume: string; target: string; state: string; lag_seconds: number | null }[] | null;
+  moves: { group: number; from: number | null; to: number; why: string; bytes_left: number; seconds_left: number }[];
+  events: { time: string; what: string; why: string; more: number }[];
+}
+
+export interface FailureDomain {
+  name: string;
+  nodes: number[];
+  may_fail: boolean;
+}
+
+export interface StorageNode {
+  id: number | null;
+  address: string;
+  zone: string;
+  state: "alive" | "silent" | "dead" | "draining" | "stalled";
+  version: string;
+  used_bytes: number;
+  capacity_bytes: number;
+  replicas: number;
+}
+
+export interface Volume {
+  id: number;
+  name: string;
+  state: string;
+  size: number | null;
+  files: number | null;
+  used_bytes: number;
+  used_files: number;
+  mounts: number;
+}
+
+/** /api/load */
+export interface Load {
+  step_seconds: number;
+  /** Oldest first. */
+  history: Sample[];
+  total: Sample;
+  mounts: (Sample & { host: string; mountpoint: string; volume: string; snapshot: string | null })[];
+  locks: { volume: string; path: string; holders: LockOwner[]; waiters: LockOwner[] }[];
+}
+
+export interface Sample {
+  ops_per_second: number;
+  read_bytes_per_second: number;
+  write_bytes_per_second: number;
+  latency_mean_seconds: number | null;
+  latency_max_seconds: number | null;
+}
+
+export interface LockOwner {
+  host: string;
+  pid: number;
+  command: string;
+}
+
+/** /api/snapshots, by volume ID */
+export type Snapshots = Partial<Record<number, { count: number; newest: { name: string; created: string }[] }>>;
