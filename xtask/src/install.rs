@@ -11,6 +11,8 @@ use anyhow::{Result, bail, ensure};
 
 use polyfs_processes::{self as process, Echo};
 
+use crate::workspace::Workspace;
+
 /// A program from the crate registry, at a version that conda-forge has built. Versions are pinned: a new release must not break an old commit.
 struct Tool {
     name: &'static str,
@@ -72,6 +74,7 @@ pub(crate) fn install(packages: &[&str]) -> Result<()> {
         }
     }
     python_tools()?;
+    npm_packages(&Workspace::load()?)?;
     test_servers()
 }
 
@@ -106,6 +109,18 @@ fn python_tools() -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Installs the console's linters and browser driver, unless they are as new as their lock file. Returns their project.
+pub(crate) fn npm_packages(workspace: &Workspace) -> Result<PathBuf> {
+    if find("npm").is_none() {
+        debian(&["npm"])?;
+    }
+    let project = workspace.root.join("console");
+    let script = r#"cd "$1"
+        if [ package-lock.json -nt node_modules/.package-lock.json ]; then npm ci --include=dev --prefer-offline; fi"#;
+    process::check("npm ci", &mut process::bash(script, &[&project]), APT_LIMIT)?;
+    Ok(project)
 }
 
 /// From conda-forge, where there is micromamba: building one takes minutes. Whether that worked.

@@ -1,4 +1,4 @@
-//! Lints the repository's Python and shell scripts: ruff and mypy for Python, shellcheck for shell.
+//! Lints the repository's scripts: ruff and mypy for Python, shellcheck for shell, eslint and tsc for JavaScript.
 
 use std::time::Duration;
 
@@ -41,5 +41,9 @@ pub(crate) fn check(workspace: &Workspace) -> Result<()> {
             .current_dir(&workspace.root);
         process::check(name, &mut command, Duration::from_secs(600))?;
     }
+    let mut npm = process::command("npm");
+    npm.args(["run", "lint"])
+        .current_dir(install::npm_packages(workspace)?);
+    process::check("eslint and tsc", &mut npm, Duration::from_secs(600))?;
     Ok(())
 }

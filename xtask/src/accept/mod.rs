@@ -8,6 +8,7 @@ mod bad_input;
 mod bad_usage;
 mod briefcase;
 mod build;
+mod console;
 mod context;
 mod controller;
 mod copy;
@@ -111,6 +112,7 @@ const TABLE: &[&Line] = &[
     &formation::START,
     &formation::GROW,
     &formation::MEMBERS,
+    &console::CONSOLE,
     &security::SECRET,
     &security::TOKENS,
     &security::CAPTURE,

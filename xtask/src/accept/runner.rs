@@ -227,6 +227,9 @@ fn prepare(workspace: &Workspace, line: &Line) -> Result<()> {
     if line.id.starts_with("jepsen-") {
         jepsen::build(&workspace.root, &workspace.target)?;
     }
+    if line.id == super::console::CONSOLE.id {
+        install::npm_packages(workspace)?;
+    }
     suites::install(line.id, &workspace.shared())
 }
 

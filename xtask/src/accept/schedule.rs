@@ -21,6 +21,7 @@ pub(super) const EXCLUSIVE: &[&str] = &[
 
 /// Tests that keep a core or the disk busy. One runs at a time, and two once no waiting test is left to start.
 pub(super) const BUSY: &[&str] = &[
+    "console",
     "db-postgres",
     "suite-pjdfstest",
     "cluster-contended",
