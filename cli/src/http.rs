@@ -133,7 +133,7 @@ impl Documents {
         }
         Ok(match resource {
             Resource::Health if self.node.is_log_stalled() => {
-                return Err("the node's disk is stalled");
+                return Err("the node's disk is stalled, or too full for its log");
             }
             Resource::Health => "ok\n".into(),
             Resource::Metrics {

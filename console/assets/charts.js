@@ -5,45 +5,59 @@ import { duration, rate, throughput } from "./format.js";
 
 /** @import { Load, Sample } from "./api.ts" */
 
+/** @typedef {{ top: number, note: string, height: (value: number) => number }} Axis Heights range from 0 to 1. */
+
+const LATENCY_FLOOR_SECONDS = 1e-4;
+
 /** @param {Load} load */
 export const charts = (load) => [
-  chart(load, "Throughput", throughput, (peak) => 2 ** Math.ceil(Math.log2(Math.max(peak, 1024))), {
-    write: "write_bytes_per_second",
-    read: "read_bytes_per_second",
-  }),
-  chart(load, "Latency", duration, (peak) => roundUp(Math.max(peak, 0.001)), {
-    mean: "latency_mean_seconds",
-    slowest: "latency_max_seconds",
-  }),
-  chart(load, "Operations", rate, (peak) => roundUp(Math.max(peak, 10)), { "all mounts": "ops_per_second" }),
+  chart(load, "Throughput", throughput, bytesAxis, { write: "write_bytes_per_second", read: "read_bytes_per_second" }),
+  chart(load, "Latency", duration, latencyAxis, { mean: "latency_mean_seconds", slowest: "latency_max_seconds" }),
+  chart(load, "Operations", rate, countAxis, { "all mounts": "ops_per_second" }),
 ];
 
-/** @param {number} value */
-function roundUp(value) {
-  const unit = 10 ** Math.floor(Math.log10(value));
-  return Math.ceil(value / unit) * unit;
+/** @param {number} top @returns {Axis} */
+const linearAxis = (top) => ({ top, note: "", height: (value) => value / top });
+
+/** @param {number} peak */
+const bytesAxis = (peak) => linearAxis(2 ** Math.ceil(Math.log2(Math.max(peak, 1024))));
+
+/** @param {number} peak */
+function countAxis(peak) {
+  const unit = 10 ** Math.floor(Math.log10(Math.max(peak, 10)));
+  return linearAxis((Math.floor(peak / unit) + 1) * unit);
+}
+
+/** On a linear axis, one slow operation would flatten the mean. @param {number} peak @returns {Axis} */
+function latencyAxis(peak) {
+  const top = 10 ** Math.ceil(Math.log10(Math.max(peak, 0.01)));
+  return {
+    top,
+    note: `log scale from ${duration(LATENCY_FLOOR_SECONDS)}`,
+    height: (value) => Math.max(0, Math.log(value / LATENCY_FLOOR_SECONDS) / Math.log(top / LATENCY_FLOOR_SECONDS)),
+  };
 }
 
 /**
  * @param {Load} load
  * @param {string} title
  * @param {(value: number) => string} format
- * @param {(peak: number) => number} axisTop
+ * @param {(peak: number) => Axis} axisFor
  * @param {Record<string, keyof Sample>} series By label.
  */
-function chart({ history, total, step_seconds }, title, format, axisTop, series) {
+function chart({ history, total, step_seconds }, title, format, axisFor, series) {
   const lines = Object.values(series).map((key) => history.map((sample) => sample[key]));
   const peak = Math.max(0, ...lines.flat().map((value) => value ?? 0));
-  const top = axisTop(peak);
+  const axis = axisFor(peak);
   const span = duration(history.length * step_seconds);
   const legend = Object.entries(series).map(([label, key], index) =>
     h("div", [h(`dt.note.series-${index}`, label), h("dd", total[key] === null ? "idle" : format(total[key]))]),
   );
-  const paths = lines.map((values, index) => h(`path.series-${index}`, [], { d: outline(values, top) }));
+  const paths = lines.map((values, index) => h(`path.series-${index}`, [], { d: outline(values, axis) }));
   return h("div.card.chart", [
     h("h3", title),
     h("dl", legend),
-    h("div.note.spread", format(top)),
+    h("div.note.spread", [h("span", format(axis.top)), h("span", axis.note)]),
     h("svg", [h("path.grid", [], { d: "M0 0H100M0 50H100M0 100H100" }), ...paths.reverse()], {
       viewBox: "0 0 100 100",
       preserveAspectRatio: "none",
@@ -57,12 +71,12 @@ function chart({ history, total, step_seconds }, title, format, axisTop, series)
 /**
  * An SVG path with gaps for missing values. A value between two gaps is a dot.
  * @param {(number | null)[]} values
- * @param {number} top
+ * @param {Axis} axis
  */
-function outline(values, top) {
+function outline(values, axis) {
   const segments = values.map((value, index) => {
     if (value === null) return "";
-    const point = `${(100 * index) / Math.max(values.length - 1, 1)} ${100 - (100 * value) / top}`;
+    const point = `${(100 * index) / Math.max(values.length - 1, 1)} ${100 - 100 * axis.height(value)}`;
     return values[index - 1] == null ? `M${point}h0` : `L${point}`;
   });
   return segments.join("");

@@ -2,7 +2,7 @@
 
 /** @typedef {Node | string | false | null | undefined} Child */
 
-const SVG_TAGS = ["svg", "path"];
+const SVG_TAGS = ["svg", "path", "rect"];
 
 /**
  * Creates an element.

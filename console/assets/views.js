@@ -16,14 +16,17 @@ const NODE_TONES = { alive: "good", draining: "warning", stalled: "warning", sil
 const UNKNOWN = "Unknown until the master responds.";
 /** Longer lists hide the rest behind a disclosure. */
 const LISTED_MAX = 5;
+/** A mount with an operation this old is marked. */
+const STALLED_SECONDS = 3;
 
 /** @param {Status} status @param {Load} [load] @param {Snapshots} [snapshots] */
 export function dashboard(status, load, snapshots) {
+  const isPartial = load && load.missing_nodes.length > 0;
   return [
     h("div.columns", [health(status), tolerance(status)]),
     status.problems.length > 0 && section("Problems", h("ul.card.rows", status.problems.map(problem))),
     section("Nodes", h("div.columns", zones(status)), status.stale && "last known zones and fill"),
-    section("Load", load ? h("div.columns", charts(load)) : empty("Waiting for load figures.")),
+    section("Load", load ? h("div.columns", charts(load)) : empty("Waiting for load figures."), isPartial && "some nodes do not report"),
     load && load.locks.length > 0 && section("Contended locks", locks(load)),
     section("Volumes", status.volumes ? volumes(status.volumes, load, snapshots) : empty(UNKNOWN)),
     status.mirrors && status.mirrors.length > 0 && section("Mirrors", mirrors(status.mirrors)),
@@ -61,10 +64,10 @@ function table(columns, rows) {
 /** @param {number} used @param {number | null} limit @param {(value: number) => string} format */
 function fill(used, limit, format) {
   if (!limit) return h("div", [format(used), h("div.note", "no quota")]);
-  const text = `${format(used)} of ${format(limit)}`;
+  const percent = (100 * used) / limit;
   return h("div", [
-    h("div.spread", [text, h("span.note", `${Math.floor((100 * used) / limit)}%`)]),
-    h("meter", [], { value: used / limit, low: 0.8, high: 0.9, optimum: 0, "aria-label": text }),
+    h("div.spread", [`${format(used)} of ${format(limit)}`, h("span.note", `${Math.floor(percent)}%`)]),
+    h(percent >= 90 ? "svg.bar.error" : "svg.bar", h("rect", [], { width: `${percent}%`, height: "100%" }), { "aria-hidden": "true" }),
   ]);
 }
 
@@ -109,9 +112,9 @@ function zones(status) {
   const names = [...new Set(status.nodes.map(({ zone }) => zone))].sort();
   return names.map((name) => {
     const domain = status.tolerance.zones.find((zone) => zone.name === name);
-    const title = name || (status.stale ? "No known zone" : "No zone");
+    const title = name ? `Zone ${name}` : `No ${status.stale ? "known " : ""}zone`;
     return h("div.card.zone", [
-      h("div.spread", [h("h3", title), domain && h("span.note", `zone ${verdict(domain)}`)]),
+      h("div.spread", [h("h3", title), domain && h("span.note", verdict(domain))]),
       h("ul", status.nodes.filter(({ zone }) => zone === name).map((member) => node(member, status))),
     ]);
   });
@@ -154,9 +157,10 @@ function snapshotList(snapshots) {
 /** @param {Volume} volume @param {Load} [load] */
 function mountList(volume, load) {
   const mounts = load?.mounts.filter((mount) => mount.volume === volume.name) ?? [];
-  const items = mounts.map(({ host, mountpoint, snapshot, ops_per_second, latency_mean_seconds: latency }) => {
+  const items = mounts.map(({ host, mountpoint, snapshot, ops_per_second, latency_mean_seconds: latency, oldest_operation_seconds: wait }) => {
     const activity = latency === null ? "idle" : `${rate(ops_per_second)}, ${duration(latency)}`;
-    return h("li", [host, " ", h("span.note", activity), h("p.note", [mountpoint, snapshot && ` (snapshot ${snapshot})`])]);
+    const state = wait >= STALLED_SECONDS ? badge("warning", `waiting ${duration(wait)}`) : h("span.note", activity);
+    return h("li", [host, " ", state, h("p.note", [mountpoint, snapshot && ` (snapshot ${snapshot})`])]);
   });
   const silent = volume.mounts - mounts.length;
   if (silent > 0) items.push(h("li.note", `${plural(silent, "mount")} not reporting`));
@@ -167,7 +171,12 @@ function mountList(volume, load) {
 function locks({ locks }) {
   /** @param {LockOwner[]} all */
   const owners = (all) => h("div", list("ul", all.map(({ command, pid, host }) => h("li", `${command} (PID ${pid}) on ${host}`))));
-  const rows = locks.map(({ volume, path, holders, waiters }) => [volume, path, owners(holders), owners(waiters)]);
+  const rows = locks.map(({ volume, path, holders, waiters }) => [
+    volume,
+    path,
+    holders.length > 0 ? owners(holders) : "released or unknown",
+    owners(waiters),
+  ]);
   return table(["Volume", "File", "Held by", "Waiting"], rows);
 }
 

@@ -13,6 +13,8 @@ const BINARY = process.argv[2];
 /** Loopback addresses of this run alone, so that the default ports are free. */
 const SUBNET = `127.${1 + ((process.pid >> 8) % 254)}.${process.pid % 256}`;
 process.env.POLYFS_WAYPOINT = `${SUBNET}.1`;
+/** Nodes with the same boot ID count as one machine. */
+const WITH_BOOT_ID = 'random=/proc/sys/kernel/random; cat $random/uuid >"$0" && mount --bind "$0" $random/boot_id && exec "$@"';
 /** hostname(1) refuses odd names. */
 const WITH_HOST_NAME = "import os, socket, sys; socket.sethostname(sys.argv[1]); os.execv(sys.argv[2], sys.argv[2:])";
 
@@ -33,7 +35,8 @@ export async function polyfs(...words) {
 export async function start(host, ready, ...words) {
   const path = `${words[0]}-${children.length}.log`;
   const log = openSync(path, "w");
-  const command = ["--uts", "python3", "-c", WITH_HOST_NAME, host, BINARY, ...words];
+  const machine = words[0] === "node" ? ["--mount", "sh", "-c", WITH_BOOT_ID, `${path}.boot-id`] : [];
+  const command = ["--uts", ...machine, "python3", "-c", WITH_HOST_NAME, host, BINARY, ...words];
   const child = spawn("unshare", command, { stdio: ["ignore", log, log] });
   children.push(child);
   child.unref();

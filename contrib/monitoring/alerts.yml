@@ -44,7 +44,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The metrics of volumes, mounts and mirrors are hidden."
-          description: "Give Prometheus a new token from `polyfs console --token-only --valid-for 1y`."
+          description: "Give Prometheus a new token from `polyfs console --valid-for 1y`."
       - alert: PolyFSRepairBacklog
         expr: max by (job) (polyfs_cluster_repair_backlog_groups) > 0
         for: 30m

@@ -181,7 +181,7 @@ def check() -> None:
 
 def main() -> None:
     Path("login").write_text(
-        run(POLYFS, "console", "--token-only", "--valid-for", "1y")
+        run(POLYFS, "console", "--valid-for", "1y")
     )
     job = {
         "job_name": "polyfs",
