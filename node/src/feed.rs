@@ -19,7 +19,7 @@ use thiserror::Error;
 
 use crate::access::Access;
 use crate::runtime::Runtime;
-use crate::volume::admin;
+use crate::volume;
 use crate::wire::Reply;
 
 /// The pause between two rounds, and before a retry.
@@ -72,10 +72,10 @@ impl<R: Runtime> Feed<R> {
         cursor: Option<Cursor>,
     ) -> Result<Self, FeedError> {
         let volume = loop {
-            match admin::find(&access, name).await {
+            match volume::find(&access, name).await {
                 Err(VolumeError::Unsupported) => return Err(FeedError::Unsupported),
                 Ok(volume) if volume.record.phase != Phase::Ready => {
-                    access.runtime().sleep(POLL_INTERVAL).await
+                    access.runtime().sleep(POLL_INTERVAL).await;
                 }
                 found => break found?.id,
             }
@@ -157,11 +157,11 @@ impl<R: Runtime> Feed<R> {
         let timeout = self.access.links().deadline(CLIENT_RETRY) * 2;
         let found = self
             .access
-            .in_time(timeout, admin::find(&self.access, &self.name))
+            .in_time(timeout, volume::find(&self.access, &self.name))
             .await;
         match found {
             Some(Ok(volume)) if volume.record.phase == Phase::Ready => {
-                self.consumer.set_volume(volume.id)
+                self.consumer.set_volume(volume.id);
             }
             Some(Err(VolumeError::NotFound(_))) => {
                 return Err(FeedError::Removed(self.name.clone()));
@@ -230,7 +230,7 @@ impl<R: Runtime> Feed<R> {
         match answer {
             Some(Answer::Meta(Ok(MetaReply::Feed(reply)))) => return Some(reply),
             Some(Answer::Refused(Refusal::NotLeader { leader })) => {
-                region.leader = leader.map(|(node, _)| node)
+                region.leader = leader.map(|(node, _)| node);
             }
             Some(Answer::Refused(Refusal::Busy | Refusal::Epoch { .. })) => {}
             _ => region.leader = None,
