@@ -70,12 +70,16 @@ pub(crate) enum Command {
     Status(Status),
     /// List the master's recent actions and their reasons.
     Events(Ask),
+    /// Show the live load of each volume and mount, and who holds contended locks.
+    Top(Top),
     /// Create the secret that authenticates and encrypts a cluster's traffic.
     #[command(subcommand)]
     Secret(SecretCommand),
     /// Manage tokens, which let a machine mount one volume without the cluster secret.
     #[command(subcommand)]
     Token(TokenCommand),
+    /// Print a login token for the web console, which nodes serve with --http. It works without a quorum.
+    Console(super::security_options::Console),
     /// Finish a migration to a secret: make all nodes and waypoints refuse plaintext permanently.
     ///
     /// First create a secret with `polyfs secret new`. Then restart each waypoint, node and mount, one at a time, with
@@ -90,6 +94,11 @@ pub(crate) enum Command {
     /// Take, list, remove and restore snapshots of volumes.
     #[command(subcommand)]
     Snapshot(super::snapshot_options::SnapshotCommand),
+    /// Check this machine and the cluster for misconfigurations, and show how to fix each.
+    ///
+    /// Checks the kernel, FUSE, host filesystems, sync latency, reachability, round trips, clock skew, zones, versions,
+    /// plaintext and health. Without a cluster it checks only this machine. Exits with 1 if it finds an error.
+    Doctor(Doctor),
     /// Check the consistency of all metadata and file data.
     Fsck(Ask),
     /// Verify the checksums of all replicas and compare them with each other; bad ones are replaced.
@@ -139,6 +148,9 @@ pub(crate) struct Up {
     /// this process].
     #[arg(long, value_name = "ADDR", value_parser = values::listening_here)]
     pub(crate) listen: Option<SocketAddr>,
+    /// Serve the web console, /metrics and /healthz at HOST or HOST:PORT [default port: 7780].
+    #[arg(long, value_name = "ADDR", env = "POLYFS_HTTP", value_parser = values::http_listen)]
+    pub(crate) http: Option<String>,
 }
 
 /// `polyfs node`. Not derived: a flag that comes from the environment would make every order an attempt to run one.
@@ -176,7 +188,7 @@ impl FromArgMatches for Node {
 #[derive(Subcommand, Debug)]
 pub(crate) enum NodeCommand {
     /// Move all replicas off a node without downtime; `polyfs status` shows the progress.
-    Drain(Forcible),
+    Drain(Drain),
     /// Let a drained node hold replicas again.
     Undrain(OfNode),
     /// Permanently remove a drained or unreachable node. Its data directory cannot rejoin.
@@ -197,6 +209,32 @@ pub(crate) struct OfNode {
     /// The node ID from `polyfs status`, such as n3 or 3.
     #[arg(value_parser = values::node)]
     pub(crate) id: NodeId,
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+}
+
+/// `polyfs node drain`.
+#[derive(Args, Debug)]
+pub(crate) struct Drain {
+    #[command(flatten)]
+    pub(crate) of: OfNode,
+    /// Proceed even if replicas or data are lost, and report the loss.
+    #[arg(long)]
+    pub(crate) force: bool,
+    /// Return only when the node holds no replicas. Interrupting does not cancel the drain.
+    #[arg(long)]
+    pub(crate) wait: bool,
+}
+
+/// `polyfs doctor`.
+#[derive(Args, Debug)]
+pub(crate) struct Doctor {
+    /// A data directory on this machine to check; it need not exist [default without a cluster: that of `polyfs up`].
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data: Option<PathBuf>,
+    /// Exit with 1 after warnings too.
+    #[arg(long)]
+    pub(crate) strict: bool,
     #[command(flatten)]
     pub(crate) ask: Ask,
 }
@@ -278,6 +316,9 @@ pub(crate) struct NodeOptions {
     /// Never bootstrap a new cluster.
     #[arg(long)]
     pub(crate) join_only: bool,
+    /// Serve the web console, /metrics and /healthz at HOST or HOST:PORT [default port: 7780].
+    #[arg(long, value_name = "ADDR", env = "POLYFS_HTTP", value_parser = values::http_listen)]
+    pub(crate) http: Option<String>,
     /// Also mount the filesystem here.
     #[arg(long, value_name = "MOUNTPOINT")]
     pub(crate) mount: Option<PathBuf>,
@@ -373,6 +414,19 @@ pub(crate) struct Mount {
     /// Append logs to this file instead of writing them to stderr.
     #[arg(long, value_name = "FILE")]
     pub(crate) log_file: Option<PathBuf>,
+}
+
+/// `polyfs top`.
+#[derive(Args, Debug)]
+pub(crate) struct Top {
+    #[command(flatten)]
+    pub(crate) ask: Ask,
+    /// Print once and exit. This is the default with --json or without a terminal.
+    #[arg(long, conflicts_with = "watch")]
+    pub(crate) once: bool,
+    /// Refresh every second until interrupted; with --json, print one line each time.
+    #[arg(long)]
+    pub(crate) watch: bool,
 }
 
 /// `polyfs status`.

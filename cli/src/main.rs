@@ -10,13 +10,18 @@ mod briefcase;
 mod briefcase_options;
 mod cluster;
 mod configuration;
+mod console;
 mod credentials;
 mod docker;
 mod docker_options;
+mod doctor;
+mod drain;
 mod farewell;
 mod fsck;
+mod http;
 mod logging;
 mod man_pages;
+mod metrics;
 mod mirror;
 mod mirror_options;
 mod mount;
@@ -26,6 +31,8 @@ mod node;
 mod open_files;
 mod operator;
 mod output;
+mod overview;
+mod progress;
 mod prompt;
 mod recover;
 mod recovery_options;
@@ -45,6 +52,7 @@ mod status;
 mod stopped;
 mod timeout;
 mod token;
+mod top;
 mod units;
 mod up;
 mod values;
@@ -118,11 +126,13 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         Command::Snapshot(command) => snapshot::run(&command)?,
         Command::Settings(command) => operator::settings(&command)?,
         Command::Token(command) => token::run(&command)?,
+        Command::Console(options) => console::run(&options)?,
         Command::Secure(options) => secure::run(&options)?,
         Command::Secret(security_options::SecretCommand::New) => {
             credentials::print_private(&polyfs_runtime_tokio::new_secret())?;
         }
         Command::Events(options) => operator::events(&options)?,
+        Command::Top(options) => top::run(&options)?,
         Command::Watch(options) => watch::run(&options)?,
         Command::Waypoint(options) => waypoint::run(&options)?,
         Command::Mount(options) => mount::run(&token::with_defaults(options))?,
@@ -133,6 +143,7 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         Command::Status(options) => return status::run(&options),
         Command::Mirror(options) => return mirror::run(&options),
         Command::Fsck(options) => return fsck::run(&options),
+        Command::Doctor(options) => return doctor::run(&options),
         Command::Scrub(options) => return scrub::run(&options),
         Command::Briefcase(command) => return briefcase::run(&command),
         Command::Recover(options) => recover::run(&options)?,

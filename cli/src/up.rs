@@ -22,6 +22,7 @@ use tokio::task::spawn_blocking;
 
 use crate::arguments::{NODES_MAX, Up};
 use crate::farewell::Door;
+use crate::http::Http;
 use crate::mount_options::MountOptions;
 use crate::output::usage;
 use crate::serving::{Ground, Serving, warn_if_open};
@@ -57,12 +58,14 @@ async fn up(options: &Up, addresses: &Addresses, data: &Path) -> anyhow::Result<
     if options.listen.is_some() {
         runtime.keep_log_apart();
     }
+    let http = Http::listen(options.http.as_deref()).await?;
     let mut end = signals::end()?;
     let mut nodes = tokio::select! {
         biased;
         () = end.wait() => return Ok(()),
         nodes = start_nodes(&runtime, options, addresses, data) => nodes?,
     };
+    http.attach(&nodes);
     let first = nodes.first_mut().context("there is at least one node")?;
     let (node, over) = (first.node.clone(), first.over());
     let result = mount_and_serve(node, over, &options.mountpoint, options.mounting, &mut end).await;
@@ -105,7 +108,7 @@ pub(crate) async fn mount_and_serve(
     end: &mut End,
 ) -> anyhow::Result<Ended> {
     let mut over = std::pin::pin!(over);
-    let access = Access::inside(node);
+    let access = Access::inside(node.clone());
     let mut opening = std::pin::pin!(async {
         let opened = client::open_through(access.clone(), client_config(false)).await;
         access.await_level().await;
@@ -123,6 +126,7 @@ pub(crate) async fn mount_and_serve(
         }
     };
     options.apply(&client);
+    crate::metrics::reporter::start_inside(&client, node, VOLUME, mountpoint);
     let mounted = mount(client, root, mountpoint, false).await?;
     serve(mounted, over, end).await
 }
@@ -323,7 +327,7 @@ pub(crate) async fn serve(
 }
 
 /// Where data is kept: as asked, else the system's place for root and the user's own for others (XDG).
-fn data_dir(asked: Option<&Path>) -> anyhow::Result<PathBuf> {
+pub(crate) fn data_dir(asked: Option<&Path>) -> anyhow::Result<PathBuf> {
     if let Some(asked) = asked {
         return Ok(asked.to_path_buf());
     }

@@ -13,7 +13,9 @@ use polyfs_core::planted;
 use polyfs_core::security::Principal;
 
 use crate::conn::{Conn, Incoming, Peer};
+use crate::diagnosis;
 use crate::log_event::LogEvent;
+use crate::metrics;
 use crate::node::Node;
 use crate::raft::failover;
 use crate::raft::network::append_request;
@@ -157,8 +159,14 @@ impl<R: Runtime> Server<R> {
                 });
             }
             Call::Master(request) => self.master_call(from, id, request),
+            Call::ReportMount(_) | Call::MountReports => {
+                from.reply(id, metrics::respond(&self.node, from, body), Bytes::new())
+            }
             Call::Scrub { begin } => {
                 from.reply(id, Reply::Scrub(self.node.scrub(begin)), Bytes::new())
+            }
+            Call::Diagnose { probe } => {
+                self.reply_later(from, id, diagnosis::respond(self.node.clone(), probe))
             }
             Call::Fork { ends, request } => match self.replica(from, &ends) {
                 Ok(replica) => self.reply_later(from, id, async move {

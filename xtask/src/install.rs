@@ -11,6 +11,8 @@ use anyhow::{Result, bail, ensure};
 
 use polyfs_processes::{self as process, Echo};
 
+use crate::workspace::Workspace;
+
 /// A program from the crate registry, at a version that conda-forge has built. Versions are pinned: a new release must not break an old commit.
 struct Tool {
     name: &'static str,
@@ -33,8 +35,8 @@ const SEAWEEDFS: Tool = Tool {
     name: "seaweedfs",
     version: "4.18",
 };
-/// Their Debian servers. These are unpacked into the cache, since an installation would enable them on all interfaces.
-const SERVERS: &[&str] = &["openssh-server", "vsftpd"];
+/// The Debian servers of the mirror and metrics tests. These are unpacked into the cache, since an installation would enable them on all interfaces.
+const SERVERS: &[&str] = &["openssh-server", "prometheus", "vsftpd"];
 
 /// Linters from PyPI, pinned for the same reason.
 const PYTHON_TOOLS: &[(&str, &str)] = &[("ruff", "0.17.8"), ("mypy", "2.5.0")];
@@ -72,11 +74,12 @@ pub(crate) fn install(packages: &[&str]) -> Result<()> {
         }
     }
     python_tools()?;
-    mirror_servers()
+    npm_packages(&Workspace::load()?)?;
+    test_servers()
 }
 
 /// Installs [`SERVERS`] and [`SEAWEEDFS`] into the cache.
-fn mirror_servers() -> Result<()> {
+fn test_servers() -> Result<()> {
     let script = r#"mkdir -p "$1"; work=$(mktemp -d -p "$1"); trap 'rm -rf "$work"' EXIT; cd "$work"
         apt-get download "$2" || { apt-get update; apt-get download "$2"; }
         DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=300 satisfy -y --no-install-recommends "$(dpkg-deb -f ./*.deb Depends)"
@@ -106,6 +109,18 @@ fn python_tools() -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Installs the console's linters and browser driver, unless they are as new as their lock file. Returns their project.
+pub(crate) fn npm_packages(workspace: &Workspace) -> Result<PathBuf> {
+    if find("npm").is_none() {
+        debian(&["npm"])?;
+    }
+    let project = workspace.root.join("console");
+    let script = r#"cd "$1"
+        if [ package-lock.json -nt node_modules/.package-lock.json ]; then npm ci --include=dev --prefer-offline; fi"#;
+    process::check("npm ci", &mut process::bash(script, &[&project]), APT_LIMIT)?;
+    Ok(project)
 }
 
 /// From conda-forge, where there is micromamba: building one takes minutes. Whether that worked.

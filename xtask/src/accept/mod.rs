@@ -8,6 +8,7 @@ mod bad_input;
 mod bad_usage;
 mod briefcase;
 mod build;
+mod console;
 mod context;
 mod controller;
 mod copy;
@@ -15,6 +16,7 @@ mod damage;
 mod databases;
 mod deferred;
 mod docker;
+mod doctor;
 mod durability;
 mod elastic;
 mod entries;
@@ -31,6 +33,7 @@ mod links;
 mod live;
 mod load;
 mod locks;
+mod metrics;
 mod mirrors;
 mod outage;
 mod packages;
@@ -109,6 +112,7 @@ const TABLE: &[&Line] = &[
     &formation::START,
     &formation::GROW,
     &formation::MEMBERS,
+    &console::CONSOLE,
     &security::SECRET,
     &security::TOKENS,
     &security::CAPTURE,
@@ -116,6 +120,7 @@ const TABLE: &[&Line] = &[
     &security::ROTATION,
     &sharing::SHARED,
     &sharing::KERNEL_CACHES,
+    &metrics::METRICS,
     &locks::LOCKS,
     &locks::OUTAGE,
     &sharing::CONTENDED,
@@ -159,6 +164,9 @@ const TABLE: &[&Line] = &[
     &hosts::FALLOCATE,
     &hosts::MOUNTPOINT,
     &hosts::UNIT,
+    &doctor::HOST,
+    &doctor::CLUSTER,
+    &doctor::PROGRESS,
     &damage::SINGLE,
     &links::SHORT,
     &recovery::ONE_SURVIVOR,
