@@ -56,6 +56,8 @@ gives 1 'already exists' polyfs volume clone db copy
 gives 0 '"clones": 1' polyfs snapshot list db --json
 attach copy --volume copy
 is_original copy
+polyfs reload copy
+polyfs reload old
 edit copy clone
 is_original old
 [ "$(tail -qn1 live/hard copy/hard | xargs)" = 'origin clone' ]
