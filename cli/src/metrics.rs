@@ -59,15 +59,13 @@ impl Collected {
             nodes.remove(&node.identity().node);
             all.add(node.metrics().reports().collect(node.runtime().now().mono));
         }
-        let ask = |node| {
-            (
-                node,
-                tokio::spawn(request(access.clone(), node, Call::MountReports)),
-            )
-        };
-        for (node, response) in nodes.into_keys().map(ask).collect::<Vec<_>>() {
-            match response.await {
-                Ok(Some(Reply::MountReports(reports))) => all.add(reports),
+        let requests = nodes
+            .keys()
+            .map(|node| request(access.clone(), *node, Call::MountReports));
+        let responses = futures::future::join_all(requests.collect::<Vec<_>>());
+        for (response, node) in responses.await.into_iter().zip(nodes.into_keys()) {
+            match response {
+                Some(Reply::MountReports(reports)) => all.add(reports),
                 _ if access.links().reaches(node) => all.missing.push(node),
                 _ => {}
             }

@@ -126,7 +126,7 @@ pub(crate) async fn mount_and_serve(
         }
     };
     options.apply(&client);
-    crate::metrics::reporter::start_inside(&client, node, VOLUME, mountpoint);
+    crate::metrics::reporter::start_inside(&client, &node, VOLUME, mountpoint);
     let mounted = mount(client, root, mountpoint, false).await?;
     serve(mounted, over, end).await
 }

@@ -26,21 +26,23 @@ pub(crate) fn start(client: &ClientHandle, access: &Reached, options: &Mount) {
         ..labels(options.tree.volume(), &options.mountpoint)
     };
     meter::start(client, super::clock);
-    tokio::spawn(run(client.clone(), access.clone(), None, labels));
+    access
+        .runtime()
+        .spawn(run(client.clone(), access.clone(), None, labels));
 }
 
 /// Reports a mount to the node in its own process.
 pub(crate) fn start_inside(
     client: &ClientHandle,
-    node: Node<TokioRuntime>,
+    node: &Node<TokioRuntime>,
     volume: &str,
     mountpoint: &Path,
 ) {
     meter::start(client, super::clock);
-    tokio::spawn(run(
+    node.runtime().spawn(run(
         client.clone(),
         Reached::inside(node.clone()),
-        Some(node),
+        Some(node.clone()),
         labels(volume, mountpoint),
     ));
 }
