@@ -93,7 +93,7 @@ mod tests {
         let at = |second| Timestamp::from_second(second).unwrap();
         let (old, new) = (new_secret(), new_secret());
         let token = issue(&secret(&old), at(100)).unwrap();
-        let both = secret(&format!("{new}\n{old}"));
+        let both = secret(&format!("{}\n{}", *new, *old));
         assert!(is_valid(&both, &token, at(99)));
         assert!(!is_valid(&both, &token, at(100)));
         assert!(!is_valid(&secret(&new), &token, at(99)));
