@@ -78,6 +78,13 @@ fn a_real_server_conforms_and_restores() {
         source.put(name, b"changed");
     }
     source.move_to("large", "moved");
+    // SeaweedFS frees the name of the directory `d` in the background.
+    for _ in 0..60 {
+        if mirror.round(Scope::Full, &()).unwrap().is_complete() {
+            break;
+        }
+        std::thread::sleep(std::time::Duration::from_secs(2));
+    }
     settle(&mut mirror);
     if remote
         .accepts(&TreePath::new("back\\slash").unwrap(), Kind::File)

@@ -284,7 +284,19 @@ impl Remote for S3 {
             } else {
                 PutMode::Create
             };
-            self.bucket.put(&key, data.into(), &metadata, mode)?
+            match self.bucket.put(&key, data.into(), &metadata, mode) {
+                Err(cause)
+                    if cause.kind() == ErrorKind::AlreadyExists
+                        && upload.replaces.is_none()
+                        && self.stat(path)?.is_none() =>
+                {
+                    return Err(error(
+                        ErrorKind::ResourceBusy,
+                        "the S3 server still has an empty directory of this name; try again in a few minutes",
+                    ));
+                }
+                result => result?,
+            }
         };
         Ok(Entry {
             attributes: upload.attributes,
@@ -341,10 +353,14 @@ impl Remote for S3 {
         if !self.list(path)?.is_empty() {
             return Err(ErrorKind::DirectoryNotEmpty.into());
         }
-        // SeaweedFS keeps an emptied directory, and refuses an object of that name until the key is deleted.
-        let key = self.key(path)?;
-        if self.object(&key)?.is_none() {
-            unless_refused(self.bucket.delete(&key))?;
+        // SeaweedFS deletes an emptied directory later and by name, even if that is an object's by then. So the directory
+        // must stay and reserve its name. Its empty subdirectories must go now, since each schedules another deletion.
+        let (bucket, key) = (&self.bucket, self.key(path)?);
+        let listing = bucket.call(bucket.store.list_with_delimiter(Some(&key)))?;
+        for prefix in &listing.common_prefixes {
+            if self.object(prefix)?.is_none() {
+                unless_refused(bucket.delete(prefix))?;
+            }
         }
         self.bucket.delete(&self.marker(path)?)
     }

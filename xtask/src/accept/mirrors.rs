@@ -62,6 +62,13 @@ pub(super) const LARGE: Line = Line {
     ..DIRECTORY
 };
 
+pub(super) const S3_CLEANUP: Line = Line {
+    id: "mirror-cleanup",
+    title: "a file that replaces a directory survives SeaweedFS's delayed removal of that directory",
+    run: |context| case(context, &["cleanup"]),
+    ..DIRECTORY
+};
+
 pub(super) const BENCHMARK: Line = Line {
     id: "mirror-bench",
     title: "at 1,000 and 100,000 files, a saved file is mirrored in 2 s, and a first copy takes 1.5 times rsync and 200 MB",

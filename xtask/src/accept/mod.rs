@@ -213,6 +213,7 @@ const LONG: &[&Line] = &[
     &scale::REGIONS,
     &scale::MILLION,
     &mirrors::LARGE,
+    &mirrors::S3_CLEANUP,
     &mirrors::BENCHMARK,
     &links::SLOW_NEAR,
     &links::SLOW_FAR,

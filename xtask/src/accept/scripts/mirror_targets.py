@@ -205,6 +205,13 @@ class Bucket(Tree):
     def delete(self, name: str) -> None:
         self.request("DELETE", f"/copy/{name}")
 
+    def await_cleanup(self) -> None:
+        """Waits for the server's next removal of emptied directories."""
+        self.put("sentinel/file", b"")
+        self.delete("sentinel/file")
+        line = b"deleting empty folder /buckets/bucket/copy/sentinel"
+        until("a cleanup", lambda: line in Path("server.log").read_bytes())
+
     @contextlib.contextmanager
     def unmounted(self) -> Iterator[None]:
         objects = {name: self.get(name) for name in self.names()}

@@ -148,17 +148,33 @@ def first_copy(volume: Tree, target: Tree, kills: list[int]) -> None:
 
 def continuous(volume: Tree, target: Tree) -> None:
     runner = spawn(command(volume, target))
-    arrives(volume, target, "d0/nested/a/b")
     arrives(volume, target, "saved")
     arrives(volume, target, "saved")
     sh(f"""cd {volume.root}; mv d0/2 moved; rm d0/0/1; mkdir d0/0/1; ln d0/0/7 d0/0/1/x
-        rm -r d0/nested; echo file >d0/nested
         echo overwritten | dd of=d0/0/7 conv=notrunc status=none""")
     expected = volume.files()
     until("equal trees", lambda: target.files() == expected)
     stop(runner)
     assert status()["state"] == "stopped"
-    passed("saves, overwrites, renames, deletions and changes of type follow")
+    passed("saves, overwrites, renames and deletions follow")
+
+
+def replace_directories(volume: Tree, target: Tree, sizes: list[int]) -> None:
+    for size in sizes:
+        for name in ["file", "a/file", "a/b/file"]:
+            volume.put(f"was{size}/{name}", b"old")
+    once(volume, target)
+    for size in sizes:
+        sh(f"rm -r {volume.root}/was{size}")
+        volume.put(f"was{size}", random.randbytes(size))
+    if isinstance(target, Bucket):
+        words = [BINARY, *command(volume, target).split(), "--once"]
+        until("free names", lambda: subprocess.call(words) == 0, 3)
+        target.await_cleanup()
+    else:
+        once(volume, target)
+    same(volume.files(), target.files())
+    passed("a file replaces a directory")
 
 
 def unavailable(volume: Tree, target: Tree) -> None:
@@ -255,6 +271,7 @@ def tour() -> None:
             two_way(volume, target)
         if not isinstance(target, Bucket):
             confined(volume, target)
+            replace_directories(volume, target, [10])
         restore(volume, target)
 
 
@@ -391,6 +408,11 @@ def large() -> None:
         passed("a large file resumes")
 
 
+def cleanup() -> None:
+    cluster(1)
+    replace_directories(mount("default"), Bucket(Path(TOOLS)), [10, 9 << 20])
+
+
 def measure(count: int) -> bool:
     """Both copies start with a cold client, but only the mirror syncs its files."""
     name = f"files{count}"
@@ -440,7 +462,7 @@ def main() -> None:
     os.environ.update(PATH=path, POLYFS_WAYPOINT="127.0.0.1", POLYFS_STATE_DIR="state")
     os.umask(0o022)
     sh("ip link set lo up; mount -t tmpfs -o mode=755 run /run; touch log server.log")
-    cases = {"lock": lock, "guards": guards, "large": large, "benchmark": benchmark}
+    cases = {it.__name__: it for it in (lock, guards, large, cleanup, benchmark)}
     try:
         (dict.fromkeys(TARGETS, tour) | cases)[CASE]()
     except Exception:
