@@ -136,6 +136,7 @@ fn file_attr(attr: Attr) -> FileAttr {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "a briefcase has no runtime")]
 fn nanoseconds(time: TimeOrNow) -> i64 {
     let time = match time {
         TimeOrNow::SpecificTime(time) => time,
