@@ -74,6 +74,39 @@ def write() -> None:
         os.fsync(file)
 
 
+def check_rules() -> None:
+    """Each alert fires on series that show its problem."""
+    sync = "node_disk_sync_duration_seconds_bucket"
+    values = {
+        "0x40": "cluster_node_up cluster_master_reachable node_free_bytes "
+        + sync
+        + '{le="1"}',
+        "1x40": "cluster_unavailable_groups cluster_repair_backlog_groups node_capacity_bytes node_disk_stalled "
+        'node_info node_leaders volume_files volume_quota_files mirror_running cluster_mounts{job="other"}',
+        "0+99x40": "node_damaged_replicas_total node_elections_total mirror_lag_seconds mount_io_errors_total "
+        "mount_write_losses_total mount_oldest_operation_seconds "
+        + sync
+        + '{le="+Inf"}',
+    }
+    series = [
+        {"series": f"polyfs_{name}", "values": it}
+        for it, names in values.items()
+        for name in names.split()
+    ]
+    series.append({"series": "up", "values": "0x40"})
+    firing = (
+        'count(count by (alertname) (last_over_time(ALERTS{alertstate="firing"}[1h])))'
+    )
+    samples = [{"labels": "{}", "value": RULES.read_text().count("- alert:")}]
+    expected = {"expr": firing, "eval_time": "55m", "exp_samples": samples}
+    test = {"interval": "1m", "input_series": series, "promql_expr_test": [expected]}
+    Path("rules-test.yml").write_text(
+        json.dumps({"rule_files": [str(RULES)], "tests": [test]})
+    )
+    run(f"{TOOLS}/promtool", "check", "rules", "--lint-fatal", str(RULES))
+    run(f"{TOOLS}/promtool", "test", "rules", "rules-test.yml")
+
+
 def check_values() -> None:
     write()
     assert len(Path("m2/data").read_bytes()) == SIZE
@@ -166,13 +199,15 @@ def check() -> None:
     assert query('ALERTS{alertstate="firing"}') == []
     victim = re.findall(r'node="(\w+)"', scrape(0, "?scope=node"))[0]
     os.kill(PIDS[0], signal.SIGKILL)
-    killed = time.monotonic()
+    killed = time.time()
     check_values()
     check_names()
     check_top()
     firing = 'ALERTS{alertname="PolyFSNodeDown",alertstate="firing"}'
     expect(firing)
-    print(time.monotonic() - killed)
+    delay = f"min_over_time(timestamp({firing})[10m:1s]) - {killed}"
+    expect(delay)
+    print(query(delay)[0]["value"][1])
     assert [it["metric"]["node"] for it in query(firing)] == [victim]
     os.kill(PIDS[1], signal.SIGKILL)
     expect('ALERTS{alertname="PolyFSNoQuorum"}')
@@ -180,9 +215,7 @@ def check() -> None:
 
 
 def main() -> None:
-    Path("login").write_text(
-        run(POLYFS, "console", "--valid-for", "1y")
-    )
+    Path("login").write_text(run(POLYFS, "console", "--valid-for", "1y"))
     job = {
         "job_name": "polyfs",
         "authorization": {"credentials_file": "login"},
@@ -191,7 +224,7 @@ def main() -> None:
     intervals = {"scrape_interval": "4s", "evaluation_interval": "1s"}
     config = {"global": intervals, "rule_files": [str(RULES)], "scrape_configs": [job]}
     Path("prometheus.yml").write_text(json.dumps(config))
-    run(f"{TOOLS}/promtool", "check", "rules", "--lint-fatal", str(RULES))
+    check_rules()
     flags = [
         "--config.file=prometheus.yml",
         "--storage.tsdb.path=tsdb",
