@@ -70,11 +70,13 @@ fn passes(scrubs: &Scrubs, comparison: &Comparison) -> bool {
 
 fn show(bar: &ProgressBar, scrubs: &Scrubs) {
     let nodes = || scrubs.values().flatten();
-    bar.set_length(
-        nodes()
-            .map(|node| node.replicas.max(node.replicas_done))
-            .sum(),
-    );
+    let total = nodes()
+        .map(|node| node.replicas.max(node.replicas_done))
+        .sum();
+    // A bar of length zero is drawn full.
+    if total > 0 {
+        bar.set_length(total);
+    }
     bar.set_position(nodes().map(|node| node.replicas_done).sum());
     bar.set_message(format!("{} read", HumanBytes(bytes(scrubs))));
 }

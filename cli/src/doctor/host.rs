@@ -150,7 +150,7 @@ fn probe(data: &Path) -> io::Result<Vec<Finding>> {
         ));
     }
     let time = median_sync(&file)?;
-    found.extend(slow_sync(&name, time, OTHER_DISK));
+    found.extend(slow_sync(&name, time));
     Check::Filesystem.conclude(
         &mut found,
         &format!("{name} is suitable, with {} free", status::bytes(free)),
@@ -175,7 +175,11 @@ fn median_sync(file: &File) -> io::Result<Duration> {
     Ok(times[times.len() / 2])
 }
 
-pub(super) fn slow_sync(name: &str, time: Duration, fix: Fix<'_>) -> Option<Finding> {
+pub(super) fn slow_sync(name: &str, time: Duration) -> Option<Finding> {
+    let fix = (
+        "Move other load off that disk, or move the data to an SSD. To see its load:",
+        "iostat -xz 1",
+    );
     let text = format!("the disk of {name} is slow or overloaded: a sync takes {time:.0?}");
     (time > SYNC_MAX).then(|| Check::SyncLatency.warning(text, fix))
 }

@@ -55,7 +55,7 @@ fn disks_and_clocks(facts: &Facts) -> Vec<Finding> {
                 .iter()
                 .map(|it| host::flaw(&name, it, replace)),
         );
-        found.extend(host::slow_sync(&name, diagnosis.sync_time, replace));
+        found.extend(host::slow_sync(&name, diagnosis.sync_time));
         found.extend(Offset::of(node).and_then(|it| it.skew(&name, reference?)));
         slowest = slowest.max(Some(diagnosis.sync_time));
     }

@@ -7,6 +7,7 @@ use polyfs_core::schema::diagnosis::Quorum;
 use serde_json::{Value, json};
 
 use super::facts::{Facts, Node};
+use super::finding::list;
 
 /// Running nodes that fail together.
 pub(super) struct Domain {
@@ -88,10 +89,13 @@ impl Tolerance {
 
     pub(super) fn summary(&self) -> String {
         let names = |all: &[Domain], may_fail: bool| {
-            let names = all
-                .iter()
-                .filter(|it| it.may_fail == may_fail)
-                .map(|it| it.name.as_str());
+            // Cloned virtual machines often share a host name.
+            let label =
+                |domain: &Domain| match all.iter().filter(|it| it.name == domain.name).count() {
+                    1 => domain.name.clone(),
+                    _ => format!("{} ({})", domain.name, list(&domain.nodes)),
+                };
+            let names = all.iter().filter(|it| it.may_fail == may_fail).map(label);
             names.collect::<Vec<_>>().join(", ")
         };
         let (spare, critical) = (names(&self.machines, true), names(&self.machines, false));

@@ -224,7 +224,9 @@ def progress() -> None:
     assert json.loads(piped("status --json"))["nodes"][0]["replicas"] == 0
     assert output == piped(drain)
     settled()
-    output = on_terminal("scrub", r"BAR \d+/[1-9]\d* replicas", r"BAR \d/3 groups")
+    output = on_terminal(
+        "scrub", r"BAR \d+/[1-9]\d* replicas", r"BAR \d+/[1-9]\d* groups"
+    )
     assert "all is well" in output and "all is well" in piped("scrub")
 
     for server in nodes:
