@@ -69,7 +69,7 @@ function chart({ history, total, step_seconds }, title, format, axisFor, series)
 }
 
 /**
- * An SVG path with gaps for missing values. A value between two gaps is a dot.
+ * An SVG path with gaps for missing values. A value between two gaps is a dash.
  * @param {(number | null)[]} values
  * @param {Axis} axis
  */
@@ -77,7 +77,8 @@ function outline(values, axis) {
   const segments = values.map((value, index) => {
     if (value === null) return "";
     const point = `${(100 * index) / Math.max(values.length - 1, 1)} ${100 - 100 * axis.height(value)}`;
-    return values[index - 1] == null ? `M${point}h0` : `L${point}`;
+    if (values[index - 1] != null) return `L${point}`;
+    return values[index + 1] == null ? `M${point}m-1 0h2` : `M${point}`;
   });
   return segments.join("");
 }

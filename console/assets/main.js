@@ -32,7 +32,7 @@ function render() {
   setText("connection", isOutdated && byId("login").hidden ? notice : "");
   setText("cluster", status ? `Cluster ${status.cluster_id}` : "");
   setText("updated", status ? `Updated ${new Date(updatedAt).toLocaleTimeString()}` : "");
-  byId("logout").hidden = !localStorage.getItem(TOKEN_KEY);
+  byId("logout").hidden = !byId("login").hidden || !localStorage.getItem(TOKEN_KEY);
   document.title = status && !isOutdated ? `${HEALTH[status.health].title} · PolyFS` : "PolyFS";
   const content = status && dashboard(status, load, snapshots);
   update(byId("dashboard"), h(isOutdated ? "div.outdated" : "div", content, { id: "dashboard" }));

@@ -25,12 +25,12 @@ export function dashboard(status, load, snapshots) {
   return [
     h("div.columns", [health(status), tolerance(status)]),
     status.problems.length > 0 && section("Problems", h("ul.card.rows", status.problems.map(problem))),
-    section("Nodes", h("div.columns", zones(status)), status.stale && "last known zones and fill"),
+    section("Nodes", h("div.columns", zones(status)), status.stale && "zones and fill may be missing or outdated"),
     section("Load", load ? h("div.columns", charts(load)) : empty("Waiting for load figures."), isPartial && "some nodes do not report"),
     load && load.locks.length > 0 && section("Contended locks", locks(load)),
     section("Volumes", status.volumes ? volumes(status.volumes, load, snapshots) : empty(UNKNOWN)),
     status.mirrors && status.mirrors.length > 0 && section("Mirrors", mirrors(status.mirrors)),
-    h("div.columns", [section("Moves", moves(status)), section("Events", events(status), status.stale && "last known")]),
+    h("div.columns", [section("Moves", moves(status)), section("Events", events(status), status.stale && "may be outdated")]),
   ];
 }
 
@@ -72,13 +72,16 @@ function fill(used, limit, format) {
 }
 
 /** @param {Status} status */
-function health({ health, headline, nodes }) {
+function health({ health, headline, nodes, stale }) {
   const { title, tone, icon } = HEALTH[health];
   const reachable = nodes.filter(({ state }) => state !== "silent" && state !== "dead");
-  const text = [h("h1", title), h("p", headline), h("p.note", `${reachable.length} of ${plural(nodes.length, "node")} reachable`)];
+  const note = [
+    `${reachable.length} of ${plural(nodes.length, "node")} reachable`,
+    stale && " from this node. In a network partition, the others may have a quorum.",
+  ];
   return h(`div.card.health.${tone}`, [
     h("svg", h("path", [], { d: icon }), { viewBox: "0 0 24 24", "aria-hidden": "true" }),
-    h("div", text, { role: "status" }),
+    h("div", [h("h1", title), h("p", headline), h("p.note", note)], { role: "status" }),
   ]);
 }
 
@@ -99,23 +102,21 @@ function tolerance({ tolerance: { summary, machines } }) {
 function problem({ severity, message, fix, command }) {
   return h("li.problem", [
     badge(severity, severity),
-    h("div", [
-      h("h3", message),
-      h("p", fix),
-      command && h("p.command", [h("code", command), h("button.copy", "Copy", { "aria-label": `Copy ${command}` })]),
-    ]),
+    h("div", [h("h3", message), h("p", fix.split("`").map((part, index) => (index % 2 ? h("code", part) : part)))]),
+    h("p.command", [h("code", command), h("button.copy", "Copy", { "aria-label": `Copy ${command}` })]),
   ]);
 }
 
 /** @param {Status} status */
 function zones(status) {
-  const names = [...new Set(status.nodes.map(({ zone }) => zone))].sort();
+  const nodes = [...status.nodes].sort((a, b) => (a.id ?? 0) - (b.id ?? 0));
+  const names = [...new Set(nodes.map(({ zone }) => zone))].sort();
   return names.map((name) => {
     const domain = status.tolerance.zones.find((zone) => zone.name === name);
     const title = name ? `Zone ${name}` : `No ${status.stale ? "known " : ""}zone`;
     return h("div.card.zone", [
       h("div.spread", [h("h3", title), domain && h("span.note", verdict(domain))]),
-      h("ul", status.nodes.filter(({ zone }) => zone === name).map((member) => node(member, status))),
+      h("ul", nodes.filter(({ zone }) => zone === name).map((member) => node(member, status))),
     ]);
   });
 }

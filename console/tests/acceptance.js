@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { mkdir, writeFile } from "node:fs/promises";
+import { connect } from "node:net";
 import { address, mount, node, polyfs, start } from "./cluster.js";
 import { browser, heading, inspect, page, shows } from "./page.js";
 
@@ -43,11 +44,20 @@ async function loggedOut() {
   await inspect("logged-out");
 }
 
+/** Completes when node 1 has closed all stalled connections. */
+async function badClients() {
+  const stalled = Array.from({ length: 300 }, () => connect(7780, address(1)).resume());
+  const closed = Promise.all(stalled.map((socket) => once(socket, "close")));
+  assert.equal((await get(1, "a".repeat(100000))).status, 431);
+  assert.equal((await get(1, "metrics")).status, 200);
+  await closed;
+}
+
 async function healthy() {
   await polyfs("volume", "create", "uploads", "--size=64MiB", "--files=5000");
   const mounted = await mount(html("client"), "uploads", html("path"));
   await polyfs("snapshot", "create", "uploads", "before-upgrade");
-  await writeFile(`${html("path")}/file`, Buffer.alloc(4 << 20, 1));
+  await Promise.all([badClients(), writeFile(`${html("path")}/file`, Buffer.alloc(4 << 20, 1), { flush: true })]);
   const token = await polyfs("console");
   await logIn(token);
   await heading("Healthy");
@@ -71,7 +81,7 @@ async function nodeKilled() {
   await shows(TOLERANCE, "store-1 must stay up");
   await shows("Nodes", "unreachable");
   await shows("Problems", /n3/);
-  await inspect("node-killed");
+  await inspect("node-killed", { audit: true });
   await page.getByRole("button", { name: "Copy" }).first().click();
   assert.match(await page.evaluate(() => String(getSelection())), /polyfs/);
 }

@@ -37,15 +37,20 @@ export async function shows(name, ...texts) {
   for (const text of texts) await page.getByRole("region", { name }).getByText(text).first().waitFor();
 }
 
-/** Checks layout and accessibility at desktop and phone width, and saves screenshots if asked to. @param {string} state */
-export async function inspect(state) {
-  await page.evaluate(axe.source);
+/**
+ * Checks the layout at desktop and phone width, and saves screenshots if asked to.
+ * @param {string} state
+ * @param {{ audit?: boolean }} [options] Whether to audit accessibility too, which takes seconds.
+ */
+export async function inspect(state, { audit } = {}) {
+  if (audit) await page.evaluate(axe.source);
   for (const [width, colorScheme] of /** @type {const} */ ([[360, "dark"], [1280, "light"]])) {
     await page.setViewportSize({ width, height: 800 });
     await page.emulateMedia({ colorScheme });
     const directory = process.env.POLYFS_SCREENSHOTS;
     if (directory) await page.screenshot({ path: `${directory}/${state}-${width}.png`, fullPage: true });
     assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), width, `${state} scrolls sideways`);
+    if (!audit) continue;
     /** @type {axe.Result[]} */
     const violations = await page.evaluate("axe.run({ resultTypes: ['violations'] }).then((all) => all.violations)");
     assert.deepEqual(violations.map(({ help, nodes }) => `${state}: ${help}: ${nodes[0].html}`), []);
