@@ -6,7 +6,7 @@ use std::time::Duration;
 use polyfs_core::error::FsError;
 use polyfs_core::ids::SessionId;
 use polyfs_core::place::Ino;
-use polyfs_core::schema::metrics::{Load, LockUse, MountSample};
+use polyfs_core::schema::metrics::{Histogram, Load, LockUse, MountSample, OPERATIONS};
 use polyfs_core::time::Instant;
 use polyfs_core::vfs::{Call, LockOwner, LockRange, Outcome, Reply};
 
@@ -29,6 +29,7 @@ pub(super) struct Started {
 #[derive(Default)]
 pub(super) struct Meter {
     clock: Option<Clock>,
+    latencies: [Histogram; OPERATIONS.len()],
     sample: MountSample,
     refused: BTreeMap<(Ino, LockOwner), LockRange>,
 }
@@ -52,11 +53,7 @@ impl Meter {
             return;
         };
         let (latency, sample) = (clock().since(started.at), &mut self.sample);
-        sample
-            .latencies
-            .entry(started.operation)
-            .or_default()
-            .observe(latency);
+        self.latencies[usize::from(started.operation)].observe(latency);
         let nanos = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX);
         let mut load = Load {
             operations: 1,
@@ -99,6 +96,10 @@ pub fn sample(client: &ClientHandle) -> Option<(SessionId, MountSample)> {
     meter.sample.total.add(&recent);
     let mut sample = MountSample {
         recent,
+        latencies: (0..)
+            .zip(meter.latencies)
+            .filter(|(_, it)| it.count() > 0)
+            .collect(),
         write_losses,
         ..meter.sample.clone()
     };
@@ -130,7 +131,7 @@ pub fn sample(client: &ClientHandle) -> Option<(SessionId, MountSample)> {
     Some((client.session_id().unwrap_or(SessionId::CLUSTER), sample))
 }
 
-/// The call's index in [`polyfs_core::schema::metrics::OPERATIONS`].
+/// The call's index in [`OPERATIONS`].
 const fn operation(call: &Call) -> u8 {
     match call {
         Call::Lookup { .. } => 0,
