@@ -68,6 +68,11 @@ fn sync(options: &BriefcaseSync) -> anyhow::Result<ExitCode> {
     let dry_run = options.dry_run;
     if let Some(dir) = &options.dir {
         check_disjoint(&options.location.path, dir)?;
+        anyhow::ensure!(
+            dir.is_dir() || !dir.exists(),
+            "{} is not a directory",
+            dir.display()
+        );
     }
     let mut briefcase = open(&options.location, !dry_run)?;
     scrub(&briefcase, SCRUB_BYTES)?;

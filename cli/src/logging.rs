@@ -18,10 +18,20 @@ use sparing::Sparing;
 /// that a replica which has ended applies no more; why a living one doesn't, openraft's core says once more.
 const DEFAULT: &str = "warn,polyfs_docker=info,openraft=error,openraft::raft::api::management=off,openraft::core::sm::worker=off";
 
+/// `filter` without fuser's warnings about unsupported requests, which contain file names.
+pub(crate) fn without_fuse_requests(filter: Option<&str>) -> String {
+    format!("fuser=error,{}", or_default(filter))
+}
+
+fn or_default(filter: Option<&str>) -> &str {
+    filter
+        .filter(|filter| !filter.trim().is_empty())
+        .unwrap_or(DEFAULT)
+}
+
 /// Starts logging. An empty filter is none: a variable of the environment may be set to nothing.
 pub(crate) fn start(filter: Option<&str>, file: Option<&Path>) -> anyhow::Result<()> {
-    let wanted = filter.filter(|filter| !filter.trim().is_empty());
-    let filter = EnvFilter::try_new(wanted.unwrap_or(DEFAULT))?;
+    let filter = EnvFilter::try_new(or_default(filter))?;
     // What can't be written is not said: stderr may be a terminal that has gone, or a file on a full disk, and to say so there
     // would end the process.
     let lines = tracing_subscriber::fmt()

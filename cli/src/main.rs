@@ -93,7 +93,11 @@ fn main() -> ExitCode {
         Command::Mount(options) if !mount::goes_to_background(options) => options.log_file.clone(),
         _ => None,
     };
-    let done = logging::start(invocation.log.as_deref(), log_file.as_deref());
+    let log = match &invocation.command {
+        Command::Briefcase(_) => Some(logging::without_fuse_requests(invocation.log.as_deref())),
+        _ => invocation.log.clone(),
+    };
+    let done = logging::start(log.as_deref(), log_file.as_deref());
     match done.and_then(|()| run(invocation)) {
         Ok(code) => code,
         Err(error) => {

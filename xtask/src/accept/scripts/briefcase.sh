@@ -49,14 +49,19 @@ commute() {
     rm home/deleted
     mv home/renamed home/empty/
     briefcase sync --dir home
-    briefcase mount inside --daemon
+    briefcase mount inside 2>log &
+    until grep -qs mounted log; do
+        kill -0 $!
+        sleep 0.1
+    done
     same home inside
     fails 'in use' briefcase sync --dir home
-    echo train >inside/draft
-    mv inside/draft inside/case
+    echo train >inside/confidential-draft
+    mv inside/confidential-draft inside/case
     echo train | tee -a inside/large >>home/large
     rm inside/Case
     "$polyfs" umount inside
+    wait $!
 
     echo office >"$office/both"
     rm "$office/rescued" "$office/deleted-at-office"
@@ -72,7 +77,7 @@ commute() {
     done
     find stick >names
     umount stick
-    [[ $(cat names image | grep -ac confidential || true) == 0 ]]
+    [[ $(cat names image log | grep -ac confidential || true) == 0 ]]
 }
 
 faults() {
@@ -83,6 +88,7 @@ faults() {
     briefcase init
     fails 'already a briefcase' briefcase init
     fails 'inside it' briefcase sync --dir "$stick/plain"
+    fails 'not a directory' briefcase sync --dir passphrase
     fails 'wrong passphrase' "$polyfs" briefcase sync "$stick" --dir office --passphrase-file - <<<guess
     [[ ! -e office ]]
 
