@@ -124,11 +124,11 @@ fn reason(facts: &Facts, why: &str) -> Option<Finding> {
         )
     } else if has("fewer living copies") && facts.nodes.iter().any(|it| !it.is_up) {
         check.warning(text, START_NODES)
-    } else if has("fewer living copies") && !facts.listed("moves").is_empty() {
+    } else if (has("fewer living copies") || has("only voter")) && facts.nodes.len() >= 3 {
         check.warning(
             text,
             (
-                "Wait for the repair, which is in progress.",
+                "Wait for the master to add replicas. If it adds none, add a node with free space.",
                 "polyfs status --watch",
             ),
         )

@@ -141,9 +141,18 @@ fn votes(quorum: &Quorum, nodes: &[NodeId]) -> usize {
     quorum.voters.iter().filter(|it| nodes.contains(it)).count()
 }
 
+/// All loopback addresses are one host.
+fn host_of(node: &Node) -> &str {
+    let (host, _) = node.host_and_port();
+    match host.parse::<std::net::IpAddr>() {
+        Ok(address) if address.is_loopback() => "localhost",
+        _ => host,
+    }
+}
+
 /// The key and name of a node's machine. A node that reports none shares that of a node with the same host address.
 fn machine(node: &Node, all: &[&Node]) -> (String, String) {
-    let (host, _) = node.host_and_port();
+    let host = host_of(node);
     let reported = |node: &Node| {
         let diagnosis = node.diagnosis()?;
         Some((
@@ -151,7 +160,7 @@ fn machine(node: &Node, all: &[&Node]) -> (String, String) {
             diagnosis.host.as_deref().unwrap_or(host).to_owned(),
         ))
     };
-    let mut neighbours = all.iter().filter(|it| it.host_and_port().0 == host);
+    let mut neighbours = all.iter().filter(|it| host_of(it) == host);
     let found = reported(node).or_else(|| neighbours.find_map(|it| reported(it)));
     found.unwrap_or_else(|| (host.into(), host.into()))
 }
