@@ -58,6 +58,10 @@ class Tree:
     def stored_bytes(self) -> int:
         return sum((self.root / name).stat().st_size for name in Tree.names(self))
 
+    def staged_bytes(self) -> int:
+        """Grows with an unfinished transfer, and is quick to measure."""
+        return Tree(f"{self.root}/{CONTROL}").stored_bytes()
+
     def files(self) -> dict[str, bytes]:
         return {it: self.get(it) for it in self.names() if not it.startswith(CONTROL)}
 
@@ -204,6 +208,9 @@ class Bucket(Tree):
 
     def delete(self, name: str) -> None:
         self.request("DELETE", f"/copy/{name}")
+
+    def staged_bytes(self) -> int:
+        return self.stored_bytes()
 
     def await_cleanup(self) -> None:
         """Waits for the server's next removal of emptied directories."""

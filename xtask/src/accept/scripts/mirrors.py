@@ -118,14 +118,18 @@ def arrives(source: Tree, destination: Tree, name: str) -> float:
 def kill_after(volume: Tree, target: Tree, files: int, size: int = 0) -> None:
     """Kills a runner once the target has this much, temporary files included."""
     runner = spawn(command(volume, target))
+    # Too short to finish the transfer, but long enough to outweigh the counting.
+    step = 0.02 if size else 0.002 + files / 20_000
+    step *= 5 if isinstance(target, Bucket) else 1
 
     def has_enough() -> bool:
         runner.send_signal(signal.SIGCONT)
-        time.sleep(0.002 + files / 20_000)
+        time.sleep(step)
         runner.send_signal(signal.SIGSTOP)
         assert runner.poll() is None
-        has_size = not size or target.stored_bytes() >= size
-        return has_size and len(list(target.names())) >= files
+        if size:
+            return target.staged_bytes() >= size
+        return len(list(target.names())) >= files
 
     until("a transfer", has_enough, 0)
     runner.kill()
@@ -398,7 +402,7 @@ def large() -> None:
     volume.put("large", content)
     for target in targets:
         before = target.stored_bytes()
-        kill_after(volume, target, 0, before + (70 << 20))
+        kill_after(volume, target, 0, target.staged_bytes() + (70 << 20))
         assert "large" not in target.names()
         report = once(volume, target)
         assert target.get("large") == content
