@@ -14,6 +14,7 @@ use crate::{
     Side, TreePath,
     apply::apply,
     base::Change,
+    checkpoint::{Checkpoint, path_key},
     guard::Guard,
     identity,
     journal::State,
@@ -140,6 +141,7 @@ impl Engine {
         let report = self.carry_over(outcome.into_inner());
         if result.is_ok() {
             self.selection = Selection::default();
+            self.has_leftovers |= !report.failed.is_empty();
             self.clean_up(scope, observer);
         } else {
             self.has_leftovers = true;
@@ -314,10 +316,18 @@ impl Engine {
             self.next_expiry <= now,
         );
         let proceed = || !observer.cancelled() && (full || now.elapsed() < EXPIRY_BUDGET);
+        let awaits_retry =
+            |it: Checkpoint| self.pending.failed().any(|path| path_key(path) == it.path);
+        let mut has_kept = false;
         for side in Side::BOTH.into_iter().filter(|&side| self.is_written(side)) {
             let tree = &self.trees[side];
-            if sweep && let Err(error) = tree.remove_temporaries() {
-                tracing::warn!(%error, "cannot remove the mirror's temporary files");
+            if sweep {
+                match tree.remove_temporaries(awaits_retry) {
+                    Ok(kept) => has_kept |= kept,
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot remove the mirror's temporary files")
+                    }
+                }
             }
             if expire
                 && let Err(error) =
@@ -326,6 +336,7 @@ impl Engine {
                 tracing::warn!(%error, "cannot empty the mirror's trash");
             }
         }
+        self.has_leftovers = has_kept;
         if expire {
             self.next_expiry = now
                 + if proceed() {

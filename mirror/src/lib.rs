@@ -4,6 +4,7 @@
 
 mod apply;
 mod base;
+mod checkpoint;
 pub mod conformance;
 mod directory;
 mod engine;

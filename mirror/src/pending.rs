@@ -85,6 +85,10 @@ impl Pending {
         self.paths.retain(|path, _| !selection.covers(path));
     }
 
+    pub(crate) fn failed(&self) -> impl Iterator<Item = &TreePath> {
+        self.failures.keys()
+    }
+
     pub(crate) fn contains(&self, path: &TreePath) -> bool {
         self.paths.contains_key(path)
     }

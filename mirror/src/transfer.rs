@@ -3,7 +3,8 @@
 use std::io::{self, BufReader, Read};
 
 use crate::{
-    Attributes, Entry, Event, Hash, Kind, Side, Stability, TreePath, Upload,
+    Attributes, Entry, Event, Hash, Kind, Rename, Side, Stability, TreePath, Upload,
+    checkpoint::{Checkpoint, path_key, version_key},
     pass::{Pass, changed, is_fatal},
     planted,
 };
@@ -148,22 +149,24 @@ impl Transfer<'_> {
     /// Writes a temporary file, or completes the one of an interrupted round. The result has its hash.
     pub(crate) fn stage(&self) -> io::Result<(TreePath, Entry)> {
         let tree = &self.pass.trees[self.to];
-        let mut key = blake3::Hasher::new();
-        key.update(&self.source.size.to_le_bytes())
-            .update(&self.pass.options.segment_bytes.to_le_bytes());
-        key.update(&self.source.version.0)
-            .update(&[self.source.stability as u8])
-            .update(self.path.as_bytes());
-        let temporary = tree.temporary_dir.join(&key.finalize().to_hex()[..32])?;
+        let mut temporary = tree
+            .temporary_dir
+            .join(format!("{:x}", path_key(self.path)))?;
         tree.prepare_parents(&temporary)?;
-        let written = match self.write_segments(&temporary, self.pass.options.segment_bytes) {
+        let written = match self.write_segments(&mut temporary, self.pass.options.segment_bytes) {
             Err(error) if error.kind() == io::ErrorKind::NotSeekable => {
-                self.write_segments(&temporary, u64::MAX)
+                tree.remote.remove_file(&temporary)?;
+                temporary = tree
+                    .temporary_dir
+                    .join(format!("{:x}", path_key(self.path)))?;
+                self.write_segments(&mut temporary, u64::MAX)
             }
             result => result,
         };
         let written = written.inspect_err(|error| {
-            if !is_fatal(error) {
+            let may_resume = error.kind() == io::ErrorKind::ResourceBusy
+                && Checkpoint::parse(temporary.name()).is_some();
+            if !is_fatal(error) && !may_resume {
                 drop(tree.remote.remove_file(&temporary));
             }
         })?;
@@ -173,8 +176,10 @@ impl Transfer<'_> {
         Ok((temporary, written))
     }
 
-    fn write_segments(&self, temporary: &TreePath, segment: u64) -> io::Result<Entry> {
-        let remote = &self.pass.trees[self.to].remote;
+    /// `temporary` follows the file's name, which changes with each checkpoint.
+    fn write_segments(&self, temporary: &mut TreePath, segment: u64) -> io::Result<Entry> {
+        let tree = &self.pass.trees[self.to];
+        let remote = &tree.remote;
         let prefix = self.resume(temporary, segment)?;
         let mut offset = prefix.count();
         let mut reader = self.open(prefix)?;
@@ -184,7 +189,13 @@ impl Transfer<'_> {
                 ..Upload::file(offset + segment)
             };
             remote.write(temporary, &upload, &mut reader.by_ref().take(segment))?;
-            remote.sync(std::slice::from_ref(temporary))?;
+            if !planted!("mirror_resumes_unsynced") {
+                remote.sync(std::slice::from_ref(temporary))?;
+            }
+            let checkpoint = Checkpoint::new(self.path, self.source, &reader.hasher);
+            let renamed = tree.temporary_dir.join(checkpoint.name())?;
+            remote.rename(temporary, &renamed, Rename::Replace)?;
+            *temporary = renamed;
             offset += segment;
         }
         let written = remote.write(
@@ -207,32 +218,43 @@ impl Transfer<'_> {
         })
     }
 
-    /// Hashes the part of the file that need not be transferred again.
-    fn resume(&self, temporary: &TreePath, segment: u64) -> io::Result<blake3::Hasher> {
-        let (pass, fresh) = (self.pass, blake3::Hasher::new());
-        if self.source.size <= segment || self.source.stability != Stability::Settled {
-            return Ok(fresh);
+    /// Points `temporary` to a usable checkpoint, if there is one, and hashes the part that need not be written again.
+    fn resume(&self, temporary: &mut TreePath, segment: u64) -> io::Result<blake3::Hasher> {
+        let (pass, tree) = (self.pass, &self.pass.trees[self.to]);
+        if self.source.kind != Kind::File || self.source.size <= segment {
+            return Ok(blake3::Hasher::new());
         }
-        let usable = |entry: &Entry| {
-            entry.kind == Kind::File && (segment + 1..=self.source.size).contains(&entry.size)
-        };
-        let Some(partial) = pass.trees[self.to].remote.stat(temporary)?.filter(usable) else {
-            return Ok(fresh);
-        };
-        // A segment is synced before the next one starts, so only the last can be damaged.
-        let durable = if planted!("mirror_resumes_unsynced") {
-            partial.size
-        } else {
-            (partial.size - 1) / segment * segment
-        };
-        let mut reader = if pass.trees[self.to].capabilities.slow_reads {
-            VerifiedReader::open(pass, self.to.other(), self.path, self.source, fresh)?
-        } else {
-            VerifiedReader::open(pass, self.to, temporary, &partial, fresh)?
-        };
-        reader.consume(durable)?;
-        pass.outcome().report.resumed_bytes += durable;
-        pass.observer.event(Event::Transferred(durable));
-        Ok(reader.hasher)
+        for (name, partial) in tree.remote.list(&tree.temporary_dir)? {
+            let Some(checkpoint) =
+                Checkpoint::parse(&name).filter(|it| it.path == path_key(self.path))
+            else {
+                continue;
+            };
+            let (place, length) = (tree.temporary_dir.join(&name)?, checkpoint.length);
+            // The next write must cover all bytes after the checkpoint.
+            let end = length.saturating_add(segment).min(self.source.size);
+            if partial.kind == Kind::File && length < end && (length..=end).contains(&partial.size)
+            {
+                // A version can change without the content, as when a volume revokes a killed runner's lease.
+                let is_same_version = self.source.stability == Stability::Settled
+                    && checkpoint.version == version_key(self.source);
+                let (side, path, entry) = if is_same_version && !tree.capabilities.slow_reads {
+                    (self.to, &place, &partial)
+                } else {
+                    (self.to.other(), self.path, self.source)
+                };
+                let mut reader =
+                    VerifiedReader::open(pass, side, path, entry, blake3::Hasher::new())?;
+                reader.consume(length)?;
+                if checkpoint.matches(&reader.hasher) {
+                    temporary.clone_from(&place);
+                    pass.outcome().report.resumed_bytes += length;
+                    pass.observer.event(Event::Transferred(length));
+                    return Ok(reader.hasher.clone());
+                }
+            }
+            tree.remote.remove_file(&place)?;
+        }
+        Ok(blake3::Hasher::new())
     }
 }

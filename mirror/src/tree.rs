@@ -8,7 +8,10 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::{Attributes, CONTROL_DIR, Capabilities, Entry, Kind, Remote, TreePath, Writes};
+use crate::{
+    Attributes, CONTROL_DIR, Capabilities, Entry, Kind, Remote, TreePath, Writes,
+    checkpoint::Checkpoint,
+};
 
 pub(crate) fn control_dir() -> TreePath {
     TreePath::new(CONTROL_DIR).expect("the constant is a valid name")
@@ -151,23 +154,31 @@ impl Tree {
         }
     }
 
-    /// Removes what interrupted transfers left behind.
-    pub(crate) fn remove_temporaries(&self) -> io::Result<()> {
+    /// Removes what interrupted transfers left behind, except the checkpoints to `keep`. Returns whether any remain.
+    pub(crate) fn remove_temporaries(&self, keep: impl Fn(Checkpoint) -> bool) -> io::Result<bool> {
         if !self.is_staged()
             || !self
                 .remote
                 .stat(&self.temporary_dir)?
                 .is_some_and(|e| e.is_dir())
         {
-            return Ok(());
+            return Ok(false);
         }
+        let mut has_kept = false;
         for (name, _) in self.remote.list(&self.temporary_dir)? {
-            self.remote.remove_file(&self.temporary_dir.join(name)?)?;
+            if Checkpoint::parse(&name).is_some_and(&keep) {
+                has_kept = true;
+            } else {
+                self.remote.remove_file(&self.temporary_dir.join(name)?)?;
+            }
+        }
+        if has_kept {
+            return Ok(true);
         }
         self.remote.remove_dir(&self.temporary_dir)?;
         if !self.capabilities.needs_identity && self.remote.list(&control_dir())?.is_empty() {
             self.remote.remove_dir(&control_dir())?;
         }
-        Ok(())
+        Ok(false)
     }
 }

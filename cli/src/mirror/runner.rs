@@ -199,6 +199,7 @@ impl<'c> Runner<'c> {
         report
             .failed
             .retain(|it| !busy.contains(&it.path) || work.frozen.contains(&it.path));
+        let is_settled = busy.is_empty();
         for path in busy {
             self.backlog.add_busy(now, path);
         }
@@ -206,7 +207,8 @@ impl<'c> Runner<'c> {
         let is_news = obstacle.is_some() && obstacle != self.obstacle;
         self.obstacle = obstacle.or(self.obstacle.take());
         let is_first = !std::mem::replace(&mut self.is_established, true);
-        if is_first || is_news || report.changes() > 0 || !report.skipped.is_empty() {
+        if (is_first && is_settled) || is_news || report.changes() > 0 || !report.skipped.is_empty()
+        {
             // A full log disk must not stop the mirror.
             let _ = summary::print(&report, self.rounds.labels, false, self.json);
         }

@@ -291,15 +291,23 @@ fn a_batch_shares_its_syncs() {
 
 #[test]
 fn a_large_file_resumes_unless_it_has_changed() {
-    for (changed, resumed) in [(false, 48), (true, 0)] {
+    let with_byte_changed = |at: u8| Vec::from_iter((0..100).map(|n| n + u8::from(n == at)));
+    for (changed, resumed) in [(Some(48), 48), (Some(47), 0), (None, 48)] {
         let pair = synced(false, 0);
         pair.left.put("f", &Vec::from_iter(0..100));
-        count_calls(&pair.right, "sync", 4);
+        // The fourth segment is written, but not synced.
+        let writes = AtomicUsize::new(0);
+        pair.right.set_hook(move |call, _| {
+            match writes.fetch_add(usize::from(call == "write"), Relaxed) {
+                0..4 => Ok(()),
+                _ => Err(ErrorKind::NotConnected.into()),
+            }
+        });
         assert!(pair.start().round(Scope::Full, &()).is_err());
         pair.right.set_hook(|_, _| Ok(()));
         pair.right.lose_power(0);
-        if changed {
-            pair.left.put("f", &[7; 100]);
+        if let Some(at) = changed {
+            pair.left.put("f", &with_byte_changed(at));
         }
         let report = pair.sync();
         assert_eq!(pair.left.files(), pair.right.files(), "a file is not whole");
@@ -307,6 +315,29 @@ fn a_large_file_resumes_unless_it_has_changed() {
             (report.resumed_bytes, report.bytes),
             (resumed, 100 - resumed)
         );
+        assert_eq!(pair.right.list(&path(CONTROL_DIR)).unwrap().len(), 1);
+    }
+}
+
+#[test]
+fn a_busy_file_keeps_its_checkpoint_until_it_is_copied_or_deleted() {
+    for (deleted, resumed) in [(false, 32), (true, 0)] {
+        let (pair, writes) = (synced(false, 0), AtomicUsize::new(0));
+        pair.left.put("f", &[7; 100]);
+        pair.right.set_hook(move |call, _| {
+            if call == "write" && writes.fetch_add(1, Relaxed) == 2 {
+                return Err(ErrorKind::ResourceBusy.into());
+            }
+            Ok(())
+        });
+        let mut engine = pair.start();
+        assert_eq!(engine.round(Scope::Full, &()).unwrap().failed.len(), 1);
+        if deleted {
+            pair.left.delete("f");
+        }
+        let report = engine.round(Scope::Hinted(&[]), &()).unwrap();
+        assert_eq!(report.resumed_bytes, resumed);
+        assert_eq!(pair.left.files(), pair.right.files());
         assert_eq!(pair.right.list(&path(CONTROL_DIR)).unwrap().len(), 1);
     }
 }

@@ -63,7 +63,12 @@ impl Multipart<'_> {
                 )
             });
         match &result {
-            Err(error) if matches!(error.kind(), ErrorKind::NotConnected | ErrorKind::TimedOut) => {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::NotConnected | ErrorKind::TimedOut | ErrorKind::ResourceBusy
+                ) =>
+            {
                 return result;
             }
             Err(_) => self.abort(&progress),

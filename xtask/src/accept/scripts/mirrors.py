@@ -404,6 +404,8 @@ def large() -> None:
         before = target.stored_bytes()
         kill_after(volume, target, 0, target.staged_bytes() + (70 << 20))
         assert "large" not in target.names()
+        # The end of the killed runner's session changes the file's version.
+        time.sleep(12)
         report = once(volume, target)
         assert target.get("large") == content
         # SeaweedFS appends every uploaded part to its data files.
