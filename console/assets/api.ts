@@ -50,7 +50,6 @@ export interface Load {
   step_seconds: number;
   /** Oldest first. */
   history: Sample[];
-  total: Sample;
   mounts: (Sample & { host: string; mountpoint: string; volume: string; snapshot: string | null; oldest_operation_seconds: number })[];
   missing_nodes: number[];
   locks: { volume: string; path: string; holders: LockOwner[]; waiters: LockOwner[] }[];

@@ -45,13 +45,14 @@ function latencyAxis(peak) {
  * @param {(peak: number) => Axis} axisFor
  * @param {Record<string, keyof Sample>} series By label.
  */
-function chart({ history, total, step_seconds }, title, format, axisFor, series) {
+function chart({ history, step_seconds }, title, format, axisFor, series) {
   const lines = Object.values(series).map((key) => history.map((sample) => sample[key]));
   const peak = Math.max(0, ...lines.flat().map((value) => value ?? 0));
   const axis = axisFor(peak);
   const span = duration(history.length * step_seconds);
+  const latest = history.at(-1);
   const legend = Object.entries(series).map(([label, key], index) =>
-    h("div", [h(`dt.note.series-${index}`, label), h("dd", total[key] === null ? "idle" : format(total[key]))]),
+    h("div", [h(`dt.note.series-${index}`, label), h("dd", latest?.[key] == null ? "idle" : format(latest[key]))]),
   );
   const paths = lines.map((values, index) => h(`path.series-${index}`, [], { d: outline(values, axis) }));
   return h("div.card.chart", [
