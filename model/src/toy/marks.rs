@@ -11,6 +11,7 @@ use polyfs_core::request::{
     Answer, ContentOp, DataOp, FollowUp, LeaseDone, LeaseKind, MetaOp, MetaQuery, MetaReply,
     RecallKind, Refusal, Renewed, RequestBody, SlotUse,
 };
+use polyfs_core::schema::feed::FeedOp;
 use polyfs_core::txn::{Decision, Step, TxnId};
 use polyfs_core::vfs::RenameMode;
 use polyfs_core::volume::VolumeAction;
@@ -263,6 +264,8 @@ pub(super) fn of_released(input: &Input, command: &CommandBody) -> Option<&'stat
     let changes = match command {
         // A raise polls until the intents are gone. It waits for no mount.
         CommandBody::Meta(MetaOp::Volume(op)) => !matches!(op.action, VolumeAction::RaiseEra(_)),
+        // Logs and marks expire on a timer.
+        CommandBody::Meta(MetaOp::Feed(FeedOp::Trim(_) | FeedOp::Unmark(_))) => false,
         CommandBody::Meta(op) => !matches!(op, MetaOp::AdmitSession { .. }),
         CommandBody::Begin { .. } | CommandBody::Prepare { .. } => true,
         _ => false,
