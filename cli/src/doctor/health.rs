@@ -6,7 +6,7 @@ use polyfs_node::status::Known;
 use serde_json::Value;
 
 use super::facts::{Facts, Node};
-use super::finding::{ADD_NODE, Check, Finding, START_NODES, shell_word};
+use super::finding::{ADD_NODE, Check, Finding, Fix, START_NODES, shell_word};
 use crate::wording::for_terminal;
 
 const QUOTA_WARNING_PERCENT: u128 = 90;
@@ -114,39 +114,36 @@ fn reason(facts: &Facts, why: &str) -> Option<Finding> {
                 "polyfs reload MOUNTPOINT",
             ),
         )
-    } else if has("only voter") && facts.nodes.len() >= 3 && facts.status["health"] == "ok" {
-        check.warning(
-            text,
-            (
-                "Keep at least three replicas of everything.",
-                "polyfs settings set replicas 3 && polyfs settings set master_replicas 5",
-            ),
-        )
-    } else if has("fewer living copies") && facts.nodes.iter().any(|it| !it.is_up) {
-        check.warning(text, START_NODES)
-    } else if (has("fewer living copies") || has("only voter")) && facts.nodes.len() >= 3 {
-        check.warning(
-            text,
-            (
-                "Wait for the master to add replicas. If it adds none, add a node with free space.",
-                "polyfs status --watch",
-            ),
-        )
-    } else if has("fewer living copies")
-        || has("one copy")
-        || has("only voter")
-        || has("no node is free")
-    {
-        check.warning(text, ADD_NODE)
     } else {
-        check.warning(
-            text,
-            (
-                "Look for the cause in the master's recent actions.",
-                "polyfs events",
-            ),
-        )
+        check.warning(text, redundancy_fix(facts, why))
     })
+}
+
+fn redundancy_fix(facts: &Facts, why: &str) -> Fix<'static> {
+    let (sole_voter, too_few) = (
+        why.contains("only voter"),
+        why.contains("fewer living copies"),
+    );
+    if sole_voter && facts.nodes.len() >= 3 && facts.status["health"] == "ok" {
+        (
+            "Keep at least three replicas of everything.",
+            "polyfs settings set replicas 3 && polyfs settings set master_replicas 5",
+        )
+    } else if too_few && facts.nodes.iter().any(|it| !it.is_up) {
+        START_NODES
+    } else if (too_few || sole_voter) && facts.nodes.len() >= 3 {
+        (
+            "Wait for the master to add replicas. If it adds none, add a node with free space.",
+            "polyfs status --watch",
+        )
+    } else if too_few || sole_voter || why.contains("one copy") || why.contains("no node is free") {
+        ADD_NODE
+    } else {
+        (
+            "Look for the cause in the master's recent actions.",
+            "polyfs events",
+        )
+    }
 }
 
 fn unreachable(facts: &Facts, node: &Node) -> Finding {
