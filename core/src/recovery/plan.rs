@@ -161,6 +161,9 @@ pub fn plan(inventories: &[Inventory], root: Ino) -> Result<(Plan, Loss), PlanEr
             .unwrap_or_default();
     }
     eras.reconcile(&mut state.snapshots, repairs.last_change);
+    // Regions keep the eras of a purged volume, so a new volume must not get its ID.
+    let with_eras = state.snapshots.iter().map(|(id, _)| id);
+    state.header.last_volume = with_eras.fold(state.header.last_volume, Ord::max);
     pins.restore(&mut state.snapshots);
     master::record_event(&mut state, old.header.cluster, repairs.last_change);
     let mut nodes: BTreeMap<_, _> = survivors

@@ -115,6 +115,23 @@ fn a_volume_that_the_master_has_lost_gets_a_name_and_keeps_its_id() {
 }
 
 #[test]
+fn the_id_of_a_purged_volume_with_eras_is_not_reused() {
+    use crate::region::{self, mem::MemKv};
+    use crate::snapshot::{Era, VolumeEra};
+
+    let (volume, era, mut state) = (VolumeId(6), Era(5), MemKv::default());
+    let mut only = survivor(1, 1, PLACES, (1, 1));
+    let (summary, extract) = &mut only.replicas[0];
+    let descriptor = summary.region.as_mut().unwrap();
+    descriptor.space = Space::Meta;
+    region::found(&mut state, descriptor, None).unwrap();
+    region::era::raise(&mut state, VolumeEra { volume, era }).unwrap();
+    *extract = Extract::of(&state).unwrap();
+    let master = MasterState::from_pieces(plan(&[only], ROOT).unwrap().0.master).unwrap();
+    assert_eq!(master.header.last_volume, volume);
+}
+
+#[test]
 fn copies_and_other_clusters_are_refused() {
     let mut all = [
         survivor(1, 1, PLACES, (1, 1)),
