@@ -112,7 +112,14 @@ pub async fn create_with<R: Runtime>(
     };
     let origin = match (snapshot, unfinished) {
         (Some(snapshot), _) => history::find(access, source, snapshot).await?.snapshot.id,
-        (None, Some(record)) if record.origin.volume == source.id => record.origin,
+        (None, Some(record)) if record.origin.volume == source.id => {
+            // An unfinished clone of a named snapshot is not a clone of the current state.
+            let named = history::own(access, source).await?;
+            if named.iter().any(|it| it.snapshot.id == record.origin) {
+                return Err(CloneError::Exists(name.into()));
+            }
+            record.origin
+        }
         (None, _) => {
             snapshot::admin::create_temporary(access, source.id)
                 .await?
