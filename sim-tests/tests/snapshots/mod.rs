@@ -28,11 +28,12 @@ fn run(seeds: Range<u64>) {
 
 #[test]
 fn cuts_and_clones() {
-    run(1..3);
+    // This seed has deferred metadata, tokens and change feeds.
+    run(3..4);
 }
 
 #[test]
 #[ignore = "nightly"]
 fn many_more() {
-    run(3..20);
+    run(1..20);
 }
