@@ -22,6 +22,7 @@ use anyhow::{Context as _, ensure};
 use polyfs_core::master::mirrors::{MirrorKey, MirrorMode};
 use polyfs_core::volume::{VolumeError, VolumeOptions};
 use polyfs_mirror::memory::Memory;
+use polyfs_mirror::undelete::{self, Undeleted};
 use polyfs_mirror::{
     Attributes, Base, CONTROL_DIR, Engine, Journal, Options, Remote, Scope, TreePath,
 };
@@ -44,7 +45,11 @@ pub(crate) fn run(options: &Mirror) -> anyhow::Result<ExitCode> {
         return status::forget(options).map(|()| ExitCode::SUCCESS);
     }
     let target = Target::parse(&options.target).map_err(|error| usage(output::explain(&error)))?;
-    let remote = target.open(&Settings::from_env())?;
+    let mut remote = target.open(&Settings::from_env())?;
+    if let Some(within) = options.undelete {
+        let view = Undeleted::open(remote, within);
+        remote = Arc::new(view.with_context(|| format!("cannot read the trash of {target}"))?);
+    }
     if options.two_way && !remote.capabilities().two_way {
         return Err(usage(polyfs_mirror::Error::OneWayOnly.to_string()));
     }
@@ -59,6 +64,9 @@ pub(crate) fn run(options: &Mirror) -> anyhow::Result<ExitCode> {
     if options.restore {
         let root =
             check_source(&*remote).with_context(|| format!("cannot restore from {target}"))?;
+        if options.undelete.is_none() {
+            mention_trash(&*remote);
+        }
         if !cluster::block_on(ensure_volume(options, root))? {
             let engine = engine(Arc::new(Memory::new()), Base::default(), Box::new(()))?;
             return preview(options, engine, Progress::new(labels(options), true));
@@ -155,6 +163,7 @@ fn engine_options(options: &Mirror, key: &MirrorKey) -> Options {
     let unique = state::digest(&[&key.volume, &key.target]) >> 104;
     Options {
         two_way: options.two_way,
+        restore: options.restore,
         dry_run: options.dry_run,
         allow_mass_delete: options.allow_mass_delete,
         ..Options::new(&format!("{origin:.24}-{unique:06x}"))
@@ -174,6 +183,22 @@ fn check_source(source: &dyn Remote) -> anyhow::Result<Attributes> {
         "it is empty; check the path, and that it is mounted"
     );
     Ok(entry.map(|it| it.attributes).unwrap_or_default())
+}
+
+/// A running mirror trashes the first files of an `rm -rf` before it withholds the rest.
+fn mention_trash(source: &dyn Remote) {
+    let found = source.begin().and_then(|()| undelete::deletions(source));
+    source.end();
+    match found.as_deref() {
+        Ok([]) => {}
+        Ok([(age, _), ..]) => output::notice(&format!(
+            "note: the target's trash has deleted files, which are not restored; add --undelete {}h for the latest, or a longer time for more",
+            age.as_secs() / 3600 + 2
+        )),
+        Err(error) => output::notice(&format!(
+            "note: cannot check the target's trash for deleted files: {error}"
+        )),
+    }
 }
 
 /// Creates the volume of a restore, except in a dry run. Returns whether it exists.

@@ -27,6 +27,9 @@ pub(crate) struct Mirror {
     /// Copy the target into the volume once, creating the volume if necessary. The target is not changed.
     #[arg(long, conflicts_with = "two_way")]
     pub(crate) restore: bool,
+    /// With --restore, also bring back the files that were deleted within this time, such as 2h, from the target's trash.
+    #[arg(long, value_name = "TIME", requires = "restore", conflicts_with_all = ["two_way", "forget"], value_parser = super::units::duration_with_unit)]
+    pub(crate) undelete: Option<std::time::Duration>,
     /// Carry out deletions even if they affect more than half of the files.
     #[arg(long)]
     pub(crate) allow_mass_delete: bool,

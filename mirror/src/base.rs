@@ -80,6 +80,8 @@ pub(crate) enum Change {
     /// Sets or removes the path's record, and ends its intent.
     Record(TreePath, Option<Record>),
     Intent(TreePath, Intent),
+    /// Sets [`Base::withheld_peak`].
+    WithheldPeak(Option<u32>),
 }
 
 /// The persistent state of a mirror. With an empty base, equal files are adopted and nothing is deleted.
@@ -89,6 +91,7 @@ pub struct Base {
     records: BTreeMap<TreePath, Record>,
     intents: BTreeMap<TreePath, Intent>,
     files: usize,
+    withheld_peak: Option<u32>,
 }
 
 impl Base {
@@ -124,7 +127,10 @@ impl Base {
             .intents
             .iter()
             .map(|(path, intent)| Change::Intent(path.clone(), *intent));
-        format::encode(identities.chain(records).chain(intents))
+        let peak = self
+            .withheld_peak
+            .map(|files| Change::WithheldPeak(Some(files)));
+        format::encode(identities.chain(records).chain(intents).chain(peak))
     }
 
     /// Reads the result of [`Self::encode`], followed by any deltas. Returns `InvalidData` for any damage.
@@ -140,6 +146,7 @@ impl Base {
     pub(crate) fn apply(&mut self, change: Change) {
         match change {
             Change::Identity(side, identity) => self.identities[side] = Some(identity),
+            Change::WithheldPeak(files) => self.withheld_peak = files,
             Change::Intent(path, intent) => {
                 self.intents.insert(path, intent);
             }
@@ -167,6 +174,11 @@ impl Base {
 
     pub(crate) fn intent(&self, path: &TreePath) -> Option<Intent> {
         self.intents.get(path).copied()
+    }
+
+    /// The number of files before a mass deletion whose remainder is withheld.
+    pub(crate) fn withheld_peak(&self) -> Option<u32> {
+        self.withheld_peak
     }
 
     /// The number of files and links.

@@ -118,26 +118,30 @@ fn exercise(remote: &dyn Remote) -> io::Result<()> {
     assert_eq!(content(remote, &b, 0)?, "firmer");
 
     if remote.accepts(&a, Kind::Symlink).is_ok() {
-        remote.write(
-            &a,
-            &Upload {
-                kind: Kind::Symlink,
-                ..Upload::file(1)
-            },
-            &mut &b"."[..],
-        )?;
-        assert_eq!(entry(remote, &a)?.kind, Kind::Symlink);
-        assert_eq!(content(remote, &a, 0)?, ".");
-        assert_eq!(
-            remote.stat(&a.join(b.name())?)?,
-            None,
-            "a link was followed"
-        );
-        remote.remove_file(&a)?;
+        exercise_link(remote, &a, &b)?;
     }
     remote.sync(&[a, b.clone(), dir.clone()])?;
     remote.remove_file(&b)?;
     remote.remove_dir(&dir)?;
     assert_eq!(remote.stat(&dir)?, None);
     Ok(())
+}
+
+fn exercise_link(remote: &dyn Remote, link: &TreePath, sibling: &TreePath) -> io::Result<()> {
+    remote.write(
+        link,
+        &Upload {
+            kind: Kind::Symlink,
+            ..Upload::file(1)
+        },
+        &mut &b"."[..],
+    )?;
+    assert_eq!(entry(remote, link)?.kind, Kind::Symlink);
+    assert_eq!(content(remote, link, 0)?, ".");
+    assert_eq!(
+        remote.stat(&link.join(sibling.name())?)?,
+        None,
+        "a link was followed"
+    );
+    remote.remove_file(link)
 }

@@ -139,6 +139,7 @@ impl Engine {
         let outcome = Mutex::default();
         let result = self.run_passes(observer, &outcome);
         let report = self.carry_over(outcome.into_inner());
+        let result = result.and_then(|()| self.release_guard());
         if result.is_ok() {
             self.selection = Selection::default();
             self.has_leftovers |= !report.failed.is_empty();
@@ -148,6 +149,15 @@ impl Engine {
         }
         self.trees.iter_mut().for_each(Tree::end);
         result.map(|()| report)
+    }
+
+    /// Forgets a mass deletion once it is permitted or undone. A failed path may still hide part of it.
+    fn release_guard(&mut self) -> Result<(), Error> {
+        let is_resolved = self.options.allow_mass_delete || self.pending() == 0;
+        if is_resolved && !self.options.dry_run && self.base().withheld_peak().is_some() {
+            self.state.commit(vec![Change::WithheldPeak(None)])?;
+        }
+        Ok(())
     }
 
     fn is_written(&self, side: Side) -> bool {
@@ -249,13 +259,16 @@ impl Engine {
             .scan(present)?;
             let mut actions = plan::plan(&items, self.options.two_way);
             if !self.options.allow_mass_delete {
-                self.guard.withhold(
+                let change = self.guard.withhold(
                     &mut self.pending,
                     self.state.base(),
                     &items,
                     &mut actions,
                     self.options.retry_delay,
                 );
+                if let Some(change) = change.filter(|_| !self.options.dry_run) {
+                    self.state.commit(vec![change])?;
+                }
             }
             apply(&pass, &mut self.state, &items, &actions)?;
             let Outcome {
@@ -302,9 +315,7 @@ impl Engine {
         }
         self.pending.end_round();
         self.watched.extend(displaced, now + delay);
-        report.held_deletes =
-            self.pending
-                .count(|reason| matches!(reason, Reason::HeldFile(_))) as u64;
+        report.held_deletes = self.pending.held_files() as u64;
         report
     }
 

@@ -7,6 +7,7 @@ use std::{
 
 use crate::{
     Base, Side,
+    base::Change,
     pending::{Pending, Reason},
     plan::{Action, Item},
     planted,
@@ -24,7 +25,7 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    /// Moves mass deletions from the plan to `pending`.
+    /// Moves mass deletions from the plan to `pending`. Returns the change, if any, that a restart needs to do the same.
     pub(crate) fn withhold(
         &mut self,
         pending: &mut Pending,
@@ -32,7 +33,7 @@ impl Guard {
         items: &[Item],
         actions: &mut [Action],
         delay: Duration,
-    ) {
+    ) -> Option<Change> {
         for item in items {
             if pending.is_held(&item.path) {
                 pending.remove(&item.path);
@@ -41,7 +42,9 @@ impl Guard {
         let now = Instant::now();
         self.sizes.retain(|&(_, files)| files > base.files());
         self.sizes.push_back((now, base.files()));
-        let peak = self.sizes[0].1;
+        let peak = self.sizes[0]
+            .1
+            .max(base.withheld_peak().unwrap_or(0) as usize);
         for side in Side::BOTH {
             let held = pending.count(|reason| reason == Reason::HeldFile(side));
             if !is_mass_delete(base, items, actions, side, held + peak - base.files(), peak) {
@@ -61,11 +64,14 @@ impl Guard {
                 pending.add(item.path.clone(), reason, now, delay);
             }
         }
+        let stored = u32::try_from(peak).ok();
+        (peak > base.files() && pending.held_files() > 0 && stored != base.withheld_peak())
+            .then_some(Change::WithheldPeak(stored))
     }
 
     /// Forgets old deletions, unless that would release withheld ones.
     pub(crate) fn start_round(&mut self, pending: &Pending) {
-        if pending.count(|reason| matches!(reason, Reason::HeldFile(_))) == 0 {
+        if pending.held_files() == 0 {
             self.sizes.retain(|(time, _)| time.elapsed() < WINDOW);
         }
     }

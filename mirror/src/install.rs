@@ -53,6 +53,9 @@ impl Installer<'_> {
         let mut attributes = self
             .item
             .copy_attributes(source, to, self.pass.options.two_way);
+        if self.pass.options.restore {
+            attributes = plan::without_set_id(attributes, source.kind);
+        }
         if to == Side::Left && attributes.owner.is_none() {
             // Otherwise a mirror that runs as root would create files that the directory's user cannot edit.
             let remote = &self.pass.trees[to].remote;

@@ -29,6 +29,7 @@ mod tests;
 mod transfer;
 mod trash;
 mod tree;
+pub mod undelete;
 
 pub use base::Base;
 pub use directory::Directory;

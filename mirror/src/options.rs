@@ -49,6 +49,9 @@ pub struct Options {
     pub name: String,
     /// Whether changes also flow from right to left. Otherwise the left is never written.
     pub two_way: bool,
+    /// Whether the left of a one-way mirror is a backup, whose attributes may be wrong. Existing paths on the right
+    /// then keep theirs and are never deleted, and copies get no set-ID bits.
+    pub restore: bool,
     /// Reports what a round would do, and writes neither to the trees nor to the journal.
     pub dry_run: bool,
     /// Permits deleting more than half of the files within ten minutes, if that is 20 or more.
@@ -72,6 +75,7 @@ impl Options {
         Self {
             name: name.to_owned(),
             two_way: false,
+            restore: false,
             dry_run: false,
             allow_mass_delete: false,
             trash_life: Duration::from_secs(7 * 24 * 3600),

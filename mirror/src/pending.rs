@@ -85,6 +85,10 @@ impl Pending {
         self.paths.retain(|path, _| !selection.covers(path));
     }
 
+    pub(crate) fn held_files(&self) -> usize {
+        self.count(|reason| matches!(reason, Reason::HeldFile(_)))
+    }
+
     pub(crate) fn failed(&self) -> impl Iterator<Item = &TreePath> {
         self.failures.keys()
     }

@@ -136,11 +136,14 @@ fn merge<T: Copy + Eq>(
 
 /// Write access to a target must not yield a set-ID program in the volume.
 fn restrict(attributes: Attributes, kind: Kind, to: Side) -> Attributes {
-    let mask = if to == Side::Left && kind == Kind::File {
-        0o1777
-    } else {
-        0o7777
-    };
+    match to {
+        Side::Left => without_set_id(attributes, kind),
+        Side::Right => attributes,
+    }
+}
+
+pub(crate) fn without_set_id(attributes: Attributes, kind: Kind) -> Attributes {
+    let mask = if kind == Kind::File { 0o1777 } else { 0o7777 };
     Attributes {
         mode: attributes.mode.map(|mode| mode & mask),
         ..attributes

@@ -177,6 +177,15 @@ impl Scanner<'_> {
         if let Some(intent) = intent.filter(|_| !planted!("mirror_ignores_intent")) {
             item.resolve(intent, pass.options.two_way);
         }
+        if pass.options.restore {
+            match &mut item.entries {
+                [Some(left), Some(right)] if left.kind == right.kind => {
+                    left.attributes = right.attributes
+                }
+                [None, Some(_)] => item.base = None,
+                _ => {}
+            }
+        }
         Ok(item)
     }
 

@@ -15,6 +15,8 @@ use crate::{
 
 /// How long a version that a user replaced is kept for writers that still have it open.
 const REPLACED_LIFE: Duration = Duration::from_secs(3600);
+/// The period whose deletions share a directory.
+pub(crate) const GROUP_SECONDS: u64 = 600;
 /// The most displaced files that are watched at once.
 const MAX_WATCHED: usize = 1024;
 /// How often a displaced file is checked, at doubling intervals.
@@ -53,7 +55,9 @@ pub(crate) fn reserve(
     };
     // The deletions of ten minutes share a directory while their names allow it, so a tree can be copied back whole.
     let seconds = pass.started.as_secs();
-    let place = match (category == Category::Deleted).then(|| prepare(seconds - seconds % 600, 0)) {
+    let place = match (category == Category::Deleted)
+        .then(|| prepare(seconds - seconds % GROUP_SECONDS, 0))
+    {
         Some(Ok(shared)) if tree.remote.stat(&shared)?.is_none() => shared,
         _ => prepare(seconds, pass.started.subsec_nanos())?,
     };
@@ -209,7 +213,7 @@ pub(crate) fn expire(
     Ok(())
 }
 
-fn parse_name(name: &[u8]) -> Option<(&str, Duration)> {
+pub(crate) fn parse_name(name: &[u8]) -> Option<(&str, Duration)> {
     let (label, time) = str::from_utf8(name).ok()?.split_once('-')?;
     Some((
         label,

@@ -181,6 +181,7 @@ impl Field for Change {
     fn put(&self, out: &mut Vec<u8>) {
         match self {
             Self::Identity(side, identity) => ([0, *side as u8], identity.0).put(out),
+            Self::WithheldPeak(files) => ([3_u8], *files).put(out),
             Self::Record(path, record) => {
                 out.push(1);
                 path.put(out);
@@ -208,6 +209,7 @@ impl Field for Change {
                     },
                 )
             }
+            3 => Self::WithheldPeak(Field::take(input)?),
             _ => return None,
         })
     }

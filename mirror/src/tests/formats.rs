@@ -66,6 +66,14 @@ fn golden_bytes() {
 }
 
 #[test]
+fn golden_bytes_of_a_withheld_deletion() {
+    let mut base = Base::default();
+    base.apply(Change::WithheldPeak(Some(258)));
+    assert_eq!(base.encode()[17..23], [3, 1, 2, 1, 0, 0]);
+    assert_eq!(Base::decode(&base.encode()).unwrap(), base);
+}
+
+#[test]
 fn a_torn_journal_opens_at_its_last_commit() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("state");

@@ -2,6 +2,7 @@
 
 mod directories;
 mod formats;
+mod restores;
 mod scenarios;
 mod seeded;
 

@@ -424,6 +424,22 @@ fn a_mass_delete_cannot_pass_in_portions() {
 }
 
 #[test]
+fn deletions_stay_withheld_after_a_restart() {
+    let mut pair = synced(false, 50);
+    let mut engine = pair.start();
+    for portion in [0..22, 22..34] {
+        portion.for_each(|n| pair.left.delete(&format!("d/{n}")));
+        engine.round(Scope::Full, &()).unwrap();
+    }
+    assert_eq!([(); 2].map(|()| pair.sync().held_deletes), [12; 2]);
+    pair.options.allow_mass_delete = true;
+    assert_eq!(pair.sync().removed, [0, 12]);
+    pair.options.allow_mass_delete = false;
+    pair.left.delete("d/49");
+    assert_eq!(pair.sync().removed, [0, 1]);
+}
+
+#[test]
 fn a_file_without_an_owner_gets_that_of_its_directory() {
     let (pair, owner) = (synced(true, 1), Some((5, 6)));
     pair.left

@@ -257,6 +257,10 @@ def restore(volume: Tree, target: Tree) -> None:
         assert (restored.root / "saved").stat().st_mode & 0o7777 == 0o751
     assert CASE == "s3" or os.listdir(target.root.parent) == ["copy"]
     passed(f"a restore has all names but the reported {sorted(skipped)}")
+    run(f"mirror restored {target.url} --restore --undelete 1h")
+    assert restored.files().items() > expected.items()
+    assert restored.get("d0/2/50") == expected["moved/50"]
+    passed("deleted files return from the trash")
 
 
 def tour() -> None:
@@ -376,9 +380,15 @@ def guards() -> None:
     populate(volume, 30)
     once(volume, target)
     expected = volume.files()
+    runner = spawn(words)
+    sh(f"rm -r {volume.root}/d0/1 {volume.root}/d0/0/?")
+    until("the first deletions", lambda: len(target.files()) == 15)
     sh(f"rm -r {volume.root}/d0")
+    until("withheld deletions", lambda: "withheld" in str(status()["error"]))
+    stop(runner)
     run(f"{words} --once", 1, "--allow-mass-delete")
-    run(f"{words} --restore")
+    run(f"{words} --restore", 0, "--undelete 2h")
+    run(f"{words} --restore --undelete 2h")
     same(expected, volume.files())
     sh("rm -r copy")
     run(f"{words} --once --two-way", 1, "--reset")
