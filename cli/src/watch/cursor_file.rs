@@ -18,6 +18,8 @@ pub(super) struct CursorFile {
     directory: PathBuf,
     name: OsString,
     saved: Option<Cursor>,
+    /// Whether the feed has reported this file's own changes.
+    is_watched: bool,
 }
 
 impl CursorFile {
@@ -55,6 +57,7 @@ impl CursorFile {
             directory: directory.into(),
             name: name.into(),
             saved,
+            is_watched: false,
         };
         file.temporary()?;
         Ok(file)
@@ -67,8 +70,13 @@ impl CursorFile {
     /// Saves the position after a batch.
     pub(super) fn advance(&mut self, batch: &Batch) -> anyhow::Result<()> {
         // If the file is in the watched volume, each save would otherwise cause another.
-        let is_echo =
-            !batch.events.is_empty() && batch.events.iter().all(|it| self.may_have_caused(it));
+        let caused = batch
+            .events
+            .iter()
+            .filter(|it| self.may_have_caused(it))
+            .count();
+        self.is_watched |= caused > 0;
+        let is_echo = self.is_watched && caused == batch.events.len() && batch.rescan.is_none();
         if is_echo || self.saved.as_ref() == Some(&batch.cursor) {
             return Ok(());
         }

@@ -41,6 +41,13 @@ impl Hook {
                 ));
             }
             words = vec!["/bin/sh", "-c", &with_path, "polyfs-watch"];
+        } else if words
+            .iter()
+            .any(|it| *it != PLACEHOLDER && it.contains(PLACEHOLDER))
+        {
+            return Err(usage(
+                r#"--exec replaces {} only as a whole word; write "$1", as in --exec 'ls "/mnt/$1"'"#,
+            ));
         }
         if !words.contains(&PLACEHOLDER) {
             words.push(PLACEHOLDER);
@@ -111,5 +118,6 @@ mod tests {
             assert!(output.status.success(), "{text}");
         }
         assert!(Hook::parse(" ").is_err() && Hook::parse("{}").is_err());
+        assert!(Hook::parse("ls /mnt/{}").is_err());
     }
 }
