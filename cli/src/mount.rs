@@ -69,7 +69,10 @@ async fn client_config(options: &Mount, access: &Reached) -> anyhow::Result<Clie
                 CloneError::Volume(VolumeError::Unavailable)
                 | CloneError::Snapshot(SnapshotError::Unavailable),
             ) => {}
-            Err(error) => return Err(error.into()),
+            Err(error) => {
+                let context = format!("cannot mount a snapshot of --volume {volume}");
+                return Err(anyhow::Error::from(error).context(context));
+            }
         }
     }
     Ok(ClientConfig {

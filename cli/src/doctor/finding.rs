@@ -12,7 +12,7 @@ pub(super) const ADD_NODE: Fix<'_> = (
     "polyfs node --data DIR --listen ADDR --waypoint WAYPOINT",
 );
 pub(super) const START_NODES: Fix<'_> = (
-    "Start the missing nodes on their machines, and open their ports in the firewall.",
+    "Start the missing nodes on their machines, and open their ports in the firewall. On Swarm, `docker stack ps polyfs` shows why they stopped.",
     "systemctl start polyfs-node",
 );
 pub(super) const START_WAYPOINT: Fix<'_> = (

@@ -49,7 +49,7 @@ impl<'a> Report<'a> {
     pub(super) fn text(self) -> String {
         match self {
             Self::Gap(Rescan::Replaced) => {
-                "gap: the volume was restored or replaced; rescan it".into()
+                "gap: the volume was restored or replaced, or the cursor is another volume's; rescan it".into()
             }
             Self::Gap(_) => {
                 "gap: the change log no longer reaches back to the cursor; rescan the volume".into()
