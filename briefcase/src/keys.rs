@@ -20,6 +20,19 @@ const WORK_FACTOR_MAX: u8 = 20;
 const MAGIC: &[u8] = b"polyfs-briefcase 1\n";
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
+/// Whether a directory holds a briefcase's key, and not just a file of the same name.
+#[must_use]
+pub fn is_briefcase(directory: &std::path::Path) -> bool {
+    let paths = FILES.iter().map(|name| directory.join(name));
+    paths
+        .filter(|path| path.is_file())
+        .flat_map(std::fs::File::open)
+        .any(|mut file| {
+            let mut start = [0; MAGIC.len()];
+            file.read_exact(&mut start).is_ok() && start == MAGIC
+        })
+}
+
 /// Decrypts any part of a file.
 pub(crate) type Plaintext = StreamReader<BufReader<Box<dyn Source>>>;
 

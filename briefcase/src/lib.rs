@@ -24,6 +24,7 @@ mod tree;
 pub use age::secrecy::SecretString as Passphrase;
 pub use filesystem::{Attr, Filesystem, NAME_BYTES_MAX, SetAttr};
 pub use inodes::Ino;
+pub use keys::is_briefcase;
 pub use medium::{Folder, Space};
 pub use peer::Peer;
 pub use record::Kind;

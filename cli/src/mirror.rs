@@ -45,6 +45,7 @@ pub(crate) fn run(options: &Mirror) -> anyhow::Result<ExitCode> {
         return status::forget(options).map(|()| ExitCode::SUCCESS);
     }
     let target = Target::parse(&options.target).map_err(|error| usage(output::explain(&error)))?;
+    check_not_briefcase(&target)?;
     let mut remote = target.open(&Settings::from_env())?;
     if let Some(within) = options.undelete {
         let view = Undeleted::open(remote, within);
@@ -163,6 +164,8 @@ fn engine_options(options: &Mirror, key: &MirrorKey) -> Options {
     let unique = state::digest(&[&key.volume, &key.target]) >> 104;
     Options {
         two_way: options.two_way,
+        volume: (!options.restore).then(|| options.volume.clone()),
+        take_over: options.reset,
         restore: options.restore,
         dry_run: options.dry_run,
         allow_mass_delete: options.allow_mass_delete,
@@ -217,6 +220,18 @@ async fn ensure_volume(options: &Mirror, root: Attributes) -> anyhow::Result<boo
         found => found?,
     };
     Ok(true)
+}
+
+/// The mirror of a volume that itself holds a briefcase has a control directory.
+fn check_not_briefcase(target: &Target) -> anyhow::Result<()> {
+    let is_briefcase =
+        |it: &Path| polyfs_briefcase::is_briefcase(it) && !it.join(CONTROL_DIR).exists();
+    if target.directory().is_some_and(is_briefcase) {
+        return Err(usage(format!(
+            "{target} is an encrypted briefcase; use `polyfs briefcase sync`"
+        )));
+    }
+    Ok(())
 }
 
 /// Refuses arrangements in which the mirror would copy its own output forever.

@@ -33,7 +33,7 @@ pub(crate) struct Mirror {
     /// Carry out deletions even if they affect more than half of the files.
     #[arg(long)]
     pub(crate) allow_mass_delete: bool,
-    /// Discard the saved state first, as needed after the target was emptied or replaced. Nothing is deleted.
+    /// Discard the saved state first, as needed after the target was emptied or replaced, or if it mirrors another volume. Nothing is deleted.
     #[arg(long)]
     pub(crate) reset: bool,
     /// Remove a stopped mirror from `polyfs status` and discard its saved state. The target's files stay.

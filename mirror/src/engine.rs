@@ -15,6 +15,7 @@ use crate::{
     apply::apply,
     base::Change,
     checkpoint::{Checkpoint, path_key},
+    claim,
     guard::Guard,
     identity,
     journal::State,
@@ -231,6 +232,9 @@ impl Engine {
             return Err(Error::Cancelled);
         }
         let present = [self.open(Side::Left)?, self.open(Side::Right)?];
+        if self.selection.is_recursive(&TreePath::root()) {
+            claim::ensure(&*self.trees[Side::Right].remote, &self.options)?;
+        }
         self.watched
             .check(&Pass::new(&self.trees, &self.options, observer, outcome));
         let mut selection = self.selection.clone();

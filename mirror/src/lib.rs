@@ -5,6 +5,7 @@
 mod apply;
 mod base;
 mod checkpoint;
+mod claim;
 pub mod conformance;
 mod directory;
 mod engine;

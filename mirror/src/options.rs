@@ -47,6 +47,10 @@ pub struct Options {
     /// Names conflict copies, the temporary directory and the trash, so it must be stable and differ between mirrors
     /// of one tree. Only the first 40 characters count, and all but ASCII letters and digits become `-`.
     pub name: String,
+    /// The name of the left volume. The target records it, and then refuses any other.
+    pub volume: Option<String>,
+    /// Replaces another volume's name in the target instead of failing.
+    pub take_over: bool,
     /// Whether changes also flow from right to left. Otherwise the left is never written.
     pub two_way: bool,
     /// Whether the left of a one-way mirror is a backup, whose attributes may be wrong. Existing paths on the right
@@ -74,6 +78,8 @@ impl Options {
     pub fn new(name: &str) -> Self {
         Self {
             name: name.to_owned(),
+            volume: None,
+            take_over: false,
             two_way: false,
             restore: false,
             dry_run: false,

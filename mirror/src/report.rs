@@ -138,6 +138,11 @@ pub enum Error {
          check that the right disk or share is mounted"
     )]
     Identity(Side),
+    /// The target belongs to the volume of this name.
+    #[error(
+        "the target is a mirror of volume {0}; choose another, or run once with --reset to take it over"
+    )]
+    Claimed(String),
     /// The journal failed.
     #[error("cannot save the mirror's state: {0}")]
     Journal(io::Error),

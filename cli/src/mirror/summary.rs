@@ -35,7 +35,7 @@ pub(crate) fn print(
 
 /// The main reason why a round is incomplete.
 pub(super) fn obstacle(report: &Report) -> Option<String> {
-    held_deletes(report).or_else(|| report.failed.first().map(Problem::to_string))
+    held_deletes(report, true).or_else(|| report.failed.first().map(Problem::to_string))
 }
 
 /// Adds a round that retried all that had failed in `total`.
@@ -54,9 +54,14 @@ pub(super) fn add_retry(total: &mut Report, retry: Report) {
     total.held_deletes = total.held_deletes.max(retry.held_deletes);
 }
 
-fn held_deletes(report: &Report) -> Option<String> {
+fn held_deletes(report: &Report, is_mirror: bool) -> Option<String> {
+    let undo = if is_mirror {
+        "; to bring a volume's files back, stop the mirror and run it with --restore --undelete TIME"
+    } else {
+        ""
+    };
     let count = report.held_deletes;
-    (count > 0).then(|| format!("withheld {count} deletions, because most files are gone; if that is intended, run once with --allow-mass-delete"))
+    (count > 0).then(|| format!("withheld {count} deletions, because most files are gone; if that is intended, run once with --allow-mass-delete{undo}"))
 }
 
 fn warnings(report: &Report, [_, right]: [&str; 2]) -> Vec<String> {
@@ -81,7 +86,7 @@ fn warnings(report: &Report, [_, right]: [&str; 2]) -> Vec<String> {
         .chain(preserved)
         .chain(skipped)
         .chain(failed)
-        .chain(held_deletes(report))
+        .chain(held_deletes(report, right == "target"))
         .collect()
 }
 

@@ -440,6 +440,32 @@ fn deletions_stay_withheld_after_a_restart() {
 }
 
 #[test]
+fn another_volume_needs_consent_to_use_a_target() {
+    let [first, mut second] = ["a", "b"].map(|name| {
+        let mut pair = Pair::new(false, Traits::default());
+        pair.options.volume = Some(name.into());
+        pair.left.put("f", name.as_bytes());
+        pair
+    });
+    let is_refused = |pair: &Pair, owner: &str| matches!(pair.start().round(Scope::Full, &()), Err(Error::Claimed(name)) if name == owner);
+    second.right = first.right.clone();
+    first.sync();
+    assert!(
+        first
+            .right
+            .stat(&path(".polyfs-mirror/a.volume"))
+            .unwrap()
+            .is_some()
+    );
+    assert!(is_refused(&second, "a"));
+    assert_eq!(first.sync().changes(), 0);
+    second.options.take_over = true;
+    second.sync();
+    assert!(is_refused(&first, "b"));
+    assert_eq!(contents(&first.right), ["b"]);
+}
+
+#[test]
 fn a_file_without_an_owner_gets_that_of_its_directory() {
     let (pair, owner) = (synced(true, 1), Some((5, 6)));
     pair.left

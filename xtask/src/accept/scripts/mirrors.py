@@ -261,6 +261,11 @@ def restore(volume: Tree, target: Tree) -> None:
     assert restored.files().items() > expected.items()
     assert restored.get("d0/2/50") == expected["moved/50"]
     passed("deleted files return from the trash")
+    run(f"{command(restored, target)} --once", 1, "mirror of volume source")
+    assert sorted(target.names()) == before
+    once(restored, target, "--reset")
+    same(restored.files(), target.files())
+    passed("another volume needs --reset to use the target")
 
 
 def tour() -> None:
@@ -374,6 +379,10 @@ def guards() -> None:
     run(f"{words} --two-way --state-dir copy/state", 2, "--state-dir")
     run("mirror default mnt --two-way", 2, "contains volume")
     run("mirror new copy --restore", 1, "empty")
+    Path("passphrase").write_text("a long test passphrase")
+    run("briefcase init stick --passphrase-file passphrase")
+    for flags in ["--once", "--restore"]:
+        run(f"mirror default stick {flags}", 2, "briefcase sync")
     assert status()["state"] is None and not os.listdir("copy")
     passed("wrong usage changes nothing")
 
@@ -386,7 +395,7 @@ def guards() -> None:
     sh(f"rm -r {volume.root}/d0")
     until("withheld deletions", lambda: "withheld" in str(status()["error"]))
     stop(runner)
-    run(f"{words} --once", 1, "--allow-mass-delete")
+    run(f"{words} --once", 1, "--allow-mass-delete; to bring")
     run(f"{words} --restore", 0, "--undelete 2h")
     run(f"{words} --restore --undelete 2h")
     same(expected, volume.files())
