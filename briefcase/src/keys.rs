@@ -1,6 +1,6 @@
 //! The briefcase's keys, and the files that hold them under the passphrase.
 
-use std::io::{self, BufReader, ErrorKind};
+use std::io::{self, BufReader, ErrorKind, Read as _};
 
 use age::secrecy::ExposeSecret as _;
 use age::stream::StreamReader;
