@@ -264,6 +264,8 @@ mod tests {
                 "core",
                 "store",
                 "node",
+                "mirror",
+                "briefcase",
             ])
             .unwrap();
         let switches = found
