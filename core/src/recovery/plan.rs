@@ -166,10 +166,8 @@ pub fn plan(inventories: &[Inventory], root: Ino) -> Result<(Plan, Loss), PlanEr
     state.header.last_volume = with_eras.fold(state.header.last_volume, Ord::max);
     pins.restore(&mut state.snapshots);
     master::record_event(&mut state, old.header.cluster, repairs.last_change);
-    let mut nodes: BTreeMap<_, _> = survivors
-        .iter()
-        .flat_map(|it| it.addresses.clone())
-        .collect();
+    let addresses = survivors.iter().flat_map(|it| it.addresses.clone());
+    let mut nodes: BTreeMap<_, _> = addresses.collect();
     nodes.extend(old.addresses().map(|(id, address)| (id, address.into())));
     nodes.retain(|id, _| !state.nodes.contains_key(id) && !old.removed.contains_key(id));
     let plan = Plan {
@@ -179,14 +177,12 @@ pub fn plan(inventories: &[Inventory], root: Ino) -> Result<(Plan, Loss), PlanEr
         rebuilt,
         master: state.pieces().collect(),
     };
-    Ok((
-        plan,
-        Loss {
-            nodes,
-            groups: lost,
-            repairs,
-        },
-    ))
+    let loss = Loss {
+        nodes,
+        groups: lost,
+        repairs,
+    };
+    Ok((plan, loss))
 }
 
 struct Planner<'a> {
