@@ -17,7 +17,6 @@ pub(super) struct Story(Arc<Mutex<Told>>);
 struct Told {
     plan: Option<Plan>,
     faults: Vec<Struck>,
-    mount_crashes: Vec<Duration>,
     remarks: Vec<(Duration, String)>,
 }
 
@@ -58,15 +57,6 @@ impl Story {
 
     pub(super) fn faults(&self) -> Vec<Struck> {
         self.0.lock().faults.clone()
-    }
-
-    /// Records that the mount inside a node crashed again, after the node had finished its restart.
-    pub(super) fn mount_crashes_again(&self) {
-        self.0.lock().mount_crashes.push(true_time());
-    }
-
-    pub(super) fn repeated_mount_crashes(&self) -> Vec<Duration> {
-        self.0.lock().mount_crashes.clone()
     }
 
     pub(super) fn remark(&self, what: String) {

@@ -3,7 +3,6 @@
 //! Owns which faults count as that. A mount in that node goes with it: the calls of all others are judged.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::time::Duration;
 
 use polyfs_core::limits::{LEASE_TERM, SESSION_TERM};
@@ -29,15 +28,6 @@ impl Fault {
     }
 }
 
-/// The longest part of a wait that one failure caused. A mount that restarts, takes new leases and crashes again is a
-/// second failure: its leases must expire too.
-fn longest_wait(wait: Range<Duration>, mount_crashes: &[Duration]) -> Duration {
-    let crashes = mount_crashes.iter().copied().filter(|at| wait.contains(at));
-    let starts = [wait.start].into_iter().chain(crashes.clone());
-    let parts = starts.zip(crashes.chain([wait.end]));
-    parts.map(|(from, to)| to - from).max().unwrap_or_default()
-}
-
 impl Course {
     /// Whether a fault that begins now, with none beside it, is bound so.
     pub(in crate::cluster) fn is_of_one_node(&self, fault: Fault, node: usize) -> bool {
@@ -61,13 +51,8 @@ impl Course {
         let calls = calls.into_values().filter(|(made, answered)| {
             during.contains(made) && answered.is_none_or(|at| at > from)
         });
-        let crashes = self.shared.story.repeated_mount_crashes();
-        let took = calls.map(|(made, answered)| {
-            longest_wait(
-                made.max(from)..answered.unwrap_or(self.world.now()),
-                &crashes,
-            )
-        });
+        let took =
+            calls.map(|(made, answered)| answered.unwrap_or(self.world.now()) - made.max(from));
         let gap = took.max().unwrap_or(Duration::MAX);
         self.note(format!("the longest call took {gap:.2?}"));
         self.shared

@@ -30,8 +30,7 @@ impl Course {
     }
 
     /// The power fails in the middle of some write or sync, if there are as many in time.
-    /// Returns whether the node had finished starting.
-    async fn cut_power_in_operation(&self, number: usize, operations: u64) -> bool {
+    async fn cut_power_in_operation(&self, number: usize, operations: u64) {
         let machine = &self.machines.nodes[number];
         match self.below(3) {
             0 => machine.disk().power_fails_in_sync_of(LOG),
@@ -48,7 +47,6 @@ impl Course {
             self.shared.seen.mark("power cut during a start");
         }
         self.power_off(number);
-        was_up
     }
 
     /// Now, or in the middle of some write or sync.
@@ -67,12 +65,8 @@ impl Course {
         for _ in 0..1 + self.below(3) {
             self.a_while(1, 500).await;
             self.machines.nodes[number].restart();
-            let was_up = self
-                .cut_power_in_operation(number, OPERATIONS_OF_A_START)
+            self.cut_power_in_operation(number, OPERATIONS_OF_A_START)
                 .await;
-            if was_up && self.plan.mount_inside == Some(number) {
-                self.shared.story.mount_crashes_again();
-            }
         }
         self.a_while(1, 500).await;
         self.machines.nodes[number].restart();
