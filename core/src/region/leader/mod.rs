@@ -375,6 +375,7 @@ impl Leader {
         payload: Bytes,
     ) -> Result<(), KvError> {
         let header = &request.header;
+        self.views.note_request(header.session, now.mono);
         let current = self.descriptor.epoch;
         if header.group != self.config.group {
             self.refuse(asker, Refusal::NoRegion);

@@ -72,7 +72,8 @@ impl Leader {
         header: &Header,
         op: &MetaOp,
     ) -> Result<Option<Views>, KvError> {
-        if header.aside.generation == 0 {
+        // The sender of a delayed change may have crashed. A grant would make others wait for a whole new term.
+        if header.aside.generation == 0 || self.views.is_silent(header.session, now.mono) {
             return Ok(None);
         }
         let mut found = Found::default();

@@ -13,14 +13,18 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use super::port::Token;
 use crate::ids::SessionId;
-use crate::limits::{VIEW_LIFE, VIEWS_PER_SESSION};
+use crate::limits::{LEASE_RENEWAL, LEASE_TERM, VIEW_LIFE, VIEWS_PER_SESSION};
 use crate::place::{Bucket, Ino, Place};
 use crate::planted;
 use crate::request::{Aside, LeaseSerial};
 use crate::time::Instant;
+
+/// A waiting mount resends its request or renews its leases well within this time.
+const SILENT_AFTER: Duration = LEASE_RENEWAL.saturating_mul(2);
 
 /// A view and its holder.
 pub(super) type Held = (Ino, SessionId);
@@ -63,6 +67,8 @@ pub(super) struct ViewTable {
     ages_at: Instant,
     /// Until when each session's views are good, by this machine's clock.
     terms: BTreeMap<SessionId, Instant>,
+    /// When each session's latest request arrived.
+    last_request: BTreeMap<SessionId, Instant>,
     /// Recalls that are not answered: each names the last grant of its time.
     recalls: BTreeMap<Held, LeaseSerial>,
     bars: BTreeMap<Ino, BTreeMap<Token, Bar>>,
@@ -88,6 +94,18 @@ impl ViewTable {
     pub(super) fn alive(&mut self, session: SessionId, until: Instant) {
         let term = self.terms.entry(session).or_insert(until);
         *term = (*term).max(until);
+    }
+
+    /// Records the arrival of a request.
+    pub(super) fn note_request(&mut self, session: SessionId, now: Instant) {
+        self.last_request.insert(session, now);
+    }
+
+    /// Whether a session has lately neither sent a request nor had its term extended.
+    pub(super) fn is_silent(&self, session: SessionId, now: Instant) -> bool {
+        let (request, term) = (self.last_request.get(&session), self.terms.get(&session));
+        request.is_none_or(|at| *at + SILENT_AFTER < now)
+            && term.is_none_or(|until| *until + SILENT_AFTER < now + LEASE_TERM)
     }
 
     /// A session is over: it uses no view any more.
@@ -358,6 +376,7 @@ impl ViewTable {
         self.old = core::mem::take(&mut self.young);
         self.granted.clear();
         self.terms.retain(|_, until| now < *until);
+        self.last_request.retain(|_, at| now <= *at + SILENT_AFTER);
     }
 }
 
@@ -365,7 +384,6 @@ impl ViewTable {
 mod tests {
     use super::*;
     use crate::place::Place;
-    use core::time::Duration;
 
     const A: SessionId = SessionId(1);
     const B: SessionId = SessionId(2);
@@ -400,6 +418,17 @@ mod tests {
             table.show(dir(), to);
         }
         table
+    }
+
+    #[test]
+    fn a_session_is_silent_without_requests_and_renewals() {
+        let mut table = shown();
+        assert!(!table.is_silent(A, at(1000)) && table.is_silent(A, at(1001)));
+        table.note_request(A, at(900));
+        table.alive(B, at(2900));
+        for session in [A, B] {
+            assert!(!table.is_silent(session, at(1900)) && table.is_silent(session, at(1901)));
+        }
     }
 
     #[test]
