@@ -173,32 +173,50 @@ fn fsck_finds_damaged_old_pages_and_the_replica_is_rebuilt() {
     });
 }
 
+/// Writes until ENOSPC, and returns how many bytes fitted. Each write must fit into these nodes' reserve of only 1 MiB.
+async fn fill(mount: &Mount, prefix: &str) -> usize {
+    let (content, mut bytes) = (vec![1; 64 << 10], 0);
+    loop {
+        sleep(Duration::from_millis(500)).await;
+        let name = format!("{prefix} {bytes}");
+        if let Err(error) = mount.try_write(mount.root, &name, &content).await {
+            assert_eq!(error, FsError::NoSpace);
+            return bytes;
+        }
+        bytes += content.len();
+    }
+}
+
 #[test]
 fn removing_a_snapshot_frees_a_full_cluster() {
     once(async {
         let mut cluster = Cluster::found(82).await;
         grow(&mut cluster).await;
         let (mount, snapshot) = write_and_snapshot(&cluster, 4 << 20).await;
+        sleep(Duration::from_secs(10)).await;
         for dir in cluster.dirs.values() {
             leave_room(dir, 0);
         }
-        let write = async |name: &str| mount.try_write(mount.root, name, &vec![1; 1 << 20]).await;
-        let mut fillers = 0;
-        while write(&format!("filler {fillers}")).await.is_ok() {
-            fillers += 1;
-            sleep(Duration::from_secs(2)).await;
-        }
+        fill(&mount, "first").await;
         for file in 0..FILES {
             unlink(&mount, file).await;
         }
         sleep(Duration::from_secs(30)).await;
-        assert_eq!(write("refused").await, Err(FsError::NoSpace));
+        let freed = fill(&mount, "second").await;
+        assert!(freed < 4 << 20, "the snapshot let {freed} bytes go");
         admin::remove(&access(&cluster), snapshot)
             .await
             .expect("it needs no space");
         sleep(Duration::from_secs(30)).await;
+        for (number, node) in &cluster.nodes {
+            assert!(node.room().free >= 31 << 20, "node {number} kept the pages");
+            // The steps of this small reserve are too short to be punched out of a data file.
+            leave_room(&cluster.dirs[number], 1 << 20);
+        }
+        sleep(Duration::from_secs(5)).await;
         for file in 0..2 * FILES {
-            assert_eq!(write(&format!("new {file}")).await, Ok(()));
+            let (name, content) = (format!("new {file}"), vec![1; 1 << 20]);
+            assert_eq!(mount.try_write(mount.root, &name, &content).await, Ok(()));
         }
     });
 }
