@@ -264,7 +264,9 @@ def restore(volume: Tree, target: Tree) -> None:
     run(f"{command(restored, target)} --once", 1, "mirror of volume source")
     assert sorted(target.names()) == before
     once(restored, target, "--reset")
-    same(restored.files(), target.files())
+    # S3 stores a symbolic link as an object that holds its target.
+    links = {"symlink": b"../nowhere"} if CASE == "s3" else {}
+    same(restored.files() | links, target.files())
     passed("another volume needs --reset to use the target")
 
 
