@@ -24,6 +24,8 @@ impl Level {
     pub const BATCHES: Self = Self(5);
     /// Snapshots, clones, the change log and mirror status.
     pub const SNAPSHOTS: Self = Self(6);
+    /// Sealed blocks, payload forwarding and link reports.
+    pub const ERASURE: Self = Self(7);
 }
 
 impl fmt::Display for Level {
@@ -45,7 +47,7 @@ impl Levels {
     /// The levels that this build supports.
     pub const BUILD: Self = Self {
         oldest: Level::FIRST,
-        newest: Level::SNAPSHOTS,
+        newest: Level::ERASURE,
     };
 
     /// Caps the range at `newest`, keeping at least the oldest level.
