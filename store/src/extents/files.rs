@@ -451,8 +451,13 @@ impl<D: Dir> DataFiles<D> {
     /// # Errors
     /// Failures of the disk, which poison the store.
     pub fn punch_free(&self, budget: u64) -> Result<u64, StoreError> {
+        self.punch_runs(budget, self.config.punch_bytes_min)
+    }
+
+    /// [`Self::punch_free`] for runs of at least `run_bytes_min`.
+    pub(crate) fn punch_runs(&self, budget: u64, run_bytes_min: u64) -> Result<u64, StoreError> {
         self.poison.check()?;
-        let least = blocks_of(self.config.punch_bytes_min).max(1);
+        let least = blocks_of(run_bytes_min).max(1);
         let mut left = blocks_of(budget);
         let mut punched = 0;
         while left >= least {

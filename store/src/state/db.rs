@@ -306,7 +306,8 @@ impl<D: Dir> StateDb<D> {
             let usage = data.usage();
             // A step stays for what comes next.
             let spare = usage.free - usage.holes >= 2 * reserve.step();
-            if !spare || !reserve.can_reclaim() || data.punch_free(reserve.step())? == 0 {
+            // Runs of any length count: the node refuses writes until the reserve is whole.
+            if !spare || !reserve.can_reclaim() || data.punch_runs(reserve.step(), 0)? == 0 {
                 return Ok(false);
             }
         }

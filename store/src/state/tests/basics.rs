@@ -556,6 +556,23 @@ fn a_full_disk_says_so_and_can_still_be_emptied() {
     assert_eq!(db.space_level(), Ok(SpaceLevel::Normal));
 }
 
+#[test]
+fn short_free_runs_refill_the_reserve() {
+    let dir = MemoryDir::new(1);
+    dir.set_capacity(16 << 20);
+    let mut config = CONFIG;
+    config.reserve.part_max = 4;
+    config.data.punch_bytes_min = 1 << 20;
+    let db = StateDb::open(Arc::new(dir), config, &[]).unwrap().db;
+    let written = std::iter::from_fn(|| db.data().write_extent(&[7; 16_384], 0).ok());
+    let all: Vec<_> = written.collect();
+    assert_eq!(db.refill_reserve(), Ok(false));
+    let _kept: Vec<_> = all.iter().step_by(2).map(|it| it.pin.clone()).collect();
+    drop(all);
+    assert_eq!(db.refill_reserve(), Ok(true));
+    assert_eq!(db.space_level(), Ok(SpaceLevel::Normal));
+}
+
 /// redb asks for as much again as it has, and needs a page.
 #[test]
 fn a_database_that_doubles_needs_no_room_for_that() {
