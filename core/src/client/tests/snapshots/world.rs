@@ -186,6 +186,11 @@ impl World {
         .unwrap()
         .unwrap();
         let child = self.states[index].give_birth(&pieces.born[0]);
+        // Checked at once, because the next request would bring the era too.
+        assert_eq!(
+            region::era::of(&child, VOLUME),
+            region::era::of(&self.states[index], VOLUME)
+        );
         self.add_region(child);
         self.leaders[index] = self.elect(index);
         self.pass(3000);
