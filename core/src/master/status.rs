@@ -25,6 +25,18 @@ const NEARLY_FULL_PART: u64 = 20;
 /// A status lists so many moves at most.
 pub const MOVES_SHOWN_MAX: usize = 4096;
 
+fn headroom_bytes(capacity_bytes: u64) -> u64 {
+    LOW_SPACE_BYTES.min(capacity_bytes / NEARLY_FULL_PART)
+}
+
+impl NodeLine {
+    /// Whether the node has less free space than [`Vitals::headroom_bytes`].
+    #[must_use]
+    pub fn is_nearly_full(&self) -> bool {
+        self.capacity_bytes.saturating_sub(self.used_bytes) < headroom_bytes(self.capacity_bytes)
+    }
+}
+
 impl Vitals {
     /// Bytes it can still take.
     #[must_use]
@@ -35,7 +47,7 @@ impl Vitals {
     /// With less free than this it is nearly full: it gets no more replicas.
     #[must_use]
     pub fn headroom_bytes(&self) -> u64 {
-        LOW_SPACE_BYTES.min(self.capacity_bytes / NEARLY_FULL_PART)
+        headroom_bytes(self.capacity_bytes)
     }
 
     /// What is wrong with its disk, and what to do about it.

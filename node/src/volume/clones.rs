@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use polyfs_core::client::port::{MasterReply, MasterRequest};
 use polyfs_core::ids::VolumeId;
 use polyfs_core::place::Salt;
 use polyfs_core::snapshot::{Schedule, SnapshotError};
@@ -22,6 +23,8 @@ use crate::snapshot;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A command stops waiting after this long without progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// The same on a full cluster. It spans several usage reports, which are the measure of progress.
+const FULL_STALL_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Why a command failed. The strings are volume names.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -40,7 +43,7 @@ pub enum CloneError {
     /// A restore found sessions on these hosts.
     #[error("volume {0} or one of its snapshots is mounted on {hosts}; unmount it there first (a crashed mount expires after 10 s)", hosts = .1.join(", "))]
     Mounted(String, Vec<String>),
-    /// The copy has not advanced for a minute.
+    /// The copy has not advanced for a minute, or for 6 s on a full cluster.
     #[error(
         "the copy to volume {0} is making no progress; `polyfs status` shows whether the cluster is full or unavailable. Run this command again to keep waiting, or cancel with `polyfs volume remove {0}`"
     )]
@@ -213,7 +216,7 @@ async fn copy<R: Runtime>(
         super::schedule::set(access, &created, schedule).await?;
     }
     let id = created.id;
-    let (mut done, mut advanced) = (0, now());
+    let (mut done, mut advanced, mut space_checked) = (0, now(), now());
     while now().since(advanced) < STALL_TIMEOUT {
         let is_copied = records(access)
             .await?
@@ -226,6 +229,11 @@ async fn copy<R: Runtime>(
             return Ok(volume);
         } else if volume.usage.files != done {
             (done, advanced) = (volume.usage.files, now());
+        } else if now().since(advanced.max(space_checked)) >= FULL_STALL_TIMEOUT {
+            if is_full(access).await {
+                break;
+            }
+            space_checked = now();
         }
         progress(Progress {
             done,
@@ -234,6 +242,19 @@ async fn copy<R: Runtime>(
         access.runtime().sleep(POLL_INTERVAL).await;
     }
     Err(CloneError::Stalled(name))
+}
+
+/// Whether at least half of the nodes are full.
+async fn is_full<R: Runtime>(access: &Access<R>) -> bool {
+    let Some(MasterReply::Status(status)) = access.ask_master(MasterRequest::Status).await else {
+        return false;
+    };
+    2 * status
+        .nodes
+        .iter()
+        .filter(|node| node.is_nearly_full())
+        .count()
+        >= status.nodes.len()
 }
 
 async fn propose<R: Runtime>(
