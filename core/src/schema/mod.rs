@@ -42,6 +42,7 @@ pub mod rollback;
 pub mod schedule;
 pub mod scrub;
 pub mod security;
+pub mod shard_health;
 pub mod snapshot;
 pub mod split;
 pub mod status;
