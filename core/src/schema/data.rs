@@ -1,8 +1,10 @@
 //! Queries, operations and replies of data regions.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
+use super::erasure::{ErasureOp, ErasureQuery, ErasureReply, SealedRead};
 use super::header::Leadership;
 use super::ids::{Epoch, Fence, GroupId};
 use super::old_pages::OldChunk;
@@ -114,6 +116,8 @@ pub enum DataQuery {
         snapshot: VolumeEra,
         borrower: super::clone::Borrower,
     },
+    /// A query about sealed blocks. Level 7.
+    Erasure(ErasureQuery),
 }
 
 impl DataQuery {
@@ -136,7 +140,9 @@ impl DataQuery {
                 absent_is_hole,
             }),
             Self::ReadAt { read, .. } | Self::ReadBorrowed { read, .. } => Some(read),
-            Self::List { .. } | Self::Verify { .. } | Self::VerifyOld { .. } => None,
+            Self::List { .. } | Self::Verify { .. } | Self::VerifyOld { .. } | Self::Erasure(_) => {
+                None
+            }
         }
     }
 }
@@ -191,6 +197,8 @@ pub enum DataOp {
         origin: super::clone::Origin,
         len: u32,
     },
+    /// Seals, unseals or repairs chunks. Level 7.
+    Erasure(ErasureOp),
 }
 
 impl DataOp {
@@ -236,6 +244,10 @@ pub enum DataReply {
     Confirmed(LogPosition),
     /// The old chunk versions that were verified, in key order; none at the end of the region. Level 6.
     VerifiedOld(Vec<(OldChunk, ChunkState)>),
+    /// The chunk is sealed: the reader must fetch the data from its shards. Level 7.
+    Sealed(Box<SealedRead>),
+    /// The result of an operation or a query on sealed blocks. Level 7.
+    Erasure(ErasureReply),
 }
 
 /// The state of a chunk on one replica.

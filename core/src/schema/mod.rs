@@ -11,6 +11,7 @@ pub mod command;
 pub mod data;
 pub mod deferred;
 pub mod diagnosis;
+pub mod erasure;
 pub mod error;
 pub mod extensions;
 pub mod extents;

@@ -157,10 +157,16 @@ pub(crate) fn requirement(body: &RequestBody) -> (Access, Target) {
             | DataOp::Zero { chunk, .. },
         ) => (Access::Write, Target::Chunk(*chunk)),
         RequestBody::DataQuery(
-            DataQuery::List { .. } | DataQuery::Verify { .. } | DataQuery::VerifyOld { .. },
+            DataQuery::List { .. }
+            | DataQuery::Verify { .. }
+            | DataQuery::VerifyOld { .. }
+            | DataQuery::Erasure(_),
         )
         | RequestBody::DataOp(
-            DataOp::RaiseFence { .. } | DataOp::Delete { .. } | DataOp::DeleteInEras { .. },
+            DataOp::RaiseFence { .. }
+            | DataOp::Delete { .. }
+            | DataOp::DeleteInEras { .. }
+            | DataOp::Erasure(_),
         )
         | RequestBody::Txn(_) => (Access::Cluster, Target::None),
     }

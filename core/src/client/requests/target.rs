@@ -43,6 +43,7 @@ fn data_query_place(query: &DataQuery) -> Place {
         DataQuery::Read { chunk, .. } => chunk.place(),
         DataQuery::ReadAt { read, .. } | DataQuery::ReadBorrowed { read, .. } => read.chunk.place(),
         DataQuery::List { after, .. } => after.as_ref().map_or(Place(0), |(place, _)| *place),
+        DataQuery::Erasure(query) => query.place(),
         DataQuery::VerifyOld { after } => after.map_or(Place(0), |old| old.chunk.place()),
         DataQuery::Verify { chunks } => chunks.first().map_or(Place(0), |name| name.place()),
     }
@@ -56,6 +57,7 @@ fn data_op_place(op: &DataOp) -> Place {
         | DataOp::Unshare { chunk, .. }
         | DataOp::Zero { chunk, .. }
         | DataOp::RaiseFence { chunk, .. } => chunk.place(),
+        DataOp::Erasure(op) => op.chunks().first().map_or(Place(0), |it| it.place()),
         DataOp::Delete { chunks } | DataOp::DeleteInEras { chunks, .. } => {
             chunks.first().map_or(Place(0), |name| name.place())
         }
