@@ -55,7 +55,7 @@ impl Default for DataConfig {
             file_bytes: 1 << 30,
             step_bytes: 64 << 20,
             direct: true,
-            punch_bytes_min: 1 << 20,
+            punch_bytes_min: 256 << 10,
             fresh_bytes_max: 16 << 20,
         }
     }

@@ -17,6 +17,9 @@ const WINDOW: Duration = Duration::from_secs(15);
 /// Of it stays so much, or this part of what is in use if that is more.
 const KEPT_BYTES: u64 = 32 << 20;
 const KEPT_PART: u64 = 32;
+/// A node whose data has not changed in size for this long is idle, and keeps only [`IDLE_KEPT_BYTES`].
+const IDLE_AFTER: Duration = Duration::from_secs(30);
+const IDLE_KEPT_BYTES: u64 = 2 << 20;
 /// Given back at a time: checkpoints wait meanwhile, some 60 ms.
 const STEP_BYTES: u64 = 128 << 20;
 /// The name of the record which says that there may be holes.
@@ -29,9 +32,23 @@ pub(crate) struct Spare {
     least: u64,
     /// Yet to be given back.
     due: u64,
+    used_bytes: u64,
+    /// When `used_bytes` last changed.
+    changed: Instant,
 }
 
 impl Spare {
+    /// How many free bytes stay allocated for later writes.
+    fn kept_bytes(&mut self, now: Instant, used_bytes: u64) -> u64 {
+        if std::mem::replace(&mut self.used_bytes, used_bytes) != used_bytes {
+            self.changed = now;
+        }
+        match now.since(self.changed) >= IDLE_AFTER {
+            true => IDLE_KEPT_BYTES,
+            false => KEPT_BYTES.max(used_bytes / KEPT_PART),
+        }
+    }
+
     /// So much is spare now; how much to give back.
     fn look(&mut self, now: Instant, spare: u64) -> u64 {
         (self.least, self.due) = (self.least.min(spare), self.due.min(spare));
@@ -48,9 +65,10 @@ impl<R: Runtime> SharedState<R> {
     /// To be called after each checkpoint.
     pub(crate) async fn give_back_spare(&self, spare: &mut Spare) -> Result<(), StoreError> {
         let usage = self.inner.db.data().usage();
-        let kept = KEPT_BYTES.max(usage.used / KEPT_PART);
+        let now = self.inner.runtime.now().mono;
+        let kept = spare.kept_bytes(now, usage.used);
         let free = (usage.free - usage.holes).saturating_sub(kept);
-        match spare.look(self.inner.runtime.now().mono, free) {
+        match spare.look(now, free) {
             0 => Ok(()),
             // The next checkpoint comes before the next call.
             _ if self.get_node(PUNCHED)?.is_none() => self.set_node(PUNCHED, &[1]).await,
@@ -81,6 +99,15 @@ impl<R: Runtime> SharedState<R> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_idle_node_keeps_less_until_its_next_write() {
+        let mut spare = Spare::default();
+        let at = |periods: u32| Instant(0) + IDLE_AFTER * periods;
+        assert_eq!(spare.kept_bytes(at(1), 4096), KEPT_BYTES);
+        assert_eq!(spare.kept_bytes(at(2), 4096), IDLE_KEPT_BYTES);
+        assert_eq!(spare.kept_bytes(at(3), 8192), KEPT_BYTES);
+    }
 
     #[test]
     fn only_what_stayed_free_for_a_whole_window_is_given_back() {
