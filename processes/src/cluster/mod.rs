@@ -18,7 +18,9 @@ use nix::sys::signal::Signal;
 use serde::de::DeserializeOwned;
 
 pub use self::hosts::{Host, Hosts, Loopback, free_address};
-pub use self::reports::{Damage, Event, FeatureLevel, Move, Mrg, NodeLine, Regions, Scrub, Status};
+pub use self::reports::{
+    Damage, Erasure, Event, FeatureLevel, Move, Mrg, NodeLine, Regions, Scrub, Status,
+};
 use crate::metadata::Metadata;
 use crate::mount::{Mount, START_LIMIT, STOP_LIMIT, fresh_log};
 use crate::{Daemon, Echo, inspect};

@@ -22,6 +22,29 @@ pub struct Status {
     pub moves: Vec<Move>,
     /// The cluster's feature level.
     pub feature_level: Option<FeatureLevel>,
+    /// Absent until a volume uses erasure coding.
+    pub erasure: Option<Erasure>,
+}
+
+/// The sealed blocks in the status.
+#[derive(Clone, Copy, Debug, Deserialize)]
+pub struct Erasure {
+    /// The number of blocks.
+    pub blocks: u64,
+    /// Their length.
+    pub sealed_bytes: u64,
+    /// The length of their shards.
+    pub stored_bytes: u64,
+    /// Readable blocks that lack a shard.
+    pub degraded_blocks: u64,
+    /// Unreadable blocks.
+    pub lost_blocks: u64,
+    /// Data regions that these figures omit.
+    pub unreported_regions: u64,
+    /// How many more nodes may fail.
+    pub fault_tolerance: u64,
+    /// The same for the blocks alone, if there are any.
+    pub block_tolerance: Option<u64>,
 }
 
 /// The feature level in the status.
@@ -64,6 +87,9 @@ pub struct NodeLine {
     /// The number of groups that it leads.
     #[serde(default)]
     pub leaders: u64,
+    /// The number of shards that it holds.
+    #[serde(default)]
+    pub shards: u64,
 }
 
 /// Region counts.
@@ -143,11 +169,12 @@ impl Status {
             )
         };
         format!(
-            "{} {:?}, {:?}, {:?}, {} moves{}",
+            "{} {:?}, {:?}, {:?}, {:?}, {} moves{}",
             self.health,
             self.why,
             self.regions,
             self.mrg,
+            self.erasure,
             self.moves.len(),
             self.nodes.iter().map(node).collect::<String>()
         )

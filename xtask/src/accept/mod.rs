@@ -20,6 +20,7 @@ mod doctor;
 mod durability;
 mod elastic;
 mod entries;
+mod erasure;
 mod faults;
 mod files;
 mod format;
@@ -127,6 +128,7 @@ const TABLE: &[&Line] = &[
     &volumes::VOLUMES,
     &snapshots::COMMANDS,
     &snapshots::SCHEDULE,
+    &erasure::BASIC,
     &entries::UNTAR,
     &deferred::CRASH,
     &copy::COPY,
@@ -197,6 +199,10 @@ const LONG: &[&Line] = &[
     &snapshots::FULL,
     &snapshots::POSTGRES,
     &snapshots::BENCHMARK,
+    &erasure::PAIRS,
+    &erasure::MAINTENANCE,
+    &erasure::SPACE,
+    &erasure::BENCHMARK,
     &security::COST,
     &suites::FSX,
     &suites::APPS,

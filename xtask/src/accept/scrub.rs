@@ -17,7 +17,7 @@ const FILES: Files = Files {
     count: BATCH,
     average: 100_000,
 };
-const BLOCK: usize = 4096;
+pub(super) const BLOCK: usize = 4096;
 const MEND_LIMIT: Duration = Duration::from_secs(180);
 
 /// See the module.
@@ -64,20 +64,25 @@ fn copies(data: &Path, wanted: &[u8]) -> Result<Vec<(PathBuf, u64)>> {
 /// Turns some bytes over in one block of the largest file.
 fn flip(data: &Path) -> Result<()> {
     let bytes = FILES.bytes(0);
-    let block = &bytes[7 * BLOCK..][..BLOCK];
-    let wrong: Vec<u8> = block[..16].iter().map(|byte| !byte).collect();
-    let places = copies(data, block)?;
+    let flipped = flip_block(data, &bytes[7 * BLOCK..][..BLOCK])?;
     ensure!(
-        !places.is_empty(),
+        flipped > 0,
         "no data file in {} has the block",
         data.display()
     );
-    for (path, at) in places {
+    Ok(())
+}
+
+/// Damages each copy of a block in a node's data files. Returns their number.
+pub(super) fn flip_block(data: &Path, block: &[u8]) -> Result<usize> {
+    let wrong: Vec<u8> = block[..16].iter().map(|byte| !byte).collect();
+    let places = copies(data, block)?;
+    for (path, at) in &places {
         let file = std::fs::File::options().write(true).open(path)?;
-        file.write_all_at(&wrong, at)?;
+        file.write_all_at(&wrong, *at)?;
         file.sync_all()?;
     }
-    Ok(())
+    Ok(places.len())
 }
 
 fn scrub(context: &Context) -> Result<Figure> {
