@@ -6,6 +6,7 @@ use anyhow::{Context as _, ensure};
 use polyfs_core::ids::NodeId;
 use polyfs_core::master::status::NodeState;
 use polyfs_node::status::{Known, look};
+use polyfs_node::volume::erasure;
 
 use crate::arguments::Ask;
 use crate::wording::for_terminal;
@@ -14,11 +15,11 @@ use crate::{cluster, output, progress, status};
 const POLL: Duration = Duration::from_millis(500);
 const STALLED_AFTER: Duration = Duration::from_secs(60);
 
-/// Returns when the node holds no replica. Outlasts failovers and outages.
+/// Returns when the node holds no replica and no shard. Outlasts failovers and outages.
 pub(crate) async fn wait(options: &Ask, node: NodeId) -> anyhow::Result<()> {
     let bar = progress::start("draining", "{pos}/{len} replicas {elapsed}", options.json);
     let access = cluster::reach(&options.cluster).await?;
-    let (mut total, mut last, mut changed) = (0, (0, 0), Instant::now());
+    let (mut total, mut last, mut changed) = (0, (0, 0, 0), Instant::now());
     loop {
         let reasons = match look(&access).await {
             Known::Headless(left) => left.why(),
@@ -33,18 +34,27 @@ pub(crate) async fn wait(options: &Ask, node: NodeId) -> anyhow::Result<()> {
                 );
                 let moves = status.moves.iter().filter(|it| it.from == Some(node));
                 let (replicas, bytes) = (line.replicas as u64, moves.map(|it| it.bytes_left).sum());
+                let (shards, has_no_shards) = match erasure::status(&access).await {
+                    Ok(Some(it)) => (it.shards_on(node), it.drained.contains(&node)),
+                    Ok(None) => (0, true),
+                    Err(_) => continue,
+                };
+                let shards_left = match has_no_shards {
+                    true => String::new(),
+                    false => format!(", {shards} shards left"),
+                };
                 total = replicas.max(total);
                 bar.set_length(total);
                 bar.set_position(total - replicas);
                 bar.set_message(format!(
-                    "draining {node}, {} in transit",
+                    "draining {node}, {} in transit{shards_left}",
                     status::bytes(bytes)
                 ));
-                if replicas == 0 {
+                if replicas == 0 && has_no_shards {
                     return Ok(());
                 }
-                if last != (replicas, bytes) {
-                    (last, changed) = ((replicas, bytes), Instant::now());
+                if last != (replicas, bytes, shards) {
+                    (last, changed) = ((replicas, bytes, shards), Instant::now());
                 }
                 status.why
             }

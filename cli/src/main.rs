@@ -16,6 +16,7 @@ mod docker;
 mod docker_options;
 mod doctor;
 mod drain;
+mod erasure;
 mod farewell;
 mod fsck;
 mod http;

@@ -178,6 +178,11 @@ impl Exporter {
             };
             is_reachable = true;
             series::cluster(out, &status);
+            if status.level.current >= Level::ERASURE
+                && let Ok(blocks) = volume::erasure::status(access).await
+            {
+                series::sealed_blocks(out, &blocks.unwrap_or_default());
+            }
             if let Ok(volumes) = volume::list(access).await {
                 series::volumes(out, volumes);
             }

@@ -37,7 +37,7 @@ pub(crate) fn node(command: &NodeCommand) -> anyhow::Result<()> {
                 );
             }
             let done = format!(
-                "{node} is being drained; when polyfs status shows no replicas on it, it can be stopped or removed"
+                "{node} is being drained; when polyfs status shows no replicas or shards on it, it can be stopped or removed"
             );
             order(&of.ask, Order::Drain { node, force }, &done)
         }

@@ -96,7 +96,8 @@ async fn restore(SnapshotTarget { volume, name, ask }: &SnapshotTarget) -> Outco
     let access = &cluster::reach(&ask.cluster).await?;
     let previous = replaced_name(volume, volume::find(access, volume).await?.id);
     let restored = clones::restore(access, volume, name, &progress_bar(ask)).await?;
-    let restored = crate::volume::to_json(&restored, &volume::settings(access).await?);
+    let restored =
+        crate::volume::to_json(&restored, &crate::volume::Settings::fetch(access).await?);
     Ok((
         json!({ "done": true, "volume": restored, "previous": previous }),
         format!(

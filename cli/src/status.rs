@@ -17,6 +17,7 @@ use polyfs_node::status::{Headless, Known, look};
 use serde_json::{Value, json};
 
 use crate::arguments::{Ask, Status};
+use crate::erasure::SealedBlocks;
 use crate::mirror::status::Mirrors;
 use crate::secure::Survey;
 use crate::wording::for_terminal;
@@ -47,8 +48,10 @@ async fn watch(options: &Ask) -> anyhow::Result<()> {
     loop {
         let (known, volumes) = look_with_volumes(&access).await;
         let survey = Survey::of(&access, &known).await;
+        let blocks = SealedBlocks::fetch(&access, &known).await;
         let mirrors = Mirrors::fetch(&access, &known).await;
-        let (json, text) = mirrors.annotate(survey.annotate(present(&known, volumes.as_ref())));
+        let status = blocks.annotate(present(&known, volumes.as_ref()));
+        let (json, text) = mirrors.annotate(survey.annotate(status));
         let is_read = match (options.json, std::io::stdout().is_terminal()) {
             (true, _) => output::print_to_reader(&json.to_string()),
             (false, true) => output::redraw(&text),
@@ -63,12 +66,14 @@ async fn watch(options: &Ask) -> anyhow::Result<()> {
 
 fn once(options: &Ask) -> anyhow::Result<ExitCode> {
     let mut survey = Survey::default();
+    let mut blocks = SealedBlocks::default();
     let mut mirrors = Mirrors::default();
     let (known, volumes) = cluster::block_on(async {
         match cluster::reach(&options.cluster).await {
             Ok(access) => {
                 let (known, volumes) = look_with_volumes(&access).await;
                 survey = Survey::of(&access, &known).await;
+                blocks = SealedBlocks::fetch(&access, &known).await;
                 mirrors = Mirrors::fetch(&access, &known).await;
                 Ok((known, volumes))
             }
@@ -91,7 +96,8 @@ fn once(options: &Ask) -> anyhow::Result<ExitCode> {
             }
         }
     })?;
-    let (json, text) = mirrors.annotate(survey.annotate(present(&known, volumes.as_ref())));
+    let status = blocks.annotate(present(&known, volumes.as_ref()));
+    let (json, text) = mirrors.annotate(survey.annotate(status));
     let text = if options.json {
         format!("{json:#}")
     } else {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Component;
+use std::time::Duration;
 
 use anyhow::bail;
 use polyfs_core::attr::FileKind;
@@ -12,10 +13,11 @@ use polyfs_core::ids::VolumeId;
 use polyfs_core::place::Ino;
 use polyfs_core::snapshot::SnapshotError;
 use polyfs_core::vfs::{Call, Reply};
-use polyfs_core::volume::{Quota, Setting, VolumeError, VolumeInfo, VolumeSettings};
+use polyfs_core::volume::{Phase, Quota, Setting, VolumeError, VolumeInfo, VolumeSettings};
 use polyfs_node::client::ClientHandle;
 use polyfs_node::volume;
 use polyfs_node::volume::clones::{self, CloneError, Overrides, Progress};
+use polyfs_node::volume::erasure::{self, ErasureError};
 use serde_json::{Value, json};
 
 use crate::arguments::Ask;
@@ -24,10 +26,30 @@ use crate::operator::utc;
 use crate::output::{self, usage};
 use crate::status::{bytes, table};
 use crate::volume_options::{
-    CloneVolume, Create, Limits, Modes, MountTree, VolumeCommand, bare_name,
+    CloneVolume, Create, ErasureAfter, Limits, Modes, MountTree, VolumeCommand, bare_name,
 };
 
-type Settings = BTreeMap<VolumeId, VolumeSettings>;
+/// The options of all volumes that are not in their records.
+pub(crate) struct Settings {
+    flags: BTreeMap<VolumeId, VolumeSettings>,
+    erasure: BTreeMap<VolumeId, Duration>,
+}
+
+impl Settings {
+    pub(crate) async fn fetch(access: &Reached) -> Result<Self, VolumeError> {
+        let (flags, erasure) =
+            tokio::try_join!(volume::settings(access), erasure::policies(access))?;
+        Ok(Self { flags, erasure })
+    }
+
+    /// A volume's erasure policy in the largest unit that divides it.
+    fn erasure_text(&self, id: VolumeId) -> Option<String> {
+        let seconds = self.erasure.get(&id)?.as_secs();
+        let mut units = [(86_400, "d"), (3600, "h"), (60, "m"), (1, "s")].into_iter();
+        let (unit, name) = units.find(|(unit, _)| seconds.is_multiple_of(*unit))?;
+        Some(format!("{}{name}", seconds / unit))
+    }
+}
 
 /// All volumes with their settings.
 pub(crate) struct Listing {
@@ -39,7 +61,7 @@ impl Listing {
     pub(crate) async fn fetch(access: &Reached) -> Result<Self, VolumeError> {
         Ok(Self {
             volumes: volume::list(access).await?,
-            settings: volume::settings(access).await?,
+            settings: Settings::fetch(access).await?,
         })
     }
 
@@ -53,6 +75,7 @@ impl Listing {
 
 fn is_deferred(settings: &Settings, id: VolumeId) -> bool {
     settings
+        .flags
         .get(&id)
         .is_some_and(|it| it.has(Setting::DeferredMetadata))
 }
@@ -76,11 +99,12 @@ pub(crate) fn run(command: &VolumeCommand) -> anyhow::Result<()> {
                 Modes {
                     metadata: None,
                     schedule: None,
+                    erasure_after: None,
                 },
             ..
         } => {
             return Err(usage(
-                "nothing to set: give --size, --files, --metadata or --schedule",
+                "nothing to set: give --size, --files, --metadata, --schedule or --erasure-after",
             ));
         }
         VolumeCommand::Clone(CloneVolume {
@@ -127,14 +151,21 @@ async fn execute(command: &VolumeCommand, ask: &Ask) -> anyhow::Result<(Value, S
             volumes.sort_by(|a, b| a.record.name.cmp(&b.record.name));
             return Ok((listing.to_json(), to_table(&listing)));
         }
-        VolumeCommand::Clone(options) => clone(access, options).await?,
-        VolumeCommand::Create(options) => create(access, options).await?,
+        VolumeCommand::Clone(options) => {
+            check_erasure(access, &options.name, &options.modes).await?;
+            set_erasure(access, clone(access, options).await?, &options.modes).await?
+        }
+        VolumeCommand::Create(options) => {
+            check_erasure(access, &options.target.name, &options.modes).await?;
+            set_erasure(access, create(access, options).await?, &options.modes).await?
+        }
         VolumeCommand::Set {
             target,
             limits,
             modes,
         } => {
-            let mut found = volume::find(access, &target.name).await?;
+            let found = volume::find(access, &target.name).await?;
+            let mut found = set_erasure(access, found, modes).await?;
             if let Some(schedule) = &modes.schedule {
                 found = volume::schedule::set(access, &found, schedule).await?;
             }
@@ -158,11 +189,41 @@ async fn execute(command: &VolumeCommand, ask: &Ask) -> anyhow::Result<(Value, S
     if let Some(warning) = quota_warning(&changed) {
         output::notice(&warning);
     }
-    let settings = volume::settings(access).await?;
+    let settings = Settings::fetch(access).await?;
     Ok((
         json!({ "done": true, "volume": to_json(&changed, &settings) }),
         summary(&changed, &settings),
     ))
+}
+
+/// Refuses an erasure policy before the volume is created. A repeated command may add a missing one.
+async fn check_erasure(access: &Reached, name: &str, modes: &Modes) -> Result<(), ErasureError> {
+    let Some(ErasureAfter(wanted)) = modes.erasure_after else {
+        return Ok(());
+    };
+    let current = match volume::find(access, name).await {
+        Ok(found) if found.record.phase == Phase::Ready => {
+            erasure::policies(access).await?.remove(&found.id)
+        }
+        Ok(_) | Err(VolumeError::NotFound(_)) => None,
+        Err(error) => return Err(error.into()),
+    };
+    match current {
+        _ if current == wanted => Ok(()),
+        Some(_) => Err(VolumeError::Exists(name.into()).into()),
+        None => erasure::check_cluster(access).await,
+    }
+}
+
+async fn set_erasure(
+    access: &Reached,
+    volume: VolumeInfo,
+    modes: &Modes,
+) -> Result<VolumeInfo, ErasureError> {
+    match modes.erasure_after {
+        Some(ErasureAfter(after)) => erasure::set(access, &volume.record.name, after).await,
+        None => Ok(volume),
+    }
 }
 
 /// A new root belongs to the caller, as a new directory would.
@@ -218,6 +279,11 @@ pub(crate) fn progress_bar(ask: &Ask) -> impl Fn(Progress) + Sync + use<> {
 }
 
 fn code(error: &anyhow::Error) -> &'static str {
+    match error.downcast_ref() {
+        Some(ErasureError::Volume(error)) => return volume_code(Some(error)),
+        Some(_) => return "refused",
+        None => {}
+    }
     match (error.downcast_ref(), error.downcast_ref()) {
         (Some(CloneError::Snapshot(error)), _) | (_, Some(error)) => snapshot_code(error),
         (Some(CloneError::Volume(error)), _) => volume_code(Some(error)),
@@ -281,7 +347,13 @@ fn summary(volume: &VolumeInfo, settings: &Settings) -> String {
             } else {
                 ""
             };
-            format!("volume {name} is ready (size limit: {size}, file limit: {files}{mode})")
+            let erasure = settings
+                .erasure_text(volume.id)
+                .map(|after| format!(", erasure after: {after}"))
+                .unwrap_or_default();
+            format!(
+                "volume {name} is ready (size limit: {size}, file limit: {files}{mode}{erasure})"
+            )
         }
         None => format!("volume {name} is removed, and its data is being deleted"),
     }
@@ -314,6 +386,7 @@ pub(crate) fn to_json(
         "size": record.quota.bytes,
         "files": record.quota.files,
         "metadata": metadata_mode(settings, *id),
+        "erasure_after_seconds": settings.erasure.get(id).map(Duration::as_secs),
         "used_bytes": usage.bytes,
         "used_files": usage.files,
         "mounts": mounts,
@@ -331,6 +404,7 @@ fn to_table(Listing { volumes, settings }: &Listing) -> String {
         "files",
         "file limit",
         "metadata",
+        "erasure after",
         "mounted on",
     ]);
     for VolumeInfo {
@@ -353,6 +427,7 @@ fn to_table(Listing { volumes, settings }: &Listing) -> String {
             usage.files.to_string(),
             files,
             metadata_mode(settings, *id).into(),
+            settings.erasure_text(*id).unwrap_or_else(|| "off".into()),
             mounts.join(", "),
         ]);
     }

@@ -1,6 +1,7 @@
 //! The arguments of `polyfs volume` and `polyfs mount --volume`, and the parsers for volume options.
 
 use std::path::{Component, PathBuf};
+use std::time::Duration;
 
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::{Args, Subcommand, ValueEnum};
@@ -29,7 +30,7 @@ pub(crate) enum VolumeCommand {
         #[command(flatten)]
         ask: Ask,
     },
-    /// Change a volume's quota, metadata mode or schedule of snapshots, also while it is mounted.
+    /// Change a volume's quota, metadata mode, erasure coding or schedule of snapshots, also while it is mounted.
     Set {
         #[command(flatten)]
         target: Target,
@@ -149,6 +150,9 @@ pub(crate) struct Modes {
     /// Take snapshots regularly and keep so many: such as 15m:4, hourly:24,daily:7 or `none`.
     #[arg(long, value_name = "RULES", value_parser = super::schedule_options::schedule)]
     pub(crate) schedule: Option<Schedule>,
+    /// Erasure-code data that has not been written for this long: such as 1h, 7d or `off`. Needs at least 4 nodes.
+    #[arg(long, value_name = "DURATION", allow_hyphen_values = true, value_parser = erasure_after)]
+    pub(crate) erasure_after: Option<ErasureAfter>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -168,6 +172,10 @@ impl Modes {
         )
     }
 }
+
+/// An erasure policy that was typed; `None` is off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ErasureAfter(pub(crate) Option<Duration>);
 
 /// A limit that was typed; `None` is unlimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -259,6 +267,16 @@ fn files(text: &str) -> Result<Limit, String> {
     }
 }
 
+fn erasure_after(text: &str) -> Result<ErasureAfter, String> {
+    if is_unlimited(text) || text.trim().eq_ignore_ascii_case("never") {
+        return Ok(ErasureAfter(None));
+    }
+    match units::duration(text)?.as_secs() {
+        0 => Err("the shortest time is 1s; write a duration such as 7d, or `off`".into()),
+        seconds => Ok(ErasureAfter(Some(Duration::from_secs(seconds)))),
+    }
+}
+
 /// Names are refused: they mean different IDs on different hosts and inside containers.
 fn id(text: &str) -> Result<u32, String> {
     let id = text.trim().parse().ok().filter(|id| *id != u32::MAX);
@@ -326,6 +344,11 @@ mod tests {
         assert_eq!(mode("a=rwxt"), Ok(0o1777));
         assert_eq!(size("None"), Ok(Limit(None)));
         assert_eq!(size("1.5 gb"), Ok(Limit(Some(1_500_000_000))));
+        assert_eq!(erasure_after(" Off"), Ok(ErasureAfter(None)));
+        assert_eq!(
+            erasure_after("1.5 hours").unwrap().0,
+            Some(Duration::from_secs(5400))
+        );
         assert_eq!(files("100k"), Ok(Limit(Some(100_000))));
     }
 
@@ -337,6 +360,7 @@ mod tests {
             ("--uid", &["", "-1", "4294967295", "postgres"]),
             ("--mode", &["", "888", "17777", "rwx", "g+w", "u=é"]),
             ("--metadata", &["", "async", "true"]),
+            ("--erasure-after", &["", "0", "500ms", "-1h", "on", "999y"]),
             ("--sise", &["10G"]),
         ] {
             for value in values {

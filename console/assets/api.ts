@@ -10,6 +10,8 @@ export interface Status {
   master: number | null;
   tolerance: { summary: string; machines: FailureDomain[]; zones: FailureDomain[] };
   problems: { severity: "error" | "warning"; message: string; fix: string; command: string }[];
+  /** Absent unless a volume has had erasure coding. */
+  erasure?: { sealed_bytes: number; stored_bytes: number };
   nodes: StorageNode[];
   volumes: Volume[] | null;
   mirrors: { volume: string; target: string; state: string; lag_seconds: number | null }[] | null;
@@ -32,6 +34,7 @@ export interface StorageNode {
   used_bytes: number;
   capacity_bytes: number;
   replicas: number;
+  shards?: number;
 }
 
 export interface Volume {

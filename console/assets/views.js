@@ -72,12 +72,13 @@ function fill(used, limit, format) {
 }
 
 /** @param {Status} status */
-function health({ health, headline, nodes, stale }) {
+function health({ health, headline, nodes, stale, erasure }) {
   const { title, tone, icon } = HEALTH[health];
   const reachable = nodes.filter(({ state }) => state !== "silent" && state !== "dead");
   const note = [
     `${reachable.length} of ${plural(nodes.length, "node")} reachable`,
     stale && " from this node. In a network partition, the others may have a quorum.",
+    erasure && ` · ${bytes(erasure.sealed_bytes)} sealed, stored as ${bytes(erasure.stored_bytes)}`,
   ];
   return h(`div.card.health.${tone}`, [
     h("svg", h("path", [], { d: icon }), { viewBox: "0 0 24 24", "aria-hidden": "true" }),
@@ -122,9 +123,9 @@ function zones(status) {
 }
 
 /** @param {StorageNode} node @param {Status} status */
-function node({ id, address, state, version, replicas, used_bytes, capacity_bytes }, { master, tolerance }) {
+function node({ id, address, state, version, replicas, shards, used_bytes, capacity_bytes }, { master, tolerance }) {
   const machine = tolerance.machines.find(({ nodes }) => id !== null && nodes.includes(id));
-  const facts = [address, version, replicas > 0 && plural(replicas, "replica"), id !== null && id === master && "master"];
+  const facts = [address, version, replicas > 0 && plural(replicas, "replica"), shards && plural(shards, "shard"), id !== null && id === master && "master"];
   return h("li", [
     h("div.spread", [
       h("span", [h("b", `n${id ?? "?"}`), " ", machine?.name]),

@@ -24,6 +24,20 @@ groups:
         annotations:
           summary: "{{ $value }} groups have no quorum."
           description: "Start the nodes that `polyfs status` lists as unreachable."
+      - alert: PolyFSBlocksLost
+        expr: max by (job) (polyfs_cluster_lost_blocks) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} sealed blocks have too few reachable shards to be read."
+          description: "Start the unreachable nodes. `polyfs fsck` names the files."
+      - alert: PolyFSBlocksDegraded
+        expr: max by (job) (polyfs_cluster_degraded_blocks) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} sealed blocks have missing or unreachable shards."
+          description: "Start or replace the unreachable nodes. Each shard of a block needs a node of its own."
       - alert: PolyFSScrapeFailing
         expr: up == 0 and on (job, instance) last_over_time(polyfs_node_info[1d])
         for: 1m

@@ -16,6 +16,7 @@ use polyfs_core::master::controller::{
 use polyfs_core::master::entry::{Entry, Reply as Applied};
 use polyfs_core::master::mirrors::MirrorLocks;
 use polyfs_core::master::operator::{Answer, Order};
+use polyfs_core::master::shards::ShardLedger;
 use polyfs_core::master::state::MasterState;
 use polyfs_core::master::status::{ClusterStatus, Vitals, is_low_on_space};
 use polyfs_core::time::Now;
@@ -25,6 +26,7 @@ use crate::heartbeat::{Heard, Heartbeat};
 use crate::master::Master;
 use crate::node::Peers;
 use crate::runtime::Runtime;
+use crate::shard_health::service as shards;
 use crate::volume::service::VolumeView;
 use crate::wire::{Call, Reply};
 
@@ -38,6 +40,7 @@ pub(crate) struct Steering {
     pub(crate) mirrors: MirrorLocks,
     pub(crate) controller: Controller,
     pub(crate) volumes: VolumeView,
+    pub(crate) shards: ShardLedger,
     pub(crate) cuts: crate::snapshot::service::Cuts,
     /// Which regions hold an ended session to be over.
     over_at: BTreeMap<SessionId, BTreeSet<GroupId>>,
@@ -49,6 +52,7 @@ impl Steering {
             mirrors: MirrorLocks::new(now),
             controller: Controller::new(now),
             volumes: VolumeView::default(),
+            shards: ShardLedger::default(),
             cuts: crate::snapshot::service::Cuts::default(),
             over_at: BTreeMap::new(),
         }
@@ -75,9 +79,12 @@ impl Steering {
             used += vitals.used_bytes.min(vitals.capacity_bytes);
         }
         let copies = u64::try_from(state.chosen().replicas.min(state.nodes.len())).ok()?;
+        // A sealed block counts with its length, whatever its shards take. New data is replicated.
+        let (sealed, stored) = self.shards.bytes(state);
         (total > 0).then(|| FsStats {
             // Nodes report file data plus free space, which leaves out what metadata occupies.
-            bytes_total: (total / copies.max(1))
+            bytes_total: ((total - stored.min(used)) / copies.max(1))
+                .saturating_add(sealed)
                 .saturating_add(self.controller.metadata_bytes(state)),
             bytes_free: (total - used) / copies.max(1),
             inodes_used: inodes,
@@ -165,6 +172,7 @@ impl<R: Runtime> Master<R> {
             ClusterStatus::new(me, &state, &steering.controller, commits, now.mono)
         })
         .map(|status| self.node.rollback().annotate(&self.node, status))
+        .and_then(|status| shards::annotate(self, status))
     }
 
     /// Carries out an operator's order, or says why not. `None` also while this master is too new to judge it.
@@ -174,10 +182,20 @@ impl<R: Runtime> Master<R> {
             let can_judge = controller.can_judge(now.mono, &state);
             can_judge.then(|| controller.judge(now.mono, &state, order))
         })??;
-        let (entry, losses) = match judged {
+        let mut risks = shards::risks(self, order)?;
+        if matches!(order, Order::Remove { force: false, .. }) && !risks.is_empty() {
+            risks.push(
+                judged
+                    .err()
+                    .unwrap_or_else(|| "--force does it all the same".into()),
+            );
+            return Some(Answer::Refused(risks.join("; ")));
+        }
+        let (entry, mut losses) = match judged {
             Ok(allowed) => allowed,
             Err(why) => return Some(Answer::Refused(why)),
         };
+        losses.extend(risks);
         tracing::info!(?order, ?losses, "admin command");
         Some(match self.propose_dated(&[entry]).await? {
             Applied::Done => Answer::Done { losses },
@@ -203,6 +221,7 @@ impl<R: Runtime> Master<R> {
             let Some(outputs) = self.wishes() else {
                 continue;
             };
+            shards::poll(&self);
             let mut directives: BTreeMap<NodeId, Vec<Directive>> = BTreeMap::new();
             let mut entries = Vec::new();
             for output in outputs {

@@ -89,7 +89,10 @@ pub(crate) async fn respond<R: Runtime>(node: Node<R>, probe: Vec<NodeId>) -> Re
         // Only the master decodes the state.
         master.steering(|_, _| ())?;
         let state = master.state()?;
-        master.steering(|steering, now| steering.controller.quorums(now.mono, &state))
+        let mut all =
+            master.steering(|steering, now| steering.controller.quorums(now.mono, &state))?;
+        all.extend(crate::shard_health::service::quorums(&master)?);
+        Some(all)
     });
     Reply::Diagnosis(Box::new(Diagnosis {
         clock: node.runtime().now().wall,

@@ -91,7 +91,7 @@ impl Known {
         self.0.lock().taken = Some(now);
     }
 
-    fn in_touch(&self, now: Instant) -> bool {
+    pub(crate) fn in_touch(&self, now: Instant) -> bool {
         let taken = self.0.lock().taken;
         taken.is_some_and(|taken| now.since(taken) <= IN_TOUCH)
     }

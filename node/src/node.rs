@@ -89,6 +89,7 @@ struct Inner<R: Runtime> {
     full_nodes: Arc<FullNodes>,
     metrics: Arc<NodeMetrics>,
     quotas: Arc<volume::quotas::Quotas>,
+    seal_exchange: crate::shard_health::SealExchange,
     master: OnceLock<Arc<Master<R>>>,
     router: OnceLock<Router<R>>,
     peers: Mutex<Peers>,
@@ -266,6 +267,7 @@ impl<R: Runtime> Node<R> {
             full_nodes,
             metrics: Arc::default(),
             quotas: Arc::default(),
+            seal_exchange: Default::default(),
             master: OnceLock::new(),
             router: OnceLock::new(),
             peers: Mutex::default(),
@@ -363,6 +365,12 @@ impl<R: Runtime> Node<R> {
     #[must_use]
     pub fn metrics(&self) -> &NodeMetrics {
         &self.inner.metrics
+    }
+
+    /// The master's seal plan, and the shard counts of the regions led here.
+    #[must_use]
+    pub fn seal_exchange(&self) -> &crate::shard_health::SealExchange {
+        &self.inner.seal_exchange
     }
 
     /// The ways to mounts.

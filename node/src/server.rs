@@ -202,6 +202,7 @@ impl<R: Runtime> Server<R> {
             Call::Heartbeat(_)
             | Call::HeartbeatWithTerms(..)
             | Call::Direct(_)
+            | Call::SealPlan(_)
             | Call::EndSessions { .. } => {
                 self.cluster_call(from, id, body);
             }
@@ -250,6 +251,9 @@ impl<R: Runtime> Server<R> {
             }
             Call::CheckPosition(seen) => {
                 Reply::Position(self.node.rollback().check(&self.node, peer.node, seen))
+            }
+            Call::SealPlan(plan) => {
+                Reply::ShardReport(crate::shard_health::exchange::respond(&self.node, plan))
             }
             Call::Direct(directives) => {
                 self.node.told_by_master(directives);

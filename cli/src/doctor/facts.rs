@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use super::network::Links;
 use crate::cluster::Reached;
+use crate::erasure::SealedBlocks;
 use crate::mirror::status::Mirrors;
 use crate::secure::Survey;
 use crate::status;
@@ -77,9 +78,10 @@ impl Facts {
         let (known, volumes) = status::look_with_volumes(access).await;
         let mut nodes = Node::all(&known);
         let up: Vec<_> = nodes.iter().filter(|it| it.is_up).map(|it| it.id).collect();
-        let (mut responses, security, mirrors) = tokio::join!(
+        let (mut responses, security, blocks, mirrors) = tokio::join!(
             diagnosis::survey(access, &up, &[]),
             Survey::of(access, &known),
+            SealedBlocks::fetch(access, &known),
             Mirrors::fetch(access, &known)
         );
         let (mut quorums, mut is_estimate) = (BTreeSet::new(), false);
@@ -101,8 +103,9 @@ impl Facts {
         for node in &mut nodes {
             node.response = responses.remove(&node.id);
         }
-        let (status, _) =
-            mirrors.annotate(security.annotate(status::present(&known, volumes.as_ref())));
+        let (status, _) = mirrors.annotate(
+            security.annotate(blocks.annotate(status::present(&known, volumes.as_ref()))),
+        );
         Self {
             known,
             status,

@@ -18,6 +18,9 @@ pub(crate) fn headline(facts: &Facts) -> &'static str {
         }
         (_, Some("ok")) => "All data is available and fully replicated.",
         (_, Some("degraded")) => "All data is available, with reduced redundancy.",
+        _ if facts.status["erasure"]["lost_blocks"].as_u64() > Some(0) => {
+            "Some data is unavailable until the nodes with its shards are back."
+        }
         _ => "Some data is unavailable until its groups have a quorum again.",
     }
 }
@@ -56,7 +59,11 @@ fn reason(facts: &Facts, why: &str) -> Option<Finding> {
             "Only if their disks are lost for good: stop the survivors, and preview what a recovery would lose.",
             "polyfs recover --dry-run --data DIR",
         ))
-    } else if has("no master answers") || has("no living majority") || has("was rolled back") {
+    } else if has("no master answers")
+        || has("no living majority")
+        || has("was rolled back")
+        || has("too few reachable shards")
+    {
         check.error(text, START_NODES)
     } else if has("can't commit") {
         check.error(
@@ -129,8 +136,17 @@ fn redundancy_fix(facts: &Facts, why: &str) -> Fix<'static> {
             "Keep at least three replicas of everything.",
             "polyfs settings set replicas 3 && polyfs settings set master_replicas 5",
         )
-    } else if too_few && facts.nodes.iter().any(|it| !it.is_up) {
+    } else if (too_few || why.contains("unreachable shards"))
+        && facts.nodes.iter().any(|it| !it.is_up)
+    {
         START_NODES
+    } else if why.contains("sealed blocks") {
+        (
+            "Wait for the region leaders. If the count does not fall, add a node with free space.",
+            "polyfs status --watch",
+        )
+    } else if why.contains("sealing is paused") {
+        ADD_NODE
     } else if (too_few || sole_voter) && facts.nodes.len() >= 3 {
         (
             "Wait for the master to add replicas. If it adds none, add a node with free space.",
@@ -164,6 +180,10 @@ fn unreachable(facts: &Facts, node: &Node) -> Finding {
             .nodes
             .iter()
             .any(|it| it.id == *id && it.state == NodeState::Dead && it.replicas == 0)
+            && !facts
+                .listed("nodes")
+                .iter()
+                .any(|it| it["id"] == id.0 && it["shards"].as_u64() > Some(0))
         {
             return check.warning(
                 format!("{text} and holds no data"),

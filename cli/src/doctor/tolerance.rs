@@ -1,4 +1,4 @@
-//! Which nodes, machines and zones may fail now, with every group keeping its quorum.
+//! Which nodes, machines and zones may fail now, with every group keeping its quorum and every sealed block readable.
 
 use std::collections::BTreeMap;
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use polyfs_core::schema::metrics::{MountReport, OPERATIONS};
 use polyfs_core::schema::mirror::MirrorInfo;
+use polyfs_core::schema::shard_health::ErasureStatus;
 use polyfs_core::schema::status::{ClusterStatus, NodeState, Verdict};
 use polyfs_core::schema::volume::{Phase, Quota, VolumeInfo};
 use polyfs_node::metrics::{REQUESTS, sync_times};
@@ -154,6 +155,30 @@ pub(super) fn cluster(out: &mut Exposition, status: &ClusterStatus) {
             node.capacity_bytes as f64,
         );
     }
+}
+
+pub(super) fn sealed_blocks(out: &mut Exposition, status: &ErasureStatus) {
+    out.with(&[]);
+    out.gauge(
+        "cluster_sealed_bytes",
+        "File data in sealed blocks.",
+        status.sealed_bytes as f64,
+    );
+    out.gauge(
+        "cluster_shard_bytes",
+        "The space that the shards of sealed blocks take.",
+        status.stored_bytes as f64,
+    );
+    out.gauge(
+        "cluster_degraded_blocks",
+        "Readable blocks with a missing or unreachable shard.",
+        status.degraded_blocks as f64,
+    );
+    out.gauge(
+        "cluster_lost_blocks",
+        "Blocks with too few reachable shards to be read.",
+        status.lost_blocks as f64,
+    );
 }
 
 pub(super) fn volumes(out: &mut Exposition, mut volumes: Vec<VolumeInfo>) {

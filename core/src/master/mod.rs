@@ -10,6 +10,7 @@ pub mod mirrors;
 pub mod placement;
 pub mod sessions;
 pub mod settings;
+pub mod shards;
 pub mod state;
 pub mod status;
 

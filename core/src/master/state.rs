@@ -606,6 +606,12 @@ impl MasterState {
                     .iter()
                     .map(|(id, v)| Piece::Schedule(*id, v.clone())),
             )
+            .chain(
+                self.catalog
+                    .erasure_policies()
+                    .cloned()
+                    .map(Piece::ErasurePolicies),
+            )
             .chain(sessions)
             .chain(settings)
             .chain(self.tokens.iter().map(|(k, v)| Piece::Token(*k, v.clone())))
@@ -639,6 +645,7 @@ impl MasterState {
                 Piece::Node(id, value) => drop(state.nodes.insert(id, value)),
                 Piece::Group(id, value) => drop(state.groups.insert(id, value)),
                 Piece::Schedule(id, value) => drop(state.catalog.set_schedule(id, value)),
+                Piece::ErasurePolicies(all) => state.catalog.add_erasure_policies(all),
                 Piece::Clone(id, value) => state.catalog.insert_clone(id, value),
                 Piece::VolumeRecord(id, value) => state.catalog.insert(id, value),
                 Piece::VolumeSettings(id, value) => state.catalog.configure(id, value),

@@ -24,7 +24,7 @@ pub struct Diagnosis {
     pub flaws: Vec<FilesystemFlaw>,
     /// The round trip to each node that it was asked to probe; `None` without a response.
     pub round_trips: BTreeMap<NodeId, Option<Duration>>,
-    /// The distinct quorums of all groups. Empty unless the node is the master.
+    /// The distinct quorums of all groups and sealed blocks. Empty unless the node is the master.
     pub quorums: BTreeSet<Quorum>,
 }
 

@@ -155,4 +155,6 @@ pub enum Piece {
     Clone(VolumeId, super::clone::CloneRecord),
     /// A volume's schedule of snapshots, unless it is empty. Level 6.
     Schedule(VolumeId, super::schedule::Schedule),
+    /// The age at which each volume's chunks are sealed. It stays when it is empty, because blocks may remain. Level 7.
+    ErasurePolicies(BTreeMap<VolumeId, core::time::Duration>),
 }

@@ -6,7 +6,6 @@ use alloc::vec::Vec;
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
-use super::diagnosis::Quorum;
 use super::ids::{Epoch, GroupId, NodeId, VolumeId};
 
 /// What a node's state means for shards.
@@ -40,7 +39,7 @@ pub struct Holder {
 /// What the leaders of data regions need to seal and repair.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealPlan {
-    /// The master's term and a counter. A node ignores a plan that is older than its last one.
+    /// The master's term and monotonic clock. A node ignores a plan that is older than its last one.
     pub version: (u64, u64),
     /// For each volume that is sealed: how long a chunk must go without a write.
     pub policies: BTreeMap<VolumeId, Duration>,
@@ -101,10 +100,23 @@ pub struct ErasureStatus {
     pub shards: BTreeMap<NodeId, u64>,
     /// The draining nodes that every data region has confirmed to hold no shard.
     pub drained: BTreeSet<NodeId>,
-    /// The distinct sets of reachable holders, the weakest first. A long list is truncated.
-    pub quorums: Vec<Quorum>,
     /// How many more nodes may fail, whichever they are, with every block readable; `None` without blocks.
     pub block_tolerance: Option<usize>,
     /// The same with every Raft group keeping its quorum.
     pub group_tolerance: usize,
+}
+
+impl ErasureStatus {
+    /// How many more nodes may fail, whichever they are, with all data still available.
+    #[must_use]
+    pub fn fault_tolerance(&self) -> usize {
+        self.group_tolerance
+            .min(self.block_tolerance.unwrap_or(usize::MAX))
+    }
+
+    /// The number of shards on a node.
+    #[must_use]
+    pub fn shards_on(&self, node: NodeId) -> u64 {
+        self.shards.get(&node).copied().unwrap_or(0)
+    }
 }

@@ -3,6 +3,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::time::Duration;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -137,6 +138,8 @@ pub enum VolumeChange {
     Configure(VolumeSettings),
     /// Replaces the schedule of snapshots. Level 6.
     Schedule(Schedule),
+    /// Seals chunks that go this long without a write; `None` stops that. Level 7.
+    ErasureAfter(Option<Duration>),
 }
 
 /// A metadata operation that only the cluster itself proposes.
@@ -204,12 +207,27 @@ pub enum VolumeRequest {
     Clones,
     /// The schedules of all volumes. Level 6.
     Schedules,
+    /// The erasure policies of all volumes. Level 7.
+    ErasurePolicies,
+    /// The summary of all sealed blocks. Level 7.
+    ErasureStatus,
 }
 
 impl VolumeRequest {
     /// The feature level that introduced it.
     #[must_use]
     pub const fn level(&self) -> Level {
+        if matches!(
+            self,
+            Self::ErasurePolicies
+                | Self::ErasureStatus
+                | Self::Propose(VolumeEntry::Change {
+                    change: VolumeChange::ErasureAfter(_),
+                    ..
+                })
+        ) {
+            return Level::ERASURE;
+        }
         if matches!(
             self,
             Self::Clone(_)
@@ -260,6 +278,10 @@ pub enum VolumeReply {
     Clones(BTreeMap<VolumeId, CloneRecord>),
     /// The schedules that are not empty. Level 6.
     Schedules(BTreeMap<VolumeId, Schedule>),
+    /// The age at which each volume's chunks are sealed. Level 7.
+    ErasurePolicies(BTreeMap<VolumeId, Duration>),
+    /// `None` if no volume has ever had an erasure policy. Level 7.
+    ErasureStatus(Option<super::shard_health::ErasureStatus>),
 }
 
 /// A volume as an operator sees it.

@@ -235,6 +235,8 @@ pub enum Call<R: RaftTypes> {
     ReportMount(alloc::boxed::Box<super::metrics::MountReport>),
     /// To any node: returns the reports that it has received. Level 6.
     MountReports,
+    /// From the master to the nodes with data regions, once a volume has had an erasure policy. Level 7.
+    SealPlan(super::shard_health::SealPlan),
 }
 
 /// A node's cached view of the cluster.
@@ -293,4 +295,6 @@ pub enum Reply<R: RaftTypes> {
     Reported,
     /// The response to [`Call::MountReports`].
     MountReports(super::metrics::MountReports),
+    /// The response to [`Call::SealPlan`].
+    ShardReport(super::shard_health::ShardReport),
 }

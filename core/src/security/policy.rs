@@ -59,6 +59,7 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
         | Call::Heartbeat(_)
         | Call::HeartbeatWithTerms(..)
         | Call::Direct(_)
+        | Call::SealPlan(_)
         | Call::MountReports
         | Call::EndSessions { .. }
         | Call::Scrub { .. }

@@ -112,6 +112,7 @@ pub struct Catalog {
     settings: BTreeMap<VolumeId, VolumeSettings>,
     clones: BTreeMap<VolumeId, CloneRecord>,
     schedules: BTreeMap<VolumeId, Schedule>,
+    erasure: Option<BTreeMap<VolumeId, Duration>>,
 }
 
 impl Default for Catalog {
@@ -121,6 +122,7 @@ impl Default for Catalog {
             settings: BTreeMap::new(),
             clones: BTreeMap::new(),
             schedules: BTreeMap::new(),
+            erasure: None,
         }
     }
 }
@@ -195,6 +197,29 @@ impl Catalog {
             false => self.schedules.insert(id, schedule),
         };
         previous.unwrap_or_default()
+    }
+
+    /// The age at which each volume's chunks are sealed. `None` if no volume has ever had one, so that no block exists.
+    #[must_use]
+    pub const fn erasure_policies(&self) -> Option<&BTreeMap<VolumeId, Duration>> {
+        self.erasure.as_ref()
+    }
+
+    /// Also records that blocks may exist.
+    pub(crate) fn add_erasure_policies(&mut self, policies: BTreeMap<VolumeId, Duration>) {
+        self.erasure.get_or_insert_default().extend(policies);
+    }
+
+    pub(crate) fn erasure_after(&self, id: VolumeId) -> Option<Duration> {
+        self.erasure.as_ref()?.get(&id).copied()
+    }
+
+    pub(crate) fn set_erasure_after(&mut self, id: VolumeId, after: Option<Duration>) {
+        if let Some(after) = after {
+            self.add_erasure_policies([(id, after)].into());
+        } else if let Some(all) = &mut self.erasure {
+            all.remove(&id);
+        }
     }
 
     /// A volume's settings.
@@ -319,7 +344,16 @@ impl Catalog {
             settings = VolumeSettings::default();
         }
         let reschedules = matches!(change, VolumeChange::Schedule(new) if *new != self.schedules.get(&id).cloned().unwrap_or_default());
-        if record == *old && settings == self.settings(id) && !forgets && !reschedules {
+        let erasure_after = match change {
+            VolumeChange::ErasureAfter(new) => *new,
+            _ => self.erasure_after(id).filter(|_| !forgets),
+        };
+        if record == *old
+            && settings == self.settings(id)
+            && erasure_after == self.erasure_after(id)
+            && !forgets
+            && !reschedules
+        {
             return Ok(Outcome {
                 id,
                 record,
@@ -343,6 +377,7 @@ impl Catalog {
             });
         }
         record.revision += 1;
+        self.set_erasure_after(id, erasure_after);
         self.configure(id, settings);
         if forgets {
             self.clones.remove(&id);
@@ -380,6 +415,9 @@ fn transition(
         }
         (VolumeChange::Schedule(new), Phase::Creating | Phase::Ready) if new.check().is_ok() => {
             (old.phase, "has a new schedule of snapshots")
+        }
+        (VolumeChange::ErasureAfter(_), Phase::Creating | Phase::Ready) => {
+            (old.phase, "has a new erasure policy")
         }
         (VolumeChange::Remove, Phase::Ready) => (
             Phase::Removed {

@@ -16,8 +16,15 @@ use crate::command;
 use crate::host_dir::{Entry, HostDir};
 
 /// The driver options, each a flag of `polyfs volume create`.
-const OPTIONS: [&str; 7] = [
-    "size", "files", "uid", "gid", "mode", "metadata", "schedule",
+const OPTIONS: [&str; 8] = [
+    "size",
+    "files",
+    "uid",
+    "gid",
+    "mode",
+    "metadata",
+    "schedule",
+    "erasure-after",
 ];
 /// The option that names a volume or snapshot to clone.
 const FROM: &str = "from";
@@ -249,6 +256,7 @@ fn create_command(name: &str, options: &BTreeMap<String, String>) -> Result<Vec<
 
 fn flags(options: &BTreeMap<String, String>) -> Result<Vec<String>> {
     let flag = |(key, value): (&String, &String)| {
+        let key = key.replace('_', "-");
         ensure!(
             OPTIONS.contains(&key.as_str()),
             "unknown volume option {key:?}; the options are {}, {FROM}",
@@ -275,6 +283,7 @@ mod tests {
             flag("schedule", "1h:24,1d:7").unwrap(),
             ["--schedule=1h:24,1d:7"]
         );
+        assert_eq!(flag("erasure_after", "7d").unwrap(), ["--erasure-after=7d"]);
         let error = flag("config", "file").unwrap_err().to_string();
         assert!(error.contains("size, files, uid, gid, mode"), "{error}");
     }

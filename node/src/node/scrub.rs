@@ -46,6 +46,7 @@ impl<R: Runtime> Node<R> {
         let mut is_wanted = scrub.is_wanted.lock();
         if begin {
             *is_wanted = true;
+            self.seal_exchange().request_scrub();
             scrub.bell.ring();
         }
         match *is_wanted {

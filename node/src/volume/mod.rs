@@ -5,6 +5,7 @@
 mod admin;
 pub mod clones;
 mod copier;
+pub mod erasure;
 pub mod history;
 pub(crate) mod mount_settings;
 pub(crate) mod quotas;

@@ -189,6 +189,17 @@ pub(crate) async fn respond<R: Runtime>(
         VolumeRequest::Schedules => Some(VolumeReply::Schedules(
             master.state()?.catalog.schedules().clone(),
         )),
+        VolumeRequest::ErasurePolicies => Some(VolumeReply::ErasurePolicies(
+            master
+                .state()?
+                .catalog
+                .erasure_policies()
+                .cloned()
+                .unwrap_or_default(),
+        )),
+        VolumeRequest::ErasureStatus => {
+            crate::shard_health::service::status(master).map(VolumeReply::ErasureStatus)
+        }
         VolumeRequest::Clones => Some(VolumeReply::Clones(
             master.state()?.catalog.clones().clone(),
         )),

@@ -81,6 +81,9 @@ fn create(state: &mut MasterState, new: NewClone) -> Result<VolumeId, VolumeErro
             is_copied: false,
         },
     );
+    state
+        .catalog
+        .set_erasure_after(created.id, state.catalog.erasure_after(origin.volume));
     let mut pins = BTreeSet::from([origin]);
     if !planted!("clone_inherits_no_pins") {
         pins.extend(state.snapshots.pinned_by(Holder::Volume(origin.volume)));
@@ -186,6 +189,9 @@ fn replace(
     state.catalog.configure(new, state.catalog.settings(old));
     let schedule = state.catalog.set_schedule(old, Schedule::default());
     state.catalog.set_schedule(new, schedule);
+    state
+        .catalog
+        .set_erasure_after(new, state.catalog.erasure_after(old));
     for token in state
         .tokens
         .values_mut()
