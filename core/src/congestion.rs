@@ -66,6 +66,8 @@ pub struct Window {
     /// When the current interval of one target delay began, and the bytes acknowledged in it.
     interval: (Instant, usize),
     last_data: Instant,
+    /// The queueing delay of the last acknowledged fragment.
+    delay: Duration,
 }
 
 fn scaled(bytes: usize, times: Duration, per: Duration) -> usize {
@@ -90,6 +92,7 @@ impl Window {
             previous_peak: 0,
             interval: (now, 0),
             last_data: now,
+            delay: Duration::ZERO,
         }
     }
 
@@ -102,6 +105,12 @@ impl Window {
 
     fn target(&self) -> Duration {
         (TARGET_MIN + self.round_trip() / 8).min(TARGET_MAX)
+    }
+
+    /// Whether the last acknowledged fragment waited in a queue on the path.
+    #[must_use]
+    pub fn met_queue(&self) -> bool {
+        self.delay >= self.target() / 3
     }
 
     /// Whether everything sent is acknowledged.
@@ -175,6 +184,7 @@ impl Window {
         let delay = self.outbound_delay(took, i128::from(arrived.0) - i128::from(flight.sent.0));
         if flight.bytes > 0 {
             self.last_data = now;
+            self.delay = delay;
             self.adjust(now, &flight, took, delay);
         }
         Some(flight.bytes)

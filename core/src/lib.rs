@@ -22,6 +22,7 @@ pub mod deferred;
 pub mod escape;
 pub mod feed;
 pub mod footprint;
+pub mod forwarding;
 pub mod join;
 pub mod kernel_cache;
 pub mod limits;
@@ -36,6 +37,7 @@ pub mod security;
 #[cfg(test)]
 mod seeds;
 pub mod snapshot;
+pub mod uplink;
 pub mod volume;
 pub mod waypoint;
 

@@ -35,6 +35,7 @@ use crate::group::Answerer;
 use crate::notify::Bell;
 use crate::raft::types::LogId;
 use crate::runtime::{Frame, FrameReceiver, FrameSender, NetError, Runtime, Shortcut, Tried};
+use crate::uplink::PeerPath;
 use crate::wire::{AppendStop, Call, Message, NodeIdentity, Refused, Reply};
 
 /// How often a connection that awaits a response checks on its peer.
@@ -123,6 +124,7 @@ pub struct Conn {
     peer: Peer,
     principal: Principal,
     mount_info: OnceLock<MountInfo>,
+    path: OnceLock<PeerPath>,
     number: u64,
     out: Mutex<Option<Out>>,
     /// What was queued when the connection closed; the sending task still tries to deliver it.
@@ -192,6 +194,7 @@ impl Conn {
             peer,
             principal: receiver.principal(),
             mount_info: OnceLock::new(),
+            path: OnceLock::new(),
             number,
             out: Mutex::new(Some(out)),
             unsent: Mutex::new(None),
@@ -229,6 +232,11 @@ impl Conn {
     /// The peer's feature level and address; set by the side that accepted the connection.
     pub(crate) fn mount_info(&self) -> &OnceLock<MountInfo> {
         &self.mount_info
+    }
+
+    /// Where the connection reports its measurements; set after the handshake.
+    pub(crate) fn path(&self) -> &OnceLock<PeerPath> {
+        &self.path
     }
 
     /// The connection's name in this process.
@@ -655,8 +663,15 @@ impl Conn {
 
     fn acknowledged(&self, arrived: u64) -> Result<(), DecodeError> {
         if let Some(out) = self.out.lock().as_mut() {
-            let bytes = out.outbox.acknowledged((self.clock)(), Instant(arrived));
-            self.count(bytes.ok_or(DecodeError::Invalid("acknowledgement"))?);
+            let now = (self.clock)();
+            let bytes = out.outbox.acknowledged(now, Instant(arrived));
+            let bytes = bytes.ok_or(DecodeError::Invalid("acknowledgement"))?;
+            self.count(bytes);
+            if bytes > 0
+                && let Some((path, is_congested)) = self.path.get().zip(out.outbox.is_congested())
+            {
+                path.acknowledged(now, bytes, is_congested);
+            }
             if out.outbox.queued() > 0 {
                 self.wake_writer(out);
             }

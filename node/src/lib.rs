@@ -47,6 +47,7 @@ pub mod store;
 #[cfg(feature = "testing")]
 pub mod testing;
 
+mod uplink;
 pub mod volume;
 pub mod waypoint;
 pub mod wire;

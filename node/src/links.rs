@@ -30,6 +30,7 @@ use crate::runtime::{
     Frame, FrameReceiver, FrameSender, Listener, Net, NetError, Runtime, with_handshake,
 };
 use crate::security::handshake::{self, PeerInfo};
+use crate::uplink::Uplink;
 use crate::wire::{Dialler, Hello, HelloRefusal, Message, NodeIdentity, WIRE_VERSION};
 
 /// The pause after the first failed dial; it doubles up to [`BACKOFF_MAX`].
@@ -57,6 +58,7 @@ struct Inner<R: Runtime> {
     me: Option<NodeIdentity>,
     gate: Gate,
     plaintext: PlaintextPeers,
+    uplink: Arc<Uplink>,
     peers: Mutex<BTreeMap<NodeId, PeerLink>>,
     replicas: Mutex<BTreeMap<(GroupId, ReplicaId), NodeId>>,
     incoming: Mutex<Option<Arc<dyn Incoming>>>,
@@ -120,6 +122,7 @@ impl<R: Runtime> Links<R> {
             me,
             gate: Gate::new(known),
             plaintext: PlaintextPeers::default(),
+            uplink: Arc::default(),
             peers: Mutex::default(),
             replicas: Mutex::default(),
             incoming: Mutex::new(None),
@@ -196,8 +199,10 @@ impl<R: Runtime> Links<R> {
 
     /// Records a new connection's machine, and whether `polyfs secure` would close it.
     fn track(&self, conn: &Arc<Conn>, address: &str, info: Option<PeerInfo>) {
+        let machine = info.as_ref().and_then(|info| info.machine);
+        let path = || self.inner.uplink.path_to(conn.peer(), address, machine);
+        conn.path().get_or_init(path);
         if let Peer::Node(peer) = conn.peer() {
-            let machine = info.as_ref().and_then(|info| info.machine);
             self.inner
                 .peers
                 .lock()
@@ -282,6 +287,16 @@ impl<R: Runtime> Links<R> {
     #[must_use]
     pub fn stats(&self, node: NodeId) -> Option<LinkStats> {
         Some(self.inner.peers.lock().get(&node)?.live()?.stats())
+    }
+
+    pub(crate) fn uplink(&self) -> &Uplink {
+        &self.inner.uplink
+    }
+
+    /// This process's uplink in bytes per second: see [`polyfs_core::uplink::UplinkMeter::rate`].
+    #[must_use]
+    pub fn uplink_rate(&self) -> Option<u64> {
+        self.uplink().rate(self.inner.runtime.now().mono)
     }
 
     fn all_stats(&self) -> Vec<LinkStats> {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use polyfs_core::client::port::{Joiner, MasterRequest};
+use polyfs_core::forwarding::PAYLOAD_BYTES_MIN;
 use polyfs_core::planted;
 use polyfs_core::security::Principal;
 
@@ -19,7 +20,9 @@ use crate::metrics;
 use crate::node::Node;
 use crate::raft::failover;
 use crate::raft::network::append_request;
+use crate::raft::network::fetch::{Fetcher, Payloads, read_payloads};
 use crate::raft::replica::{AppendSender, Replica};
+use crate::raft::types::LogId;
 use crate::rollback::quarantine;
 use crate::runtime::Runtime;
 use crate::scrub;
@@ -27,7 +30,8 @@ use crate::security::gateway::{Gateway, TokenCall};
 use crate::sessions::Way;
 use crate::wire::{AppendHead, AppendStop, Call, Ends, Message, Refused, Reply};
 
-type AppendStream<R> = (AppendSender<R>, Replica<R>);
+/// From its first forwarded append on, a stream passes through a fetcher.
+type AppendStream<R> = (AppendSender<R>, Replica<R>, Option<Fetcher<R>>);
 
 /// Takes what arrives at a node.
 pub struct Server<R: Runtime> {
@@ -72,19 +76,45 @@ impl<R: Runtime> Server<R> {
         ends: Ends,
         stream: u64,
         head: AppendHead,
-        payload: Bytes,
+        payloads: Payloads,
+    ) {
+        if let Err(refused) = self.try_append(from, ends, stream, head, payloads) {
+            self.streams.lock().remove(&(from.number(), stream));
+            let result = Err(AppendStop::Refused(refused));
+            // The sender's deadline covers a connection that is gone.
+            let _ = from.send(&Message::Appended { stream, result }, vec![]);
+        }
+    }
+
+    fn try_append(
+        &self,
+        from: &Arc<Conn>,
+        ends: Ends,
+        stream: u64,
+        head: AppendHead,
+        payloads: Payloads,
     ) -> Result<(), Refused> {
         let mut streams = self.streams.lock();
-        let (sender, replica) = match streams.entry((from.number(), stream)) {
+        let (sender, replica, fetcher) = match streams.entry((from.number(), stream)) {
             std::collections::btree_map::Entry::Occupied(open) => open.into_mut(),
             std::collections::btree_map::Entry::Vacant(free) => {
                 let replica = self.replica(from, &ends)?;
-                free.insert((replica.open_stream(Arc::clone(from), stream), replica))
+                free.insert((replica.open_stream(Arc::clone(from), stream), replica, None))
             }
         };
         if !replica.fork_guard().admits_append(replica, &head) {
             return Err(Refused::Stopping);
         }
+        let payload = match payloads {
+            Payloads::Attached(payload) if fetcher.is_none() => payload,
+            payloads => {
+                let (runtime, links) = (self.node.runtime(), self.node.links().clone());
+                let start =
+                    || Fetcher::start(runtime, links, Arc::clone(from), stream, sender.clone());
+                fetcher.get_or_insert_with(start).push(ends, head, payloads);
+                return Ok(());
+            }
+        };
         let acknowledged = head.acknowledged;
         let request = append_request(head, payload).map_err(|error| {
             tracing::warn!(%error, "a peer's append is damaged");
@@ -93,6 +123,29 @@ impl<R: Runtime> Server<R> {
         sender
             .unbounded_send((request, acknowledged))
             .map_err(|_| Refused::Stopping)
+    }
+
+    /// Serves [`Call::Payloads`].
+    fn forward(&self, to: &Arc<Conn>, id: u64, ends: Ends, first: u64, last: LogId) {
+        let replica = match self.replica(to, &ends) {
+            Ok(replica) => replica,
+            Err(refused) => return to.reply(id, Reply::Refused(refused), Bytes::new()),
+        };
+        let (to, runtime) = (Arc::clone(to), self.node.runtime());
+        self.node
+            .links()
+            .uplink()
+            .note_forwarding(runtime.now().mono);
+        runtime.spawn(async move {
+            match read_payloads(&replica, first, last).await {
+                Some(payloads) => to.reply(id, Reply::Payloads, payloads),
+                None => to.reply(
+                    id,
+                    Reply::Refused(Refused::PayloadUnavailable),
+                    Bytes::new(),
+                ),
+            }
+        });
     }
 
     /// Sends the reply when it is ready.
@@ -174,6 +227,7 @@ impl<R: Runtime> Server<R> {
                 }),
                 Err(refused) => from.reply(id, Reply::Refused(refused), Bytes::new()),
             },
+            Call::Payloads { ends, first, last } => self.forward(from, id, ends, first, last),
             Call::Compare(request) => {
                 let node = self.node.clone();
                 self.reply_later(from, id, async move {
@@ -273,16 +327,27 @@ impl<R: Runtime> Server<R> {
 impl<R: Runtime> Incoming for Server<R> {
     fn incoming(&self, from: &Arc<Conn>, message: Message, payload: Bytes) {
         match message {
-            Message::Call { id, body } => self.call(from, id, body, payload),
+            Message::Call { id, body } => {
+                if payload.len() >= PAYLOAD_BYTES_MIN
+                    && matches!(body, Call::Request(_))
+                    && let Some(path) = from.path().get()
+                {
+                    path.note_write(self.node.runtime().now().mono);
+                }
+                self.call(from, id, body, payload);
+            }
             // All other messages are between nodes.
             _ if matches!(from.principal(), Principal::Token(_)) => from.close(),
             Message::Append { ends, stream, head } => {
-                if let Err(refused) = self.append(from, ends, stream, head, payload) {
-                    self.streams.lock().remove(&(from.number(), stream));
-                    let result = Err(AppendStop::Refused(refused));
-                    // The sender's deadline covers a connection that is gone.
-                    let _ = from.send(&Message::Appended { stream, result }, vec![]);
-                }
+                self.append(from, ends, stream, head, Payloads::Attached(payload));
+            }
+            Message::ForwardedAppend {
+                ends,
+                stream,
+                head,
+                source,
+            } => {
+                self.append(from, ends, stream, head, Payloads::At(source));
             }
             Message::AppendEnd { stream } => {
                 self.streams.lock().remove(&(from.number(), stream));

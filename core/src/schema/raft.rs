@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::ids::{GroupId, ReplicaId};
+use super::ids::{GroupId, NodeId, ReplicaId};
 
 /// A value that can be part of a message.
 pub trait Field: Clone + fmt::Debug + Eq + Serialize + DeserializeOwned {}
@@ -65,6 +65,9 @@ pub enum Refused {
     /// The request has a critical extension that the receiver does not know. Level 4.
     #[error("the node does not support a required request extension: upgrade it")]
     UnknownExtension,
+    /// The payloads of a forwarded append cannot be fetched. Level 7.
+    #[error("the forwarded payload is unavailable")]
+    PayloadUnavailable,
 }
 
 /// A request between replicas.
@@ -160,6 +163,19 @@ pub struct EntryHead {
     pub head: Bytes,
     /// The length of this entry's part of the frame payload.
     pub payload_bytes: u32,
+}
+
+/// The peer from which a follower fetches an append's payloads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PayloadSource {
+    /// A follower that has acknowledged the entries.
+    pub replica: ReplicaId,
+    /// Its node.
+    pub node: NodeId,
+    /// The CRC-32C of the leader's concatenated payloads.
+    pub checksum: u32,
+    /// The follower gives up on a source that delivers fewer bytes per second.
+    pub required_rate: u64,
 }
 
 /// A piece of a snapshot.

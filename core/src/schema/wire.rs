@@ -133,6 +133,17 @@ pub enum Message<R: RaftTypes> {
         /// The required action.
         notice: super::snapshot::EraNotice,
     },
+    /// An `Append` whose payloads the follower fetches from a peer. Level 7.
+    ForwardedAppend {
+        /// The sending and receiving replicas.
+        ends: Ends,
+        /// The stream, which may also carry plain appends.
+        stream: u64,
+        /// The AppendEntries request.
+        head: AppendHead<R>,
+        /// The peer that has the payloads.
+        source: super::raft::PayloadSource,
+    },
 }
 
 impl<R: RaftTypes> Message<R> {
@@ -237,6 +248,15 @@ pub enum Call<R: RaftTypes> {
     MountReports,
     /// From the master to the nodes with data regions, once a volume has had an erasure policy. Level 7.
     SealPlan(super::shard_health::SealPlan),
+    /// Between followers: returns the payloads of a range of log entries. Level 7.
+    Payloads {
+        /// The requesting replica and the source.
+        ends: Ends,
+        /// The index of the first entry.
+        first: u64,
+        /// The last entry.
+        last: R::LogId,
+    },
 }
 
 /// A node's cached view of the cluster.
@@ -297,4 +317,6 @@ pub enum Reply<R: RaftTypes> {
     MountReports(super::metrics::MountReports),
     /// The response to [`Call::SealPlan`].
     ShardReport(super::shard_health::ShardReport),
+    /// The response to [`Call::Payloads`]. They form the frame's payload.
+    Payloads,
 }

@@ -65,6 +65,7 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
         | Call::Scrub { .. }
         | Call::Diagnose { .. }
         | Call::Fork { .. }
+        | Call::Payloads { .. }
         | Call::CheckPosition(_)
         | Call::Compare(_)
         | Call::ReleaseSetAside

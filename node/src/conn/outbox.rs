@@ -70,6 +70,11 @@ impl Outbox {
         self.window.round_trip()
     }
 
+    /// Whether the network holds back bulk data; `None` on a local socket.
+    pub(super) fn is_congested(&self) -> Option<bool> {
+        (self.fragment_bytes_min == 0).then(|| self.bulk_bytes > 0 && self.window.met_queue())
+    }
+
     pub(super) fn awaits_ack(&self) -> bool {
         !self.window.is_idle()
     }
@@ -97,7 +102,9 @@ impl Outbox {
         let payload: usize = frame.payload.iter().map(Bytes::len).sum();
         match message {
             _ if !self.multiplexes => None,
-            Message::Append { stream, .. } | Message::AppendEnd { stream } => {
+            Message::Append { stream, .. }
+            | Message::ForwardedAppend { stream, .. }
+            | Message::AppendEnd { stream } => {
                 let channel = Channel::Stream(*stream);
                 let is_large = frame_bytes(frame) >= BULK_BYTES_MIN;
                 (is_large || self.position(channel).is_some()).then_some(channel)

@@ -8,6 +8,7 @@ use std::time::Duration;
 use openraft::metrics::RaftMetrics;
 use openraft_rt::Instant as _;
 use openraft_rt::watch::WatchReceiver;
+use polyfs_core::forwarding::LOG_RETENTION;
 use polyfs_core::ids::GroupId;
 use polyfs_core::limits::{FOLLOWER_KEEPS_LOG, RAFT_ELECTION_MIN};
 use polyfs_core::planted;
@@ -79,22 +80,15 @@ impl Span {
 pub(super) struct Trail(VecDeque<(Instant, BTreeMap<GroupId, u64>)>);
 
 impl Trail {
-    /// How far a group had applied [`FOLLOWER_KEEPS_LOG`] ago, or before; 0 when that is not known.
-    fn settled(&self, now: Instant, group: GroupId) -> u64 {
-        let old = self
-            .0
-            .iter()
-            .rfind(|(at, _)| now.since(*at) >= FOLLOWER_KEEPS_LOG);
+    /// How far a group had applied `keep` ago, or before; 0 when that is not known.
+    fn settled(&self, now: Instant, keep: Duration, group: GroupId) -> u64 {
+        let old = self.0.iter().rfind(|(at, _)| now.since(*at) >= keep);
         old.and_then(|(_, applied)| applied.get(&group).copied())
             .unwrap_or(0)
     }
 
-    fn note(&mut self, now: Instant, applied: BTreeMap<GroupId, u64>) {
-        while self
-            .0
-            .get(1)
-            .is_some_and(|(at, _)| now.since(*at) >= FOLLOWER_KEEPS_LOG)
-        {
+    fn note(&mut self, now: Instant, keep: Duration, applied: BTreeMap<GroupId, u64>) {
+        while self.0.get(1).is_some_and(|(at, _)| now.since(*at) >= keep) {
             self.0.pop_front();
         }
         self.0.push_back((now, applied));
@@ -115,6 +109,10 @@ impl<R: Runtime> Node<R> {
         // Before the disk is full: by then writers would be told so.
         let can_keep = kept < self.room().free && !planted!("follower_purges_at_once");
         let (now, mut reached) = (self.runtime().now().mono, BTreeMap::new());
+        let keep = match self.links().uplink().is_forwarding(now) {
+            true => LOG_RETENTION,
+            false => FOLLOWER_KEEPS_LOG,
+        };
         // A segment that is made costs the disk as much as one that is written, and every start reads it.
         let in_the_way = self.inner.ground.log.in_the_way();
         for group in self.groups() {
@@ -127,7 +125,7 @@ impl<R: Runtime> Node<R> {
             });
             let spare = match span.slowest {
                 _ if tight => span.applied,
-                None if can_keep => spare.min(trail.settled(now, id)),
+                None if can_keep => spare.min(trail.settled(now, keep, id)),
                 None | Some(_) => spare,
             };
             if spare > span.purged && replica.is_shelved() {
@@ -140,7 +138,7 @@ impl<R: Runtime> Node<R> {
                 let _ = raft.trigger().purge_log(spare).await;
             }
         }
-        trail.note(now, reached);
+        trail.note(now, keep, reached);
     }
 }
 

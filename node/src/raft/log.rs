@@ -166,7 +166,11 @@ impl<R: Runtime> GroupLog<R> {
     }
 
     /// Entries of a range that the log has, in order; `bytes_max` ends it early, after at least one.
-    async fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<Entry>, io::Error> {
+    pub(super) async fn read(
+        &self,
+        range: Range<u64>,
+        bytes_max: usize,
+    ) -> Result<Vec<Entry>, io::Error> {
         // A purged entry's place may be written anew between looking and loading: then look again.
         for _ in 0..3 {
             let (found, staged, extents) = self.look(range.clone(), bytes_max)?;

@@ -4,6 +4,8 @@
 //! [`Links`] finds the node. Nothing here retries: openraft does, with its own backoff.
 
 mod backlog;
+mod chain;
+pub(crate) mod fetch;
 mod pipe;
 
 use std::future::Future;
@@ -30,6 +32,7 @@ use polyfs_core::limits::{DISTANT, RAFT_ELECTION_MIN, RAFT_HEARTBEAT, REQUEST_DE
 use polyfs_core::planted;
 
 pub use self::backlog::Backlogs;
+use self::chain::Chain;
 use self::pipe::Pipe;
 use super::ballot::Ballot;
 use super::confirmations::Confirmations;
@@ -67,6 +70,7 @@ pub struct Networks<R: Runtime> {
     group: GroupId,
     me: ReplicaId,
     followers: Arc<Mutex<Followers>>,
+    chain: Arc<Mutex<Chain>>,
     backlogs: Backlogs,
     pace: Pace,
     ballot: Arc<Ballot>,
@@ -101,6 +105,7 @@ impl<R: Runtime> Networks<R> {
             fork_guard: Arc::clone(fork_guard),
             me,
             followers: Arc::default(),
+            chain: Arc::default(),
             ballot: Arc::default(),
             hold: Arc::clone(hold),
             turn: Arc::clone(turn),
@@ -120,6 +125,7 @@ impl<R: Runtime> Networks<R> {
             log: self.log.clone(),
             state: self.state.clone(),
             followers: Arc::clone(&self.followers),
+            chain: Arc::clone(&self.chain),
             backlogs: self.backlogs.clone(),
             pace: self.pace.clone(),
             ballot: Arc::clone(&self.ballot),
@@ -154,6 +160,7 @@ pub struct Network<R: Runtime> {
     pub(super) log: SharedLog<R>,
     pub(super) state: GroupState<R>,
     followers: Arc<Mutex<Followers>>,
+    chain: Arc<Mutex<Chain>>,
     backlogs: Backlogs,
     pub(super) pace: Pace,
     pub(super) ballot: Arc<Ballot>,

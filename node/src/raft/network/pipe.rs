@@ -19,9 +19,11 @@ use polyfs_core::limits::{
     SEND_QUEUE_BYTES_MAX,
 };
 use polyfs_core::planted;
+use polyfs_core::schema::raft::PayloadSource;
 use polyfs_store::wal::Pressure;
 
 use super::backlog::{Append, Backlog};
+use super::chain::{ChainLink, Delivery};
 use super::{
     AppendItem, Config, DISK_STANDS_STILL, Network, Request, append_head, falls_silent,
     stream_result, unreachable_rpc,
@@ -52,7 +54,7 @@ const LARGE_BYTES: usize = 256 << 10;
 const MANY_ENTRIES: usize = 64;
 
 /// Requests on their way at a time.
-const WINDOW: usize = 32;
+pub(super) const WINDOW: usize = 32;
 /// A stream with this much unsent waits for a response before it queues more.
 const QUEUED_BYTES_MAX: usize = 4 << 20;
 /// A stream fails after so many checks without progress, one per [`REQUEST_DEADLINE`].
@@ -76,15 +78,27 @@ impl Line {
         own >= QUEUED_BYTES_MAX || (own > 0 && self.conn.stats().queued >= SEND_QUEUE_BYTES_MAX / 4)
     }
 
-    fn send(&self, head: AppendHead, payload: Vec<Bytes>) -> Result<(), Refused> {
-        self.conn.send(
-            &Message::Append {
-                ends: self.ends,
-                stream: self.stream,
-                head,
-            },
-            payload,
-        )
+    fn send(
+        &self,
+        head: AppendHead,
+        payload: Vec<Bytes>,
+        source: Option<PayloadSource>,
+    ) -> Result<(), Refused> {
+        let (ends, stream) = (self.ends, self.stream);
+        match source {
+            None => self
+                .conn
+                .send(&Message::Append { ends, stream, head }, payload),
+            Some(source) => {
+                let message = Message::ForwardedAppend {
+                    ends,
+                    stream,
+                    head,
+                    source,
+                };
+                self.conn.send(&message, vec![])
+            }
+        }
     }
 }
 
@@ -119,6 +133,9 @@ pub(super) struct Pipe<R: Runtime, S> {
     /// While requests wait for company, unasked for.
     resting: Option<Rest<<R::Async as AsyncRuntime>::Instant>>,
     backlog: Backlog,
+    chain: ChainLink<R>,
+    /// A request that waits for its route. Nothing may overtake it.
+    deferred: Option<Request<R>>,
     results: mpsc::UnboundedReceiver<Appended>,
     /// An entry-less request that waits for company, and until when.
     held: Option<(Request<R>, <R::Async as AsyncRuntime>::Instant)>,
@@ -186,6 +203,8 @@ where
         let opened = conn.open_stream();
         let (stream, results) = opened.map_err(|why| unreachable_rpc(&why.to_string()))?;
         let mut pipe = Self {
+            chain: ChainLink::join(network, &conn, stream, first.vote),
+            deferred: None,
             line: Line {
                 conn,
                 ends: network.ends,
@@ -224,7 +243,7 @@ where
             }
             // The output ends when the input has: else the group has a leader and never commits.
             let all_sent = self.input.is_none() && self.held.is_none() && self.backlog.is_empty();
-            if self.ended || (all_sent && self.sent.is_empty()) {
+            if self.ended || (all_sent && self.deferred.is_none() && self.sent.is_empty()) {
                 return None;
             }
             if let Err(why) = self.step().await {
@@ -236,14 +255,19 @@ where
 
     /// Waits for whatever comes first: a result, a request, or a time.
     async fn step(&mut self) -> Result<(), &'static str> {
+        if let Some(request) = self.deferred.take() {
+            self.send(&request)?;
+        }
         self.send_backlog()?;
         let answer_by = self
             .sent
             .front()
             .map(|sent| self.checked.max(*sent) + REQUEST_DEADLINE);
-        let held_until = self.held.as_ref().map(|(_, until)| *until);
+        let held = self.held.as_ref().filter(|_| self.deferred.is_none());
+        let held_until = held.map(|(_, until)| *until);
         let look = self.resting.map(|rest| rest.look);
-        let review = self.backlog.waits().then(|| NowPlus::now_plus(REST));
+        let waits = self.backlog.waits() || self.deferred.is_some();
+        let review = waits.then(|| NowPlus::now_plus(REST));
         let times = [answer_by, held_until, look, review].into_iter().flatten();
         let wake = times.min().unwrap_or_else(|| NowPlus::now_plus(IDLE));
         let asks = match self.backlog.is_empty() {
@@ -277,19 +301,22 @@ where
     }
 
     fn has_room(&self) -> bool {
-        self.sent.is_empty() || (self.sent.len() < WINDOW && !self.line.is_full())
+        self.deferred.is_none()
+            && (self.sent.is_empty() || (self.sent.len() < WINDOW && !self.line.is_full()))
     }
 
     /// A response is late. Failing the stream makes openraft resend, so it stays while bytes or responses flow.
     fn check_progress(&mut self) -> Result<(), &'static str> {
         self.checked = <R::Async as AsyncRuntime>::Instant::now();
-        let is_sending = self.line.queued() > 0 && self.line.conn.stats().is_responsive();
+        let is_sending = (self.line.queued() > 0 || self.chain.is_fetching())
+            && self.line.conn.stats().is_responsive();
         self.stalled_checks = if is_sending {
             0
         } else {
             self.stalled_checks + 1
         };
         if self.stalled_checks >= STALLED_CHECKS_MAX || planted!("appends_time_out_while_sent") {
+            self.chain.suspend(self.line.ends.to);
             return Err("the follower makes no progress");
         }
         // openraft purges nothing that a stream still needs: one slow follower must not stop the quorum.
@@ -348,6 +375,7 @@ where
     fn answered(&mut self, result: Appended) -> Result<(), &'static str> {
         let sent = self.sent.pop_front().ok_or("unsolicited response")?;
         self.stalled_checks = 0;
+        self.chain.answered(&result);
         if result.is_ok() {
             let took = <R::Async as AsyncRuntime>::Instant::now() - sent;
             let now = self.log.runtime().now().mono;
@@ -451,7 +479,7 @@ where
     }
 
     fn send_held(&mut self) -> Result<(), &'static str> {
-        match self.held.take() {
+        match self.held.take_if(|_| self.deferred.is_none()) {
             Some((held, _)) => self.send(&held),
             None => Ok(()),
         }
@@ -466,6 +494,21 @@ where
             followers.acknowledged.by(self.line.ends.to, request.vote)
         };
         let (head, payload) = append_head(request, acknowledged);
+        let mono = self.log.runtime().now().mono;
+        let last = head.entries.last().map_or(0, |entry| entry.index);
+        let source = match self.chain.dispatch(mono, last, &payload) {
+            Delivery::Direct => None,
+            Delivery::Forwarded(source) => Some(source),
+            Delivery::Deferred => {
+                self.deferred = Some(Request::<R> {
+                    vote: request.vote,
+                    prev_log_id: request.prev_log_id,
+                    entries: request.entries.clone(),
+                    leader_commit: request.leader_commit,
+                });
+                return Ok(());
+            }
+        };
         let now = <R::Async as AsyncRuntime>::Instant::now();
         if self
             .told
@@ -473,10 +516,9 @@ where
         {
             self.told = Some((request.leader_commit, now));
         }
-        let mono = self.log.runtime().now().mono;
         self.vacancy.speaks(self.vote.leader_id.term, mono);
         self.line
-            .send(head, payload)
+            .send(head, payload, source)
             .map_err(|_| "the send queue is full")?;
         if let Some(last) = request.entries.last() {
             let applied = self.state.applied_index();
