@@ -87,6 +87,9 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<crate::schema::snapshot::OldRecord>("old record"),
     Decoder::of::<crate::schema::clone::Base>("base"),
     Decoder::of::<crate::schema::clone::ImportSeal>("import seal"),
+    Decoder::of::<(records::Chunk, crate::schema::erasure::Stage)>("chunk with stage"),
+    Decoder::of::<crate::schema::erasure::Block>("block"),
+    Decoder::of::<crate::schema::erasure::SealCounters>("seal counters"),
 ];
 
 /// All of them.

@@ -10,6 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use polyfs_core::ids::NodeId;
 use polyfs_core::request::{DataOp, RequestBody};
+use polyfs_core::schema::erasure::ErasureOp;
 use polyfs_core::time::Instant;
 
 /// Who has not said again for so long that its disk is full has room, or is gone.
@@ -49,6 +50,7 @@ pub fn is_taken(body: &RequestBody) -> bool {
             | DataOp::Scatter { .. }
             | DataOp::Copy { .. }
             | DataOp::Unshare { .. } => false,
+            DataOp::Erasure(op) => !matches!(op, ErasureOp::Unseal { .. }),
             DataOp::Zero { .. }
             | DataOp::RaiseFence { .. }
             | DataOp::Delete { .. }

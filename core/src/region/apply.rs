@@ -192,6 +192,7 @@ fn is_here(places: Places, body: &CommandBody) -> bool {
             | DataOp::Unshare { chunk, .. }
             | DataOp::Zero { chunk, .. }
             | DataOp::RaiseFence { chunk, .. } => places.contains(chunk.place()),
+            DataOp::Erasure(op) => op.chunks().iter().all(|it| places.contains(it.place())),
             DataOp::Delete { chunks } | DataOp::DeleteInEras { chunks, .. } => {
                 chunks.iter().all(|chunk| places.contains(chunk.place()))
             }

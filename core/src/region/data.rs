@@ -9,13 +9,15 @@ use core::time::Duration;
 
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead};
-use super::{era, old_pages, record};
+use super::sealed::changes::{Admission, Fill};
+use super::{era, old_pages, record, sealed};
 use crate::error::FsError;
 use crate::ids::Fence;
 use crate::limits::{EXTENT_PAYLOAD_BYTES_MIN, SESSION_RENEWAL, SESSION_TERM};
 use crate::place::Places;
 use crate::planted;
 use crate::request::{Answer, ChunkName, DataOp, DataReply, Refusal};
+use crate::schema::erasure::Stage;
 pub(super) use crate::schema::records::Chunk;
 use crate::schema::stored::Stored;
 use crate::time::Timestamp;
@@ -47,18 +49,28 @@ pub(super) fn apply(
             offset,
         } => {
             let len = u32::try_from(payload.len()).unwrap_or(u32::MAX);
-            under_fence(state, chunk, *fence, &[(*offset, len)], |state| {
-                state.write_chunk(chunk, *offset, payload)
-            })
+            under_fence(
+                state,
+                chunk,
+                *fence,
+                &[(*offset, len)],
+                Fill::Payload,
+                |state| state.write_chunk(chunk, *offset, payload),
+            )
         }
         DataOp::Zero {
             chunk,
             fence,
             offset,
             len,
-        } => under_fence(state, chunk, *fence, &[(*offset, *len)], |state| {
-            state.zero_chunk(chunk, *offset, *len)
-        }),
+        } => under_fence(
+            state,
+            chunk,
+            *fence,
+            &[(*offset, *len)],
+            Fill::Zeros,
+            |state| state.zero_chunk(chunk, *offset, *len),
+        ),
         DataOp::Scatter {
             chunk,
             fence,
@@ -67,7 +79,7 @@ pub(super) fn apply(
             let Some(pieces) = cut(payload, parts) else {
                 return Ok(Answer::Data(Err(FsError::Invalid)));
             };
-            under_fence(state, chunk, *fence, parts, |state| {
+            under_fence(state, chunk, *fence, parts, Fill::Payload, |state| {
                 let mut pieces = pieces.iter();
                 pieces.try_for_each(|(offset, piece)| state.write_chunk(chunk, *offset, piece))
             })
@@ -77,7 +89,7 @@ pub(super) fn apply(
         } => {
             // A delayed copy must not undo the writes that followed an earlier one.
             if chunk(state, name)?.is_some_and(|it| it.written) && !planted!("unshare_overwrites") {
-                return under_fence(state, name, *fence, &[], |_| Ok(()));
+                return under_fence(state, name, *fence, &[], Fill::Payload, |_| Ok(()));
             }
             apply(
                 state,
@@ -95,9 +107,19 @@ pub(super) fn apply(
             let before = chunk(state, name)?;
             let written = before.is_some_and(|chunk| chunk.written);
             let fence = before.map_or(*fence, |chunk| chunk.fence.max(*fence));
-            put(state, name, Chunk { fence, written })?;
+            let stage = before.map_or(Stage::Active, |chunk| chunk.stage);
+            put(
+                state,
+                name,
+                Chunk {
+                    fence,
+                    written,
+                    stage,
+                },
+            )?;
             Ok(Answer::Data(Ok(DataReply::Done)))
         }
+        DataOp::Erasure(op) => sealed::entries::apply(state, time, op, payload),
         DataOp::Delete { chunks } => delete(state, time, chunks),
         DataOp::DeleteInEras { chunks, eras } => {
             for stamp in eras {
@@ -110,7 +132,9 @@ pub(super) fn apply(
 
 fn delete(state: &mut dyn Kv, time: Timestamp, chunks: &[ChunkName]) -> Result<Answer, KvError> {
     for name in chunks {
-        old_pages::before_delete(state, name)?;
+        if !sealed::changes::before_delete(state, name)? {
+            old_pages::before_delete(state, name)?;
+        }
         state.delete_chunk(name)?;
         state.delete(&key::chunk(Kind::Chunk, name))?;
         record::write(state, &key::chunk(Kind::Tombstone, name), &time)?;
@@ -120,8 +144,8 @@ fn delete(state: &mut dyn Kv, time: Timestamp, chunks: &[ChunkName]) -> Result<A
     Ok(Answer::Data(Ok(DataReply::Done)))
 }
 
-fn put(state: &mut dyn Kv, name: &ChunkName, chunk: Chunk) -> Result<(), KvError> {
-    record::write(state, &key::chunk(Kind::Chunk, name), &chunk)
+pub(super) fn put(state: &mut dyn Kv, name: &ChunkName, chunk: Chunk) -> Result<(), KvError> {
+    state.put(&key::chunk(Kind::Chunk, name), &chunk.to_stored())
 }
 
 /// The pieces of a scattered write, each with its offset; none when the payload is not that of these parts.
@@ -143,6 +167,7 @@ fn under_fence(
     name: &ChunkName,
     fence: Fence,
     parts: &[(u32, u32)],
+    fill: Fill,
     change: impl FnOnce(&mut dyn Kv) -> Result<(), KvError>,
 ) -> Result<Answer, KvError> {
     let fits = |(offset, len): &(u32, u32)| ChunkName::has_room_for(*offset, *len);
@@ -157,15 +182,28 @@ fn under_fence(
     if fence < seen && !planted!("chunk_fence_unchecked") {
         return Ok(Answer::Refused(Refusal::Fenced));
     }
-    old_pages::before_write(state, name, parts)?;
+    // A block that snapshots keep outlives its chunk's tombstone.
+    if !before.is_some_and(|it| it.written) && sealed::block(state, name)?.is_some() {
+        return Ok(Answer::Refused(Refusal::Fenced));
+    }
+    let stage = before.map_or(Stage::Active, |chunk| chunk.stage);
+    let stage = match sealed::changes::before_write(state, name, stage, parts, fill)? {
+        Admission::Unseal => return Ok(Answer::Refused(Refusal::Busy)),
+        Admission::Skip => stage,
+        Admission::Write => {
+            old_pages::before_write(state, name, parts)?;
+            change(state)?;
+            Stage::Active
+        }
+    };
     let after = Chunk {
         fence,
         written: true,
+        stage,
     };
     if before != Some(after) {
         put(state, name, after)?;
     }
-    change(state)?;
     Ok(Answer::Data(Ok(DataReply::Done)))
 }
 

@@ -14,6 +14,7 @@
 //! | 0x08 | fences drawn and doubted | - | meta |
 //! | 0x09 | last split | - | every region |
 //! | 0x0a | era | volume | every region |
+//! | 0x0b | counters of sealed blocks | - | data |
 //! | 0x0d | state of a change log | volume | meta |
 //! | 0x0e | change record; a split leaves it with the parent | volume, time | meta |
 //! | 0x0f | import seal | - | meta |
@@ -35,6 +36,7 @@
 //! | 0x30 | chunk | place, ino, chunk number, version | data |
 //! | 0x31 | tombstone | place, ino, chunk number, version | data |
 //! | 0x32 | old chunk | place, ino, chunk number, version, era | data |
+//! | 0x33 | sealed block | place, ino, chunk number, version | data |
 //! | 0x50 to 0x5f | [old version](super::old) of kind 0x10 to 0x1f | the rest of that key, era | meta |
 //!
 //! Kinds below 0x10 belong to the region as a whole: a split copies them to both halves. All others belong to a place.
@@ -63,6 +65,7 @@ pub enum Kind {
     Fences = 0x08,
     LastSplit = 0x09,
     Era = 0x0a,
+    SealCounters = 0x0b,
     LogHead = 0x0d,
     Change = 0x0e,
     ImportSeal = 0x0f,
@@ -84,6 +87,7 @@ pub enum Kind {
     Chunk = 0x30,
     Tombstone = 0x31,
     OldChunk = 0x32,
+    Block = 0x33,
 }
 
 /// A key under construction.
@@ -168,6 +172,12 @@ pub fn fences() -> Vec<u8> {
 #[must_use]
 pub fn era(volume: VolumeId) -> Vec<u8> {
     Key::of(Kind::Era).u32(volume.0).0
+}
+
+/// The counters of sealed blocks.
+#[must_use]
+pub fn seal_counters() -> Vec<u8> {
+    Key::of(Kind::SealCounters).0
 }
 
 /// The split that gave the region its epoch.

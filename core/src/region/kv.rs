@@ -9,7 +9,7 @@ use bytes::Bytes;
 use thiserror::Error;
 
 use crate::codec::DecodeError;
-use crate::limits::CHUNK_BYTES;
+use crate::limits::{CHUNK_BYTES, PAGE_BYTES};
 use crate::request::ChunkName;
 use crate::schema::old_pages::{OldChunk, PageMask};
 
@@ -69,6 +69,21 @@ pub trait KvRead {
     fn verify_chunk(&self, chunk: &ChunkName) -> Result<bool, KvError> {
         let bytes = u32::try_from(CHUNK_BYTES).expect("a chunk is small");
         Ok(self.read_chunk(chunk, 0, bytes)?.is_some())
+    }
+    /// The pages that a chunk stores; all others read as zeros. `None` when there is no such chunk. Replicas may differ.
+    ///
+    /// # Errors
+    /// As [`KvError`].
+    fn stored_pages(&self, chunk: &ChunkName) -> Result<Option<PageMask>, KvError> {
+        let len = u32::try_from(CHUNK_BYTES).expect("a chunk is small");
+        Ok(self.read_chunk(chunk, 0, len)?.map(|bytes| {
+            let stored = (0_u32..)
+                .zip(bytes.chunks(PAGE_BYTES))
+                .filter(|(_, page)| **page != [0; PAGE_BYTES]);
+            stored.fold(PageMask::NONE, |all, (page, _)| {
+                all.with(PageMask::of(page..page + 1))
+            })
+        }))
     }
     /// As [`Self::read_chunk`], for an old version.
     ///

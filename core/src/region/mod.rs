@@ -49,6 +49,7 @@ mod record;
 pub mod replica_read;
 mod reservation;
 mod runs;
+pub mod sealed;
 pub mod session;
 mod slot;
 pub mod split;

@@ -7,12 +7,13 @@
 mod tests;
 
 use alloc::vec::Vec;
+use bytes::Bytes;
 use core::ops::Range;
 
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead, Pair};
 use super::query::DataFound;
-use super::{data, era, record};
+use super::{data, era, record, sealed};
 use crate::error::FsError;
 use crate::limits::PAGE_BYTES;
 use crate::place::Places;
@@ -161,7 +162,7 @@ fn save(
     )
 }
 
-/// Pages and the version that holds them; `None` is the live chunk.
+/// Pages and the version that holds them; `None` is the live chunk, or the chunk's sealed block if it has one.
 pub type Located = (Range<u16>, Option<OldChunk>);
 
 /// Where a snapshot's pages of a chunk are, in page order. `None` if the chunk was not written at that time.
@@ -176,7 +177,9 @@ pub fn locate(
     let versions = versions_after(state, *chunk, snapshot)?;
     let existed = match versions.first() {
         Some((_, first)) => *first != Record::Absent,
-        None => is_written(state, chunk)?,
+        None => {
+            is_written(state, chunk)? || sealed::reads::layout_at(state, chunk, snapshot)?.is_some()
+        }
     };
     let (mut found, mut rest) = (Vec::new(), PageMask::ALL);
     for (old, record) in versions {
@@ -214,13 +217,22 @@ pub fn read(state: &dyn KvRead, snapshot: Era, read: &ChunkRead) -> Result<DataF
     if located.is_none() && !absent_is_hole {
         return Ok(DataFound::Error(FsError::Io));
     }
-    let mut bytes = Vec::new();
+    let layout = sealed::reads::layout_at(state, &chunk, snapshot)?;
+    let (mut bytes, mut overlay, mut reads_block) = (Vec::new(), PageMask::NONE, false);
     for (pages, old) in located.into_iter().flatten() {
         let [start, end] = [pages.start, pages.end]
             .map(|page| (u32::from(page) * PAGE).clamp(offset, offset + len));
         let part = match old {
             _ if start == end => continue,
-            Some(old) => state.read_old_pages(&old, start, end - start)?,
+            Some(old) => {
+                overlay = overlay.with(PageMask::of(pages.start.into()..pages.end.into()));
+                bytes.resize((start - offset) as usize, 0);
+                state.read_old_pages(&old, start, end - start)?
+            }
+            None if layout.is_some() => {
+                reads_block = true;
+                continue;
+            }
             None => state.read_chunk(&chunk, start, end - start)?,
         };
         match part {
@@ -231,8 +243,16 @@ pub fn read(state: &dyn KvRead, snapshot: Era, read: &ChunkRead) -> Result<DataF
             None => return Ok(DataFound::Error(FsError::Io)),
         }
     }
+    let reply = layout
+        .filter(|_| reads_block)
+        .map_or(DataReply::Done, |it| {
+            sealed::reads::reply(chunk, (offset, len), it, overlay)
+        });
+    if reads_block && overlay == PageMask::NONE {
+        return Ok(DataFound::Reply(reply, Bytes::new()));
+    }
     bytes.resize(len as usize, 0);
-    Ok(DataFound::Reply(DataReply::Done, bytes.into()))
+    Ok(DataFound::Reply(reply, bytes.into()))
 }
 
 /// Whether a snapshot may lie between a version and its chunk's previous one.
@@ -245,7 +265,7 @@ fn is_needed(
     Ok(era::of(state, old.chunk.volume())?.is_read_between(since, old.era))
 }
 
-/// Frees one batch of pages that no snapshot reads, from a key on. Returns the key to continue from, if there may be more.
+/// Frees one batch of pages or blocks that no snapshot reads, from a key on. Returns the key to continue from, if there may be more.
 /// It allocates no page, so it works on a full disk.
 ///
 /// # Errors
@@ -276,8 +296,10 @@ pub fn sweep(state: &mut dyn Kv, places: Places, from: &[u8]) -> Result<Option<V
         state.delete(&key::old_chunk(&old))?;
     }
     // The next batch starts with the version that its first ones may merge into.
-    let last = versions.get(VERSIONS_PER_STEP - 1);
-    Ok(last.map(|last| key::old_chunk(&previous.unwrap_or(*last).0)))
+    match versions.get(VERSIONS_PER_STEP - 1) {
+        Some(last) => Ok(Some(key::old_chunk(&previous.unwrap_or(*last).0))),
+        None => sealed::changes::sweep(state, from),
+    }
 }
 
 /// The versions that a sweep would remove, for checkers.

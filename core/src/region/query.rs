@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::kv::{KvError, KvRead};
 use super::record;
-use super::{acl, content, data, entry, inode, intent, lock, orphan, runs, xattr};
+use super::{acl, content, data, entry, inode, intent, lock, orphan, runs, sealed, xattr};
 use crate::attr::{Attr, DirPart, FileKind};
 use crate::error::FsError;
 use crate::ids::{Fence, SessionId};
@@ -20,6 +20,7 @@ use crate::request::{
     ChunkName, ChunkRead, ChunkState, DataQuery, DataReply, Grant, LeaseKind, LeaseSerial,
     MetaQuery, MetaReply, Refusal, Seen,
 };
+use crate::schema::erasure::Stage;
 use crate::txn::TxnId;
 use crate::vfs::DirEntry;
 
@@ -426,6 +427,7 @@ pub fn data(state: &dyn KvRead, query: &DataQuery) -> Result<DataFound, KvError>
             let names = data::list(state, places, after, limit)?;
             Ok(DataFound::Reply(DataReply::Chunks(names), Bytes::new()))
         }
+        DataQuery::Erasure(query) => sealed::reads::query(state, query),
         DataQuery::VerifyOld { after } => {
             let states = super::old_pages::verify(state, after.as_ref())?;
             Ok(DataFound::Reply(
@@ -445,7 +447,14 @@ pub fn data(state: &dyn KvRead, query: &DataQuery) -> Result<DataFound, KvError>
 fn verify(state: &dyn KvRead, chunk: &ChunkName) -> ChunkState {
     match state.verify_chunk(chunk) {
         Ok(true) => ChunkState::Whole,
-        Ok(false) => ChunkState::Absent,
+        // The holders verify a sealed chunk's shards.
+        Ok(false) => match sealed::block(state, chunk) {
+            Ok(Some(block)) if block.layout.is_some() && block.deleted.is_none() => {
+                ChunkState::Whole
+            }
+            Ok(_) => ChunkState::Absent,
+            Err(_) => ChunkState::Damaged,
+        },
         Err(_) => ChunkState::Damaged,
     }
 }
@@ -472,6 +481,9 @@ fn read(
         });
     }
     let bytes = match chunk {
+        Some(chunk) if chunk.stage == Stage::Sealed => {
+            return sealed::reads::live(state, *name, (offset, len));
+        }
         Some(chunk) if chunk.written => state.read_chunk(name, offset, len)?,
         Some(_) | None => None,
     };

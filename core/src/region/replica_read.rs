@@ -19,17 +19,31 @@ use crate::snapshot::VolumeEra;
 /// The response that goes with the data.
 pub const SERVED: Answer = Answer::Data(Ok(DataReply::Done));
 
-/// The data for a request, or `None` if only the leader may respond. `state` includes the entry with this term and index.
-/// `rights` are those of the sender's token.
+/// Like [`respond`], but leaves sealed chunks to the leader, so that the response is always [`SERVED`].
 ///
 /// # Errors
 /// When the state cannot be read.
 pub fn serve(
     state: &dyn KvRead,
-    (term, index): (u64, u64),
+    applied: (u64, u64),
     rights: Option<Rights>,
     request: &Request,
 ) -> Result<Option<Bytes>, KvError> {
+    let found = respond(state, applied, rights, request)?;
+    Ok(found.and_then(|(reply, bytes)| (reply == DataReply::Done).then_some(bytes)))
+}
+
+/// The reply to a request, or `None` if only the leader may respond. `state` includes the entry with this term and index.
+/// `rights` are those of the sender's token.
+///
+/// # Errors
+/// When the state cannot be read.
+pub fn respond(
+    state: &dyn KvRead,
+    (term, index): (u64, u64),
+    rights: Option<Rights>,
+    request: &Request,
+) -> Result<Option<(DataReply, Bytes)>, KvError> {
     if let Some(snapshot) = request.body.snapshot() {
         return serve_snapshot(state, snapshot, rights, request);
     }
@@ -58,7 +72,7 @@ fn serve_snapshot(
     snapshot: VolumeEra,
     rights: Option<Rights>,
     request: &Request,
-) -> Result<Option<Bytes>, KvError> {
+) -> Result<Option<(DataReply, Bytes)>, KvError> {
     let known = era::of(state, snapshot.volume)?;
     let is_complete = known.era > snapshot.era || planted!("replica_reads_open_era");
     match request.body.chunk_read() {
@@ -80,14 +94,14 @@ fn read_if_allowed(
     rights: Option<Rights>,
     request: &Request,
     read: impl FnOnce() -> Result<DataFound, KvError>,
-) -> Result<Option<Bytes>, KvError> {
+) -> Result<Option<(DataReply, Bytes)>, KvError> {
     if let Some(rights) = rights
         && authorize::check(state, rights, request)? != Verdict::Allow
     {
         return Ok(None);
     }
     Ok(match read()? {
-        DataFound::Reply(_, bytes) => Some(bytes),
+        DataFound::Reply(reply, bytes) => Some((reply, bytes)),
         DataFound::RaiseFence { .. } | DataFound::Refused(_) | DataFound::Error(_) => None,
     })
 }

@@ -148,8 +148,10 @@ fn inherited(state: &dyn KvRead, places: Places) -> Result<Vec<Pair>, KvError> {
         Kind::ImportSeal,
         Kind::Fences,
         Kind::Era,
+        Kind::SealCounters,
     ] {
         let forgotten = kind == Kind::Slot && planted!("split_forgets_slots")
+            || kind == Kind::SealCounters && planted!("split_forgets_attempts")
             || kind == Kind::Era && planted!("split_forgets_eras")
             || kind == Kind::Admitted && planted!("split_forgets_lease_holders");
         if !forgotten {

@@ -173,6 +173,16 @@ pub(crate) enum Stage {
     Sealed,
 }
 
+impl Stage {
+    /// The idle mark of a chunk that is not sealed yet.
+    pub(crate) const fn idle_since(self) -> Option<Timestamp> {
+        match self {
+            Self::Idle(since) | Self::Sealing(since) => Some(since),
+            Self::Active | Self::Sealed => None,
+        }
+    }
+}
+
 /// A region's counters. A split copies them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SealCounters {

@@ -90,6 +90,9 @@ pub(crate) struct Chunk {
     pub(crate) fence: Fence,
     /// Whether the chunk has data, rather than only a fence.
     pub(crate) written: bool,
+    /// Version 2, level 7.
+    #[serde(skip)]
+    pub(crate) stage: super::erasure::Stage,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

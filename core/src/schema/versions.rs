@@ -33,7 +33,8 @@ stored! {
     super::clone::Base => "base",
     super::clone::ImportSeal => "import seal",
     records::Entry => "directory entry",
-    records::Chunk => "chunk",
+    super::erasure::Block => "block",
+    super::erasure::SealCounters => "seal counters",
     super::old_pages::OldChunkRecord => "old chunk",
     records::FenceRecord => "fence record",
     records::GarbageRecord => "garbage record",
@@ -101,6 +102,7 @@ macro_rules! extended {
 }
 
 extended!(records::Fragment => "directory fragment", default_acl: None);
+extended!(records::Chunk => "chunk", stage: super::erasure::Stage::Active);
 extended!(records::Inode => "inode", blocks: records::Blocks::Untracked);
 extended!(super::handover::ClientRecord => "client handover record", era: (None, None));
 

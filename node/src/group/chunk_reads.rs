@@ -5,7 +5,7 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use polyfs_core::region::replica_read;
+use polyfs_core::request::{Answer, DataReply};
 
 use super::{Asked, Event, Group, refuse};
 use crate::log_event::LogEvent;
@@ -43,8 +43,8 @@ pub(super) fn dispatch<R: Runtime>(group: &Group<R>, asked: Asked) {
 
 fn respond<R: Runtime>(group: &Group<R>, mut asked: Asked, slow_part: Option<ChunkPart>) {
     let replica = group.replica();
-    if let Some(bytes) = read_directly(replica, &asked) {
-        return (asked.answer)(Reply::Answer(replica_read::SERVED), bytes);
+    if let Some((reply, bytes)) = read_directly(replica, &asked) {
+        return (asked.answer)(Reply::Answer(Answer::Data(Ok(reply))), bytes);
     }
     // A follower is about to refuse it.
     let slow_part = slow_part.filter(|_| replica.is_leader());
@@ -52,13 +52,13 @@ fn respond<R: Runtime>(group: &Group<R>, mut asked: Asked, slow_part: Option<Chu
     group.send(Event::Request(asked));
 }
 
-fn read_directly<R: Runtime>(replica: &Replica<R>, asked: &Asked) -> Option<Bytes> {
+fn read_directly<R: Runtime>(replica: &Replica<R>, asked: &Asked) -> Option<(DataReply, Bytes)> {
     if !asked.request.body.is_replica_read() || !replica.is_trusted() {
         return None;
     }
-    let bytes = replica.state().serve_read(asked.rights, &asked.request)?;
+    let found = replica.state().serve_read(asked.rights, &asked.request)?;
     if !replica.is_leader() {
         tracing::debug!(name: LogEvent::FollowerRead.name(), group = %replica.group(), "follower served a read");
     }
-    Some(bytes)
+    Some(found)
 }

@@ -9,7 +9,7 @@ use openraft_rt::watch::WatchReceiver as _;
 use polyfs_core::ids::ReplicaId;
 use polyfs_core::master::controller::CATCH_UP_ENTRIES;
 use polyfs_core::planted;
-use polyfs_core::region::old_pages;
+use polyfs_core::region::{old_pages, sealed};
 use polyfs_core::request::{DataOp, Refusal, Request, RequestBody};
 
 use super::Driver;
@@ -48,16 +48,18 @@ impl<R: Runtime> Driver<R> {
 
     /// Such requests could use up the reserve, and stall the log ahead of the sweep that would free space.
     fn zeroing_allocates(&self, request: &Request) -> bool {
-        let RequestBody::DataOp(DataOp::Zero {
-            chunk, offset, len, ..
-        }) = request.body.plain()
+        let RequestBody::DataOp(
+            op @ DataOp::Zero {
+                chunk, offset, len, ..
+            },
+        ) = request.body.plain()
         else {
             return false;
         };
-        self.replica
-            .state()
-            .read(|state| old_pages::zeroing_allocates(state, chunk, *offset, *len))
-            == Ok(true)
+        self.replica.state().read(|state| {
+            Ok(old_pages::zeroing_allocates(state, chunk, *offset, *len)?
+                || sealed::must_unseal(state, op, 0)?.is_some())
+        }) == Ok(true)
     }
 
     /// Who can take payloads: voters that are heard and whose disks have room, each with how much of the log it has.

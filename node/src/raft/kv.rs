@@ -312,6 +312,23 @@ impl<D: Dir> KvRead for ViewKv<'_, D> {
         self.verify(&chunk_key(chunk))
     }
 
+    fn stored_pages(&self, chunk: &ChunkName) -> Result<Option<PageMask>, KvError> {
+        let key = chunk_key(chunk);
+        let Some(lineage) = self.holding.lineage_of(&key) else {
+            return Ok(None);
+        };
+        let map = self
+            .view
+            .chunk_map(lineage, &key)
+            .map_err(|error| self.told.note(error))?;
+        Ok(map.map(|map| {
+            map.pieces().iter().fold(PageMask::NONE, |all, piece| {
+                let pages = piece.pages();
+                all.with(PageMask::of(pages.start.into()..pages.end.into()))
+            })
+        }))
+    }
+
     fn read_old_pages(
         &self,
         old: &OldChunk,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use polyfs_core::limits::PAGE_BYTES;
 use polyfs_core::region::cuts::Shares;
-use polyfs_core::region::key;
+use polyfs_core::region::{key, sealed};
 use polyfs_core::time::Instant;
 use polyfs_store::disk::Dir;
 use polyfs_store::state::{StateView, StoreError};
@@ -118,7 +118,7 @@ fn walk<D: Dir>(view: &StateView<D>, holding: Holding) -> Result<(Shares, u32), 
     let mut next = Some(Vec::new());
     while let Some(from) = next.take() {
         for (key, value) in holding.scan(view, (&from, None), AT_ONCE)? {
-            next = Some(add(&key, value.len()));
+            next = Some(add(&key, value.len() + sealed::sealed_bytes(&key, &value)));
         }
     }
     next = Some(Vec::new());

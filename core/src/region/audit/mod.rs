@@ -258,6 +258,8 @@ impl Census {
             | Kind::Writing
             | Kind::Chunk
             | Kind::OldChunk
+            | Kind::Block
+            | Kind::SealCounters
             | Kind::Tombstone => {}
         }
         Ok(())

@@ -18,6 +18,7 @@ use crate::request::{
     Answer, DataOp, DataQuery, DataReply, LeaseKind, MetaQuery, MetaReply, Refusal, Request,
     RequestBody,
 };
+use crate::schema::erasure::ReadReply;
 use crate::time::Now;
 use crate::txn::{TxnId, TxnRequest};
 
@@ -222,9 +223,11 @@ impl Leader {
             DataFound::Reply(reply, payload) => {
                 let term = self.config.term;
                 let reply = match (asked, self.position) {
-                    (DataQuery::ReadAt { .. }, Some(position)) => DataReply::Confirmed(position),
+                    (DataQuery::ReadAt { .. }, Some(position)) => {
+                        ReadReply::Confirmed(position).replacing(reply)
+                    }
                     (DataQuery::Read { .. } | DataQuery::ReadAt { .. }, _) => {
-                        DataReply::Read { term }
+                        ReadReply::Read { term }.replacing(reply)
                     }
                     (_, _) => reply,
                 };

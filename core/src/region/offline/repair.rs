@@ -120,7 +120,7 @@ pub(crate) fn repair_labelled(
 fn retire_chunk_names(meta: &mut [Draft<'_>], data: &[Draft<'_>]) -> Result<u64, KvError> {
     let (mut fence, mut freed) = (Fence(0), 0);
     for Draft { region, state } in data {
-        for kind in [Kind::Chunk, Kind::Tombstone, Kind::OldChunk] {
+        for kind in [Kind::Chunk, Kind::Tombstone, Kind::OldChunk, Kind::Block] {
             for (key, value) in all(state, kind, region.places)? {
                 let (ino, first, version) =
                     (ino_in(&key)?, number_in(&key, 1)?, number_in(&key, 2)?);

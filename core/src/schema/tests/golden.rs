@@ -37,6 +37,8 @@ fn stored_types(sampler: &mut Sampler) {
     versions::sample_first_versions(sampler);
     record::<command::LoggedCommand>(sampler);
     record::<command::RegionRecord>(sampler);
+    record::<records::Chunk>(sampler);
+    sampler.visit::<erasure::Stage>();
     record::<records::Inode>(sampler);
     record::<handover::ClientRecord>(sampler);
     record::<records::Fragment>(sampler);

@@ -11,7 +11,8 @@ use crate::region::kv::KvRead as _;
 use crate::region::mem::MemKv;
 use crate::region::{self, key};
 use crate::schema::command::{CommandBody, LoggedCommand, RegionRecord};
-use crate::schema::records::{Blocks, Fragment, Inode, LockRecord};
+use crate::schema::erasure::Stage;
+use crate::schema::records::{Blocks, Chunk, Fragment, Inode, LockRecord};
 use crate::schema::split::{Birth, Split};
 use crate::schema::stored::Stored;
 
@@ -38,6 +39,15 @@ fn a_version_1_lock_record_is_upgraded() {
     let lock = record.held.iter().next().unwrap();
     assert_eq!((lock.owner.0, lock.range.end), (SessionId(7), 20));
     assert_eq!(record.to_stored(), [2, 1, 7, 8, 10, 20, 1, 99, 0, 0]);
+}
+
+#[test]
+fn a_chunk_keeps_version_1_until_it_has_a_stage() {
+    let mut chunk = Chunk::from_stored(&[1, 9, 1]).unwrap();
+    assert_eq!(chunk.encode_at(Level::ERASURE), [1, 9, 1]);
+    chunk.stage = Stage::Sealed;
+    assert_eq!(chunk.to_stored(), [2, 9, 1, 3]);
+    assert_eq!(Chunk::from_stored(&[2, 9, 1, 3]), Ok(chunk));
 }
 
 #[test]

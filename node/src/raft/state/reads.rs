@@ -10,7 +10,7 @@ use polyfs_core::region;
 use polyfs_core::region::command::Descriptor;
 use polyfs_core::region::kv::{KvError, KvRead};
 use polyfs_core::region::split::{self, Split};
-use polyfs_core::request::{ChunkName, Request};
+use polyfs_core::request::{ChunkName, DataReply, Request};
 use polyfs_core::security::Rights;
 
 use super::GroupState;
@@ -72,10 +72,15 @@ impl<R: Runtime> GroupState<R> {
     }
 
     /// The data for a read with a log position, if this replica has it intact. May run on any thread.
-    pub(crate) fn serve_read(&self, rights: Option<Rights>, request: &Request) -> Option<Bytes> {
+    pub(crate) fn serve_read(
+        &self,
+        rights: Option<Rights>,
+        request: &Request,
+    ) -> Option<(DataReply, Bytes)> {
         // The record changes after the state, so the view includes this entry.
         let (holding, applied) = (self.holding(), self.applied_entry());
-        let read = self.read(|state| region::replica_read::serve(state, applied, rights, request));
+        let read =
+            self.read(|state| region::replica_read::respond(state, applied, rights, request));
         // After a snapshot, a split or its removal, the keys that it read may have been partly deleted.
         let is_intact = self.holding() == holding
             && self.not_ended().is_ok()

@@ -1,0 +1,18 @@
+//! The replicated state of sealed blocks. See docs/design/erasure.md.
+//!
+//! A chunk's record has its stage, so that reads and overwrites of replicated chunks look at no other key. Its block record
+//! names the shards that it owns, and outlives the chunk while a snapshot reads it.
+
+mod audit;
+pub(super) mod changes;
+pub(super) mod entries;
+pub(super) mod reads;
+mod records;
+mod scan;
+#[cfg(test)]
+mod tests;
+
+pub use audit::{audit, unneeded};
+pub use changes::must_unseal;
+pub use records::{block, blocks, releases};
+pub use scan::{Candidate, Totals, candidates, content, sealed_bytes, totals};

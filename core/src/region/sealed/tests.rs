@@ -1,0 +1,1 @@
+//! Sealed blocks against a byte model.
