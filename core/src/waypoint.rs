@@ -9,10 +9,12 @@
 //! Requests arrive with a token that names their connection; each is answered once under that token. An answer that
 //! needs the state file is held until [`Input::Remembered`].
 
+mod registry;
+
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
-use alloc::string::String;
 use alloc::vec::Vec;
 
+use self::registry::{Registration, Registry};
 #[cfg(test)]
 use crate::ids::{BootNumber, NodeId};
 use crate::ids::{ClusterId, StoreId};
@@ -23,7 +25,7 @@ pub use crate::schema::waypoint::{Answer, Claim, Member, Refusal, Reply, Request
 use crate::time::{Instant, Now};
 
 /// Members remembered of all clusters together; the longest unheard gives way.
-pub const MEMBERS_MAX: usize = 4096;
+pub const MEMBERS_MAX: usize = 16_384;
 /// Fresh nodes counted at a time; more are not counted.
 pub const CANDIDATES_MAX: usize = 1024;
 /// Addresses in one answer.
@@ -83,18 +85,11 @@ pub struct Config {
     pub remembered: Option<ClusterId>,
 }
 
-struct Heard {
-    member: Member,
-    at: Instant,
-    /// The claim that made it, until the member registers by itself.
-    founded_by: Option<u128>,
-}
-
 /// The machine.
 pub struct Waypoint {
     config: Config,
     warm_until: Instant,
-    members: BTreeMap<StoreId, Heard>,
+    members: Registry,
     lost: BTreeSet<ClusterId>,
     claim: Option<(Claim, Instant)>,
     candidates: BTreeMap<StoreId, Instant>,
@@ -113,7 +108,7 @@ impl Waypoint {
         Self {
             config,
             warm_until: now.mono + WAYPOINT_WARM_UP,
-            members: BTreeMap::new(),
+            members: Registry::default(),
             lost: remembered.into_iter().collect(),
             claim: None,
             candidates: BTreeMap::new(),
@@ -173,7 +168,7 @@ impl Waypoint {
     /// When to tick: nothing is said unasked, so only to keep the tables small.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
-        let oldest = self.members.values().map(|heard| heard.at).min()?;
+        let (oldest, _) = self.members.oldest()?;
         Some((
             oldest + WAYPOINT_FORGET,
             "a member may be unheard for too long",
@@ -213,7 +208,7 @@ impl Waypoint {
 
     /// Only a cluster that nobody is heard of any more can be forgotten.
     fn give_up(&mut self, cluster: ClusterId) -> Answer {
-        let addresses = self.addresses(cluster);
+        let addresses = self.members.addresses(cluster);
         if !addresses.is_empty() {
             return Answer::Members { cluster, addresses };
         }
@@ -230,15 +225,20 @@ impl Waypoint {
             if clusters.len() > 1 {
                 return Answer::Conflict(clusters.into_iter().take(ADDRESSES_MAX).collect());
             }
-            return match self.master(cluster) {
+            return match self.members.master(cluster) {
                 Some(master) => Answer::Master {
                     cluster,
                     address: master.address.clone(),
-                    others: self.addresses(cluster).into_iter().skip(1).collect(),
+                    others: self
+                        .members
+                        .addresses(cluster)
+                        .into_iter()
+                        .skip(1)
+                        .collect(),
                 },
                 None => Answer::Members {
                     cluster,
-                    addresses: self.addresses(cluster),
+                    addresses: self.members.addresses(cluster),
                 },
             };
         }
@@ -259,18 +259,21 @@ impl Waypoint {
         // A recovered cluster replaces its predecessor, whose members stop when they learn of it.
         let mut known = self.clusters().into_iter().chain(self.lost.clone());
         if let Some(successor) = known.find(|other| supersedes(*other, cluster)) {
-            let address = self.addresses(successor).into_iter().next();
+            let address = self.members.addresses(successor).into_iter().next();
             return Answer::Registered {
                 addresses: Vec::new(),
                 others: alloc::vec![(successor, address.unwrap_or_default())],
             };
         }
-        self.members
-            .retain(|_, heard| !supersedes(cluster, heard.member.cluster));
+        if self.members.clusters().any(|old| supersedes(cluster, old)) {
+            self.members
+                .remove_if(|it| supersedes(cluster, it.member.cluster));
+        }
         self.lost.retain(|lost| !supersedes(cluster, *lost));
-        let is_old = self.members.get(&member.store).is_some_and(|heard| {
-            heard.member.cluster == cluster && heard.member.boot > member.boot
-        });
+        let is_old = self
+            .members
+            .get(member.store)
+            .is_some_and(|known| known.cluster == cluster && known.boot > member.boot);
         if !is_old {
             self.insert(now, member, None);
         }
@@ -283,12 +286,16 @@ impl Waypoint {
             .map(|other| {
                 (
                     other,
-                    self.addresses(other).into_iter().next().unwrap_or_default(),
+                    self.members
+                        .addresses(other)
+                        .into_iter()
+                        .next()
+                        .unwrap_or_default(),
                 )
             })
             .collect();
         Answer::Registered {
-            addresses: self.addresses(cluster),
+            addresses: self.members.addresses(cluster),
             others,
         }
     }
@@ -351,7 +358,7 @@ impl Waypoint {
             self.claim = None;
         }
         self.members
-            .retain(|_, heard| heard.founded_by != Some(claim.nonce));
+            .remove_if(|it| it.founded_by == Some(claim.nonce));
         if !self.clusters().contains(&claim.cluster) {
             self.lost.remove(&claim.cluster);
         }
@@ -369,30 +376,26 @@ impl Waypoint {
             .claim
             .take()
             .filter(|(claim, _)| claim.cluster == member.cluster);
-        if self.members.len() >= MEMBERS_MAX && !self.members.contains_key(&member.store) {
-            let oldest = self
-                .members
-                .iter()
-                .min_by_key(|(_, heard)| heard.at)
-                .map(|(id, _)| *id);
-            if let Some(gone) = oldest.and_then(|oldest| self.members.remove(&oldest)) {
-                self.lose(gone.member.cluster);
-            }
+        if self.members.len() >= MEMBERS_MAX
+            && self.members.get(member.store).is_none()
+            && let Some((_, oldest)) = self.members.oldest()
+        {
+            self.evict(oldest);
         }
         // After the one that had to go: it may have been the last of the same cluster.
         self.lost.remove(&member.cluster);
-        self.members.insert(
-            member.store,
-            Heard {
-                member,
-                at: now,
-                founded_by,
-            },
-        );
+        self.members.insert(Registration {
+            member,
+            at: now,
+            founded_by,
+        });
     }
 
-    fn lose(&mut self, cluster: ClusterId) {
-        if !self.clusters().contains(&cluster) {
+    /// Drops a registration. A cluster is lost with its last one.
+    fn evict(&mut self, store: StoreId) {
+        if let Some(cluster) = self.members.remove(store)
+            && !self.members.has_cluster(cluster)
+        {
             self.lost.insert(cluster);
             if self.lost.len() > LOST_MAX {
                 self.lost.pop_first();
@@ -406,16 +409,10 @@ impl Waypoint {
             .claim
             .take()
             .filter(|(_, at)| now.since(*at) < CLAIM_LIFE);
-        let silent: Vec<StoreId> = self
-            .members
-            .iter()
-            .filter(|(_, heard)| now.since(heard.at) >= WAYPOINT_FORGET)
-            .map(|(store, _)| *store)
-            .collect();
-        for store in silent {
-            if let Some(gone) = self.members.remove(&store) {
-                self.lose(gone.member.cluster);
-            }
+        while let Some((at, store)) = self.members.oldest()
+            && now.since(at) >= WAYPOINT_FORGET
+        {
+            self.evict(store);
         }
     }
 
@@ -438,32 +435,7 @@ impl Waypoint {
     }
 
     fn clusters(&self) -> BTreeSet<ClusterId> {
-        self.members
-            .values()
-            .map(|heard| heard.member.cluster)
-            .collect()
-    }
-
-    fn master(&self, cluster: ClusterId) -> Option<&Member> {
-        let members = self.members.values().map(|heard| &heard.member);
-        members
-            .filter(|member| member.cluster == cluster && member.master_term.is_some())
-            .max_by_key(|member| member.master_term)
-    }
-
-    fn addresses(&self, cluster: ClusterId) -> Vec<String> {
-        let master = self.master(cluster);
-        let mut all: Vec<String> = master.map(|m| m.address.clone()).into_iter().collect();
-        for heard in self
-            .members
-            .values()
-            .filter(|heard| heard.member.cluster == cluster)
-        {
-            if all.len() < ADDRESSES_MAX && master.is_none_or(|m| m.store != heard.member.store) {
-                all.push(heard.member.address.clone());
-            }
-        }
-        all
+        self.members.clusters().collect()
     }
 
     fn check_invariants(&self) {

@@ -39,6 +39,8 @@ pub const PEERS_MAX: usize = 64;
 pub const JOIN_DEADLINE: Duration = Duration::from_secs(5);
 /// From one master to the next a join is sent on at most this many times.
 const REDIRECTS_MAX: u32 = 4;
+/// A member that the waypoints have no room to list registers only this often.
+const UNLISTED_PING: Duration = Duration::from_secs(10);
 
 enum Phase {
     /// Asking all waypoints, in this order, one after the other.
@@ -344,7 +346,7 @@ impl Join {
         }
         match &mut self.phase {
             Phase::Asking { .. } => self.heard_in_round(now, waypoint, reply),
-            Phase::Member => self.heard_as_member(reply),
+            Phase::Member => self.heard_as_member(now, reply),
             Phase::Learning { left } => {
                 let Some(reply) = reply else {
                     return self.say_unreachable(waypoint);
@@ -725,7 +727,7 @@ impl Join {
         }
     }
 
-    fn heard_as_member(&mut self, reply: Option<Reply>) {
+    fn heard_as_member(&mut self, now: Instant, reply: Option<Reply>) {
         let Some(Reply {
             answer: Answer::Registered { addresses, others },
             ..
@@ -738,6 +740,9 @@ impl Join {
                 .push_back(Output::OtherCluster(cluster, address));
         }
         let own = self.config.address.clone();
+        if addresses.len() >= PEERS_MAX && !addresses.contains(&own) && self.master_term.is_none() {
+            self.wake = now + UNLISTED_PING;
+        }
         let mut heard: Vec<String> = addresses.into_iter().filter(|a| *a != own).collect();
         heard.sort();
         heard.dedup();

@@ -235,3 +235,41 @@ fn a_refused_founder_takes_back_its_record() {
         }
     )));
 }
+
+#[test]
+fn only_members_beyond_a_full_list_register_rarely() {
+    for (others, is_listed, term, expected) in [
+        (64, false, None, 2),
+        (63, true, None, 40),
+        (3, false, None, 40),
+        (64, false, Some(1), 40),
+    ] {
+        let record = Record::Member {
+            cluster: ClusterId(1),
+            node: NodeId(2),
+            peers: Vec::new(),
+        };
+        let mut join = Join::new(config(record), 1, at(0));
+        join.handle_input(at(0), Input::Master(term));
+        let own = is_listed.then(|| "me:1".to_string());
+        let addresses: Vec<String> = (0..others)
+            .map(|nth: u32| nth.to_string())
+            .chain(own)
+            .collect();
+        let mut count = 0;
+        let mut respond = |_: &Request| {
+            count += 1;
+            Some(Answer::Registered {
+                addresses: addresses.clone(),
+                others: Vec::new(),
+            })
+        };
+        // The first run ends as soon as the node serves.
+        run(&mut join, 50, &mut respond);
+        run(&mut join, 20_000, &mut respond);
+        assert!(
+            (expected..=expected + 1).contains(&count),
+            "{count} with {others} others"
+        );
+    }
+}

@@ -234,3 +234,15 @@ fn a_recovered_cluster_replaces_its_predecessor() {
         assert!(!w.clusters().contains(&ClusterId(1)));
     }
 }
+
+#[test]
+fn the_master_stays_known_among_ten_thousand_nodes() {
+    let mut w = waypoint(false, None);
+    ask(&mut w, 0, Request::Register(member(1, 10_000, 1, Some(1))));
+    for node in 1..10_000 {
+        ask(&mut w, 1, Request::Register(member(1, node, 1, None)));
+    }
+    assert!(matches!(ask(&mut w, 2, WHO), Answer::Master { address, .. } if address == "n10000:1"));
+    assert!(matches!(ask(&mut w, 60_000, WHO), Answer::Members { .. }));
+    assert_eq!(ask(&mut w, 60_001, WHO), Answer::Lost(ClusterId(1)));
+}
