@@ -64,6 +64,8 @@ pub struct Sessions {
     term: u64,
     count: u64,
     lives: BTreeMap<SessionId, Life>,
+    /// No session expires before this, so a renewal need not scan them all.
+    next_expiry: Instant,
     outputs: VecDeque<Output>,
 }
 
@@ -89,6 +91,7 @@ impl Sessions {
         Self {
             term,
             count: 0,
+            next_expiry: until,
             lives,
             outputs: VecDeque::new(),
         }
@@ -109,17 +112,23 @@ impl Sessions {
                     until: now.mono + life(),
                     ending: false,
                 };
+                self.next_expiry = self.next_expiry.min(life.until);
                 self.lives.entry(session).or_insert(life);
             }
             Input::Ended(session) => drop(self.lives.remove(&session)),
             Input::Renew { session, token } => self.renew(now.mono, session, token),
         }
+        if now.mono < self.next_expiry {
+            return;
+        }
+        self.next_expiry = now.mono + life();
         for (id, life) in &mut self.lives {
             if life.until <= now.mono {
                 life.ending = true;
                 life.until = now.mono + PROPOSE_AGAIN;
                 self.outputs.push_back(Output::ProposeEnd(*id));
             }
+            self.next_expiry = self.next_expiry.min(life.until);
         }
     }
 
