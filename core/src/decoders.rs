@@ -90,6 +90,7 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<(records::Chunk, crate::schema::erasure::Stage)>("chunk with stage"),
     Decoder::of::<crate::schema::erasure::Block>("block"),
     Decoder::of::<crate::schema::erasure::SealCounters>("seal counters"),
+    Decoder::of::<Vec<client::port::RegionLine>>("region map page"),
 ];
 
 /// All of them.

@@ -5,6 +5,7 @@
 //! the call. Addresses belong to [`crate::links`].
 
 mod fragment;
+mod large_map;
 mod outbox;
 
 use std::collections::BTreeMap;
@@ -468,6 +469,7 @@ impl Conn {
 
     /// Answers a question.
     pub fn reply(&self, id: u64, body: Reply, payload: Bytes) {
+        let (body, payload) = large_map::pack(body, payload, || self.peer_knows(Level::ERASURE));
         let payload = if payload.is_empty() {
             vec![]
         } else {
@@ -709,6 +711,7 @@ impl Conn {
                     .and_then(|calls| calls.remove(&id));
                 self.heard();
                 if let Some(answer) = waiting {
+                    let (body, payload) = large_map::unpack(body, payload);
                     answer(body, payload);
                 }
             }

@@ -16,15 +16,15 @@ use polyfs_core::master::controller::{
 use polyfs_core::master::entry::{Entry, Reply as Applied};
 use polyfs_core::master::mirrors::MirrorLocks;
 use polyfs_core::master::operator::{Answer, Order};
+use polyfs_core::master::peers::PeerIndex;
 use polyfs_core::master::shards::ShardLedger;
 use polyfs_core::master::state::MasterState;
 use polyfs_core::master::status::{ClusterStatus, Vitals, is_low_on_space};
-use polyfs_core::time::Now;
+use polyfs_core::time::{Instant, Now};
 use polyfs_core::vfs::FsStats;
 
 use crate::heartbeat::{Heard, Heartbeat};
 use crate::master::Master;
-use crate::node::Peers;
 use crate::runtime::Runtime;
 use crate::shard_health::service as shards;
 use crate::volume::service::VolumeView;
@@ -34,6 +34,8 @@ use crate::wire::{Call, Reply};
 const STEER_EVERY: Duration = Duration::from_millis(250);
 /// How many ended sessions a region is told of at a time.
 const ENDS_AT_ONCE: usize = 256;
+/// Above this many nodes, session renewals share one check of free space per [`STEER_EVERY`].
+const SPACE_CHECK_NODES_MAX: usize = 64;
 
 /// What one leadership knows of the nodes.
 pub(crate) struct Steering {
@@ -44,6 +46,9 @@ pub(crate) struct Steering {
     pub(crate) cuts: crate::snapshot::service::Cuts,
     /// Which regions hold an ended session to be over.
     over_at: BTreeMap<SessionId, BTreeSet<GroupId>>,
+    peers: PeerIndex,
+    /// The time and result of the last check of free space.
+    space_check: Option<(Instant, bool)>,
 }
 
 impl Steering {
@@ -55,7 +60,21 @@ impl Steering {
             shards: ShardLedger::default(),
             cuts: crate::snapshot::service::Cuts::default(),
             over_at: BTreeMap::new(),
+            peers: PeerIndex::default(),
+            space_check: None,
         }
+    }
+
+    fn is_low_on_space(&mut self, now: Now, replicas: usize) -> bool {
+        if let Some((at, is_low)) = self.space_check
+            && now.mono.since(at) < STEER_EVERY
+            && self.controller.vitals().len() > SPACE_CHECK_NODES_MAX
+        {
+            return is_low;
+        }
+        let is_low = is_low_on_space(self.heard(now), replicas);
+        self.space_check = Some((now.mono, is_low));
+        is_low
     }
 
     /// The vitals of all nodes that live.
@@ -92,27 +111,25 @@ impl Steering {
     }
 }
 
-/// Who is where, as group 0 has it.
-fn peers_of(state: &MasterState) -> Peers {
-    let addresses = state.addresses();
-    let mut replicas = BTreeMap::new();
-    for (group, known) in &state.groups {
-        let placed = known.replicas.iter();
-        replicas.extend(placed.map(|(replica, placed)| ((*group, *replica), placed.node)));
-    }
-    Peers {
-        addresses: addresses.map(|(node, at)| (node, at.to_owned())).collect(),
-        replicas,
-    }
-}
-
 impl<R: Runtime> Master<R> {
     /// A node's heartbeat; `None` when this node does not lead group 0.
-    pub(crate) fn hear(&self, heartbeat: Heartbeat, terms: Option<ReplicaTerms>) -> Option<Heard> {
+    pub(crate) fn hear(
+        &self,
+        heartbeat: Heartbeat,
+        terms: Option<ReplicaTerms>,
+        slow_uplink: Option<u64>,
+    ) -> Option<Heard> {
         let state = self.state()?;
         let me = self.node.identity().node;
         let node = heartbeat.report.node;
-        self.steering(|steering, now| {
+        let peers = self.steering(|steering, now| {
+            let peers = steering
+                .peers
+                .update_for(&state, &heartbeat.report, heartbeat.knows);
+            if let Some(rate) = slow_uplink {
+                let input = Input::SlowUplink(node, rate);
+                steering.controller.handle_input(now, &state, input);
+            }
             let vitals = Input::Vitals(node, heartbeat.vitals);
             steering.controller.handle_input(now, &state, vitals);
             if let Some(terms) = terms {
@@ -122,12 +139,13 @@ impl<R: Runtime> Master<R> {
             }
             let input = Input::Report(heartbeat.report);
             steering.controller.handle_input(now, &state, input);
+            peers
         })?;
         let version = state.header.map_version;
         Some(Heard {
             master: Some(me),
             version,
-            peers: (version != heartbeat.knows).then(|| peers_of(&state)),
+            peers,
             move_rate: Some(state.chosen().move_rate),
             is_removed: state.removed.contains_key(&node),
             level: Some(state.level),
@@ -162,7 +180,7 @@ impl<R: Runtime> Master<R> {
     /// Whether what mounts have not saved yet may find no room.
     pub(crate) fn is_low_on_space(&self) -> Option<bool> {
         let replicas = self.state()?.chosen().replicas;
-        self.steering(|steering, now| is_low_on_space(steering.heard(now), replicas))
+        self.steering(|steering, now| steering.is_low_on_space(now, replicas))
     }
 
     pub(crate) fn cluster_status(&self, commits: bool) -> Option<ClusterStatus> {

@@ -20,10 +20,12 @@ use polyfs_core::master::controller::{
     Directive, LeaderReport, MemberReport, NodeReport, ReplicaReport, ReplicaTerms, Weight,
 };
 use polyfs_core::master::entry::Role;
+use polyfs_core::master::peers;
 use polyfs_core::master::status::Vitals;
 use polyfs_core::planted;
 pub use polyfs_core::schema::heartbeat::{Heard, Heartbeat};
 use polyfs_core::time::Instant;
+use polyfs_core::uplink::FAST_RATE;
 
 use crate::group::Group;
 use crate::node::Node;
@@ -186,6 +188,14 @@ impl<R: Runtime> Node<R> {
         is_understood.then(|| self.groups().iter().map(term).collect())
     }
 
+    /// The uplink's bytes per second, if it is slow and every master can decode the report.
+    fn slow_uplink(&self) -> Option<u64> {
+        let is_understood = self.links().gate().level() >= Some(Level::ERASURE);
+        self.links()
+            .uplink_rate()
+            .filter(|rate| is_understood && *rate < FAST_RATE)
+    }
+
     fn report_of(&self, group: &Group<R>) -> ReplicaReport {
         let (replica, state) = (group.replica(), group.replica().state());
         let region = state.descriptor();
@@ -277,21 +287,28 @@ impl<R: Runtime> Node<R> {
     }
 
     /// Takes in another node's heartbeat, or says who does.
-    pub(crate) fn hear(&self, heartbeat: Heartbeat, terms: Option<ReplicaTerms>) -> Heard {
+    pub(crate) fn hear(
+        &self,
+        heartbeat: Heartbeat,
+        terms: Option<ReplicaTerms>,
+        slow_uplink: Option<u64>,
+    ) -> Heard {
         let knows = heartbeat.knows;
+        let groups = peers::reported_groups(&heartbeat.report);
         if let Some(heard) = self
             .master_service()
-            .and_then(|master| master.hear(heartbeat, terms))
+            .and_then(|master| master.hear(heartbeat, terms, slow_uplink))
         {
             return heard;
         }
         let version = self.known().version();
+        let relayed = (version > knows).then(|| peers::relay(self.peers(), version, &groups));
         Heard {
             master: self
                 .master_node()
                 .filter(|node| *node != self.identity().node),
-            version,
-            peers: (version > knows).then(|| self.peers()),
+            version: relayed.as_ref().map_or(version, |(_, claimed)| *claimed),
+            peers: relayed.map(|(peers, _)| peers),
             move_rate: None,
             is_removed: false,
             level: None,
@@ -318,12 +335,14 @@ impl<R: Runtime> Node<R> {
                 return;
             };
             let (heartbeat, told) = (self.heartbeat(), self.runtime().now().mono);
+            let uplink = self.slow_uplink();
             let heard = if node == me {
-                Some(self.hear(heartbeat, self.replica_terms()))
+                Some(self.hear(heartbeat, self.replica_terms(), uplink))
             } else {
-                let call = match self.replica_terms() {
-                    Some(terms) => Call::HeartbeatWithTerms(heartbeat, terms),
-                    None => Call::Heartbeat(heartbeat),
+                let call = match (self.replica_terms(), uplink) {
+                    (Some(terms), Some(rate)) => Call::HeartbeatWithUplink(heartbeat, terms, rate),
+                    (Some(terms), None) => Call::HeartbeatWithTerms(heartbeat, terms),
+                    (None, _) => Call::Heartbeat(heartbeat),
                 };
                 match self.ask_node(node, call).await {
                     Some(Reply::Heard(heard)) => Some(heard),

@@ -255,6 +255,7 @@ impl<R: Runtime> Server<R> {
             }
             Call::Heartbeat(_)
             | Call::HeartbeatWithTerms(..)
+            | Call::HeartbeatWithUplink(..)
             | Call::Direct(_)
             | Call::SealPlan(_)
             | Call::EndSessions { .. } => {
@@ -298,10 +299,15 @@ impl<R: Runtime> Server<R> {
         };
         let reply = match body {
             Call::Heartbeat(heartbeat) if heartbeat.report.node == peer.node => {
-                Reply::Heard(self.node.hear(heartbeat, None))
+                Reply::Heard(self.node.hear(heartbeat, None, None))
             }
             Call::HeartbeatWithTerms(heartbeat, terms) if heartbeat.report.node == peer.node => {
-                Reply::Heard(self.node.hear(heartbeat, Some(terms)))
+                Reply::Heard(self.node.hear(heartbeat, Some(terms), None))
+            }
+            Call::HeartbeatWithUplink(heartbeat, terms, rate)
+                if heartbeat.report.node == peer.node =>
+            {
+                Reply::Heard(self.node.hear(heartbeat, Some(terms), Some(rate)))
             }
             Call::CheckPosition(seen) => {
                 Reply::Position(self.node.rollback().check(&self.node, peer.node, seen))

@@ -266,3 +266,51 @@ fn a_founder_of_before_finds_out() {
         }
     });
 }
+
+/// Above twelve nodes, each gets only its part of the peer map.
+#[test]
+fn late_nodes_take_over_with_partial_peer_maps() {
+    once(async {
+        let mut cluster = Cluster::found(48).await;
+        let mount = cluster.mount(1).await;
+        let dir = mount.make_dir("dir").await;
+        mount.write(dir, "file", &content(2)).await;
+        drop(mount);
+        for _ in 2..=18 {
+            cluster.join().await;
+        }
+        cluster.until_ok(18).await;
+        let known = cluster.nodes[&18].peers().replicas;
+        assert!(
+            known
+                .keys()
+                .map(|(group, _)| *group)
+                .collect::<BTreeSet<_>>()
+                .len()
+                < 5,
+            "{known:?}"
+        );
+        for node in (1..=13).map(NodeId) {
+            cluster
+                .propose(Entry::SetDraining {
+                    node,
+                    draining: true,
+                })
+                .await;
+        }
+        let is_drained =
+            |status: &ClusterStatus| status.nodes[..13].iter().all(|it| it.replicas == 0);
+        let (status, _) = cluster.until("the early nodes are empty", is_drained).await;
+        assert!(
+            cluster
+                .nodes
+                .values()
+                .all(|node| node.peers().addresses.len() == 18)
+        );
+        cluster.kill(status.master.0).await;
+        cluster
+            .until("another master", |it| it.master != status.master)
+            .await;
+        assert!(cluster.mount(13).await.read(dir, "file").await == content(2));
+    });
+}

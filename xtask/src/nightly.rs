@@ -23,6 +23,8 @@ enum Part {
     Machines,
     /// 5,000 seeds of the master's controller
     Controller,
+    /// The controller with 10,000 nodes, and the costs of the master and a waypoint
+    Scale,
     /// 200 seeds of one whole node
     Nodes,
     /// 500 seeds of clusters of whole nodes, 200 of them elastic
@@ -64,6 +66,8 @@ pub(crate) struct Arguments {
     old_binary: Option<PathBuf>,
 }
 
+const SCALE_TESTS: &str = "sim_tests::large::scale::";
+
 /// One past the last sequence of three operations. Numbers beyond the last one cost nothing.
 const SEQUENCES_END: u64 = 40_000;
 
@@ -77,7 +81,8 @@ impl Part {
     fn run(self, arguments: &Arguments) -> Result<()> {
         let swarm = |floor, depth, seeds| sim::run(&sim::Arguments::many(floor, depth, seeds));
         match self {
-            Self::Tests => ignored_tests(),
+            Self::Tests => ignored_tests(&["--skip", SCALE_TESTS]),
+            Self::Scale => ignored_tests(&[SCALE_TESTS, "--nocapture", "--test-threads=1"]),
             Self::Machines => swarm(Floor::Machine, None, 0..4_000),
             Self::Controller => swarm(Floor::Controller, None, 0..5_000),
             Self::Nodes => swarm(Floor::Node, None, 1..201),
@@ -112,9 +117,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     Ok(())
 }
 
-fn ignored_tests() -> Result<()> {
+fn ignored_tests(options: &[&str]) -> Result<()> {
     let mut command = Workspace::load()?.cargo(&["test", "--locked", "--workspace", "--tests"]);
-    command.args(["--no-fail-fast", "--", "--ignored"]);
+    command
+        .args(["--no-fail-fast", "--", "--ignored"])
+        .args(options);
     let finished = process::run(&mut command, TESTS_LIMIT, Echo::Show)?;
     ensure!(finished.success(), "not all long tests passed");
     Ok(())

@@ -11,6 +11,7 @@
 //!
 //! A look is one `survey` of everything, about linear in the number of replicas, and then what `decide` makes of it.
 
+mod absences;
 mod decide;
 pub mod health;
 mod leaders;
@@ -25,6 +26,7 @@ mod sim_tests;
 mod splits;
 mod survey;
 mod transfers;
+mod uplinks;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
@@ -110,6 +112,8 @@ pub enum Input {
     Mount(SessionId, MountInfo),
     /// A mount has closed its session and will not open another.
     Unmounted(SessionId),
+    /// A node has measured its uplink as slow, in bytes per second. Repeated with each heartbeat.
+    SlowUplink(NodeId, u64),
 }
 
 /// What the controller wants. Either may be lost; it comes again while it is still needed.
@@ -139,6 +143,8 @@ pub struct Controller {
     replica_terms: BTreeMap<NodeId, ReplicaTerms>,
     transfers: transfers::TransferAttempts,
     mounts: mounts::Mounts,
+    uplinks: uplinks::Uplinks,
+    absences: absences::PendingAbsences,
     /// The last that was heard of each region's size: a new leader takes a while to weigh it.
     weights: BTreeMap<GroupId, Weight>,
     /// Reported since the last look, and not in the state.
@@ -197,6 +203,8 @@ impl Controller {
             replica_terms: BTreeMap::new(),
             transfers: transfers::TransferAttempts::NONE,
             mounts: mounts::Mounts::NONE,
+            uplinks: uplinks::Uplinks::NONE,
+            absences: absences::PendingAbsences::NONE,
             weights: BTreeMap::new(),
             splits: BTreeMap::new(),
             filling: BTreeMap::new(),
@@ -216,7 +224,8 @@ impl Controller {
         match input {
             Input::Tick => {}
             Input::MountOverdue => self.mourning.go_on(now.mono),
-            Input::Vitals(node, vitals) => drop(self.vitals.insert(node, vitals)),
+            Input::Vitals(node, vitals) => self.record_vitals(now, node, vitals),
+            Input::SlowUplink(node, rate) => self.uplinks.record(now.mono, node, rate),
             Input::Terms(node, terms) => drop(self.replica_terms.insert(node, terms)),
             Input::Mount(session, info) => self.mounts.record(now.mono, session, info),
             Input::Unmounted(session) => self.mounts.unmounted(session),
@@ -229,7 +238,19 @@ impl Controller {
         if now.mono >= self.next_look {
             self.next_look = now.mono + LOOK_EVERY;
             self.look(now.mono, state);
+            let absences = self.absences.entries(now.wall, state);
+            self.outputs
+                .extend(absences.into_iter().map(Output::Propose));
         }
+    }
+
+    /// Runs before the same heartbeat's report ends the node's silence.
+    fn record_vitals(&mut self, now: Now, node: NodeId, vitals: Vitals) {
+        let silence = self.silence(now.mono, node);
+        if absences::is_absence(silence, self.vitals.get(&node), &vitals) {
+            self.absences.record(node, now.wall);
+        }
+        self.vitals.insert(node, vitals);
     }
 
     fn hear(&mut self, now: Instant, state: &MasterState, report: NodeReport) {
@@ -305,6 +326,7 @@ impl Controller {
         self.replica_terms
             .retain(|node, _| state.nodes.contains_key(node));
         self.transfers.expire(now);
+        self.uplinks.expire(now);
         self.mounts.refresh(now, state);
         self.handed
             .retain(|_, (at, _)| now.since(*at) < leaders::COOL_DOWN);
@@ -353,6 +375,37 @@ impl Controller {
         let heard = self.heard.get(&node).map(|(at, _)| at);
         let since = heard.or_else(|| self.unheard.get(&node));
         since.map_or(Duration::ZERO, |since| now.since(*since))
+    }
+
+    /// Sentences for status about the nodes that leaders or new replicas avoid. They do not degrade the cluster.
+    pub(super) fn avoided_nodes(&self, state: &MasterState) -> Vec<String> {
+        let slow = self
+            .uplinks
+            .confirmed()
+            .filter(|(node, _)| state.nodes.contains_key(node));
+        let slow: Vec<String> = slow
+            .map(|(node, rate)| format!("{node} ({:.1} Mbit/s)", rate as f64 / 125_000.0))
+            .collect();
+        let away: Vec<NodeId> = state
+            .nodes
+            .keys()
+            .copied()
+            .filter(|node| state.is_often_away(*node))
+            .collect();
+        let mut notes = Vec::new();
+        if !slow.is_empty() {
+            notes.push(format!(
+                "slow uplink on {}: leaders prefer faster nodes",
+                abridged(&slow)
+            ));
+        }
+        if !away.is_empty() {
+            notes.push(format!(
+                "often away in the last week: {}; new replicas prefer other nodes",
+                abridged(&away)
+            ));
+        }
+        notes
     }
 
     /// What each node said last of itself.

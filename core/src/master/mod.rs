@@ -7,6 +7,7 @@
 pub mod controller;
 pub mod events;
 pub mod mirrors;
+pub mod peers;
 pub mod placement;
 pub mod sessions;
 pub mod settings;

@@ -8,6 +8,7 @@
 //! bounded.
 
 mod balance;
+mod sampling;
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -41,6 +42,8 @@ pub(super) struct Site {
     pub(super) is_awaited: bool,
     /// Its disk has failed a sync, or stands still.
     pub(super) is_doubtful: bool,
+    /// It had several long absences lately.
+    pub(super) is_often_away: bool,
     /// Replicas on their way to it.
     pub(super) receiving: usize,
     /// Replicas that it sends, as their leader.
@@ -154,6 +157,18 @@ impl Layout {
         (0..self.sites.len()).filter(|site| self.sites[*site].is_open)
     }
 
+    /// The sites to consider for a new replica. In a large cluster they are the partners of its group's sites and a sample.
+    fn candidates(&self, load: usize) -> Vec<usize> {
+        if self.sites.len() <= sampling::EXHAUSTIVE_MAX {
+            return (0..self.sites.len()).collect();
+        }
+        let partners = self
+            .others(load, None)
+            .flat_map(|site| &self.shares[site].partners);
+        let sample = sampling::sample(self.sites.len(), self.rules.turn.wrapping_add(load));
+        partners.map(|(site, _)| *site).chain(sample).collect()
+    }
+
     fn fill(&self, site: usize) -> f64 {
         self.shares[site].bytes as f64 / self.sites[site].capacity as f64
     }
@@ -228,17 +243,21 @@ impl Layout {
                 true => ((0, 0), 0.0),
                 false => (self.strangers(load, from, site), fill),
             };
-            // Waiting is better than any of the first three.
+            // Waiting is better than any of these.
             let grave = (
                 self.sites[site].is_doubtful,
                 neighbours,
+                self.sites[site].is_often_away,
                 self.is_too_wide(site, strangers),
             );
             let is_overfull = fill > self.mean * OVERFULL;
             let slight = (is_overfull, strangers.0, fill.to_bits(), count);
             Some((grave, is_busy, slight, site))
         };
-        let takers = (0..self.sites.len()).filter(|site| self.can_take(load, *site));
+        let takers = self
+            .candidates(load)
+            .into_iter()
+            .filter(|site| self.can_take(load, *site));
         let (_, is_busy, _, site) = takers.filter_map(rank).min()?;
         (!is_busy).then_some(site)
     }

@@ -43,6 +43,8 @@ use crate::volume::{Catalog, Phase, VolumeEntry};
 pub const TEXT_BYTES_MAX: usize = 512;
 /// Nodes, volumes, sessions and settings, each.
 pub const TABLE_MAX: usize = 65_536;
+/// A node with this many recent absences is often away.
+pub const OFTEN_AWAY_ABSENCES: usize = 3;
 
 /// The whole state.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -73,6 +75,8 @@ pub struct MasterState {
     pub mirrors: MirrorTable,
     /// Nodes that a master has given up, and none has heard since.
     pub dead: BTreeSet<NodeId>,
+    /// When the recent long absences of nodes ended, oldest first.
+    pub absences: BTreeMap<NodeId, Vec<Timestamp>>,
     /// Nodes that are none any more. Replicas may still be placed on them.
     pub removed: BTreeMap<NodeId, StoreId>,
     /// What was done lately, by rising numbers.
@@ -171,6 +175,7 @@ impl MasterState {
             moves: BTreeMap::new(),
             mirrors: MirrorTable::new(),
             dead: BTreeSet::new(),
+            absences: BTreeMap::new(),
             removed: BTreeMap::new(),
             events: BTreeMap::new(),
             applying_at: None,
@@ -266,6 +271,7 @@ impl MasterState {
             Entry::SetDraining { node, draining } => self.set_draining(node, draining),
             Entry::Drain { node, others_min } => self.drain(node, others_min),
             Entry::SetDead { node, dead } => self.set_dead(node, dead),
+            Entry::SetAbsences { node, ends } => self.set_absences(node, ends),
             Entry::Remove { node } => self.remove(node),
             Entry::Place { group, node } => self.place(group, node),
             Entry::Add {
@@ -572,6 +578,7 @@ impl MasterState {
             .iter()
             .map(|(id, v)| Piece::Setting(id.clone(), v.clone()));
         let moves = self.moves.iter().map(|(id, v)| Piece::Move(*id, *v));
+        let absences = self.absences.iter();
         let dead = self.dead.iter().map(|id| Piece::Dead(*id));
         let removed = self.removed.iter().map(|(id, v)| Piece::Removed(*id, *v));
         let events = self.events.iter().map(|(n, v)| Piece::Event(*n, v.clone()));
@@ -622,6 +629,7 @@ impl MasterState {
                     .map(|(k, v)| Piece::Mirror(k.clone(), v.clone())),
             )
             .chain(dead)
+            .chain(absences.map(|(id, v)| Piece::Absences(*id, v.clone())))
             .chain(removed)
             .chain(events)
             .chain([Piece::Level(self.level)])
@@ -656,6 +664,7 @@ impl MasterState {
                 Piece::Move(id, value) => drop(state.moves.insert(id, value)),
                 Piece::Mirror(key, value) => drop(state.mirrors.insert(key, value)),
                 Piece::Dead(id) => drop(state.dead.insert(id)),
+                Piece::Absences(id, value) => drop(state.absences.insert(id, value)),
                 Piece::Removed(id, value) => drop(state.removed.insert(id, value)),
                 Piece::Event(number, value) => drop(state.events.insert(number, value)),
             }

@@ -105,6 +105,7 @@ impl ClusterStatus {
         }
         let level = controller.level_status(now, state);
         health.why.extend(controller.old_mounts(state, &level));
+        health.why.extend(controller.avoided_nodes(state));
         let mut regions = RegionCounts {
             under_replicated: health.under_replicated,
             unavailable: health.unavailable,

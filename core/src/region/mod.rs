@@ -35,6 +35,7 @@ mod inode;
 mod intent;
 pub mod key;
 pub mod kv;
+pub mod large_map;
 pub mod leader;
 pub(crate) mod lock;
 pub mod map;

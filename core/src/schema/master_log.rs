@@ -255,6 +255,13 @@ pub enum Entry {
     Snapshot(super::snapshot::SnapshotEntry),
     /// A step in cloning or restoring a volume. Level 6.
     Clone(super::clone::CloneEntry),
+    /// Replaces the record of a node's recent absences. Level 7.
+    SetAbsences {
+        /// The node's ID.
+        node: NodeId,
+        /// When each absence ended, oldest first.
+        ends: Vec<Timestamp>,
+    },
 }
 
 impl Entry {

@@ -157,4 +157,6 @@ pub enum Piece {
     Schedule(VolumeId, super::schedule::Schedule),
     /// The age at which each volume's chunks are sealed. It stays when it is empty, because blocks may remain. Level 7.
     ErasurePolicies(BTreeMap<VolumeId, core::time::Duration>),
+    /// When a node's recent absences ended, unless it had none. Level 7.
+    Absences(NodeId, Vec<super::time::Timestamp>),
 }

@@ -257,6 +257,8 @@ pub enum Call<R: RaftTypes> {
         /// The last entry.
         last: R::LogId,
     },
+    /// As `HeartbeatWithTerms`, from a node with a slow uplink, with its bytes per second. Level 7.
+    HeartbeatWithUplink(Heartbeat, ReplicaTerms, u64),
 }
 
 /// A node's cached view of the cluster.
@@ -319,4 +321,9 @@ pub enum Reply<R: RaftTypes> {
     ShardReport(super::shard_health::ShardReport),
     /// The response to [`Call::Payloads`]. They form the frame's payload.
     Payloads,
+    /// A region map whose lines are in the payload. Sent only if both ends support level 7.
+    LargeMap {
+        /// The map's version.
+        version: u64,
+    },
 }

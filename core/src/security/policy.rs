@@ -58,6 +58,7 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
         Call::Raft { .. }
         | Call::Heartbeat(_)
         | Call::HeartbeatWithTerms(..)
+        | Call::HeartbeatWithUplink(..)
         | Call::Direct(_)
         | Call::SealPlan(_)
         | Call::MountReports

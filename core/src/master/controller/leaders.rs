@@ -33,6 +33,7 @@ const DRAINING: &str = "its node is being drained";
 const SUSPECT: &str = "its copy is suspect, and others are filled from the leader";
 const STALLED: &str = "the disk of its node keeps the log waiting";
 const SLOW: &str = "the disk of its node is much slower than that of another copy";
+const SLOW_UPLINK: &str = "the uplink of its node is much slower than that of another replica";
 const UNEVEN: &str = "its node leads more regions than others";
 
 /// From when to when some mount was overdue last, without a break.
@@ -89,7 +90,7 @@ impl Plan<'_, '_> {
     pub(super) fn hand_over(&mut self) {
         let survey = self.survey;
         let mut leads = self.leads();
-        // How many each node has given or taken for evenness in this look.
+        // How many each node has given or taken for evenness or its uplink in this look.
         let mut turns = vec![0; leads.len()];
         let (limits, pace) = (survey.split_limits(), survey.settings.moves_per_node);
         let spreads = !survey.is_young() && survey.has_heard_all();
@@ -105,11 +106,16 @@ impl Plan<'_, '_> {
             };
             let is_slower =
                 |one: usize, other: usize| survey.nodes[one].is_slow_beside(&survey.nodes[other]);
+            let uplinks = &survey.controller.uplinks;
+            let rates = seen.heirs().filter(is_fit).map(|it| uplinks.rate(it.node));
+            let fastest = rates.fold(uplinks.rate(leader.node), u64::max);
+            let is_avoided = |target: &Held<'_>| uplinks.should_avoid(target.node, fastest);
             let heirs = self.transfer_targets(seen).filter(is_fit);
             let rank = |heir: &&Held<'_>| {
                 let (from, to) = (leader.site, heir.site);
                 let doubts = self.doubts(seen, heir);
-                (doubts, is_slower(to, from), !is_slower(from, to), leads[to])
+                let disk = (is_slower(to, from), !is_slower(from, to));
+                (doubts, disk, is_avoided(heir), leads[to])
             };
             let Some(heir) = heirs.min_by_key(rank) else {
                 continue;
@@ -130,7 +136,20 @@ impl Plan<'_, '_> {
                 STALLED
             } else if is_slower(from, to) && is_worth_it {
                 SLOW
+            } else if is_region
+&& uplinks.should_leave(leader.node, fastest)
+&& !is_avoided(heir)
+// A target with a slow disk would pass the leadership on.
+&& !seen.held.iter().any(|other| is_slower(to, other.site))
+&& is_worth_it
+&& !survey.may_count_on_the_dead(seen)
+&& turns[from].max(turns[to]) < pace
+            {
+                turns[from] += 1;
+                turns[to] += 1;
+                SLOW_UPLINK
             } else if spreads
+                && !is_avoided(heir)
                 && is_region
                 && !is_slower(to, from)
                 && leads[from] >= leads[to] + 2

@@ -39,6 +39,7 @@ impl NodeSeen<'_> {
             is_open: self.is_usable && self.is_alive(),
             is_awaited: self.is_usable && !self.is_alive() && silence < AWAITED_FOR,
             is_doubtful: is_suspect || self.is_stalled(),
+            is_often_away: self.is_often_away && !planted!("absences_ignored"),
             ..Site::default()
         }
     }

@@ -11,6 +11,7 @@
 )]
 
 mod elastic;
+mod home_nodes;
 mod large;
 mod leaders;
 mod orders;

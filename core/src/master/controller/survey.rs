@@ -47,6 +47,7 @@ pub(super) struct NodeSeen<'a> {
     pub(super) is_usable: bool,
     /// Neither removed nor draining: only an admin command changes this, never a failure.
     pub(super) is_enrolled: bool,
+    pub(super) is_often_away: bool,
     /// The same number for all nodes of a zone.
     pub(super) zone: usize,
     pub(super) vitals: Option<&'a Vitals>,
@@ -228,6 +229,7 @@ impl<'a> Survey<'a> {
                 liveness,
                 is_usable: liveness != Liveness::Dead && !is_draining,
                 is_enrolled: known.is_some() && !is_draining,
+                is_often_away: state.is_often_away(*id),
                 zone: zone.map_or(index, |zone| *zones.entry(zone).or_insert(index)),
                 vitals: controller.vitals.get(id),
                 reports: controller.heard.get(id).map(|(_, reports)| &reports[..]),

@@ -8,7 +8,7 @@ use alloc::collections::BinaryHeap;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-use super::{Layout, Shift};
+use super::{Layout, Shift, sampling};
 
 /// A site within this part of the mean fill is left alone.
 const TOLERANCE: f64 = 0.03;
@@ -88,7 +88,13 @@ impl Layout {
         if !self.is_hungry(to) || self.is_receiving_enough(to) {
             return self.is_hungry(to);
         }
-        let fullest = open.iter().copied().max_by_key(|s| self.fill(*s).to_bits());
+        let fill = |site: &usize| self.fill(*site).to_bits();
+        let fullest = match open.len() <= sampling::EXHAUSTIVE_MAX {
+            true => open.iter().copied().max_by_key(fill),
+            false => sampling::sample(open.len(), self.rules.turn.wrapping_add(to))
+                .map(|nth| open[nth])
+                .max_by_key(fill),
+        };
         let first = self.rules.turn.wrapping_add(to).wrapping_mul(SITES_SAMPLED);
         let sampled = (0..SITES_SAMPLED).map(|n| open[first.wrapping_add(n) % open.len()]);
         let partners = self.shares[to].partners.iter().map(|(site, _)| *site);
@@ -178,7 +184,11 @@ impl Layout {
         if self.is_sending_enough(load) {
             return None;
         }
-        let shifts = self.open().map(|to| Shift { load, from, to });
+        let open = self
+            .candidates(load)
+            .into_iter()
+            .filter(|to| self.sites[*to].is_open);
+        let shifts = open.map(|to| Shift { load, from, to });
         let ranked = shifts.filter(|shift| wanted(*shift)).filter_map(|shift| {
             let is_busy = self.is_receiving_enough(shift.to);
             let fill = self.fill(shift.to).to_bits();
@@ -212,6 +222,7 @@ impl Layout {
         let is_allowed = self.is_worth(load, from)
             && self.can_take(load, to)
             && !taker.is_doubtful
+            && (!taker.is_often_away || self.sites[from].is_often_away || self.is_full(from))
             && taker.room - self.loads[load].bytes >= taker.headroom
             && self.neighbours(load, Some(from), to) <= self.neighbours(load, Some(from), from)
             && (self.rules.zones < self.loads[load].copies

@@ -3,17 +3,36 @@
 //! Owns the checks that need no heartbeat, made here because two orders may have been judged on the same state.
 
 use alloc::format;
+use alloc::vec::Vec;
 
-use super::MasterState;
+use super::{MasterState, OFTEN_AWAY_ABSENCES};
 use crate::ids::NodeId;
 use crate::master::entry::Reply;
 use crate::master::events::Topic;
 use crate::master::settings::span;
+use crate::time::Timestamp;
 
 /// Why an operator's order was carried out.
 pub(super) const ORDERED: &str = "an operator ordered it";
 
 impl MasterState {
+    /// Whether a node has had several long absences in the last week. Placement prefers other nodes.
+    #[must_use]
+    pub fn is_often_away(&self, node: NodeId) -> bool {
+        self.absences
+            .get(&node)
+            .is_some_and(|ends| ends.len() >= OFTEN_AWAY_ABSENCES)
+    }
+
+    pub(super) fn set_absences(&mut self, node: NodeId, ends: Vec<Timestamp>) -> Reply {
+        if ends.is_empty() || !self.nodes.contains_key(&node) {
+            self.absences.remove(&node);
+        } else {
+            self.absences.insert(node, ends);
+        }
+        Reply::Done
+    }
+
     pub(super) fn set_dead(&mut self, node: NodeId, dead: bool) -> Reply {
         if !self.nodes.contains_key(&node) {
             return Reply::NotFound;
@@ -61,6 +80,7 @@ impl MasterState {
         };
         self.removed.insert(id, node.store);
         self.dead.remove(&id);
+        self.absences.remove(&id);
         self.header.map_version += 1;
         let what = format!("{id} at {} is removed", node.address);
         self.tell(Topic::Operator, what, ORDERED);

@@ -94,6 +94,9 @@ pub(super) struct Elastic {
     /// Replicas whose next entry finds no room.
     pub(super) stuck: BTreeSet<ReplicaId>,
     pub(super) write_times: BTreeMap<NodeId, Duration>,
+    /// The bytes per second of the nodes that report a slow uplink.
+    pub(super) uplinks: BTreeMap<NodeId, u64>,
+    pub(super) versions: BTreeMap<NodeId, String>,
     /// What has happened, of all that should.
     seen: BTreeSet<&'static str>,
     /// Moves that have begun.
@@ -117,6 +120,12 @@ impl World {
                 .map(|(group, _)| self.groups[group].content.bytes)
                 .sum(),
             capacity_bytes: *self.elastic.capacities.get(&node).unwrap_or(&CAPACITY),
+            version: self
+                .elastic
+                .versions
+                .get(&node)
+                .cloned()
+                .unwrap_or_default(),
             log_stalled: self.elastic.stalled.contains(&node),
             write_time: *self
                 .elastic

@@ -5,6 +5,9 @@
 //! rest: all copies are there, no node has more partners than its bound, and the fullest and the emptiest differ by at
 //! most a tenth.
 
+mod costs;
+mod scale;
+
 use super::super::*;
 use super::elastic::Content;
 use crate::ids::{BootNumber, ClusterId, StoreId};

@@ -6,21 +6,21 @@ use super::{calm, join};
 use crate::master::events::Topic;
 
 /// The nodes of a group's leader and of its other voters.
-fn nodes_of(world: &World, group: GroupId) -> (NodeId, Vec<NodeId>) {
+pub(super) fn nodes_of(world: &World, group: GroupId) -> (NodeId, Vec<NodeId>) {
     let leader = world.groups[&group].leader.expect("it has a leader");
     let followers = world.voters(group).into_iter().filter(|id| *id != leader);
     let followers = followers.map(|id| world.created[&id].1);
     (world.created[&leader].1, followers.collect())
 }
 
-fn steady(seed: u64, nodes: u64) -> World {
+pub(super) fn steady(seed: u64, nodes: u64) -> World {
     let mut world = calm(seed, nodes);
     world.elastic.is_steady = true;
     world.run(20);
     world
 }
 
-fn drain(world: &mut World, node: NodeId) {
+pub(super) fn drain(world: &mut World, node: NodeId) {
     let draining = true;
     world.state.apply(Entry::SetDraining { node, draining });
 }

@@ -337,7 +337,10 @@ impl World {
             self.controller.replica_terms.insert(node, terms);
             let input = Input::Report(NodeReport { node, replicas });
             let now = self.now();
-            self.controller.vitals.insert(node, self.vitals(node));
+            self.controller.record_vitals(now, node, self.vitals(node));
+            if let Some(rate) = self.elastic.uplinks.get(&node) {
+                self.controller.uplinks.record(now.mono, node, *rate);
+            }
             self.controller.handle_input(now, &self.state, input);
             while let Some(output) = self.controller.poll_output() {
                 self.check_decision(&output);
