@@ -91,6 +91,7 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<crate::schema::erasure::Block>("block"),
     Decoder::of::<crate::schema::erasure::SealCounters>("seal counters"),
     Decoder::of::<Vec<client::port::RegionLine>>("region map page"),
+    Decoder::of::<crate::schema::shard::ShardRecord>("shard record"),
 ];
 
 /// All of them.

@@ -200,7 +200,7 @@ impl<R: Runtime> Access<R> {
         }
     }
 
-    fn send(&self, node: NodeId, call: Call, payload: Vec<Bytes>, answer: Answerer) {
+    pub(crate) fn send(&self, node: NodeId, call: Call, payload: Vec<Bytes>, answer: Answerer) {
         if let Some(conn) = self.inner.links.to(node) {
             return conn.ask(call, payload, answer);
         }

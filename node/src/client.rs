@@ -40,6 +40,7 @@ use crate::access::{Access, way_to};
 use crate::node::Node;
 use crate::notify::Bell;
 use crate::runtime::Runtime;
+use crate::shard::mount::SealedReads;
 use crate::volume::mount_settings;
 use crate::volume::statfs::Statfs;
 use crate::wire::{Message, Reply};
@@ -367,6 +368,7 @@ fn start<R: Runtime>(
     };
     let driver = Arc::new(Driver {
         access: access.clone(),
+        sealed: SealedReads::new(access),
         inner: Mutex::new(inner),
         invalidate: Mutex::new(None),
         lost: Mutex::new(None),
@@ -400,6 +402,7 @@ type Told = Arc<dyn Fn(Ino) + Send + Sync>;
 
 struct Driver<R: Runtime> {
     access: Access<R>,
+    sealed: Arc<SealedReads<R>>,
     inner: Mutex<Inner>,
     invalidate: Mutex<Option<Told>>,
     lost: Mutex<Option<Told>>,
@@ -541,8 +544,9 @@ impl<R: Runtime> Driver<R> {
         }
         let mount = Arc::clone(self);
         let answer = move |reply, payload| mount.answered(message, reply, payload);
-        self.access
-            .request(node, request, payload, Box::new(answer));
+        let timeout = || self.inner.lock().client.timeout();
+        self.sealed
+            .request(node, request, payload, timeout, Box::new(answer));
     }
 
     fn answered(self: &Arc<Self>, message: MessageId, reply: Reply, payload: Bytes) {

@@ -39,6 +39,7 @@ mod sealed_file;
 pub mod security;
 pub mod server;
 pub mod sessions;
+pub mod shard;
 pub mod shard_health;
 pub mod snapshot;
 mod standing;

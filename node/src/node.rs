@@ -58,6 +58,7 @@ use crate::router::Router;
 use crate::runtime::{Net, NetError, Runtime};
 use crate::server::Server;
 use crate::sessions::Sessions;
+use crate::shard::{self, ShardStore};
 use crate::store::Store;
 use crate::volume;
 use crate::wire::{Members, NodeIdentity, Reply};
@@ -103,6 +104,7 @@ struct Inner<R: Runtime> {
     /// Replicas under which a sync failed: they serve until they are replaced (P10).
     suspect: Mutex<Marked>,
     scrub: scrub::Scrub,
+    shards: Arc<ShardStore<R>>,
     rollback: Monitor<R>,
     dir: Arc<R::Dir>,
     stopped: AtomicBool,
@@ -260,6 +262,7 @@ impl<R: Runtime> Node<R> {
             started: store.taken,
         };
         let inner = Inner {
+            shards: ShardStore::new(runtime.clone(), ground.state.clone(), ground.log.clone()),
             ground,
             machines,
             groups: Mutex::default(),
@@ -307,6 +310,7 @@ impl<R: Runtime> Node<R> {
         runtime.spawn(node.clone().watch_health());
         runtime.spawn(node.clone().attend_births());
         runtime.spawn(node.clone().scrub_often());
+        runtime.spawn(shard::collector::run(node.clone()));
         runtime.spawn(node.clone().pulse_often());
         let quotas = Arc::clone(&node.inner.quotas);
         runtime.spawn(volume::reporter::run(node.clone(), quotas));
@@ -359,6 +363,12 @@ impl<R: Runtime> Node<R> {
     #[must_use]
     pub fn groups(&self) -> Vec<Group<R>> {
         self.inner.groups.lock().values().cloned().collect()
+    }
+
+    /// The shards that it holds.
+    #[must_use]
+    pub fn shards(&self) -> &Arc<ShardStore<R>> {
+        &self.inner.shards
     }
 
     /// Its measurements.

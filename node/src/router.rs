@@ -25,8 +25,10 @@ use polyfs_core::time::Timestamp;
 use polyfs_core::txn::{Decision, TxnReply, TxnRequest};
 use polyfs_core::volume::VolumeOp;
 
+use crate::access::Access;
 use crate::node::Node;
 use crate::runtime::Runtime;
+use crate::shard::ShardClient;
 use crate::wire::{Call, Reply};
 
 /// How often a region is asked before the question is given up.
@@ -40,6 +42,7 @@ const READ_DEADLINE: core::time::Duration = core::time::Duration::from_secs(4);
 /// What a node knows of where regions are. Cheap to clone.
 pub struct Router<R: Runtime> {
     node: Node<R>,
+    shards: ShardClient<R>,
     lines: Arc<Mutex<Vec<RegionLine>>>,
 }
 
@@ -47,6 +50,7 @@ impl<R: Runtime> Clone for Router<R> {
     fn clone(&self) -> Self {
         Self {
             node: self.node.clone(),
+            shards: self.shards.clone(),
             lines: Arc::clone(&self.lines),
         }
     }
@@ -57,9 +61,15 @@ impl<R: Runtime> Router<R> {
     #[must_use]
     pub fn new(node: Node<R>) -> Self {
         Self {
+            shards: ShardClient::new(Access::inside(node.clone())),
             node,
             lines: Arc::default(),
         }
+    }
+
+    /// The node's client for shards.
+    pub(crate) fn shards(&self) -> &ShardClient<R> {
+        &self.shards
     }
 
     /// Puts a transaction request to every meta region that holds some of `places`; the worst answer, or none when one
@@ -103,11 +113,11 @@ impl<R: Runtime> Router<R> {
         let mut bytes = None;
         if let Some(chunk) = query.chunk_read().map(|read| read.chunk) {
             let body = |_| RequestBody::from(query.clone());
-            if let Some((Answer::Data(Ok(_)), payload, _)) = self
+            if let Some((Answer::Data(Ok(reply)), payload, _)) = self
                 .ask_within(READ_DEADLINE, Space::Data, chunk.place(), body)
                 .await
             {
-                bytes = Some(payload);
+                bytes = self.shards.data_of(reply, payload).await;
             }
         }
         Input::SourceRead { token, bytes }
@@ -192,7 +202,7 @@ impl<R: Runtime> Router<R> {
 
     /// Asks the leader of a region until it answers with more than a refusal; with what it held then, on which what
     /// it is asked may depend.
-    async fn ask(
+    pub(crate) async fn ask(
         &self,
         space: Space,
         place: Place,
@@ -318,7 +328,7 @@ impl<R: Runtime> Router<R> {
     }
 
     /// The line of the region that holds a place; the map is fetched when it is not known.
-    async fn line(&self, space: Space, place: Place) -> Option<RegionLine> {
+    pub(crate) async fn line(&self, space: Space, place: Place) -> Option<RegionLine> {
         if let Some(line) = self.known(space, place) {
             return Some(line);
         }
@@ -341,7 +351,7 @@ impl<R: Runtime> Router<R> {
     }
 
     /// Asks the master for the map; without an answer the old one stays.
-    async fn fetch(&self) {
+    pub(crate) async fn fetch(&self) {
         if let Some(MasterReply::Map { lines, .. }) = self.node.ask_master(MasterRequest::Map).await
         {
             *self.lines.lock() = lines;

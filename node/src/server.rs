@@ -28,6 +28,7 @@ use crate::runtime::Runtime;
 use crate::scrub;
 use crate::security::gateway::{Gateway, TokenCall};
 use crate::sessions::Way;
+use crate::shard;
 use crate::wire::{AppendHead, AppendStop, Call, Ends, Message, Refused, Reply};
 
 /// From its first forwarded append on, a stream passes through a fetcher.
@@ -248,6 +249,7 @@ impl<R: Runtime> Server<R> {
                     Reply::Security(links.security(enforce).await)
                 });
             }
+            Call::Shard(it) => shard::service::serve_peer(&self.node, from, id, it, payload),
             Call::CheckPosition(_) => self.cluster_call(from, id, body),
             Call::Members => {
                 let level = self.node.links().gate().announcement(from);

@@ -43,6 +43,7 @@ pub mod rollback;
 pub mod schedule;
 pub mod scrub;
 pub mod security;
+pub mod shard;
 pub mod shard_health;
 pub mod snapshot;
 pub mod split;

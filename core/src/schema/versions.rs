@@ -72,6 +72,8 @@ stored! {
     ReplicaId => "replica ID",
     ClusterId => "cluster ID",
     Option<ClusterId> => "waypoint state",
+    // The shard store.
+    super::shard::ShardRecord => "shard record",
 }
 
 /// Declares a type whose version 2 is version 1 followed by a field that serde skips. Version 1 is written while that

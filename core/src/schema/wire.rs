@@ -259,6 +259,8 @@ pub enum Call<R: RaftTypes> {
     },
     /// As `HeartbeatWithTerms`, from a node with a slow uplink, with its bytes per second. Level 7.
     HeartbeatWithUplink(Heartbeat, ReplicaTerms, u64),
+    /// To any node: a request to its shard store. Level 7.
+    Shard(super::shard::ShardRequest),
 }
 
 /// A node's cached view of the cluster.
@@ -326,4 +328,6 @@ pub enum Reply<R: RaftTypes> {
         /// The map's version.
         version: u64,
     },
+    /// The response to [`Call::Shard`].
+    Shard(Result<super::shard::ShardReply, super::shard::ShardError>),
 }

@@ -54,6 +54,11 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
                 Permission::Denied
             }
         },
+        Call::Shard(request) => request
+            .token_access()
+            .map_or(Permission::Denied, |(reader, _)| {
+                Permission::InSession(reader.session)
+            }),
         Call::Members => Permission::Granted,
         Call::Raft { .. }
         | Call::Heartbeat(_)

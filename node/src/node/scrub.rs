@@ -103,6 +103,9 @@ impl<R: Runtime> Node<R> {
             }
             scrub.status.lock().replicas_done += 1;
         }
+        if !self.scrub_shards(is_wanted).await? {
+            return Ok(());
+        }
         scrub.status.lock().is_complete = true;
         self.bookmark(fresh(self.runtime().now().wall)).await
     }
@@ -129,13 +132,32 @@ impl<R: Runtime> Node<R> {
                 Ok(step) => step,
                 Err(error) => return self.found_damaged(replica, &error).await.map(|()| true),
             };
-            scrub.status.lock().bytes += bytes;
-            if !hurries {
-                let pause = Duration::from_micros(bytes * 1_000_000 / BYTES_PER_SECOND);
-                self.runtime().sleep(pause).await;
-            }
+            self.pace_scrub(bytes, hurries).await;
         }
         Ok(true)
+    }
+
+    /// Verifies all shards. Returns false if the pass was interrupted.
+    async fn scrub_shards(&self, hurries: bool) -> Result<bool, NodeError> {
+        let mut from = Vec::new();
+        loop {
+            let Some((next, bytes)) = self.shards().scrub_step(&from).await? else {
+                return Ok(true);
+            };
+            if self.is_stopped() || *self.inner.scrub.is_wanted.lock() {
+                return Ok(false);
+            }
+            self.pace_scrub(bytes, hurries).await;
+            from = next;
+        }
+    }
+
+    async fn pace_scrub(&self, bytes: u64, hurries: bool) {
+        self.inner.scrub.status.lock().bytes += bytes;
+        if !hurries {
+            let pause = Duration::from_micros(bytes * 1_000_000 / BYTES_PER_SECOND);
+            self.runtime().sleep(pause).await;
+        }
     }
 
     async fn found_damaged(&self, it: &Replica<R>, error: &StoreError) -> Result<(), NodeError> {

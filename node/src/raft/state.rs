@@ -187,7 +187,7 @@ impl<R: Runtime> SharedState<R> {
         })
     }
 
-    pub(super) fn db(&self) -> &StateDb<R::Dir> {
+    pub(crate) fn db(&self) -> &StateDb<R::Dir> {
         &self.inner.db
     }
 
@@ -196,7 +196,7 @@ impl<R: Runtime> SharedState<R> {
         self.inner.db.reserve()
     }
 
-    pub(super) fn mark_changed(&self) {
+    pub(crate) fn mark_changed(&self) {
         self.inner.changed.store(true, Ordering::Release);
         let db = &self.inner.db;
         if db.pending_bytes() > PENDING_BYTES_ASK || db.pages_crowd() {
@@ -213,7 +213,7 @@ impl<R: Runtime> SharedState<R> {
     /// Waits for the turn to commit: one commit is made at a time, and none while a checkpoint freezes what there is.
     /// When memory holds far more than it should, the checkpoint that is due goes first; a start, which makes none, does not
     /// wait for one.
-    pub(super) async fn turn(&self) -> futures::lock::MutexGuard<'_, ()> {
+    pub(crate) async fn turn(&self) -> futures::lock::MutexGuard<'_, ()> {
         for _ in 0..PENDING_PAUSES {
             let relieved = self.inner.relieved.load(Ordering::Acquire);
             if !relieved || self.inner.db.pending_bytes() <= PENDING_BYTES_MAX {

@@ -178,6 +178,9 @@ impl<R: Runtime> Gateway<R> {
             (call @ Call::ReportMount(_), Some(_)) => {
                 answer(crate::metrics::respond(node, &from, call), Bytes::new())
             }
+            (Call::Shard(request), Some(rights)) => {
+                crate::shard::service::serve_token(node, rights, request, answer)
+            }
             (Call::Members, _) => answer(
                 Reply::Members(node.members()),
                 node.links().gate().announcement(&from),

@@ -44,6 +44,9 @@ impl<R: Runtime> SharedState<R> {
         for lineage in self.holdings()?.into_iter().flat_map(Holding::lineages) {
             unused.remove(&lineage);
         }
+        if !planted!("shards_swept") {
+            unused.remove(&crate::shard::table::LINEAGE);
+        }
         Ok(unused)
     }
 
