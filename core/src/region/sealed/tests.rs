@@ -1,1 +1,0 @@
-//! Sealed blocks against a byte model.
