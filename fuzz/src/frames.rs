@@ -70,6 +70,7 @@ fn understand(message: Message, payload: Bytes) {
     );
     assert_eq!(same, payload, "so does its payload");
     let (Message::Append { head, .. }
+    | Message::ForwardedAppend { head, .. }
     | Message::Call {
         body: Call::Raft {
             body: RaftCall::Append(head),

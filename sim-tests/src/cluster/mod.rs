@@ -14,6 +14,7 @@ mod checkers;
 pub mod deferred;
 mod explain;
 mod faults;
+pub mod forwarding;
 mod operator;
 mod plan;
 mod programs;

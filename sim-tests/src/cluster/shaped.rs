@@ -39,7 +39,7 @@ pub struct Shape {
 
 /// A formed cluster.
 pub struct ShapedCluster {
-    course: Course,
+    pub(super) course: Course,
     mount: Machine,
     /// The node that is to be partitioned and then try a read, and whether that read was confirmed.
     probe: Arc<Mutex<(Option<usize>, Option<bool>)>>,
@@ -49,17 +49,48 @@ fn chunk(number: usize) -> Vec<u8> {
     (number + 1).to_le_bytes().repeat(MIB / size_of::<usize>())
 }
 
-async fn mount(runtime: SimRuntime, waypoints: Vec<String>) -> (ClientHandle, Ino) {
+pub(super) async fn mount(runtime: SimRuntime, waypoints: Vec<String>) -> (ClientHandle, Ino) {
     let finder = Finder::waypoints(runtime.clone(), waypoints);
     let access = Access::outside(runtime, finder).await.expect("it is found");
     let opened = client::open_through(access, programs::client_config()).await;
     opened.expect("it mounts")
 }
 
+/// See [`ShapedCluster::write`].
+pub(super) async fn write_file(
+    client: &ClientHandle,
+    root: Ino,
+    name: &str,
+    mib: usize,
+) -> Duration {
+    let file = File::open(client, root, name).await.expect("create");
+    let began = true_time();
+    for number in 0..mib - 1 {
+        file.write(number * MIB, chunk(number))
+            .await
+            .expect("write");
+    }
+    file.save((mib - 1) * MIB, chunk(mib - 1))
+        .await
+        .expect("fsync");
+    true_time() - began
+}
+
 impl ShapedCluster {
     /// Bootstraps a cluster over these links and waits until it is healthy.
     pub async fn form(world: World, shape: Shape) -> Self {
+        let cluster = Self::unstarted(world, shape, 3);
+        for number in 0..cluster.course.plan.nodes {
+            cluster.start_node(number);
+        }
+        cluster.course.until_well("the cluster forms").await;
+        cluster
+    }
+
+    /// The machines and their links, with no node running.
+    pub(super) fn unstarted(world: World, shape: Shape, nodes: usize) -> Self {
         let plan = Plan {
+            nodes,
             mounts_outside: 0,
             ..Plan::of(Fault::LeaderCrash)
         };
@@ -69,10 +100,6 @@ impl ShapedCluster {
             probe: Arc::default(),
         };
         cluster.reshape(shape);
-        for number in 0..cluster.course.plan.nodes {
-            cluster.start_node(number);
-        }
-        cluster.course.until_well("the cluster forms").await;
         cluster
     }
 
@@ -176,19 +203,9 @@ impl ShapedCluster {
 
     /// Writes and syncs a file of so many MiB; returns how long that took after the open.
     pub async fn write(&self, name: &'static str, mib: usize) -> Duration {
-        self.mounted(move |_, client, root| async move {
-            let file = File::open(&client, root, name).await.expect("create");
-            let began = true_time();
-            for number in 0..mib - 1 {
-                file.write(number * MIB, chunk(number))
-                    .await
-                    .expect("write");
-            }
-            file.save((mib - 1) * MIB, chunk(mib - 1))
-                .await
-                .expect("fsync");
-            true_time() - began
-        })
+        self.mounted(
+            move |_, client, root| async move { write_file(&client, root, name, mib).await },
+        )
         .await
     }
 

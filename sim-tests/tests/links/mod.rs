@@ -1,5 +1,7 @@
 //! Clusters on slow and distant links. POLYFS_SEEDS=A..B runs other seeds.
 
+mod forwarding;
+
 use std::time::Duration;
 
 use polyfs_runtime_sim::World;

@@ -62,12 +62,22 @@ fn case(context: &Context, name: &str) -> Result<Figure> {
 
 /// Runs one case of a script in new namespaces, and counts its checks.
 pub(super) fn script_case(context: &Context, script: &str, name: &str) -> Result<Figure> {
+    let output = script_output(context, script, name, LIMIT)?;
+    let checks = output.lines().filter(|line| line.starts_with("ok "));
+    Ok(Figure::count(checks.count(), "checks", ""))
+}
+
+/// Runs one case of a script in new namespaces, and returns its output.
+pub(super) fn script_output(
+    context: &Context,
+    script: &str,
+    name: &str,
+    limit: Duration,
+) -> Result<String> {
     let mut command = process::command("unshare");
     command.args(["--net", "--pid", "--mount-proc", "--kill-child", "python3"]);
     command.arg(context.root.join("xtask/src/accept/scripts").join(script));
     command.arg(name).args([&context.binary, &context.root]);
     command.current_dir(context.directory("host")?);
-    let output = process::check(name, &mut command, LIMIT)?;
-    let checks = output.lines().filter(|line| line.starts_with("ok "));
-    Ok(Figure::count(checks.count(), "checks", ""))
+    process::check(name, &mut command, limit)
 }

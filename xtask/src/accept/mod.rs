@@ -56,6 +56,7 @@ mod tree;
 mod up;
 mod upgrade;
 mod volumes;
+mod vpn;
 mod watch;
 
 use std::path::PathBuf;
@@ -225,6 +226,8 @@ const LONG: &[&Line] = &[
     &links::SLOW_FAR,
     &links::FAST_NEAR,
     &links::FAST_FAR,
+    &vpn::THREE,
+    &vpn::FIVE,
     &recovery::TWO_SURVIVORS,
     &rollback::FORK,
 ];
