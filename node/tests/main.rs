@@ -33,6 +33,7 @@ mod refusals;
 mod replica_reads;
 mod rollback;
 mod room;
+mod sealed_blocks;
 mod space;
 mod torn;
 mod versions;
