@@ -3,6 +3,7 @@
 
 mod clusters;
 mod deferred;
+mod erasure;
 mod links;
 mod scenarios;
 mod sequences;

@@ -12,6 +12,7 @@
 mod atlas;
 mod checkers;
 pub mod deferred;
+pub mod erasure;
 mod explain;
 mod faults;
 pub mod forwarding;

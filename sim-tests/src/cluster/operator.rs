@@ -45,7 +45,7 @@ impl Course {
         }
     }
 
-    async fn set(&self, name: &str, value: impl ToString) {
+    pub(super) async fn set(&self, name: &str, value: impl ToString) {
         let (name, value) = (name.to_owned(), value.to_string());
         let answer = self.order_master(Wish::Set { name, value }).await;
         assert!(matches!(answer, Answer::Done { .. }), "{answer:?}");

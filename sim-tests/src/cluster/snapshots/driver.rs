@@ -28,7 +28,7 @@ use crate::cluster::checkers::replicas;
 use crate::cluster::{Course, LOOK, programs};
 use crate::workload::ask;
 
-pub(super) struct Driver<'a> {
+pub(in crate::cluster) struct Driver<'a> {
     course: &'a Course,
     nemesis: &'a Nemesis<'a>,
     is_deferred: bool,
@@ -41,7 +41,11 @@ pub(super) struct Driver<'a> {
 }
 
 impl<'a> Driver<'a> {
-    pub(super) fn start(course: &'a Course, nemesis: &'a Nemesis<'a>, seed: u64) -> Self {
+    pub(in crate::cluster) fn start(
+        course: &'a Course,
+        nemesis: &'a Nemesis<'a>,
+        seed: u64,
+    ) -> Self {
         let guests = &course.machines.guests;
         let console = Process::start(course, &guests[0], Principal::Cluster);
         Self {
@@ -55,6 +59,11 @@ impl<'a> Driver<'a> {
             mounts: RefCell::default(),
             last_id: 0.into(),
         }
+    }
+
+    /// The process that runs admin commands.
+    pub(in crate::cluster) fn console(&self) -> Process {
+        self.console.clone()
     }
 
     async fn principal(&self, id: u32, volume: &str, read_only: bool) -> Principal {

@@ -3,8 +3,8 @@
 //! Odd seeds defer metadata. In half of the seeds, the workload's mounts hold tokens. Two in three watch the volumes.
 
 mod commands;
-mod driver;
-mod nemesis;
+pub(super) mod driver;
+pub(super) mod nemesis;
 mod process;
 mod watcher;
 

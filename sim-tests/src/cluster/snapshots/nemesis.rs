@@ -12,7 +12,7 @@ const POLL: Duration = Duration::from_millis(5);
 /// The shortest time between two rounds of faults.
 const PAUSE: Duration = Duration::from_secs(3);
 
-pub(super) struct Nemesis<'a> {
+pub(in crate::cluster) struct Nemesis<'a> {
     course: &'a Course,
     /// The delay of the current round. It stays set until the pause after that round has ended.
     round: Cell<Option<Duration>>,
@@ -20,7 +20,7 @@ pub(super) struct Nemesis<'a> {
 }
 
 impl<'a> Nemesis<'a> {
-    pub(super) fn new(course: &'a Course) -> Self {
+    pub(in crate::cluster) fn new(course: &'a Course) -> Self {
         Self {
             course,
             round: None.into(),
@@ -37,6 +37,13 @@ impl<'a> Nemesis<'a> {
             Command::Remove(_) | Command::Purge => (2, 1_200),
         };
         if self.round.get().is_none() && self.course.below(one_in) == 0 {
+            self.strike_within(within_ms);
+        }
+    }
+
+    /// Starts a round of faults soon, unless one is in progress.
+    pub(in crate::cluster) fn strike_within(&self, within_ms: u64) {
+        if self.round.get().is_none() {
             self.round.set(Some(Duration::from_millis(
                 self.course.world.random() % within_ms,
             )));
@@ -49,12 +56,12 @@ impl<'a> Nemesis<'a> {
         }
     }
 
-    pub(super) fn stop(&self) {
+    pub(in crate::cluster) fn stop(&self) {
         self.is_stopped.set(true);
     }
 
     /// Half of the rounds hit the master, which drives the commands.
-    pub(super) async fn run(&self) {
+    pub(in crate::cluster) async fn run(&self) {
         let course = self.course;
         while !self.is_stopped.get() {
             if let Some(delay) = self.round.get() {

@@ -16,7 +16,7 @@ type Job = Box<dyn FnOnce(Access<SimRuntime>) -> BoxFuture<'static, ()> + Send>;
 
 /// It exits when the last clone is dropped.
 #[derive(Clone)]
-pub(super) struct Process(mpsc::UnboundedSender<Job>);
+pub(in crate::cluster) struct Process(mpsc::UnboundedSender<Job>);
 
 impl Process {
     pub(super) fn start(course: &Course, machine: &Machine, principal: Principal) -> Self {
@@ -42,7 +42,7 @@ impl Process {
         Self(sender)
     }
 
-    pub(super) async fn run<T, F>(
+    pub(in crate::cluster) async fn run<T, F>(
         self,
         job: impl FnOnce(Access<SimRuntime>) -> F + Send + 'static,
     ) -> T
