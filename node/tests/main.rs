@@ -34,6 +34,7 @@ mod replica_reads;
 mod rollback;
 mod room;
 mod sealed_blocks;
+mod shards;
 mod space;
 mod torn;
 mod versions;

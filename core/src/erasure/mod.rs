@@ -5,6 +5,8 @@ mod codec;
 mod collection;
 mod holders;
 mod layouts;
+#[cfg(test)]
+mod tests;
 
 pub use block_read::{BlockRead, ReadError, ReadStep};
 pub use codec::{CodecError, decode, encode, rebuild};

@@ -1,6 +1,7 @@
 //! Clusters whose clients hold tokens: a token must never hinder a correct mount, and never reach beyond its rights.
 
 mod probe;
+mod shards;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -256,6 +257,7 @@ async fn read(access: Access<SimRuntime>, [own, other]: [Contents; 2]) -> Sessio
     probe.expect(own.reads(), &[Ok(())]).await;
     probe.expect(own.writes(), &[Err(FsError::ReadOnly)]).await;
     probe.expect(other.reads(), &[Err(FsError::Access)]).await;
+    shards::check(&access, probe.session, own.chunk, other.chunk).await;
     probe.session
 }
 

@@ -31,7 +31,7 @@ pub(super) type Routed = (Place, RequestBody);
 pub(super) struct Contents {
     root: Attr,
     file: Attr,
-    chunk: ChunkName,
+    pub(super) chunk: ChunkName,
 }
 
 fn query(ino: Ino, query: MetaQuery) -> Routed {

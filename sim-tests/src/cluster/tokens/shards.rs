@@ -1,0 +1,89 @@
+//! Checks that a token reaches only the shards of its volume, and only to read them.
+
+use polyfs_core::ids::SessionId;
+use polyfs_core::limits::CALL_DEADLINE;
+use polyfs_core::request::ChunkName;
+use polyfs_core::schema::clone::Borrower;
+use polyfs_core::schema::erasure::{AttemptId, ContentHash, ShardId};
+use polyfs_core::schema::shard::{Reader, ShardError, ShardRange, ShardRequest};
+use polyfs_core::schema::snapshot::{Era, VolumeEra};
+use polyfs_node::Runtime as _;
+use polyfs_node::access::Access;
+use polyfs_node::wire::{Call, Refused, Reply};
+use polyfs_runtime_sim::SimRuntime;
+
+use crate::cluster::LOOK;
+
+/// No chunk is sealed, so a permitted read finds its shard missing.
+pub(super) async fn check(
+    access: &Access<SimRuntime>,
+    session: SessionId,
+    own: ChunkName,
+    other: ChunkName,
+) {
+    let (id, hash) = (
+        |chunk| ShardId {
+            chunk,
+            attempt: AttemptId(1),
+            index: 0,
+        },
+        ContentHash::of(b""),
+    );
+    let read = |chunk, borrows| ShardRequest::Read {
+        reader: Reader { session, borrows },
+        range: ShardRange {
+            id: id(chunk),
+            hash,
+            offset: 0,
+            len: 1,
+        },
+    };
+    let false_claim = (
+        Borrower {
+            ino: own.ino,
+            at: None,
+        },
+        VolumeEra {
+            volume: other.volume(),
+            era: Era(0),
+        },
+    );
+    let cases = [
+        (read(own, None), Reply::Shard(Err(ShardError::Missing))),
+        (read(other, None), Reply::Shard(Err(ShardError::Denied))),
+        (
+            read(other, Some(false_claim)),
+            Reply::Shard(Err(ShardError::Denied)),
+        ),
+        (
+            ShardRequest::Put { id: id(own), hash },
+            Reply::Refused(Refused::NotYours),
+        ),
+        (ShardRequest::Counts, Reply::Refused(Refused::NotYours)),
+    ];
+    let node = access
+        .links()
+        .addresses()
+        .into_keys()
+        .next()
+        .expect("a node");
+    for (request, expected) in cases {
+        loop {
+            match access
+                .call(node, Call::Shard(request.clone()), vec![], CALL_DEADLINE)
+                .await
+                .map(|it| it.0)
+            {
+                None
+                | Some(
+                    Reply::Refused(Refused::Overloaded)
+                    | Reply::Shard(Err(ShardError::Unavailable)),
+                ) => access.runtime().sleep(LOOK).await,
+                Some(reply) => {
+                    assert_eq!(reply, expected, "token isolation: {request:?}");
+                    break;
+                }
+            }
+        }
+    }
+}
