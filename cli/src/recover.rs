@@ -11,15 +11,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
-use polyfs_core::recovery::{self, Inventory, Loss, Plan};
+use polyfs_core::level::Level;
+use polyfs_core::recovery::{self, HeldShards, Inventory, Loss, Plan};
 use polyfs_node::links::cluster_at;
-use polyfs_node::offline::rebuild;
+use polyfs_node::offline::{held_shards, rebuild};
 use polyfs_node::store::StoreConfig;
 use polyfs_runtime_tokio::{ReadOnlyDir, TokioDir, TokioRuntime, lock_data_dir};
 
 use crate::prompt::{self, Confirmation};
 use crate::recovery_options::Recover as Options;
 use crate::{cluster, output, progress, stopped};
+
+/// What some survivors hold.
+type Report = (Vec<Inventory>, HeldShards);
 
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let paths = stopped::directories(&options.data)?;
@@ -100,19 +104,30 @@ pub(crate) fn check_owner(path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn inventories(paths: &BTreeSet<PathBuf>) -> anyhow::Result<Vec<Inventory>> {
+fn inventories(paths: &BTreeSet<PathBuf>) -> anyhow::Result<Report> {
     let bar = stopped::reading(2 * paths.len());
-    let read = |path: &PathBuf| {
+    let (mut all, mut shards) = Report::default();
+    for path in paths {
+        let context = || format!("cannot recover from {}", path.display());
         let image = stopped::image(path)?;
         bar.inc(1);
-        let inventory = image.inventory();
+        let inventory = image.inventory().with_context(context)?;
+        let held = held_shards(&image).with_context(context)?;
+        if inventory.level >= Level::ERASURE || !held.is_empty() {
+            shards.insert(inventory.node, held);
+        }
+        all.push(inventory);
         bar.inc(1);
-        inventory.with_context(|| format!("cannot recover from {}", path.display()))
-    };
-    paths.iter().map(read).collect()
+    }
+    Ok((all, shards))
 }
 
-fn export(local: &[Inventory], path: &Path) -> anyhow::Result<()> {
+fn export(local: &Report, path: &Path) -> anyhow::Result<()> {
+    // Below level 7, another survivor may run a release that reads only inventories.
+    let bytes = match local {
+        (inventories, shards) if shards.is_empty() => recovery::to_file(inventories),
+        report => recovery::to_file(report),
+    };
     let write = || {
         // It lists the file names of all users.
         let mut file = std::fs::File::options()
@@ -120,7 +135,7 @@ fn export(local: &[Inventory], path: &Path) -> anyhow::Result<()> {
             .create_new(true)
             .mode(0o600)
             .open(path)?;
-        file.write_all(&recovery::to_file(&local))?;
+        file.write_all(&bytes)?;
         file.sync_all()
     };
     write().with_context(|| format!("cannot create the report {}", path.display()))?;
@@ -131,17 +146,21 @@ fn export(local: &[Inventory], path: &Path) -> anyhow::Result<()> {
 }
 
 /// Reads the reports, and checks that they show this machine's nodes as they are now.
-fn import(files: &[PathBuf], local: &[Inventory]) -> anyhow::Result<Vec<Inventory>> {
-    let mut all = Vec::new();
+fn import(files: &[PathBuf], local: &[Inventory]) -> anyhow::Result<Report> {
+    let (mut all, mut shards) = Report::default();
     for file in files {
-        let read = || -> anyhow::Result<Vec<Inventory>> {
+        let read = || -> anyhow::Result<Report> {
             ensure!(file.metadata()?.is_file(), "it is not a regular file");
-            Ok(recovery::from_file(
-                "recovery report",
-                &std::fs::read(file)?,
-            )?)
+            let (what, bytes) = ("recovery report", std::fs::read(file)?);
+            match recovery::from_file(what, &bytes) {
+                Ok(report) => Ok(report),
+                Err(_) => Ok((recovery::from_file(what, &bytes)?, HeldShards::new())),
+            }
         };
-        all.extend(read().with_context(|| format!("cannot read the report {}", file.display()))?);
+        let (inventories, held) =
+            read().with_context(|| format!("cannot read the report {}", file.display()))?;
+        all.extend(inventories);
+        shards.extend(held);
     }
     for own in local {
         let (node, cluster) = (own.node, own.cluster);
@@ -158,14 +177,14 @@ fn import(files: &[PathBuf], local: &[Inventory]) -> anyhow::Result<Vec<Inventor
             "{node} has run since its report was exported; stop all survivors, and export new reports on all of them"
         );
     }
-    Ok(all)
+    Ok((all, shards))
 }
 
-fn new_plan(options: &Options, mut survivors: Vec<Inventory>) -> anyhow::Result<Plan> {
+fn new_plan(options: &Options, (mut survivors, mut shards): Report) -> anyhow::Result<Plan> {
     if !options.reports.is_empty() {
-        survivors = import(&options.reports, &survivors)?;
+        (survivors, shards) = import(&options.reports, &survivors)?;
     }
-    let (plan, loss) = rebuild::plan(&survivors)?;
+    let (plan, loss) = rebuild::plan_with_shards(&survivors, &shards)?;
     cluster::block_on(check_unreachable(&plan, &loss))?;
     output::print(&preview::text(&survivors, &loss))?;
     let empty = loss

@@ -2,6 +2,8 @@
 //!
 //! Owns the progress bar, both presentations and the exit code: 1 when something is damaged, has diverged, or was not checked.
 
+mod shards;
+
 use std::process::ExitCode;
 
 use anyhow::bail;
@@ -9,22 +11,43 @@ use indicatif::{HumanBytes, ProgressBar};
 use polyfs_core::ids::{GroupId, NodeId};
 use polyfs_node::scrub::{self, Comparison, Divergence, Scrubs};
 use polyfs_node::status::{self, Known};
+use polyfs_node::volume::erasure;
 use serde_json::{Value, json};
 
+use self::shards::ShardFindings;
 use crate::arguments::Ask;
 use crate::{cluster, output, progress};
+
+const CLEAN: &str = "all is well";
 
 /// Scrubs and prints.
 pub(crate) fn run(options: &Ask) -> anyhow::Result<ExitCode> {
     let bar = progress::start("scrubbing", "{pos}/{len} replicas {eta}", options.json);
+    let mut shards = ShardFindings::default();
     let scrubs = cluster::block_on(async {
         let access = cluster::reach(&options.cluster).await?;
         let Known::Cluster(cluster) = status::look(&access).await else {
             bail!("cannot reach the master to list the nodes; see polyfs status");
         };
-        let holders = cluster.nodes.iter().filter(|node| node.replicas > 0);
+        let sealed = erasure::status(&access).await?;
+        let may_hold_shards = |node| {
+            sealed
+                .as_ref()
+                .is_some_and(|it| it.shards_on(node) > 0 || it.unreported_regions > 0)
+        };
+        let holders = cluster
+            .nodes
+            .iter()
+            .filter(|node| node.replicas > 0 || may_hold_shards(node.id));
         let nodes: Vec<_> = holders.map(|node| node.id).collect();
+        // The scrub starts the repair of missing shards, so they are listed first.
+        if sealed.is_some() {
+            shards.collect(&access).await;
+        }
         let scrubs = scrub::run(&access, &nodes, &|scrubs| show(&bar, scrubs)).await;
+        if sealed.is_some() {
+            shards.collect(&access).await;
+        }
         bar.finish_and_clear();
         let bar = progress::start(
             "comparing replicas",
@@ -41,12 +64,15 @@ pub(crate) fn run(options: &Ask) -> anyhow::Result<ExitCode> {
     bar.finish_and_clear();
     let (scrubs, comparison) = scrubs?;
     let text = if options.json {
-        format!("{:#}", report_json(&scrubs, &comparison))
+        format!(
+            "{:#}",
+            shards.annotate_json(report_json(&scrubs, &comparison))
+        )
     } else {
-        report_text(&scrubs, &comparison)
+        shards.annotate_text(report_text(&scrubs, &comparison))
     };
     output::print(&text)?;
-    Ok(if passes(&scrubs, &comparison) {
+    Ok(if passes(&scrubs, &comparison) && shards.is_clean() {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
@@ -170,7 +196,7 @@ fn for_people(scrubs: &Scrubs) -> String {
         (true, _) => {
             "damaged replicas are replaced from their peers, if they have any; see polyfs status"
         }
-        (false, true) => "all is well",
+        (false, true) => CLEAN,
         (false, false) => "run it again when all nodes are reachable",
     };
     text + &format!("read {}: {end}", HumanBytes(bytes(scrubs)))

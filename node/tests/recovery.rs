@@ -1,5 +1,7 @@
 //! Lost quorums: salvage, recover and fsck on what is left.
 
+mod sealed;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -8,12 +10,12 @@ use std::time::Duration;
 use polyfs_core::master::controller::health::Verdict;
 use polyfs_core::master::entry::Entry;
 use polyfs_core::place::Ino;
-use polyfs_core::recovery::{Loss, Plan, PlanError};
+use polyfs_core::recovery::{HeldShards, Loss, Plan, PlanError};
 use polyfs_core::region::offline::InodeRecord;
 use polyfs_node::access::Access;
 use polyfs_node::fsck;
 use polyfs_node::offline::salvage::{Salvage, Sink};
-use polyfs_node::offline::{Image, rebuild};
+use polyfs_node::offline::{Image, held_shards, rebuild};
 use polyfs_node::runtime::Lane;
 use polyfs_store::disk::Dir as _;
 use polyfs_store::memory::MemoryDir;
@@ -91,13 +93,14 @@ fn salvage(dirs: &[Arc<MemoryDir>]) -> Copied {
 }
 
 fn plan(dirs: &[Arc<MemoryDir>]) -> Result<(Plan, Loss), PlanError> {
-    let read = |dir: &Arc<MemoryDir>| Image::open(&**dir, &store_config())?.inventory();
-    rebuild::plan(
-        &dirs
-            .iter()
-            .map(|dir| read(dir).expect("it is sound"))
-            .collect::<Vec<_>>(),
-    )
+    let (mut survivors, mut shards) = (Vec::new(), HeldShards::new());
+    for dir in dirs {
+        let image = Image::open(&**dir, &store_config()).expect("it opens");
+        let inventory = image.inventory().expect("it is sound");
+        shards.insert(inventory.node, held_shards(&image).expect("it is sound"));
+        survivors.push(inventory);
+    }
+    rebuild::plan_with_shards(&survivors, &shards)
 }
 
 async fn pause(seconds: u64) {

@@ -21,11 +21,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use siphasher::sip::SipHasher13;
 
-pub use self::plan::{GroupPlan, Loss, LostGroup, Plan, PlanError, Seat, plan};
+pub use self::plan::{GroupPlan, Loss, LostGroup, Plan, PlanError, Seat, plan, plan_with_shards};
 pub use self::tiling::{Tile, tiles};
 use crate::codec::{self, DecodeError};
 use crate::ids::ClusterId;
-pub use crate::schema::recovery::{Inventory, ReplicaSummary};
+pub use crate::schema::recovery::{HeldShards, Inventory, ReplicaSummary};
 #[cfg(test)]
 use crate::schema::{command::Descriptor, ids::*, level::Level, recovery::Extract};
 

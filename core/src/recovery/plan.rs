@@ -11,14 +11,14 @@ use core::cmp::Reverse;
 
 use thiserror::Error;
 
-use super::{Inventory, ReplicaSummary, master, tiles};
+use super::{HeldShards, Inventory, ReplicaSummary, master, tiles};
 use crate::ids::{ClusterId, Epoch, GroupId, NodeId};
 use crate::master::entry::Role;
 use crate::master::state::{Group, MasterState, Replica};
 use crate::place::{Ino, Places};
 use crate::region::command::Descriptor;
 use crate::region::kv::KvError;
-use crate::region::offline::{self, Draft, Edits, Extract, Repairs};
+use crate::region::offline::{self, Draft, Edits, Extract, Repairs, SurvivingShards};
 use crate::request::Space;
 pub use crate::schema::recovery::{GroupPlan, Plan, Seat};
 
@@ -86,17 +86,21 @@ struct Candidate<'a> {
 /// # Errors
 /// As [`PlanError`].
 pub fn plan(inventories: &[Inventory], root: Ino) -> Result<(Plan, Loss), PlanError> {
+    plan_with_shards(inventories, &HeldShards::new(), root)
+}
+
+/// As [`plan()`], with the shards that the survivors really hold, which a stale layout may not name.
+///
+/// # Errors
+/// As [`PlanError`].
+pub fn plan_with_shards(
+    inventories: &[Inventory],
+    shards: &HeldShards,
+    root: Ino,
+) -> Result<(Plan, Loss), PlanError> {
     let mut survivors: Vec<&Inventory> = inventories.iter().collect();
     survivors.sort_by_key(|survivor| survivor.node);
-    let mut all = Vec::new();
-    for &on in &survivors {
-        let replicas = on.replicas.iter();
-        all.extend(replicas.map(|(summary, extract)| Candidate {
-            on,
-            summary,
-            extract,
-        }));
-    }
+    let all = candidates(&survivors);
     if all.iter().all(|it| it.summary.region.is_none()) {
         return Err(PlanError::NothingLeft);
     }
@@ -148,9 +152,17 @@ pub fn plan(inventories: &[Inventory], root: Ino) -> Result<(Plan, Loss), PlanEr
     } = planner;
     let is_stale = lost.iter().any(|it| it.space.is_none());
     let volumes = super::volumes::reconcile(&mut state, &held, is_stale);
+    let mut shards = SurvivingShards::new(state.nodes.keys().copied(), shards);
+    for (draft, group) in drafts.iter_mut().zip(&groups) {
+        shards.reconcile(draft, rebuilt.iter().any(|it| it.group == *group))?;
+    }
+    if shards.has_blocks {
+        state.catalog.add_erasure_policies(BTreeMap::new());
+    }
     let repairs = offline::repair_labelled(
         &mut drafts,
         &volumes,
+        &shards.lost,
         super::digest(&cluster.0.to_le_bytes()),
     )?;
     let mut drafts: BTreeMap<_, _> = groups.into_iter().zip(drafts).collect();
@@ -166,10 +178,7 @@ pub fn plan(inventories: &[Inventory], root: Ino) -> Result<(Plan, Loss), PlanEr
     state.header.last_volume = with_eras.fold(state.header.last_volume, Ord::max);
     pins.restore(&mut state.snapshots);
     master::record_event(&mut state, old.header.cluster, repairs.last_change);
-    let addresses = survivors.iter().flat_map(|it| it.addresses.clone());
-    let mut nodes: BTreeMap<_, _> = addresses.collect();
-    nodes.extend(old.addresses().map(|(id, address)| (id, address.into())));
-    nodes.retain(|id, _| !state.nodes.contains_key(id) && !old.removed.contains_key(id));
+    let nodes = fenced_nodes(&survivors, &old, &state);
     let plan = Plan {
         cluster,
         stores: survivors.iter().map(|it| it.store).collect(),
@@ -183,6 +192,31 @@ pub fn plan(inventories: &[Inventory], root: Ino) -> Result<(Plan, Loss), PlanEr
         repairs,
     };
     Ok((plan, loss))
+}
+
+fn candidates<'a>(survivors: &[&'a Inventory]) -> Vec<Candidate<'a>> {
+    let mut all = Vec::new();
+    for &on in survivors {
+        let replicas = on.replicas.iter();
+        all.extend(replicas.map(|(summary, extract)| Candidate {
+            on,
+            summary,
+            extract,
+        }));
+    }
+    all
+}
+
+fn fenced_nodes(
+    survivors: &[&Inventory],
+    old: &MasterState,
+    state: &MasterState,
+) -> BTreeMap<NodeId, String> {
+    let addresses = survivors.iter().flat_map(|it| it.addresses.clone());
+    let mut nodes: BTreeMap<_, _> = addresses.collect();
+    nodes.extend(old.addresses().map(|(id, address)| (id, address.into())));
+    nodes.retain(|id, _| !state.nodes.contains_key(id) && !old.removed.contains_key(id));
+    nodes
 }
 
 struct Planner<'a> {

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::attr::FileKind;
 use super::data::ChunkName;
+use super::ids::NodeId;
 use super::place::Ino;
 
 /// A violated filesystem invariant.
@@ -66,6 +67,14 @@ pub enum Finding {
         name: String,
         what: String,
     },
+    /// A holder's shard of a sealed chunk is missing or damaged.
+    ShardDamaged { chunk: ChunkName, node: NodeId },
+    /// A sealed chunk has too few intact shards on reachable nodes.
+    BlockLost {
+        chunk: ChunkName,
+        intact: u8,
+        needed: u8,
+    },
 }
 
 impl Finding {
@@ -92,6 +101,8 @@ impl Finding {
             Self::ChunkUnclaimed { .. } => "chunk-unclaimed",
             Self::WrongVolume { .. } => "wrong-volume",
             Self::SnapshotDamaged { .. } => "snapshot-damaged",
+            Self::ShardDamaged { .. } => "shard-damaged",
+            Self::BlockLost { .. } => "block-lost",
             Self::Cycle { .. } => "cycle",
         }
     }
@@ -117,6 +128,8 @@ impl Finding {
             | Self::ChunkCount { ino, .. } => alloc::vec![*ino],
             Self::ChunkMissing { chunk }
             | Self::ChunkDamaged { chunk }
+            | Self::ShardDamaged { chunk, .. }
+            | Self::BlockLost { chunk, .. }
             | Self::SnapshotDataDamaged { chunk }
             | Self::ChunkUnclaimed { chunk } => alloc::vec![chunk.ino],
             Self::Cycle { dirs } => dirs.clone(),
@@ -177,6 +190,17 @@ impl fmt::Display for Finding {
             Self::SnapshotDamaged { volume, name, what } => {
                 write!(f, "snapshot {name} of volume {volume}: {what}")
             }
+            Self::ShardDamaged { chunk, node } => {
+                write!(f, "the shard of {chunk:?} on {node} is missing or damaged")
+            }
+            Self::BlockLost {
+                chunk,
+                intact,
+                needed,
+            } => write!(
+                f,
+                "{chunk:?} needs {needed} shards, but reachable nodes have only {intact} intact"
+            ),
             Self::NoFragment { dir } => write!(f, "directory {dir:?} has entries but no fragment"),
             Self::Forgotten { ino } => {
                 write!(f, "{ino:?} has no name and nobody waits for its end")

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use super::command::Descriptor;
+use super::erasure::{ContentHash, ShardId};
 use super::ids::{BootNumber, ClusterId, GroupId, NodeId, ReplicaId, StoreId};
 use super::level::Level;
 use super::master_state::Piece;
@@ -114,3 +115,6 @@ pub type Edits = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 /// A replica's records in key order, without file content, xattr values and cached responses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extract(pub(crate) Vec<(Vec<u8>, Vec<u8>)>);
+
+/// The shards of each survivor. From level 7, a report file has them after its inventories.
+pub type HeldShards = BTreeMap<NodeId, Vec<(ShardId, ContentHash)>>;

@@ -12,6 +12,7 @@
 //! than the chunk's.
 
 mod reader;
+mod shards;
 mod snapshots;
 mod volumes;
 
@@ -94,6 +95,16 @@ pub async fn run<R: Runtime>(
     told: &(dyn Fn(Progress) + Sync),
 ) -> Result<Report, FsckError> {
     Auditor::new(access, told, false).await?.run().await
+}
+
+/// Finds the shards that are missing, or that their holders know to be damaged. It reads no file data.
+///
+/// # Errors
+/// When the master or a data region is unavailable.
+pub async fn probe_shards<R: Runtime>(access: Access<R>) -> Result<Report, FsckError> {
+    let (mut reader, mut report) = (Reader::new(access, false).await?, Report::default());
+    shards::check(&mut reader, false, &|_| {}, &mut report).await?;
+    Ok(report)
 }
 
 /// What an audit could not check, and the paths of the inodes that it mentions.
@@ -232,6 +243,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         self.settle(suspects, &mut report).await?;
         self.judge_broken(&broken, &mut report).await?;
         self.judge_unclaimed(&unclaimed, &mut report).await?;
+        shards::check(&mut self.reader, true, self.told, &mut report).await?;
         let (told, stage) = (self.told, "verifying snapshot data");
         let progress = |done: usize| {
             told(Progress {

@@ -15,6 +15,7 @@ use polyfs_core::request::{
     Answer, Aside, ChunkName, ChunkState, DataQuery, DataReply, Header, MetaQuery, MetaReply,
     Refusal, Request, RequestBody, Space,
 };
+use polyfs_core::schema::erasure::{ErasureQuery, ErasureReply, Layout};
 use polyfs_core::time::Timestamp;
 use polyfs_core::volume::{Borrower, Origin};
 
@@ -28,6 +29,8 @@ use crate::wire::Reply;
 const PAGE: u32 = 2048;
 /// Names of one page of chunks.
 const NAMES: u32 = 8192;
+/// Sealed blocks of one page.
+const BLOCKS: u32 = 256;
 /// One page takes no longer: chunks are read whole.
 const PAGE_DEADLINE: Duration = Duration::from_secs(5);
 /// The pause before a region is asked again.
@@ -326,6 +329,35 @@ impl<R: Runtime> Reader<R> {
             all.extend(names);
         }
         Ok(all)
+    }
+
+    /// The next page of sealed blocks, which may be empty; `None` at the end. It advances the cursor.
+    pub(super) async fn layouts(
+        &mut self,
+        cursor: &mut (Place, Option<ChunkName>),
+    ) -> Result<Option<Vec<(ChunkName, Layout)>>, FsckError> {
+        let (place, after) = *cursor;
+        if place.0 >= PLACES {
+            return Ok(None);
+        }
+        let query = |_| {
+            RequestBody::DataQuery(DataQuery::Erasure(ErasureQuery::Blocks {
+                after,
+                limit: BLOCKS,
+            }))
+        };
+        let (response, places) = self.ask_or_skip(Space::Data, place, query).await?;
+        let blocks = match response {
+            None => Vec::new(),
+            Some(Answer::Data(Ok(DataReply::Erasure(ErasureReply::Blocks(blocks))))) => blocks,
+            Some(other) => return Err(FsckError::Unexpected(format!("{other:?}"))),
+        };
+        let last = blocks.last().map(|(chunk, _)| *chunk);
+        *cursor = (last.map_or(Place(places.end), |it| it.place()), last);
+        let sealed = blocks
+            .into_iter()
+            .filter_map(|(chunk, it)| Some((chunk, it.layout?)));
+        Ok(Some(sealed.collect()))
     }
 
     /// Verifies the pages that are kept for snapshots, and returns the damaged chunks. `progress` gets the count so far.

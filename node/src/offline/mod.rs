@@ -6,6 +6,7 @@ mod image;
 pub mod rebuild;
 mod regions;
 pub mod salvage;
+mod shards;
 
 use polyfs_core::codec::DecodeError;
 use polyfs_core::ids::{ClusterId, GroupId};
@@ -17,6 +18,7 @@ use polyfs_store::wal::LogError;
 use thiserror::Error;
 
 pub use self::image::Image;
+pub use self::shards::held_shards;
 use crate::identity::IdentityError;
 
 /// Why a data directory cannot be read or rebuilt.

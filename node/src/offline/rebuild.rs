@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use polyfs_core::ids::{GroupId, Lineage, NodeId};
 use polyfs_core::master::state::MasterState;
-use polyfs_core::recovery::{self, GroupPlan, Inventory, Loss, Plan, PlanError};
+use polyfs_core::recovery::{self, GroupPlan, HeldShards, Inventory, Loss, Plan, PlanError};
 use polyfs_core::region::key::Kind;
 use polyfs_core::region::kv::{Kv as _, KvError, KvRead as _};
 use polyfs_core::schema::node::VoteRecord;
@@ -40,6 +40,17 @@ const RECOVERED: &str = "recovered";
 /// As [`PlanError`].
 pub fn plan(survivors: &[Inventory]) -> Result<(Plan, Loss), PlanError> {
     recovery::plan(survivors, founding::ROOT)
+}
+
+/// As [`plan`], with the [shards](super::held_shards) of each survivor.
+///
+/// # Errors
+/// As [`PlanError`].
+pub fn plan_with_shards(
+    survivors: &[Inventory],
+    shards: &HeldShards,
+) -> Result<(Plan, Loss), PlanError> {
+    recovery::plan_with_shards(survivors, shards, founding::ROOT)
 }
 
 fn identity_of(dir: &impl Dir) -> Result<StoreIdentity, OfflineError> {

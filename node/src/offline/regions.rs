@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
+use polyfs_core::erasure;
 use polyfs_core::ids::Lineage;
 use polyfs_core::limits::PAGE_BYTES;
 use polyfs_core::place::{Place, Places};
@@ -11,13 +12,16 @@ use polyfs_core::recovery::{self, ReplicaSummary, Tile};
 use polyfs_core::region::key::{self, Kind};
 use polyfs_core::region::kv::{KvError, KvRead};
 use polyfs_core::region::offline::{self, Patch};
-use polyfs_core::region::old_pages;
+use polyfs_core::region::{old_pages, sealed};
 use polyfs_core::request::{ChunkName, Space};
+use polyfs_core::schema::erasure::{ContentHash, Layout};
 use polyfs_core::snapshot::Era;
 use polyfs_store::disk::Disk;
 use polyfs_store::extents::{PAGES_PER_CHUNK, page_checksum};
 
-use super::Image;
+use super::{Image, shards};
+
+const TOO_FEW_SHARDS: &str = "too few intact shards are in these data directories";
 
 /// One replica.
 pub(super) struct Source<'a, K: Disk> {
@@ -29,6 +33,10 @@ pub(super) struct Source<'a, K: Disk> {
 }
 
 impl<K: Disk> Source<'_, K> {
+    fn layout(&self, name: &ChunkName) -> Result<Option<Layout>, KvError> {
+        Ok(sealed::block(&self.state, name)?.and_then(|it| it.layout))
+    }
+
     fn pages(&self, chunk: &[u8], pages: &Range<u16>) -> Option<Bytes> {
         let view = &self.image.view;
         view.read_chunk(
@@ -45,11 +53,27 @@ fn offset_of(page: u16) -> u64 {
     u64::from(page) * PAGE_BYTES as u64
 }
 
-/// The written ranges of a chunk by offset; `None` is one page that is damaged in every replica.
-type ChunkParts = Vec<(u64, Option<Bytes>)>;
+/// The written ranges of a chunk by offset; an error is one lost page, with the cause.
+type ChunkParts = Vec<Part>;
+type Part = (u64, Result<Bytes, &'static str>);
+
+/// What a part has within a range of whole pages.
+fn clip((offset, bytes): &Part, range: &Range<u64>) -> Option<Part> {
+    let len = bytes.as_ref().map_or(PAGE_BYTES, Bytes::len);
+    let [start, end] = [range.start, range.end]
+        .map(|at| usize::try_from(at.saturating_sub(*offset)).map_or(len, |at| at.min(len)));
+    (start < end).then(|| {
+        (
+            offset + start as u64,
+            bytes.clone().map(|it| it.slice(start..end)),
+        )
+    })
+}
 
 /// All regions.
 pub(super) struct Regions<'a, K: Disk> {
+    /// Also those without a replica, which may hold shards.
+    images: &'a [Image<K>],
     sources: Vec<Source<'a, K>>,
     tiles: BTreeMap<Space, Vec<Tile>>,
     /// Damage that may affect any path.
@@ -58,7 +82,7 @@ pub(super) struct Regions<'a, K: Disk> {
 
 impl<'a, K: Disk> Regions<'a, K> {
     /// Ranks the replicas, and finishes the transactions that were in progress.
-    pub(super) fn new(mut sources: Vec<Source<'a, K>>) -> Self {
+    pub(super) fn new(images: &'a [Image<K>], mut sources: Vec<Source<'a, K>>) -> Self {
         // Among equally fresh replicas the first wins.
         sources.sort_by_key(|it| !it.image.damage.is_empty());
         let summaries: Vec<_> = sources.iter().map(|it| it.summary).collect();
@@ -91,6 +115,7 @@ impl<'a, K: Disk> Regions<'a, K> {
             }
         }
         Self {
+            images,
             sources,
             tiles,
             problems,
@@ -167,6 +192,9 @@ impl<'a, K: Disk> Regions<'a, K> {
             if !offline::has_chunk(&source.state, name)? {
                 return Ok(None);
             }
+            if let Some(layout) = source.layout(name)? {
+                return Ok(Some(self.read_block(name, &layout)));
+            }
             self.read_pages(source, name.place(), &key, 0..PAGES_PER_CHUNK)
         })
     }
@@ -182,7 +210,13 @@ impl<'a, K: Disk> Regions<'a, K> {
                 return Ok(None);
             };
             let mut parts = Vec::new();
+            let block = source.layout(name)?.map(|it| self.read_block(name, &it));
             for (pages, old) in located {
+                if let (Some(block), None) = (&block, &old) {
+                    let range = offset_of(pages.start)..offset_of(pages.end);
+                    parts.extend(block.iter().filter_map(|part| clip(part, &range)));
+                    continue;
+                }
                 let key = old
                     .as_ref()
                     .map_or_else(|| key::chunk(Kind::Chunk, name), key::old_chunk);
@@ -193,6 +227,31 @@ impl<'a, K: Disk> Regions<'a, K> {
             }
             Ok(Some(parts))
         })
+    }
+
+    /// Decodes a block. With too few shards, a lagging replica may still have its pages; otherwise the data shards remain.
+    fn read_block(&self, name: &ChunkName, layout: &Layout) -> ChunkParts {
+        let shards = shards::gather(self.images, *name, layout);
+        let whole = erasure::decode(layout, &shards).ok().or_else(|| {
+            self.replicas(Space::Data, name.place())
+                .filter_map(|it| it.state.read_chunk(name, 0, layout.length).ok()?)
+                .find(|bytes| ContentHash::of(bytes) == layout.hash)
+        });
+        if let Some(bytes) = whole {
+            return vec![(0, Ok(bytes))];
+        }
+        let page = |offset: u32| {
+            let (index, start) = (
+                offset / layout.shard_bytes(),
+                (offset % layout.shard_bytes()) as usize,
+            );
+            let shard = shards.get(index as usize)?.as_ref()?;
+            Some(shard.slice_ref(shard.get(start..start + PAGE_BYTES)?))
+        };
+        let offsets = (0..layout.length).step_by(PAGE_BYTES);
+        offsets
+            .map(|at| (at.into(), page(at).ok_or(TOO_FEW_SHARDS)))
+            .collect()
     }
 
     /// Reads pages through one replica's page map, if it has one. Damaged pages come from other replicas.
@@ -210,7 +269,7 @@ impl<'a, K: Disk> Regions<'a, K> {
         let mut parts = Vec::new();
         for piece in map.parts(pages) {
             if let Some(bytes) = source.pages(key, &piece.pages()) {
-                parts.push((offset_of(piece.pages().start), Some(bytes)));
+                parts.push((offset_of(piece.pages().start), Ok(bytes)));
                 continue;
             }
             for (page, crc) in piece.pages().zip(piece.crcs) {
@@ -220,7 +279,9 @@ impl<'a, K: Disk> Regions<'a, K> {
                     .filter_map(|it| it.pages(key, &(page..page + 1)));
                 parts.push((
                     offset_of(page),
-                    copies.find(|it| page_checksum(source.lineage, key, page, it) == crc),
+                    copies
+                        .find(|it| page_checksum(source.lineage, key, page, it) == crc)
+                        .ok_or("no replica has an intact copy"),
                 ));
             }
         }

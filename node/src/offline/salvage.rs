@@ -112,7 +112,7 @@ impl<'a, K: Disk> Salvage<'a, K> {
         let sources: Vec<_> = sources.collect();
         let volumes = volumes(&sources);
         let mut walk = Walk {
-            regions: &Regions::new(sources),
+            regions: &Regions::new(self.images, sources),
             sink,
             path: Vec::new(),
             visited: BTreeSet::new(),
@@ -404,11 +404,8 @@ impl<K: Disk> Walk<'_, K> {
                 for (offset, bytes) in parts {
                     let at = start + offset;
                     match bytes {
-                        Some(bytes) => self.write(at, &bytes, size)?,
-                        None => gaps.add(
-                            at..size.min(at + PAGE_BYTES as u64),
-                            "no replica has an intact copy",
-                        ),
+                        Ok(bytes) => self.write(at, &bytes, size)?,
+                        Err(why) => gaps.add(at..size.min(at + PAGE_BYTES as u64), why),
                     }
                 }
             }

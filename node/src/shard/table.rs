@@ -20,7 +20,7 @@ pub(super) fn first_key(place: Place) -> Vec<u8> {
     place.0.to_be_bytes().to_vec()
 }
 
-pub(super) fn key(id: ShardId) -> Vec<u8> {
+pub(crate) fn key(id: ShardId) -> Vec<u8> {
     let mut key = first_key(id.chunk.place());
     for field in [
         id.chunk.ino.0,
@@ -85,7 +85,7 @@ pub(super) fn read_error(error: StoreError) -> ShardError {
     }
 }
 
-pub(super) fn record<D: Dir>(view: &StateView<D>, id: ShardId) -> Result<ShardRecord, ShardError> {
+pub(crate) fn record<D: Dir>(view: &StateView<D>, id: ShardId) -> Result<ShardRecord, ShardError> {
     let key = key(id);
     let stored = view
         .get(LINEAGE, &key)

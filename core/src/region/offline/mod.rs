@@ -6,6 +6,7 @@ mod namespace;
 mod patch;
 mod paths;
 mod repair;
+mod shards;
 #[cfg(test)]
 mod tests;
 
@@ -16,6 +17,7 @@ pub use self::patch::{Edits, Extract, Patch};
 pub use self::paths::Paths;
 pub(crate) use self::repair::repair_labelled;
 pub use self::repair::{Draft, Repairs, repair};
+pub(crate) use self::shards::SurvivingShards;
 pub use super::clone::bases::origin;
 use super::key::{self, Kind};
 use super::kv::{Kv, KvError, KvRead, Pair};

@@ -73,13 +73,19 @@ pub(super) fn at<'d, 'a>(
 /// When a record cannot be decoded.
 pub fn repair(drafts: &mut [Draft<'_>], volumes: &[Volume], seed: u64) -> Result<Repairs, KvError> {
     let labelled = volumes.iter().map(|it| (it.id.to_string(), it.clone()));
-    repair_labelled(drafts, &labelled.collect::<Vec<_>>(), seed)
+    repair_labelled(
+        drafts,
+        &labelled.collect::<Vec<_>>(),
+        &BTreeSet::new(),
+        seed,
+    )
 }
 
-/// As [`repair`], with each volume's label for the reported paths.
+/// As [`repair`], with each volume's label for the reported paths, and the sealed chunks that have too few shards.
 pub(crate) fn repair_labelled(
     drafts: &mut [Draft<'_>],
     volumes: &[(String, Volume)],
+    lost_blocks: &BTreeSet<ChunkName>,
     seed: u64,
 ) -> Result<Repairs, KvError> {
     let (mut repairs, mut decided, mut gaps) = (Repairs::default(), BTreeMap::new(), Vec::new());
@@ -112,7 +118,7 @@ pub(crate) fn repair_labelled(
     let paths = namespace::repair(meta, volumes, &gaps, Salt(seed), &mut repairs)?;
     repairs
         .incomplete
-        .extend(incomplete_files(meta, data, &paths)?);
+        .extend(incomplete_files(meta, data, lost_blocks, &paths)?);
     Ok(repairs)
 }
 
@@ -180,6 +186,7 @@ fn is_referenced(home: &Patch<'_>, ino: Ino, run: &Run) -> Result<bool, KvError>
 fn incomplete_files(
     meta: &[Draft<'_>],
     data: &mut [Draft<'_>],
+    lost_blocks: &BTreeSet<ChunkName>,
     paths: &Paths,
 ) -> Result<Vec<Vec<u8>>, KvError> {
     let mut files = BTreeSet::new();
@@ -201,13 +208,16 @@ fn incomplete_files(
                 };
                 let chunk = origin.map_or(chunk, |it| it.chunk(number));
                 let region = &at(data, chunk.place())?.state;
+                let is_lost = lost_blocks.contains(&chunk);
                 let survives = match origin {
                     Some(it) => {
                         !it.written
                             || crate::region::old_pages::locate(region, it.snapshot.era, &chunk)?
-                                .is_some()
+                                .is_some_and(|pages| {
+                                    !is_lost || pages.iter().all(|(_, old)| old.is_some())
+                                })
                     }
-                    None => super::has_chunk(region, &chunk)?,
+                    None => !is_lost && super::has_chunk(region, &chunk)?,
                 };
                 if !survives {
                     files.insert(ino);

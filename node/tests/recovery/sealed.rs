@@ -1,0 +1,174 @@
+//! The operator's commands on a cluster with sealed blocks.
+
+use std::time::Duration;
+
+use polyfs_core::ids::NodeId;
+use polyfs_core::level::{Level, Levels};
+use polyfs_core::master::operator::{Answer, Order, Request};
+use polyfs_core::schema::shard_health::ErasureStatus;
+use polyfs_node::access::Access;
+use polyfs_node::status::operate;
+use polyfs_node::volume::erasure::{self, ErasureError};
+use polyfs_node::{fsck, shard_health};
+
+use super::{dirs, grown, kill_all, pause, plan, recover, salvage, set};
+use crate::support::cluster::Cluster;
+use crate::support::{Machine, once};
+
+const AFTER: Option<Duration> = Some(Duration::from_secs(1));
+
+fn access(cluster: &Cluster) -> Access<Machine> {
+    Access::inside(cluster.nodes.values().next().expect("a node runs").clone())
+}
+
+fn content() -> Vec<u8> {
+    (1..=251).cycle().take(300_000).collect()
+}
+
+async fn until(cluster: &Cluster, is_done: impl Fn(&ErasureStatus) -> bool) {
+    let mut last = None;
+    for _ in 0..180 {
+        last = shard_health::status(&access(cluster)).await;
+        if last
+            .as_ref()
+            .is_some_and(|it| it.unreported_regions == 0 && is_done(it))
+        {
+            return;
+        }
+        pause(1).await;
+    }
+    panic!("timed out: {last:?}");
+}
+
+/// Five nodes, with the file `f` in one 2+2 block on the first four.
+async fn sealed(replicas: &str) -> Cluster {
+    let mut cluster = grown(1, 4).await;
+    let mount = cluster.mount(1).await;
+    mount.write(mount.root, "f", &content()).await;
+    erasure::set(&access(&cluster), "default", AFTER)
+        .await
+        .expect("four nodes suffice");
+    until(&cluster, |it| it.blocks == 1).await;
+    erasure::set(&access(&cluster), "default", None)
+        .await
+        .expect("it is turned off");
+    pause(5).await;
+    cluster.join().await;
+    set(&cluster, "replicas", replicas).await;
+    pause(20).await;
+    cluster
+}
+
+async fn findings(cluster: &Cluster) -> Vec<&'static str> {
+    let report = fsck::run(access(cluster), &|_| {})
+        .await
+        .expect("it serves");
+    report.findings.iter().map(|it| it.kind()).collect()
+}
+
+#[test]
+fn small_and_old_clusters_refuse_erasure_coding() {
+    once(async {
+        for (newest, error) in [
+            (Level::ERASURE, ErasureError::TooFewNodes(1)),
+            (Level::SNAPSHOTS, ErasureError::Unsupported),
+        ] {
+            let cluster = Cluster::found_knowing(
+                1,
+                Levels {
+                    newest,
+                    ..Levels::BUILD
+                },
+            )
+            .await;
+            let access = access(&cluster);
+            assert_eq!(erasure::set(&access, "default", AFTER).await, Err(error));
+            erasure::set(&access, "default", None).await.unwrap();
+            assert_eq!(erasure::status(&access).await, Ok(None));
+        }
+    });
+}
+
+#[test]
+fn any_two_shards_are_salvaged_and_recovered_and_fewer_name_the_file() {
+    once(async {
+        let mut cluster = sealed("5").await;
+        kill_all(&mut cluster).await;
+        for pair in [[1, 2], [1, 3], [1, 4], [2, 3], [2, 4], [3, 4]] {
+            let copied = salvage(&dirs(&cluster, &pair));
+            assert!(
+                copied.missing.is_empty() && copied.files["/f"] == content(),
+                "{pair:?}: {:?}",
+                copied.missing
+            );
+        }
+        let mut rescued = 0;
+        for node in 1..=4 {
+            let copied = salvage(&dirs(&cluster, &[node]));
+            let line = copied.missing.join("\n");
+            assert!(
+                line.starts_with("default/f: bytes") && line.contains("shards"),
+                "{line}"
+            );
+            rescued += copied.files["/f"]
+                .iter()
+                .zip(content())
+                .filter(|(a, b)| *a == b)
+                .count();
+        }
+        assert_eq!(rescued, content().len(), "a lone data shard is copied");
+        let (_, loss) = plan(&dirs(&cluster, &[4, 5])).unwrap();
+        assert_eq!(loss.repairs.incomplete, [b"/f"]);
+        let (_, loss) = recover(&mut cluster, &[3, 4]).await;
+        assert!(loss.repairs.incomplete.is_empty(), "{loss:?}");
+        pause(30).await;
+        let mount = cluster.mount(3).await;
+        assert!(mount.read(mount.root, "f").await == content());
+        assert_eq!(findings(&cluster).await, [""; 0]);
+    });
+}
+
+#[test]
+fn a_holder_is_removed_only_after_its_drain_and_fsck_finds_lost_shards() {
+    once(async {
+        let cluster = sealed("3").await;
+        let (node, force) = (NodeId(4), false);
+        let order = async |order| {
+            operate(&access(&cluster), &Request::Order(order))
+                .await
+                .unwrap()
+        };
+        let refused = order(Order::Remove { node, force }).await;
+        assert!(
+            matches!(&refused, Answer::Refused(why) if why.contains("holds 1 shards")),
+            "{refused:?}"
+        );
+        order(Order::Drain { node, force }).await;
+        until(&cluster, |it| {
+            it.drained.contains(&node) && it.shards_on(NodeId(5)) == 1
+        })
+        .await;
+        cluster
+            .until("no replica is left", |it| it.nodes[3].replicas == 0)
+            .await;
+        assert_eq!(
+            order(Order::Remove { node, force }).await,
+            Answer::Done { losses: vec![] }
+        );
+        assert_eq!(findings(&cluster).await, [""; 0]);
+        for node in 1..=3 {
+            let shards = cluster.nodes[&node].shards();
+            shards.delete(&shards.list().unwrap()).await.unwrap();
+        }
+        assert_eq!(
+            findings(&cluster).await,
+            [
+                "shard-damaged",
+                "shard-damaged",
+                "shard-damaged",
+                "block-lost"
+            ]
+        );
+        until(&cluster, |it| it.lost_blocks == 1).await;
+    });
+}
