@@ -54,6 +54,7 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<master::status::ClusterStatus>("status"),
     Decoder::of::<master::state::Piece>("master piece"),
     Decoder::of::<crate::recovery::Inventory>("recovery report"),
+    Decoder::of::<crate::recovery::HeldShards>("shards in a recovery report"),
     Decoder::of::<crate::recovery::Plan>("recovery plan"),
     Decoder::of::<region::command::Command>("command"),
     Decoder::of::<region::command::Applied>("applied"),

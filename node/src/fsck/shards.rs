@@ -3,6 +3,7 @@
 //! A shard counts as missing only if its block has the same layout before and after the probe.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures::future::join_all;
 use polyfs_core::ids::NodeId;
@@ -13,9 +14,12 @@ use polyfs_core::schema::erasure::{Layout, ShardId};
 
 use super::reader::Reader;
 use super::{FsckError, Progress, ROUNDS, Report};
+use crate::access::Access;
 use crate::runtime::Runtime;
 use crate::shard::ShardClient;
 use crate::volume::erasure;
+
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
 
 type Suspects = BTreeMap<ChunkName, (Layout, Vec<Finding>)>;
 
@@ -33,6 +37,7 @@ pub(super) async fn check<R: Runtime>(
         return Ok(());
     };
     let mut prober = Prober {
+        access: reader.access.clone(),
         client: ShardClient::new(reader.access.clone()),
         verify,
         unreachable: BTreeSet::new(),
@@ -65,6 +70,7 @@ pub(super) async fn check<R: Runtime>(
 }
 
 struct Prober<R: Runtime> {
+    access: Access<R>,
     client: ShardClient<R>,
     verify: bool,
     /// These nodes are not asked again, since each attempt may wait for a timeout.
@@ -73,14 +79,17 @@ struct Prober<R: Runtime> {
 
 impl<R: Runtime> Prober<R> {
     async fn probe(&self, node: NodeId, ids: &[ShardId]) -> Option<Vec<ChunkState>> {
-        match self.client.probe(node, ids.to_vec(), self.verify).await {
-            Ok(states) => Some(states),
-            Err(_) => self
-                .client
-                .probe(node, ids.to_vec(), self.verify)
-                .await
-                .ok(),
+        let timeout = self.access.links().deadline(CONTACT_TIMEOUT);
+        for _ in 0..2 {
+            // Verifying has a long timeout, which a paused node would use up.
+            let contact = self.client.probe(node, ids[..1].to_vec(), false);
+            if let Some(Ok(_)) = self.access.in_time(timeout, contact).await
+                && let Ok(states) = self.client.probe(node, ids.to_vec(), self.verify).await
+            {
+                return Some(states);
+            }
         }
+        None
     }
 
     async fn suspects(&mut self, page: Vec<(ChunkName, Layout)>) -> Suspects {
