@@ -51,8 +51,12 @@ fn show(bar: &ProgressBar, progress: Progress) {
             bar.unset_length();
         }
     }
-    bar.set_message(progress.stage);
     bar.set_position(progress.done);
+    if bar.message() != progress.stage {
+        bar.set_message(progress.stage);
+        // The rate limit would skip a short stage.
+        bar.force_draw();
+    }
 }
 
 fn is_complete(report: &Report, coverage: &Coverage) -> bool {

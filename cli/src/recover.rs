@@ -81,6 +81,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         },
     )
     .context("the recovery is not finished; fix the cause and run the same command again")?;
+    bar.force_draw();
     drop(bar);
     output::print(&format!("Recovered as cluster {}.", plan.cluster))?;
     if plan.stores.len() > paths.len() {
