@@ -56,6 +56,16 @@ pub fn proportional_bytes(id: u32) -> Result<u64> {
     bytes.copied().context("the process has exited")
 }
 
+/// Resident memory that no file backs: heap, stacks and shared memory, but not code.
+pub fn anonymous_bytes(id: u32) -> Result<u64> {
+    let status = process(id)?.status()?;
+    let (private, shared) = status
+        .rssanon
+        .zip(status.rssshmem)
+        .context("the process has exited")?;
+    Ok((private + shared) * 1024)
+}
+
 /// Whether something is mounted at exactly this canonical path. Does not touch the mount.
 pub fn is_mounted(path: &Path) -> bool {
     mounts().iter().any(|mounted| mounted == path)

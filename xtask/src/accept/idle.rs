@@ -12,8 +12,8 @@ const WATCHED: Duration = Duration::from_secs(60);
 /// Of one core, in all: what we aim at; a failure only well beyond it.
 const PERCENT_AIM: f64 = 3.0;
 const PERCENT_MAX: f64 = 3.0 * PERCENT_AIM;
-/// Resident, in all, as proportional set sizes: the nodes share one copy of the binary's code.
-const BYTES_MAX: u64 = 140_000_000;
+/// Resident, in all, without code, whose share depends on the build profile and on which other tests run.
+const BYTES_MAX: u64 = 100_000_000;
 
 /// Three nodes that rest.
 pub(super) const IDLE: Line = Line {
@@ -30,7 +30,7 @@ fn idle(context: &Context) -> Result<Figure> {
     let (before, _) = cluster.cost()?;
     std::thread::sleep(WATCHED);
     let (after, _) = cluster.cost()?;
-    let sizes = (0..3).map(|node| inspect::proportional_bytes(cluster.process_id(node)?));
+    let sizes = (0..3).map(|node| inspect::anonymous_bytes(cluster.process_id(node)?));
     let bytes = sizes.sum::<Result<u64>>()?;
     let percent = (after - before) / WATCHED.as_secs_f64() * 100.0;
     ensure!(percent <= PERCENT_MAX, "{percent:.1}% of a core");
