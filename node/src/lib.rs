@@ -9,6 +9,7 @@ pub mod client;
 pub mod conn;
 mod controller;
 pub mod diagnosis;
+mod erasure;
 pub mod feed;
 pub mod find;
 pub mod founding;

@@ -310,6 +310,7 @@ impl<R: Runtime> Node<R> {
         runtime.spawn(node.clone().watch_health());
         runtime.spawn(node.clone().attend_births());
         runtime.spawn(node.clone().scrub_often());
+        runtime.spawn(crate::erasure::scheduler::run(node.clone()));
         runtime.spawn(shard::collector::run(node.clone()));
         runtime.spawn(node.clone().pulse_often());
         let quotas = Arc::clone(&node.inner.quotas);

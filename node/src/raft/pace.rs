@@ -8,6 +8,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use polyfs_core::time::Instant;
 
+use crate::runtime::Runtime;
+
 /// Who waits for its turn notices another rate within this.
 const LOOK: Duration = Duration::from_secs(1);
 
@@ -41,6 +43,14 @@ impl Pace {
                 bytes_per_second,
                 busy_until,
             };
+        }
+    }
+
+    /// Waits until this many bytes of shards may be sent.
+    pub(crate) async fn admit(&self, runtime: &impl Runtime, bytes: usize) {
+        let mut turn = self.book(bytes, runtime.now().mono);
+        while let Some(pause) = self.pause(&mut turn, runtime.now().mono) {
+            runtime.sleep(pause).await;
         }
     }
 

@@ -37,6 +37,7 @@ mod spanning;
 #[cfg(test)]
 mod tests;
 mod transaction;
+mod unseal;
 mod views;
 mod waiters;
 
@@ -95,6 +96,8 @@ enum Job {
     VerifyFence(Restricted, crate::ids::Fence),
     /// A copy waits for the bytes of its source.
     Copy(Asker, Request),
+    /// A sealed block is being read, and then logged as pages.
+    Unseal(crate::request::ChunkName, crate::schema::erasure::AttemptId),
     /// A lease frame waits for its read index.
     Renew {
         asker: Asker,
@@ -156,6 +159,7 @@ pub struct Leader {
     writers: feed::Writers,
     quota: quota::QuotaGate,
     eras: eras::EraGate,
+    unseals: unseal::UnsealGate,
     /// The last applied entry, if the driver reports it.
     position: Option<LogPosition>,
     /// The longest round trip to another replica.
@@ -199,6 +203,7 @@ impl Leader {
             writers: feed::Writers::new(state)?,
             quota: quota::QuotaGate::default(),
             eras: eras::EraGate::default(),
+            unseals: unseal::UnsealGate::default(),
             position: None,
             round_trip: Duration::ZERO,
             level: crate::region::level(state)?,
@@ -289,6 +294,10 @@ impl Leader {
                 self.read_failed(token);
                 Ok(())
             }
+            Input::SourceRead { token, bytes } if unseal::awaits(self, token) => {
+                unseal::on_block_read(self, now, token, bytes);
+                Ok(())
+            }
             Input::SourceRead { token, bytes } => {
                 copy::on_source_read(self, now, state, token, bytes)
             }
@@ -336,7 +345,7 @@ impl Leader {
         self.outputs.pop_front()
     }
 
-    /// The next read that a copy needs from any data region. [`Input::SourceRead`] must follow.
+    /// The next read that a copy or an unseal needs from any data region. [`Input::SourceRead`] must follow.
     pub fn poll_source_read(&mut self) -> Option<(Token, DataQuery)> {
         self.source_reads.pop_front()
     }
@@ -431,6 +440,10 @@ impl Leader {
             RequestBody::DataOp(DataOp::Unshare { .. }) => {
                 return copy::unshare(self, now, state, asker, request, payload);
             }
+            RequestBody::DataOp(_) if self.level >= Level::ERASURE => {
+                return unseal::start(self, now, state, asker, request, payload);
+            }
+            RequestBody::DataOp(DataOp::Erasure(_)) => self.refuse(asker, Refusal::Busy),
             RequestBody::MetaOp(_) | RequestBody::DataOp(_) => {
                 return self.start_operation(now, state, asker, request, payload);
             }
@@ -552,6 +565,7 @@ impl Leader {
                 Ok(())
             }
             Some(Job::RaiseEra(volume)) => eras::applied(self, now, state, volume, &applied),
+            Some(Job::Unseal(chunk, _)) => unseal::applied(self, now, state, chunk, &applied),
             Some(Job::End { session }) => self.ended(state, session),
             Some(Job::Unawaited) | None => Ok(()),
             Some(
@@ -580,6 +594,7 @@ impl Leader {
             Some(Job::Admit { session }) => self.admission_failed(session),
             Some(Job::Takeover { ino, dead }) => self.leases.takeover_failed(now, ino, dead),
             Some(Job::Settle { ino }) => self.settling_failed(ino),
+            Some(Job::Unseal(chunk, _)) => unseal::fail(self, chunk),
             Some(Job::RaiseEra(volume)) => eras::fail(self, volume, &Refusal::Busy),
             Some(Job::Query(_) | Job::Unleased(_) | Job::Renew { .. } | Job::Resolve { .. })
             | Some(Job::Authorize(_) | Job::VerifyFence(..) | Job::Copy(..))

@@ -81,11 +81,21 @@ impl<R: Runtime> GroupState<R> {
         let (holding, applied) = (self.holding(), self.applied_entry());
         let read =
             self.read(|state| region::replica_read::respond(state, applied, rights, request));
-        // After a snapshot, a split or its removal, the keys that it read may have been partly deleted.
-        let is_intact = self.holding() == holding
-            && self.not_ended().is_ok()
-            && self.shared.poisoned().is_none();
-        read.ok()?.filter(|_| is_intact)
+        read.ok()?.filter(|_| self.still_holds(holding))
+    }
+
+    /// [`Self::read`] for any thread. `None` if it fails, or the replica's state was replaced meanwhile.
+    pub(crate) fn read_intact<T>(
+        &self,
+        read: impl FnOnce(&dyn KvRead) -> Result<T, KvError>,
+    ) -> Option<T> {
+        let holding = self.holding();
+        self.read(read).ok().filter(|_| self.still_holds(holding))
+    }
+
+    /// After a snapshot, a split or the replica's removal, the keys that a read saw may have been partly deleted.
+    fn still_holds(&self, holding: Holding) -> bool {
+        self.holding() == holding && self.not_ended().is_ok() && self.shared.poisoned().is_none()
     }
 
     /// What its region is; `None` of the master's group, and of a replica that has nothing yet.

@@ -1,0 +1,8 @@
+//! Seals cold chunks and repairs blocks in the data regions that this node leads. See docs/design/erasure.md.
+//!
+//! The rules are in [`polyfs_core::erasure`]. Scans and probes bypass the Raft groups, so quiescent ones stay so.
+
+mod leadership;
+mod region;
+pub(crate) mod scheduler;
+mod tasks;
