@@ -14,6 +14,7 @@ services:
       # - POLYFS_CAPACITY=500GB     # disk space to offer on each host
       # - POLYFS_HTTP=0.0.0.0:7780  # serve the web console and metrics on each host
       # - POLYFS_TIMEOUT=5min       # how long system calls wait during an outage
+      # - POLYFS_CACHE_SIZE=20GB    # a disk cache for reads on each host
       # - POLYFS_WAYPOINT=w1,w2     # mount an existing cluster, and store nothing here
     networks: [host]
     secrets: [polyfs]

@@ -12,7 +12,7 @@ use clap_complete::Shell;
 use polyfs_core::ids::NodeId;
 
 use super::docker_options::DockerCommand;
-use super::mount_options::MountOptions;
+use super::mount_options::{CacheOptions, MountOptions};
 use super::security_options::{CredentialOptions, SecretCommand, Secure, TokenCommand};
 use super::volume_options::{MountTree, VolumeCommand};
 use super::{configuration, recovery_options, values};
@@ -408,6 +408,8 @@ pub(crate) struct Mount {
     pub(crate) daemon: bool,
     #[command(flatten)]
     pub(crate) mounting: MountOptions,
+    #[command(flatten)]
+    pub(crate) cache: CacheOptions,
     /// Retry for this long until the cluster responds, for example at boot.
     #[arg(long, value_name = "DURATION", default_value = "0", allow_hyphen_values = true, value_parser = values::duration)]
     pub(crate) wait: std::time::Duration,

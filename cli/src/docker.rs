@@ -31,5 +31,11 @@ fn config(options: Agent, credentials: &CredentialOptions) -> agent::Config {
     let http = options.http.map(|address| format!("--http={address}"));
     config.node_flags.extend(http);
     config.mount_flags.extend(timeout);
+    if let Some(bytes) = options.cache_size {
+        let dir = format!("--cache-dir={}/cache", plugin::HOST_DIR);
+        config
+            .mount_flags
+            .extend([dir, format!("--cache-size={bytes}")]);
+    }
     config
 }

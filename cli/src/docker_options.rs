@@ -40,6 +40,9 @@ pub(crate) struct Agent {
     /// Fail a system call on a volume with EIO after this long without progress [default: 30s].
     #[arg(long, value_name = "DURATION|never", env = "POLYFS_TIMEOUT", value_parser = timeout)]
     pub(crate) timeout: Option<String>,
+    /// Cache up to this much file data on this host's disk, for all volumes together [default: no cache].
+    #[arg(long, value_name = "SIZE", env = "POLYFS_CACHE_SIZE", value_parser = mount_options::cache_size)]
+    pub(crate) cache_size: Option<u64>,
 }
 
 fn absolute(text: &str) -> Result<PathBuf, String> {

@@ -3,6 +3,7 @@
 //! This file chooses the role of the process, and opens a worker's client.
 
 mod channel;
+mod disk_cache;
 mod keeper;
 pub(crate) mod kept_secret;
 mod pause;
@@ -51,6 +52,7 @@ pub(crate) fn run(options: &Mount) -> anyhow::Result<()> {
     }
     // What is wrong with the mountpoint is said before anybody is looked for.
     polyfs_fuse::check(&options.mountpoint)?;
+    disk_cache::check(options)?;
     keeper::run(options)
 }
 

@@ -230,6 +230,10 @@ mod tests {
                 "--subdir=x_=y --volume=b",
             ),
             ("-o rw,volume=a,snapshot=b", "--snapshot=b --volume=a"),
+            (
+                "-o cache_dir=/c,cache-size=1.5G",
+                "--cache-dir=/c --cache-size=1.5G",
+            ),
             ("-o secret_file=/s", "--secret-file=/s"),
             ("-s -o typo,sync-on-close", "--sync-on-close"),
         ] {

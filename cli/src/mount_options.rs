@@ -1,12 +1,14 @@
 //! The flags shared by all commands that mount.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use polyfs_node::client::ClientHandle;
 
-use super::values;
+use super::{units, values};
 
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
+const CACHE_BYTES_MIN: u64 = 64 << 20;
 
 /// How a mount behaves.
 #[derive(clap::Args, Clone, Copy, Debug)]
@@ -29,6 +31,25 @@ impl MountOptions {
     pub(crate) fn apply(self, client: &ClientHandle) {
         client.set_timeout(self.timeout.0);
         client.set_sync_on_close(self.sync_on_close);
+    }
+}
+
+/// The disk cache of `polyfs mount`.
+#[derive(clap::Args, Debug)]
+pub(crate) struct CacheOptions {
+    /// Cache file data that is read in this local directory, across restarts. Several mounts may share it.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) cache_dir: Option<PathBuf>,
+    /// The most disk space for --cache-dir, such as 50GB [default: 10GiB].
+    #[arg(long, value_name = "SIZE", requires = "cache_dir", allow_hyphen_values = true, value_parser = cache_size)]
+    pub(crate) cache_size: Option<u64>,
+}
+
+/// The size of a disk cache, in bytes.
+pub(crate) fn cache_size(text: &str) -> Result<u64, String> {
+    match units::size(text)? {
+        ..CACHE_BYTES_MIN => Err("the cache needs at least 64MiB; write a size such as 10G".into()),
+        bytes => Ok(bytes),
     }
 }
 

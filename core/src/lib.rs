@@ -19,6 +19,7 @@ pub mod congestion;
 #[cfg(feature = "testing")]
 pub mod decoders;
 pub mod deferred;
+pub mod disk_cache;
 pub mod erasure;
 pub mod escape;
 pub mod feed;

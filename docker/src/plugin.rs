@@ -27,7 +27,7 @@ use mounts::Mounts;
 use reconciler::Reconciler;
 
 /// Where the plugin sees the host directory.
-pub(crate) const HOST_DIR: &str = "/state";
+pub const HOST_DIR: &str = "/state";
 /// Mounts below this directory propagate to the engine.
 pub(crate) const MOUNT_ROOT: &str = "/mnt";
 pub(crate) const SOCKET_NAME: &str = "polyfs.sock";

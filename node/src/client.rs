@@ -4,6 +4,7 @@
 //! what the machine wants sent leaves through [`Access`]: to the node of this process, or over connections. No lock is
 //! held while anything is answered or sent. Deliberately knows no rule of the protocol.
 
+pub mod disk_cache;
 mod losses;
 pub mod meter;
 mod snapshot;
@@ -362,6 +363,7 @@ fn start<R: Runtime>(
         mounted,
         suspended: None,
         on_unsaved: None,
+        disk_cache: None,
         gone: Vec::new(),
         over: false,
         drop_attr: None,
@@ -394,6 +396,7 @@ struct Inner {
     over: bool,
     suspended: Option<Suspended>,
     on_unsaved: Option<OnUnsaved>,
+    disk_cache: Option<disk_cache::Submit>,
     /// Makes the kernel drop attributes: in the order of what the machine wants.
     drop_attr: Option<Told>,
 }
@@ -675,6 +678,11 @@ impl Inner {
                     deeds.push(Deed::Gone(std::mem::take(&mut self.gone)));
                 }
                 output => deeds.push(Deed::Do(output)),
+            }
+        }
+        if let Some(submit) = &self.disk_cache {
+            while let Some(request) = self.client.poll_cache_request() {
+                submit(request);
             }
         }
         if let Some(result) = self.client.poll_suspended()

@@ -10,6 +10,7 @@ mod bulk;
 mod clock;
 mod dial;
 mod disk;
+mod disk_cache;
 mod errno;
 mod executor;
 mod filesystem;
@@ -34,6 +35,7 @@ mod xattr;
 
 pub use allocator::Allocator;
 pub use disk::{FileDisk, TokioDir};
+pub use disk_cache::{CacheDirectory, CacheStats, DiskCache};
 pub use executor::{Executor, executor};
 pub use filesystem::filesystem_flaws;
 pub use heap::prepare_heap;

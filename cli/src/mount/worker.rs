@@ -18,6 +18,7 @@ use polyfs_runtime_tokio::Credentials;
 use tokio::task::spawn_blocking;
 
 use super::channel::{Attached, Channel, Command, Failure, Inheritance, Report};
+use super::disk_cache;
 use super::process::WORKER_NAME;
 use crate::arguments::Mount;
 use crate::cluster::{self, Reached};
@@ -70,6 +71,7 @@ fn with_keeper(task: impl AsyncFnOnce(&Keeper) -> anyhow::Result<()>) -> anyhow:
     cluster::block_on(async {
         let keeper = Keeper(Channel::new(socket)?);
         let result = task(&keeper).await;
+        disk_cache::finish();
         keeper.report(&Report::Finished(result.as_ref().err().map(Failure::of)));
         // The keeper takes a closed channel to mean that this process can do nothing any more.
         std::process::exit(result.is_err().into())
@@ -132,6 +134,7 @@ async fn mount(options: &Mount, keeper: &Keeper) -> anyhow::Result<()> {
         opened = super::open(options) => opened?,
     };
     options.mounting.apply(&client);
+    disk_cache::start(options, &client, access.cluster()).await;
     reporter::start(&client, &access, options);
     let (path, mut flags) = (
         options.mountpoint.clone(),
@@ -205,6 +208,7 @@ async fn recover(
         );
     }
     options.mounting.apply(&client);
+    disk_cache::start(options, &client, access.cluster()).await;
     reporter::start(&client, &access, options);
     let connection = Connection::from_parts(inheritance.info, attached.pair()?);
     Ok(Worker::recover(
@@ -238,6 +242,7 @@ async fn adopt(
     );
     let (client, _) = client::import_through(access.clone(), config, record.client())?;
     options.mounting.apply(&client);
+    disk_cache::start(options, &client, access.cluster()).await;
     reporter::start(&client, &access, options);
     Ok(Worker::adopt(
         &client,

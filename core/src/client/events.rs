@@ -1,7 +1,7 @@
 //! Routes inputs, timers and the events of lower parts to their handlers.
 
 use super::calls::{completion, dispatch, locking, runner, signals};
-use super::content::{leaders, lease, queue, recall, renewal, view_leases};
+use super::content::{disk_results, leaders, lease, queue, recall, renewal, view_leases};
 use super::deferred::driver;
 use super::ops::machine::OpEvent;
 use super::parts::Parts;
@@ -91,6 +91,7 @@ fn on_timer(parts: &mut Parts, wake: Wake) {
         // The layer is driven after every input.
         Wake::Deferred => {}
         Wake::Era => era_notices::on_timer(parts),
+        Wake::DiskCache(id) => disk_results::on_timeout(&mut parts.content_context(), id),
         Wake::Leases => leaders::drive(&mut parts.content_context()),
         Wake::Request(id) => {
             if parts

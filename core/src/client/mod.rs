@@ -50,7 +50,7 @@ use core::time::Duration;
 
 use self::calls::signals;
 pub use self::content::cache::DEFERRED_QUEUE;
-use self::content::pages;
+use self::content::{disk_results, pages};
 pub use self::deferred::state::DeferredStats;
 pub use self::env::ClientConfig;
 use self::env::Env;
@@ -62,6 +62,7 @@ pub use self::notices::{LossCause, Notice};
 use self::parts::Parts;
 use self::port::{CallId, Input, Output, Signal};
 use crate::attr::Attr;
+use crate::disk_cache::{CacheRequest, LookupId};
 use crate::level::Level;
 use crate::place::Ino;
 use crate::time::{Instant, Now};
@@ -162,6 +163,23 @@ impl Client {
     /// Names the nodes on this machine, whose replicas serve reads instead of a remote leader.
     pub fn set_local_nodes(&mut self, nodes: Vec<crate::ids::NodeId>) {
         self.parts.requests.local_replicas.set_nodes(nodes);
+    }
+
+    /// Makes reads try a disk cache first. The driver serves [`Self::poll_cache_request`] from now on.
+    pub const fn use_disk_cache(&mut self, cluster: crate::ids::ClusterId) {
+        self.parts.files.disk.enable(cluster);
+    }
+
+    /// The next request to the disk cache.
+    pub fn poll_cache_request(&mut self) -> Option<CacheRequest> {
+        self.parts.files.disk.poll_request()
+    }
+
+    /// Ends a lookup with the result of [`CacheRange::decode`](crate::disk_cache::CacheRange::decode). The driver follows it
+    /// with `Input::Tick`.
+    pub fn on_cache_lookup(&mut self, now: Now, id: LookupId, data: Option<bytes::Bytes>) {
+        self.parts.env.now = now;
+        disk_results::on_result(&mut self.parts.content_context(), id, data);
     }
 
     /// Takes a measurement of a connection. A driver reports several per second.

@@ -5,6 +5,7 @@
 use alloc::collections::BTreeSet;
 
 use super::ids::{RequestId, TaskId};
+use crate::disk_cache::LookupId;
 use crate::ids::GroupId;
 use crate::place::Ino;
 use crate::time::Instant;
@@ -20,6 +21,7 @@ pub(super) enum Wake {
     File(Ino),
     Deferred,
     Era,
+    DiskCache(LookupId),
 }
 
 impl Wake {
@@ -33,6 +35,7 @@ impl Wake {
             Self::File(_) => "write-back",
             Self::Deferred => "deferred metadata",
             Self::Era => "snapshot hold",
+            Self::DiskCache(_) => "disk cache",
         }
     }
 }

@@ -3,6 +3,7 @@
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
+use super::disk_lookups::DiskLookups;
 use super::file::{FileState, SyncWaiter};
 use super::leader_table::Leaders;
 use super::pending_read::PendingRead;
@@ -86,6 +87,7 @@ pub(in crate::client) struct ContentCache {
     pub(super) reads: BTreeMap<u64, PendingRead>,
     pub(super) leaders: Leaders,
     pub(super) prefetch: PrefetchState,
+    pub(in crate::client) disk: DiskLookups,
     pub(super) barriers: Barriers,
     /// close(2) of a descriptor that writes waits for write-back.
     pub(super) sync_on_close: bool,

@@ -12,6 +12,8 @@ pub(super) mod context;
 mod copy;
 pub(super) mod deferred_files;
 mod dirty;
+mod disk_lookups;
+pub(super) mod disk_results;
 mod effects;
 mod file;
 pub(super) mod follow_up;

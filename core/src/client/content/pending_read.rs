@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::queued::ContentCall;
+use crate::disk_cache::CacheRange;
 use crate::error::FsError;
 use crate::ids::GroupId;
 use crate::place::{Ino, Places};
@@ -81,6 +82,8 @@ pub(super) struct Part {
     pub(super) len: usize,
     /// The received data. Missing bytes are zeros.
     pub(super) bytes: Bytes,
+    /// Set if the data is to be stored in the disk cache.
+    pub(super) store_as: Option<CacheRange>,
 }
 
 pub(super) fn near(value: u64) -> usize {

@@ -5,12 +5,14 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::context::ContentContext;
+use super::disk_lookups::Reader;
 use super::pending_read::near;
 use super::prefetch_state::{Head, Target};
 use super::{grant, lease, queue, read};
 use crate::client::requests::pending::Owner;
 use crate::client::requests::send;
 use crate::client::routing::Route;
+use crate::disk_cache::CacheRange;
 use crate::level::Level;
 use crate::limits::INLINE_BYTES_MAX;
 use crate::place::{Cookie, Ino};
@@ -45,12 +47,20 @@ pub(in crate::client) fn on_open(cx: &mut ContentContext<'_>, ino: Ino) {
 fn submit(cx: &mut ContentContext<'_>, target: Target, bytes: usize, body: RequestBody) -> u64 {
     let id = cx.files.fresh();
     cx.files.prefetch.start(cx.env.now.mono, id, target, bytes);
-    send::submit(
-        &mut cx.request_context(),
-        Owner::Prefetch(id),
-        body,
-        Bytes::new(),
-    );
+    if let Target::Head(ino) = target
+        && let Some(range) = head_range(cx, ino)
+    {
+        cx.files
+            .disk
+            .start(cx.env, range, Reader::Prefetch(id), body);
+    } else {
+        send::submit(
+            &mut cx.request_context(),
+            Owner::Prefetch(id),
+            body,
+            Bytes::new(),
+        );
+    }
     id
 }
 
@@ -132,6 +142,21 @@ pub(in crate::client) fn on_response(
     request_predicted(cx);
 }
 
+/// Ends the prefetch of a head that the disk cache holds.
+pub(super) fn on_cache_hit(cx: &mut ContentContext<'_>, id: u64, data: Bytes) {
+    let (now, round_trip) = (cx.env.now.mono, cx.env.links.longest_round_trip());
+    if let Some(Target::Head(ino)) = cx.files.prefetch.finish(now, id, round_trip) {
+        if let Some(file) = cx.files.by_ino.get_mut(&ino)
+            && matches!(file.content.head, Head::InFlight(awaited) if awaited == id)
+        {
+            file.content.head = Head::Ready(data);
+        }
+        queue::advance(cx, ino);
+    }
+    request_heads(cx);
+    request_predicted(cx);
+}
+
 fn install(cx: &mut ContentContext<'_>, grant: Grant, route: &Route) {
     let (ino, has_chunks) = (grant.attr.ino, !grant.map.is_empty());
     let is_unused = !cx.files.by_ino.contains_key(&ino);
@@ -171,6 +196,23 @@ fn evict(cx: &mut ContentContext<'_>) {
     }
 }
 
+const fn head_end(size: u64) -> u64 {
+    if size <= WHOLE_BYTES_MAX {
+        size
+    } else {
+        HEAD_BYTES
+    }
+}
+
+/// A file's head in the disk cache, if that may be used now.
+fn head_range(cx: &ContentContext<'_>, ino: Ino) -> Option<CacheRange> {
+    let file = cx.files.by_ino.get(&ino)?;
+    cx.files
+        .disk
+        .version(cx.env, file)?
+        .range(0, near(head_end(file.content.size)))
+}
+
 /// The length of a file's head and the query for it, if it is still wanted.
 fn head_query(cx: &ContentContext<'_>, ino: Ino) -> Option<(usize, DataQuery)> {
     let file = cx.files.by_ino.get(&ino)?;
@@ -182,11 +224,7 @@ fn head_query(cx: &ContentContext<'_>, ino: Ino) -> Option<(usize, DataQuery)> {
         return None;
     }
     let (size, fence) = (file.content.size, file.content.attr.as_ref()?.fence);
-    let end = if size <= WHOLE_BYTES_MAX {
-        size
-    } else {
-        HEAD_BYTES
-    };
+    let end = head_end(size);
     let (_, len, query) =
         read::chunk_queries(file, cx.regions, cx.env.level, fence, 0, end).pop()?;
     (near(len) <= cx.files.prefetch.window()).then_some((near(len), query))
@@ -206,6 +244,7 @@ fn request_heads(cx: &mut ContentContext<'_>) {
 }
 
 fn on_head(cx: &mut ContentContext<'_>, ino: Ino, id: u64, answer: &Answer, route: Option<Route>) {
+    let range = head_range(cx, ino);
     let Some(file) = cx.files.by_ino.get_mut(&ino) else {
         return;
     };
@@ -219,6 +258,7 @@ fn on_head(cx: &mut ContentContext<'_>, ino: Ino, id: u64, answer: &Answer, rout
             if let DataReply::Confirmed(position) = reply {
                 content.positions.confirm(*position, route.places);
             }
+            cx.files.disk.store(range, &route.payload);
             content.head = Head::Ready(route.payload);
         }
     }

@@ -5,12 +5,12 @@ use bytes::Bytes;
 
 use super::cache::ContentCache;
 use super::context::ContentContext;
+use super::disk_lookups::Reader;
 use super::file::FileState;
 use super::inode::Content;
 use super::pending_read::{Part, PendingRead, near};
 use super::queued::ContentCall;
 use super::{borrowed, replies};
-use crate::client::requests::pending::Owner;
 use crate::client::requests::send;
 use crate::client::routing::RegionMap;
 use crate::error::FsError;
@@ -104,6 +104,7 @@ pub(super) fn start(cx: &mut ContentContext<'_>, ino: Ino, call: ContentCall) {
     let fence = content.attr.as_ref().map_or(Fence(0), |attr| attr.fence);
     let from = offset.max(head.as_ref().map_or(0, |head| head.len() as u64));
     let parts = chunk_queries(file, cx.regions, cx.env.level, fence, from, end);
+    let version = cx.files.disk.version(cx.env, file);
     let reading = PendingRead {
         ino,
         call,
@@ -117,6 +118,7 @@ pub(super) fn start(cx: &mut ContentContext<'_>, ino: Ino, call: ContentCall) {
                 at: near(at - offset),
                 len: near(*len),
                 bytes: Bytes::new(),
+                store_as: version.and_then(|version| version.range(*at, near(*len))),
             })
             .collect(),
         outstanding: parts.len(),
@@ -136,17 +138,23 @@ pub(super) fn start(cx: &mut ContentContext<'_>, ino: Ino, call: ContentCall) {
     }
     for (index, (.., query)) in parts.into_iter().enumerate() {
         let body = borrowed::redirect(cx.files.file(ino), cx.env.era.snapshot_era(), query);
-        send::submit(
-            &mut cx.request_context(),
-            Owner::Read {
-                id,
-                part: index,
-                ino,
-                call: call_id,
-            },
-            body,
-            Bytes::new(),
-        );
+        let reader = Reader::Call {
+            id,
+            part: index,
+            ino,
+            call: call_id,
+        };
+        match cx.files.reads[&id].parts[index].store_as {
+            Some(range) => cx.files.disk.start(cx.env, range, reader, body),
+            None => {
+                send::submit(
+                    &mut cx.request_context(),
+                    reader.owner(),
+                    body,
+                    Bytes::new(),
+                );
+            }
+        }
     }
 }
 
@@ -181,6 +189,9 @@ pub(super) fn finish(cx: &mut ContentContext<'_>, id: u64) {
         for (position, places) in &reading.positions {
             file.content.positions.confirm(*position, *places);
         }
+    }
+    for part in &reading.parts {
+        cx.files.disk.store(part.store_as, &part.bytes);
     }
     let data = reading.bytes();
     replies::send(cx, reading.call.id(), Ok(Reply::Data(data)));

@@ -34,7 +34,7 @@ pub(in crate::client) fn write_back(cx: &mut ContentContext<'_>) {
 pub(in crate::client) fn is_drained(files: &ContentCache) -> bool {
     let is_clean =
         |file: &FileState| !file.is_dirty() && file.queue.is_empty() && file.back.syncs.is_empty();
-    files.prefetch.is_idle() && files.by_ino.values().all(is_clean)
+    files.prefetch.is_idle() && files.disk.is_idle() && files.by_ino.values().all(is_clean)
 }
 
 /// Returns the leases of closed files.
