@@ -10,6 +10,8 @@ mod schedule;
 mod survey;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod upkeep_tests;
 
 pub use block_read::{BlockRead, ReadError, ReadStep};
 pub use codec::{CodecError, decode, encode, rebuild};

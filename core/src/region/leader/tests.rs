@@ -4,6 +4,7 @@ mod copy;
 mod ended;
 mod feed;
 mod rename;
+mod unseal;
 mod waiters;
 
 use alloc::collections::BTreeSet;
