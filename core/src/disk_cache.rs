@@ -116,6 +116,12 @@ impl CacheRange {
         self.key
     }
 
+    /// Its offsets in the chunk.
+    #[must_use]
+    pub const fn bytes(&self) -> Range<usize> {
+        self.start..self.end
+    }
+
     /// Its length in bytes.
     #[must_use]
     pub const fn size(&self) -> usize {

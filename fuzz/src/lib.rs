@@ -6,6 +6,7 @@
 //! `tests/corpus.rs` runs the inputs of `corpus/` through them. Where those come from is `examples/seeds.rs`'s business.
 #![warn(missing_docs)]
 
+mod cache;
 mod config;
 mod frames;
 mod log;
@@ -34,6 +35,10 @@ pub const TARGETS: &[Target] = &[
     Target {
         name: "briefcase",
         run: polyfs_briefcase::exercise_decoders,
+    },
+    Target {
+        name: "cache",
+        run: cache::run,
     },
     Target {
         name: "mirror",

@@ -4,6 +4,7 @@
 //! failing seed is made small and drawn there.
 
 mod deferred;
+mod disk_cache;
 mod explain;
 mod feed;
 mod snapshots;

@@ -26,8 +26,8 @@ use super::account::Party;
 use super::course::{Made, Next};
 use super::dentries::Dentries;
 use super::events::{Event, Origin, Timer};
-use super::snapshots;
 use super::world::World;
+use super::{disk_cache, snapshots};
 use crate::generate::Workload;
 use crate::history::ClientId;
 
@@ -182,6 +182,7 @@ impl World {
             dentries: Dentries::new(),
         };
         self.clients.insert(id, mount);
+        disk_cache::attach(self, id);
         self.drain_client(id);
     }
 
@@ -246,6 +247,7 @@ impl World {
             }
             Event::ClientTick { client } => {
                 self.schedule.fired(Timer::Client(client));
+                disk_cache::complete(self, client);
                 self.give_client(client, Input::Tick);
             }
             Event::NextCall { client, thread } => self.next_call(client, thread),
@@ -330,6 +332,7 @@ impl World {
     fn drain_client(&mut self, id: ClientId) {
         let is_recorded = !snapshots::is_guest(self, id);
         loop {
+            disk_cache::serve(self, id);
             if is_recorded {
                 self.watch_deferral(id);
             }
@@ -590,6 +593,7 @@ impl World {
             .client
             .delegate_locks_from(self.config.delegate_locks_from);
         mount.client.resume(now);
+        disk_cache::attach(self, id);
         self.mark("mount upgraded");
     }
 

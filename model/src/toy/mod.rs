@@ -12,6 +12,7 @@ mod consensus;
 mod course;
 mod deferred;
 mod dentries;
+mod disk_cache;
 mod events;
 mod leaders;
 mod marks;
@@ -25,6 +26,7 @@ mod world;
 
 pub use account::{Account, Lasting, Message, Moment, Party, State, Tell, Timed};
 pub use deferred::{DEFERRED_MARKS, Programs};
+pub use disk_cache::{disk_cache_hits, enable_disk_cache};
 pub use marks::MARKS;
 pub use smaller::{Case, Parts};
 pub use snapshots::run_snapshots;

@@ -131,6 +131,7 @@ pub struct World {
     pub repeats_paths: bool,
     /// Each mount hands its session to a new client after this many calls; 0 for never.
     pub(super) upgrade_every: u64,
+    pub(super) disk_cache: Option<super::disk_cache::DiskCache>,
     /// The next mount stands still when a lease is recalled from it.
     pauses_recalled: bool,
     root: Ino,
@@ -227,6 +228,7 @@ impl World {
             walks_trees: false,
             repeats_paths: false,
             upgrade_every: 0,
+            disk_cache: None,
             deferral: None,
             pauses_recalled: false,
             root,

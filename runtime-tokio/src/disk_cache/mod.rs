@@ -2,6 +2,8 @@
 
 mod directory;
 mod store_queue;
+#[cfg(test)]
+mod tests;
 mod usage;
 
 use std::io;

@@ -15,6 +15,7 @@ mod copy;
 mod damage;
 mod databases;
 mod deferred;
+mod disk_cache;
 mod docker;
 mod doctor;
 mod durability;
@@ -138,6 +139,7 @@ const TABLE: &[&Line] = &[
     &posix::EXTENSIONS,
     &kernel::PAGE_CACHE,
     &kernel::MOUNT_CRASH,
+    &disk_cache::SMALL,
     &keeper::CRASH,
     &keeper::UPGRADE,
     &faults::KILL,
@@ -195,6 +197,7 @@ const LONG: &[&Line] = &[
     &live::SQLITE,
     &keeper::POSTGRES,
     &keeper::IDLE,
+    &disk_cache::LARGE,
     &damage::THREE,
     &space::FULL,
     &snapshots::FULL,

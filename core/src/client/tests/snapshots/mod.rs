@@ -1,5 +1,6 @@
 //! Snapshots from the mounts to the regions: what they contain, and each race of P13.
 
+mod disk_cache;
 mod world;
 
 use alloc::collections::BTreeMap;

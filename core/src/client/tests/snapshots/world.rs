@@ -69,6 +69,8 @@ pub(super) struct World {
     pub(super) sent: Vec<RequestBody>,
     pub(super) outcomes: BTreeMap<CallId, Outcome>,
     pub(super) refused: Vec<Vec<u8>>,
+    /// These mounts receive no input.
+    pub(super) crashed: BTreeSet<usize>,
     leaders: Vec<Leader>,
     writers: BTreeSet<SessionId>,
     cut: Option<Cut>,
@@ -106,6 +108,7 @@ impl World {
             sent: Vec::new(),
             outcomes: BTreeMap::new(),
             refused: Vec::new(),
+            crashed: BTreeSet::new(),
             leaders: Vec::new(),
             writers: BTreeSet::new(),
             cut: None,
@@ -340,6 +343,9 @@ impl World {
     }
 
     pub(super) fn feed(&mut self, mount: usize, input: port::Input) {
+        if self.crashed.contains(&mount) {
+            return;
+        }
         self.clients[mount].handle_input(self.now, input);
         while let Some(output) = self.clients[mount].poll_output() {
             let packet = match output {
