@@ -167,10 +167,19 @@ impl Scenario<'_> {
             return;
         }
         workload.edit().await;
+        // Without a spare node a block must be sealed again, which is impossible once its chunk is deleted.
+        let can_leave = |it: &Block| {
+            it.deleted.is_none()
+                || it
+                    .layout
+                    .as_ref()
+                    .is_some_and(|it| it.shards.len() < course.plan.nodes)
+        };
         let is_drained = |census: &Census| {
             let mut shards = census
                 .blocks
                 .iter()
+                .filter(|(_, (_, block))| can_leave(block))
                 .flat_map(|(chunk, (_, block))| block.owned(*chunk));
             shards
                 .find(|it| it.1 == node)
