@@ -237,6 +237,12 @@ impl ShardLedger {
                 unreported_text(status.unreported_regions),
             ));
         }
+        for node in self.draining.keys() {
+            problems.extend(
+                self.drain_warning(state, holders, *node)
+                    .map(|why| (Verdict::Ok, why)),
+            );
+        }
         let usable = holders
             .values()
             .filter(|it| it.0.state == HolderState::Up)
@@ -304,7 +310,7 @@ impl ShardLedger {
             .stripes(state)
             .filter(|(it, _)| it.holders.contains(&node) && usize::from(it.total) > left);
         let count: u64 = wide.map(|(_, blocks)| blocks).sum();
-        (count > 0).then(|| format!("{count} sealed blocks have more shards than the {left} remaining nodes; they are rewritten, and then take more space"))
+        (count > 0).then(|| format!("{count} sealed blocks on {node} have more shards than the {left} other nodes can hold, so the drain rewrites them into more space; those that only snapshots or clones read wait for a new node"))
     }
 }
 

@@ -344,9 +344,10 @@ impl Catalog {
             settings = VolumeSettings::default();
         }
         let reschedules = matches!(change, VolumeChange::Schedule(new) if *new != self.schedules.get(&id).cloned().unwrap_or_default());
-        let erasure_after = match change {
-            VolumeChange::ErasureAfter(new) => *new,
-            _ => self.erasure_after(id).filter(|_| !forgets),
+        let erasure_after = if let VolumeChange::ErasureAfter(new) = change {
+            *new
+        } else {
+            self.erasure_after(id).filter(|_| !forgets)
         };
         if record == *old
             && settings == self.settings(id)
