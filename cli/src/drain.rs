@@ -51,6 +51,7 @@ pub(crate) async fn wait(options: &Ask, node: NodeId) -> anyhow::Result<()> {
                     status::bytes(bytes)
                 ));
                 if replicas == 0 && has_no_shards {
+                    bar.force_draw();
                     return Ok(());
                 }
                 if last != (replicas, bytes, shards) {
