@@ -145,6 +145,32 @@ fn save(
         }
         return record::write(state, &key::old_chunk(&new), &Record::Absent);
     }
+    move_unsaved(state, &versions, new, touched, partial)
+}
+
+/// Stores the block of a chunk that was deleted in `old.era` as the old pages that this deletion would have saved.
+pub(super) fn restore_deleted(
+    state: &mut dyn Kv,
+    old: OldChunk,
+    block: &Bytes,
+) -> Result<(), KvError> {
+    let Some(newest) = era::of(state, old.chunk.volume())?.newest_before(old.era) else {
+        return Ok(());
+    };
+    let versions = versions_after(state, old.chunk, newest)?;
+    state.write_chunk(&old.chunk, 0, block)?;
+    move_unsaved(state, &versions, old, PageMask::ALL, PageMask::NONE)?;
+    state.delete_chunk(&old.chunk)
+}
+
+/// Moves the touched pages that `versions` lack to the last of them, or to `new` if there are none.
+fn move_unsaved(
+    state: &mut dyn Kv,
+    versions: &[Version],
+    new: OldChunk,
+    touched: PageMask,
+    partial: PageMask,
+) -> Result<(), KvError> {
     let unsaved = versions
         .iter()
         .fold(touched, |pages, (_, it)| pages.without(it.covered()));

@@ -213,6 +213,7 @@ pub enum ErasureOp {
         chunks: Vec<ChunkName>,
     },
     /// Restores the pages of a chunk whose [`Layout::attempt`] is this. The payload is the block's `length` bytes.
+    /// Those of a deleted chunk become old pages.
     Unseal {
         chunk: ChunkName,
         attempt: AttemptId,

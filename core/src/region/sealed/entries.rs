@@ -11,6 +11,7 @@ use crate::level::Level;
 use crate::planted;
 use crate::region::data::{self, Chunk};
 use crate::region::kv::{Kv, KvError, KvRead};
+use crate::region::old_pages::{self, OldChunk};
 use crate::region::record;
 use crate::request::{Answer, ChunkName, DataReply};
 use crate::schema::erasure::{
@@ -185,12 +186,17 @@ fn unseal(
             && it.hash == ContentHash::of(payload)
             || planted!("unseal_unchecked")
     };
-    let layout = records::block(state, &chunk)?.and_then(|it| it.layout);
-    if !layout.is_some_and(is_this_block) || !advance(state, chunk, |_| Some(Stage::Active))? {
+    let block = records::block(state, &chunk)?.unwrap_or_default();
+    if !block.layout.is_some_and(is_this_block) {
         return Ok(false);
     }
-    // The content stays the same, so snapshots need no old pages.
-    state.write_chunk(&chunk, 0, payload)?;
+    if let Some(era) = block.deleted {
+        old_pages::restore_deleted(state, OldChunk { chunk, era }, payload)?;
+    } else {
+        // The content stays the same, so snapshots need no old pages.
+        state.write_chunk(&chunk, 0, payload)?;
+        advance(state, chunk, |_| Some(Stage::Active))?;
+    }
     records::remove(state, chunk)?;
     Ok(true)
 }

@@ -67,6 +67,9 @@ fn run(seed: u64) -> World {
     }
     world.delete(name(first));
     world.delete(name(first + 1));
+    for entry in sent.into_iter().filter(|_| below(2) == 0) {
+        world.deliver(entry);
+    }
     world.check((0, SPAN));
     world
 }
@@ -87,7 +90,7 @@ fn sealing_changes_no_read_and_leaks_no_shard() {
         covered.append(&mut world.covered);
         runs += 1;
     }
-    assert!(runs < 40 || covered.len() == 5, "covered only {covered:?}");
+    assert!(runs < 40 || covered.len() == 6, "covered only {covered:?}");
 }
 
 /// Sealed chunks of 5,000 bytes.

@@ -145,10 +145,14 @@ impl World {
 
     /// Returns whether the entry changed its chunk.
     pub(super) fn deliver(&mut self, (op, payload): Entry) -> bool {
+        let is_deleted =
+            matches!(op, ErasureOp::Unseal { chunk, .. } if !self.live.contains_key(&chunk));
         let answer = self.apply(op.chunks()[0], DataOp::Erasure(op), &payload, None);
         let Answer::Data(Ok(DataReply::Erasure(ErasureReply::Changed(chunks)))) = answer else {
             panic!("unexpected {answer:?}");
         };
+        self.covered
+            .extend((is_deleted && !chunks.is_empty()).then_some("unseal after delete"));
         !chunks.is_empty()
     }
 
