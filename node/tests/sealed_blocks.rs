@@ -64,21 +64,25 @@ fn blocks(cluster: &Cluster) -> usize {
     chunks.len()
 }
 
-fn free_bytes(cluster: &Cluster) -> u64 {
-    cluster.nodes.values().map(|it| it.room().free).sum()
+fn used_bytes(cluster: &Cluster) -> u64 {
+    cluster
+        .nodes
+        .values()
+        .map(|it| it.room().total - it.room().free)
+        .sum()
 }
 
-async fn until(cluster: &Cluster, sealed: u8, free_min: u64) {
+async fn until(cluster: &Cluster, sealed: u8, used_max: u64) {
     for _ in 0..120 {
-        if blocks(cluster) == usize::from(sealed) && free_bytes(cluster) >= free_min {
+        if blocks(cluster) == usize::from(sealed) && used_bytes(cluster) <= used_max {
             return;
         }
         sleep(Duration::from_secs(1)).await;
     }
     panic!(
-        "expected {sealed} blocks and {free_min} free bytes, found {} and {}",
+        "expected {sealed} blocks and at most {used_max} used bytes, found {} and {}",
         blocks(cluster),
-        free_bytes(cluster)
+        used_bytes(cluster)
     );
 }
 
@@ -86,7 +90,7 @@ async fn seal(cluster: &Cluster) {
     erasure::set(&access(cluster), "default", Some(Duration::from_secs(1)))
         .await
         .expect("four nodes are up");
-    until(cluster, FILES, 0).await;
+    until(cluster, FILES, u64::MAX).await;
 }
 
 async fn unlink(mount: &Mount, file: u8) {
@@ -112,7 +116,7 @@ fn a_clone_reads_sealed_blocks_after_splits_moves_and_power_failures() {
             cluster.start(node).await;
         }
         sleep(Duration::from_secs(10)).await;
-        until(&cluster, FILES, 0).await;
+        until(&cluster, FILES, u64::MAX).await;
 
         let regions = cluster.until_ok(4).await.0.regions.data;
         let (name, value) = ("region_size".into(), "1536KiB".into());
@@ -164,11 +168,17 @@ fn a_clone_reads_sealed_blocks_after_splits_moves_and_power_failures() {
 fn sealing_frees_space_and_so_does_deleting_on_full_disks() {
     once(async {
         let (cluster, mount) = with_files(91).await;
-        sleep(Duration::from_secs(30)).await;
-        let replicated = free_bytes(&cluster);
         seal(&cluster).await;
-        // Three copies become two.
-        until(&cluster, FILES, replicated + TOTAL_BYTES * 3 / 4).await;
+        // A log keeps up to 16 MiB of freed pages until its node needs the space.
+        for node in cluster.nodes.values() {
+            node.offer_at_most(1);
+        }
+        sleep(Duration::from_secs(15)).await;
+        for node in cluster.nodes.values() {
+            node.offer_at_most(u64::MAX);
+        }
+        until(&cluster, FILES, TOTAL_BYTES * 21 / 10).await;
+        sleep(Duration::from_secs(5)).await;
 
         for dir in cluster.dirs.values() {
             leave_room(dir, 0);
@@ -184,10 +194,10 @@ fn sealing_frees_space_and_so_does_deleting_on_full_disks() {
             }
         }
         assert!(mount.read_only(mount.root, "0").await == content(0, 0));
-        let full = free_bytes(&cluster);
+        let full = used_bytes(&cluster);
         for file in 0..FILES {
             unlink(&mount, file).await;
         }
-        until(&cluster, 0, full + TOTAL_BYTES * 3 / 2).await;
+        until(&cluster, 0, full - TOTAL_BYTES * 3 / 2).await;
     });
 }
