@@ -5,6 +5,7 @@
 //! held while anything is answered or sent. Deliberately knows no rule of the protocol.
 
 pub mod disk_cache;
+mod error;
 mod losses;
 pub mod meter;
 mod snapshot;
@@ -32,8 +33,8 @@ use polyfs_core::request::Request;
 use polyfs_core::time::{Instant, Now};
 use polyfs_core::vfs::{Call, CallContext, Handle, Outcome};
 use polyfs_core::volume::VolumeStats;
-use thiserror::Error;
 
+pub use self::error::OpenClientError;
 pub use self::losses::LOSS_LOG_TARGET;
 use self::losses::Losses;
 pub use self::snapshot::open_snapshot;
@@ -271,20 +272,6 @@ impl ClientHandle {
     pub fn start_handles_at(&self, floor: u64) {
         self.0.inner().lock().client.start_handles_at(floor);
     }
-}
-
-/// Why a client could not be opened.
-#[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum OpenClientError {
-    /// The cluster has no such volume.
-    #[error("the cluster has no volume {0}; check the name with polyfs volume list")]
-    NoVolume(String),
-    /// The node stopped meanwhile.
-    #[error("the node stopped before the mount was ready")]
-    Stopped,
-    /// The snapshot cannot be mounted.
-    #[error(transparent)]
-    Snapshot(#[from] polyfs_core::snapshot::SnapshotError),
 }
 
 /// Opens a client that reaches the cluster through `node`, in this process.
