@@ -63,7 +63,7 @@ pub struct Window {
     offset: i128,
     round: Round,
     previous_peak: usize,
-    /// When the current interval of one target delay began, and the bytes acknowledged in it.
+    /// When the current interval of one target delay began by the peer's clock, and the bytes that arrived in it.
     interval: (Instant, usize),
     last_data: Instant,
     /// The queueing delay of the last acknowledged fragment.
@@ -185,6 +185,11 @@ impl Window {
         if flight.bytes > 0 {
             self.last_data = now;
             self.delay = delay;
+            // A queue on the way back bunches acknowledgements, so their own times would overstate the rate.
+            if arrived.since(self.interval.0) >= self.target() {
+                self.interval = (arrived, 0);
+            }
+            self.interval.1 += flight.bytes;
             self.adjust(now, &flight, took, delay);
         }
         Some(flight.bytes)
@@ -204,10 +209,6 @@ impl Window {
         let target = self.target();
         let wanted = took.saturating_sub(delay) + target;
         let delivered = flight.ahead + flight.bytes;
-        if now.since(self.interval.0) >= target {
-            self.interval = (now, 0);
-        }
-        self.interval.1 += flight.bytes;
         let round = &mut self.round;
         round.peak = round.peak.max(self.interval.1);
         round.has_room |= delay < target;
@@ -319,6 +320,21 @@ mod tests {
         path.run(4, 100, 150, 250);
         let (used, _) = path.run(10, 100, 150, 250);
         assert!(used >= 95, "{used}% used");
+    }
+
+    #[test]
+    fn bunched_acknowledgements_do_not_overstate_the_rate() {
+        let mut window = Window::new(Instant(0), Some(TARGET_MIN));
+        for _ in 0..8 {
+            window.sent(Instant(0), MIN_BYTES);
+        }
+        for number in 1..=8 {
+            window.acknowledged(
+                Instant(0) + TARGET_MAX * 9,
+                Instant(0) + TARGET_MAX * number,
+            );
+        }
+        assert_eq!(window.round.peak, MIN_BYTES);
     }
 
     #[test]
