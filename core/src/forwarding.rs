@@ -116,6 +116,7 @@ pub fn route(followers: &[Follower], target: &Follower, last: u64) -> Route {
         followers
             .iter()
             .filter(|peer| peer.can_forward && peer.id != target.id)
+            .filter(|peer| peer.writer <= target.writer || planted!("writer_forwards"))
     };
     // A peer that is catching up would delay the target.
     let predecessor = peers()
@@ -124,7 +125,7 @@ pub fn route(followers: &[Follower], target: &Follower, last: u64) -> Route {
     // Later peers are ahead if the target is catching up. The last of them has an idle uplink.
     let overtaker = peers()
         .filter(|peer| peer.position() > target.position())
-        .filter(|peer| peer.writer <= target.writer && peer.sent >= last)
+        .filter(|peer| peer.sent >= last)
         .max_by_key(|peer| (peer.acknowledged >= last, peer.position()));
     let mut sources = predecessor.into_iter().chain(overtaker);
     match sources.find(|peer| peer.acknowledged >= last) {

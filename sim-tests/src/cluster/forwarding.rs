@@ -150,9 +150,15 @@ pub async fn run(world: World, scenario: Scenario) -> Outcome {
         start_node(course, number, Arc::clone(&job), scenario.mib);
     }
     course.until_well("the cluster forms").await;
-    let (name, value) = ("replicas".to_owned(), scenario.replicas.to_string());
-    let answer = course.order_master(Order::Set { name, value }).await;
-    assert!(matches!(answer, Answer::Done { .. }), "{answer:?}");
+    // Large regions keep the traffic and the leader transfers of rebalancing out of the measurement.
+    for (name, value) in [
+        ("replicas", scenario.replicas as u64),
+        ("region_size", 16 << 30),
+    ] {
+        let (name, value) = (name.to_owned(), value.to_string());
+        let answer = course.order_master(Order::Set { name, value }).await;
+        assert!(matches!(answer, Answer::Done { .. }), "{answer:?}");
+    }
     course.world.sleep(LOOK * 20).await;
     course.until_well("the regions have their replicas").await;
     let (chain, terms) = (chain(course), cluster.terms());

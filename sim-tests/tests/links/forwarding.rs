@@ -20,7 +20,7 @@ const fn slow(replicas: usize, mib: usize, writer: Writer, failure: Failure) -> 
 fn run(seed: u64, scenario: Scenario) -> Outcome {
     support::show_log();
     let outcome = World::run(seed, move |world| forwarding::run(world, scenario));
-    println!("seed {seed}: {scenario:?}: {outcome:.2?}");
+    println!("seed {seed}: {scenario:?}: {outcome:.5?}");
     outcome
 }
 
@@ -47,7 +47,7 @@ fn check_seeds(scenario: Scenario) {
 
 #[test]
 fn a_leader_sends_one_copy_although_a_forwarder_is_killed() {
-    check_seeds(slow(5, 48, Writer::Leader, Failure::Kill));
+    check_seeds(slow(5, 40, Writer::Leader, Failure::Kill));
 }
 
 #[test]

@@ -34,6 +34,30 @@ pub(super) struct Chain {
     members: BTreeMap<ReplicaId, Member>,
     /// When each suspension ends.
     suspended: BTreeMap<ReplicaId, Instant>,
+    /// Each follower's recent failed fetches, and when they are forgotten.
+    failed_fetches: BTreeMap<ReplicaId, (u32, Instant)>,
+}
+
+impl Chain {
+    fn note_failed_fetch(&mut self, now: Instant, follower: ReplicaId) {
+        self.failed_fetches.retain(|_, (_, end)| *end > now);
+        let count = self.failed_fetches.get(&follower).map_or(0, |it| it.0);
+        let was_suspect = self.is_suspended(now, follower);
+        self.failed_fetches.insert(
+            follower,
+            (count + 1 + u32::from(was_suspect), now + SUSPENSION),
+        );
+    }
+
+    fn is_suspended(&self, now: Instant, follower: ReplicaId) -> bool {
+        self.suspended.get(&follower).is_some_and(|end| *end > now)
+    }
+
+    /// A follower that took part in two failures probably reaches only its leader.
+    fn is_isolated(&self, now: Instant, follower: ReplicaId) -> bool {
+        let failures = self.failed_fetches.get(&follower);
+        failures.is_some_and(|(count, end)| *count > 1 && *end > now)
+    }
 }
 
 struct Member {
@@ -151,7 +175,12 @@ impl<R: Runtime> ChainLink<R> {
             true => Delivery::Direct,
             false => Delivery::Deferred,
         };
-        let Some(link) = link else {
+        let is_isolated = self
+            .network
+            .chain
+            .lock()
+            .is_isolated(now, self.network.ends.to);
+        let Some(link) = link.filter(|_| !is_isolated) else {
             return direct;
         };
         let (followers, ends) = (self.followers(now, link), self.network.ends);
@@ -194,7 +223,7 @@ impl<R: Runtime> ChainLink<R> {
                 can_forward: !is_stalled
                     && conn.stats().is_responsive()
                     && conn.peer_knows(Level::ERASURE)
-                    && chain.suspended.get(id).is_none_or(|end| *end <= now),
+                    && !chain.is_suspended(now, *id),
                 writer: conn
                     .path()
                     .get()
@@ -233,8 +262,13 @@ impl<R: Runtime> ChainLink<R> {
         ) {
             // The refusal can overtake the results of earlier appends.
             let oldest = self.progress.lock().in_flight.iter().find_map(|it| *it);
-            if let Some((source, _)) = oldest {
-                self.suspend(source);
+            if let Some((source, _)) = oldest
+                && !planted!("failed_forwarder_kept")
+            {
+                let (now, target) = (self.now(), self.network.ends.to);
+                self.network.chain.lock().note_failed_fetch(now, target);
+                let is_isolated = self.network.chain.lock().is_isolated(now, target);
+                self.suspend(if is_isolated { target } else { source });
             }
         }
         let mut progress = self.progress.lock();
@@ -244,9 +278,6 @@ impl<R: Runtime> ChainLink<R> {
 
     /// Stops using a follower as a forwarder for a while.
     pub(super) fn suspend(&self, replica: ReplicaId) {
-        if planted!("failed_forwarder_kept") {
-            return;
-        }
         tracing::debug!(group = %self.network.ends.group, %replica, "suspending a forwarder");
         let (now, mut chain) = (self.now(), self.network.chain.lock());
         chain.suspended.retain(|_, end| *end > now);
