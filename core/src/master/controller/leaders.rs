@@ -107,9 +107,14 @@ impl Plan<'_, '_> {
             let is_slower =
                 |one: usize, other: usize| survey.nodes[one].is_slow_beside(&survey.nodes[other]);
             let uplinks = &survey.controller.uplinks;
-            let rates = seen.heirs().filter(is_fit).map(|it| uplinks.rate(it.node));
+            let voters = || seen.held.iter().filter(|it| it.votes()).filter(is_fit);
+            let rates = voters().map(|it| uplinks.rate(it.node));
             let fastest = rates.fold(uplinks.rate(leader.node), u64::max);
-            let is_avoided = |target: &Held<'_>| uplinks.should_avoid(target.node, fastest);
+            // Such a target would pass the leadership on, which could go in a circle.
+            let is_avoided = |target: &Held<'_>| {
+                uplinks.should_avoid(target.node, fastest)
+                    || voters().any(|other| is_slower(target.site, other.site))
+            };
             let heirs = self.transfer_targets(seen).filter(is_fit);
             let rank = |heir: &&Held<'_>| {
                 let (from, to) = (leader.site, heir.site);
@@ -137,13 +142,11 @@ impl Plan<'_, '_> {
             } else if is_slower(from, to) && is_worth_it {
                 SLOW
             } else if is_region
-&& uplinks.should_leave(leader.node, fastest)
-&& !is_avoided(heir)
-// A target with a slow disk would pass the leadership on.
-&& !seen.held.iter().any(|other| is_slower(to, other.site))
-&& is_worth_it
-&& !survey.may_count_on_the_dead(seen)
-&& turns[from].max(turns[to]) < pace
+                && uplinks.should_leave(leader.node, fastest)
+                && !is_avoided(heir)
+                && is_worth_it
+                && !survey.may_count_on_the_dead(seen)
+                && turns[from].max(turns[to]) < pace
             {
                 turns[from] += 1;
                 turns[to] += 1;
