@@ -183,13 +183,13 @@ impl Surveyor {
             if repairs.replacements.len() > limit {
                 repairs.replacements.pop_last();
             }
-        } else if block.deleted.is_none()
-            && repairs.rewrites.len() < limit
+        } else if repairs.rewrites.len() < limit
             && layout
                 .shards
                 .iter()
                 .any(|it| self.roster.must_vacate(it.node))
             && self.roster.members().count() < layout.shards.len()
+            && !self.roster.awaits_nodes()
         {
             repairs.rewrites.push((chunk, layout));
         }

@@ -310,7 +310,7 @@ impl ShardLedger {
             .stripes(state)
             .filter(|(it, _)| it.holders.contains(&node) && usize::from(it.total) > left);
         let count: u64 = wide.map(|(_, blocks)| blocks).sum();
-        (count > 0).then(|| format!("{count} sealed blocks on {node} have more shards than the {left} other nodes can hold, so the drain rewrites them into more space; those that only snapshots or clones read wait for a new node"))
+        (count > 0).then(|| format!("{count} sealed blocks on {node} have more shards than the {left} other nodes can hold, so the drain rewrites them into more space"))
     }
 }
 

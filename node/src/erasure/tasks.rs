@@ -207,9 +207,10 @@ async fn rewrite<R: Runtime>(
     let mark = ErasureOp::MarkIdle {
         chunks: chunks.clone(),
     };
-    let marked = change(leader, mark, Bytes::new()).await?;
-    match placement {
-        Some(placement) => seal(leader, chunks, placement).await,
-        None => Some(marked),
+    change(leader, mark, Bytes::new()).await?;
+    let unsealed = chunks.len();
+    if let Some(placement) = placement {
+        seal(leader, chunks, placement).await?;
     }
+    Some(unsealed)
 }

@@ -162,6 +162,11 @@ fn repair_waits_for_a_replacement_before_it_narrows_blocks() {
 #[test]
 fn a_drain_without_a_spare_node_rewrites_blocks() {
     let mut world = World::sealed(6);
+    world.set(6, Draining);
+    world.set(1, Unreachable);
+    world.run(60);
+    assert_eq!(world.health(), [(4, 6); 3], "a restart narrows no block");
+    world.set(1, Up);
     for (node, expected) in [(6, vec![(5, 5); 3]), (5, vec![(4, 4); 3]), (4, vec![])] {
         world.set(node, Draining);
         world.run(3);
@@ -174,7 +179,7 @@ fn a_drain_without_a_spare_node_rewrites_blocks() {
 }
 
 #[test]
-fn blocks_of_snapshots_move_once_there_is_a_spare_node() {
+fn blocks_of_snapshots_are_drained_too() {
     let mut world = World::sealed(4);
     let era = VolumeEra {
         volume: VolumeId::DEFAULT,
@@ -186,11 +191,12 @@ fn blocks_of_snapshots_move_once_there_is_a_spare_node() {
         Bytes::new(),
     );
     world.set(1, Draining);
-    world.run(5);
-    assert_eq!((world.health(), world.scan()), (vec![(3, 4); 3], vec![]));
     world.set(5, Up);
     world.run(5);
     assert_eq!(world.health(), [(4, 4); 3]);
+    world.set(2, Draining);
+    world.run(5);
+    assert_eq!((world.health(), world.scan()), (vec![], vec![]));
 }
 
 #[test]
