@@ -230,10 +230,12 @@ impl Scenario<'_> {
             .run(|access| async move { audit(access.runtime(), access.clone()).await });
         assert_eq!(fsck.await, Vec::<String>::new(), "fsck");
         if self.course.below(2) == 0 {
+            // The clone holds a snapshot.
+            workload.purge_from(1).await;
             while workload.remove_snapshot().await {}
             self.until_no_block(|it| it.deleted.is_some()).await;
         }
-        workload.purge().await;
+        workload.purge_from(0).await;
         self.until_no_block(|_| true).await;
         self.until_at_rest().await;
     }

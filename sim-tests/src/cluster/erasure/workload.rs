@@ -149,8 +149,9 @@ impl<'a> Workload<'a> {
             .await;
     }
 
-    pub(super) async fn purge(self) {
-        for volume in self.volumes {
+    /// Verifies and purges the volumes from this index on. The origin has index 0.
+    pub(super) async fn purge_from(&mut self, first: usize) {
+        for volume in self.volumes.drain(first..) {
             let name = volume.name;
             volume.unmount().await;
             self.driver.administer(name, Command::Purge).await;
