@@ -42,7 +42,10 @@ fn flipped(bytes: &[u8]) -> Bytes {
 fn the_codec_output_is_pinned() {
     let hashes =
         [2, 3, 4].map(|k| blake3::hash(&sealed(300_001, k).2.concat()).to_hex()[..16].to_string());
-    assert_eq!(hashes, ["", "", ""]);
+    assert_eq!(
+        hashes,
+        ["0ac9daa0fa40bdcd", "e066648b83a40107", "7fbebe6b31b49c04"]
+    );
 }
 
 #[test]
