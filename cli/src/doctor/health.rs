@@ -146,7 +146,10 @@ fn redundancy_fix(facts: &Facts, why: &str) -> Fix<'static> {
             "polyfs status --watch",
         )
     } else if why.contains("sealing is paused") {
-        ADD_NODE
+        (
+            "Start the unreachable nodes, free some space, or add nodes.",
+            ADD_NODE.1,
+        )
     } else if (too_few || sole_voter) && facts.nodes.len() >= 3 {
         (
             "Wait for the master to add replicas. If it adds none, add a node with free space.",
