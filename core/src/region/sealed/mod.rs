@@ -15,4 +15,4 @@ mod tests;
 pub use audit::{audit, unneeded};
 pub use changes::must_unseal;
 pub use records::{block, blocks, releases};
-pub use scan::{Candidate, Totals, candidates, content, sealed_bytes, totals};
+pub use scan::{Candidate, candidates, content, sealed_bytes};

@@ -2,12 +2,11 @@
 //!
 //! Apply must not use these: one replica may store a page of zeros where another has a hole.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::{entries, records};
-use crate::ids::{NodeId, VolumeId};
+use crate::ids::VolumeId;
 use crate::limits::PAGE_BYTES;
 use crate::region::data::Chunk;
 use crate::region::key::Kind;
@@ -20,8 +19,6 @@ use crate::time::Timestamp;
 
 /// A chunk that stores less than 256 KiB stays replicated.
 const PAGES_MIN: usize = 64;
-/// Records in memory at a time.
-const BATCH: usize = 1024;
 
 /// A replicated chunk that is worth sealing once it is cold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,44 +96,6 @@ pub fn content(
             .count();
         bytes.slice(..bytes.len() - padding)
     }))
-}
-
-/// The sealed blocks of a region, including those that only snapshots read.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Totals {
-    /// The number of blocks.
-    pub blocks: u64,
-    /// The sum of their lengths.
-    pub bytes: u64,
-    /// The size of their shards.
-    pub stored_bytes: u64,
-    /// The number of shards on each node, including pending ones.
-    pub shards: BTreeMap<NodeId, u64>,
-}
-
-/// Scans all block records.
-///
-/// # Errors
-/// As [`KvError`].
-pub fn totals(state: &dyn KvRead) -> Result<Totals, KvError> {
-    let (mut totals, mut after) = (Totals::default(), None);
-    loop {
-        let batch = records::blocks(state, after.as_ref(), BATCH)?;
-        for (chunk, block) in &batch {
-            for (_, node) in block.owned(*chunk) {
-                *totals.shards.entry(node).or_default() += 1;
-            }
-            if let Some(layout) = &block.layout {
-                totals.blocks += 1;
-                totals.bytes += u64::from(layout.length);
-                totals.stored_bytes += u64::from(layout.shard_bytes()) * layout.shards.len() as u64;
-            }
-            after = Some(*chunk);
-        }
-        if batch.len() < BATCH {
-            return Ok(totals);
-        }
-    }
 }
 
 /// The file data that a record keeps in shards. It counts towards a split, because writes can bring it back.

@@ -84,7 +84,7 @@ fn sealing_changes_no_read_and_leaks_no_shard() {
         world.sweep();
         assert!(world.shards.is_empty(), "a shard leaked");
         for state in &world.regions {
-            assert_eq!(sealed::totals(state), Ok(sealed::Totals::default()));
+            assert_eq!(sealed::blocks(state, None, 1), Ok(vec![]));
             assert_eq!(state.chunk_names().count() + state.old_chunk_count(), 0);
         }
         covered.append(&mut world.covered);
@@ -275,11 +275,7 @@ fn deleted_blocks_outlive_their_tombstones_and_are_swept_in_batches() {
     );
     assert_eq!(world.sweep(), 2);
     world.check((0, SPAN));
-    let totals = sealed::totals(&world.regions[0]).unwrap();
-    assert_eq!(
-        [totals.blocks, totals.bytes, totals.stored_bytes],
-        [1, 5000, 4 * PAGE].map(|it| u64::from(it * count))
-    );
+    assert_eq!(world.shards.len(), 4 * count as usize);
     world.snapshots.clear();
     assert_eq!((world.sweep(), world.shards.len()), (2, 0));
 }
