@@ -179,11 +179,7 @@ impl<R: Runtime> Server<R> {
         match body {
             Call::Raft { ends, body } => match self.replica(from, &ends) {
                 Ok(replica) => {
-                    let from = Arc::clone(from);
-                    self.node.runtime().spawn(async move {
-                        let reply = replica.answer(body, payload).await;
-                        from.reply(id, reply, Bytes::new());
-                    });
+                    self.reply_later(from, id, async move { replica.answer(body, payload).await })
                 }
                 Err(refused) => from.reply(id, Reply::Refused(refused), Bytes::new()),
             },
