@@ -90,7 +90,7 @@ impl Window {
             offset: 0,
             round: Round::default(),
             previous_peak: 0,
-            interval: (now, 0),
+            interval: (Instant::default(), 0),
             last_data: now,
             delay: Duration::ZERO,
         }
@@ -324,15 +324,14 @@ mod tests {
 
     #[test]
     fn bunched_acknowledgements_do_not_overstate_the_rate() {
-        let mut window = Window::new(Instant(0), Some(TARGET_MIN));
+        // The peer's clock is behind ours.
+        let now = Instant(0) + MEASURE_EVERY;
+        let mut window = Window::new(now, Some(TARGET_MIN));
         for _ in 0..8 {
-            window.sent(Instant(0), MIN_BYTES);
+            window.sent(now, MIN_BYTES);
         }
         for number in 1..=8 {
-            window.acknowledged(
-                Instant(0) + TARGET_MAX * 9,
-                Instant(0) + TARGET_MAX * number,
-            );
+            window.acknowledged(now + TARGET_MAX * 9, Instant(0) + TARGET_MAX * number);
         }
         assert_eq!(window.round.peak, MIN_BYTES);
     }
