@@ -145,6 +145,7 @@ impl Allocator {
             count: blocks - old,
         };
         self.free.insert(grown);
+        self.unpunched.insert(grown);
         self.raw.insert(grown);
     }
 

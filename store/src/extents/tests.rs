@@ -236,3 +236,12 @@ fn small_runs_fill_what_is_scattered_when_that_is_too_much() {
     let taken: Vec<u32> = (0..4).map(|_| space.take(1).unwrap().first).collect();
     assert_eq!(taken, [0, 2, 512, 513], "until an eighth is left");
 }
+
+#[test]
+fn the_unused_end_of_a_grown_file_can_be_punched() {
+    let mut space = Allocator::default();
+    space.grow(0, 100);
+    space.take(30).unwrap();
+    let run = space.take_unpunched(u32::MAX, 1).unwrap();
+    assert_eq!((run.first, run.count), (30, 70));
+}
