@@ -17,6 +17,8 @@ const PARITY: usize = 2;
 /// The shards of the narrowest block, 2+2, and of the widest, 4+2.
 const WIDTH_MIN: usize = 4;
 const WIDTH_MAX: usize = 6;
+/// With fewer zones, the Raft groups do not survive the loss of one either.
+const ZONES_MIN: usize = 3;
 /// Sealing waits this long for a full or unreachable node before it makes narrower blocks, which never widen.
 pub(super) const AWAY_GRACE: Duration = Duration::from_secs(5 * 60);
 /// Repair waits this long for the replacement of a dead or removed node before it rewrites blocks for fewer nodes.
@@ -129,16 +131,32 @@ impl Roster {
             .filter(|it| !self.is_leaving(*it))
     }
 
-    /// Whether blocks would be wider once the nodes within their grace period are back.
+    /// Whether blocks would be wider or safer once the nodes within their grace period are back.
     pub(super) fn awaits_nodes(&self) -> bool {
-        let expected = self
+        let up: Vec<NodeId> = self.in_state(HolderState::Up).collect();
+        let expected: Vec<NodeId> = self
             .members()
             .filter(|it| !self.overdue.contains(it))
-            .count();
-        self.in_state(HolderState::Up).count() < expected.min(WIDTH_MAX)
+            .collect();
+        up.len() < expected.len().min(WIDTH_MAX)
+            || self.zone_safe_width(&up) < self.zone_safe_width(&expected)
     }
 
-    /// The widest placement for a region's batch of blocks. `None` if too few nodes accept shards.
+    /// The most shards of a block on these nodes that survives the loss of any zone. `None` if there are too few zones.
+    fn zone_safe_width(&self, nodes: &[NodeId]) -> Option<usize> {
+        let mut kept: Vec<NodeId> = Vec::new();
+        let mut zones = 0;
+        for node in nodes {
+            let in_zone = self.count_in_zone(&self.plan.nodes[node], &kept);
+            zones += usize::from(in_zone == 0);
+            if in_zone < PARITY && kept.len() < WIDTH_MAX {
+                kept.push(*node);
+            }
+        }
+        (zones >= ZONES_MIN).then_some(kept.len())
+    }
+
+    /// The placement for a region's batch of blocks. `None` if too few nodes accept shards.
     pub(super) fn place(&self, group: GroupId, random: u64) -> Option<Placement> {
         let mut nodes = Vec::new();
         while nodes.len() < WIDTH_MAX
@@ -146,6 +164,9 @@ impl Roster {
         {
             nodes.push(node);
         }
+        // `choose` exceeds a zone's share last, so the surplus is at the end.
+        let width = self.zone_safe_width(&nodes).unwrap_or(WIDTH_MAX);
+        nodes.truncate(width);
         // Only data shards serve reads, so the nodes that are usually there take turns to hold them.
         nodes.sort_by_key(|it| (self.plan.nodes[it].is_often_away, mix(random, it.0)));
         (nodes.len() >= WIDTH_MIN).then(|| Placement {

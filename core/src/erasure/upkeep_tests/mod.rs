@@ -65,6 +65,30 @@ fn shards_spread_over_zones() {
 }
 
 #[test]
+fn uneven_zones_narrow_blocks() {
+    for (zones, width) in [("a a a a b c", 4), ("a a a b b c", 5), ("a a a b c d", 5)] {
+        let holders: Vec<_> = zones.split(' ').map(holder).collect();
+        for nodes in placements(&holders) {
+            let in_first = nodes.iter().filter(|it| holders[**it].zone == "a").count();
+            assert_eq!((nodes.len(), in_first), (width, 2), "{zones}");
+        }
+    }
+}
+
+#[test]
+fn sealing_waits_for_the_only_node_of_a_zone() {
+    let mut world = World::new(8);
+    let zones = "a a a a a a b c".split(' ').map(holder);
+    world.plan.nodes = (1..).map(NodeId).zip(zones).collect();
+    world.plan.nodes.get_mut(&NodeId(8)).unwrap().state = Unreachable;
+    world.run(60);
+    assert_eq!(world.health(), []);
+    world.plan.nodes.insert(NodeId(8), holder("c"));
+    world.run(20);
+    assert_eq!(world.health(), [(4, 4); 3]);
+}
+
+#[test]
 fn emptier_and_steadier_nodes_share_the_shards() {
     let mut holders = vec![holder(""); 10];
     (holders[0].fill_percent, holders[1].is_often_away) = (20, true);
