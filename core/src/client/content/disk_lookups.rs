@@ -11,6 +11,7 @@ use crate::client::requests::pending::Owner;
 use crate::client::timers::Wake;
 use crate::disk_cache::{CacheRange, CacheRequest, FileVersion, LookupId};
 use crate::ids::ClusterId;
+use crate::level::Level;
 use crate::place::Ino;
 use crate::planted;
 use crate::request::{LeaseKind, RequestBody};
@@ -85,7 +86,9 @@ impl DiskLookups {
 
     /// The version under which the file may be cached now.
     pub(super) fn version(&self, env: &Env, file: &FileState) -> Option<FileVersion> {
-        let cluster = self.cluster.filter(|_| self.overdue.is_none())?;
+        // Older mounts can return a lease without a fence although the chunks are ahead of the inode.
+        let is_usable = env.level >= Level::ERASURE && self.overdue.is_none();
+        let cluster = self.cluster.filter(|_| is_usable)?;
         // The chunks may be ahead of the inode. A synced overwrite stays dirty until its mtime is committed.
         let is_changing = file.is_dirty()
             || file.job.is_some()

@@ -134,6 +134,14 @@ pub(super) fn drive_recall(cx: &mut ContentContext<'_>, ino: Ino) {
         file.lease.recall = None;
         file.lease.lapsed = None;
         file.lease.revoked = file.lease.revoked.max(recall.serial);
+        if file.is_dirty() {
+            // The chunks may be ahead of the inode. A new fence invalidates other mounts' caches.
+            cx.files.drop_head(ino);
+            return send::report_lease(
+                &mut cx.request_context(),
+                LeaseDone::Abandoned(ino, recall.serial),
+            );
+        }
         return send_return(cx, ino, recall.serial);
     }
     let done = match recall.want {

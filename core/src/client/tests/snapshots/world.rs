@@ -205,7 +205,7 @@ impl World {
             Some(name) => Client::at_snapshot(config(), name, index as u64, self.now),
             None => Client::new(config(), index as u64, self.now),
         };
-        client.set_level(Level::SNAPSHOTS);
+        client.set_level(Level::ERASURE);
         self.clients.push(client);
         self.feed(index, port::Input::Tick);
         self.pass(5);
