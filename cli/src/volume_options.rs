@@ -271,6 +271,15 @@ fn erasure_after(text: &str) -> Result<ErasureAfter, String> {
     if is_unlimited(text) || text.trim().eq_ignore_ascii_case("never") {
         return Ok(ErasureAfter(None));
     }
+    // Someone who means days or months would otherwise seal data that is in use.
+    if text
+        .trim()
+        .ends_with(|last: char| last.is_ascii_digit() || last == 'M')
+    {
+        return Err(
+            "the unit is missing or ambiguous; write a duration such as 30m or 7d, or `off`".into(),
+        );
+    }
     match units::duration(text)?.as_secs() {
         0 => Err("the shortest time is 1s; write a duration such as 7d, or `off`".into()),
         seconds => Ok(ErasureAfter(Some(Duration::from_secs(seconds)))),
@@ -360,7 +369,10 @@ mod tests {
             ("--uid", &["", "-1", "4294967295", "postgres"]),
             ("--mode", &["", "888", "17777", "rwx", "g+w", "u=é"]),
             ("--metadata", &["", "async", "true"]),
-            ("--erasure-after", &["", "0", "500ms", "-1h", "on", "999y"]),
+            (
+                "--erasure-after",
+                &["", "0", "7", "1M", "500ms", "-1h", "on", "999y"],
+            ),
             ("--sise", &["10G"]),
         ] {
             for value in values {
