@@ -34,7 +34,7 @@ pub fn run(seed: u64) -> Run {
             fills: false,
             ..Plan::draw(&world).made_elastic(&world)
         };
-        let course = Course::begin(world, plan, Witnesses::default());
+        let mut course = Course::begin(world, plan, Witnesses::default());
         let _listening = course.shared.seen.listen();
         let formed = course.form().await;
         // Their writes beyond the quota are logged as lost.
@@ -42,6 +42,7 @@ pub fn run(seed: u64) -> Run {
         let board = Arc::new(Board::default());
         let (theirs, waypoints) = (Arc::clone(&board), programs::waypoints(&course.plan));
         let machine = course.world.machine("tenants");
+        course.machines.guests.push(machine.clone());
         machine
             .start(move |runtime| tenant::run_all(runtime, waypoints.clone(), Arc::clone(&theirs)));
         select(Box::pin(course.work()), Box::pin(course.operate())).await;
