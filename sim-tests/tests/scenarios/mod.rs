@@ -126,7 +126,7 @@ fn quiet_groups_elect_when_their_leader_is_gone() {
         rounds: 6,
         ..splitting(Fault::LeaderCrash)
     };
-    holds(&plan, 0..1, "quiet group forsaken");
+    holds(&plan, 1..2, "quiet group forsaken");
 }
 
 #[test]
