@@ -563,12 +563,17 @@ fn short_free_runs_refill_the_reserve() {
     let mut config = CONFIG;
     config.reserve.part_max = 4;
     config.data.punch_bytes_min = 1 << 20;
-    let db = StateDb::open(Arc::new(dir), config, &[]).unwrap().db;
+    let db = StateDb::open(Arc::new(dir.clone()), config, &[])
+        .unwrap()
+        .db;
     let written = std::iter::from_fn(|| db.data().write_extent(&[7; 16_384], 0).ok());
     let all: Vec<_> = written.collect();
     assert_eq!(db.refill_reserve(), Ok(false));
     let _kept: Vec<_> = all.iter().step_by(2).map(|it| it.pin.clone()).collect();
     drop(all);
+    db.refill_reserve().unwrap();
+    // This directory does not count punched blocks as free by itself.
+    dir.set_capacity((16 << 20) + db.data().usage().holes);
     assert_eq!(db.refill_reserve(), Ok(true));
     assert_eq!(db.space_level(), Ok(SpaceLevel::Normal));
 }
