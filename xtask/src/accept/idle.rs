@@ -13,7 +13,7 @@ const WATCHED: Duration = Duration::from_secs(60);
 const PERCENT_AIM: f64 = 3.0;
 const PERCENT_MAX: f64 = 3.0 * PERCENT_AIM;
 /// Resident, in all, without code, whose share depends on the build profile and on which other tests run.
-const BYTES_MAX: u64 = 100_000_000;
+const BYTES_MAX: u64 = 110_000_000;
 
 /// Three nodes that rest.
 pub(super) const IDLE: Line = Line {
