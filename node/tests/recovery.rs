@@ -295,6 +295,8 @@ fn regions_without_a_replica_are_reported_by_path_while_the_master_lives() {
         cluster.join().await;
         cluster.join().await;
         let files = fill(&cluster, 1, 1..9).await;
+        // The master must know both new nodes before the drain, or one takes every region.
+        pause(5).await;
         let node = polyfs_core::ids::NodeId(1);
         cluster
             .propose(Entry::SetDraining {
