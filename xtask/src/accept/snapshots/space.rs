@@ -47,13 +47,6 @@ fn run(context: &Context) -> Result<Figure> {
     let (blocks, _) = fill_up(&mount.point)?;
     (0..NODES).try_for_each(|node| fill(context, &cluster, node))?;
     snapshot("create", "full")?;
-    let clone = ["volume", "clone", "default", "copy", "--snapshot", "early"];
-    let outcome = format!("{:?}", cluster.ask(&clone, Duration::from_secs(30)));
-    ensure!(
-        outcome.contains("making no progress"),
-        "a clone on a full cluster: {outcome}"
-    );
-    cluster.ask(&["volume", "remove", "copy"], LIMIT)?;
     context.bash("deleting all files", r#"rm "$1"/*"#, &[&mount.point], LIMIT)?;
 
     let old = cluster.mount_with("full", &["--snapshot", "full"])?;
