@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
-use polyfs_core::ids::NodeId;
+use polyfs_schema::ids::NodeId;
 
 use super::docker_options::DockerCommand;
 use super::mount_options::{CacheOptions, MountOptions};

@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
-use polyfs_core::waypoint::Request;
 use polyfs_node::access::Access;
 use polyfs_node::find::{FindError, Finder};
 use polyfs_node::runtime::NetError;
 use polyfs_node::waypoint::{self, AskError};
 use polyfs_runtime_tokio::{TokioRuntime, avoidable_delays, wait_for_lookups};
+use polyfs_schema::waypoint::Request;
 
 use crate::arguments::Cluster;
 use crate::open_files;

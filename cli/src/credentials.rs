@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use polyfs_core::security::TlsMode;
 use polyfs_node::find::{FindError, Finder};
 use polyfs_node::runtime::Net as _;
 use polyfs_runtime_tokio::{Credentials, TokioRuntime};
+use polyfs_schema::security::TlsMode;
 
 use crate::arguments::{Command, Invocation};
 use crate::mount::{self, kept_secret};

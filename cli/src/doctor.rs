@@ -12,8 +12,8 @@ pub(crate) mod tolerance;
 
 use std::process::ExitCode;
 
-use polyfs_core::escape::escaped;
 use polyfs_node::find::FindError;
+use polyfs_schema::escape::escaped;
 use serde_json::{Value, json};
 
 use self::facts::Facts;

@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use polyfs_core::ids::NodeId;
-use polyfs_core::master::status::NodeState;
+use polyfs_master::status::NodeState;
 use polyfs_node::status::{Known, look};
 use polyfs_node::volume::erasure;
+use polyfs_schema::ids::NodeId;
 
 use crate::arguments::Ask;
 use crate::wording::for_terminal;

@@ -1,10 +1,10 @@
 //! The sealed blocks in `polyfs status`.
 
-use polyfs_core::ids::NodeId;
-use polyfs_core::level::Level;
-use polyfs_core::schema::shard_health::ErasureStatus;
 use polyfs_node::shard_health;
 use polyfs_node::status::Known;
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::level::Level;
+use polyfs_schema::shard_health::ErasureStatus;
 use serde_json::{Value, json};
 
 use crate::cluster::Reached;

@@ -6,10 +6,10 @@
 use std::process::ExitCode;
 
 use indicatif::ProgressBar;
-use polyfs_core::escape::escaped;
-use polyfs_core::place::Ino;
-use polyfs_core::region::audit::Finding;
 use polyfs_node::fsck::{self, Coverage, Progress, Report};
+use polyfs_region::audit::Finding;
+use polyfs_schema::escape::escaped;
+use polyfs_schema::place::Ino;
 use serde_json::{Value, json};
 
 use crate::arguments::Ask;

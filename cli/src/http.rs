@@ -7,11 +7,11 @@ use std::time::Duration;
 use anyhow::anyhow;
 use parking_lot::Mutex;
 use polyfs_console::{Fetch, Resource, Source};
-use polyfs_core::volume::Phase;
 use polyfs_node::access::Access;
 use polyfs_node::node::Node;
 use polyfs_node::volume::{self, history};
 use polyfs_runtime_tokio::{Credentials, TokioRuntime};
+use polyfs_schema::volume::Phase;
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
 

@@ -10,16 +10,16 @@ mod series;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use polyfs_core::client::port::{MasterReply, MasterRequest};
-use polyfs_core::ids::NodeId;
-use polyfs_core::level::Level;
-use polyfs_core::master::mirrors::{MirrorReply, MirrorRequest};
-use polyfs_core::schema::metrics::{Load, MountReport, MountReports};
+use polyfs_master::mirrors::{MirrorReply, MirrorRequest};
 use polyfs_node::metrics::HISTORY_STEPS;
 use polyfs_node::node::Node;
 use polyfs_node::wire::{Call, Reply};
 use polyfs_node::{Runtime as _, mirrors, volume};
 use polyfs_runtime_tokio::TokioRuntime;
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::level::Level;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::metrics::{Load, MountReport, MountReports};
 use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
@@ -35,9 +35,9 @@ const CACHE_TIME: Duration = Duration::from_secs(1);
 const NODE_TIMEOUT: Duration = Duration::from_millis(1500);
 const MASTER_TIMEOUT: Duration = Duration::from_secs(3);
 
-fn clock() -> polyfs_core::time::Instant {
+fn clock() -> polyfs_schema::time::Instant {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
-    polyfs_core::time::Instant::default() + START.elapsed()
+    polyfs_schema::time::Instant::default() + START.elapsed()
 }
 
 /// The reports at all reachable nodes.

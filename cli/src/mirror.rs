@@ -19,8 +19,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
-use polyfs_core::master::mirrors::{MirrorKey, MirrorMode};
-use polyfs_core::volume::{VolumeError, VolumeOptions};
+use polyfs_master::mirrors::{MirrorKey, MirrorMode};
 use polyfs_mirror::memory::Memory;
 use polyfs_mirror::undelete::{self, Undeleted};
 use polyfs_mirror::{
@@ -28,6 +27,7 @@ use polyfs_mirror::{
 };
 use polyfs_node::volume;
 use polyfs_remotes::{Settings, Target};
+use polyfs_schema::volume::{VolumeError, VolumeOptions};
 
 pub(crate) use self::connection::Connection;
 use self::lock::MirrorLock;

@@ -15,14 +15,14 @@ pub(crate) mod worker;
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
-use polyfs_core::client::ClientConfig;
-use polyfs_core::place::Ino;
-use polyfs_core::snapshot::SnapshotError;
-use polyfs_core::volume::VolumeError;
+use polyfs_client::ClientConfig;
 use polyfs_node::client::{self, ClientHandle};
 use polyfs_node::find::FindError;
 use polyfs_node::volume::clones::CloneError;
 use polyfs_node::volume::{self, history};
+use polyfs_schema::place::Ino;
+use polyfs_schema::snapshot::SnapshotError;
+use polyfs_schema::volume::VolumeError;
 
 use crate::arguments::{Cluster, Mount};
 use crate::cluster::Reached;

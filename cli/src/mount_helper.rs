@@ -10,7 +10,7 @@ use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Context as _, bail};
 use clap::{CommandFactory as _, Parser};
-use polyfs_core::escape::escaped;
+use polyfs_schema::escape::escaped;
 
 use crate::arguments::{self, Invocation};
 use crate::output;

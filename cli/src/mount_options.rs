@@ -72,7 +72,7 @@ fn parse(text: &str) -> Result<Timeout, String> {
 
 #[cfg(test)]
 mod tests {
-    use polyfs_core::limits::CALL_DEADLINE;
+    use polyfs_schema::limits::CALL_DEADLINE;
 
     use super::*;
 

@@ -2,9 +2,9 @@
 //!
 //! Owns the order of a node's life, with a mount in the same process if one is wanted.
 
-use polyfs_core::level::Level;
 use polyfs_node::join::JoinConfig;
 use polyfs_runtime_tokio::TokioRuntime;
+use polyfs_schema::level::Level;
 
 use crate::arguments::NodeOptions;
 use crate::http::Http;

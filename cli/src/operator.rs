@@ -4,11 +4,11 @@
 //! carried out is the master's to say.
 
 use anyhow::{Context as _, bail};
-use polyfs_core::escape::escaped;
-use polyfs_core::master::events::{Event, Topic};
-use polyfs_core::master::operator::{Answer, Order, Request};
-use polyfs_core::master::settings::{self, SettingLine};
-use polyfs_core::time::Timestamp;
+use polyfs_master::events::{Event, Topic};
+use polyfs_master::operator::{Answer, Order, Request};
+use polyfs_master::settings::{self, SettingLine};
+use polyfs_schema::escape::escaped;
+use polyfs_schema::time::Timestamp;
 use serde_json::{Value, json};
 
 use crate::arguments::{Ask, Drain, Forcible, NodeCommand, SettingsCommand};

@@ -6,9 +6,9 @@ use std::io::{ErrorKind, Write as _};
 use std::process::ExitCode;
 
 use clap::error::ContextValue;
-use polyfs_core::escape::{escaped, needs_escape};
 use polyfs_node::find::FindError;
 use polyfs_node::join::JoinError;
+use polyfs_schema::escape::{escaped, needs_escape};
 
 use crate::progress;
 

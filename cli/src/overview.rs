@@ -1,9 +1,9 @@
 //! The console's data: the status, with what may fail now, problems and their fixes, and events.
 
-use polyfs_core::client::port::{MasterReply, MasterRequest};
-use polyfs_core::master::events::Event;
-use polyfs_core::master::operator::{Answer, Request};
+use polyfs_master::events::Event;
+use polyfs_master::operator::{Answer, Request};
 use polyfs_node::status::Known;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use serde_json::{Value, json};
 
 use crate::cluster::Reached;

@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, IsTerminal as _, Write};
 
-use polyfs_core::escape::escaped;
+use polyfs_schema::escape::escaped;
 
 /// The outcome of [`confirm`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,12 +11,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
-use polyfs_core::level::Level;
-use polyfs_core::recovery::{self, HeldShards, Inventory, Loss, Plan};
 use polyfs_node::links::cluster_at;
 use polyfs_node::offline::{held_shards, rebuild};
 use polyfs_node::store::StoreConfig;
+use polyfs_recovery::{self as recovery, HeldShards, Inventory, Loss, Plan};
 use polyfs_runtime_tokio::{ReadOnlyDir, TokioDir, TokioRuntime, lock_data_dir};
+use polyfs_schema::level::Level;
 
 use crate::prompt::{self, Confirmation};
 use crate::recovery_options::Recover as Options;

@@ -1,8 +1,9 @@
 //! `polyfs snapshot schedule`: sets and shows schedules.
 
-use polyfs_core::snapshot::{Interval, SnapshotInfo};
 use polyfs_node::snapshot::admin;
 use polyfs_node::volume;
+use polyfs_schema::schedule::Interval;
+use polyfs_schema::snapshot::SnapshotInfo;
 use serde_json::{Value, json};
 
 use crate::operator::utc;

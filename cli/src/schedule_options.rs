@@ -1,7 +1,7 @@
 //! The arguments of `polyfs snapshot schedule`, and the parser for schedules.
 
 use clap::Args;
-use polyfs_core::snapshot::{Interval, Schedule};
+use polyfs_schema::schedule::{Interval, Schedule};
 
 use super::arguments::Ask;
 use super::units;

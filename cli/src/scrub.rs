@@ -8,10 +8,10 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use indicatif::{HumanBytes, ProgressBar};
-use polyfs_core::ids::{GroupId, NodeId};
 use polyfs_node::scrub::{self, Comparison, Divergence, Scrubs};
 use polyfs_node::status::{self, Known};
 use polyfs_node::volume::erasure;
+use polyfs_schema::ids::{GroupId, NodeId};
 use serde_json::{Value, json};
 
 use self::shards::ShardFindings;

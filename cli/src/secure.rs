@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use polyfs_core::ids::NodeId;
-use polyfs_core::master::status::NodeState;
-use polyfs_core::security::{SecurityReport, TlsMode};
+use polyfs_master::status::NodeState;
 use polyfs_node::runtime::Net as _;
 use polyfs_node::security::admin;
 use polyfs_node::status::{Known, look};
 use polyfs_node::waypoint;
 use polyfs_runtime_tokio::{Credentials, SocketNet};
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::security::{SecurityReport, TlsMode};
 use serde_json::{Value, json};
 
 use crate::cluster::{self, Reached};

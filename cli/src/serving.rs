@@ -7,9 +7,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, bail};
-use polyfs_core::ids::{ClusterId, NodeId};
-use polyfs_core::level::Level;
-use polyfs_core::security::TlsMode;
 use polyfs_node::founding::{self, Founding};
 use polyfs_node::join::{Broken, JoinConfig, Joined, join};
 use polyfs_node::node::Node;
@@ -17,6 +14,9 @@ use polyfs_node::runtime::{Listener as _, Net};
 use polyfs_node::store::{Store, StoreConfig};
 use polyfs_node::{Runtime as _, identity, machines};
 use polyfs_runtime_tokio::{Lock, SocketNet, TokioDir, TokioRuntime, lock_data_dir};
+use polyfs_schema::ids::{ClusterId, NodeId};
+use polyfs_schema::level::Level;
+use polyfs_schema::security::TlsMode;
 use polyfs_store::disk::Dir as _;
 
 use crate::credentials;

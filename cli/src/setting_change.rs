@@ -1,7 +1,7 @@
 //! The value given to `polyfs settings set`: its conversion to the stored form, and the warning for a risky one.
 
-use polyfs_core::escape::escaped;
-use polyfs_core::master::settings::{self, SettingLine, Settings, Unit};
+use polyfs_master::settings::{self, SettingLine, Settings, Unit};
+use polyfs_schema::escape::escaped;
 
 use crate::units;
 

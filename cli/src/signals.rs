@@ -3,7 +3,7 @@
 //! Owns the signals that end it: Ctrl-C, SIGTERM, and SIGHUP of a terminal that is closed, unless it was started to outlive
 //! that (nohup(1)). A command listens once, from its start on: what arrives at any time ends it.
 
-use polyfs_core::escape::escaped;
+use polyfs_schema::escape::escaped;
 use sd_notify::NotifyState;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 

@@ -1,10 +1,11 @@
 //! `polyfs snapshot`: runs the commands and prints their results.
 
-use polyfs_core::snapshot::{Holder, SnapshotError};
-use polyfs_core::volume::{Phase, replaced_name};
+use polyfs_master::volume::replaced_name;
 use polyfs_node::snapshot::admin;
 use polyfs_node::volume::history::{self, Found};
 use polyfs_node::volume::{self, clones};
+use polyfs_schema::snapshot::{Holder, SnapshotError};
+use polyfs_schema::volume::Phase;
 use serde_json::{Value, json};
 
 use crate::arguments::Ask;

@@ -7,13 +7,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use comfy_table::{Cell, CellAlignment, Table, presets};
-use polyfs_core::escape::escaped;
-use polyfs_core::ids::NodeId;
-use polyfs_core::master::controller::health::Verdict;
-use polyfs_core::master::entry::Why;
-use polyfs_core::master::status::{ClusterStatus, LevelStatus, MoveLine, NodeLine, NodeState};
+use polyfs_master::controller::health::Verdict;
+use polyfs_master::entry::Why;
+use polyfs_master::status::{ClusterStatus, LevelStatus, MoveLine, NodeLine, NodeState};
 use polyfs_node::find::FindError;
 use polyfs_node::status::{Headless, Known, look};
+use polyfs_schema::escape::escaped;
+use polyfs_schema::ids::NodeId;
 use serde_json::{Value, json};
 
 use crate::arguments::{Ask, Status};
@@ -118,7 +118,7 @@ pub(crate) async fn look_with_volumes(
     if matches!(known, Known::Headless(_)) {
         return (known, None);
     }
-    let timeout = access.links().deadline(polyfs_core::limits::CLIENT_RETRY);
+    let timeout = access.links().deadline(polyfs_schema::limits::CLIENT_RETRY);
     let listed = tokio::time::timeout(timeout, volume::Listing::fetch(access)).await;
     (known, listed.ok().and_then(Result::ok))
 }
@@ -409,8 +409,8 @@ pub(crate) fn bytes(count: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use polyfs_core::ids::{ClusterId, GroupId};
-    use polyfs_core::level::Level;
+    use polyfs_schema::ids::{ClusterId, GroupId};
+    use polyfs_schema::level::Level;
 
     #[test]
     fn who_holds_the_level_back_is_named() {

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::bail;
-use polyfs_core::escape::escaped;
-use polyfs_core::limits::CALL_DEADLINE;
 use polyfs_fuse::Mounted;
 use polyfs_node::client::ClientHandle;
+use polyfs_schema::escape::escaped;
+use polyfs_schema::limits::CALL_DEADLINE;
 use tokio::task::spawn_blocking;
 
 use crate::signals::End;

@@ -1,11 +1,11 @@
 //! `polyfs token`, and a mount's use of its token.
 
 use anyhow::{Context as _, bail, ensure};
-use polyfs_core::client::ClientConfig;
-use polyfs_core::security::{NewToken, TlsMode, TokenLine, TokenRequest, TokenResponse};
+use polyfs_client::ClientConfig;
 use polyfs_node::runtime::Net as _;
 use polyfs_node::security::admin::{self, TokenError};
 use polyfs_runtime_tokio::{Credentials, SocketNet, Token};
+use polyfs_schema::security::{NewToken, TlsMode, TokenLine, TokenRequest, TokenResponse};
 use serde_json::{Value, json};
 
 use crate::arguments::{Ask, Mount};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use comfy_table::CellAlignment;
-use polyfs_core::escape::escaped;
+use polyfs_schema::escape::escaped;
 use serde_json::Value;
 
 use crate::arguments::Top;

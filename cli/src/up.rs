@@ -9,8 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use polyfs_core::client::ClientConfig;
-use polyfs_core::limits::WRITE_BACK_BYTES_MAX;
+use polyfs_client::ClientConfig;
 use polyfs_fuse::Mounted;
 use polyfs_node::access::Access;
 use polyfs_node::client::{self, ClientHandle};
@@ -18,6 +17,7 @@ use polyfs_node::join::{JoinConfig, JoinError};
 use polyfs_node::node::Node;
 use polyfs_node::waypoint::{self, WaypointError};
 use polyfs_runtime_tokio::TokioRuntime;
+use polyfs_schema::limits::WRITE_BACK_BYTES_MAX;
 use tokio::task::spawn_blocking;
 
 use crate::arguments::{NODES_MAX, Up};
@@ -250,7 +250,7 @@ pub(crate) fn client_config(read_only: bool) -> ClientConfig {
 
 pub(crate) async fn mount(
     client: ClientHandle,
-    root: polyfs_core::place::Ino,
+    root: polyfs_schema::place::Ino,
     mountpoint: &Path,
     read_only: bool,
 ) -> anyhow::Result<Mounted> {

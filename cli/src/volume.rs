@@ -7,17 +7,17 @@ use std::path::Component;
 use std::time::Duration;
 
 use anyhow::bail;
-use polyfs_core::attr::FileKind;
-use polyfs_core::error::FsError;
-use polyfs_core::ids::VolumeId;
-use polyfs_core::place::Ino;
-use polyfs_core::snapshot::SnapshotError;
-use polyfs_core::vfs::{Call, Reply};
-use polyfs_core::volume::{Phase, Quota, Setting, VolumeError, VolumeInfo, VolumeSettings};
 use polyfs_node::client::ClientHandle;
 use polyfs_node::volume;
 use polyfs_node::volume::clones::{self, CloneError, Overrides, Progress};
 use polyfs_node::volume::erasure::{self, ErasureError};
+use polyfs_schema::attr::FileKind;
+use polyfs_schema::error::FsError;
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::place::Ino;
+use polyfs_schema::snapshot::SnapshotError;
+use polyfs_schema::vfs::{Call, Reply};
+use polyfs_schema::volume::{Phase, Quota, Setting, VolumeError, VolumeInfo, VolumeSettings};
 use serde_json::{Value, json};
 
 use crate::arguments::Ask;

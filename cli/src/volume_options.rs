@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::{Args, Subcommand, ValueEnum};
-use polyfs_core::attr::MODE_ALL;
-use polyfs_core::snapshot::{Schedule, SnapshotError};
-use polyfs_core::volume::{DEFAULT_NAME, Quota, Setting, VolumeOptions, check_name};
+use polyfs_master::volume::DEFAULT_NAME;
+use polyfs_schema::attr::MODE_ALL;
+use polyfs_schema::schedule::Schedule;
+use polyfs_schema::snapshot::SnapshotError;
+use polyfs_schema::volume::{Quota, Setting, VolumeOptions, check_name};
 
 use super::arguments::Ask;
 use super::units;

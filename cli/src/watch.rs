@@ -7,8 +7,8 @@ mod report;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use polyfs_core::feed::{Batch, Rescan};
 use polyfs_node::feed::Feed;
+use polyfs_region::change_feed::{Batch, Rescan};
 
 use self::cursor_file::CursorFile;
 use self::hook::Hook;

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
-use polyfs_core::ids::ClusterId;
-use polyfs_core::waypoint::{Answer, Request};
 use polyfs_node::waypoint::{ask, serve};
 use polyfs_runtime_tokio::{Lock, TokioDir, TokioRuntime, lock_file};
+use polyfs_schema::ids::ClusterId;
+use polyfs_schema::waypoint::{Answer, Request};
 
 use crate::arguments::{Forget, NodeOptions, WaypointCommand, WaypointOptions};
 use crate::output::{self, usage};

@@ -1,46 +1,47 @@
-//! Pure state machines of PolyFS.
+//! The state machines of PolyFS under their released paths.
 //!
-//! Owns every rule of the protocol: identity, waypoints, joining and founding, the master's state, regions and what
-//! their log entries do, transactions across regions, sessions, leases and fences, and the client. Deliberately
-//! knows no clock, thread, socket, file, async runtime or source of randomness: time and random numbers arrive as
-//! arguments, bytes leave as values, and the crate is `no_std` so that nothing else can even be named.
+//! This crate only re-exports the crates in its folder. All of them are `no_std`: time and random numbers arrive as
+//! arguments, and bytes leave as values. Crates of this workspace import them directly.
 #![no_std]
 #![warn(missing_docs)]
-#![warn(clippy::wildcard_enum_match_arm)]
 
-extern crate alloc;
-#[cfg(any(test, planted = "any"))]
-extern crate std;
-
-pub mod acl;
-pub mod client;
-pub mod codec;
-pub mod congestion;
+pub use polyfs_client as client;
+pub use polyfs_client::{disk_cache, kernel_cache, lock_layout};
 #[cfg(feature = "testing")]
-pub mod decoders;
-pub mod deferred;
-pub mod disk_cache;
-pub mod erasure;
-pub mod escape;
-pub mod feed;
-pub mod footprint;
-pub mod forwarding;
-pub mod join;
-pub mod kernel_cache;
-pub mod limits;
-pub mod lock_layout;
-pub mod master;
-pub mod planted;
-pub mod recovery;
-pub mod region;
-pub mod request;
-pub mod schema;
-pub mod security;
-#[cfg(test)]
-mod seeds;
-pub mod snapshot;
-pub mod uplink;
-pub mod volume;
-pub mod waypoint;
+pub use polyfs_decoders as decoders;
+pub use polyfs_master as master;
+pub use polyfs_master::{join, waypoint};
+pub use polyfs_recovery as recovery;
+pub use polyfs_region as region;
+pub use polyfs_region::erasure;
+pub use polyfs_replication::{congestion, forwarding, uplink};
+pub use polyfs_schema as schema;
+pub use polyfs_schema::{
+    acl, attr, codec, deferred, error, escape, footprint, ids, level, limits, locks, place,
+    planted, request, time, txn, vfs,
+};
 
-pub use schema::{attr, error, ids, level, locks, place, time, txn, vfs};
+/// The change feed: its records and its consumer.
+pub mod feed {
+    pub use polyfs_region::change_feed::*;
+    pub use polyfs_schema::feed::*;
+}
+
+/// Who a peer is, and what it may do.
+pub mod security {
+    pub use polyfs_master::session_owners::*;
+    pub use polyfs_schema::security::*;
+}
+
+/// Volume snapshots: their records, their schedules and the master's state machines.
+pub mod snapshot {
+    pub use polyfs_master::snapshot::*;
+    pub use polyfs_schema::schedule::*;
+    pub use polyfs_schema::snapshot::*;
+}
+
+/// Volumes: their records and the master's state machines.
+pub mod volume {
+    pub use polyfs_master::volume::*;
+    pub use polyfs_schema::volume::*;
+}

@@ -16,9 +16,9 @@ use fuser::{
     ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek,
     ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
 };
-use polyfs_core::attr::{FileKind, NewInode, SetAttr};
-use polyfs_core::error::FsError;
-use polyfs_core::vfs::{AllocateMode, Call, CopySource, Handle, Reply, SeekWhat};
+use polyfs_schema::attr::{FileKind, NewInode, SetAttr};
+use polyfs_schema::error::FsError;
+use polyfs_schema::vfs::{AllocateMode, Call, CopySource, Handle, Reply, SeekWhat};
 
 use crate::calls::{Adapter, KEEP, failure, handle, new_inode, owner, too_long};
 use crate::convert;

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use fuser::{FileHandle, FopenFlags, ReplyOpen};
 use parking_lot::Mutex;
-use polyfs_core::kernel_cache::listings::{Invalidation, KernelListings, Opening};
-use polyfs_core::place::{Cookie, Ino};
-use polyfs_core::vfs::{Call, Handle, Outcome, Reply};
+use polyfs_client::kernel_cache::listings::{Invalidation, KernelListings, Opening};
 use polyfs_node::client::ClientHandle;
+use polyfs_schema::place::{Cookie, Ino};
+use polyfs_schema::vfs::{Call, Handle, Outcome, Reply};
 
 use crate::calls::ENTRIES_PER_READ;
 use crate::convert::Numbers;

@@ -9,13 +9,13 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::unistd::Pid;
 use parking_lot::Mutex;
-use polyfs_core::attr::{Attr, FileKind, Name};
-use polyfs_core::kernel_cache::DirVersion;
-use polyfs_core::kernel_cache::names::{Check, Entry, GrantId, KernelNames, Thread};
-use polyfs_core::place::Ino;
-use polyfs_core::time::Instant;
-use polyfs_core::vfs::{Call, Outcome, RenameMode, Reply};
+use polyfs_client::kernel_cache::DirVersion;
+use polyfs_client::kernel_cache::names::{Check, Entry, GrantId, KernelNames, Thread};
 use polyfs_node::client::ClientHandle;
+use polyfs_schema::attr::{Attr, FileKind, Name};
+use polyfs_schema::place::Ino;
+use polyfs_schema::time::Instant;
+use polyfs_schema::vfs::{Call, Outcome, RenameMode, Reply};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// A stale name that delays a walk for longer causes a backoff.

@@ -13,16 +13,16 @@ use fuser::{
     Errno, FileHandle, FopenFlags, Generation, INodeNo, LockOwner, Owner, ReplyAttr, ReplyData,
     ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyXattr, Request,
 };
-use polyfs_core::acl::AclKind;
-use polyfs_core::attr::{FileKind, NewInode};
-use polyfs_core::error::FsError;
-use polyfs_core::kernel_cache::names;
-use polyfs_core::limits::NAME_BYTES_MAX;
-use polyfs_core::place::{Cookie, Ino};
-use polyfs_core::vfs::{
+use polyfs_client::kernel_cache::names;
+use polyfs_node::client::ClientHandle;
+use polyfs_schema::acl::AclKind;
+use polyfs_schema::attr::{FileKind, NewInode};
+use polyfs_schema::error::FsError;
+use polyfs_schema::limits::NAME_BYTES_MAX;
+use polyfs_schema::place::{Cookie, Ino};
+use polyfs_schema::vfs::{
     self, Call, DirEntry, FsStats, Handle, OpenFlags, Outcome, RenameMode, Reply,
 };
-use polyfs_node::client::ClientHandle;
 
 use crate::cached_listings::CachedListings;
 use crate::cached_names::CachedNames;

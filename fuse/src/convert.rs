@@ -6,10 +6,10 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::{FileAttr, FileType, FopenFlags, INodeNo, TimeOrNow};
-use polyfs_core::attr::{Attr, FileKind, MODE_ALL, SetTime};
-use polyfs_core::place::Ino;
-use polyfs_core::time::Timestamp;
-use polyfs_core::vfs::{AllocateMode, LockKind, LockRange, OpenFlags, RenameMode, XattrMode};
+use polyfs_schema::attr::{Attr, FileKind, MODE_ALL, SetTime};
+use polyfs_schema::place::Ino;
+use polyfs_schema::time::Timestamp;
+use polyfs_schema::vfs::{AllocateMode, LockKind, LockRange, OpenFlags, RenameMode, XattrMode};
 
 /// Swaps the volume's root and number 1.
 #[derive(Clone, Copy)]
@@ -232,7 +232,7 @@ pub(crate) fn lock_type(kind: LockKind) -> i32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use polyfs_core::place::Place;
+    use polyfs_schema::place::Place;
 
     #[test]
     fn the_root_and_number_one_change_places_and_nothing_else_does() {

@@ -5,9 +5,9 @@
 use std::sync::Arc;
 
 use fuser::{Errno, ReplyWrite};
-use polyfs_core::client::port::Signal;
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::{AllocateMode, Call, CopySource, Handle, Reply};
+use polyfs_client::port::Signal;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{AllocateMode, Call, CopySource, Handle, Reply};
 
 use crate::calls::{Adapter, failure};
 use crate::requests::{Caller, Requests};

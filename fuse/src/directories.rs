@@ -5,9 +5,9 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::sync::Arc;
 
 use fuser::{FileHandle, INodeNo, ReplyDirectory, ReplyDirectoryPlus, Request};
-use polyfs_core::attr::FileKind;
-use polyfs_core::place::Cookie;
-use polyfs_core::vfs::DirEntry;
+use polyfs_schema::attr::FileKind;
+use polyfs_schema::place::Cookie;
+use polyfs_schema::vfs::DirEntry;
 
 use crate::calls::{Adapter, add_plus, is_shown};
 use crate::convert;

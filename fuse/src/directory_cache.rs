@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use fuser::ReplyAttr;
-use polyfs_core::attr::Attr;
-use polyfs_core::kernel_cache::DirVersion;
-use polyfs_core::kernel_cache::listings::Invalidation;
-use polyfs_core::kernel_cache::names::Check;
+use polyfs_client::kernel_cache::DirVersion;
+use polyfs_client::kernel_cache::listings::Invalidation;
+use polyfs_client::kernel_cache::names::Check;
 use polyfs_node::client::ClientHandle;
+use polyfs_schema::attr::Attr;
 
 use crate::activity::Activity;
 use crate::cached_listings::CachedListings;

@@ -1,7 +1,7 @@
 //! The one table from what went wrong to error numbers.
 
 use fuser::Errno;
-use polyfs_core::error::FsError;
+use polyfs_schema::error::FsError;
 
 /// The number the kernel wants for an error. EIO tells a program nothing, so the log says more.
 pub(crate) fn errno(error: FsError) -> Errno {

@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use fuser::{Errno, Generation, INodeNo, ReplyEntry, Request};
-use polyfs_core::attr::{Attr, FileKind};
-use polyfs_core::error::FsError;
-use polyfs_core::place::{Ino, Places};
-use polyfs_core::vfs::{Call, Outcome, Reply};
+use polyfs_schema::attr::{Attr, FileKind};
+use polyfs_schema::error::FsError;
+use polyfs_schema::place::{Ino, Places};
+use polyfs_schema::vfs::{Call, Outcome, Reply};
 
 use crate::calls::{Adapter, KEEP, failure};
 use crate::convert::Numbers;

@@ -8,8 +8,8 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use fuser::FileHandle;
-use polyfs_core::place::Cookie;
-use polyfs_core::vfs::DirEntry;
+use polyfs_schema::place::Cookie;
+use polyfs_schema::vfs::DirEntry;
 
 /// What was fetched and is not shown yet.
 #[derive(Debug)]
@@ -80,8 +80,8 @@ impl Listings {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use polyfs_core::attr::FileKind;
-    use polyfs_core::place::{Ino, Place};
+    use polyfs_schema::attr::FileKind;
+    use polyfs_schema::place::{Ino, Place};
 
     const HANDLE: FileHandle = FileHandle(4);
 

@@ -9,11 +9,11 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use polyfs_core::error::FsError;
-use polyfs_core::place::Ino;
-use polyfs_core::time::Instant;
-use polyfs_core::vfs::{Call, Handle, LockOwner, LockRange, Outcome, Reply};
 use polyfs_node::client::ClientHandle;
+use polyfs_schema::error::FsError;
+use polyfs_schema::place::Ino;
+use polyfs_schema::time::Instant;
+use polyfs_schema::vfs::{Call, Handle, LockOwner, LockRange, Outcome, Reply};
 
 use crate::activity::Step;
 use crate::requests::{Caller, Requests};

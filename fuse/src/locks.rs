@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use fuser::{Errno, FileHandle, INodeNo, LockOwner, ReplyEmpty, ReplyLock};
 use parking_lot::Mutex;
-use polyfs_core::error::FsError;
-use polyfs_core::lock_layout::{LAST_BYTE, LockLayout};
-use polyfs_core::vfs::{self, Call, Handle, LockRange, Outcome, Reply};
+use polyfs_client::lock_layout::{LAST_BYTE, LockLayout};
 use polyfs_node::client::ClientHandle;
+use polyfs_schema::error::FsError;
+use polyfs_schema::vfs::{self, Call, Handle, LockRange, Outcome, Reply};
 
 use crate::calls::{failure, handle, owner};
 use crate::convert::{self, Numbers};

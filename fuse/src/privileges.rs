@@ -6,11 +6,11 @@
 use std::sync::Arc;
 
 use fuser::{Errno, ReplyAttr, ReplyEmpty};
-use polyfs_core::attr::{Attr, FileKind, MODE_SGID, SetAttr, without_set_id};
-use polyfs_core::level::Level;
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::{Call, Outcome, Reply};
 use polyfs_node::client::ClientHandle;
+use polyfs_schema::attr::{Attr, FileKind, MODE_SGID, SetAttr, without_set_id};
+use polyfs_schema::level::Level;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{Call, Outcome, Reply};
 
 use crate::calls::{Adapter, KEEP, failure};
 use crate::errno::errno;

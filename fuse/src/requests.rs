@@ -9,12 +9,12 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use fuser::{Request, RequestId};
 use parking_lot::Mutex;
-use polyfs_core::client::port::{CallId, Signal};
-use polyfs_core::error::FsError;
-use polyfs_core::limits::INTERRUPT_AFTER;
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::{Call, CallContext, Handle, OpenFlags, Outcome, Reply};
+use polyfs_client::port::{CallId, Signal};
 use polyfs_node::client::{ClientHandle, Done};
+use polyfs_schema::error::FsError;
+use polyfs_schema::limits::INTERRUPT_AFTER;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{Call, CallContext, Handle, OpenFlags, Outcome, Reply};
 
 use crate::activity::Activity;
 use crate::privileges;

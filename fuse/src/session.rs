@@ -10,8 +10,8 @@ use std::sync::{Arc, mpsc};
 
 use fuser::{BackgroundSession, Config, INodeNo, Session, SessionACL};
 use parking_lot::Mutex;
-use polyfs_core::place::Ino;
 use polyfs_node::client::ClientHandle;
+use polyfs_schema::place::Ino;
 
 use crate::abort_on_exit::AbortOnExit;
 use crate::cached_names::CachedNames;

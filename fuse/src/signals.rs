@@ -1,6 +1,6 @@
 //! Which signal a waiting thread has pending, from proc(5). The kernel's INTERRUPT does not say.
 
-use polyfs_core::client::port::Signal;
+use polyfs_client::port::Signal;
 use procfs::process::{Status, Syscall};
 
 use crate::proc_files::read;

@@ -1,10 +1,10 @@
 //! Free space as programs see it: statfs(2), and the check before fallocate(2).
 
 use fuser::ReplyStatfs;
-use polyfs_core::error::FsError;
-use polyfs_core::limits::NAME_BYTES_MAX;
-use polyfs_core::vfs::FsStats;
-use polyfs_core::volume::VolumeStats;
+use polyfs_schema::error::FsError;
+use polyfs_schema::limits::NAME_BYTES_MAX;
+use polyfs_schema::vfs::FsStats;
+use polyfs_schema::volume::VolumeStats;
 
 const BLOCK_BYTES: u32 = 4096;
 

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use fuser::{ReplyIoctl, Request};
-use polyfs_core::error::FsError;
-use polyfs_core::vfs::{Call, Outcome};
 use polyfs_node::client::ClientHandle;
+use polyfs_schema::error::FsError;
+use polyfs_schema::vfs::{Call, Outcome};
 use thiserror::Error;
 
 use crate::errno::errno;

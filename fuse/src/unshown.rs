@@ -10,7 +10,7 @@ use std::time::UNIX_EPOCH;
 
 use fuser::{FileAttr, INodeNo};
 use parking_lot::Mutex;
-use polyfs_core::attr::FileKind;
+use polyfs_schema::attr::FileKind;
 
 use crate::convert::file_type;
 

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fuser::{FileHandle, INodeNo, ReplyWrite, WriteFlags};
-use polyfs_core::vfs::{Call, OpenFlags, Outcome, Reply};
 use polyfs_node::client::ClientHandle;
+use polyfs_schema::vfs::{Call, OpenFlags, Outcome, Reply};
 
 use crate::calls::{failure, handle};
 use crate::capabilities::BACKGROUND_MAX;

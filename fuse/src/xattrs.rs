@@ -5,10 +5,10 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use bytes::Bytes;
 use fuser::{Errno, INodeNo, ReplyEmpty, ReplyXattr, Request};
-use polyfs_core::acl::AclKind;
-use polyfs_core::error::FsError;
-use polyfs_core::level::Level;
-use polyfs_core::vfs::Call;
+use polyfs_schema::acl::AclKind;
+use polyfs_schema::error::FsError;
+use polyfs_schema::level::Level;
+use polyfs_schema::vfs::Call;
 
 use crate::calls::Adapter;
 use crate::convert;

@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use nix::errno::Errno;
-use polyfs_core::attr::{FileKind, Name, NewInode, SetAttr};
-use polyfs_core::error::FsError;
-use polyfs_core::place::{Cookie, Ino};
-use polyfs_core::vfs::{Call, DirEntry, Handle, LockOwner, OpenFlags, Outcome, Reply};
 use polyfs_model::history::{ClientId, Kind};
+use polyfs_schema::attr::{FileKind, Name, NewInode, SetAttr};
+use polyfs_schema::error::FsError;
+use polyfs_schema::place::{Cookie, Ino};
+use polyfs_schema::vfs::{Call, DirEntry, Handle, LockOwner, OpenFlags, Outcome, Reply};
 
 use crate::descriptors::{Descriptors, LockCall};
 use crate::log::{Log, Noted};

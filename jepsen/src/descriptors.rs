@@ -19,12 +19,12 @@ use nix::fcntl::{AtFlags, FallocateFlags, FcntlArg, OFlag, RenameFlags};
 use nix::libc;
 use nix::sys::stat::{FchmodatFlags, FileStat, Mode, SFlag};
 use nix::unistd::{UnlinkatFlags, Whence};
-use polyfs_core::attr::{Attr, FileKind, Name, NewInode};
-use polyfs_core::ids::{Fence, VolumeId};
-use polyfs_core::lock_layout::LockLayout;
-use polyfs_core::place::{Cookie, Ino, Salt};
-use polyfs_core::time::Timestamp;
-use polyfs_core::vfs::{
+use polyfs_client::lock_layout::LockLayout;
+use polyfs_schema::attr::{Attr, FileKind, Name, NewInode};
+use polyfs_schema::ids::{Fence, VolumeId};
+use polyfs_schema::place::{Cookie, Ino, Salt};
+use polyfs_schema::time::Timestamp;
+use polyfs_schema::vfs::{
     AllocateMode, Call, DirEntry, Handle, LockKind, LockRange, OpenFlags, RenameMode, Reply,
     SeekWhat,
 };

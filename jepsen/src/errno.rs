@@ -3,7 +3,7 @@
 //! Owns the difference between a call that failed and one that nobody knows the end of.
 
 use nix::errno::Errno;
-use polyfs_core::error::FsError;
+use polyfs_schema::error::FsError;
 
 /// Why a call failed without having done anything; `None` when it may have been carried out, or may still be.
 pub(crate) const fn failed(errno: Errno) -> Option<FsError> {

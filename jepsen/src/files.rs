@@ -8,10 +8,10 @@ use std::io::{BufRead as _, BufReader, BufWriter, Write as _};
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
-use polyfs_core::limits::{CHUNK_BYTES, FILE_BYTES_MAX};
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::{Call, Reply};
 use polyfs_model::history::{Event, History, Kind};
+use polyfs_schema::limits::{CHUNK_BYTES, FILE_BYTES_MAX};
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{Call, Reply};
 use serde::{Deserialize, Serialize};
 
 use crate::log::{Noted, Timing};

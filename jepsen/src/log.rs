@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use parking_lot::Mutex;
-use polyfs_core::attr::Name;
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::{Call, Outcome, Reply};
 use polyfs_model::history::{ClientId, History, Kind};
+use polyfs_schema::attr::Name;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{Call, Outcome, Reply};
 use serde::{Deserialize, Serialize};
 
 use crate::errno;

@@ -215,9 +215,9 @@ fn failed_calls(noted: &Noted, reader: usize) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use nix::errno::Errno;
-    use polyfs_core::place::Ino;
-    use polyfs_core::vfs::Call;
     use polyfs_model::history::{ClientId, Kind};
+    use polyfs_schema::place::Ino;
+    use polyfs_schema::vfs::Call;
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! A mount's client at work: the machine, driven by whoever calls it and by what comes back.
 //!
-//! Owns the driving: calls go into [`polyfs_core::client::Client`] on the caller's own thread and often come back on it;
+//! Owns the driving: calls go into [`polyfs_client::Client`] on the caller's own thread and often come back on it;
 //! what the machine wants sent leaves through [`Access`]: to the node of this process, or over connections. No lock is
 //! held while anything is answered or sent. Deliberately knows no rule of the protocol.
 
@@ -20,19 +20,19 @@ use futures::channel::oneshot;
 use openraft_rt::AsyncRuntime;
 use openraft_rt::Select2;
 use parking_lot::Mutex;
-use polyfs_core::attr::{Attr, Name};
-use polyfs_core::client::port::{
-    CallId, Input, LeaseFrame, MasterRequest, MessageId, Output, Signal,
-};
-use polyfs_core::client::{Client, ClientConfig, Notice};
-pub use polyfs_core::client::{ImportError, SuspendError};
-use polyfs_core::ids::{NodeId, SessionId};
-use polyfs_core::level::Level;
-use polyfs_core::place::Ino;
-use polyfs_core::request::Request;
-use polyfs_core::time::{Instant, Now};
-use polyfs_core::vfs::{Call, CallContext, Handle, Outcome};
-use polyfs_core::volume::VolumeStats;
+use polyfs_client::port::{CallId, Input, MessageId, Output, Signal};
+use polyfs_client::{Client, ClientConfig, Notice};
+pub use polyfs_client::{ImportError, SuspendError};
+use polyfs_schema::attr::{Attr, Name};
+use polyfs_schema::ids::{NodeId, SessionId};
+use polyfs_schema::lease::LeaseFrame;
+use polyfs_schema::level::Level;
+use polyfs_schema::master_rpc::MasterRequest;
+use polyfs_schema::place::Ino;
+use polyfs_schema::request::Request;
+use polyfs_schema::time::{Instant, Now};
+use polyfs_schema::vfs::{Call, CallContext, Handle, Outcome};
+use polyfs_schema::volume::VolumeStats;
 
 pub use self::error::OpenClientError;
 pub use self::losses::LOSS_LOG_TARGET;
@@ -187,7 +187,7 @@ impl ClientHandle {
 
     /// Counts of the metadata changes that this mount has deferred.
     #[must_use]
-    pub fn deferred_stats(&self) -> polyfs_core::client::DeferredStats {
+    pub fn deferred_stats(&self) -> polyfs_client::DeferredStats {
         self.0.inner().lock().client.deferred_stats()
     }
 

@@ -8,20 +8,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyfs_core::ids::{Epoch, GroupId, NodeId, SessionId};
-use polyfs_core::level::Level;
-use polyfs_core::master::controller::{
-    Controller, Directive, Input, Liveness, Output, ReplicaTerms,
-};
-use polyfs_core::master::entry::{Entry, Reply as Applied};
-use polyfs_core::master::mirrors::MirrorLocks;
-use polyfs_core::master::operator::{Answer, Order};
-use polyfs_core::master::peers::PeerIndex;
-use polyfs_core::master::shards::ShardLedger;
-use polyfs_core::master::state::MasterState;
-use polyfs_core::master::status::{ClusterStatus, Vitals, is_low_on_space};
-use polyfs_core::time::{Instant, Now};
-use polyfs_core::vfs::FsStats;
+use polyfs_master::controller::{Controller, Directive, Input, Liveness, Output, ReplicaTerms};
+use polyfs_master::entry::{Entry, Reply as Applied};
+use polyfs_master::mirrors::MirrorLocks;
+use polyfs_master::operator::{Answer, Order};
+use polyfs_master::peers::PeerIndex;
+use polyfs_master::shards::ShardLedger;
+use polyfs_master::state::MasterState;
+use polyfs_master::status::{ClusterStatus, Vitals, is_low_on_space};
+use polyfs_schema::ids::{Epoch, GroupId, NodeId, SessionId};
+use polyfs_schema::level::Level;
+use polyfs_schema::time::{Instant, Now};
+use polyfs_schema::vfs::FsStats;
 
 use crate::heartbeat::{Heard, Heartbeat};
 use crate::master::Master;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use openraft_rt::AsyncRuntime as _;
-use polyfs_core::ids::NodeId;
-use polyfs_core::level::Level;
-use polyfs_core::schema::diagnosis::Diagnosis;
-use polyfs_core::time::Timestamp;
+use polyfs_schema::diagnosis::Diagnosis;
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::level::Level;
+use polyfs_schema::time::Timestamp;
 use polyfs_store::disk::Dir as _;
 
 use crate::access::Access;

@@ -5,16 +5,17 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use polyfs_core::client::port::{MasterReply, MasterRequest, RegionLine};
-use polyfs_core::feed::{Batch, Consumer, Cursor, FeedQuery, FeedReply};
-use polyfs_core::ids::{Renewal, SessionId};
-use polyfs_core::level::Level;
-use polyfs_core::limits::CLIENT_RETRY;
-use polyfs_core::request::{
+use polyfs_region::change_feed::{Batch, Consumer, Cursor};
+use polyfs_schema::feed::{FeedQuery, FeedReply};
+use polyfs_schema::ids::{Renewal, SessionId};
+use polyfs_schema::level::Level;
+use polyfs_schema::limits::CLIENT_RETRY;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine};
+use polyfs_schema::request::{
     Answer, Aside, Header, MetaQuery, MetaReply, Refusal, Request, RequestBody, Space,
 };
-use polyfs_core::time::{Instant, Timestamp};
-use polyfs_core::volume::{Phase, VolumeError};
+use polyfs_schema::time::{Instant, Timestamp};
+use polyfs_schema::volume::{Phase, VolumeError};
 use thiserror::Error;
 
 use crate::access::Access;

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all, select_ok};
 use openraft_rt::AsyncRuntime;
-use polyfs_core::ids::ClusterId;
-use polyfs_core::level::{Levels, UnknownLevel};
-use polyfs_core::waypoint::{Answer, Request};
+use polyfs_schema::ids::ClusterId;
+use polyfs_schema::level::{Levels, UnknownLevel};
+use polyfs_schema::waypoint::{Answer, Request};
 use thiserror::Error;
 
 use crate::links::cluster_at;

@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use polyfs_core::ids::{GroupId, NodeId, VolumeId};
-use polyfs_core::master::state::{Founder, MasterState};
-use polyfs_core::place::{Ino, Salt};
-use polyfs_core::region::command::Descriptor;
-use polyfs_core::region::kv::{Kv, KvError};
-use polyfs_core::region::{self, Root};
+use polyfs_master::state::{Founder, MasterState};
+use polyfs_region::{self as region, Root};
+use polyfs_schema::command::Descriptor;
+use polyfs_schema::ids::{GroupId, NodeId, VolumeId};
+use polyfs_schema::kv::{Kv, KvError};
+use polyfs_schema::place::{Ino, Salt};
 
 use crate::machines;
 use crate::node::{Node, NodeError};

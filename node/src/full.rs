@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use polyfs_core::ids::NodeId;
-use polyfs_core::request::{DataOp, RequestBody};
-use polyfs_core::schema::erasure::ErasureOp;
-use polyfs_core::time::Instant;
+use polyfs_schema::erasure::ErasureOp;
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::request::{DataOp, RequestBody};
+use polyfs_schema::time::Instant;
 
 /// Who has not said again for so long that its disk is full has room, or is gone.
 const FULL_FOR: Duration = Duration::from_secs(2);

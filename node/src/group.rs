@@ -26,15 +26,15 @@ use openraft::ServerState;
 use openraft_rt::watch::WatchReceiver;
 use openraft_rt::{AsyncRuntime, Select3};
 use parking_lot::{Mutex, MutexGuard};
-use polyfs_core::ids::{GroupId, NodeId, Renewal, ReplicaId, SessionId};
-use polyfs_core::level::Level;
-use polyfs_core::limits::{LEASE_TERM, RAFT_ELECTION_MIN};
-use polyfs_core::region::kv::{KvError, KvRead};
-use polyfs_core::region::leader::port::{Asker, Input, Output, Token};
-use polyfs_core::request::{Answer, Assertion, DataQuery, Leadership, Refusal, Request};
-use polyfs_core::security::Rights;
-use polyfs_core::snapshot::VolumeEra;
-use polyfs_core::time::{Instant, Now};
+use polyfs_region::leader::port::{Asker, Input, Output, Token};
+use polyfs_schema::ids::{GroupId, NodeId, Renewal, ReplicaId, SessionId};
+use polyfs_schema::kv::{KvError, KvRead};
+use polyfs_schema::level::Level;
+use polyfs_schema::limits::{LEASE_TERM, RAFT_ELECTION_MIN};
+use polyfs_schema::request::{Answer, Assertion, DataQuery, Leadership, Refusal, Request};
+use polyfs_schema::security::Rights;
+use polyfs_schema::snapshot::VolumeEra;
+use polyfs_schema::time::{Instant, Now};
 
 use self::load::Load;
 use self::reads::Reads;
@@ -62,7 +62,7 @@ const IDLE: core::time::Duration = core::time::Duration::from_secs(1);
 /// it has begun.
 const QUIET_AFTER: core::time::Duration = core::time::Duration::from_secs(5);
 
-/// What a leader does besides ordering entries, as [`polyfs_core::region::leader`] defines it.
+/// What a leader does besides ordering entries, as [`polyfs_region::leader`] defines it.
 pub trait Leading: Send {
     /// Takes one input, with the replica's applied state.
     ///
@@ -80,7 +80,7 @@ pub trait Leading: Send {
     /// Reports whether this node's disk is down to its reserve.
     fn set_disk_full(&mut self, _is_full: bool) {}
     /// Sets where quotas are looked up.
-    fn set_quotas(&mut self, _source: Arc<dyn polyfs_core::volume::QuotaSource>) {}
+    fn set_quotas(&mut self, _source: Arc<dyn polyfs_schema::volume::QuotaSource>) {}
     /// Whether the group's state is no longer one that it may be given: another takes its place then.
     ///
     /// # Errors

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use polyfs_core::ids::{GroupId, ReplicaId};
-use polyfs_core::time::Instant;
+use polyfs_schema::ids::{GroupId, ReplicaId};
+use polyfs_schema::time::Instant;
 use polyfs_store::disk::DiskError;
 use polyfs_store::state::StoreError;
 use polyfs_store::wal::LogError;

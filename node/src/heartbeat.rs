@@ -12,20 +12,20 @@ use openraft::ServerState;
 use openraft_rt::AsyncRuntime;
 use openraft_rt::watch::WatchReceiver;
 use parking_lot::Mutex;
-use polyfs_core::client::port::{MasterReply, MasterRequest};
-use polyfs_core::ids::{GroupId, NodeId, ReplicaId};
-use polyfs_core::level::Level;
-use polyfs_core::limits::REQUEST_DEADLINE;
-use polyfs_core::master::controller::{
+use polyfs_master::controller::{
     Directive, LeaderReport, MemberReport, NodeReport, ReplicaReport, ReplicaTerms, Weight,
 };
-use polyfs_core::master::entry::Role;
-use polyfs_core::master::peers;
-use polyfs_core::master::status::Vitals;
-use polyfs_core::planted;
-pub use polyfs_core::schema::heartbeat::{Heard, Heartbeat};
-use polyfs_core::time::Instant;
-use polyfs_core::uplink::FAST_RATE;
+use polyfs_master::entry::Role;
+use polyfs_master::peers;
+use polyfs_master::status::Vitals;
+pub use polyfs_schema::heartbeat::{Heard, Heartbeat};
+use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
+use polyfs_schema::level::Level;
+use polyfs_schema::limits::FAST_RATE;
+use polyfs_schema::limits::REQUEST_DEADLINE;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::planted;
+use polyfs_schema::time::Instant;
 
 use crate::group::Group;
 use crate::node::Node;

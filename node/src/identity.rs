@@ -3,10 +3,10 @@
 //! Owns the store id, the boot number and, once joined, the cluster and node id. Each start raises the boot number and
 //! syncs it. Deliberately knows nothing of what else a data directory holds.
 
-use polyfs_core::codec::DecodeError;
-use polyfs_core::ids::{BootNumber, ClusterId, StoreId};
-pub use polyfs_core::schema::node::StoreIdentity;
-use polyfs_core::schema::stored::Stored;
+use polyfs_schema::codec::DecodeError;
+use polyfs_schema::ids::{BootNumber, ClusterId, StoreId};
+pub use polyfs_schema::node::StoreIdentity;
+use polyfs_schema::stored::Stored;
 use polyfs_store::disk::{Dir, DiskError};
 use thiserror::Error;
 

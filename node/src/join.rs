@@ -14,13 +14,13 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::channel::{mpsc, oneshot};
 use openraft_rt::{AsyncRuntime, Select2};
-use polyfs_core::client::port::{Joiner, MasterReply, MasterRequest};
-use polyfs_core::codec::DecodeError;
-use polyfs_core::ids::{ClusterId, GroupId, NodeId};
-use polyfs_core::join::{Config, Input, Join, JoinAnswer, Output, Record, Waiting};
-use polyfs_core::level::{Levels, UnknownLevel};
-use polyfs_core::schema::stored::Stored;
-use polyfs_core::waypoint::Claim;
+use polyfs_master::join::{Config, Input, Join, JoinAnswer, Output, Record, Waiting};
+use polyfs_schema::codec::DecodeError;
+use polyfs_schema::ids::{ClusterId, GroupId, NodeId};
+use polyfs_schema::level::{Levels, UnknownLevel};
+use polyfs_schema::master_rpc::{Joiner, MasterReply, MasterRequest};
+use polyfs_schema::stored::Stored;
+use polyfs_schema::waypoint::Claim;
 use polyfs_store::disk::{Dir, DiskError};
 use thiserror::Error;
 
@@ -242,7 +242,7 @@ impl<R: Runtime> Driver<R> {
         }
     }
 
-    fn ask(&self, waypoint: usize, number: u64, request: polyfs_core::waypoint::Request) {
+    fn ask(&self, waypoint: usize, number: u64, request: polyfs_schema::waypoint::Request) {
         let (client, inbox) = (Arc::clone(&self.waypoints[waypoint]), self.inbox.clone());
         let address = self.config.waypoints[waypoint].clone();
         self.runtime.spawn(async move {
@@ -449,7 +449,7 @@ fn remove(dir: &impl Dir) -> Result<(), JoinError> {
 
 #[cfg(test)]
 mod tests {
-    use polyfs_core::ids::ClusterId;
+    use polyfs_schema::ids::ClusterId;
     use polyfs_store::memory::MemoryDir;
 
     use super::*;

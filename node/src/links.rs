@@ -14,14 +14,14 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use openraft_rt::AsyncRuntime;
 use parking_lot::Mutex;
-use polyfs_core::codec;
-use polyfs_core::ids::{ClusterId, GroupId, NodeId, ReplicaId};
-use polyfs_core::level::{Level, Levels, UnknownLevel};
-use polyfs_core::limits::{GREETING_BYTES_MAX, GREETINGS_MAX, REQUEST_DEADLINE};
-use polyfs_core::master::controller::MountInfo;
-use polyfs_core::planted;
-use polyfs_core::security::{Principal, SecurityReport, TlsMode};
-use polyfs_core::time::Instant;
+use polyfs_master::controller::MountInfo;
+use polyfs_schema::codec;
+use polyfs_schema::ids::{ClusterId, GroupId, NodeId, ReplicaId};
+use polyfs_schema::level::{Level, Levels, UnknownLevel};
+use polyfs_schema::limits::{GREETING_BYTES_MAX, GREETINGS_MAX, REQUEST_DEADLINE};
+use polyfs_schema::planted;
+use polyfs_schema::security::{Principal, SecurityReport, TlsMode};
+use polyfs_schema::time::Instant;
 
 pub use self::gate::Gate;
 use self::plaintext::PlaintextPeers;
@@ -170,7 +170,7 @@ impl<R: Runtime> Links<R> {
 
     /// Closes all connections for good if `other` was recovered from this cluster; returns whether it was.
     pub(crate) fn fence_if_superseded(&self, other: ClusterId) -> bool {
-        let is_superseded = polyfs_core::recovery::supersedes(other, self.cluster())
+        let is_superseded = polyfs_schema::recovery::supersedes(other, self.cluster())
             && !planted!("old_members_unfenced");
         if is_superseded && self.inner.successor.set(other).is_ok() {
             tracing::warn!(successor = %other, "cluster was rebuilt by `polyfs recover`; disconnecting. Mounts must be unmounted and mounted again");
@@ -293,7 +293,7 @@ impl<R: Runtime> Links<R> {
         &self.inner.uplink
     }
 
-    /// This process's uplink in bytes per second: see [`polyfs_core::uplink::UplinkMeter::rate`].
+    /// This process's uplink in bytes per second: see [`polyfs_replication::uplink::UplinkMeter::rate`].
     #[must_use]
     pub fn uplink_rate(&self) -> Option<u64> {
         self.uplink().rate(self.inner.runtime.now().mono)

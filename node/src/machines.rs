@@ -7,20 +7,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyfs_core::codec;
-use polyfs_core::ids::GroupId;
-use polyfs_core::level::Level;
-use polyfs_core::master::entry::{Entry, Reply};
-use polyfs_core::master::state::{MasterState, Piece};
-use polyfs_core::region::command::LoggedCommand;
-use polyfs_core::region::kv::{Kv, KvError, KvRead};
-use polyfs_core::region::leader::port::{Input, Output, Token};
-use polyfs_core::region::leader::{Config, Leader};
-use polyfs_core::region::split::{self, Pieces, Split};
-use polyfs_core::request::{DataQuery, Leadership};
-use polyfs_core::schema::stored::Stored;
-use polyfs_core::snapshot::VolumeEra;
-use polyfs_core::time::{Instant, Now};
+use polyfs_master::entry::{Entry, Reply};
+use polyfs_master::state::{MasterState, Piece};
+use polyfs_region::leader::port::{Input, Output, Token};
+use polyfs_region::leader::{Config, Leader};
+use polyfs_region::split::{self, Pieces};
+use polyfs_schema::codec;
+use polyfs_schema::command::LoggedCommand;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::kv::{Kv, KvError, KvRead};
+use polyfs_schema::level::Level;
+use polyfs_schema::request::{DataQuery, Leadership};
+use polyfs_schema::snapshot::VolumeEra;
+use polyfs_schema::split::Split;
+use polyfs_schema::stored::Stored;
+use polyfs_schema::time::{Instant, Now};
 
 use crate::group::Leading;
 use crate::raft::state::Machine;
@@ -45,8 +46,7 @@ struct Region;
 impl Machine for Region {
     fn apply(&self, kv: &mut dyn Kv, command: &GroupCommand) -> Result<GroupApplied, KvError> {
         let logged = LoggedCommand::from_stored(&command.head)?;
-        let applied =
-            polyfs_core::region::apply_at(kv, logged.level, &logged.command, &command.payload)?;
+        let applied = polyfs_region::apply_at(kv, logged.level, &logged.command, &command.payload)?;
         Ok(GroupApplied::Region(applied))
     }
 
@@ -94,7 +94,7 @@ impl Leading for Leader {
         self.level()
     }
 
-    fn set_quotas(&mut self, source: Arc<dyn polyfs_core::volume::QuotaSource>) {
+    fn set_quotas(&mut self, source: Arc<dyn polyfs_schema::volume::QuotaSource>) {
         Self::set_quotas(self, source);
     }
 

@@ -1,10 +1,10 @@
-//! Carries requests about [mirror locks](polyfs_core::master::mirrors) to the master, and commits its decisions.
+//! Carries requests about [mirror locks](polyfs_master::mirrors) to the master, and commits its decisions.
 
-use polyfs_core::client::port::{MasterReply, MasterRequest};
-use polyfs_core::level::Level;
-use polyfs_core::master::entry::Entry;
-use polyfs_core::master::mirrors::{Decision, MirrorReply, MirrorRequest};
-use polyfs_core::master::operator::{Answer, Request};
+use polyfs_master::entry::Entry;
+use polyfs_master::mirrors::{Decision, MirrorReply, MirrorRequest};
+use polyfs_master::operator::{Answer, Request};
+use polyfs_schema::level::Level;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 
 use crate::access::Access;
 use crate::master::Master;

@@ -22,13 +22,14 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use openraft_rt::watch::WatchReceiver;
 use parking_lot::Mutex;
-use polyfs_core::client::port::{LeaseFrame, MasterRequest};
-use polyfs_core::ids::{Epoch, GroupId, Lineage, ReplicaId, SessionId, StoreId};
-use polyfs_core::level::UnknownLevel;
-use polyfs_core::region::kv::{Kv, KvError};
-use polyfs_core::request::{Answer, Assertion, Refusal, Request, Space};
-pub use polyfs_core::schema::node::Peers;
-use polyfs_core::schema::stored::Stored;
+use polyfs_schema::ids::{Epoch, GroupId, Lineage, ReplicaId, SessionId, StoreId};
+use polyfs_schema::kv::{Kv, KvError};
+use polyfs_schema::lease::LeaseFrame;
+use polyfs_schema::level::UnknownLevel;
+use polyfs_schema::master_rpc::MasterRequest;
+pub use polyfs_schema::node::Peers;
+use polyfs_schema::request::{Answer, Assertion, Refusal, Request, Space};
+use polyfs_schema::stored::Stored;
 use polyfs_store::disk::DiskError;
 use polyfs_store::state::StoreError;
 use polyfs_store::wal::{LogError, Pressure, Record};
@@ -492,9 +493,9 @@ impl<R: Runtime> Node<R> {
         };
         // What is applied here is committed, whoever leads.
         let over = group.replica().state().read(|state| {
-            let is_over = |session: &&SessionId| polyfs_core::region::is_over(state, **session);
+            let is_over = |session: &&SessionId| polyfs_region::is_over(state, **session);
             let mut over = Vec::new();
-            if polyfs_core::region::descriptor(state)?.epoch > epoch {
+            if polyfs_region::descriptor(state)?.epoch > epoch {
                 return Ok(over);
             }
             for session in sessions {

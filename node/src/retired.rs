@@ -5,9 +5,9 @@
 //! was verified; `suspect` names the replicas that were, and are to be replaced all the same (P10). `torn` says that the log
 //! may have lost its tail, which was cut since. Deliberately decides nothing.
 
-use polyfs_core::codec::DecodeError;
-pub use polyfs_core::schema::node::Marked;
-use polyfs_core::schema::stored::Stored;
+use polyfs_schema::codec::DecodeError;
+pub use polyfs_schema::node::Marked;
+use polyfs_schema::stored::Stored;
 use polyfs_store::disk::{Dir, DiskError};
 use thiserror::Error;
 

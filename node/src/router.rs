@@ -11,19 +11,19 @@ use futures::channel::oneshot;
 use futures::future::{join_all, select_all};
 use openraft_rt::AsyncRuntime as _;
 use parking_lot::Mutex;
-use polyfs_core::client::port::{MasterReply, MasterRequest, RegionLine};
-use polyfs_core::ids::{GroupId, NodeId, Renewal, SessionId};
-use polyfs_core::limits::REQUEST_DEADLINE;
-use polyfs_core::place::{Place, Places};
-use polyfs_core::region::leader::port::{Input, Token};
-use polyfs_core::request::{
+use polyfs_region::leader::port::{Input, Token};
+use polyfs_schema::ids::{GroupId, NodeId, Renewal, SessionId};
+use polyfs_schema::limits::REQUEST_DEADLINE;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine};
+use polyfs_schema::place::{Place, Places};
+use polyfs_schema::request::{
     Answer, Aside, ChunkName, DataOp, DataQuery, Header, MetaOp, MetaQuery, MetaReply, Refusal,
     Request, RequestBody, Space,
 };
-use polyfs_core::snapshot::VolumeEra;
-use polyfs_core::time::Timestamp;
-use polyfs_core::txn::{Decision, TxnReply, TxnRequest};
-use polyfs_core::volume::VolumeOp;
+use polyfs_schema::snapshot::VolumeEra;
+use polyfs_schema::time::Timestamp;
+use polyfs_schema::txn::{Decision, TxnReply, TxnRequest};
+use polyfs_schema::volume::VolumeOp;
 
 use crate::access::Access;
 use crate::node::Node;
@@ -128,7 +128,7 @@ impl<R: Runtime> Router<R> {
         &self,
         place: Place,
         body: RequestBody,
-    ) -> Option<(Result<MetaReply, polyfs_core::error::FsError>, Places)> {
+    ) -> Option<(Result<MetaReply, polyfs_schema::error::FsError>, Places)> {
         match self
             .ask_within(READ_DEADLINE, Space::Meta, place, |_| body.clone())
             .await?

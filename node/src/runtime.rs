@@ -7,9 +7,9 @@ use std::future::Future;
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime;
-pub use polyfs_core::schema::wire::Frame;
-use polyfs_core::security::{Principal, PublicKey, TlsMode};
-use polyfs_core::time::Now;
+use polyfs_schema::security::{Principal, PublicKey, TlsMode};
+use polyfs_schema::time::Now;
+pub use polyfs_schema::wire::Frame;
 use polyfs_store::disk::Dir;
 use thiserror::Error;
 

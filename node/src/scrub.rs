@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
-use polyfs_core::ids::NodeId;
-use polyfs_core::limits::REQUEST_DEADLINE;
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::limits::REQUEST_DEADLINE;
 
 pub use self::compare::{Comparison, Divergence, compare, compare_with_progress};
 use crate::access::Access;

@@ -4,7 +4,7 @@
 //! so that a newer file is told from a damaged one. Deliberately knows no record.
 
 use crc_fast::crc32_iscsi;
-use polyfs_core::codec::DecodeError;
+use polyfs_schema::codec::DecodeError;
 use polyfs_store::disk::{Dir, Disk, DiskError, OpenMode};
 use polyfs_store::state::Reserve;
 

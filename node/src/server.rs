@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use polyfs_core::client::port::{Joiner, MasterRequest};
-use polyfs_core::forwarding::PAYLOAD_BYTES_MIN;
-use polyfs_core::planted;
-use polyfs_core::security::Principal;
+use polyfs_replication::forwarding::PAYLOAD_BYTES_MIN;
+use polyfs_schema::master_rpc::{Joiner, MasterRequest};
+use polyfs_schema::planted;
+use polyfs_schema::security::Principal;
 
 use crate::conn::{Conn, Incoming, Peer};
 use crate::diagnosis;

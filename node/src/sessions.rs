@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use polyfs_core::ids::{NodeId, SessionId};
+use polyfs_schema::ids::{NodeId, SessionId};
 
 use crate::conn::Conn;
 use crate::wire::Message;

@@ -8,9 +8,9 @@
 
 use futures::channel::oneshot;
 use openraft_rt::watch::WatchReceiver;
-use polyfs_core::client::port::{Joiner, MasterReply, MasterRequest};
-use polyfs_core::ids::GroupId;
-use polyfs_core::planted;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::master_rpc::{Joiner, MasterReply, MasterRequest};
+use polyfs_schema::planted;
 
 use crate::identity;
 use crate::join::{JoinError, LOOK_EVERY};

@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use polyfs_core::client::port::{MasterReply, MasterRequest};
-use polyfs_core::ids::{ClusterId, GroupId, NodeId};
-use polyfs_core::master::controller::health::Verdict;
-use polyfs_core::master::operator::{Answer, Request};
-use polyfs_core::master::status::ClusterStatus;
+use polyfs_master::controller::health::Verdict;
+use polyfs_master::operator::{Answer, Request};
+use polyfs_master::status::ClusterStatus;
+use polyfs_schema::ids::{ClusterId, GroupId, NodeId};
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 
 use crate::access::Access;
 use crate::runtime::Runtime;
@@ -72,7 +72,7 @@ impl Headless {
         if !regions.is_empty() {
             why.push(format!("regions without a leader: {}", regions.join(", ")));
         }
-        why.push(polyfs_core::recovery::HINT.into());
+        why.push(polyfs_schema::recovery::HINT.into());
         why
     }
 }

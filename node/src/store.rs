@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use polyfs_core::ids::{GroupId, Lineage, StoreId};
-use polyfs_core::level::Levels;
-use polyfs_core::planted;
-use polyfs_core::time::Instant;
+use polyfs_schema::ids::{GroupId, Lineage, StoreId};
+use polyfs_schema::level::Levels;
+use polyfs_schema::planted;
+use polyfs_schema::time::Instant;
 use polyfs_store::disk::{Dir, Disk as _, DiskError, OpenMode};
 use polyfs_store::extents::Pin;
 use polyfs_store::state::{

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use polyfs_core::forwarding::{LOG_RETENTION, WriterMatch};
-use polyfs_core::ids::NodeId;
-use polyfs_core::time::Instant;
-use polyfs_core::uplink::UplinkMeter;
+use polyfs_replication::forwarding::{LOG_RETENTION, WriterMatch};
+use polyfs_replication::uplink::UplinkMeter;
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::time::Instant;
 
 use crate::conn::Peer;
 

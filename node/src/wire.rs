@@ -1,9 +1,9 @@
-//! The wire types of [`polyfs_core::schema`], instantiated with openraft's types.
+//! The wire types of [`polyfs_schema`], instantiated with openraft's types.
 
-use polyfs_core::schema;
-pub use polyfs_core::schema::handshake::*;
-pub use polyfs_core::schema::raft::{Ends, EntryHead, Refused};
-pub use polyfs_core::schema::wire::{Fragment, Members};
+use polyfs_schema as schema;
+pub use polyfs_schema::handshake::*;
+pub use polyfs_schema::raft::{Ends, EntryHead, Refused};
+pub use polyfs_schema::wire::{Fragment, Members};
 
 use crate::raft::{history, state, types};
 

@@ -7,8 +7,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::watch::WatchReceiver;
-use polyfs_core::ids::{ClusterId, GroupId, NodeId, ReplicaId};
-use polyfs_core::request::{Answer, ContentOp, MetaOp, Refusal, RequestBody, Space};
 use polyfs_node::health::NodeEnd;
 use polyfs_node::identity;
 use polyfs_node::machines;
@@ -18,6 +16,8 @@ use polyfs_node::raft::types::GroupCommand;
 use polyfs_node::runtime::Runtime as _;
 use polyfs_node::store::Store;
 use polyfs_node::wire::Reply;
+use polyfs_schema::ids::{ClusterId, GroupId, NodeId, ReplicaId};
+use polyfs_schema::request::{Answer, ContentOp, MetaOp, Refusal, RequestBody, Space};
 use polyfs_store::memory::{Dice, MemoryDir};
 use polyfs_store::wal::LogConfig;
 
@@ -526,7 +526,7 @@ const GROWS: ContentOp = ContentOp::Allocate {
 fn content(change: ContentOp) -> RequestBody {
     RequestBody::MetaOp(MetaOp::Content {
         ino: ROOT,
-        fence: polyfs_core::ids::Fence(0),
+        fence: polyfs_schema::ids::Fence(0),
         change,
     })
 }
@@ -553,7 +553,7 @@ fn below_the_reserve_only_what_frees_space_is_taken() {
         let frees = [
             content(ContentOp::Truncate { size: 0 }),
             RequestBody::MetaOp(MetaOp::EndSession {
-                session: polyfs_core::ids::SessionId(9),
+                session: polyfs_schema::ids::SessionId(9),
                 unheard: false,
             }),
         ];
@@ -563,7 +563,7 @@ fn below_the_reserve_only_what_frees_space_is_taken() {
         // What it takes the reserve pays for, however often.
         for _ in 0..200 {
             let over = RequestBody::MetaOp(MetaOp::EndSession {
-                session: polyfs_core::ids::SessionId(9),
+                session: polyfs_schema::ids::SessionId(9),
                 unheard: false,
             });
             assert_ne!(ask(&node, over).await, full);

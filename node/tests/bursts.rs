@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{join, join_all};
 use openraft_rt::watch::WatchReceiver as _;
-use polyfs_core::limits::{BACKLOG_WAIT_MAX, RAFT_HEARTBEAT};
+use polyfs_schema::limits::{BACKLOG_WAIT_MAX, RAFT_HEARTBEAT};
 use tokio::time::{Instant, sleep};
 
 use crate::support::world::{GROUP, NODES, World, name};

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyfs_core::ids::NodeId;
-use polyfs_core::level::{Level, Levels};
 use polyfs_node::access::Access;
 use polyfs_node::find::Finder;
 use polyfs_node::scrub::{self, Comparison};
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::level::{Level, Levels};
 use polyfs_store::state::{RegionKv as _, StateDb};
 
 use crate::rollback::{three_nodes, wait, write};

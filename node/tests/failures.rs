@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime;
-use polyfs_core::client::port::{MasterReply, MasterRequest};
-use polyfs_core::error::FsError;
-use polyfs_core::ids::GroupId;
-use polyfs_core::place::Ino;
+use polyfs_schema::error::FsError;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::place::Ino;
 use tokio::time::Instant;
 
 use crate::support::cluster::{Cluster, Mount};
@@ -276,7 +276,7 @@ fn the_end_of_a_session_reaches_every_region_and_is_forgotten() {
                 let replica = cluster.nodes[&3].replica(group).expect("it has all");
                 let over = replica
                     .state()
-                    .read(|state| polyfs_core::region::is_over(state, id));
+                    .read(|state| polyfs_region::is_over(state, id));
                 assert_eq!(over, Ok(true), "{group}");
             }
         }

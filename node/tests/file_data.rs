@@ -5,9 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::join;
-use polyfs_core::error::FsError;
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::{
+use polyfs_schema::error::FsError;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{
     AllocateMode, Call, CallContext, CopySource, Handle, OpenFlags, Outcome, Reply,
 };
 use polyfs_store::memory::Dice;

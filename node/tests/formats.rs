@@ -2,20 +2,20 @@
 
 use bytes::Bytes;
 use futures::channel::oneshot;
-use polyfs_core::codec;
-use polyfs_core::ids::{Fence, GroupId, Lineage, NodeId, ReplicaId, SessionId, VolumeId};
-use polyfs_core::level::{Level, Levels};
-use polyfs_core::place::Ino;
-use polyfs_core::region;
-use polyfs_core::request::{Answer, ChunkName, DataOp, DataReply, RequestBody, Space};
-use polyfs_core::schema::extensions::{Extensions, Tag};
-use polyfs_core::schema::node::{HistoryRecord, SetAsideList, VoteRecord};
-use polyfs_core::schema::stored::Stored;
 use polyfs_node::conn::OutgoingRequest;
 use polyfs_node::raft::history::{Announcement, History};
 use polyfs_node::raft::state::{ReplicaRecord, SetAside};
 use polyfs_node::raft::types::{Membership, SnapshotMeta, StoredMembership, Vote, log_id};
 use polyfs_node::wire::{Refused, Reply};
+use polyfs_region as region;
+use polyfs_schema::codec;
+use polyfs_schema::extensions::{Extensions, Tag};
+use polyfs_schema::ids::{Fence, GroupId, Lineage, NodeId, ReplicaId, SessionId, VolumeId};
+use polyfs_schema::level::{Level, Levels};
+use polyfs_schema::node::{HistoryRecord, SetAsideList, VoteRecord};
+use polyfs_schema::place::Ino;
+use polyfs_schema::request::{Answer, ChunkName, DataOp, DataReply, RequestBody, Space};
+use polyfs_schema::stored::Stored;
 
 use crate::support::cluster::Cluster;
 use crate::support::once;

@@ -7,19 +7,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime;
-use polyfs_core::attr::FileKind;
-use polyfs_core::client::port::{MasterReply, MasterRequest, RegionLine};
-use polyfs_core::ids::{Fence, Renewal, SessionId};
-use polyfs_core::region::audit::Finding;
-use polyfs_core::request::{
-    Answer, Aside, ChunkName, DataOp, DataQuery, DataReply, Header, Refusal, Request, RequestBody,
-    Space,
-};
-use polyfs_core::time::Timestamp;
-use polyfs_core::vfs::{Call, RenameMode};
 use polyfs_node::access::Access;
 use polyfs_node::fsck::{self, Report};
 use polyfs_node::wire::{Call as WireCall, Reply};
+use polyfs_region::audit::Finding;
+use polyfs_schema::attr::FileKind;
+use polyfs_schema::ids::{Fence, Renewal, SessionId};
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine};
+use polyfs_schema::request::{
+    Answer, Aside, ChunkName, DataOp, DataQuery, DataReply, Header, Refusal, Request, RequestBody,
+    Space,
+};
+use polyfs_schema::time::Timestamp;
+use polyfs_schema::vfs::{Call, RenameMode};
 
 use crate::support::Machine as Host;
 use crate::support::handmade::*;

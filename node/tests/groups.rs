@@ -6,18 +6,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use openraft_rt::watch::WatchReceiver;
-use polyfs_core::attr::{FileKind, NewInode};
-use polyfs_core::client::port::LeaseFrame;
-use polyfs_core::ids::{Fence, NodeId, Renewal, SessionId};
-use polyfs_core::place::{Ino, Salt};
-use polyfs_core::region::command::CommandBody;
-use polyfs_core::region::query::{self, DataFound};
-use polyfs_core::request::{
+use polyfs_node::raft::types::GroupCommand;
+use polyfs_node::wire::{Call, Reply};
+use polyfs_region::query::{self, DataFound};
+use polyfs_schema::attr::{FileKind, NewInode};
+use polyfs_schema::command::CommandBody;
+use polyfs_schema::ids::{Fence, NodeId, Renewal, SessionId};
+use polyfs_schema::lease::LeaseFrame;
+use polyfs_schema::place::{Ino, Salt};
+use polyfs_schema::request::{
     Answer, ChunkName, DataOp, DataQuery, DataReply, MetaOp, MetaQuery, MetaReply, Refusal,
     RequestBody, Space,
 };
-use polyfs_node::raft::types::GroupCommand;
-use polyfs_node::wire::{Call, Reply};
 use polyfs_store::memory::Dice;
 
 use crate::support::once;

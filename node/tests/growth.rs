@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use polyfs_core::ids::{GroupId, NodeId, ReplicaId};
-use polyfs_core::master::controller::Directive;
-use polyfs_core::master::controller::health::Verdict;
-use polyfs_core::master::entry::Entry;
-use polyfs_core::master::status::ClusterStatus;
-use polyfs_core::master::status::NodeState;
+use polyfs_master::controller::Directive;
+use polyfs_master::controller::health::Verdict;
+use polyfs_master::entry::Entry;
+use polyfs_master::status::ClusterStatus;
+use polyfs_master::status::NodeState;
+use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_store::disk::Dir;
 use polyfs_store::memory::MemoryDir;
 

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use polyfs_core::client::ClientConfig;
-use polyfs_core::client::port::{MasterReply, MasterRequest};
-use polyfs_core::ids::{GroupId, NodeId};
-use polyfs_core::level::{Level, Levels, UnknownLevel};
-use polyfs_core::master::entry::Entry;
-use polyfs_core::master::status::ClusterStatus;
+use polyfs_client::ClientConfig;
+use polyfs_master::entry::Entry;
+use polyfs_master::status::ClusterStatus;
 use polyfs_node::access::Access;
 use polyfs_node::client;
 use polyfs_node::find::{FindError, Finder};
 use polyfs_node::node::NodeError;
+use polyfs_schema::ids::{GroupId, NodeId};
+use polyfs_schema::level::{Level, Levels, UnknownLevel};
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 
 use crate::support::cluster::{Cluster, Mount};
 use crate::support::world::name;

@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
-use polyfs_core::client::ClientConfig;
-use polyfs_core::error::FsError;
-use polyfs_core::ids::{Fence, VolumeId};
-use polyfs_core::master::entry::Entry;
-use polyfs_core::region::key::{self, Kind};
-use polyfs_core::region::old_pages;
-use polyfs_core::region::query::DataFound;
-use polyfs_core::request::ChunkRead;
-use polyfs_core::snapshot::VolumeEra;
-use polyfs_core::vfs::Call;
+use polyfs_client::ClientConfig;
+use polyfs_master::entry::Entry;
 use polyfs_node::access::Access;
 use polyfs_node::snapshot::admin;
 use polyfs_node::{client, fsck};
+use polyfs_region::old_pages;
+use polyfs_region::query::DataFound;
+use polyfs_schema::error::FsError;
+use polyfs_schema::ids::{Fence, VolumeId};
+use polyfs_schema::key::{self, Kind};
+use polyfs_schema::request::ChunkRead;
+use polyfs_schema::snapshot::VolumeEra;
+use polyfs_schema::vfs::Call;
 use tokio::time::sleep;
 
 use crate::support::cluster::{Cluster, Mount};
@@ -139,7 +139,7 @@ fn fsck_finds_damaged_old_pages_and_the_replica_is_rebuilt() {
         }
         sleep(Duration::from_secs(60)).await;
         let victim = cluster
-            .leader(polyfs_core::ids::GroupId(3))
+            .leader(polyfs_schema::ids::GroupId(3))
             .expect("it has a leader");
         let dir = &cluster.dirs[&victim];
         for (page, bytes) in dir.image("data-0000").chunks(4096).enumerate() {

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use polyfs_core::ids::NodeId;
 use polyfs_node::access::Access;
 use polyfs_node::find::{FindError, Finder};
 use polyfs_node::links::cluster_at;
+use polyfs_schema::ids::NodeId;
 
 use crate::support::Machine as Host;
 use crate::support::handmade::*;

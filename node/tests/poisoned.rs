@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyfs_core::ids::{GroupId, ReplicaId};
-use polyfs_core::master::controller::Directive;
-use polyfs_core::master::controller::health::Verdict;
+use polyfs_master::controller::Directive;
+use polyfs_master::controller::health::Verdict;
 use polyfs_node::health::NodeEnd;
+use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_store::disk::Dir;
 
 use crate::support::cluster::Cluster;

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use openraft::ReadPolicy;
 use openraft_rt::watch::WatchReceiver;
-use polyfs_core::ids::GroupId;
-use polyfs_core::master::controller::Directive;
-use polyfs_core::master::entry::Entry;
-use polyfs_core::master::settings;
-use polyfs_core::place::Ino;
+use polyfs_master::controller::Directive;
+use polyfs_master::entry::Entry;
+use polyfs_master::settings;
 use polyfs_node::group::Group;
 use polyfs_node::runtime::Lane;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::place::Ino;
 
 use crate::support::cluster::{Cluster, Mount};
 use crate::support::once;

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::channel::oneshot;
-use polyfs_core::limits::CONFIRMED_FOR;
-use polyfs_core::master::controller::Directive;
-use polyfs_core::place::Ino;
-use polyfs_core::request::{Answer, MetaQuery, RequestBody};
+use polyfs_master::controller::Directive;
 use polyfs_node::wire::Reply;
+use polyfs_schema::limits::CONFIRMED_FOR;
+use polyfs_schema::place::Ino;
+use polyfs_schema::request::{Answer, MetaQuery, RequestBody};
 
 use crate::support::once;
 use crate::support::world::*;

@@ -7,16 +7,16 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyfs_core::master::controller::health::Verdict;
-use polyfs_core::master::entry::Entry;
-use polyfs_core::place::Ino;
-use polyfs_core::recovery::{HeldShards, Loss, Plan, PlanError};
-use polyfs_core::region::offline::InodeRecord;
+use polyfs_master::controller::health::Verdict;
+use polyfs_master::entry::Entry;
 use polyfs_node::access::Access;
 use polyfs_node::fsck;
 use polyfs_node::offline::salvage::{Salvage, Sink};
 use polyfs_node::offline::{Image, held_shards, rebuild};
 use polyfs_node::runtime::Lane;
+use polyfs_recovery::{HeldShards, Loss, Plan, PlanError};
+use polyfs_region::offline::InodeRecord;
+use polyfs_schema::place::Ino;
 use polyfs_store::disk::Dir as _;
 use polyfs_store::memory::MemoryDir;
 
@@ -297,7 +297,7 @@ fn regions_without_a_replica_are_reported_by_path_while_the_master_lives() {
         let files = fill(&cluster, 1, 1..9).await;
         // The master must know both new nodes before the drain, or one takes every region.
         pause(5).await;
-        let node = polyfs_core::ids::NodeId(1);
+        let node = polyfs_schema::ids::NodeId(1);
         cluster
             .propose(Entry::SetDraining {
                 node,
@@ -338,8 +338,7 @@ fn regions_without_a_replica_are_reported_by_path_while_the_master_lives() {
         assert!(loss.groups.iter().all(|group| group.source.is_none()));
         fill(&cluster, survivors[0], 100..104).await;
         let (report, coverage) = audit(&cluster).await;
-        let path =
-            |found: &polyfs_core::region::audit::Finding| coverage.paths.of(found.subjects()[0]);
+        let path = |found: &polyfs_region::audit::Finding| coverage.paths.of(found.subjects()[0]);
         assert_eq!(
             report.findings.iter().map(path).collect::<Vec<_>>(),
             loss.repairs.incomplete

@@ -4,13 +4,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyfs_core::ids::{BootNumber, NodeId, ReplicaId, StoreId};
-use polyfs_core::level::Levels;
 use polyfs_node::links::Links;
 use polyfs_node::raft::types::{SnapshotMeta, Vote, log_id};
 use polyfs_node::wire::{
     Call, Ends, NodeIdentity, RaftCall, RaftReply, Refused, Reply, SnapshotPiece, VoteAsk,
 };
+use polyfs_schema::ids::{BootNumber, NodeId, ReplicaId, StoreId};
+use polyfs_schema::level::Levels;
 
 use crate::support::world::*;
 use crate::support::{Machine as Host, once};

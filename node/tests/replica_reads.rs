@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::channel::oneshot;
-use polyfs_core::ids::{Fence, NodeId};
-use polyfs_core::region::command::CommandBody;
-use polyfs_core::region::replica_read::SERVED;
-use polyfs_core::request::{
+use polyfs_node::wire::Reply;
+use polyfs_region::replica_read::SERVED;
+use polyfs_schema::command::CommandBody;
+use polyfs_schema::ids::{Fence, NodeId};
+use polyfs_schema::request::{
     Answer, ChunkRead, DataOp, DataQuery, DataReply, LogPosition, RequestBody, Space,
 };
-use polyfs_node::wire::Reply;
 
 use crate::support::handmade::{found_cluster, outside};
 use crate::support::once;

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyfs_core::ids::{GroupId, NodeId};
-use polyfs_core::level::{Level, Levels};
-use polyfs_core::master::controller::health::Verdict;
-use polyfs_core::master::status::ClusterStatus;
+use polyfs_master::controller::health::Verdict;
+use polyfs_master::status::ClusterStatus;
 use polyfs_node::raft::state::SetAside;
 use polyfs_node::rollback;
+use polyfs_schema::ids::{GroupId, NodeId};
+use polyfs_schema::level::{Level, Levels};
 use polyfs_store::disk::Dir as _;
 use polyfs_store::memory::MemoryDir;
 use polyfs_store::state::StateDb;

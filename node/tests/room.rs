@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyfs_core::ids::GroupId;
-use polyfs_core::request::Space;
 use polyfs_node::runtime::Lane;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::request::Space;
 use polyfs_store::disk::Dir as _;
 use polyfs_store::wal::LogConfig;
 

@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use polyfs_core::client::ClientConfig;
-use polyfs_core::error::FsError;
-use polyfs_core::ids::GroupId;
-use polyfs_core::master::entry::Entry;
-use polyfs_core::region::sealed;
-use polyfs_core::vfs::Call;
+use polyfs_client::ClientConfig;
+use polyfs_master::entry::Entry;
 use polyfs_node::access::Access;
 use polyfs_node::client;
 use polyfs_node::volume::{clones, erasure};
+use polyfs_region::sealed;
+use polyfs_schema::error::FsError;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::vfs::Call;
 use tokio::time::sleep;
 
 use crate::support::cluster::{Cluster, Mount};

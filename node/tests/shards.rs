@@ -3,18 +3,18 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyfs_core::error::FsError;
-use polyfs_core::ids::NodeId;
-use polyfs_core::place::Ino;
-use polyfs_core::region::sealed;
-use polyfs_core::request::ChunkState;
-use polyfs_core::schema::erasure::{AttemptId, ContentHash, ShardId};
-use polyfs_core::schema::shard::{ShardCounts, ShardError};
-use polyfs_core::vfs::{Call, Handle, OpenFlags, Reply};
 use polyfs_node::access::Access;
 use polyfs_node::find::Finder;
 use polyfs_node::shard::ShardClient;
 use polyfs_node::volume;
+use polyfs_region::sealed;
+use polyfs_schema::erasure::{AttemptId, ContentHash, ShardId};
+use polyfs_schema::error::FsError;
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::place::Ino;
+use polyfs_schema::request::ChunkState;
+use polyfs_schema::shard::{ShardCounts, ShardError};
+use polyfs_schema::vfs::{Call, Handle, OpenFlags, Reply};
 use tokio::time::{Instant, sleep};
 
 use crate::support::cluster::{Cluster, Mount};

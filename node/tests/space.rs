@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::watch::WatchReceiver as _;
-use polyfs_core::ids::GroupId;
-use polyfs_core::limits::BACKLOG_WAIT_MAX;
-use polyfs_core::vfs::Call;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::limits::BACKLOG_WAIT_MAX;
+use polyfs_schema::vfs::Call;
 
 use crate::support::cluster::Cluster;
 use crate::support::world::{GROUP, NODES, World, leave_room};

@@ -2,13 +2,13 @@
 //! are served on. So are those that share no feature level with it; one level in common is enough.
 
 use bytes::Bytes;
-use polyfs_core::ids::ClusterId;
-use polyfs_core::level::{Level, Levels};
-use polyfs_core::waypoint::{Answer, Request};
 use polyfs_node::links::cluster_at;
 use polyfs_node::runtime::{FrameReceiver, FrameSender, Listener, Net, Runtime};
 use polyfs_node::waypoint;
 use polyfs_node::wire::{Dialler, Hello, HelloRefusal, Message, WIRE_VERSION};
+use polyfs_schema::ids::ClusterId;
+use polyfs_schema::level::{Level, Levels};
+use polyfs_schema::waypoint::{Answer, Request};
 
 use crate::support::world::*;
 use crate::support::{Fabric, Machine as Host, once};

@@ -1,9 +1,9 @@
 //! Removing the directory that the caller means: another machine may have put one in its place since it looked.
 
-use polyfs_core::attr::FileKind;
-use polyfs_core::error::FsError;
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::{Call, RenameMode, Reply};
+use polyfs_schema::attr::FileKind;
+use polyfs_schema::error::FsError;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{Call, RenameMode, Reply};
 
 use crate::support::handmade::*;
 use crate::support::once;

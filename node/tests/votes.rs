@@ -8,11 +8,11 @@ use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft_rt::Oneshot;
 use openraft_rt::watch::WatchReceiver;
-use polyfs_core::limits::RAFT_ELECTION_MIN;
 use polyfs_node::raft::log::GroupLog;
 use polyfs_node::raft::log_driver::SharedLog;
 use polyfs_node::raft::types::{Entry, GroupCommand, Vote, log_id};
 use polyfs_node::wire::{RaftCall, RaftReply, Reply, VoteAsk};
+use polyfs_schema::limits::RAFT_ELECTION_MIN;
 use polyfs_store::state::{StateConfig, StateDb};
 use polyfs_store::wal::{self, LogConfig};
 

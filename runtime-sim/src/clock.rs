@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use polyfs_core::time::{Instant, Now, Timestamp};
+use polyfs_schema::time::{Instant, Now, Timestamp};
 
 use crate::context;
 

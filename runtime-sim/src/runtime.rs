@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyfs_core::time::Now;
 use polyfs_node::runtime::{Lane, Runtime};
+use polyfs_schema::time::Now;
 use tokio::sync::oneshot;
 
 use crate::chance;

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, Instant as _};
 use parking_lot::Mutex;
-use polyfs_core::time::Now;
 use polyfs_node::runtime::{Lane, Runtime};
 use polyfs_runtime_sim::{Machine, SimAsync, SimInstant, SimRuntime, World};
+use polyfs_schema::time::Now;
 use polyfs_store::disk::{Dir as _, Disk as _, OpenMode};
 
 const SECOND: Duration = Duration::from_secs(1);

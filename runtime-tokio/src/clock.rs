@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use polyfs_core::time::{Instant, Now, Timestamp};
+use polyfs_schema::time::{Instant, Now, Timestamp};
 
 /// Both clocks, read together.
 pub(crate) fn now() -> Now {

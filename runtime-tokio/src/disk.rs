@@ -172,7 +172,7 @@ impl Dir for TokioDir {
         !self.limitations.no_hole_punching
     }
 
-    fn flaws(&self) -> Vec<polyfs_core::schema::diagnosis::FilesystemFlaw> {
+    fn flaws(&self) -> Vec<polyfs_schema::diagnosis::FilesystemFlaw> {
         self.limitations.flaws.clone()
     }
 }

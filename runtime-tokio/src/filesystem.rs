@@ -6,7 +6,7 @@ use std::os::fd::AsRawFd as _;
 use std::path::Path;
 
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, fstatfs, statfs};
-use polyfs_core::schema::diagnosis::FilesystemFlaw;
+use polyfs_schema::diagnosis::FilesystemFlaw;
 use polyfs_store::disk::Space;
 use procfs::process::MountInfo;
 

@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures::future::BoxFuture;
-use polyfs_core::limits::GREETING_BYTES_MAX;
-use polyfs_core::security::{Principal, PublicKey, TlsMode};
 use polyfs_node::frame::{Decoder, FrameError, MAGIC, Prefix};
 use polyfs_node::runtime::{
     Frame, FrameReceiver, FrameSender, Listener, Net, NetError, Shortcut, Tried,
 };
+use polyfs_schema::limits::GREETING_BYTES_MAX;
+use polyfs_schema::security::{Principal, PublicKey, TlsMode};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::runtime::Handle;
 use tokio::time::timeout;

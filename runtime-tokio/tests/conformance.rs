@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::Bytes;
-use polyfs_core::limits::FRAME_HEADER_BYTES_MAX;
 use polyfs_node::runtime::{
     Frame, FrameReceiver, FrameSender, Lane, Listener, Net, NetError, Runtime, Tried,
 };
@@ -18,6 +17,7 @@ use polyfs_node::{frame, testing};
 use polyfs_runtime_tokio::{
     LockError, SocketNet, TokioDir, TokioRuntime, lock_data_dir, lock_file,
 };
+use polyfs_schema::limits::FRAME_HEADER_BYTES_MAX;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 fn run(test: impl Future<Output = ()>) {

@@ -1,10 +1,10 @@
 //! An open file of a mount, for calls that no history tells of: whoever makes them judges them.
 
-use polyfs_core::attr::{FileKind, NewInode};
-use polyfs_core::error::FsError;
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::{AllocateMode, Call, CallContext, CopySource, Handle, OpenFlags, Reply};
 use polyfs_node::client::ClientHandle;
+use polyfs_schema::attr::{FileKind, NewInode};
+use polyfs_schema::error::FsError;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{AllocateMode, Call, CallContext, CopySource, Handle, OpenFlags, Reply};
 
 use crate::workload::{ask, ask_with};
 

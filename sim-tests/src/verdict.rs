@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use polyfs_core::place::Ino;
 use polyfs_model::deferred::{self, Surviving};
 use polyfs_model::history::{Event, History};
 use polyfs_model::linearize::{self, Verdict};
 use polyfs_model::reference::Tree;
+use polyfs_schema::place::Ino;
 
 /// Events shown around a violation.
 const SHOWN: usize = 12;

@@ -11,16 +11,16 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use polyfs_core::attr::{Attr, FileKind};
-use polyfs_core::error::FsError;
-use polyfs_core::place::{Cookie, Ino, Place};
-use polyfs_core::time::Instant;
-use polyfs_core::vfs::{Call, CallContext, Handle, OpenFlags, Outcome, Reply};
 use polyfs_model::generate::Workload;
 use polyfs_model::history::{ClientId, Event, History, Kind};
 use polyfs_node::Runtime;
 use polyfs_node::client::ClientHandle;
 use polyfs_runtime_sim::true_time;
+use polyfs_schema::attr::{Attr, FileKind};
+use polyfs_schema::error::FsError;
+use polyfs_schema::place::{Cookie, Ino, Place};
+use polyfs_schema::time::Instant;
+use polyfs_schema::vfs::{Call, CallContext, Handle, OpenFlags, Outcome, Reply};
 use rand::{Rng, RngExt as _};
 
 /// Calls under way at a time, at most.

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
-use polyfs_core::ids::{GroupId, Lineage};
+use polyfs_schema::ids::{GroupId, Lineage};
 use polyfs_store::aligned::AlignedBuffer;
 use polyfs_store::disk::{Dir, Disk, DiskError, OpenMode, Space};
 use polyfs_store::memory::Dice;

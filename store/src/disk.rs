@@ -105,7 +105,7 @@ pub trait Dir: Send + Sync + 'static {
         true
     }
     /// What was wrong with the filesystem when the directory was opened. Does no I/O.
-    fn flaws(&self) -> Vec<polyfs_core::schema::diagnosis::FilesystemFlaw> {
+    fn flaws(&self) -> Vec<polyfs_schema::diagnosis::FilesystemFlaw> {
         Vec::new()
     }
 }

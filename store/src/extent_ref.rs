@@ -2,4 +2,4 @@
 //!
 //! Owns the type alone. Deliberately knows neither who allocates extents nor who reads them.
 
-pub use polyfs_core::schema::extents::ExtentRef;
+pub use polyfs_schema::extents::ExtentRef;

@@ -138,7 +138,7 @@ impl Floor {
     fn package(self) -> &'static str {
         match self {
             Self::Machine => "polyfs-model",
-            Self::Controller => "polyfs-core",
+            Self::Controller => "polyfs-master",
             Self::Node | Self::Cluster | Self::Sequence => "polyfs-sim-tests",
         }
     }

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use polyfs_core::client::port::{MasterReply, MasterRequest};
-use polyfs_core::ids::NodeId;
-use polyfs_core::master::status::{ClusterStatus, NodeState};
-use polyfs_core::schema::diagnosis::{Diagnosis, Quorum};
+use polyfs_master::status::{ClusterStatus, NodeState};
 use polyfs_node::diagnosis::{self, Response};
 use polyfs_node::status::Known;
+use polyfs_schema::diagnosis::{Diagnosis, Quorum};
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use serde_json::Value;
 
 use super::network::Links;

@@ -1,7 +1,7 @@
 //! The result of a check. A problem cannot be made without a fix.
 
-use polyfs_core::escape::escaped;
-use polyfs_core::ids::NodeId;
+use polyfs_schema::escape::escaped;
+use polyfs_schema::ids::NodeId;
 use serde_json::{Value, json};
 
 /// Advice, and a shell command with placeholders in capitals.

@@ -1,8 +1,8 @@
 //! Gives each problem that `polyfs status` reports its fix.
 
-use polyfs_core::master::status::NodeState;
-use polyfs_core::recovery;
+use polyfs_master::status::NodeState;
 use polyfs_node::status::Known;
+use polyfs_recovery as recovery;
 use serde_json::Value;
 
 use super::facts::{Facts, Node};

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use nix::sys::{stat::makedev, statvfs::fstatvfs, utsname::uname};
-use polyfs_core::schema::diagnosis::FilesystemFlaw;
+use polyfs_schema::diagnosis::FilesystemFlaw;
 use procfs::KernelVersion;
 use procfs::process::Process;
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use polyfs_core::ids::NodeId;
-use polyfs_core::schema::diagnosis::Quorum;
 use polyfs_node::diagnosis::Response;
 use polyfs_node::waypoint;
 use polyfs_runtime_tokio::TokioRuntime;
+use polyfs_schema::diagnosis::Quorum;
+use polyfs_schema::ids::NodeId;
 use serde_json::{Value, json};
 
 use super::facts::Facts;

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use polyfs_core::ids::NodeId;
-use polyfs_core::level::Levels;
-use polyfs_core::master::status::ClusterStatus;
-use polyfs_core::time::Timestamp;
+use polyfs_master::status::ClusterStatus;
 use polyfs_node::status::Known;
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::level::Levels;
+use polyfs_schema::time::Timestamp;
 use serde_json::Value;
 
 use super::facts::{Facts, Node};

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use polyfs_core::ids::{ClusterId, NodeId};
-use polyfs_core::level::Levels;
-use polyfs_core::schema::diagnosis::{Diagnosis, Quorum};
-use polyfs_core::schema::status::*;
 use polyfs_node::diagnosis::Response;
 use polyfs_node::status::{Headless, Known};
+use polyfs_schema::diagnosis::{Diagnosis, Quorum};
+use polyfs_schema::ids::{ClusterId, NodeId};
+use polyfs_schema::level::Levels;
+use polyfs_schema::status::*;
 use serde_json::json;
 
 use super::facts::{Facts, Node};

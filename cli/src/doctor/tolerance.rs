@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use polyfs_core::ids::NodeId;
-use polyfs_core::schema::diagnosis::Quorum;
+use polyfs_schema::diagnosis::Quorum;
+use polyfs_schema::ids::NodeId;
 use serde_json::{Value, json};
 
 use super::facts::{Facts, Node};

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use polyfs_core::escape::escaped;
+use polyfs_schema::escape::escaped;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};

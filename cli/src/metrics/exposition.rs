@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use polyfs_core::schema::metrics::{BUCKETS_MICROS, Histogram};
+use polyfs_schema::metrics::{BUCKETS_MICROS, Histogram};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, prometheus_text};
 use prometheus_client::metrics::MetricType;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use polyfs_core::schema::metrics::{Load, LockUse, MountReport};
-use polyfs_core::vfs::LockKind;
 use polyfs_node::metrics::HISTORY_STEP;
+use polyfs_schema::metrics::{Load, LockUse, MountReport};
+use polyfs_schema::vfs::LockKind;
 use serde_json::{Value, json};
 
 use super::Collected;
@@ -143,9 +143,9 @@ fn processes(mut lockers: Vec<Locker<'_>>) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use polyfs_core::place::Ino;
-    use polyfs_core::schema::metrics::MountReports;
-    use polyfs_core::vfs::{LockOwner, LockRange};
+    use polyfs_schema::metrics::MountReports;
+    use polyfs_schema::place::Ino;
+    use polyfs_schema::vfs::{LockOwner, LockRange};
 
     use super::*;
 

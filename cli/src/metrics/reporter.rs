@@ -3,13 +3,13 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use polyfs_core::schema::metrics::{MountLabels, MountReport, MountSample};
 use polyfs_node::Runtime as _;
 use polyfs_node::client::{ClientHandle, meter};
 use polyfs_node::metrics::{COMMAND_BYTES_MAX, label};
 use polyfs_node::node::Node;
 use polyfs_node::wire::{Call, Reply};
 use polyfs_runtime_tokio::TokioRuntime;
+use polyfs_schema::metrics::{MountLabels, MountReport, MountSample};
 
 use crate::arguments::Mount;
 use crate::cluster::Reached;

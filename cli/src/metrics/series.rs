@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use polyfs_core::schema::metrics::{MountReport, OPERATIONS};
-use polyfs_core::schema::mirror::MirrorInfo;
-use polyfs_core::schema::shard_health::ErasureStatus;
-use polyfs_core::schema::status::{ClusterStatus, NodeState, Verdict};
-use polyfs_core::schema::volume::{Phase, Quota, VolumeInfo};
 use polyfs_node::metrics::{REQUESTS, sync_times};
 use polyfs_node::node::Node;
 use polyfs_runtime_tokio::TokioRuntime;
+use polyfs_schema::metrics::{MountReport, OPERATIONS};
+use polyfs_schema::mirror::MirrorInfo;
+use polyfs_schema::shard_health::ErasureStatus;
+use polyfs_schema::status::{ClusterStatus, NodeState, Verdict};
+use polyfs_schema::volume::{Phase, Quota, VolumeInfo};
 
 use super::exposition::Exposition;
 

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use polyfs_core::time::Instant;
 use polyfs_mirror::{Hint, TreePath};
+use polyfs_schema::time::Instant;
 
 /// A busy file without a change for this long is read live again. Writers report changes every second.
 const SETTLE_TIME: Duration = Duration::from_millis(1300);

@@ -8,14 +8,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use polyfs_core::client::ClientConfig;
-use polyfs_core::ids::VolumeId;
-use polyfs_core::place::Ino;
-use polyfs_core::time::Instant;
+use polyfs_client::ClientConfig;
 use polyfs_mirror::{Remote, TreePath};
 use polyfs_node::client;
 use polyfs_node::runtime::Runtime as _;
 use polyfs_node::snapshot::admin as snapshots;
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::place::Ino;
+use polyfs_schema::time::Instant;
 use tokio::runtime::Handle;
 
 use super::progress::Progress;

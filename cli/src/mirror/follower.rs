@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use polyfs_core::feed::{Cursor, EventKind, Rescan};
-use polyfs_core::time::Instant;
 use polyfs_mirror::TreePath;
 use polyfs_node::feed::Feed;
+use polyfs_region::change_feed::{Cursor, EventKind, Rescan};
 use polyfs_runtime_tokio::TokioRuntime;
+use polyfs_schema::time::Instant;
 
 use super::backlog::{Backlog, Change};
 use super::connection::Connection;

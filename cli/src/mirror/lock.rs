@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use parking_lot::{Condvar, Mutex};
-use polyfs_core::master::mirrors::{
+use polyfs_master::mirrors::{
     LOCK_TERM, LockAction, MIRRORS_MAX, MirrorInfo, MirrorKey, MirrorMode, MirrorRecord,
     MirrorReply, MirrorReport, MirrorRequest, MirrorUpdate, RENEWAL_INTERVAL, TEXT_BYTES_MAX,
     Tenure,
 };
-use polyfs_core::time::Instant;
 use polyfs_mirror::{Remote, identity};
 use polyfs_node::mirrors;
 use polyfs_node::runtime::Runtime as _;
+use polyfs_schema::time::Instant;
 
 use super::connection::Connection;
 use crate::cluster::Reached;

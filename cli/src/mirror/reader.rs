@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 use std::io::{self, Read};
 
 use bytes::{Buf as _, Bytes};
-use polyfs_core::attr::Attr;
-use polyfs_core::limits::CHUNK_BYTES;
-use polyfs_core::vfs::Call;
 use polyfs_mirror::Version;
+use polyfs_schema::attr::Attr;
+use polyfs_schema::limits::CHUNK_BYTES;
+use polyfs_schema::vfs::Call;
 
 use super::session::{OpenFile, PendingCall};
 

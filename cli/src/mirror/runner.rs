@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use polyfs_core::time::Instant;
 use polyfs_mirror::Side;
 use polyfs_remotes::Target;
+use polyfs_schema::time::Instant;
 
 use super::backlog::{Backlog, Change, Work};
 use super::follower::Follower;

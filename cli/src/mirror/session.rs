@@ -4,13 +4,13 @@ use std::io::{self, ErrorKind};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::{Duration, Instant};
 
-use polyfs_core::attr::{Attr, FileKind, Name};
-use polyfs_core::error::FsError;
-use polyfs_core::limits::CALL_DEADLINE;
-use polyfs_core::place::{Cookie, Ino};
-use polyfs_core::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
 use polyfs_mirror::TreePath;
 use polyfs_node::client::ClientHandle;
+use polyfs_schema::attr::{Attr, FileKind, Name};
+use polyfs_schema::error::FsError;
+use polyfs_schema::limits::CALL_DEADLINE;
+use polyfs_schema::place::{Cookie, Ino};
+use polyfs_schema::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
 
 /// Directory entries per request.
 const PAGE_ENTRIES: u32 = 256;

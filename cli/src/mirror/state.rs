@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
-use polyfs_core::feed::Cursor;
 use polyfs_mirror::{Base, FileJournal, Version};
+use polyfs_region::change_feed::Cursor;
 use polyfs_remotes::Target;
 
 use super::session::if_present;

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use polyfs_core::escape::escaped;
-use polyfs_core::level::Level;
-use polyfs_core::master::mirrors::{MirrorInfo, MirrorMode, MirrorReply, MirrorRequest};
-use polyfs_core::master::operator::{Answer, Request};
+use polyfs_master::mirrors::{MirrorInfo, MirrorMode, MirrorReply, MirrorRequest};
+use polyfs_master::operator::{Answer, Request};
 use polyfs_node::mirrors;
 use polyfs_node::status::{Known, operate};
 use polyfs_node::volume;
 use polyfs_remotes::Target;
+use polyfs_schema::escape::escaped;
+use polyfs_schema::level::Level;
 use serde_json::{Value, json};
 
 use super::state::State;

@@ -5,13 +5,13 @@ use std::io::{self, ErrorKind, Read};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use polyfs_core::attr::{Attr, FileKind, MODE_ALL, MODE_SGID, MODE_SUID, NewInode, SetAttr};
-use polyfs_core::limits::{CHUNK_BYTES, NAME_BYTES_MAX};
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::{Call, OpenFlags, RenameMode};
 use polyfs_mirror::{
     Attributes, Capabilities, Entry, Kind, Remote, Rename, Stability, TreePath, Upload, Version,
 };
+use polyfs_schema::attr::{Attr, FileKind, MODE_ALL, MODE_SGID, MODE_SUID, NewInode, SetAttr};
+use polyfs_schema::limits::{CHUNK_BYTES, NAME_BYTES_MAX};
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{Call, OpenFlags, RenameMode};
 
 use super::reader::{FileReader, version};
 use super::session::{OpenFile, Session, if_present};

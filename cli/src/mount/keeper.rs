@@ -7,8 +7,8 @@ use std::future::pending;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure};
-use polyfs_core::escape::escaped;
 use polyfs_fuse::worker::Connection;
+use polyfs_schema::escape::escaped;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, sleep};
 

@@ -1,8 +1,8 @@
 //! What `polyfs recover` shows before it asks.
 
-use polyfs_core::escape::escaped;
-use polyfs_core::recovery::{Inventory, Loss, LostGroup};
-use polyfs_core::request::Space;
+use polyfs_recovery::{Inventory, Loss, LostGroup};
+use polyfs_schema::escape::escaped;
+use polyfs_schema::request::Space;
 
 use crate::operator::utc;
 

@@ -15,12 +15,12 @@ use nix::fcntl::{AtFlags, OFlag, openat};
 use nix::sys::stat::{self, FchmodatFlags, Mode, SFlag, UtimensatFlags};
 use nix::sys::time::TimeSpec;
 use nix::unistd;
-use polyfs_core::attr::{self, Attr, FileKind};
-use polyfs_core::escape::escaped;
-use polyfs_core::place::Ino;
-use polyfs_core::region::offline::InodeRecord;
 use polyfs_node::offline::salvage::Sink;
+use polyfs_region::offline::InodeRecord;
 use polyfs_runtime_tokio::set_xattr_at;
+use polyfs_schema::attr::{self, Attr, FileKind};
+use polyfs_schema::escape::escaped;
+use polyfs_schema::place::Ino;
 
 use crate::{output, progress};
 

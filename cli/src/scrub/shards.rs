@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use polyfs_core::ids::NodeId;
-use polyfs_core::region::audit::Finding;
-use polyfs_core::request::ChunkName;
 use polyfs_node::fsck;
+use polyfs_region::audit::Finding;
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::request::ChunkName;
 use serde_json::{Value, json};
 
 use crate::cluster::Reached;

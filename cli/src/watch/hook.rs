@@ -88,10 +88,10 @@ impl Hook {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use polyfs_core::attr::FileKind;
-    use polyfs_core::feed::{Event, EventKind};
-    use polyfs_core::place::Ino;
-    use polyfs_core::time::Timestamp;
+    use polyfs_region::change_feed::{Event, EventKind};
+    use polyfs_schema::attr::FileKind;
+    use polyfs_schema::place::Ino;
+    use polyfs_schema::time::Timestamp;
 
     #[test]
     fn a_name_arrives_unchanged_in_every_form_of_command() {

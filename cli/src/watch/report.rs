@@ -2,9 +2,9 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use polyfs_core::attr::FileKind;
-use polyfs_core::escape::escaped;
-use polyfs_core::feed::{Event, EventKind, Rescan};
+use polyfs_region::change_feed::{Event, EventKind, Rescan};
+use polyfs_schema::attr::FileKind;
+use polyfs_schema::escape::escaped;
 use serde_json::json;
 
 /// One line of output, and one run of the hook.

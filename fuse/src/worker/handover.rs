@@ -9,9 +9,9 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use fuser::INodeNo;
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::{Call, Handle};
 use polyfs_node::client::ClientHandle;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{Call, Handle};
 
 use super::record::{MountInfo, Record};
 use crate::calls::Adapter;

@@ -8,8 +8,8 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 
 use nix::sys::memfd::{MFdFlags, memfd_create};
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::Handle;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::Handle;
 
 /// Flags, inode, handle and reopened handle, as little-endian words. A free slot is all zeros.
 type Slot = [u64; 4];

@@ -9,8 +9,8 @@ use std::fs::File;
 use std::io;
 
 use parking_lot::Mutex;
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::{Call, Handle, Outcome, Reply};
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{Call, Handle, Outcome, Reply};
 
 use super::journal::{Journal, OpenFile};
 
@@ -228,7 +228,7 @@ impl OpenFiles {
 
 #[cfg(test)]
 mod tests {
-    use polyfs_core::vfs::LockOwner;
+    use polyfs_schema::vfs::LockOwner;
 
     use super::super::journal;
     use super::*;

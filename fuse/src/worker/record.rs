@@ -8,8 +8,8 @@ use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::Handle;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::Handle;
 use serde::{Deserialize, Serialize};
 
 const VERSION: u8 = 1;

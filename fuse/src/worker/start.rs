@@ -12,11 +12,11 @@ use std::sync::Arc;
 
 use fuser::{Session, SessionACL};
 use nix::fcntl::OFlag;
-use polyfs_core::client::DEFERRED_QUEUE;
-use polyfs_core::kernel_cache::names;
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
+use polyfs_client::DEFERRED_QUEUE;
+use polyfs_client::kernel_cache::names;
 use polyfs_node::client::ClientHandle;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
 
 use super::connection::Connection;
 use super::handover::{AdapterState, Handover, PARK_LIMIT};

@@ -6,9 +6,9 @@
 
 use std::collections::BTreeSet;
 
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::{AllocateMode, Call, Reply};
 use polyfs_model::history::{Event, History};
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{AllocateMode, Call, Reply};
 
 /// When those were made that showed a size below what their own mount was just giving the file.
 pub(super) fn stats(history: &History) -> BTreeSet<u64> {
@@ -48,8 +48,8 @@ fn size_given(call: &Call) -> Option<(Ino, u64)> {
 
 #[cfg(test)]
 mod tests {
-    use polyfs_core::attr::{Attr, SetAttr};
     use polyfs_model::history::ClientId;
+    use polyfs_schema::attr::{Attr, SetAttr};
 
     use super::*;
 

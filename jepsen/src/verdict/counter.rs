@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::Call;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::Call;
 
 use crate::log::Noted;
 
@@ -41,8 +41,8 @@ pub(crate) fn raised_twice(noted: &Noted, counter: Ino) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use polyfs_core::vfs::{Handle, Reply};
     use polyfs_model::history::ClientId;
+    use polyfs_schema::vfs::{Handle, Reply};
 
     use crate::log::Timing;
 

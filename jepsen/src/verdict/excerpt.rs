@@ -3,10 +3,10 @@
 //! Owns the leaving out of changes, which the model's own shrinking keeps. That could make a right history look wrong: so this
 //! comes after the verdict, and never decides one.
 
-use polyfs_core::vfs::{Call, Reply};
 use polyfs_model::history::{Event, History};
 use polyfs_model::linearize::{self, Verdict};
 use polyfs_model::reference::Tree;
+use polyfs_schema::vfs::{Call, Reply};
 
 /// Searches that are made at most.
 const TRIES_MAX: usize = 300;

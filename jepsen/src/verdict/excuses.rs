@@ -2,10 +2,10 @@
 //!
 //! Owns all that is left out of the search for an order. Each workload is excused only what its own calls can cause.
 
-use polyfs_core::error::FsError;
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::Call;
 use polyfs_model::history::{Event, History};
+use polyfs_schema::error::FsError;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::Call;
 
 use super::overtaken::Movers;
 use super::{clamped, nested};
@@ -96,8 +96,8 @@ fn removes(call: &Call, within: Ino, wanted: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use polyfs_core::vfs::{Handle, RenameMode, Reply};
     use polyfs_model::history::ClientId;
+    use polyfs_schema::vfs::{Handle, RenameMode, Reply};
 
     use super::*;
 

@@ -6,8 +6,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use polyfs_core::limits::{LEASE_TERM, SESSION_TERM};
-use polyfs_core::vfs::Call;
+use polyfs_schema::limits::{LEASE_TERM, SESSION_TERM};
+use polyfs_schema::vfs::Call;
 
 use crate::log::{Fault, Noted, Reach};
 
@@ -118,9 +118,9 @@ fn all(noted: &Noted) -> Vec<Gap> {
 
 #[cfg(test)]
 mod tests {
-    use polyfs_core::place::Ino;
-    use polyfs_core::vfs::{LockKind, LockOwner, LockRange};
     use polyfs_model::history::ClientId;
+    use polyfs_schema::place::Ino;
+    use polyfs_schema::vfs::{LockKind, LockOwner, LockRange};
 
     use super::*;
     use crate::log::Timing;

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use polyfs_core::attr::Name;
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::{Call, DirEntry, Reply};
 use polyfs_model::history::{Event, History};
+use polyfs_schema::attr::Name;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{Call, DirEntry, Reply};
 
 /// When a name came and went, in the history's steps: each comes and goes once.
 #[derive(Default)]
@@ -106,10 +106,10 @@ fn judge(lives: &Lives<'_>, dir: Ino, (from, to): (u64, u64), entries: &[DirEntr
 #[cfg(test)]
 mod tests {
     use super::*;
-    use polyfs_core::attr::FileKind;
-    use polyfs_core::place::Cookie;
-    use polyfs_core::vfs::Handle;
     use polyfs_model::history::ClientId;
+    use polyfs_schema::attr::FileKind;
+    use polyfs_schema::place::Cookie;
+    use polyfs_schema::vfs::Handle;
 
     const DIR: Ino = Ino(9);
     const ONE: ClientId = ClientId(1);

@@ -16,11 +16,11 @@ use std::collections::BTreeMap;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use polyfs_core::place::Ino;
 use polyfs_model::deferred;
 use polyfs_model::history::{Event, History, Kind};
 use polyfs_model::linearize::{self, Verdict, smallest};
 use polyfs_model::reference::Tree;
+use polyfs_schema::place::Ino;
 
 use crate::files;
 use crate::workloads::Order;
@@ -144,9 +144,9 @@ fn short(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use polyfs_core::error::FsError;
-    use polyfs_core::vfs::Call;
     use polyfs_model::history::ClientId;
+    use polyfs_schema::error::FsError;
+    use polyfs_schema::vfs::Call;
 
     use super::*;
 

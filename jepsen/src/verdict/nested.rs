@@ -5,10 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use polyfs_core::error::FsError;
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::Call;
 use polyfs_model::history::{Event, History};
+use polyfs_schema::error::FsError;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::Call;
 
 /// When those were made that said ELOOP of a name below the root, after another mount had renamed between directories.
 pub(super) fn loops(history: &History, root: Ino) -> BTreeSet<u64> {
@@ -45,8 +45,8 @@ fn looks_below(call: &Call, root: Ino) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use polyfs_core::vfs::{RenameMode, Reply};
     use polyfs_model::history::ClientId;
+    use polyfs_schema::vfs::{RenameMode, Reply};
 
     use super::*;
 

@@ -4,9 +4,9 @@
 //! both stand for one inode, and there is nothing to do (`vfs_rename`; docs/semantics.md). Owns which calls that can be: every
 //! other rename that succeeds must have done its work.
 
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::{Call, RenameMode};
 use polyfs_model::history::{Event, History, Kind};
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{Call, RenameMode};
 
 use super::excuses::overlap;
 
@@ -85,9 +85,9 @@ fn gives(call: &Call, within: Ino, wanted: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use polyfs_core::attr::FileKind;
-    use polyfs_core::vfs::Reply;
     use polyfs_model::history::ClientId;
+    use polyfs_schema::attr::FileKind;
+    use polyfs_schema::vfs::Reply;
 
     use super::*;
     use crate::client;

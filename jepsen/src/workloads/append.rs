@@ -1,6 +1,6 @@
 //! Records appended to one file by everybody (O_APPEND): none is lost, none is overwritten, none comes twice.
 
-use polyfs_core::vfs::{Call, OpenFlags, Reply};
+use polyfs_schema::vfs::{Call, OpenFlags, Reply};
 use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 

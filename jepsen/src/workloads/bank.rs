@@ -1,8 +1,8 @@
 //! Tokens moved between directories by rename(2): each is in one place at any time, and none is ever lost or doubled.
 
-use polyfs_core::attr::FileKind;
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::{Call, RenameMode};
+use polyfs_schema::attr::FileKind;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{Call, RenameMode};
 use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 

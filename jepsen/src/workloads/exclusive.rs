@@ -1,6 +1,6 @@
 //! Files made with O_EXCL and removed: of those who try at once one succeeds, as every lock file relies on.
 
-use polyfs_core::vfs::Call;
+use polyfs_schema::vfs::Call;
 use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 

@@ -1,9 +1,9 @@
 //! Everything at once: the same random calls that simulated mounts make.
 
 use bytes::Bytes;
-use polyfs_core::attr::NewInode;
-use polyfs_core::vfs::{Call, LockOwner, OpenFlags, Reply};
 use polyfs_model::generate;
+use polyfs_schema::attr::NewInode;
+use polyfs_schema::vfs::{Call, LockOwner, OpenFlags, Reply};
 use rand_chacha::ChaCha8Rng;
 
 use super::{Order, Work, Workload, read_back};

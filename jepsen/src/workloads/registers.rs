@@ -1,7 +1,7 @@
 //! Eight bytes at the beginning of a file, written with O_SYNC and read: the classic register, one that all fight for and
 //! seven that fewer use.
 
-use polyfs_core::vfs::OpenFlags;
+use polyfs_schema::vfs::OpenFlags;
 use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 

@@ -1,7 +1,7 @@
 //! A file replaced by rename(2) while others read it, as editors and configuration tools do: a reader sees one version, all
 //! of it, and never none.
 
-use polyfs_core::vfs::{Call, OpenFlags, RenameMode};
+use polyfs_schema::vfs::{Call, OpenFlags, RenameMode};
 use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 

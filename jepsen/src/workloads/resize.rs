@@ -1,6 +1,6 @@
 //! A file cut and extended while it is written and read: bytes that were cut off never come back.
 
-use polyfs_core::vfs::Call;
+use polyfs_schema::vfs::Call;
 use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 

@@ -1,9 +1,9 @@
 //! Names added to a directory, and the directory listed: a listing shows every name that was there before it began.
 
-use polyfs_core::attr::FileKind;
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::Call;
 use polyfs_model::deferred::with_uncertain_tails;
+use polyfs_schema::attr::FileKind;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::Call;
 use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 

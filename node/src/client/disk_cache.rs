@@ -1,8 +1,8 @@
 //! Connects a client to a disk cache.
 
 use bytes::Bytes;
-use polyfs_core::disk_cache::{CacheRequest, LookupId};
-use polyfs_core::ids::ClusterId;
+use polyfs_client::disk_cache::{CacheRequest, LookupId};
+use polyfs_schema::ids::ClusterId;
 
 use super::ClientHandle;
 

@@ -13,5 +13,5 @@ pub enum OpenClientError {
     Stopped,
     /// The snapshot cannot be mounted.
     #[error(transparent)]
-    Snapshot(#[from] polyfs_core::snapshot::SnapshotError),
+    Snapshot(#[from] polyfs_schema::snapshot::SnapshotError),
 }

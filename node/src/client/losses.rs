@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use polyfs_core::client::{LossCause, Notice};
-use polyfs_core::escape::escaped;
+use polyfs_client::{LossCause, Notice};
+use polyfs_schema::escape::escaped;
 
 use super::Told;
 use crate::log_event::LogEvent;

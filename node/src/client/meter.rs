@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use polyfs_core::error::FsError;
-use polyfs_core::ids::SessionId;
-use polyfs_core::place::Ino;
-use polyfs_core::schema::metrics::{Histogram, Load, LockUse, MountSample, OPERATIONS};
-use polyfs_core::time::Instant;
-use polyfs_core::vfs::{Call, LockOwner, LockRange, Outcome, Reply};
+use polyfs_schema::error::FsError;
+use polyfs_schema::ids::SessionId;
+use polyfs_schema::metrics::{Histogram, Load, LockUse, MountSample, OPERATIONS};
+use polyfs_schema::place::Ino;
+use polyfs_schema::time::Instant;
+use polyfs_schema::vfs::{Call, LockOwner, LockRange, Outcome, Reply};
 
 use super::ClientHandle;
 use crate::metrics::{Clock, HELD_LOCKS_MAX, WANTED_LOCKS_MAX, label};

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use futures::channel::oneshot;
-use polyfs_core::client::{Client, ClientConfig};
-use polyfs_core::level::Level;
-use polyfs_core::place::Ino;
-use polyfs_core::snapshot::SnapshotError;
-use polyfs_core::volume::check_name;
+use polyfs_client::{Client, ClientConfig};
+use polyfs_schema::level::Level;
+use polyfs_schema::place::Ino;
+use polyfs_schema::snapshot::SnapshotError;
+use polyfs_schema::volume::check_name;
 
 use super::{ClientHandle, OpenClientError, start};
 use crate::access::Access;

@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
-use polyfs_core::codec::DecodeError;
-use polyfs_core::limits::{FRAME_HEADER_BYTES_MAX, FRAME_PAYLOAD_BYTES_MAX, SEND_QUEUE_BYTES_MAX};
+use polyfs_schema::codec::DecodeError;
+use polyfs_schema::limits::{
+    FRAME_HEADER_BYTES_MAX, FRAME_PAYLOAD_BYTES_MAX, SEND_QUEUE_BYTES_MAX,
+};
 
 use crate::runtime::Frame;
 use crate::wire::{Fragment, Message};

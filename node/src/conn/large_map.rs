@@ -1,9 +1,9 @@
 //! Moves a large region map into the payload of its response and back. Callers see only `MasterReply::Map`.
 
 use bytes::Bytes;
-use polyfs_core::client::port::MasterReply;
-use polyfs_core::limits::FRAME_PAYLOAD_BYTES_MAX;
-use polyfs_core::region::large_map::{PAGE_LINES, decode, encode};
+use polyfs_region::large_map::{PAGE_LINES, decode, encode};
+use polyfs_schema::limits::FRAME_PAYLOAD_BYTES_MAX;
+use polyfs_schema::master_rpc::MasterReply;
 
 use crate::wire::{Refused, Reply};
 
@@ -49,10 +49,10 @@ pub(super) fn unpack(body: Reply, payload: Bytes) -> (Reply, Bytes) {
 
 #[cfg(test)]
 mod tests {
-    use polyfs_core::client::port::{RegionLine, ReplicaPlace};
-    use polyfs_core::ids::{Epoch, GroupId, NodeId, ReplicaId};
-    use polyfs_core::place::Places;
-    use polyfs_core::request::Space;
+    use polyfs_schema::ids::{Epoch, GroupId, NodeId, ReplicaId};
+    use polyfs_schema::master_rpc::{RegionLine, ReplicaPlace};
+    use polyfs_schema::place::Places;
+    use polyfs_schema::request::Space;
 
     use super::*;
     use crate::frame::Prefix;

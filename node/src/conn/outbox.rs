@@ -7,9 +7,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyfs_core::congestion::Window;
-use polyfs_core::limits::{BULK_BYTES_MIN, ENTRY_BYTES_MAX, SEND_QUEUE_BYTES_MAX};
-use polyfs_core::time::Instant;
+use polyfs_replication::congestion::Window;
+use polyfs_schema::limits::{BULK_BYTES_MIN, ENTRY_BYTES_MAX, SEND_QUEUE_BYTES_MAX};
+use polyfs_schema::time::Instant;
 
 use super::fragment::{Fragmenter, frame_bytes};
 use crate::runtime::Frame;
@@ -209,7 +209,7 @@ mod tests {
     use crate::conn::Reassembler;
     use crate::raft::types::Vote;
     use crate::wire::{AppendHead, Ends};
-    use polyfs_core::ids::{GroupId, ReplicaId};
+    use polyfs_schema::ids::{GroupId, ReplicaId};
 
     const NOW: Instant = Instant(0);
     const MIB: usize = 1 << 20;

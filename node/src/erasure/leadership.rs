@@ -7,11 +7,13 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use openraft_rt::AsyncRuntime as _;
 use openraft_rt::watch::WatchReceiver as _;
-use polyfs_core::ids::{Epoch, GroupId, Renewal, SessionId};
-use polyfs_core::region::kv::{KvError, KvRead};
-use polyfs_core::request::{Answer, Aside, DataOp, DataReply, Header, Request, RequestBody, Space};
-use polyfs_core::schema::erasure::{ErasureOp, ErasureReply};
-use polyfs_core::time::Timestamp;
+use polyfs_schema::erasure::{ErasureOp, ErasureReply};
+use polyfs_schema::ids::{Epoch, GroupId, Renewal, SessionId};
+use polyfs_schema::kv::{KvError, KvRead};
+use polyfs_schema::request::{
+    Answer, Aside, DataOp, DataReply, Header, Request, RequestBody, Space,
+};
+use polyfs_schema::time::Timestamp;
 
 use crate::group::Group;
 use crate::node::Node;

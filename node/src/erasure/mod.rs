@@ -1,6 +1,6 @@
 //! Seals cold chunks and repairs blocks in the data regions that this node leads. See docs/design/erasure.md.
 //!
-//! The rules are in [`polyfs_core::erasure`]. Scans and probes bypass the Raft groups, so quiescent ones stay so.
+//! The rules are in [`polyfs_region::erasure`]. Scans and probes bypass the Raft groups, so quiescent ones stay so.
 
 mod leadership;
 mod region;

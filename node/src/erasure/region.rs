@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use openraft_rt::AsyncRuntime as _;
 use parking_lot::Mutex;
-use polyfs_core::erasure::{self, Outcome, Pacer, Priority, Roster, Schedule, Surveyor, Task};
-use polyfs_core::time::{Instant, Now};
+use polyfs_region::erasure::{self, Outcome, Pacer, Priority, Roster, Schedule, Surveyor, Task};
+use polyfs_schema::time::{Instant, Now};
 
 use super::leadership::Leadership;
 use super::tasks;

@@ -8,8 +8,8 @@ use futures::StreamExt as _;
 use futures::channel::mpsc;
 use openraft_rt::{AsyncRuntime as _, Select2};
 use parking_lot::Mutex;
-use polyfs_core::erasure::{Pacer, Roster};
-use polyfs_core::ids::GroupId;
+use polyfs_region::erasure::{Pacer, Roster};
+use polyfs_schema::ids::GroupId;
 
 use super::leadership::Leadership;
 use super::region::LedRegion;

@@ -2,13 +2,11 @@
 
 use bytes::Bytes;
 use futures::future::join_all;
-use polyfs_core::erasure::{self, Outcome, Placement, Task};
-use polyfs_core::ids::NodeId;
-use polyfs_core::region::sealed;
-use polyfs_core::request::ChunkName;
-use polyfs_core::schema::erasure::{
-    AttemptId, ErasureOp, ErasureReply, Layout, Replacement, ShardId,
-};
+use polyfs_region::erasure::{self, Outcome, Placement, Task};
+use polyfs_region::sealed;
+use polyfs_schema::erasure::{AttemptId, ErasureOp, ErasureReply, Layout, Replacement, ShardId};
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::request::ChunkName;
 
 use super::leadership::Leadership;
 use crate::runtime::{Lane, Runtime};

@@ -19,13 +19,13 @@ mod volumes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use polyfs_core::attr::FileKind;
-use polyfs_core::client::port::RegionLine;
-use polyfs_core::place::{Ino, Place};
-use polyfs_core::region::audit::{self, Census, Finding};
-use polyfs_core::region::key::Kind;
-use polyfs_core::region::offline::Paths;
-use polyfs_core::request::{ChunkName, ChunkState, Space};
+use polyfs_region::audit::{self, Census, Finding};
+use polyfs_region::offline::Paths;
+use polyfs_schema::attr::FileKind;
+use polyfs_schema::key::Kind;
+use polyfs_schema::master_rpc::RegionLine;
+use polyfs_schema::place::{Ino, Place};
+use polyfs_schema::request::{ChunkName, ChunkState, Space};
 use thiserror::Error;
 
 use crate::access::Access;

@@ -4,20 +4,20 @@
 
 use std::time::Duration;
 
-use polyfs_core::client::port::{MasterReply, MasterRequest, RegionLine};
-use polyfs_core::ids::{Renewal, SessionId};
-use polyfs_core::level::Level;
-use polyfs_core::limits::CALL_DEADLINE;
-use polyfs_core::place::{Ino, PLACES, Place, Places};
-use polyfs_core::region::audit;
-use polyfs_core::region::key::{self, Kind};
-use polyfs_core::request::{
+use polyfs_region::audit;
+use polyfs_schema::erasure::{ErasureQuery, ErasureReply, Layout};
+use polyfs_schema::ids::{Renewal, SessionId};
+use polyfs_schema::key::{self, Kind};
+use polyfs_schema::level::Level;
+use polyfs_schema::limits::CALL_DEADLINE;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine};
+use polyfs_schema::place::{Ino, PLACES, Place, Places};
+use polyfs_schema::request::{
     Answer, Aside, ChunkName, ChunkState, DataQuery, DataReply, Header, MetaQuery, MetaReply,
     Refusal, Request, RequestBody, Space,
 };
-use polyfs_core::schema::erasure::{ErasureQuery, ErasureReply, Layout};
-use polyfs_core::time::Timestamp;
-use polyfs_core::volume::{Borrower, Origin};
+use polyfs_schema::time::Timestamp;
+use polyfs_schema::volume::{Borrower, Origin};
 
 use super::FsckError;
 use super::volumes::Volumes;
@@ -48,7 +48,7 @@ pub(super) type Record = (Vec<u8>, Vec<u8>);
 pub(super) struct Reader<R: Runtime> {
     pub(super) access: Access<R>,
     /// Scans read this snapshot instead of the live state.
-    pub(super) snapshot: Option<polyfs_core::snapshot::VolumeEra>,
+    pub(super) snapshot: Option<polyfs_schema::snapshot::VolumeEra>,
     lines: Vec<RegionLine>,
     /// The regions that did not respond; `None` if that is an error.
     skipped: Option<Vec<RegionLine>>,

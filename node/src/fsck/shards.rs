@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
-use polyfs_core::ids::NodeId;
-use polyfs_core::place::Place;
-use polyfs_core::region::audit::Finding;
-use polyfs_core::request::{ChunkName, ChunkState};
-use polyfs_core::schema::erasure::{Layout, ShardId};
+use polyfs_region::audit::Finding;
+use polyfs_schema::erasure::{Layout, ShardId};
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::place::Place;
+use polyfs_schema::request::{ChunkName, ChunkState};
 
 use super::reader::Reader;
 use super::{FsckError, Progress, ROUNDS, Report};

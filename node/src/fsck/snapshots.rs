@@ -1,7 +1,7 @@
 //! Audits the metadata of snapshots. They never change, so one reading is conclusive.
 
-use polyfs_core::region::audit::{self, Census, Finding};
-use polyfs_core::snapshot::{SnapshotError, SnapshotReply, SnapshotRequest};
+use polyfs_region::audit::{self, Census, Finding};
+use polyfs_schema::snapshot::{SnapshotError, SnapshotReply, SnapshotRequest};
 
 use super::FsckError;
 use super::reader::{Reader, Record};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use polyfs_core::ids::VolumeId;
-use polyfs_core::place::Ino;
-use polyfs_core::volume::{Phase, VolumeError, VolumeInfo};
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::place::Ino;
+use polyfs_schema::volume::{Phase, VolumeError, VolumeInfo};
 
 use crate::access::Access;
 use crate::runtime::Runtime;
@@ -33,7 +33,7 @@ impl Volumes {
     /// The root and the label of each volume but `default`.
     pub(super) fn roots(&self) -> impl Iterator<Item = (Ino, String)> {
         let others = self.0.iter().filter(|it| {
-            it.id != VolumeId::DEFAULT || it.record.name != polyfs_core::volume::DEFAULT_NAME
+            it.id != VolumeId::DEFAULT || it.record.name != polyfs_master::volume::DEFAULT_NAME
         });
         others.map(|it| (it.id.root(), it.record.label(it.id)))
     }

@@ -5,7 +5,7 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use polyfs_core::request::{Answer, DataReply};
+use polyfs_schema::request::{Answer, DataReply};
 
 use super::{Asked, Event, Group, refuse};
 use crate::log_event::LogEvent;

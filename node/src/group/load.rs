@@ -5,10 +5,10 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use polyfs_core::place::Place;
-use polyfs_core::region::cuts::Shares;
-use polyfs_core::request::{DataOp, MetaQuery, RequestBody};
-use polyfs_core::time::Instant;
+use polyfs_region::cuts::Shares;
+use polyfs_schema::place::Place;
+use polyfs_schema::request::{DataOp, MetaQuery, RequestBody};
+use polyfs_schema::time::Instant;
 
 /// Requests are counted over so long: a burst is no reason to split.
 const WINDOW: Duration = Duration::from_secs(10);
@@ -68,7 +68,7 @@ fn place_of(body: &RequestBody) -> Option<Place> {
         }
         RequestBody::MetaQuery(MetaQuery::Lookup {
             dir, salt, name, ..
-        }) => Some(polyfs_core::place::NameHash::of(*salt, name).place(*dir)),
+        }) => Some(polyfs_schema::place::NameHash::of(*salt, name).place(*dir)),
         RequestBody::DataOp(
             DataOp::Write { chunk, .. }
             | DataOp::Scatter { chunk, .. }

@@ -6,10 +6,10 @@
 use core::time::Duration;
 
 use futures::channel::oneshot;
-use polyfs_core::limits::{CONFIRMED_FOR, DISTANT, RAFT_HEARTBEAT};
-use polyfs_core::planted;
-use polyfs_core::region::leader::port::{Input, Token};
-use polyfs_core::time::Instant;
+use polyfs_region::leader::port::{Input, Token};
+use polyfs_schema::limits::{CONFIRMED_FOR, DISTANT, RAFT_HEARTBEAT};
+use polyfs_schema::planted;
+use polyfs_schema::time::Instant;
 
 use super::{Driver, Event};
 use crate::raft::read_index::read_index;

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 
 use openraft_rt::Instant as _;
 use openraft_rt::watch::WatchReceiver as _;
-use polyfs_core::ids::ReplicaId;
-use polyfs_core::master::controller::CATCH_UP_ENTRIES;
-use polyfs_core::planted;
-use polyfs_core::region::{old_pages, sealed};
-use polyfs_core::request::{DataOp, Refusal, Request, RequestBody};
+use polyfs_master::controller::CATCH_UP_ENTRIES;
+use polyfs_region::{old_pages, sealed};
+use polyfs_schema::ids::ReplicaId;
+use polyfs_schema::planted;
+use polyfs_schema::request::{DataOp, Refusal, Request, RequestBody};
 
 use super::Driver;
 use crate::full;

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use polyfs_core::level::{Level, Levels, UnknownLevel};
+use polyfs_schema::level::{Level, Levels, UnknownLevel};
 
 use crate::conn::Conn;
 

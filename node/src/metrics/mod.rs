@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use polyfs_core::request::{Answer, RequestBody};
-use polyfs_core::schema::metrics::Histogram;
-use polyfs_core::time::Instant;
+use polyfs_schema::metrics::Histogram;
+use polyfs_schema::request::{Answer, RequestBody};
+use polyfs_schema::time::Instant;
 
 pub use self::reports::{COMMAND_BYTES_MAX, HISTORY_STEP, HISTORY_STEPS, Reports, label};
 pub(crate) use self::reports::{HELD_LOCKS_MAX, WANTED_LOCKS_MAX};

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use polyfs_core::schema::metrics::{Load, MountReport, MountReports, OPERATIONS};
-use polyfs_core::time::Instant;
+use polyfs_schema::metrics::{Load, MountReport, MountReports, OPERATIONS};
+use polyfs_schema::time::Instant;
 
 use crate::conn::Conn;
 
@@ -178,12 +178,12 @@ fn is_within_limits(MountReport { labels, sample, .. }: &MountReport) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use polyfs_core::codec;
-    use polyfs_core::place::Ino;
-    use polyfs_core::schema::metrics::{Histogram, LockUse, MountLabels};
-    use polyfs_core::security::PublicKey;
-    use polyfs_core::security::policy::{Permission, permission};
-    use polyfs_core::vfs::{LockKind, LockOwner, LockRange};
+    use polyfs_schema::codec;
+    use polyfs_schema::metrics::{Histogram, LockUse, MountLabels};
+    use polyfs_schema::place::Ino;
+    use polyfs_schema::security::PublicKey;
+    use polyfs_schema::security::policy::{Permission, permission};
+    use polyfs_schema::vfs::{LockKind, LockOwner, LockRange};
 
     use super::*;
     use crate::wire::Call;

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_rt::watch::WatchReceiver;
-use polyfs_core::ids::{GroupId, ReplicaId};
-use polyfs_core::planted;
+use polyfs_schema::ids::{GroupId, ReplicaId};
+use polyfs_schema::planted;
 use polyfs_store::disk::DiskError;
 
 use super::{Node, NodeError};

@@ -7,13 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft::ChangeMembers;
-use openraft_rt::watch::WatchReceiver;
-
 use openraft_rt::AsyncRuntime as _;
-use polyfs_core::ids::{GroupId, Lineage, NodeId, ReplicaId};
-use polyfs_core::limits::{BULK_BYTES_MIN, RAFT_HEARTBEAT};
-use polyfs_core::master::controller::Directive;
-use polyfs_core::planted;
+use openraft_rt::watch::WatchReceiver;
+use polyfs_master::controller::Directive;
+use polyfs_schema::ids::{GroupId, Lineage, NodeId, ReplicaId};
+use polyfs_schema::limits::{BULK_BYTES_MIN, RAFT_HEARTBEAT};
+use polyfs_schema::planted;
 
 use super::{Node, NodeError, Peers};
 use crate::heartbeat::leader_report;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use openraft_rt::AsyncRuntime as _;
 use openraft_rt::watch::WatchReceiver as _;
-use polyfs_core::master::entry::Role;
+use polyfs_master::entry::Role;
 
 use super::Node;
 use crate::heartbeat::leader_report;

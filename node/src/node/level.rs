@@ -3,8 +3,8 @@
 //! Owns the record by which a release that does not know the level refuses the data directory, before it opens a replica
 //! and without anybody's help. Deliberately raises nothing: the master does.
 
-use polyfs_core::level::Level;
-use polyfs_core::schema::stored::Stored;
+use polyfs_schema::level::Level;
+use polyfs_schema::stored::Stored;
 use polyfs_store::state::StoreError;
 
 use super::{Node, NodeError};

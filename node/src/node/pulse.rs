@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_rt::watch::WatchReceiver as _;
-use polyfs_core::ids::{GroupId, NodeId, ReplicaId};
-use polyfs_core::limits::{RAFT_ELECTION_MAX, RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
-use polyfs_core::planted;
+use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
+use polyfs_schema::limits::{RAFT_ELECTION_MAX, RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
+use polyfs_schema::planted;
 
 use super::Node;
 use crate::log_event::LogEvent;

@@ -3,10 +3,10 @@
 //! Owns the wait for that, which a successor on this node or the master's status tells. Deliberately leaves alone what a start has found damaged in its
 //! records: it can't be told what those refer to.
 
-use polyfs_core::client::port::{MasterReply, MasterRequest};
-use polyfs_core::ids::GroupId;
-use polyfs_core::master::controller::LOST_AFTER;
-use polyfs_core::planted;
+use polyfs_master::controller::LOST_AFTER;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::planted;
 
 use super::{Node, NodeError};
 use crate::raft::state::ReplicaRecord;

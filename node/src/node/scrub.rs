@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
 use parking_lot::Mutex;
-use polyfs_core::ids::GroupId;
-use polyfs_core::schema::scrub::Bookmark;
-pub use polyfs_core::schema::scrub::ScrubStatus;
-use polyfs_core::schema::stored::Stored;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::scrub::Bookmark;
+pub use polyfs_schema::scrub::ScrubStatus;
+use polyfs_schema::stored::Stored;
 use polyfs_store::state::StoreError;
 
 use super::{Node, NodeError};

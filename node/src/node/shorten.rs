@@ -8,11 +8,11 @@ use std::time::Duration;
 use openraft::metrics::RaftMetrics;
 use openraft_rt::Instant as _;
 use openraft_rt::watch::WatchReceiver;
-use polyfs_core::forwarding::LOG_RETENTION;
-use polyfs_core::ids::GroupId;
-use polyfs_core::limits::{FOLLOWER_KEEPS_LOG, RAFT_ELECTION_MIN};
-use polyfs_core::planted;
-use polyfs_core::time::Instant;
+use polyfs_replication::forwarding::LOG_RETENTION;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::limits::{FOLLOWER_KEEPS_LOG, RAFT_ELECTION_MIN};
+use polyfs_schema::planted;
+use polyfs_schema::time::Instant;
 use polyfs_store::wal::Pressure;
 
 use super::Node;

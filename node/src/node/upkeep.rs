@@ -7,9 +7,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
-use polyfs_core::ids::{GroupId, ReplicaId};
-use polyfs_core::limits::RAFT_HEARTBEAT;
-use polyfs_core::planted;
+use polyfs_schema::ids::{GroupId, ReplicaId};
+use polyfs_schema::limits::RAFT_HEARTBEAT;
+use polyfs_schema::planted;
 
 use super::{Node, shorten};
 use crate::health::NodeEnd;

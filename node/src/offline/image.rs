@@ -5,13 +5,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use polyfs_core::ids::{GroupId, ReplicaId};
-use polyfs_core::level::{Level, Levels};
-use polyfs_core::recovery::{Inventory, ReplicaSummary};
-use polyfs_core::region::kv::KvRead as _;
-use polyfs_core::region::offline::Extract;
-use polyfs_core::region::{self, key};
-use polyfs_core::schema::stored::Stored;
+use polyfs_recovery::{Inventory, ReplicaSummary};
+use polyfs_region as region;
+use polyfs_region::offline::Extract;
+use polyfs_schema::ids::{GroupId, ReplicaId};
+use polyfs_schema::key;
+use polyfs_schema::kv::KvRead as _;
+use polyfs_schema::level::{Level, Levels};
+use polyfs_schema::stored::Stored;
 use polyfs_store::disk::{Dir, Disk, OpenMode};
 use polyfs_store::extent_ref::ExtentRef;
 use polyfs_store::overlay::OverlayDir;

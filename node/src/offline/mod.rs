@@ -1,6 +1,6 @@
 //! Works on the data directories of stopped nodes: `polyfs salvage` and `polyfs recover`.
 //!
-//! Everything here is synchronous, and needs neither a network nor consensus. The rules are in [`polyfs_core::recovery`].
+//! Everything here is synchronous, and needs neither a network nor consensus. The rules are in [`polyfs_recovery`].
 
 mod image;
 pub mod rebuild;
@@ -8,10 +8,10 @@ mod regions;
 pub mod salvage;
 mod shards;
 
-use polyfs_core::codec::DecodeError;
-use polyfs_core::ids::{ClusterId, GroupId};
-use polyfs_core::level::UnknownLevel;
-use polyfs_core::region::kv::KvError;
+use polyfs_schema::codec::DecodeError;
+use polyfs_schema::ids::{ClusterId, GroupId};
+use polyfs_schema::kv::KvError;
+use polyfs_schema::level::UnknownLevel;
 use polyfs_store::disk::DiskError;
 use polyfs_store::state::StoreError;
 use polyfs_store::wal::LogError;

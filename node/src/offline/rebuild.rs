@@ -8,13 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use polyfs_core::ids::{GroupId, Lineage, NodeId};
-use polyfs_core::master::state::MasterState;
-use polyfs_core::recovery::{self, GroupPlan, HeldShards, Inventory, Loss, Plan, PlanError};
-use polyfs_core::region::key::Kind;
-use polyfs_core::region::kv::{Kv as _, KvError, KvRead as _};
-use polyfs_core::schema::node::VoteRecord;
-use polyfs_core::schema::stored::Stored;
+use polyfs_master::state::MasterState;
+use polyfs_recovery::{self as recovery, GroupPlan, HeldShards, Inventory, Loss, Plan, PlanError};
+use polyfs_schema::ids::{GroupId, Lineage, NodeId};
+use polyfs_schema::key::Kind;
+use polyfs_schema::kv::{Kv as _, KvError, KvRead as _};
+use polyfs_schema::node::VoteRecord;
+use polyfs_schema::stored::Stored;
 use polyfs_store::disk::{Dir, Disk as _, DiskError, OpenMode};
 use polyfs_store::state::{Reserve, StateDb};
 use polyfs_store::wal::{self, Log, Record, Recovery};

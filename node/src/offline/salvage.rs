@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 
-use polyfs_core::attr::{Attr, FileKind, Name};
-use polyfs_core::ids::GroupId;
-use polyfs_core::limits::{CHUNK_BYTES, PAGE_BYTES};
-use polyfs_core::place::{Cookie, Ino, Place, Places};
-use polyfs_core::region::kv::{KvError, KvRead};
-use polyfs_core::region::offline::{self, InodeRecord, Patch};
-use polyfs_core::request::ChunkName;
+use polyfs_region::offline::{self, InodeRecord, Patch};
+use polyfs_schema::attr::{Attr, FileKind, Name};
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::kv::{KvError, KvRead};
+use polyfs_schema::limits::{CHUNK_BYTES, PAGE_BYTES};
+use polyfs_schema::place::{Cookie, Ino, Place, Places};
+use polyfs_schema::request::ChunkName;
 use polyfs_store::disk::Disk;
 
 use super::regions::{Regions, Source};
@@ -378,7 +378,7 @@ impl<K: Disk> Walk<'_, K> {
 
     fn chunk(
         &mut self,
-        (chunk, snapshot): (&ChunkName, Option<polyfs_core::snapshot::Era>),
+        (chunk, snapshot): (&ChunkName, Option<polyfs_schema::snapshot::Era>),
         written: bool,
         size: u64,
         gaps: &mut Gaps,

@@ -1,8 +1,8 @@
 //! Lists and reads the shards of stopped nodes.
 
 use bytes::Bytes;
-use polyfs_core::request::ChunkName;
-use polyfs_core::schema::erasure::{AttemptId, ContentHash, Layout, ShardId};
+use polyfs_schema::erasure::{AttemptId, ContentHash, Layout, ShardId};
+use polyfs_schema::request::ChunkName;
 use polyfs_store::disk::Disk;
 
 use super::{Image, OfflineError};

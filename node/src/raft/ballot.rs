@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 
 use futures::channel::oneshot;
 use parking_lot::Mutex;
-use polyfs_core::ids::ReplicaId;
-use polyfs_core::planted;
+use polyfs_schema::ids::ReplicaId;
+use polyfs_schema::planted;
 
 use super::log::GroupLog;
 use super::network::Network;

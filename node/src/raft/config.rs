@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
-use polyfs_core::limits;
-use polyfs_core::planted;
+use polyfs_schema::limits;
+use polyfs_schema::planted;
 
 /// So many entries are written under one acknowledgement: with all the log has in it, payloads of just under
 /// [`EXTENT_PAYLOAD_BYTES_MIN`](limits::EXTENT_PAYLOAD_BYTES_MIN) each. The log makes room only for what is committed, and an
@@ -93,7 +93,7 @@ mod tests {
         let config = super::config();
         assert_eq!(config.enable_leader_restore, Some(false));
         assert!(config.heartbeat_interval * 4 <= config.election_timeout_max);
-        let latest = super::millis(polyfs_core::limits::RAFT_ELECTION_MAX);
+        let latest = super::millis(polyfs_schema::limits::RAFT_ELECTION_MAX);
         assert!(config.election_timeout_max * 2 <= latest);
     }
 }

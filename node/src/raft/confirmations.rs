@@ -10,10 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::channel::oneshot;
 use parking_lot::Mutex;
-use polyfs_core::ids::ReplicaId;
-use polyfs_core::limits::RAFT_ELECTION_MAX;
-use polyfs_core::planted;
-use polyfs_core::time::Instant;
+use polyfs_schema::ids::ReplicaId;
+use polyfs_schema::limits::RAFT_ELECTION_MAX;
+use polyfs_schema::planted;
+use polyfs_schema::time::Instant;
 
 /// A position in the sequence of a replica's heartbeats and reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

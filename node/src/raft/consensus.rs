@@ -16,8 +16,8 @@ use openraft::type_config::TypeConfigExt as _;
 use openraft::type_config::alias::{WatchReceiverOf, WatchSenderOf};
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
-use polyfs_core::ids::ReplicaId;
-use polyfs_core::planted;
+use polyfs_schema::ids::ReplicaId;
+use polyfs_schema::planted;
 
 use super::config::{config, config_to_go_on};
 use super::log::GroupLog;

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use crc_fast::{CrcAlgorithm, checksum};
 use parking_lot::Mutex;
-use polyfs_core::limits::PAGE_BYTES;
-pub use polyfs_core::schema::scrub::{Digest, DigestProgress};
-use polyfs_core::time::Instant;
+use polyfs_schema::limits::PAGE_BYTES;
+pub use polyfs_schema::scrub::{Digest, DigestProgress};
+use polyfs_schema::time::Instant;
 use polyfs_store::disk::Dir;
 use polyfs_store::state::{StateView, StoreError};
 

@@ -7,7 +7,7 @@ use std::io;
 use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, OptionalSend};
-use polyfs_core::limits::ROUND_TRIP_MAX;
+use polyfs_schema::limits::ROUND_TRIP_MAX;
 
 /// Longer than the deadline of any heartbeat or vote.
 const TIMEOUT_MIN: Duration = ROUND_TRIP_MAX.saturating_mul(3);

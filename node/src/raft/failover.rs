@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use openraft::raft::TransferLeaderRequest;
 use openraft_rt::watch::WatchReceiver as _;
-use polyfs_core::ids::ReplicaId;
-use polyfs_core::limits::{EXITED_LEADER_LEASE, RAFT_ELECTION_MAX};
-use polyfs_core::planted;
+use polyfs_schema::ids::ReplicaId;
+use polyfs_schema::limits::{EXITED_LEADER_LEASE, RAFT_ELECTION_MAX};
+use polyfs_schema::planted;
 
 use super::replica::Replica;
 use super::types::Vote;

@@ -9,8 +9,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use polyfs_core::ids::ReplicaId;
-use polyfs_core::time::Instant;
+use polyfs_schema::ids::ReplicaId;
+use polyfs_schema::time::Instant;
 
 use super::promises::Acknowledged;
 use super::types::Vote;

@@ -10,13 +10,13 @@ use std::time::Duration;
 use openraft_rt::AsyncRuntime as _;
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
-use polyfs_core::ids::{GroupId, ReplicaId};
-use polyfs_core::level::Level;
-use polyfs_core::limits::{RAFT_ELECTION_MAX, REQUEST_DEADLINE};
-use polyfs_core::schema;
-use polyfs_core::schema::node::HistoryRecord;
-pub use polyfs_core::schema::raft::ForkResponse;
-use polyfs_core::schema::stored::Stored;
+use polyfs_schema as schema;
+use polyfs_schema::ids::{GroupId, ReplicaId};
+use polyfs_schema::level::Level;
+use polyfs_schema::limits::{RAFT_ELECTION_MAX, REQUEST_DEADLINE};
+use polyfs_schema::node::HistoryRecord;
+pub use polyfs_schema::raft::ForkResponse;
+use polyfs_schema::stored::Stored;
 
 use super::history::{
     Announcement, Conflict, History, Local, Role, TermStart, are_incompatible, term_of,

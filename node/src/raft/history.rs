@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use polyfs_core::planted;
+use polyfs_schema::planted;
 use serde::{Deserialize, Serialize};
 
 use super::types::{LogId, log_id};

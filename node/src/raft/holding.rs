@@ -4,10 +4,10 @@
 //! parent's for the records of their places, so that no data moves; each has another for what belongs to no place. Either
 //! way a replica sees the same. Deliberately reads nothing by itself.
 
-use polyfs_core::ids::Lineage;
-use polyfs_core::place::Places;
-use polyfs_core::region::key::{self, Kind};
-pub use polyfs_core::schema::node::Share;
+use polyfs_schema::ids::Lineage;
+use polyfs_schema::key::{self, Kind};
+pub use polyfs_schema::node::Share;
+use polyfs_schema::place::Places;
 use polyfs_store::disk::Dir;
 use polyfs_store::state::{Rows, StateView, StoreError};
 

@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use polyfs_core::region::inode_usage;
-use polyfs_core::region::key::{self, Kind};
-use polyfs_core::volume::Tally;
+use polyfs_region::inode_usage;
+use polyfs_schema::key::{self, Kind};
+use polyfs_schema::volume::Tally;
 use polyfs_store::disk::Dir;
 use polyfs_store::state::{StateView, StoreError};
 

@@ -6,13 +6,13 @@
 use std::cell::{RefCell, RefMut};
 
 use bytes::Bytes;
-use polyfs_core::place::Places;
-use polyfs_core::region::inode_usage;
-use polyfs_core::region::key::{self, Kind};
-use polyfs_core::region::kv::{Kv, KvError, KvRead, Pair};
-use polyfs_core::region::old_pages::{OldChunk, PageMask};
-use polyfs_core::request::ChunkName;
-use polyfs_core::volume::Tally;
+use polyfs_region::inode_usage;
+use polyfs_region::old_pages::{OldChunk, PageMask};
+use polyfs_schema::key::{self, Kind};
+use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};
+use polyfs_schema::place::Places;
+use polyfs_schema::request::ChunkName;
+use polyfs_schema::volume::Tally;
 use polyfs_store::disk::Dir;
 use polyfs_store::extent_ref::ExtentRef;
 use polyfs_store::state::{LineageState, RegionKv, StateView, StoreError};

@@ -28,10 +28,10 @@ use futures::channel::oneshot;
 use openraft::storage::IOFlushed;
 use openraft_rt::{AsyncRuntime, Instant as _, Select2};
 use parking_lot::{Mutex, MutexGuard};
-use polyfs_core::ids::GroupId;
-use polyfs_core::limits::{EXTENT_PAYLOAD_BYTES_MIN, STALLED_DISK};
-use polyfs_core::planted;
-use polyfs_core::time::Instant;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::limits::{EXTENT_PAYLOAD_BYTES_MIN, STALLED_DISK};
+use polyfs_schema::planted;
+use polyfs_schema::time::Instant;
 use polyfs_store::extent_ref::ExtentRef;
 use polyfs_store::extents::{DataFiles, Pin};
 use polyfs_store::wal::{
@@ -155,7 +155,7 @@ pub(super) struct Books<R: Runtime> {
     writing_since: Option<Instant>,
     /// What a batch has taken of late.
     write_time: Duration,
-    sync_times: polyfs_core::schema::metrics::Histogram,
+    sync_times: polyfs_schema::metrics::Histogram,
     /// Nothing is carried forward before this.
     carry_from: Instant,
     /// The log is full, and staged entries wait until it is not.

@@ -26,10 +26,10 @@ use openraft::raft::{
 };
 use openraft_rt::{AsyncRuntime, BoxFuture, BoxStream};
 use parking_lot::Mutex;
-use polyfs_core::codec::DecodeError;
-use polyfs_core::ids::{GroupId, ReplicaId};
-use polyfs_core::limits::{DISTANT, RAFT_ELECTION_MIN, RAFT_HEARTBEAT, REQUEST_DEADLINE};
-use polyfs_core::planted;
+use polyfs_schema::codec::DecodeError;
+use polyfs_schema::ids::{GroupId, ReplicaId};
+use polyfs_schema::limits::{DISTANT, RAFT_ELECTION_MIN, RAFT_HEARTBEAT, REQUEST_DEADLINE};
+use polyfs_schema::planted;
 
 pub use self::backlog::Backlogs;
 use self::chain::Chain;

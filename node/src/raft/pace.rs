@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use polyfs_core::time::Instant;
+use polyfs_schema::time::Instant;
 
 use crate::runtime::Runtime;
 

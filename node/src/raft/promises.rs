@@ -8,8 +8,8 @@
 
 use std::collections::BTreeMap;
 
-use polyfs_core::ids::ReplicaId;
-use polyfs_core::planted;
+use polyfs_schema::ids::ReplicaId;
+use polyfs_schema::planted;
 
 use super::types::{LogId, Vote};
 

@@ -20,9 +20,9 @@ use openraft::metrics::RaftMetrics;
 use openraft_rt::watch::WatchReceiver as _;
 use openraft_rt::{AsyncRuntime as _, Instant as _};
 use parking_lot::Mutex;
-use polyfs_core::ids::{GroupId, NodeId};
-use polyfs_core::limits::{RAFT_ELECTION_MAX, RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
-use polyfs_core::time::Instant;
+use polyfs_schema::ids::{GroupId, NodeId};
+use polyfs_schema::limits::{RAFT_ELECTION_MAX, RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
+use polyfs_schema::time::Instant;
 
 use super::consensus::Raft;
 use super::replica::Replica;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use openraft::LinearizerOption;
 use openraft_rt::AsyncRuntime as _;
 use openraft_rt::watch::WatchReceiver as _;
-use polyfs_core::limits::RAFT_ELECTION_MIN;
+use polyfs_schema::limits::RAFT_ELECTION_MIN;
 
 use super::replica::Replica;
 use crate::runtime::Runtime;

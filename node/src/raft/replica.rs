@@ -12,7 +12,6 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::channel::mpsc;
 use futures::future::{Either, select};
-
 use openraft::errors::Fatal;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderError,
@@ -21,10 +20,10 @@ use openraft::raft::{
 use openraft_rt::watch::WatchReceiver as _;
 use openraft_rt::{AsyncRuntime as _, Instant as _};
 use parking_lot::Mutex;
-use polyfs_core::ids::{GroupId, ReplicaId};
-use polyfs_core::limits::{RAFT_ELECTION_MAX, RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
-use polyfs_core::planted;
-use polyfs_core::time::Instant;
+use polyfs_schema::ids::{GroupId, ReplicaId};
+use polyfs_schema::limits::{RAFT_ELECTION_MAX, RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
+use polyfs_schema::planted;
+use polyfs_schema::time::Instant;
 use thiserror::Error;
 
 use super::confirmations::Confirmations;
@@ -395,7 +394,7 @@ impl<R: Runtime> Replica<R> {
     pub(crate) fn is_trusted(&self) -> bool {
         let agrees = self.fork_guard().is_verified() || self.is_leader();
         (agrees && !self.is_broken() && !self.is_held_back())
-            || polyfs_core::planted!("suspect_replica_reads")
+            || polyfs_schema::planted!("suspect_replica_reads")
     }
 
     /// Whether it is held back.

@@ -7,10 +7,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use polyfs_core::limits::PAGE_BYTES;
-use polyfs_core::region::cuts::Shares;
-use polyfs_core::region::{key, sealed};
-use polyfs_core::time::Instant;
+use polyfs_region::cuts::Shares;
+use polyfs_region::sealed;
+use polyfs_schema::key;
+use polyfs_schema::limits::PAGE_BYTES;
+use polyfs_schema::time::Instant;
 use polyfs_store::disk::Dir;
 use polyfs_store::state::{StateView, StoreError};
 

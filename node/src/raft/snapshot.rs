@@ -11,17 +11,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{Either, select};
-use openraft_rt::{AsyncRuntime, Select2};
-
 use openraft::OptionalSend;
 use openraft::errors::{ReplicationClosed, StreamingError};
 use openraft::raft::SnapshotResponse;
-use polyfs_core::codec::DecodeError;
-use polyfs_core::ids::{GroupId, Lineage};
-use polyfs_core::level::Level;
-use polyfs_core::limits::{CHUNK_BYTES, FRAME_HEADER_BYTES_MAX, PAGE_BYTES};
-use polyfs_core::planted;
-use polyfs_core::region::key::Kind;
+use openraft_rt::{AsyncRuntime, Select2};
+use polyfs_schema::codec::DecodeError;
+use polyfs_schema::ids::{GroupId, Lineage};
+use polyfs_schema::key::Kind;
+use polyfs_schema::level::Level;
+use polyfs_schema::limits::{CHUNK_BYTES, FRAME_HEADER_BYTES_MAX, PAGE_BYTES};
+use polyfs_schema::planted;
 use polyfs_store::disk::Dir;
 use polyfs_store::state::{LineageState, RegionKv, StateView, StoreError};
 

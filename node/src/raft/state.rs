@@ -28,16 +28,15 @@ use futures::{FutureExt, Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
-
-use polyfs_core::ids::{GroupId, ReplicaId};
-use polyfs_core::planted;
-use polyfs_core::region::kv::{Kv, KvError, KvRead};
-use polyfs_core::region::split::{Pieces, Split};
-use polyfs_core::request::Leadership;
-use polyfs_core::time::Now;
+use polyfs_region::split::Pieces;
+use polyfs_schema::ids::{GroupId, ReplicaId};
+use polyfs_schema::kv::{Kv, KvError, KvRead};
+use polyfs_schema::planted;
+use polyfs_schema::request::Leadership;
+use polyfs_schema::split::Split;
+use polyfs_schema::time::Now;
 use polyfs_store::state::{Reserve, SpaceLevel, StateDb, StoreError};
 use polyfs_store::wal::{LogError, Pressure};
-
 use thiserror::Error;
 
 use super::digest::Digests;
@@ -55,7 +54,6 @@ use crate::log_event::{LogEvent, REPLICA_DESTROYED};
 use crate::node::Room;
 use crate::notify::Bell;
 use crate::runtime::{Lane, Runtime};
-
 pub(crate) use birth::Born;
 pub(crate) use check::Checked;
 pub use checkpoint::CheckpointError;

@@ -5,12 +5,12 @@
 //! Among candidates this is courtesy: a promise binds nobody, as ever (Raft dissertation, 9.6). After a start it also keeps what the
 //! process before has promised its leader (P2).
 
-use polyfs_core::ids::ReplicaId;
-use polyfs_core::planted;
 use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, Instant as _};
 use parking_lot::Mutex;
+use polyfs_schema::ids::ReplicaId;
+use polyfs_schema::planted;
 
 use crate::runtime::Runtime;
 

@@ -7,9 +7,9 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use polyfs_core::limits::{ANSWER_REACH, EXITED_LEADER_LEASE, RAFT_ELECTION_MIN};
-use polyfs_core::planted;
-use polyfs_core::time::Instant;
+use polyfs_schema::limits::{ANSWER_REACH, EXITED_LEADER_LEASE, RAFT_ELECTION_MIN};
+use polyfs_schema::planted;
+use polyfs_schema::time::Instant;
 
 /// See the module.
 #[derive(Debug)]

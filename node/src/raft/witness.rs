@@ -5,7 +5,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use polyfs_core::ids::{GroupId, ReplicaId};
+use polyfs_schema::ids::{GroupId, ReplicaId};
 
 use super::types::Vote;
 

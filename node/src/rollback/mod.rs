@@ -7,7 +7,8 @@
 mod monitor;
 pub(crate) mod quarantine;
 
+pub use polyfs_schema::rollback::{Alerts, Ledger, LogPosition};
+
 pub use monitor::PositionReport;
 pub(crate) use monitor::{Monitor, WATERMARK};
-pub use polyfs_core::schema::rollback::{Alerts, Ledger, LogPosition};
 pub use quarantine::release;

@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
 use parking_lot::Mutex;
-use polyfs_core::ids::{GroupId, NodeId, ReplicaId};
-use polyfs_core::level::Level;
-use polyfs_core::limits::{RAFT_ELECTION_MIN, RAFT_HEARTBEAT, REQUEST_DEADLINE};
-use polyfs_core::master::controller::health::Verdict;
-use polyfs_core::master::status::ClusterStatus;
-pub use polyfs_core::schema::rollback::PositionReport;
-use polyfs_core::schema::stored::Stored;
-use polyfs_core::time::Instant;
+use polyfs_master::controller::health::Verdict;
+use polyfs_master::status::ClusterStatus;
+use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
+use polyfs_schema::level::Level;
+use polyfs_schema::limits::{RAFT_ELECTION_MIN, RAFT_HEARTBEAT, REQUEST_DEADLINE};
+pub use polyfs_schema::rollback::PositionReport;
+use polyfs_schema::stored::Stored;
+use polyfs_schema::time::Instant;
 use polyfs_store::state::StoreError;
 use polyfs_store::wal::Watermark;
 

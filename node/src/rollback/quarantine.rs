@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use polyfs_core::ids::{GroupId, NodeId, ReplicaId};
+use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
 
 use crate::access::Access;
 use crate::node::{Node, NodeError};

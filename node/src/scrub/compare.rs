@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::join_all;
-use polyfs_core::ids::{GroupId, NodeId, ReplicaId};
-use polyfs_core::level::Level;
-use polyfs_core::master::status::ClusterStatus;
+use polyfs_master::status::ClusterStatus;
+use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
+use polyfs_schema::level::Level;
 
 use super::service::{CompareRequest, CompareResponse, Step};
 use crate::access::Access;

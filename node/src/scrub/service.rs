@@ -1,7 +1,7 @@
 //! A node's side of the comparison of replicas: the requests, and their handling.
 
-use polyfs_core::schema;
-pub use polyfs_core::schema::scrub::{CompareRequest, Step};
+use polyfs_schema as schema;
+pub use polyfs_schema::scrub::{CompareRequest, Step};
 
 use crate::node::Node;
 use crate::runtime::Runtime;

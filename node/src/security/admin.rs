@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
-use polyfs_core::ids::NodeId;
-use polyfs_core::level::Level;
-use polyfs_core::master::operator::{Answer, Request};
-use polyfs_core::security::{
+use polyfs_master::operator::{Answer, Request};
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::level::Level;
+use polyfs_schema::security::{
     Principal, PublicKey, SecurityReport, TlsMode, TokenRequest, TokenResponse,
 };
 use thiserror::Error;

@@ -4,16 +4,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use polyfs_core::ids::SessionId;
-use polyfs_core::master::state::tokens;
-use polyfs_core::region::restrict_assertion;
-use polyfs_core::request::{Answer, Refusal};
-use polyfs_core::schema::admin;
-use polyfs_core::schema::master_rpc::{MasterReply, MasterRequest};
-use polyfs_core::security::policy::{Permission, permission};
-use polyfs_core::security::{
-    Admission, PublicKey, Rights, SessionOwners, TokenRequest, TokenResponse,
-};
+use polyfs_master::session_owners::{Admission, SessionOwners};
+use polyfs_master::state::tokens;
+use polyfs_region::restrict_assertion;
+use polyfs_schema::admin;
+use polyfs_schema::ids::SessionId;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::request::{Answer, Refusal};
+use polyfs_schema::security::policy::{Permission, permission};
+use polyfs_schema::security::{PublicKey, Rights, TokenRequest, TokenResponse};
 
 use crate::conn::Conn;
 use crate::group::Answerer;

@@ -4,10 +4,10 @@
 //! request did.
 
 use bytes::Bytes;
-use polyfs_core::codec::{self, DecodeError};
-use polyfs_core::level::Level;
-use polyfs_core::schema::extensions::{Extensions, Tag};
-use polyfs_core::security::{Principal, TlsMode};
+use polyfs_schema::codec::{self, DecodeError};
+use polyfs_schema::extensions::{Extensions, Tag};
+use polyfs_schema::level::Level;
+use polyfs_schema::security::{Principal, TlsMode};
 
 use crate::runtime::{Lane, Net, NetError, Runtime};
 

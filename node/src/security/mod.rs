@@ -1,4 +1,4 @@
-//! Connects the rules of [`polyfs_core::security`] to nodes and to the operator's commands.
+//! Connects the rules of [`polyfs_schema::security`] to nodes and to the operator's commands.
 
 pub mod admin;
 pub(crate) mod gateway;

@@ -1,10 +1,10 @@
 //! The master's handling of token requests.
 
-use polyfs_core::level::Level;
-use polyfs_core::master::entry::{Entry, Reply};
-use polyfs_core::master::operator::Answer;
-use polyfs_core::master::state::{MasterState, tokens};
-use polyfs_core::security::{TokenEntry, TokenRequest, TokenResponse};
+use polyfs_master::entry::{Entry, Reply};
+use polyfs_master::operator::Answer;
+use polyfs_master::state::{MasterState, tokens};
+use polyfs_schema::level::Level;
+use polyfs_schema::security::{TokenEntry, TokenRequest, TokenResponse};
 
 use crate::master::Master;
 use crate::runtime::Runtime;

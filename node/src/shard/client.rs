@@ -8,16 +8,16 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::channel::{mpsc, oneshot};
 use parking_lot::Mutex;
-use polyfs_core::erasure::{BlockRead, HolderHealth, ReadError, ReadStep};
-use polyfs_core::ids::{GroupId, NodeId};
-use polyfs_core::limits::REQUEST_DEADLINE;
-use polyfs_core::request::{ChunkName, ChunkState, DataReply};
-use polyfs_core::schema::erasure::{ContentHash, Layout, SealedRead, ShardId};
-use polyfs_core::schema::shard::{
+use polyfs_region::erasure::{BlockRead, HolderHealth, ReadError, ReadStep};
+use polyfs_schema::erasure::{ContentHash, Layout, SealedRead, ShardId};
+use polyfs_schema::ids::{GroupId, NodeId};
+use polyfs_schema::limits::REQUEST_DEADLINE;
+use polyfs_schema::request::{ChunkName, ChunkState, DataReply};
+use polyfs_schema::shard::{
     PROBE_SHARDS_MAX, Reader, ReleaseCount, ShardCounts, ShardError, ShardRange, ShardReply,
     ShardRequest,
 };
-use polyfs_core::time::Instant;
+use polyfs_schema::time::Instant;
 
 use super::service;
 use crate::access::Access;

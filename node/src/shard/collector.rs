@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
-use polyfs_core::client::port::RegionLine;
-use polyfs_core::erasure::CheckedRegions;
-use polyfs_core::ids::{GroupId, NodeId};
-use polyfs_core::place::{Place, Places};
-use polyfs_core::planted;
-use polyfs_core::request::{Answer, DataQuery, DataReply, RequestBody, Space};
-use polyfs_core::schema::erasure::{ErasureQuery, ErasureReply, Ownership, ShardId};
-use polyfs_core::schema::shard::ReleaseCount;
+use polyfs_region::erasure::CheckedRegions;
+use polyfs_schema::erasure::{ErasureQuery, ErasureReply, Ownership, ShardId};
+use polyfs_schema::ids::{GroupId, NodeId};
+use polyfs_schema::master_rpc::RegionLine;
+use polyfs_schema::place::{Place, Places};
+use polyfs_schema::planted;
+use polyfs_schema::request::{Answer, DataQuery, DataReply, RequestBody, Space};
+use polyfs_schema::shard::ReleaseCount;
 use polyfs_store::state::StoreError;
 
 use super::table;

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use polyfs_core::erasure::{LayoutCache, LayoutKey, Outages, ReadError};
-use polyfs_core::error::FsError;
-use polyfs_core::ids::NodeId;
-use polyfs_core::planted;
-use polyfs_core::request::{Answer, DataQuery, DataReply, Request, RequestBody};
-use polyfs_core::schema::erasure::SealedRead;
-use polyfs_core::schema::shard::Reader;
+use polyfs_region::erasure::{LayoutCache, LayoutKey, Outages, ReadError};
+use polyfs_schema::erasure::SealedRead;
+use polyfs_schema::error::FsError;
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::planted;
+use polyfs_schema::request::{Answer, DataQuery, DataReply, Request, RequestBody};
+use polyfs_schema::shard::Reader;
 
 use super::ShardClient;
 use crate::access::Access;

@@ -1,18 +1,17 @@
 //! Authorises and serves shard requests.
 
-use bytes::Bytes;
-use polyfs_core::ids::GroupId;
-use polyfs_core::level::Level;
-use polyfs_core::planted;
-use polyfs_core::region::{self, sealed};
-use polyfs_core::request::{Answer, MetaQuery, MetaReply};
-use polyfs_core::schema::clone::CloneQuery;
-use polyfs_core::schema::erasure::Ownership;
-use polyfs_core::schema::shard::{
-    PROBE_SHARDS_MAX, ReleaseCount, ShardError, ShardReply, ShardRequest,
-};
-use polyfs_core::security::Rights;
 use std::sync::Arc;
+
+use bytes::Bytes;
+use polyfs_region::{self as region, sealed};
+use polyfs_schema::clone::CloneQuery;
+use polyfs_schema::erasure::Ownership;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::level::Level;
+use polyfs_schema::planted;
+use polyfs_schema::request::{Answer, MetaQuery, MetaReply};
+use polyfs_schema::security::Rights;
+use polyfs_schema::shard::{PROBE_SHARDS_MAX, ReleaseCount, ShardError, ShardReply, ShardRequest};
 
 use super::collector;
 use crate::conn::{Conn, Peer};

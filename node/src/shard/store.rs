@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use polyfs_core::limits::PAGE_BYTES;
-use polyfs_core::planted;
-use polyfs_core::request::{ChunkName, ChunkState};
-use polyfs_core::schema::erasure::{ContentHash, ShardId};
-use polyfs_core::schema::shard::{ShardCounts, ShardError, ShardRange, ShardRecord};
-use polyfs_core::schema::stored::Stored;
+use polyfs_schema::erasure::{ContentHash, ShardId};
+use polyfs_schema::limits::PAGE_BYTES;
+use polyfs_schema::planted;
+use polyfs_schema::request::{ChunkName, ChunkState};
+use polyfs_schema::shard::{ShardCounts, ShardError, ShardRange, ShardRecord};
+use polyfs_schema::stored::Stored;
 use polyfs_store::disk::DiskError;
 use polyfs_store::state::{LineageState, RegionKv as _, StateView, StoreError};
 

@@ -1,12 +1,12 @@
 //! How shards lie in the state database: a record and a page map under the same key. Reading needs no running node.
 
 use bytes::Bytes;
-use polyfs_core::ids::Lineage;
-use polyfs_core::place::{Ino, Place};
-use polyfs_core::request::{ChunkName, ChunkState};
-use polyfs_core::schema::erasure::{AttemptId, ContentHash, ShardId};
-use polyfs_core::schema::shard::{ShardCounts, ShardError, ShardRange, ShardRecord};
-use polyfs_core::schema::stored::Stored;
+use polyfs_schema::erasure::{AttemptId, ContentHash, ShardId};
+use polyfs_schema::ids::Lineage;
+use polyfs_schema::place::{Ino, Place};
+use polyfs_schema::request::{ChunkName, ChunkState};
+use polyfs_schema::shard::{ShardCounts, ShardError, ShardRange, ShardRecord};
+use polyfs_schema::stored::Stored;
 use polyfs_store::disk::Dir;
 use polyfs_store::state::{LineageState, RegionKv as _, StateView, StoreError};
 

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
-use polyfs_core::ids::GroupId;
-use polyfs_core::master::shards::PLAN_LIFE;
-use polyfs_core::schema::shard_health::{RegionShards, SealPlan, ShardReport};
-use polyfs_core::time::Instant;
+use polyfs_master::shards::PLAN_LIFE;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::shard_health::{RegionShards, SealPlan, ShardReport};
+use polyfs_schema::time::Instant;
 
 use crate::node::Node;
 use crate::runtime::Runtime;

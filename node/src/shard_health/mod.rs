@@ -1,13 +1,13 @@
 //! Carries the master's seal plans to the nodes, and their shard reports back.
 //!
-//! The rules are in [`polyfs_core::master::shards`].
+//! The rules are in [`polyfs_master::shards`].
 
 pub(crate) mod exchange;
 pub(crate) mod service;
 
-pub use self::exchange::SealExchange;
-use polyfs_core::schema::shard_health::ErasureStatus;
+use polyfs_schema::shard_health::ErasureStatus;
 
+pub use self::exchange::SealExchange;
 use crate::access::Access;
 use crate::runtime::Runtime;
 

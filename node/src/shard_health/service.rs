@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use openraft_rt::watch::WatchReceiver as _;
-use polyfs_core::ids::GroupId;
-use polyfs_core::master::operator::Order;
-use polyfs_core::master::shards::{Holders, holders};
-use polyfs_core::master::state::MasterState;
-use polyfs_core::master::status::ClusterStatus;
-use polyfs_core::schema::diagnosis::Quorum;
-use polyfs_core::schema::shard_health::ErasureStatus;
-use polyfs_core::time::Instant;
+use polyfs_master::operator::Order;
+use polyfs_master::shards::{Holders, holders};
+use polyfs_master::state::MasterState;
+use polyfs_master::status::ClusterStatus;
+use polyfs_schema::diagnosis::Quorum;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::shard_health::ErasureStatus;
+use polyfs_schema::time::Instant;
 
 use super::exchange;
 use crate::controller::Steering;

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use polyfs_core::client::port::{MasterReply, MasterRequest};
-use polyfs_core::ids::VolumeId;
-use polyfs_core::level::Level;
-use polyfs_core::master::operator::{Answer, Request};
-use polyfs_core::snapshot::{
-    CUT_TIMEOUT, Holder, NewSnapshot, SnapshotError, SnapshotInfo, SnapshotReply, SnapshotRequest,
-    VolumeEra,
+use polyfs_master::operator::{Answer, Request};
+use polyfs_master::snapshot::CUT_TIMEOUT;
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::level::Level;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::snapshot::{
+    Holder, NewSnapshot, SnapshotError, SnapshotInfo, SnapshotReply, SnapshotRequest, VolumeEra,
 };
-use polyfs_core::volume::check_name;
+use polyfs_schema::volume::check_name;
 
 use crate::access::Access;
 use crate::runtime::Runtime;

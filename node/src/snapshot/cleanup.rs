@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyfs_core::snapshot::{Cleanup, OldSweep};
+use polyfs_master::snapshot::{Cleanup, OldSweep};
 
 use super::service::propose;
 use crate::master::Master;

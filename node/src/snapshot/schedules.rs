@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use polyfs_core::master::entry::Entry;
-use polyfs_core::master::events::Topic;
-use polyfs_core::snapshot::{Scheduler, SnapshotEntry, SnapshotError, SnapshotReply};
-use polyfs_core::time::Timestamp;
+use polyfs_master::entry::Entry;
+use polyfs_master::events::Topic;
+use polyfs_master::snapshot::Scheduler;
+use polyfs_schema::snapshot::{SnapshotEntry, SnapshotError, SnapshotReply};
+use polyfs_schema::time::Timestamp;
 
 use super::service::{create, propose};
 use crate::master::Master;

@@ -6,18 +6,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyfs_core::client::port::MasterReply;
-use polyfs_core::ids::{Renewal, SessionId, VolumeId};
-use polyfs_core::level::Level;
-use polyfs_core::master::entry::{Entry, Reply};
-use polyfs_core::master::state::MasterState;
-use polyfs_core::place::Ino;
-use polyfs_core::snapshot::{
-    Cut, CutAction, Era, Holder, NewSnapshot, SnapshotEntry, SnapshotError, SnapshotInfo,
-    SnapshotReply, SnapshotRequest, VolumeEra,
+use polyfs_master::entry::{Entry, Reply};
+use polyfs_master::snapshot::{Cut, CutAction};
+use polyfs_master::state::MasterState;
+use polyfs_schema::ids::{Renewal, SessionId, VolumeId};
+use polyfs_schema::level::Level;
+use polyfs_schema::master_rpc::MasterReply;
+use polyfs_schema::place::Ino;
+use polyfs_schema::snapshot::{
+    Era, Holder, NewSnapshot, SnapshotEntry, SnapshotError, SnapshotInfo, SnapshotReply,
+    SnapshotRequest, VolumeEra,
 };
-use polyfs_core::time::Instant;
-use polyfs_core::volume::Phase;
+use polyfs_schema::time::Instant;
+use polyfs_schema::volume::Phase;
 
 use crate::master::Master;
 use crate::runtime::Runtime;

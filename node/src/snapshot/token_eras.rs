@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use polyfs_core::client::port::{MasterReply, MasterRequest};
-use polyfs_core::ids::VolumeId;
-use polyfs_core::level::Level;
-use polyfs_core::master::operator::{Answer, Request};
-use polyfs_core::request::RequestBody;
-use polyfs_core::snapshot::{Era, SnapshotReply, SnapshotRequest};
+use polyfs_master::operator::{Answer, Request};
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::level::Level;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::request::RequestBody;
+use polyfs_schema::snapshot::{Era, SnapshotReply, SnapshotRequest};
 
 use crate::node::Node;
 use crate::runtime::Runtime;
@@ -81,8 +81,8 @@ impl TokenEras {
 
 #[cfg(test)]
 mod tests {
-    use polyfs_core::request::{MetaOp, MetaQuery};
-    use polyfs_core::snapshot::VolumeEra;
+    use polyfs_schema::request::{MetaOp, MetaQuery};
+    use polyfs_schema::snapshot::VolumeEra;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures::future::{FutureExt, join, join_all};
-use polyfs_core::limits::{FRAME_HEADER_BYTES_MAX, FRAME_PAYLOAD_BYTES_MAX};
+use polyfs_schema::limits::{FRAME_HEADER_BYTES_MAX, FRAME_PAYLOAD_BYTES_MAX};
 
 use crate::runtime::{Frame, FrameReceiver, FrameSender, Listener, Net, NetError};
 

@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use polyfs_core::client::port::{MasterReply, MasterRequest};
-use polyfs_core::ids::VolumeId;
-use polyfs_core::level::Level;
-use polyfs_core::limits::SESSION_RENEWAL;
-use polyfs_core::master::operator::{Answer, Request};
-use polyfs_core::place::Salt;
-use polyfs_core::volume::{
+use polyfs_master::operator::{Answer, Request};
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::level::Level;
+use polyfs_schema::limits::SESSION_RENEWAL;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::place::Salt;
+use polyfs_schema::volume::{
     Phase, Quota, Setting, VolumeChange, VolumeEntry, VolumeError, VolumeInfo, VolumeOptions,
     VolumeReply, VolumeRequest, VolumeSettings, check_name,
 };

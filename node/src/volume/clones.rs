@@ -5,11 +5,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use polyfs_core::client::port::{MasterReply, MasterRequest};
-use polyfs_core::ids::VolumeId;
-use polyfs_core::place::Salt;
-use polyfs_core::snapshot::{Schedule, SnapshotError};
-use polyfs_core::volume::{
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::place::Salt;
+use polyfs_schema::schedule::Schedule;
+use polyfs_schema::snapshot::SnapshotError;
+use polyfs_schema::volume::{
     CloneEntry, CloneRecord, NewClone, Phase, Quota, Setting, VolumeError, VolumeInfo, VolumeReply,
     VolumeRequest, VolumeSettings, check_name,
 };
@@ -152,7 +153,7 @@ pub async fn create_with<R: Runtime>(
 }
 
 /// Replaces an unmounted volume by a clone of its snapshot. The old volume gets the name that
-/// [`replaced_name`](polyfs_core::volume::replaced_name) returns.
+/// [`replaced_name`](polyfs_master::volume::replaced_name) returns.
 ///
 /// # Errors
 /// As [`create`], and when the volume is mounted.

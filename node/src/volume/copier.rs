@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use polyfs_core::error::FsError;
-use polyfs_core::ids::VolumeId;
-use polyfs_core::master::entry::Entry;
-use polyfs_core::place::Places;
-use polyfs_core::request::MetaReply;
-use polyfs_core::snapshot::VolumeEra;
-use polyfs_core::volume::{CloneEntry, CopyRequest, Sweep, TreeCopy};
+use polyfs_master::entry::Entry;
+use polyfs_master::volume::{CopyRequest, Sweep, TreeCopy};
+use polyfs_schema::error::FsError;
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::place::Places;
+use polyfs_schema::request::MetaReply;
+use polyfs_schema::snapshot::VolumeEra;
+use polyfs_schema::volume::CloneEntry;
 
 use crate::master::Master;
 use crate::runtime::Runtime;

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use polyfs_core::ids::VolumeId;
-use polyfs_core::level::Level;
-use polyfs_core::master::shards::NODES_MIN;
-use polyfs_core::master::status::NodeState;
-use polyfs_core::schema::shard_health::ErasureStatus;
-use polyfs_core::volume::{VolumeChange, VolumeError, VolumeInfo, VolumeReply, VolumeRequest};
+use polyfs_master::shards::NODES_MIN;
+use polyfs_master::status::NodeState;
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::level::Level;
+use polyfs_schema::shard_health::ErasureStatus;
+use polyfs_schema::volume::{VolumeChange, VolumeError, VolumeInfo, VolumeReply, VolumeRequest};
 use thiserror::Error;
 
 use super::admin;

@@ -3,8 +3,8 @@
 //! A restore gives a volume's name to a new volume, while the snapshots stay with the old one. The name still covers them,
 //! until the old volume is removed.
 
-use polyfs_core::snapshot::{SnapshotError, SnapshotInfo};
-use polyfs_core::volume::{Phase, VolumeInfo};
+use polyfs_schema::snapshot::{SnapshotError, SnapshotInfo};
+use polyfs_schema::volume::{Phase, VolumeInfo};
 
 use super::admin;
 use super::clones::{self, CloneError};

@@ -1,6 +1,6 @@
 //! Volumes at run time: the admin commands, the master's service, and each node's usage reports.
 //!
-//! The rules are in [`polyfs_core::volume`].
+//! The rules are in [`polyfs_schema::volume`].
 
 mod admin;
 pub mod clones;

@@ -1,9 +1,9 @@
 //! How a mount follows its volume's settings: it requests them whenever its session was opened or renewed.
 
-use polyfs_core::client::port::{MasterReply, MasterRequest};
-use polyfs_core::level::Level;
-use polyfs_core::master::operator::{Answer, Request};
-use polyfs_core::volume::{VolumeReply, VolumeRequest, VolumeSettings};
+use polyfs_master::operator::{Answer, Request};
+use polyfs_schema::level::Level;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::volume::{VolumeReply, VolumeRequest, VolumeSettings};
 
 /// The request that follows this exchange with the master, if any.
 pub(crate) fn follow_up(

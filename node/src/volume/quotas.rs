@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use polyfs_core::ids::VolumeId;
-use polyfs_core::volume::{Allowance, QuotaSource, QuotaTable, RegionUsage, Usage};
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::volume::{Allowance, QuotaSource, QuotaTable, RegionUsage, Usage};
 
 use crate::notify::Bell;
 use crate::raft::inodes::Inodes;

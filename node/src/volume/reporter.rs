@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use openraft_rt::{AsyncRuntime as _, Select2};
-use polyfs_core::client::port::{MasterReply, MasterRequest};
-use polyfs_core::ids::GroupId;
-use polyfs_core::level::Level;
-use polyfs_core::master::operator::{Answer, Request};
-use polyfs_core::request::Space;
-use polyfs_core::time::Instant;
-use polyfs_core::volume::{RegionUsage, UsageReport, VolumeReply, VolumeRequest};
+use polyfs_master::operator::{Answer, Request};
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::level::Level;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::request::Space;
+use polyfs_schema::time::Instant;
+use polyfs_schema::volume::{RegionUsage, UsageReport, VolumeReply, VolumeRequest};
 
 use super::quotas::{IDLE_REPORT_INTERVAL, LedRegion, Quotas, REPORT_INTERVAL};
 use crate::node::Node;

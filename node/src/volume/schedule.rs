@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use polyfs_core::ids::VolumeId;
-use polyfs_core::snapshot::{Schedule, SnapshotError};
-use polyfs_core::volume::{
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::schedule::Schedule;
+use polyfs_schema::snapshot::SnapshotError;
+use polyfs_schema::volume::{
     Phase, VolumeChange, VolumeError, VolumeInfo, VolumeReply, VolumeRequest,
 };
 

@@ -7,14 +7,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyfs_core::ids::{SessionId, VolumeId};
-use polyfs_core::master::entry::{Entry, Reply};
-use polyfs_core::master::state::MasterState;
-use polyfs_core::request::Space;
-use polyfs_core::time::Instant;
-use polyfs_core::volume::{
-    Expiry, Phase, Sweep, UsageLedger, VolumeChange, VolumeEntry, VolumeError, VolumeInfo,
-    VolumeRecord, VolumeReply, VolumeRequest, VolumeStats,
+use polyfs_master::entry::{Entry, Reply};
+use polyfs_master::state::MasterState;
+use polyfs_master::volume::{Expiry, Sweep, UsageLedger};
+use polyfs_schema::ids::{SessionId, VolumeId};
+use polyfs_schema::request::Space;
+use polyfs_schema::time::Instant;
+use polyfs_schema::volume::{
+    Phase, VolumeChange, VolumeEntry, VolumeError, VolumeInfo, VolumeRecord, VolumeReply,
+    VolumeRequest, VolumeStats,
 };
 
 use crate::master::Master;
@@ -217,7 +218,7 @@ fn stats<R: Runtime>(master: &Master<R>, session: SessionId) -> Option<VolumeRep
     with_view(master, |view, state, now| {
         let volume = state.sessions.get(&session)?.volume;
         let quota = state.catalog.get(volume)?.quota;
-        if state.catalog.get(volume)?.name == polyfs_core::volume::DEFAULT_NAME
+        if state.catalog.get(volume)?.name == polyfs_master::volume::DEFAULT_NAME
             && !quota.is_limited()
         {
             return Some(VolumeReply::ClusterStats(cluster));

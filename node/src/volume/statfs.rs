@@ -3,11 +3,11 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use polyfs_core::client::port::{MasterReply, MasterRequest};
-use polyfs_core::ids::SessionId;
-use polyfs_core::level::Level;
-use polyfs_core::master::operator::{Answer, Request};
-use polyfs_core::volume::{VolumeReply, VolumeRequest, VolumeStats};
+use polyfs_master::operator::{Answer, Request};
+use polyfs_schema::ids::SessionId;
+use polyfs_schema::level::Level;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::volume::{VolumeReply, VolumeRequest, VolumeStats};
 
 /// Sees all traffic between one client and the master.
 #[derive(Default)]

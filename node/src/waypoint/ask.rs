@@ -2,10 +2,10 @@
 
 use openraft_rt::AsyncRuntime;
 use parking_lot::Mutex;
-use polyfs_core::level::Levels;
-use polyfs_core::limits::REQUEST_DEADLINE;
-use polyfs_core::security::{Principal, TlsMode};
-use polyfs_core::waypoint::{Reply, Request};
+use polyfs_schema::level::Levels;
+use polyfs_schema::limits::REQUEST_DEADLINE;
+use polyfs_schema::security::{Principal, TlsMode};
+use polyfs_schema::waypoint::{Reply, Request};
 use thiserror::Error;
 
 use crate::runtime::{Frame, FrameReceiver, FrameSender, Net, NetError, Runtime, with_handshake};

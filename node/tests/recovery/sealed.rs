@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use polyfs_core::ids::NodeId;
-use polyfs_core::level::{Level, Levels};
-use polyfs_core::master::operator::{Answer, Order, Request};
-use polyfs_core::schema::shard_health::ErasureStatus;
+use polyfs_master::operator::{Answer, Order, Request};
 use polyfs_node::access::Access;
 use polyfs_node::status::operate;
 use polyfs_node::volume::erasure::{self, ErasureError};
 use polyfs_node::{fsck, shard_health};
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::level::{Level, Levels};
+use polyfs_schema::shard_health::ErasureStatus;
 
 use super::{dirs, grown, kill_all, pause, plan, recover, salvage, set};
 use crate::support::cluster::Cluster;

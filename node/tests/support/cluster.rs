@@ -8,24 +8,24 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use openraft::ServerState;
 use openraft_rt::watch::WatchReceiver;
-use polyfs_core::attr::{FileKind, NewInode};
-use polyfs_core::client::ClientConfig;
-use polyfs_core::client::port::{MasterReply, MasterRequest};
-use polyfs_core::codec;
-use polyfs_core::ids::{ClusterId, GroupId, NodeId};
-use polyfs_core::level::Levels;
-use polyfs_core::master::controller::health::Verdict;
-use polyfs_core::master::entry::{Entry, Reply as Applied};
-use polyfs_core::master::state::MasterState;
-use polyfs_core::master::status::ClusterStatus;
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::{AllocateMode, Call, Handle, OpenFlags, Outcome, Reply};
+use polyfs_client::ClientConfig;
+use polyfs_master::controller::health::Verdict;
+use polyfs_master::entry::{Entry, Reply as Applied};
+use polyfs_master::state::MasterState;
+use polyfs_master::status::ClusterStatus;
 use polyfs_node::client::{self, ClientHandle};
 use polyfs_node::founding::{self, Founding};
 use polyfs_node::node::{Node, NodeError, Peers};
 use polyfs_node::raft::types::{GroupApplied, GroupCommand};
 use polyfs_node::store::Store;
 use polyfs_node::{identity, machines};
+use polyfs_schema::attr::{FileKind, NewInode};
+use polyfs_schema::codec;
+use polyfs_schema::ids::{ClusterId, GroupId, NodeId};
+use polyfs_schema::level::Levels;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{AllocateMode, Call, Handle, OpenFlags, Outcome, Reply};
 use polyfs_store::memory::MemoryDir;
 
 use super::world::{name, store_config};
@@ -346,7 +346,7 @@ impl Mount {
         dir: Ino,
         name: &str,
         content: &[u8],
-    ) -> Result<(), polyfs_core::error::FsError> {
+    ) -> Result<(), polyfs_schema::error::FsError> {
         let call = Call::Create {
             dir,
             name: name.into(),
@@ -504,7 +504,7 @@ impl Mount {
         let Ok(Reply::Opened(handle)) = opened else {
             panic!("opendir: {opened:?}")
         };
-        let (mut count, mut cookie) = (0, polyfs_core::place::Cookie(0));
+        let (mut count, mut cookie) = (0, polyfs_schema::place::Cookie(0));
         loop {
             let read = self
                 .call(Call::ReadDir {

@@ -5,22 +5,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::channel::oneshot;
-use polyfs_core::attr::{FileKind, NewInode};
-use polyfs_core::client::ClientConfig;
-use polyfs_core::error::FsError;
-use polyfs_core::ids::{ClusterId, GroupId, NodeId, VolumeId};
-use polyfs_core::master::entry::{Entry, Reply as Applied, Role};
-use polyfs_core::master::state::{Founder, MasterState};
-use polyfs_core::place::{Ino, Salt};
-use polyfs_core::region::command::Descriptor;
-use polyfs_core::region::{self, Root};
-use polyfs_core::time::Timestamp;
-use polyfs_core::vfs::{Call, Handle, LockOwner, OpenFlags, Outcome, Reply};
+use polyfs_client::ClientConfig;
+use polyfs_master::entry::{Entry, Reply as Applied, Role};
+use polyfs_master::state::{Founder, MasterState};
 use polyfs_node::access::Access;
 use polyfs_node::client::{self, ClientHandle};
 use polyfs_node::find::Finder;
 use polyfs_node::machines;
 use polyfs_node::node::Peers;
+use polyfs_region::{self as region, Root};
+use polyfs_schema::attr::{FileKind, NewInode};
+use polyfs_schema::command::Descriptor;
+use polyfs_schema::error::FsError;
+use polyfs_schema::ids::{ClusterId, GroupId, NodeId, VolumeId};
+use polyfs_schema::place::{Ino, Salt};
+use polyfs_schema::time::Timestamp;
+use polyfs_schema::vfs::{Call, Handle, LockOwner, OpenFlags, Outcome, Reply};
 
 use super::Machine as Host;
 use super::world::{NODES, ROOT, World};
@@ -86,9 +86,8 @@ pub(crate) async fn found_cluster(world: &World) {
     for (number, node) in &world.nodes {
         node.learn(&peers).await.expect("the disk works");
         for (group, known) in &state.groups {
-            let placed = |(_, placed): &(_, &polyfs_core::master::state::Replica)| {
-                placed.node == NodeId(*number)
-            };
+            let placed =
+                |(_, placed): &(_, &polyfs_master::state::Replica)| placed.node == NodeId(*number);
             let (id, _) = known.replicas.iter().find(placed).expect("on every node");
             let made = node.create_replica(*group, *id, |kv| match known.region {
                 None => machines::found_master(kv, &state),

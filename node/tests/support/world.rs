@@ -7,20 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::{ReadPolicy, ServerState};
 use openraft_rt::watch::WatchReceiver;
-use polyfs_core::ids::{
-    ClusterId, Epoch, GroupId, NodeId, Renewal, ReplicaId, SessionId, VolumeId,
-};
-use polyfs_core::place::{Bucket, Ino, Place, Places, Salt};
-use polyfs_core::region::command::{Applied, Command, CommandBody, Descriptor};
-use polyfs_core::region::key::{self, Kind};
-use polyfs_core::region::kv::{Kv, KvError, KvRead};
-use polyfs_core::region::leader::port::{Asker, Input, Output, Token};
-use polyfs_core::region::{Root, found};
-use polyfs_core::request::{
-    Answer, Aside, ChunkName, Header, Leadership, MetaOp, MetaReply, Refusal, Renewed, Request,
-    RequestBody, SlotUse, Space,
-};
-use polyfs_core::time::{Instant, Now, Timestamp};
 use polyfs_node::group::Leading;
 use polyfs_node::identity;
 use polyfs_node::machines;
@@ -29,6 +15,20 @@ use polyfs_node::raft::state::Machine;
 use polyfs_node::raft::types::{GroupApplied, GroupCommand, Vote, log_id};
 use polyfs_node::store::{Store, StoreConfig};
 use polyfs_node::wire::{RaftCall, RaftReply, Refused, Reply, VoteAsk};
+use polyfs_region::leader::port::{Asker, Input, Output, Token};
+use polyfs_region::{Root, found};
+use polyfs_schema::command::{Applied, Command, CommandBody, Descriptor};
+use polyfs_schema::ids::{
+    ClusterId, Epoch, GroupId, NodeId, Renewal, ReplicaId, SessionId, VolumeId,
+};
+use polyfs_schema::key::{self, Kind};
+use polyfs_schema::kv::{Kv, KvError, KvRead};
+use polyfs_schema::place::{Bucket, Ino, Place, Places, Salt};
+use polyfs_schema::request::{
+    Answer, Aside, ChunkName, Header, Leadership, MetaOp, MetaReply, Refusal, Renewed, Request,
+    RequestBody, SlotUse, Space,
+};
+use polyfs_schema::time::{Instant, Now, Timestamp};
 use polyfs_store::memory::MemoryDir;
 use polyfs_store::wal::LogConfig;
 use serde::{Deserialize, Serialize};

@@ -6,9 +6,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use polyfs_core::security::Principal;
 use polyfs_node::frame::{self, Decoder};
 use polyfs_node::runtime::{Frame, FrameReceiver, FrameSender, Listener, Net, NetError};
+use polyfs_schema::security::Principal;
 
 use super::CONNECT_TIMEOUT;
 use super::connection::{ConnectionId, Received, Room, Side};

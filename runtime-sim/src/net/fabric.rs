@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::{Mutex, MutexGuard};
-use polyfs_core::security::Principal;
 use polyfs_node::runtime::NetError;
+use polyfs_schema::security::Principal;
 
 use super::LinkSettings;
 use super::bandwidth::Bandwidth;

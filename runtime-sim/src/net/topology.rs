@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use polyfs_core::security::Principal;
 use polyfs_node::runtime::NetError;
+use polyfs_schema::security::Principal;
 
 use super::LinkSettings;
 

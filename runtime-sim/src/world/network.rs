@@ -72,7 +72,7 @@ impl Network {
     }
 
     /// Gives a machine the cluster secret or a token. Peers see the result of the TLS handshake, which is not simulated.
-    pub fn set_principal(&self, machine: &Machine, principal: polyfs_core::security::Principal) {
+    pub fn set_principal(&self, machine: &Machine, principal: polyfs_schema::security::Principal) {
         self.0.set_principal(machine.id(), principal);
     }
 

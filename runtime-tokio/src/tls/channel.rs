@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::{Buf as _, BytesMut};
 use parking_lot::{Mutex, MutexGuard};
-use polyfs_core::security::{Principal, PublicKey, TlsMode};
 use polyfs_node::runtime::NetError;
+use polyfs_schema::security::{Principal, PublicKey, TlsMode};
 use rustls::{AlertDescription, Connection, Error};
 
 use super::config::KeySet;

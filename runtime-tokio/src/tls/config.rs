@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use polyfs_core::security::PublicKey;
+use polyfs_schema::security::PublicKey;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
 use rustls::crypto::ring::cipher_suite;

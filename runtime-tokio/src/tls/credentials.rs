@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use nix::sys::signal::SigSet;
 use parking_lot::{Mutex, RwLock};
-use polyfs_core::security::{PublicKey, TlsMode};
+use polyfs_schema::security::{PublicKey, TlsMode};
 
 use super::config::KeySet;
 use super::files::{self, CredentialsError, Token};

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
-use polyfs_core::security::PublicKey;
+use polyfs_schema::security::PublicKey;
 use thiserror::Error;
 use zeroize::Zeroizing;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use polyfs_core::security::PublicKey;
+use polyfs_schema::security::PublicKey;
 use ring::hkdf::{HKDF_SHA256, Salt};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};

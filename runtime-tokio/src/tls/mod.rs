@@ -1,7 +1,7 @@
 //! Mutual TLS 1.3 with raw public keys (RFC 7250): no certificate authority, host names or expiry.
 //!
 //! Every holder of the cluster secret derives the same Ed25519 key. A token has a key of its own, signed by the cluster key.
-//! This module establishes who a peer is; `polyfs_core::security` decides what it may do.
+//! This module establishes who a peer is; `polyfs_schema::security` decides what it may do.
 
 mod channel;
 mod config;

@@ -3,10 +3,10 @@
 use std::io::Write as _;
 
 use bytes::Bytes;
-use polyfs_core::security::{Principal, TlsMode};
 use polyfs_node::runtime::{
     Frame, FrameReceiver as _, FrameSender as _, Listener as _, Net, NetError, Tried,
 };
+use polyfs_schema::security::{Principal, TlsMode};
 use tempfile::NamedTempFile;
 use tokio::io::AsyncWriteExt as _;
 

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use openraft_rt::watch::WatchReceiver as _;
-use polyfs_core::ids::GroupId;
+use polyfs_schema::ids::GroupId;
 
 use super::Shared;
 use super::faults::{Fault, Scope};

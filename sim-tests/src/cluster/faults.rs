@@ -14,8 +14,8 @@ mod ways;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use polyfs_core::limits::{SESSION_RENEWAL, SESSION_TERM};
 use polyfs_runtime_sim::Machine;
+use polyfs_schema::limits::{SESSION_RENEWAL, SESSION_TERM};
 
 use super::atlas::{self, Atlas};
 use super::{Course, programs};

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures::future::join;
 use parking_lot::Mutex;
-use polyfs_core::master::operator::{Answer, Order};
-use polyfs_core::request::Space;
+use polyfs_master::operator::{Answer, Order};
 use polyfs_node::Runtime as _;
 use polyfs_runtime_sim::World;
+use polyfs_schema::request::Space;
 
 use super::shaped::{Shape, ShapedCluster, mount, write_file};
 use super::{Course, LOOK, programs};

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 use futures::future::{Either, select};
-use polyfs_core::limits::{MRG_REPLICAS_GOAL, REGION_REPLICAS_GOAL};
-use polyfs_core::master::operator::{Answer, Order as Wish};
+use polyfs_master::operator::{Answer, Order as Wish};
+use polyfs_schema::limits::{MRG_REPLICAS_GOAL, REGION_REPLICAS_GOAL};
 
 use super::programs::Order;
 use super::{Course, LOOK};

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::future::select;
-use polyfs_core::ids::{GroupId, VolumeId};
-use polyfs_core::place::Ino;
-use polyfs_core::region::inode_usage;
-use polyfs_core::region::key::{self, Kind};
-use polyfs_core::request::ChunkName;
+use polyfs_region::inode_usage;
 use polyfs_runtime_sim::World;
+use polyfs_schema::ids::{GroupId, VolumeId};
+use polyfs_schema::key::{self, Kind};
+use polyfs_schema::place::Ino;
+use polyfs_schema::request::ChunkName;
 
 use self::tenant::Board;
 use super::{Course, Plan, Run, Witnesses, programs};

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::{Call, Handle};
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{Call, Handle};
 
 use super::operation::{MOUNT, Operation, Stage, Step, TO_WRITE, steps};
 
@@ -105,9 +105,9 @@ impl Stage {
 mod tests {
     use std::collections::BTreeMap;
 
-    use polyfs_core::attr::FileKind;
-    use polyfs_core::place::Place;
     use polyfs_model::reference::Tree;
+    use polyfs_schema::attr::FileKind;
+    use polyfs_schema::place::Place;
 
     use super::*;
     use crate::sequences::operation::Thing::{Here, Large, New, Small, There};

@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use polyfs_core::attr::{FileKind, Name, NewInode, SetAttr};
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::{AllocateMode, Call, Handle, OpenFlags, Outcome, RenameMode};
 use polyfs_model::history::ClientId;
 use polyfs_model::reference::Tree;
+use polyfs_schema::attr::{FileKind, Name, NewInode, SetAttr};
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{AllocateMode, Call, Handle, OpenFlags, Outcome, RenameMode};
 
 use self::Operation::{
     Chmod, Create, Exchange, Link, MakeDir, Move, Punch, RemoveDir, Replace, Symlink, Truncate,

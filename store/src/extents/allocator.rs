@@ -11,9 +11,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use polyfs_schema::planted;
+
 use super::fresh::FreshBlocks;
 use super::run::{BlockRun, RunSet};
-use polyfs_core::planted;
 
 /// So few blocks, taken one after another, are laid side by side: what a checkpoint writes of them is one write then.
 const SMALL: u32 = 16;

@@ -8,9 +8,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use polyfs_core::ids::Lineage;
-use polyfs_core::limits::{CHUNK_BYTES, PAGE_BYTES};
-use polyfs_core::schema::old_pages::PageMask;
+use polyfs_schema::ids::Lineage;
+use polyfs_schema::limits::{CHUNK_BYTES, PAGE_BYTES};
+use polyfs_schema::old_pages::PageMask;
 
 use super::allocator::Changes;
 use super::data_file::{Way, Writer};

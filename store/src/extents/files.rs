@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock};
 
 use bytes::Bytes;
-use polyfs_core::limits::PAGE_BYTES;
-use polyfs_core::planted;
+use polyfs_schema::limits::PAGE_BYTES;
+use polyfs_schema::planted;
 
 use super::allocator::{Allocator, Changes};
 use super::checksum::Crc;

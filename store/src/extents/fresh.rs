@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use polyfs_core::limits::PAGE_BYTES;
+use polyfs_schema::limits::PAGE_BYTES;
 
 use super::data_file::Writer;
 use super::files::DataFiles;

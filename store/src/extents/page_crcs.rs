@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 
 use crc_fast::{CrcAlgorithm, checksum_combine, crc32_iscsi};
 use parking_lot::Mutex;
-use polyfs_core::limits::PAGE_BYTES;
+use polyfs_schema::limits::PAGE_BYTES;
 
 use crate::extent_ref::ExtentRef;
 
@@ -72,7 +72,7 @@ impl PageCrcs {
 
 #[cfg(test)]
 mod tests {
-    use polyfs_core::ids::Lineage;
+    use polyfs_schema::ids::Lineage;
 
     use super::super::page_map::PageSum;
     use super::*;

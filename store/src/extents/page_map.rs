@@ -6,12 +6,12 @@
 
 use std::ops::Range;
 
-use polyfs_core::codec::DecodeError;
-use polyfs_core::ids::Lineage;
-use polyfs_core::limits::{CHUNK_BYTES, PAGE_BYTES};
-use polyfs_core::schema::extents::PageMapRecord;
-pub use polyfs_core::schema::extents::Piece;
-use polyfs_core::schema::stored::Stored;
+use polyfs_schema::codec::DecodeError;
+use polyfs_schema::extents::PageMapRecord;
+pub use polyfs_schema::extents::Piece;
+use polyfs_schema::ids::Lineage;
+use polyfs_schema::limits::{CHUNK_BYTES, PAGE_BYTES};
+use polyfs_schema::stored::Stored;
 
 use super::checksum::Crc;
 use super::run::BlockRun;

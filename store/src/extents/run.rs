@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use polyfs_core::schema::extents::BlockRun;
+pub use polyfs_schema::extents::BlockRun;
 
 /// Runs of fewer blocks than this are short: too short to lay many small ones side by side in.
 const SHORT: u32 = 8;

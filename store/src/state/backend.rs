@@ -10,6 +10,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use polyfs_schema::planted;
 use redb::StorageBackend;
 
 use super::block_sums::BlockSums;
@@ -17,7 +18,6 @@ use super::error::StoreError;
 use super::reserve::{Reserve, Share};
 use crate::disk::{Dir, Disk, DiskError};
 use crate::extents::DataFiles;
-use polyfs_core::planted;
 
 pub(super) struct Backend<D: Dir> {
     disk: D::Disk,

@@ -8,8 +8,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes as Content;
-use polyfs_core::ids::{GroupId, Lineage};
-use polyfs_core::schema::old_pages::PageMask;
+use polyfs_schema::ids::{GroupId, Lineage};
+use polyfs_schema::old_pages::PageMask;
 
 use super::db::Inner;
 use super::error::StoreError;

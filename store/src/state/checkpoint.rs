@@ -12,8 +12,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use polyfs_core::ids::GroupId;
-use polyfs_core::planted;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::planted;
 use redb::{Durability, ReadableTable, WriteTransaction};
 
 use super::caught::Held;

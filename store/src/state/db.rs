@@ -7,8 +7,8 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use polyfs_core::ids::Lineage;
-use polyfs_core::planted;
+use polyfs_schema::ids::Lineage;
+use polyfs_schema::planted;
 use redb::{Database, Durability, ReadableTable};
 
 use super::backend::Backend;

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
-use polyfs_core::ids::Lineage;
-use polyfs_core::limits::PAGE_BYTES;
+use polyfs_schema::ids::Lineage;
+use polyfs_schema::limits::PAGE_BYTES;
 
 use super::{StateDb, StoreError};
 use crate::disk::Dir;

@@ -6,8 +6,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use polyfs_core::codec::DecodeError;
-use polyfs_core::ids::{GroupId, Lineage};
+use polyfs_schema::codec::DecodeError;
+use polyfs_schema::ids::{GroupId, Lineage};
 use thiserror::Error;
 
 use crate::disk::DiskError;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
-use polyfs_core::ids::{GroupId, Lineage};
+use polyfs_schema::ids::{GroupId, Lineage};
 use redb::{AccessGuard, TableDefinition};
 
 use super::db::Inner;

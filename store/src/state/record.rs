@@ -6,7 +6,7 @@
 
 use std::ops::Bound;
 
-use polyfs_core::ids::{GroupId, Lineage};
+use polyfs_schema::ids::{GroupId, Lineage};
 use redb::TableDefinition;
 
 use super::error::StoreError;

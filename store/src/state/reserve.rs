@@ -6,7 +6,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use polyfs_core::limits::{RESERVE_BYTES_MAX, RESERVE_BYTES_MIN, RESERVE_PART};
+use polyfs_schema::limits::{RESERVE_BYTES_MAX, RESERVE_BYTES_MIN, RESERVE_PART};
 
 use crate::disk::{Dir, Disk, DiskError, OpenMode};
 

@@ -9,8 +9,8 @@ use std::io;
 use std::ops::{Bound, Range};
 use std::sync::Mutex;
 
-use polyfs_core::ids::Lineage;
-use polyfs_core::planted;
+use polyfs_schema::ids::Lineage;
+use polyfs_schema::planted;
 use redb::StorageBackend;
 
 use super::block_sums::BlockSums;

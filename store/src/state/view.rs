@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes as Content;
-use polyfs_core::ids::{GroupId, Lineage};
+use polyfs_schema::ids::{GroupId, Lineage};
 
 use super::db::Inner;
 use super::error::StoreError;

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use polyfs_core::ids::GroupId;
-use polyfs_core::planted;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::planted;
 
 use super::Ticket;
 use super::group::{GroupLog, Release};

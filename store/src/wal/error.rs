@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use polyfs_core::ids::GroupId;
+use polyfs_schema::ids::GroupId;
 use thiserror::Error;
 
 use crate::disk::DiskError;

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use bytes::Bytes;
-use polyfs_core::ids::GroupId;
-use polyfs_core::limits::EXTENT_PAYLOAD_BYTES_MIN;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::limits::EXTENT_PAYLOAD_BYTES_MIN;
 
 use super::batch::BATCH_HEADER_BYTES;
 use super::carry::Carrying;

@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 use crc_fast::crc32_iscsi;
-use polyfs_core::ids::GroupId;
-use polyfs_core::limits::EXTENT_PAYLOAD_BYTES_MIN;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::limits::EXTENT_PAYLOAD_BYTES_MIN;
 
 use crate::aligned::AlignedBuffer;
 use crate::extent_ref::ExtentRef;

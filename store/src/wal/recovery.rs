@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use polyfs_core::ids::GroupId;
-use polyfs_core::planted;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::planted;
 
 use super::batch::BATCH_HEADER_BYTES;
 use super::error::{LogError, Poison};

@@ -8,13 +8,13 @@ use std::fmt;
 use std::sync::{Arc, RwLock};
 
 use crc_fast::crc32_iscsi;
+use polyfs_schema::planted;
 
 use super::batch::{self, FORMAT_VERSION};
 use super::error::LogError;
 use super::record::{u16_at, u32_at, u64_at};
 use crate::aligned::{AlignedBuffer, BLOCK_BYTES};
 use crate::disk::{Dir, Disk, DiskError, OpenMode};
-use polyfs_core::planted;
 
 const MAGIC: [u8; 8] = *b"PolyFSws";
 const PREFIX: &str = "log-";

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crc_fast::crc32_iscsi;
+use polyfs_schema::planted;
 
 use super::LogConfig;
 use super::batch::{BATCH_HEADER_BYTES, BatchHeader};
@@ -18,7 +19,6 @@ use super::segment::{self, FIRST_BATCH, Files, Position, SegmentId, Shape};
 use super::watermark::Watermark;
 use crate::aligned::{AlignedBuffer, BLOCK_BYTES};
 use crate::disk::{Dir, Disk, DiskError};
-use polyfs_core::planted;
 
 /// One stay of a segment in the log.
 #[derive(Clone, Copy, Debug)]

@@ -23,7 +23,7 @@ const PLAN_CPU_MAX: Duration = Duration::from_secs(5);
 fn large(context: &Context) -> Result<Figure> {
     let mut command = process::command("cargo");
     command
-        .args(["test", "--release", "-p", "polyfs-core", "--lib", TEST])
+        .args(["test", "--release", "-p", "polyfs-master", "--lib", TEST])
         .args(["--", "--ignored", "--nocapture"])
         .env("CARGO_TARGET_DIR", &context.target)
         .current_dir(&context.root);

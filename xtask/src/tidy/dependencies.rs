@@ -86,7 +86,7 @@ const AT_HOME: &[(&str, &[&str], &str)] = &[
     (
         "bincode",
         &["core"],
-        "encode and decode through polyfs_core::codec",
+        "encode and decode through polyfs_schema::codec",
     ),
 ];
 

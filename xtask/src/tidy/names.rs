@@ -62,7 +62,7 @@ impl Paths<'_> {
                 "time",
                 "Instant" | "SystemTime" | "*" | "UNIX_EPOCH",
                 ..,
-            ] => "time is an argument: polyfs_core::time::Now",
+            ] => "time is an argument: polyfs_schema::time::Now",
             // Asks about this thread only: what a destructor must know before it complains.
             ["std", "thread", "panicking"] => return,
             ["std", "thread", ..] => "threads belong to a runtime: see Runtime::blocking",

@@ -5,12 +5,12 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use polyfs_core::ids::GroupId;
-use polyfs_core::limits::{EXTENT_PAYLOAD_BYTES_MIN, PAGE_BYTES};
-use polyfs_core::planted;
-use polyfs_core::region::command::{CommandBody, LoggedCommand};
-use polyfs_core::request::DataOp;
-use polyfs_core::schema::stored::Stored as _;
+use polyfs_schema::command::{CommandBody, LoggedCommand};
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::limits::{EXTENT_PAYLOAD_BYTES_MIN, PAGE_BYTES};
+use polyfs_schema::planted;
+use polyfs_schema::request::DataOp;
+use polyfs_schema::stored::Stored as _;
 use polyfs_store::disk::DiskError;
 use polyfs_store::extents::DataFiles;
 use polyfs_store::state::StoreError;

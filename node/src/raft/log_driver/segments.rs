@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use polyfs_core::planted;
+use polyfs_schema::planted;
 use polyfs_store::wal::{Found, NewSegment, Pressure};
 
 use super::{DISK_FULL_PAUSE, Inner};

@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use polyfs_core::ids::GroupId;
-use polyfs_core::planted;
-use polyfs_core::time::Instant;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::planted;
+use polyfs_schema::time::Instant;
 
 use super::{Books, STALLED_DISK, SharedLog};
 use crate::runtime::Runtime;
@@ -51,7 +51,7 @@ impl<R: Runtime> SharedLog<R> {
         !self.books().waiting_groups(now).is_empty()
     }
 
-    pub(crate) fn sync_times(&self) -> polyfs_core::schema::metrics::Histogram {
+    pub(crate) fn sync_times(&self) -> polyfs_schema::metrics::Histogram {
         self.books().sync_times
     }
 

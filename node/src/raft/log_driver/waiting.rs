@@ -5,12 +5,11 @@
 //! nothing.
 
 use std::collections::BTreeMap;
-
 use std::sync::atomic::Ordering;
 
 use futures::channel::oneshot;
-use polyfs_core::ids::GroupId;
-use polyfs_core::planted;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::planted;
 use polyfs_store::wal::{LogError, Standing};
 
 use super::{Books, FULL_PAUSE, SharedLog, Waiter};

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use polyfs_core::limits::{BACKLOG_BYTES_MAX, BACKLOG_WAIT_MAX, CHUNK_BYTES, RAFT_HEARTBEAT};
-use polyfs_core::planted;
-use polyfs_core::time::Instant;
+use polyfs_schema::limits::{BACKLOG_BYTES_MAX, BACKLOG_WAIT_MAX, CHUNK_BYTES, RAFT_HEARTBEAT};
+use polyfs_schema::planted;
+use polyfs_schema::time::Instant;
 
 use crate::full::FullNodes;
 use crate::raft::types::{Entry, LogId, entry_bytes};
@@ -207,7 +207,7 @@ mod tests {
         assert_eq!(wait_of(burst(&all, 28, MIB), u64::MAX, true), 0);
         assert_eq!(wait_of(first, u64::MAX, true), 750);
         assert_eq!(wait_of(burst(&all, ENTRIES_MAX, 4096), u64::MAX, true), 0);
-        all.full_nodes.note(polyfs_core::ids::NodeId(2), at(0));
+        all.full_nodes.note(polyfs_schema::ids::NodeId(2), at(0));
         assert_eq!(wait_of(burst(&all, 8, MIB), u64::MAX, true), 0);
         assert_eq!(all.bytes.load(Ordering::Relaxed), 0);
     }

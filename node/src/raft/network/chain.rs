@@ -1,4 +1,4 @@
-//! The leader's side of payload forwarding: tracks a group's append streams and applies [`polyfs_core::forwarding`] to them.
+//! The leader's side of payload forwarding: tracks a group's append streams and applies [`polyfs_replication::forwarding`] to them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use polyfs_core::forwarding::{
+use polyfs_replication::forwarding::{
     self, Follower, PAYLOAD_BYTES_MIN, Route, SUSPENSION, SlowLink, TIMEOUT, WriterMatch,
 };
-use polyfs_core::ids::{NodeId, ReplicaId};
-use polyfs_core::level::Level;
-use polyfs_core::planted;
-use polyfs_core::schema::raft::PayloadSource;
-use polyfs_core::time::Instant;
+use polyfs_schema::ids::{NodeId, ReplicaId};
+use polyfs_schema::level::Level;
+use polyfs_schema::planted;
+use polyfs_schema::raft::PayloadSource;
+use polyfs_schema::time::Instant;
 use polyfs_store::wal::Pressure;
 
 use super::Network;

@@ -7,10 +7,10 @@ use futures::StreamExt as _;
 use futures::channel::mpsc;
 use futures::future::{AbortHandle, BoxFuture, abortable};
 use openraft_rt::AsyncRuntime as _;
-use polyfs_core::forwarding::{RATE_CHECK, TIMEOUT};
-use polyfs_core::limits::{FRAME_PAYLOAD_BYTES_MAX, REQUEST_DEADLINE};
-use polyfs_core::planted;
-use polyfs_core::schema::raft::PayloadSource;
+use polyfs_replication::forwarding::{RATE_CHECK, TIMEOUT};
+use polyfs_schema::limits::{FRAME_PAYLOAD_BYTES_MAX, REQUEST_DEADLINE};
+use polyfs_schema::planted;
+use polyfs_schema::raft::PayloadSource;
 
 use super::append_request;
 use super::pipe::WINDOW;

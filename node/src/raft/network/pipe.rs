@@ -14,12 +14,12 @@ use openraft::OptionalSend;
 use openraft::errors::RPCError;
 use openraft_rt::{AsyncRuntime, Instant as _, Select3};
 use parking_lot::Mutex;
-use polyfs_core::limits::{
+use polyfs_schema::limits::{
     ANSWER_REACH, CONFIRMED_FOR, DISTANT, EXTENT_PAYLOAD_BYTES_MIN, REQUEST_DEADLINE,
     SEND_QUEUE_BYTES_MAX,
 };
-use polyfs_core::planted;
-use polyfs_core::schema::raft::PayloadSource;
+use polyfs_schema::planted;
+use polyfs_schema::raft::PayloadSource;
 use polyfs_store::wal::Pressure;
 
 use super::backlog::{Append, Backlog};

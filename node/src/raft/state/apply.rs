@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use openraft::storage::EntryResponder;
 use openraft::{EntryPayload, RaftLogReader as _};
-use polyfs_core::limits::EXTENT_PAYLOAD_BYTES_MIN;
-use polyfs_core::planted;
-use polyfs_core::region::split::Split;
+use polyfs_schema::limits::EXTENT_PAYLOAD_BYTES_MIN;
+use polyfs_schema::planted;
+use polyfs_schema::split::Split;
 use polyfs_store::disk::DiskError;
 use polyfs_store::state::StoreError;
 

@@ -6,9 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
-use polyfs_core::ids::{GroupId, Lineage, ReplicaId};
-use polyfs_core::planted;
-use polyfs_core::region::split::{Birth, Newborn, Split};
+use polyfs_region::split::Newborn;
+use polyfs_schema::ids::{GroupId, Lineage, ReplicaId};
+use polyfs_schema::planted;
+use polyfs_schema::split::{Birth, Split};
 use polyfs_store::state::{RegionKv as _, StateBatch, StoreError};
 
 use super::{Gone, GroupState, ReplicaRecord, SharedState};

@@ -2,7 +2,7 @@
 //!
 //! Owns the walk. Each step has a view of its own: one that is held for long keeps space from being used again.
 
-use polyfs_core::limits::PAGE_BYTES;
+use polyfs_schema::limits::PAGE_BYTES;
 use polyfs_store::disk::Dir;
 use polyfs_store::state::{StateView, StoreError};
 

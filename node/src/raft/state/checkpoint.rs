@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use polyfs_core::ids::GroupId;
+use polyfs_schema::ids::GroupId;
 use polyfs_store::disk::DiskError;
 use polyfs_store::state::{Checkpoint, CheckpointPlan, StoreError};
 use polyfs_store::wal::LogError;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use polyfs_core::time::Instant;
+use polyfs_schema::time::Instant;
 use polyfs_store::state::StoreError;
 
 use super::SharedState;

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use polyfs_core::ids::Lineage;
+use polyfs_schema::ids::Lineage;
 use polyfs_store::extents::PageMap;
 
 /// So many bytes of one group wait at most.

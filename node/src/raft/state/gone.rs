@@ -1,7 +1,7 @@
 //! Reads and updates the node's list of destroyed replicas.
 
-pub(crate) use polyfs_core::schema::node::Gone;
-use polyfs_core::schema::stored::Stored;
+pub(crate) use polyfs_schema::node::Gone;
+use polyfs_schema::stored::Stored;
 use polyfs_store::state::StoreError;
 
 /// Decodes the record; a missing one is empty.

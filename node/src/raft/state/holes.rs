@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use polyfs_core::time::Instant;
+use polyfs_schema::time::Instant;
 use polyfs_store::disk::DiskError;
 use polyfs_store::state::StoreError;
 

@@ -5,13 +5,14 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use polyfs_core::ids::GroupId;
-use polyfs_core::region;
-use polyfs_core::region::command::Descriptor;
-use polyfs_core::region::kv::{KvError, KvRead};
-use polyfs_core::region::split::{self, Split};
-use polyfs_core::request::{ChunkName, DataReply, Request};
-use polyfs_core::security::Rights;
+use polyfs_region as region;
+use polyfs_region::split;
+use polyfs_schema::command::Descriptor;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::kv::{KvError, KvRead};
+use polyfs_schema::request::{ChunkName, DataReply, Request};
+use polyfs_schema::security::Rights;
+use polyfs_schema::split::Split;
 
 use super::GroupState;
 use super::fetched::{Fetched, Part};

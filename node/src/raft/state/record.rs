@@ -2,10 +2,10 @@
 //!
 //! Owns that record and its versions.
 
-use polyfs_core::codec::{self, DecodeError};
-use polyfs_core::ids::{Lineage, ReplicaId};
-use polyfs_core::level::Level;
-use polyfs_core::schema::stored::Stored;
+use polyfs_schema::codec::{self, DecodeError};
+use polyfs_schema::ids::{Lineage, ReplicaId};
+use polyfs_schema::level::Level;
+use polyfs_schema::stored::Stored;
 use polyfs_store::state::{GroupRecord, StoreError};
 use serde::{Deserialize, Serialize};
 

@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 use openraft::EntryPayload;
-use polyfs_core::ids::{GroupId, Lineage};
-use polyfs_core::region::kv::KvError;
+use polyfs_schema::ids::{GroupId, Lineage};
+use polyfs_schema::kv::KvError;
 use polyfs_store::disk::Dir;
 use polyfs_store::state::StateDb;
 use polyfs_store::wal::{LogEntry, PayloadRef, Recovery};

@@ -2,9 +2,9 @@
 //!
 //! Their keys and chunks stay where they are, and no sweep deletes them while they are listed.
 
-use polyfs_core::ids::GroupId;
-use polyfs_core::schema::node::SetAsideList;
-use polyfs_core::schema::stored::Stored;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::node::SetAsideList;
+use polyfs_schema::stored::Stored;
 use polyfs_store::disk::Dir;
 use polyfs_store::state::{StateView, StoreError};
 use serde::{Deserialize, Serialize};

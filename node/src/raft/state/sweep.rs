@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use polyfs_core::ids::Lineage;
-use polyfs_core::planted;
+use polyfs_schema::ids::Lineage;
+use polyfs_schema::planted;
 use polyfs_store::state::StoreError;
 
 use super::{SetAside, SharedState};

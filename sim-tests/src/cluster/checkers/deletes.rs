@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use polyfs_core::error::FsError;
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::Call;
 use polyfs_node::Runtime as _;
 use polyfs_node::client::ClientHandle;
 use polyfs_runtime_sim::SimRuntime;
+use polyfs_schema::error::FsError;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::Call;
 
 use crate::file::File;
 use crate::workload::ask;

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use polyfs_core::limits::{LEASE_TERM, SESSION_TERM};
+use polyfs_schema::limits::{LEASE_TERM, SESSION_TERM};
 
 use crate::cluster::faults::Scope;
 use crate::cluster::programs::INSIDE;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use polyfs_core::ids::GroupId;
-use polyfs_core::region::{garbage, orphan};
+use polyfs_region::{garbage, orphan};
 use polyfs_runtime_sim::World;
+use polyfs_schema::ids::GroupId;
 
 use crate::cluster::Shared;
 

@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft_rt::watch::WatchReceiver as _;
-use polyfs_core::ids::GroupId;
-use polyfs_core::limits::CHUNK_BYTES;
-use polyfs_core::place::Ino;
-use polyfs_core::region::key::{self, Kind};
-use polyfs_core::region::kv::{KvError, KvRead};
-use polyfs_core::region::old_pages::OldChunk;
-use polyfs_core::request::ChunkName;
-use polyfs_core::snapshot::Era;
 use polyfs_node::node::Node;
+use polyfs_region::old_pages::OldChunk;
 use polyfs_runtime_sim::{SimRuntime, World};
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::key::{self, Kind};
+use polyfs_schema::kv::{KvError, KvRead};
+use polyfs_schema::limits::CHUNK_BYTES;
+use polyfs_schema::place::Ino;
+use polyfs_schema::request::ChunkName;
+use polyfs_schema::snapshot::Era;
 
 use crate::cluster::Shared;
 
@@ -138,8 +138,8 @@ fn unequal_chunk(one: &dyn KvRead, other: &dyn KvRead) -> Result<Option<String>,
 
 #[cfg(test)]
 mod tests {
-    use polyfs_core::region::kv::Kv as _;
-    use polyfs_core::region::mem::MemKv;
+    use polyfs_region::mem::MemKv;
+    use polyfs_schema::kv::Kv as _;
 
     use super::*;
 

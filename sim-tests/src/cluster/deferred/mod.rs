@@ -11,11 +11,11 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::channel::mpsc;
 use futures::future::{Either, join, select};
-use polyfs_core::limits::{LEASE_TERM, SESSION_TERM};
 use polyfs_model::deferred;
 use polyfs_model::marks::{Marks, Table};
 use polyfs_model::reference::Tree;
 use polyfs_runtime_sim::{Machine, World};
+use polyfs_schema::limits::{LEASE_TERM, SESSION_TERM};
 
 use self::writer::{Board, Stage};
 use super::{Course, PATIENCE, Plan, Run, Witnesses, programs};

@@ -5,11 +5,7 @@ use std::sync::Arc;
 
 use futures::channel::mpsc::UnboundedSender;
 use parking_lot::Mutex;
-use polyfs_core::client::{ClientConfig, DeferredStats};
-use polyfs_core::error::FsError;
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::Call;
-use polyfs_core::volume::{Setting, VolumeOptions};
+use polyfs_client::{ClientConfig, DeferredStats};
 use polyfs_model::burst::Burst;
 use polyfs_model::history::{ClientId, History};
 use polyfs_model::marks::Marks;
@@ -18,6 +14,10 @@ use polyfs_node::client::{self, ClientHandle};
 use polyfs_node::find::Finder;
 use polyfs_node::{Runtime as _, volume};
 use polyfs_runtime_sim::SimRuntime;
+use polyfs_schema::error::FsError;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::Call;
+use polyfs_schema::volume::{Setting, VolumeOptions};
 
 use crate::cluster::{LOOK, programs};
 use crate::workload::ask;

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use polyfs_core::ids::{GroupId, NodeId, VolumeId};
-use polyfs_core::region::key::{self, Kind};
-use polyfs_core::region::kv::{KvError, KvRead};
-use polyfs_core::region::sealed;
-use polyfs_core::request::{ChunkName, Space};
-use polyfs_core::schema::erasure::{Block, Layout};
+use polyfs_region::sealed;
+use polyfs_schema::erasure::{Block, Layout};
+use polyfs_schema::ids::{GroupId, NodeId, VolumeId};
+use polyfs_schema::key::{self, Kind};
+use polyfs_schema::kv::{KvError, KvRead};
+use polyfs_schema::request::{ChunkName, Space};
 
 use crate::cluster::Shared;
 

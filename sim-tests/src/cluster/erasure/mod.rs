@@ -17,8 +17,8 @@ mod workload;
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use polyfs_core::security::Principal;
 use polyfs_runtime_sim::World;
+use polyfs_schema::security::Principal;
 
 pub use self::observer::MARKS;
 use self::observer::Observer;

@@ -4,10 +4,10 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use polyfs_core::ids::{GroupId, NodeId};
-use polyfs_core::request::ChunkName;
-use polyfs_core::schema::erasure::Block;
 use polyfs_model::marks::{Marks, Table};
+use polyfs_schema::erasure::Block;
+use polyfs_schema::ids::{GroupId, NodeId};
+use polyfs_schema::request::ChunkName;
 
 use super::census::Census;
 use crate::cluster::{Course, LOOK, PATIENCE};

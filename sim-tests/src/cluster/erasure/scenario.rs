@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::{join, select};
-use polyfs_core::ids::NodeId;
-use polyfs_core::master::operator::{Answer, Order};
-use polyfs_core::schema::erasure::Block;
+use polyfs_master::operator::{Answer, Order};
 use polyfs_node::runtime::Lane;
+use polyfs_schema::erasure::Block;
+use polyfs_schema::ids::NodeId;
 
 use super::census::Census;
 use super::observer::Observer;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use polyfs_core::attr::{FileKind, SetAttr};
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::{AllocateMode, Call, Handle, OpenFlags, Reply};
 use polyfs_model::snapshots::{Cluster as _, Mount};
+use polyfs_schema::attr::{FileKind, SetAttr};
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{AllocateMode, Call, Handle, OpenFlags, Reply};
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 

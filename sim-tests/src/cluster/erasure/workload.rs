@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use futures::future::join;
-use polyfs_core::volume::VolumeError;
 use polyfs_model::snapshots::{Cluster as _, Command};
 use polyfs_node::Runtime as _;
 use polyfs_node::volume::erasure::{self, ErasureError};
+use polyfs_schema::volume::VolumeError;
 
 use super::volume::{Client, Edit, Files, Volume};
 use crate::cluster::snapshots::driver::Driver;

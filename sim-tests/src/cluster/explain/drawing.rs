@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use polyfs_core::place::Ino;
 use polyfs_model::words::Names;
+use polyfs_schema::place::Ino;
 use polyfs_timeline::{Arrow, Kind, LaneId, Point, Scale, Span, Timeline};
 
 use super::Failed;

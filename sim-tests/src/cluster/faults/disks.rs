@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use polyfs_core::ids::GroupId;
 use polyfs_runtime_sim::{Fails, Survivors};
+use polyfs_schema::ids::GroupId;
 
 use super::Course;
 use crate::cluster::atlas::keep_majorities;

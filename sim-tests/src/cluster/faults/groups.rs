@@ -1,9 +1,9 @@
 //! What happens to groups at awkward moments: other leaders, purged logs and snapshots, members that are not there.
 
 use openraft_rt::watch::WatchReceiver as _;
-use polyfs_core::ids::{GroupId, ReplicaId};
-use polyfs_core::master::controller::Directive;
+use polyfs_master::controller::Directive;
 use polyfs_runtime_sim::LinkSettings;
+use polyfs_schema::ids::{GroupId, ReplicaId};
 
 use super::Course;
 use crate::cluster::programs::Order;

@@ -1,8 +1,8 @@
 //! Nodes that leave, by an order or for good, and what goes wrong around a split.
 
-use polyfs_core::ids::{GroupId, NodeId};
-use polyfs_core::master::operator::{Answer, Order as Wish};
-use polyfs_core::master::status::{NodeLine, NodeState};
+use polyfs_master::operator::{Answer, Order as Wish};
+use polyfs_master::status::{NodeLine, NodeState};
+use polyfs_schema::ids::{GroupId, NodeId};
 
 use super::Course;
 use crate::cluster::operator::DEAD_AFTER;

@@ -3,9 +3,9 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use polyfs_core::limits::CLOCK_DRIFT_PPM;
 use polyfs_node::runtime::Lane;
 use polyfs_runtime_sim::{LinkSettings, Machine};
+use polyfs_schema::limits::CLOCK_DRIFT_PPM;
 
 use super::{Course, LONGEST_ALONE};
 use crate::cluster::slow_down;

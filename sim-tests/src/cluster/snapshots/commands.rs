@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use polyfs_core::snapshot::SnapshotError;
-use polyfs_core::volume::{Setting, VolumeError, VolumeOptions};
 use polyfs_model::snapshots::Command;
 use polyfs_node::access::Access;
 use polyfs_node::snapshot::admin;
 use polyfs_node::volume::clones::{self, CloneError};
 use polyfs_node::{Runtime as _, volume};
 use polyfs_runtime_sim::SimRuntime;
+use polyfs_schema::snapshot::SnapshotError;
+use polyfs_schema::volume::{Setting, VolumeError, VolumeOptions};
 
 use crate::cluster::LOOK;
 

@@ -6,19 +6,19 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
-use polyfs_core::client::ClientConfig;
-use polyfs_core::feed::Event;
-use polyfs_core::ids::GroupId;
-use polyfs_core::region::kv::Kv as _;
-use polyfs_core::region::mem::MemKv;
-use polyfs_core::security::{NewToken, Principal, PublicKey, TokenRequest};
-use polyfs_core::snapshot::VolumeEra;
-use polyfs_core::vfs::{Call, Outcome};
+use polyfs_client::ClientConfig;
 use polyfs_model::snapshots::{Cluster, Command, Mount};
 use polyfs_node::client::{self, ClientHandle};
 use polyfs_node::machines::master_state;
 use polyfs_node::{Runtime as _, security};
+use polyfs_region::change_feed::Event;
+use polyfs_region::mem::MemKv;
 use polyfs_runtime_sim::Machine;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::kv::Kv as _;
+use polyfs_schema::security::{NewToken, Principal, PublicKey, TokenRequest};
+use polyfs_schema::snapshot::VolumeEra;
+use polyfs_schema::vfs::{Call, Outcome};
 
 use super::commands;
 use super::nemesis::Nemesis;

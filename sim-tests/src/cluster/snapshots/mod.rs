@@ -12,9 +12,9 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures::future::{Either, join, select};
-use polyfs_core::security::Principal;
 use polyfs_model::snapshots;
 use polyfs_runtime_sim::World;
+use polyfs_schema::security::Principal;
 
 use self::driver::Driver;
 use self::nemesis::Nemesis;

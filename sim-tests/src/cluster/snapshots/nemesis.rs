@@ -3,8 +3,8 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use polyfs_core::ids::GroupId;
 use polyfs_model::snapshots::Command;
+use polyfs_schema::ids::GroupId;
 
 use crate::cluster::Course;
 

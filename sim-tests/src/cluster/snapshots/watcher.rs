@@ -4,12 +4,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use polyfs_core::feed::{Cursor, Event, Rescan};
-use polyfs_core::volume::VolumeError;
 use polyfs_node::Runtime as _;
 use polyfs_node::access::Access;
 use polyfs_node::feed::{Feed, FeedError};
+use polyfs_region::change_feed::{Cursor, Event, Rescan};
 use polyfs_runtime_sim::SimRuntime;
+use polyfs_schema::volume::VolumeError;
 
 use crate::cluster::LOOK;
 

@@ -8,14 +8,7 @@ use std::time::Duration;
 
 use futures::future::{join, select};
 use parking_lot::Mutex;
-use polyfs_core::client::port::{MasterReply, MasterRequest};
-use polyfs_core::error::FsError;
-use polyfs_core::ids::{Fence, GroupId, NodeId, SessionId};
-use polyfs_core::level::Levels;
-use polyfs_core::limits::REQUEST_DEADLINE;
-use polyfs_core::master::operator;
-use polyfs_core::request::Refusal;
-use polyfs_core::security::{NewToken, Principal, PublicKey, TokenRequest};
+use polyfs_master::operator;
 use polyfs_node::access::Access;
 use polyfs_node::find::Finder;
 use polyfs_node::links::Links;
@@ -23,6 +16,13 @@ use polyfs_node::security::admin;
 use polyfs_node::wire::{Call, NodeIdentity, Refused, Reply};
 use polyfs_node::{Runtime as _, client, volume, waypoint};
 use polyfs_runtime_sim::{Machine, SimRuntime, World};
+use polyfs_schema::error::FsError;
+use polyfs_schema::ids::{Fence, GroupId, NodeId, SessionId};
+use polyfs_schema::level::Levels;
+use polyfs_schema::limits::REQUEST_DEADLINE;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::request::Refusal;
+use polyfs_schema::security::{NewToken, Principal, PublicKey, TokenRequest};
 
 use self::probe::{Contents, FILE, Probe, ask_master};
 use super::{Course, Fault, LOOK, Plan, Run, Witnesses, programs};
@@ -331,7 +331,7 @@ async fn exceed_role(access: Access<SimRuntime>, waypoint: String) {
             "token isolation: it connects as a node"
         );
     }
-    let forget = polyfs_core::waypoint::Request::Forget(cluster);
+    let forget = polyfs_schema::waypoint::Request::Forget(cluster);
     assert!(
         waypoint::ask(runtime, &waypoint, forget).await.is_err(),
         "token isolation: a waypoint obeys it"

@@ -1,21 +1,21 @@
 //! A client without the mount's own checks, and the isolation checker: the requests that nodes must refuse a token.
 
-use polyfs_core::attr::{Attr, FileKind, SetAttr};
-use polyfs_core::client::port::{MasterReply, MasterRequest};
-use polyfs_core::error::FsError;
-use polyfs_core::ids::{Fence, Renewal, SessionId};
-use polyfs_core::limits::REQUEST_DEADLINE;
-use polyfs_core::place::{Cookie, Ino, NameHash, Place};
-use polyfs_core::request::{
-    Answer, Aside, ChunkName, DataOp, DataQuery, Header, LeaseKind, MetaOp, MetaQuery, MetaReply,
-    Refusal, Request, RequestBody, Seen, SlotUse, Space,
-};
-use polyfs_core::time::Timestamp;
-use polyfs_core::vfs::RenameMode;
 use polyfs_node::Runtime as _;
 use polyfs_node::access::Access;
 use polyfs_node::wire::Reply;
 use polyfs_runtime_sim::SimRuntime;
+use polyfs_schema::attr::{Attr, FileKind, SetAttr};
+use polyfs_schema::error::FsError;
+use polyfs_schema::ids::{Fence, Renewal, SessionId};
+use polyfs_schema::limits::REQUEST_DEADLINE;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::place::{Cookie, Ino, NameHash, Place};
+use polyfs_schema::request::{
+    Answer, Aside, ChunkName, DataOp, DataQuery, Header, LeaseKind, MetaOp, MetaQuery, MetaReply,
+    Refusal, Request, RequestBody, Seen, SlotUse, Space,
+};
+use polyfs_schema::time::Timestamp;
+use polyfs_schema::vfs::RenameMode;
 
 use crate::cluster::LOOK;
 use crate::file;

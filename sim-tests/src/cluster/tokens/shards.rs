@@ -1,16 +1,16 @@
 //! Checks that a token reaches only the shards of its volume, and only to read them.
 
-use polyfs_core::ids::SessionId;
-use polyfs_core::limits::CALL_DEADLINE;
-use polyfs_core::request::ChunkName;
-use polyfs_core::schema::clone::Borrower;
-use polyfs_core::schema::erasure::{AttemptId, ContentHash, ShardId};
-use polyfs_core::schema::shard::{Reader, ShardError, ShardRange, ShardRequest};
-use polyfs_core::schema::snapshot::{Era, VolumeEra};
 use polyfs_node::Runtime as _;
 use polyfs_node::access::Access;
 use polyfs_node::wire::{Call, Refused, Reply};
 use polyfs_runtime_sim::SimRuntime;
+use polyfs_schema::clone::Borrower;
+use polyfs_schema::erasure::{AttemptId, ContentHash, ShardId};
+use polyfs_schema::ids::SessionId;
+use polyfs_schema::limits::CALL_DEADLINE;
+use polyfs_schema::request::ChunkName;
+use polyfs_schema::shard::{Reader, ShardError, ShardRange, ShardRequest};
+use polyfs_schema::snapshot::{Era, VolumeEra};
 
 use crate::cluster::LOOK;
 

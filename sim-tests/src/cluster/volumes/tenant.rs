@@ -6,18 +6,18 @@ use std::sync::{Arc, OnceLock};
 
 use futures::channel::oneshot;
 use futures::future::join;
-use polyfs_core::attr::{Attr, FileKind};
-use polyfs_core::client::ClientConfig;
-use polyfs_core::error::FsError;
-use polyfs_core::ids::VolumeId;
-use polyfs_core::place::Ino;
-use polyfs_core::vfs::{Call, RenameMode, Reply};
-use polyfs_core::volume::{Quota, Usage, VolumeError, VolumeInfo, VolumeOptions};
+use polyfs_client::ClientConfig;
 use polyfs_node::access::Access;
 use polyfs_node::client::{self, ClientHandle};
 use polyfs_node::find::Finder;
 use polyfs_node::{Runtime as _, volume};
 use polyfs_runtime_sim::SimRuntime;
+use polyfs_schema::attr::{Attr, FileKind};
+use polyfs_schema::error::FsError;
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{Call, RenameMode, Reply};
+use polyfs_schema::volume::{Quota, Usage, VolumeError, VolumeInfo, VolumeOptions};
 
 use crate::cluster::{LOOK, programs};
 use crate::file::{self, File};

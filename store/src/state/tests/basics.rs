@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use polyfs_core::ids::{GroupId, Lineage};
+use polyfs_schema::ids::{GroupId, Lineage};
 
 use super::{CONFIG, checkpoint, open};
 use crate::disk::{Dir, Disk, DiskError, OpenMode};

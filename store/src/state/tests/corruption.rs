@@ -1,8 +1,8 @@
 //! Rot: whatever byte of a data page or stored value changes, it is reported and never returned.
 
-use polyfs_core::ids::{GroupId, Lineage};
-
 use std::sync::Arc;
+
+use polyfs_schema::ids::{GroupId, Lineage};
 
 use super::{CONFIG, checkpoint, open};
 use crate::disk::Dir;

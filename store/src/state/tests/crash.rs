@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use polyfs_core::ids::{GroupId, Lineage};
-use polyfs_core::schema::old_pages::PageMask;
+use polyfs_schema::ids::{GroupId, Lineage};
+use polyfs_schema::old_pages::PageMask;
 
 use super::toy_log::{Op, ToyLog};
 use super::{open, seeds};

@@ -1,6 +1,6 @@
 //! Rewriting fragmented chunks, across restarts and power failures.
 
-use polyfs_core::ids::Lineage;
+use polyfs_schema::ids::Lineage;
 
 use super::{checkpoint, open};
 use crate::memory::MemoryDir;

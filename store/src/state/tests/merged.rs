@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use polyfs_core::ids::{GroupId, Lineage};
+use polyfs_schema::ids::{GroupId, Lineage};
 
 use super::{open, seeds};
 use crate::memory::{Dice, MemoryDir};

@@ -1,7 +1,7 @@
 //! Moving pages between chunks. `crash.rs` covers power failures.
 
-use polyfs_core::ids::Lineage;
-use polyfs_core::schema::old_pages::PageMask;
+use polyfs_schema::ids::Lineage;
+use polyfs_schema::old_pages::PageMask;
 
 use super::{checkpoint, open};
 use crate::memory::MemoryDir;

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use polyfs_core::ids::Lineage;
+use polyfs_schema::ids::Lineage;
 
 use super::{checkpoint, open};
 use crate::extents::{DataFiles, LogPins, Written};

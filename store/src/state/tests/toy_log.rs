@@ -2,7 +2,7 @@
 //!
 //! A stand-in for the real log, in the same directory, so that one power cut hits both.
 
-use polyfs_core::codec;
+use polyfs_schema::codec;
 use serde::{Deserialize, Serialize};
 
 use crate::disk::{Dir, Disk, DiskError, OpenMode};

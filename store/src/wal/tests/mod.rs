@@ -9,7 +9,7 @@ mod rot;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use polyfs_core::ids::GroupId;
+use polyfs_schema::ids::GroupId;
 
 use self::model::Model;
 use super::{

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use polyfs_core::ids::GroupId;
+use polyfs_schema::ids::GroupId;
 
 use crate::disk::Dir;
 use crate::extent_ref::ExtentRef;

@@ -1,0 +1,131 @@
+//! Ends requests and delivers each response to the part that owns it.
+
+use polyfs_schema::error::FsError;
+use polyfs_schema::place::Ino;
+use polyfs_schema::planted;
+use polyfs_schema::request::{self, Answer, MetaOp, MetaQuery, MetaReply, RequestBody};
+
+use super::{batched, gather, locking, runner};
+use crate::content::{commit, grant, prefetch, queue, view_leases};
+use crate::deferred::driver;
+use crate::ids::RequestId;
+use crate::parts::Parts;
+use crate::requests::pending::Owner;
+use crate::requests::{admission, batching, receive, send};
+use crate::routing::Route;
+
+/// Sends every request that is ready.
+pub(crate) fn send_ready(parts: &mut Parts) {
+    runner::run_deferred(parts);
+    while parts.session.is_denied()
+        && let Some(id) = parts.requests.oldest()
+    {
+        finish(parts, id, Answer::Meta(Err(FsError::Access)), None);
+    }
+    admission::assign_slots(&mut parts.request_context());
+    admission::admit_transfers(&mut parts.request_context());
+    while let Some(id) = parts.requests.next_ready() {
+        if parts
+            .requests
+            .has_expired(&parts.regions, &mut parts.env, id)
+        {
+            give_up(parts, id);
+        } else {
+            send::transmit(&mut parts.request_context(), id);
+        }
+        admission::admit_transfers(&mut parts.request_context());
+    }
+}
+
+/// Fails a request that has no response. If a call shares it with a write-back, only the call fails.
+pub(crate) fn give_up(parts: &mut Parts, id: RequestId) {
+    if let Some(answer) = parts.requests.failure(id) {
+        match batching::detach(&mut parts.request_context(), id) {
+            Some(follower) => batched::fail(parts, &follower, &answer),
+            None => finish(parts, id, answer, None),
+        }
+    }
+}
+
+/// Ends a file's job by failing its open requests.
+pub(crate) fn give_up_job(parts: &mut Parts, ino: Ino) {
+    for id in parts.requests.of_job(ino) {
+        if let Some(answer) = parts.requests.failure(id) {
+            finish(parts, id, answer, None);
+        }
+    }
+}
+
+/// Ends a request, updates the caches from its response, and passes that to its owner.
+pub(crate) fn finish(
+    parts: &mut Parts,
+    id: RequestId,
+    answer: Answer,
+    received: Option<(Route, Option<request::Views>)>,
+) {
+    let (route, views) = received.unzip();
+    let Some(retired) = receive::retire(&mut parts.request_context(), id, &answer, route.as_ref())
+    else {
+        return;
+    };
+    parts.metadata.views.end_mutation(&retired.affected);
+    let last = parts.env.last_message();
+    if let (Some(route), Some(views)) = (&route, views.flatten()) {
+        view_leases::on_grant(&mut parts.content_context(), route, views);
+    }
+    if !retired.is_settled && !retired.affected.is_empty() && !planted!("given_up_change_forgotten")
+    {
+        parts.metadata.views.invalidate_all(last);
+        if route.is_none() && matches!(retired.owner, Owner::Task(..)) {
+            parts.deferral.pause(parts.env.now.mono);
+        }
+    }
+    parts.metadata.views.changed(&retired.affected, last);
+    if let Answer::Meta(Ok(reply)) = &answer {
+        parts.metadata.hints.learn_reply(reply);
+    }
+    if let RequestBody::MetaQuery(MetaQuery::ReadDir { dir, .. } | MetaQuery::PrefetchDir { dir }) =
+        retired.body
+        && let Answer::Meta(Ok(MetaReply::Entries { end: true, .. })) = answer
+    {
+        parts
+            .metadata
+            .index_listing(&parts.regions, &parts.env, dir);
+    }
+    if let RequestBody::MetaOp(MetaOp::SetLock {
+        ino,
+        delegate: Some(number),
+        ..
+    }) = retired.body
+    {
+        locking::on_delegation_response(parts, ino, number, &answer);
+    }
+    if let (RequestBody::DataOp(_), Owner::Job(ino, _) | Owner::Batch(ino, _)) =
+        (&retired.body, retired.owner)
+    {
+        parts.files.note_data_write(ino, route.as_ref());
+    }
+    match retired.owner {
+        Owner::Task(id, _) => runner::on_response(parts, id, answer, route),
+        Owner::Part(id, cells, _) => gather::on_response(parts, id, cells, &answer, route.as_ref()),
+        Owner::Acquire(ino) => grant::on_response(&mut parts.content_context(), ino, answer, route),
+        Owner::Bases(ino) => grant::on_bases(&mut parts.content_context(), ino, answer),
+        Owner::Map(ino) => grant::on_map(&mut parts.content_context(), ino, answer),
+        Owner::Job(ino, _) => batched::on_response(parts, ino, retired, answer, route),
+        Owner::Batch(ino, batch) => {
+            commit::on_response(&mut parts.content_context(), ino, Some(batch), answer)
+        }
+        Owner::Prefetch(id) => {
+            prefetch::on_response(&mut parts.content_context(), id, answer, route)
+        }
+        Owner::Read { id, part, .. } => {
+            queue::on_read_response(&mut parts.content_context(), id, part, answer, route)
+        }
+        Owner::Deferred(grant) => {
+            let (layer, mut cx) = parts.deferred_context();
+            driver::on_response(layer, &mut cx, grant, retired.body, answer);
+        }
+        Owner::Detached => {}
+    }
+    runner::run_deferred(parts);
+}

@@ -1,0 +1,536 @@
+//! Runs jobs: sends the requests of a write-back, truncate or fallocate, and applies their results.
+
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use bytes::Bytes;
+use polyfs_schema::attr::SetAttr;
+use polyfs_schema::error::FsError;
+use polyfs_schema::ids::Fence;
+use polyfs_schema::level::Level;
+use polyfs_schema::place::Ino;
+use polyfs_schema::planted;
+use polyfs_schema::request::{
+    Answer, ChunkName, ContentOp, DataOp, LeaseKind, MetaOp, MetaReply, OpBatch, Refusal,
+    RequestBody,
+};
+use polyfs_schema::vfs::Reply;
+
+use super::cache::ContentCache;
+use super::context::ContentContext;
+use super::effects;
+use super::file::{FileState, write_back_due};
+use super::inode::{Content, Reservation};
+use super::job::{Failed, Finish, Job};
+use super::lease_state::Held;
+use super::pipeline::{Pipeline, Watermark};
+use super::plan::{Piece, PieceWhat, Plan, Step, cut_up, join};
+use super::prefetch_state::Head;
+use super::queued::ContentCall;
+use super::{borrowed, copy, follow_up, lease, pages, queue, replies};
+use crate::notices::LossCause;
+use crate::ops::single::Single;
+use crate::port::CallId;
+use crate::requests::pending::Owner;
+use crate::requests::send;
+use crate::tasks::Continuation;
+use crate::timers::Wake;
+
+/// Data requests of one job in flight.
+const PIECES_IN_FLIGHT: u32 = 16;
+/// Beyond this round trip it takes twice as many to fill the path.
+const LONG_ROUND_TRIP: Duration = Duration::from_millis(20);
+/// With less unsaved data, writes wait for the running job and then share one commit.
+const PIPELINE_BYTES_MIN: usize = 256 << 10;
+
+fn write_op(chunk: ChunkName, fence: Fence, mut parts: Vec<(u32, Bytes)>) -> (DataOp, Bytes) {
+    if let [(offset, bytes)] = &mut parts[..] {
+        let (offset, bytes) = (*offset, core::mem::take(bytes));
+        let op = DataOp::Write {
+            chunk,
+            fence,
+            offset,
+        };
+        return (op, bytes);
+    }
+    let bytes: Vec<u8> = parts
+        .iter()
+        .flat_map(|(_, part)| part.iter().copied())
+        .collect();
+    let len = |part: &Bytes| u32::try_from(part.len()).expect("small parts");
+    let parts = parts.iter().map(|(offset, part)| (*offset, len(part)));
+    let op = DataOp::Scatter {
+        chunk,
+        fence,
+        parts: parts.collect(),
+    };
+    (op, Bytes::from(bytes))
+}
+
+fn data_op(content: &Content, fence: Fence, piece: Piece) -> Option<(DataOp, Bytes)> {
+    let (chunk, _) = content.chunk(piece.chunk)?;
+    Some(match piece.what {
+        PieceWhat::Write(parts) => write_op(chunk, fence, parts),
+        PieceWhat::Row(offset, parts) => {
+            write_op(chunk, fence, Vec::from([(offset, join(&parts))]))
+        }
+        PieceWhat::Copy(offset, source) => (
+            DataOp::Copy {
+                chunk,
+                fence,
+                offset,
+                source,
+            },
+            Bytes::new(),
+        ),
+        PieceWhat::Unshare(origin, len) => (
+            DataOp::Unshare {
+                chunk,
+                fence,
+                origin: origin?,
+                len,
+            },
+            Bytes::new(),
+        ),
+        PieceWhat::Zero(offset, len) => (
+            DataOp::Zero {
+                chunk,
+                fence,
+                offset,
+                len,
+            },
+            Bytes::new(),
+        ),
+    })
+}
+
+/// Starts a job. The file must have none.
+pub(super) fn start_job(cx: &mut ContentContext<'_>, ino: Ino, mut plan: Plan, finish: Finish) {
+    let file = cx.files.file(ino);
+    assert!(file.job.is_none(), "a file has one job at a time");
+    // These writes may reach a newer leader than the one that served earlier reads.
+    if !planted!("led_over_writes") {
+        file.content.led.clear();
+    }
+    if !planted!("prefetched_bytes_outlive_write") {
+        file.content.head = Head::Absent;
+    }
+    borrowed::unshare_first(file, &mut plan);
+    let pipeline = match finish {
+        Finish::WriteBack(writes) => Pipeline::from_tail(&mut plan, writes),
+        Finish::Call(_) => Pipeline::default(),
+    };
+    file.job = Some(Job {
+        plan,
+        pipeline,
+        is_pipelining: false,
+        pieces: VecDeque::new(),
+        op: None,
+        sets_attr: false,
+        outstanding: 0,
+        finish,
+        begun: false,
+        failed: None,
+    });
+    drive_job(cx, ino);
+}
+
+/// Adds the dirty data to the running write-back, if it is due and only appends.
+pub(super) fn extend_write_back(cx: &mut ContentContext<'_>, ino: Ino) {
+    let now = cx.env.now.mono;
+    let file = cx.files.file(ino);
+    let may_write = file.allows(LeaseKind::Exclusive, now) && file.reads == 0 && !file.lease.failed;
+    let back = &mut file.back;
+    let Some(job) = file.job.as_mut().filter(|_| may_write) else {
+        return;
+    };
+    let start = back.dirty.pieces().next().map(|(offset, _)| offset);
+    let follows = |end: Watermark| back.wanted > end.writes && start >= Some(end.size);
+    if !job.pipeline.open_end().is_some_and(follows)
+        || back.in_flight.len() + back.dirty.len() < PIPELINE_BYTES_MIN
+    {
+        return;
+    }
+    let appended = back.dirty.take().within(0, u64::MAX);
+    let mark = Watermark {
+        writes: back.writes,
+        size: file.content.size,
+        mtime: file.content.mtime,
+    };
+    job.pipeline.push(mark, cut_up(&appended));
+    job.finish = Finish::WriteBack(back.writes);
+    back.since = None;
+    for (offset, bytes) in appended {
+        back.in_flight.put(offset, bytes);
+    }
+    drive_job(cx, ino);
+}
+
+fn drive_job(cx: &mut ContentContext<'_>, ino: Ino) {
+    let is_distant = cx.env.links.longest_round_trip() > LONG_ROUND_TRIP;
+    let pieces_max = PIECES_IN_FLIGHT * if is_distant { 2 } else { 1 };
+    loop {
+        let Some(file) = cx.files.by_ino.get_mut(&ino) else {
+            return;
+        };
+        let FileState { job, content, .. } = file;
+        let Some(running) = job.as_mut() else {
+            return;
+        };
+        let fence = content.attr.as_ref().map_or(Fence(0), |attr| attr.fence);
+        if running.outstanding < pieces_max
+            && let Some((owner, piece)) = running.next_piece(ino, content)
+        {
+            match data_op(content, fence, piece) {
+                None => running.fail(Failed::Error(FsError::Io)),
+                Some((op, payload)) => {
+                    running.outstanding += 1;
+                    send::submit(
+                        &mut cx.request_context(),
+                        owner,
+                        RequestBody::DataOp(op),
+                        payload,
+                    );
+                }
+            }
+            continue;
+        }
+        if running.is_pipelining
+            && running.op.is_none()
+            && let Some(change) = running.pipeline.next_change(content)
+        {
+            return submit_change(cx, ino, fence, change);
+        }
+        if running.outstanding > 0 {
+            return;
+        }
+        match running.plan.pop_front() {
+            None if running.pipeline.is_empty() => return finish_job(cx, ino),
+            // A batch has a chunk that the region did not allocate.
+            None if running.is_pipelining => running.fail(Failed::Error(FsError::Io)),
+            None => running.is_pipelining = true,
+            Some(Step::Data(pieces)) => running.pieces = pieces,
+            Some(Step::Overwrite(pieces, change)) => {
+                running.pieces = pieces;
+                submit_change(cx, ino, fence, change);
+            }
+            Some(Step::Content(change)) => return submit_change(cx, ino, fence, change),
+        }
+    }
+}
+
+/// Submits one of the job's metadata operations.
+fn submit_change(cx: &mut ContentContext<'_>, ino: Ino, fence: Fence, change: ContentOp) {
+    let running = cx
+        .files
+        .file(ino)
+        .job
+        .as_mut()
+        .expect("the caller drives it");
+    running.op = Some(change.clone());
+    running.outstanding += 1;
+    let owner = running.owner(ino);
+    let op = if cx.files.file(ino).content.reservation == Reservation::Unclaimed {
+        let effects = effects::of(cx.files.file(ino), &change);
+        MetaOp::Batch(Box::new(OpBatch {
+            ino,
+            fence,
+            claims_chunk: true,
+            change,
+            effects,
+            follow_up: None,
+        }))
+    } else if cx.env.level >= Level::VOLUMES {
+        let effects = effects::of(cx.files.file(ino), &change);
+        MetaOp::TrackedContent {
+            ino,
+            fence,
+            change,
+            effects,
+        }
+    } else {
+        MetaOp::Content { ino, fence, change }
+    };
+    send::submit(
+        &mut cx.request_context(),
+        owner,
+        RequestBody::MetaOp(op),
+        Bytes::new(),
+    );
+    follow_up::on_submitted(cx, ino);
+}
+
+/// Handles the response to one of a job's requests.
+pub(crate) fn on_response(
+    cx: &mut ContentContext<'_>,
+    ino: Ino,
+    batch: Option<u64>,
+    answer: Answer,
+) {
+    let now = cx.env.now.mono;
+    let Some(file) = cx.files.by_ino.get_mut(&ino) else {
+        return;
+    };
+    let FileState {
+        job,
+        content,
+        saved: last_saved,
+        ..
+    } = file;
+    let Some(running) = job.as_mut() else {
+        return;
+    };
+    running.outstanding -= 1;
+    let saved = matches!(answer, Answer::Meta(Ok(_)) | Answer::Data(Ok(_)));
+    running.begun |= saved;
+    if saved {
+        (*last_saved, cx.files.saved) = (now, now);
+        if let Finish::Call(call) = &running.finish {
+            cx.env.deadlines.extend(now, call.id());
+        }
+    }
+    let mut committed = None;
+    match answer {
+        Answer::Meta(Ok(MetaReply::Content { attr, runs })) => {
+            if let Some(op) = running.op.take() {
+                content.applied(&op, attr, &runs);
+                cx.files.writes += 1;
+                // The last commit ends the job instead.
+                committed = running
+                    .pipeline
+                    .change_applied()
+                    .filter(|_| !running.pipeline.is_empty());
+            }
+        }
+        Answer::Data(Ok(_)) => {
+            if let Some(batch) = batch {
+                running.pipeline.acknowledged(batch);
+            }
+        }
+        Answer::Meta(Ok(_)) | Answer::Txn(_) => running.fail(Failed::Error(FsError::Io)),
+        Answer::Meta(Err(error)) | Answer::Data(Err(error)) => {
+            running.fail(Failed::Error(error));
+        }
+        Answer::Refused(Refusal::Fenced | Refusal::NoLease) => running.fail(Failed::Lost),
+        Answer::Refused(_) | Answer::Viewed(..) => {
+            running.fail(Failed::Error(FsError::Io));
+        }
+    }
+    if let Finish::Call(ContentCall::CopyTo(call)) = running.finish
+        && saved
+    {
+        cx.files.note_progress(call.source.ino, now);
+    }
+    if let Some(mark) = committed {
+        batch_committed(cx, ino, mark);
+    }
+    drive_job(cx, ino);
+}
+
+/// The front of the pipeline is durable, and its memory is free.
+fn batch_committed(cx: &mut ContentContext<'_>, ino: Ino, mark: Watermark) {
+    let back = &mut cx.files.file(ino).back;
+    let before = back.in_flight.len();
+    back.in_flight.clear(0, mark.size);
+    back.committed = back.committed.max(mark.writes);
+    let freed = before - back.in_flight.len();
+    cx.files.dirty_bytes -= freed;
+    replies::complete_syncs(cx, ino, None);
+    queue::wake_stalled(cx, ino);
+    queue::advance(cx, ino);
+}
+
+fn finish_job(cx: &mut ContentContext<'_>, ino: Ino) {
+    let job = cx.files.file(ino).job.take().expect("the caller drives it");
+    if let Finish::Call(ContentCall::CopyTo(call)) = job.finish {
+        copy::finish(cx, call, job.failed);
+        return queue::advance(cx, ino);
+    }
+    match job.failed {
+        None => job_done(cx, ino, job.finish),
+        Some(Failed::Lost) => job_lost(cx.files, ino, job.finish, job.begun),
+        Some(Failed::Error(error)) => job_failed(cx, ino, job.finish, error),
+    }
+    queue::advance(cx, ino);
+}
+
+fn job_done(cx: &mut ContentContext<'_>, ino: Ino, finish: Finish) {
+    cx.files.file(ino).partial_call = None;
+    match finish {
+        Finish::WriteBack(upto) => {
+            written_back(cx, ino, upto, None);
+            abandon_failed(cx, ino);
+        }
+        Finish::Call(ContentCall::SetSize {
+            id,
+            size,
+            set,
+            reply,
+        }) => {
+            if size == 0 {
+                cx.files.barriers.take_loss(ino);
+            }
+            let attr = cx.files.file(ino).content.attr.clone();
+            match (reply, attr) {
+                (Some(reply), _) => replies::send(cx, id, Ok(reply)),
+                (None, Some(attr)) if set == SetAttr::default() => {
+                    replies::send(cx, id, Ok(Reply::Attr(attr)));
+                }
+                (None, _) => {
+                    let op = MetaOp::SetAttr { ino, set };
+                    submit_mutation(cx, id, op, Some(ino));
+                }
+            }
+        }
+        Finish::Call(call) => replies::send(cx, call.id(), Ok(Reply::Done)),
+    }
+}
+
+fn job_lost(files: &mut ContentCache, ino: Ino, finish: Finish, begun: bool) {
+    let file = files.file(ino);
+    // This may be only a failover, so keep the lease for reassertion.
+    file.lease.lapsed = file.lease.held.take().or(file.lease.lapsed);
+    match finish {
+        Finish::WriteBack(upto) => {
+            // It was due, and still is.
+            file.back.wanted = file.back.wanted.max(upto);
+            let in_flight = file.back.in_flight.take();
+            for (offset, piece) in in_flight.pieces() {
+                file.back.dirty.put_under(offset, piece.clone());
+            }
+            files.recount();
+        }
+        Finish::Call(call) => {
+            if begun {
+                file.partial_call = Some(call.id());
+            }
+            file.queue.push_front(call);
+        }
+    }
+}
+
+/// Fails a partly applied call after a lease takeover. Repeating it could undo another mount's changes.
+pub(super) fn fail_partial_call(cx: &mut ContentContext<'_>, ino: Ino) {
+    let file = cx.files.file(ino);
+    let Some(id) = file.partial_call.take() else {
+        return;
+    };
+    if let Some(call) = file.queue.pop_front_if(|call| call.id() == id) {
+        replies::report_loss(cx.metadata, cx.env, ino, LossCause::IncompleteCall);
+        replies::fail_waiting(cx, &call, FsError::Io);
+    }
+}
+
+fn job_failed(cx: &mut ContentContext<'_>, ino: Ino, finish: Finish, error: FsError) {
+    // The outcome is unknown, so the cached content is invalid.
+    let held = cx.files.file(ino).lease.held.take();
+    cx.files.file(ino).lease.failed = held.is_some();
+    pages::mark_stale(cx.files, ino);
+    let cause = match finish {
+        Finish::WriteBack(_) => LossCause::of(error),
+        Finish::Call(_) => LossCause::IncompleteCall,
+    };
+    replies::report_loss(cx.metadata, cx.env, ino, cause);
+    match finish {
+        Finish::WriteBack(upto) => {
+            let upto = match error == FsError::QuotaExceeded {
+                true => refuse_appends(cx, ino).unwrap_or(upto),
+                false => upto,
+            };
+            written_back(cx, ino, upto, Some(error));
+        }
+        Finish::Call(call) => replies::fail_waiting(cx, &call, error),
+    }
+    let Some(held) = held else {
+        return;
+    };
+    if cx.files.file(ino).is_dirty() && !planted!("later_bytes_fenced") {
+        // Save later writes under the same lease first: a new fence would lose them too.
+        let until = cx.env.now.mono;
+        cx.files.file(ino).lease.held = Some(Held { until, ..held });
+    } else {
+        lease::send_return(cx, ino, held.serial);
+    }
+}
+
+/// The quota refused a write-back. Appends behind it fail too, so that the file ends where the saved data does.
+/// Returns the last write that was added to the refused ones.
+fn refuse_appends(cx: &mut ContentContext<'_>, ino: Ino) -> Option<u64> {
+    let is_write =
+        |call: &mut ContentCall| matches!(call, ContentCall::Write { mapped: false, .. });
+    while let Some(call) = cx.files.file(ino).queue.pop_front_if(is_write) {
+        replies::fail_waiting(cx, &call, FsError::QuotaExceeded);
+    }
+    let file = cx.files.file(ino);
+    let (first, _) = file.back.dirty.pieces().next()?;
+    if first < file.content.attr.as_ref()?.size {
+        return None;
+    }
+    let (dropped, last) = (file.back.dirty.take().len(), file.back.writes);
+    cx.files.dirty_bytes -= dropped;
+    Some(last)
+}
+
+/// Abandons a lease with a failed write once the file is clean. The new fence keeps stray data beyond the end from
+/// appearing when the file grows.
+fn abandon_failed(cx: &mut ContentContext<'_>, ino: Ino) {
+    let file = cx.files.file(ino);
+    if file.lease.failed && !file.is_dirty() && !planted!("failed_lease_kept") {
+        lease::release(cx, ino);
+    }
+}
+
+fn written_back(cx: &mut ContentContext<'_>, ino: Ino, upto: u64, error: Option<FsError>) {
+    let now = cx.env.now.mono;
+    let file = cx.files.file(ino);
+    let in_flight = file.back.in_flight.take();
+    let bytes = file.has_bytes();
+    // Writes discarded meanwhile are already counted.
+    file.back.committed = file.back.committed.max(upto);
+    if error.is_some() && bytes && !file.is_dirty() && file.is_behind() {
+        // Earlier overwrites succeeded, and may have deferred their mtime to this write-back.
+        file.back.writes += 1;
+    }
+    if file.owes_time() {
+        file.back.want_all();
+    }
+    if !file.is_dirty() {
+        file.back.since = None;
+    } else if file.back.since.is_none() {
+        // A deferred mtime.
+        file.back.since = Some(now);
+        cx.env.timers.set(write_back_due(now), Wake::File(ino));
+    }
+    cx.files.dirty_bytes -= in_flight.len();
+    cx.files.unsaved.touch(ino);
+    if let Some(error) = error.filter(|_| bytes) {
+        cx.files.lost_bytes(ino, error);
+        replies::fail_syncs(cx, ino, error);
+    }
+    replies::complete_syncs(cx, ino, error);
+    queue::wake_stalled(cx, ino);
+}
+
+/// Submits a call's metadata operation now, ahead of later write-back and lease returns. A task handles the response,
+/// and replies with the attributes of `attr_of`.
+pub(super) fn submit_mutation(
+    cx: &mut ContentContext<'_>,
+    call: CallId,
+    op: MetaOp,
+    attr_of: Option<Ino>,
+) {
+    let body = RequestBody::MetaOp(op.clone());
+    let single = match attr_of {
+        Some(ino) => Single::op_with_attr(ino, op),
+        None => Single::op(op),
+    };
+    let task = cx.tasks.insert(Continuation::Reply(call), single);
+    send::submit(
+        &mut cx.request_context(),
+        Owner::Task(task, Some(call)),
+        body,
+        Bytes::new(),
+    );
+}

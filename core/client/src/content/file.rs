@@ -1,0 +1,386 @@
+//! The state of one file in use: its lease, dirty data, kernel pages and waiting calls.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use bytes::Bytes;
+use polyfs_schema::limits::{PAGE_BYTES, TIMES_BEHIND, TIMES_BEHIND_UNSEEN, WRITE_BACK_AGE};
+use polyfs_schema::place::Ino;
+use polyfs_schema::planted;
+use polyfs_schema::request::{Claim, Grant, Hold, LeaseKind, RecallKind};
+use polyfs_schema::time::{Instant, Timestamp};
+use polyfs_schema::vfs::{Handle, LockOwner, OpenFlags, Reply};
+
+use super::dirty::Dirty;
+use super::fsync_predictor::FsyncPredictor;
+use super::inode::Content;
+use super::job::Job;
+use super::lease_state::{LeaseState, RecallStage, Recalling};
+use super::queued::ContentCall;
+use crate::port::CallId;
+
+/// Write-back timers are rounded to this, so that many writes share one.
+const WAKE_GRID: Duration = Duration::from_millis(16);
+/// The longest that an invalidation waits after a read, for the program to copy the page.
+const COPY_AWAITED: Duration = Duration::from_millis(5);
+
+/// A call that waits for earlier writes to commit.
+#[derive(Debug)]
+pub(super) struct SyncWaiter {
+    pub(super) id: CallId,
+    pub(super) target: u64,
+    pub(super) reply: Reply,
+    /// It covers all earlier writes, not just its own.
+    pub(super) of_all: bool,
+    /// The handle whose pending error the reply consumes; `None` for all.
+    pub(super) by: Option<Handle>,
+    /// It is a close(2), which frees its owner's locks next.
+    pub(super) closes: Option<LockOwner>,
+}
+
+/// A file's uncommitted writes.
+#[derive(Debug, Default)]
+pub(super) struct WriteBack {
+    pub(super) dirty: Dirty,
+    pub(super) in_flight: Dirty,
+    /// The number of writes so far. A deferred mtime counts as one.
+    pub(super) writes: u64,
+    pub(super) committed: u64,
+    /// The last write with data.
+    pub(super) last_data_write: u64,
+    /// Writes up to this one must commit as soon as possible.
+    pub(super) wanted: u64,
+    /// Writes up to this one must commit with an approximate mtime.
+    pub(super) timely: u64,
+    /// Writes up to this one must commit with their exact mtime.
+    pub(super) exact: u64,
+    /// The last write before a close(2) that did not wait for it.
+    pub(super) closed: Option<u64>,
+    pub(super) since: Option<Instant>,
+    /// The last write before the unmount, which waits for it while there is progress.
+    pub(super) owed: u64,
+    /// Write-back is waiting for running reads, which must not see a later write without an earlier one. New reads wait.
+    pub(super) after_reads: bool,
+    pub(super) syncs: Vec<SyncWaiter>,
+    pub(super) fsync_predictor: FsyncPredictor,
+}
+
+impl WriteBack {
+    /// Requests a commit of the writes up to `target`, with an approximate mtime unless `data_only`.
+    pub(super) fn want(&mut self, target: u64, data_only: bool) {
+        self.wanted = self.wanted.max(target);
+        if !data_only {
+            self.timely = self.timely.max(target);
+        }
+    }
+
+    /// Requests a commit of all writes, with the exact mtime.
+    pub(super) fn want_all(&mut self) {
+        self.wanted = self.writes;
+        self.exact = self.writes;
+    }
+}
+
+/// One file.
+#[derive(Debug, Default)]
+pub(super) struct FileState {
+    pub(super) opens: u32,
+    /// The open handles that may write.
+    pub(super) writers: u32,
+    /// Its content was truncated away, and its writers have not all closed it yet.
+    pub(super) rewritten: bool,
+    pub(super) lease: LeaseState,
+    pub(super) content: Content,
+    pub(super) pages: Pages,
+    pub(super) bases: super::bases::Bases,
+    pub(super) back: WriteBack,
+    pub(super) queue: VecDeque<ContentCall>,
+    pub(super) reads: u32,
+    /// The copies among those reads.
+    pub(super) copies: u32,
+    pub(super) job: Option<Job>,
+    /// A partly applied call that waits to be repeated under a new lease.
+    pub(super) partial_call: Option<CallId>,
+    pub(super) idle_since: Instant,
+    /// When a request for the file last made progress.
+    pub(super) saved: Instant,
+    /// A program on this mount has locked the file.
+    pub(super) uses_locks: bool,
+    /// Every process behind the uncommitted changes may keep the set-id bits.
+    pub(super) keeps_set_id: bool,
+}
+
+impl FileState {
+    pub(super) fn opened(&mut self, flags: OpenFlags) {
+        self.opens += 1;
+        self.writers += u32::from(flags.write);
+    }
+
+    pub(super) fn closed(&mut self, flags: OpenFlags) {
+        self.opens = self.opens.saturating_sub(1);
+        self.writers = self.writers.saturating_sub(u32::from(flags.write));
+        if self.writers == 0 {
+            self.unmapped();
+            self.rewritten &= !flags.write;
+        }
+    }
+
+    /// The weakest lease under which the kernel may cache pages. A file open for writing needs the exclusive one, because
+    /// a mapping can dirty pages without notice.
+    pub(super) fn min_lease(&self) -> LeaseKind {
+        if self.writers > 0 && !planted!("mapped_under_shared_lease") {
+            LeaseKind::Exclusive
+        } else {
+            LeaseKind::Shared
+        }
+    }
+
+    /// Whether the held lease covers every call that the kernel can make. Otherwise waiting for an invalidation could
+    /// deadlock: a call that waits for a lease keeps its pages locked.
+    pub(super) fn serves_kernel(&self, now: Instant) -> bool {
+        // Include calls whose handle has been closed.
+        let needs = self.queue.iter().map(ContentCall::needs).max();
+        let min_lease = needs.max(Some(self.min_lease()));
+        let held = self.lease.held;
+        held.is_some_and(|held| Some(held.kind) >= min_lease && now < held.until)
+    }
+
+    /// Whether the lease may be used now for something that needs `kind`.
+    pub(super) fn allows(&self, kind: LeaseKind, now: Instant) -> bool {
+        !self.lease.mapping
+            && self.lease.held.is_some_and(|held| {
+                held.kind >= kind && (planted!("expired_lease_used") || now < held.until)
+            })
+    }
+
+    /// The claim to reassert to a new leader (P8): a held or lapsed lease, or work that may be in flight under one.
+    pub(super) fn hold(&self, ino: Ino, now: Instant) -> Option<Hold> {
+        // The old leader may not have fenced a reported failure.
+        let failed = self.lease.failed;
+        let under_way = self.job.is_some() || self.reads > 0 || self.is_dirty() || failed;
+        let held = self.lease.held.or(self.lease.lapsed);
+        if held.is_none() && (!under_way || self.lease.stranded.is_some()) {
+            return None;
+        }
+        let claim = Claim {
+            serial: held.map(|held| held.serial).unwrap_or_default(),
+            fence: self
+                .content
+                .attr
+                .as_ref()
+                .map(|attr| attr.fence)
+                .unwrap_or_default(),
+            lasts: held.is_some_and(|held| now < held.until),
+        };
+        let kind = held.map_or(LeaseKind::Exclusive, |held| held.kind);
+        Some(Hold { ino, kind, claim })
+    }
+
+    /// Whether any data or timestamp is uncommitted.
+    pub(super) fn is_dirty(&self) -> bool {
+        self.back.writes > self.back.committed
+    }
+
+    /// Whether reads and jobs must wait for the origins of borrowed chunks.
+    pub(super) const fn lacks_bases(&self) -> bool {
+        self.content.map.may_borrow() && !self.bases.is_complete()
+    }
+
+    /// Whether no work is queued or running.
+    pub(super) fn is_idle(&self) -> bool {
+        self.queue.is_empty()
+            && self.reads == 0
+            && self.job.is_none()
+            && !self.is_dirty()
+            && self.lease.acquiring.is_none()
+            && self.lease.recall.is_none()
+            && !self.lease.mapping
+            && !self.bases.is_requested
+            && self.back.syncs.is_empty()
+    }
+
+    /// Drops an unused lease instead of reasserting it. Returns whether it did.
+    pub(super) fn drop_if_idle(&mut self) -> bool {
+        let idle =
+            self.opens == 0 && self.is_idle() && !self.may_have_unsaved() && !self.lease.failed;
+        if idle {
+            (self.lease.held, self.lease.lapsed) = (None, None);
+        }
+        idle
+    }
+
+    /// Whether the client or the kernel may hold uncommitted changes.
+    pub(super) fn may_have_unsaved(&self) -> bool {
+        self.is_dirty() || self.pages.mapped
+    }
+
+    /// The stage at which a recall starts, or continues after the lease expires.
+    pub(super) fn recall_stage(&self, now: Instant, counted: LeaseKind) -> RecallStage {
+        // Only the exclusive holder regains the lease at once. A shared holder would deadlock with the recaller.
+        let alone = counted == LeaseKind::Exclusive;
+        let regains = alone && self.pages.mapped && !self.lease.failed;
+        if self.serves_kernel(now) {
+            RecallStage::Invalidating
+        } else if regains && !planted!("mapped_given_up") {
+            RecallStage::Regaining
+        } else {
+            RecallStage::Draining
+        }
+    }
+
+    /// Whether data, not just a timestamp, is uncommitted.
+    pub(super) fn has_bytes(&self) -> bool {
+        self.back.last_data_write > self.back.committed
+    }
+
+    /// Whether a program has seen an mtime that is too far ahead of the committed one.
+    pub(super) fn owes_time(&self) -> bool {
+        let only_time = self.is_dirty() && !self.has_bytes();
+        let seen = self.committed_mtime() < Some(self.content.seen);
+        only_time && seen && !self.times_within(TIMES_BEHIND)
+    }
+
+    /// How far the committed mtime may lag after the next write-back.
+    pub(super) fn times_behind(&self) -> Duration {
+        if self.back.exact > self.back.committed {
+            Duration::ZERO
+        } else if self.back.timely > self.back.committed {
+            self.times_behind_synced()
+        } else {
+            WRITE_BACK_AGE
+        }
+    }
+
+    /// How far it may lag after fsync. Less if it has been observed, because programs poll mtime to detect changes.
+    pub(super) fn times_behind_synced(&self) -> Duration {
+        if self.committed_mtime() <= Some(self.content.seen) {
+            TIMES_BEHIND
+        } else {
+            TIMES_BEHIND_UNSEEN
+        }
+    }
+
+    /// Whether the committed mtime lags by at most `span`.
+    pub(super) fn times_within(&self, span: Duration) -> bool {
+        let (told, mtime) = (self.committed_mtime(), self.content.mtime);
+        told.is_some_and(|told| told <= mtime && mtime <= told + span)
+    }
+
+    /// Whether the latest mtime is uncommitted.
+    pub(super) fn is_behind(&self) -> bool {
+        self.committed_mtime()
+            .is_some_and(|told| told < self.content.mtime)
+    }
+
+    fn committed_mtime(&self) -> Option<Timestamp> {
+        self.content.latest().map(|attr| attr.mtime)
+    }
+
+    /// Bytes written and not committed, between two offsets, newest last.
+    pub(super) fn overlay(&self, from: u64, to: u64) -> Vec<(u64, Bytes)> {
+        let mut pieces = self.back.in_flight.within(from, to);
+        pieces.extend(self.back.dirty.within(from, to));
+        pieces
+    }
+
+    /// Whether another mount has changed the content since this one last held the lease.
+    pub(super) fn changed_elsewhere(&self, grant: &Grant) -> bool {
+        let stranded = self.lease.stranded.as_ref();
+        let unknown = stranded.and_then(|it| it.unknown.as_ref());
+        let sets_attr = stranded.is_some_and(|it| it.sets_attr);
+        grant.content != self.content.number
+            && !unknown.is_some_and(|op| self.content.is_followed_by(op, sets_attr, grant))
+    }
+
+    /// Whether the file is closed and its dirty data replaces no byte that another mount can have read.
+    pub(super) fn is_finished_append(&self) -> bool {
+        let start = self.back.dirty.pieces().next().map(|(offset, _)| offset);
+        self.opens == 0 && start >= self.content.attr.as_ref().map(|attr| attr.size)
+    }
+
+    /// Whether pages that the kernel writes back were dirtied under a lease that this mount never returned.
+    pub(super) fn owns_mapped_pages(&self) -> bool {
+        let last = self.lease.held.or(self.lease.lapsed);
+        let was_exclusive = last.is_some_and(|held| held.kind == LeaseKind::Exclusive);
+        self.pages.mapped && (was_exclusive || self.lease.stranded.is_some())
+    }
+
+    /// Records that the kernel may cache pages, which a writer could dirty.
+    pub(super) fn has_pages(&mut self) {
+        self.pages.refilled = true;
+        self.pages.mapped |= self.writers > 0;
+    }
+
+    /// Records a read. A page is read or written before a mapping can dirty it.
+    pub(super) fn reads_pages(&mut self, from: u64, to: u64) {
+        self.has_pages();
+        let pages = [from, to].map(|at| at % PAGE_BYTES as u64) == [0, 0];
+        if self.writers > 0 && pages {
+            let (first, last) = self.pages.touched.unwrap_or((from, to));
+            self.pages.touched = Some((first.min(from), last.max(to)));
+        }
+    }
+
+    /// A read has completed.
+    pub(super) fn pages_read(&mut self, now: Instant) {
+        if let Some(DelayedInvalidation { since, until }) = &mut self.pages.delayed {
+            *until = (*until).min(now + now.since(*since).min(COPY_AWAITED));
+        }
+    }
+
+    /// The last writer has closed the file, so the kernel has written back all mapped pages.
+    fn unmapped(&mut self) {
+        self.pages.mapped = false;
+        self.pages.touched = None;
+        self.pages.overtaken = false;
+    }
+
+    /// Whether the cached content is valid.
+    pub(super) fn shows(&self, now: Instant) -> bool {
+        let leaves = |recall: Recalling| recall.want != RecallKind::Flush;
+        self.allows(self.min_lease(), now) && !self.lease.recall.is_some_and(leaves)
+    }
+}
+
+/// The kernel's pages of one file.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Pages {
+    /// Identifies a period in which only this mount changed the content.
+    pub(super) generation: u64,
+    /// The pages are known to be of this generation.
+    pub(super) proven: bool,
+    /// Unacknowledged invalidations.
+    pub(super) dropping: u32,
+    /// An invalidation that has not been sent yet.
+    pub(super) delayed: Option<DelayedInvalidation>,
+    /// Reads completed during the invalidation, so pages may remain.
+    pub(super) refilled: bool,
+    /// How often the current recall has repeated its invalidation.
+    pub(super) refills: u32,
+    /// A mapping may have dirtied pages that the kernel has not written back.
+    pub(super) mapped: bool,
+    /// The range that writers have read. Holes in it may now hold mapped data.
+    pub(super) touched: Option<(u64, u64)>,
+    /// Another mount may have changed the content, so mapped pages must not be written back.
+    pub(super) overtaken: bool,
+    /// The file is open, and its pages may be of an earlier generation.
+    pub(super) stale: bool,
+    /// When the kernel was last given a changed mtime. No invalidation may make it ignore that reply.
+    pub(super) told_stale: Option<Instant>,
+}
+
+/// An immediate invalidation would take a page before the reader has copied it, and the read would repeat forever. The
+/// delay lets the operation that requested the lease finish (P8).
+#[derive(Clone, Copy, Debug)]
+pub(super) struct DelayedInvalidation {
+    pub(super) since: Instant,
+    pub(super) until: Instant,
+}
+
+/// When data that became dirty at `since` is written back: after [`WRITE_BACK_AGE`], or up to [`WAKE_GRID`] earlier.
+pub(super) fn write_back_due(since: Instant) -> Instant {
+    let latest = since + WRITE_BACK_AGE;
+    let grid = u64::try_from(WAKE_GRID.as_nanos()).expect("a short span");
+    Instant(latest.0 / grid * grid)
+}

@@ -1,0 +1,80 @@
+//! The progress of one plan. A file runs at most one job at a time.
+
+use alloc::collections::VecDeque;
+
+use polyfs_schema::error::FsError;
+use polyfs_schema::place::Ino;
+use polyfs_schema::request::ContentOp;
+
+use super::inode::Content;
+use super::pipeline::Pipeline;
+use super::plan::{Piece, Plan};
+use super::queued::ContentCall;
+use crate::requests::pending::Owner;
+
+/// What a job is for.
+#[derive(Clone, Debug)]
+pub(super) enum Finish {
+    /// Write-back up to this write number.
+    WriteBack(u64),
+    /// A call that changes content.
+    Call(ContentCall),
+}
+
+/// A running job.
+#[derive(Debug)]
+pub(super) struct Job {
+    pub(super) plan: Plan,
+    /// Runs after the plan.
+    pub(super) pipeline: Pipeline,
+    pub(super) is_pipelining: bool,
+    pub(super) pieces: VecDeque<Piece>,
+    pub(super) op: Option<ContentOp>,
+    /// A change of attributes was sent with that operation.
+    pub(super) sets_attr: bool,
+    pub(super) outstanding: u32,
+    pub(super) finish: Finish,
+    /// At least one request has succeeded.
+    pub(super) begun: bool,
+    pub(super) failed: Option<Failed>,
+}
+
+impl Job {
+    pub(super) fn next_piece(&mut self, ino: Ino, content: &Content) -> Option<(Owner, Piece)> {
+        if !self.is_pipelining {
+            return Some((self.owner(ino), self.pieces.pop_front()?));
+        }
+        let (batch, piece) = self.pipeline.next_piece(content)?;
+        Some((Owner::Batch(ino, batch), piece))
+    }
+
+    /// Stops a write-back so that its data becomes dirty again. Returns the metadata operation in flight.
+    pub(super) fn interrupt_write_back(&mut self) -> Option<ContentOp> {
+        if matches!(self.finish, Finish::Call(_)) {
+            return None;
+        }
+        self.fail(Failed::Lost);
+        self.op.clone()
+    }
+
+    pub(super) fn fail(&mut self, failed: Failed) {
+        self.failed.get_or_insert(failed);
+        self.pieces.clear();
+        self.plan.clear();
+        self.pipeline = Pipeline::default();
+    }
+
+    pub(super) const fn owner(&self, ino: Ino) -> Owner {
+        match &self.finish {
+            Finish::Call(call) => Owner::Job(ino, Some(call.id())),
+            Finish::WriteBack(_) => Owner::Job(ino, None),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Failed {
+    /// The lease is gone: acquire it again.
+    Lost,
+    Error(FsError),
+}

@@ -1,0 +1,314 @@
+//! Tracks the leaders of the regions where this mount holds leases, and sends them lease frames (P8).
+//!
+//! A leader is *suspected* after a broken connection, a timeout or a response without a confirmation; frames then go to
+//! all replicas until one responds as leader. The mount stays in contact with every region that it has leased from,
+//! because a new leader waits for it. If there are many, frames omit the idle ones, so that these can become quiescent.
+//!
+//! A split counts as a leader change for all resulting regions (P5): leases belong to places, not groups.
+
+use alloc::collections::btree_map::Entry;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use polyfs_schema::ids::{Epoch, GroupId, NodeId};
+use polyfs_schema::lease::LeaseFrame;
+use polyfs_schema::limits::{LEASE_RENEWAL, LEASE_TERM};
+use polyfs_schema::place::Places;
+use polyfs_schema::planted;
+use polyfs_schema::request::{Assertion, Leadership};
+
+use super::cache::ContentCache;
+use super::context::ContentContext;
+use super::leader_table::{Frame, LeaderState};
+use crate::env::Env;
+use crate::port::{MessageId, Output};
+use crate::routing::{RegionMap, Route};
+use crate::timers::Wake;
+
+/// A frame unanswered for this long is forgotten.
+const FRAME_LIFE: Duration = LEASE_TERM;
+/// However distant a leader is, it is suspected before its frame is forgotten.
+const SILENCE_MAX: Duration = FRAME_LIFE.saturating_sub(LEASE_RENEWAL.saturating_mul(2));
+/// The interval between frames while a leader is suspected.
+const PROBE_PAUSE: Duration = Duration::from_millis(100);
+/// Grants that arrive within this time share one early renewal.
+const EARLY_RENEWAL: Duration = Duration::from_millis(20);
+/// With this many regions or fewer, none counts as idle: their cached views are worth the traffic.
+const FEW: usize = 8;
+/// A region with no file in use is idle this long after its last grant.
+const IDLE_AFTER: Duration = Duration::from_secs(10);
+
+/// Returns false for a grant from a deposed leader: the reassertion to its successor may have omitted it.
+pub(super) fn accept_grant(cx: &mut ContentContext<'_>, route: &Route, term: u64) -> bool {
+    let by = Leadership {
+        group: route.group,
+        term,
+    };
+    if cx.files.leaders.is_over(by, route.epoch, route.places) {
+        return false;
+    }
+    if observe_leader(
+        cx,
+        by,
+        LeaderState::new(route.node, route.sent, route.epoch, route.places),
+    ) {
+        send_frames_soon(cx.files, cx.env);
+    }
+    track_region(cx, route);
+    true
+}
+
+/// Starts tracking a region, whose leaders may wait for this mount from now on.
+pub(crate) fn track_region(cx: &mut ContentContext<'_>, route: &Route) {
+    let unknown = match cx.files.leaders.led.entry(route.group) {
+        Entry::Occupied(known) => return known.into_mut().used = cx.env.now.mono,
+        Entry::Vacant(unknown) => unknown,
+    };
+    unknown.insert(LeaderState::new(
+        route.node,
+        route.sent,
+        route.epoch,
+        route.places,
+    ));
+    send_frames_soon(cx.files, cx.env);
+    // It may have been split since it answered.
+    follow_splits(cx);
+}
+
+/// Contacts the regions that were split from tracked ones, because their leaders wait for this mount.
+pub(crate) fn follow_splits(cx: &mut ContentContext<'_>) {
+    let known = &cx.files.leaders.led;
+    let mut born = Vec::new();
+    for line in cx
+        .regions
+        .meta_lines()
+        .filter(|line| !known.contains_key(&line.group))
+    {
+        let descends = known.values().any(|led| led.reach.covers(line.places));
+        if let Some(node) = RegionMap::node_for(line, None).filter(|_| descends) {
+            let led = LeaderState::new(node, cx.env.now.mono, line.epoch, line.places);
+            born.push((
+                line.group,
+                LeaderState {
+                    suspected: true,
+                    ..led
+                },
+            ));
+        }
+    }
+    if !born.is_empty() {
+        cx.files.leaders.led.extend(born);
+        send_frames_soon(cx.files, cx.env);
+    }
+}
+
+/// Records a current leader. Returns whether its term is new.
+pub(super) fn observe_leader(
+    cx: &mut ContentContext<'_>,
+    by: Leadership,
+    heard: LeaderState,
+) -> bool {
+    let before = cx.files.leaders.led.get(&by.group).copied();
+    let is_new = before.is_none_or(|led| led.term < by.term);
+    let led = LeaderState {
+        term: by.term,
+        heard: before.map_or(heard.heard, |led| led.heard.max(heard.heard)),
+        reach: before.map_or(heard.reach, |led| led.reach),
+        used: before.map_or(heard.used, |led| led.used),
+        ..heard
+    };
+    cx.files.leaders.led.insert(by.group, led);
+    if is_new {
+        cx.metadata.views.led(by);
+        depose_older_epochs(cx, led.epoch, led.places);
+        if let Some(gone) = before.filter(|gone| gone.suspected && gone.node != led.node) {
+            cx.regions.avoid_node(gone.node);
+        }
+        cx.regions.served_by(by.group, led.node);
+        cx.requests.redirect_to(cx.regions, by.group, led.node);
+    }
+    is_new
+}
+
+/// Deposes every leader of these places from an earlier epoch: its views are invalidated, and its grants in flight are
+/// ignored.
+fn depose_older_epochs(cx: &mut ContentContext<'_>, epoch: Epoch, places: Places) {
+    let mut split = Vec::new();
+    for (group, led) in &mut cx.files.leaders.led {
+        if led.epoch < epoch && led.places.overlap(places).is_some() {
+            led.outlive();
+            split.push((*group, *led));
+        }
+    }
+    for (group, LeaderState { term, node, .. }) in split {
+        if !planted!("view_outlives_split") {
+            cx.metadata.views.led(Leadership { group, term });
+        }
+        suspect(cx, group, node);
+    }
+    cx.requests.discard_stale_epoch(epoch, places);
+}
+
+/// Suspects every leader on `node`.
+fn suspect_node(cx: &mut ContentContext<'_>, node: NodeId) {
+    let of = |(group, led): (&GroupId, &LeaderState)| {
+        (led.node == node && !is_idle(cx.files, cx.env, led)).then_some(*group)
+    };
+    let groups: Vec<GroupId> = cx.files.leaders.led.iter().filter_map(of).collect();
+    for group in groups {
+        suspect(cx, group, node);
+    }
+}
+
+/// Suspects that `node` no longer leads `group`, and polls the replicas until one does.
+pub(crate) fn suspect(cx: &mut ContentContext<'_>, group: GroupId, node: NodeId) {
+    if let Some(led) = cx.files.leaders.led.get_mut(&group)
+        && led.node == node
+        && !led.suspected
+    {
+        led.suspected = true;
+        send_frames_soon(cx.files, cx.env);
+        // The replicas may have moved.
+        cx.session.refresh_map(cx.env);
+    }
+}
+
+/// A grant has arrived. If that used up much of its term, the regular renewal could come too late.
+pub(super) fn renew_grant(cx: &mut ContentContext<'_>, route: &Route) {
+    let now = cx.env.now.mono;
+    let is_old = now.since(route.sent) >= LEASE_RENEWAL;
+    if is_old && cx.files.leaders.frames_at > Some(now + EARLY_RENEWAL) {
+        cx.files.leaders.frames_at = Some(now + EARLY_RENEWAL);
+        cx.env.timers.set(now + EARLY_RENEWAL, Wake::Leases);
+    }
+    drive(cx);
+}
+
+fn send_frames_soon(files: &mut ContentCache, env: &mut Env) {
+    files.leaders.frames_at = None;
+    env.timers.set(env.now.mono, Wake::Leases);
+}
+
+/// Sends the lease frames that are due, to leaders and their possible successors.
+pub(crate) fn drive(cx: &mut ContentContext<'_>) {
+    let now = cx.env.now.mono;
+    if cx.files.leaders.frames_at.is_some_and(|at| now < at) {
+        return;
+    }
+    if cx.files.leaders.led.is_empty() {
+        return;
+    }
+    if cx.session.live().is_none() {
+        return cx.env.timers.set(now + LEASE_RENEWAL, Wake::Leases);
+    }
+    suspect_unresponsive(cx);
+    let leaders = &cx.files.leaders;
+    let mut nodes: BTreeSet<NodeId> = leaders.led.values().map(|led| led.node).collect();
+    // An idle region's new leader also waits for this mount, which would not otherwise find it.
+    let unsure =
+        |(_, led): &(&GroupId, &LeaderState)| led.suspected || is_idle(cx.files, cx.env, led);
+    for (group, _) in leaders.led.iter().filter(unsure) {
+        nodes.extend(cx.regions.replicas(*group));
+    }
+    let pause = match leaders.led.values().any(|led| led.suspected) {
+        true => PROBE_PAUSE,
+        false => LEASE_RENEWAL,
+    };
+    for node in nodes {
+        send_frame(cx, node, Vec::new());
+    }
+    cx.files.leaders.frames_at = Some(now + pause);
+    cx.env.timers.set(now + pause, Wake::Leases);
+}
+
+fn is_idle(files: &ContentCache, env: &Env, led: &LeaderState) -> bool {
+    files.leaders.led.len() > FEW
+        && !led.suspected
+        && env.now.mono.since(led.used) >= IDLE_AFTER
+        && files.at(led.places).next().is_none()
+}
+
+/// Suspects leaders that have not responded to a frame within a renewal interval.
+fn suspect_unresponsive(cx: &mut ContentContext<'_>) {
+    let now = cx.env.now.mono;
+    let leaders = &mut cx.files.leaders;
+    leaders
+        .frames
+        .retain(|_, frame| now.since(frame.sent) < FRAME_LIFE);
+    let mut silent = Vec::new();
+    for frame in leaders.frames.values() {
+        for (group, led) in &leaders.led {
+            let unheard = led.node == frame.node && led.heard <= frame.sent;
+            if unheard
+                && frame.regions.contains(group)
+                && now.since(frame.sent)
+                    >= cx
+                        .env
+                        .links
+                        .timeout(frame.node, LEASE_RENEWAL)
+                        .min(SILENCE_MAX)
+            {
+                silent.push((*group, led.node));
+            }
+        }
+    }
+    for (group, node) in silent {
+        suspect(cx, group, node);
+    }
+}
+
+pub(super) fn send_frame(cx: &mut ContentContext<'_>, node: NodeId, assertions: Vec<Assertion>) {
+    let Some(live) = cx.session.live() else {
+        return;
+    };
+    let message = cx.env.next_message();
+    let mut asserted = BTreeMap::new();
+    for assertion in &assertions {
+        let holds = assertion.holds.iter();
+        let holds = holds.map(|hold| (hold.ino, hold.claim.serial)).collect();
+        asserted.insert(assertion.to, holds);
+    }
+    let named = cx
+        .files
+        .leaders
+        .led
+        .iter()
+        .filter(|(_, led)| !is_idle(cx.files, cx.env, led));
+    let mut regions: BTreeSet<GroupId> = named.map(|(group, _)| *group).collect();
+    regions.extend(asserted.keys().map(|to| to.group));
+    let frame = Frame {
+        node,
+        sent: cx.env.now.mono,
+        regions: regions.clone(),
+        asserted,
+    };
+    cx.files.leaders.frames.insert(message, frame);
+    cx.env.out.push_back(Output::RenewLeases {
+        message,
+        node,
+        frame: LeaseFrame {
+            session: live.id,
+            renewal: live.renewal,
+            regions,
+            assertions,
+        },
+    });
+}
+
+/// Handles a failed delivery if the message was a lease frame, and returns whether it was.
+pub(crate) fn frame_undelivered(cx: &mut ContentContext<'_>, message: MessageId) -> bool {
+    let Some(frame) = cx.files.leaders.frames.remove(&message) else {
+        return false;
+    };
+    suspect_node(cx, frame.node);
+    true
+}
+
+/// Keeps the leases alive at their leaders, without reasserting or returning any.
+pub(crate) fn keep_alive(cx: &mut ContentContext<'_>) {
+    let nodes: BTreeSet<NodeId> = cx.files.leaders.led.values().map(|led| led.node).collect();
+    for node in nodes {
+        send_frame(cx, node, Vec::new());
+    }
+}

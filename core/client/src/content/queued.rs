@@ -1,0 +1,112 @@
+//! The calls that wait in a file's queue for a lease.
+
+use bytes::Bytes;
+use polyfs_schema::attr::SetAttr;
+use polyfs_schema::place::Ino;
+use polyfs_schema::request::{LeaseKind, MetaOp};
+use polyfs_schema::vfs::{AllocateMode, CopySource, Handle, Reply, SeekWhat};
+
+use crate::port::CallId;
+
+/// A call that needs a lease.
+#[derive(Clone, Debug)]
+pub(super) enum ContentCall {
+    Read {
+        id: CallId,
+        offset: u64,
+        size: u32,
+    },
+    Write {
+        id: CallId,
+        handle: Handle,
+        offset: Option<u64>,
+        data: Bytes,
+        mapped: bool,
+    },
+    /// Sets the size, then other attributes. A truncating open supplies its own reply.
+    SetSize {
+        id: CallId,
+        size: u64,
+        set: SetAttr,
+        reply: Option<Reply>,
+    },
+    /// Write back, then change attributes.
+    SetAttr {
+        id: CallId,
+        set: SetAttr,
+    },
+    /// Write back, then change an extended attribute that does not outlive a write.
+    SetXattr {
+        id: CallId,
+        op: MetaOp,
+    },
+    Allocate {
+        id: CallId,
+        offset: u64,
+        len: u64,
+        mode: AllocateMode,
+    },
+    /// A copy in its source's queue.
+    CopyFrom(CopyCall),
+    /// A copy in its destination's queue.
+    CopyTo(CopyCall),
+    Seek {
+        id: CallId,
+        offset: u64,
+        what: SeekWhat,
+    },
+    /// Returns the attributes by which the kernel validates its pages.
+    Revalidate {
+        id: CallId,
+    },
+}
+
+impl ContentCall {
+    pub(super) const fn id(&self) -> CallId {
+        match self {
+            Self::Read { id, .. }
+            | Self::Write { id, .. }
+            | Self::SetSize { id, .. }
+            | Self::SetAttr { id, .. }
+            | Self::SetXattr { id, .. }
+            | Self::Allocate { id, .. }
+            | Self::CopyFrom(CopyCall { id, .. })
+            | Self::CopyTo(CopyCall { id, .. })
+            | Self::Seek { id, .. }
+            | Self::Revalidate { id } => *id,
+        }
+    }
+
+    pub(super) const fn needs(&self) -> LeaseKind {
+        match self {
+            Self::Read { .. } | Self::CopyFrom(_) | Self::Seek { .. } | Self::Revalidate { .. } => {
+                LeaseKind::Shared
+            }
+            Self::Write { .. }
+            | Self::SetSize { .. }
+            | Self::SetAttr { .. }
+            | Self::SetXattr { .. }
+            | Self::CopyTo(_)
+            | Self::Allocate { .. } => LeaseKind::Exclusive,
+        }
+    }
+}
+
+/// A copy of `len` bytes to `offset` in `target`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CopyCall {
+    pub(super) id: CallId,
+    pub(super) source: CopySource,
+    pub(super) target: Ino,
+    pub(super) handle: Handle,
+    pub(super) offset: u64,
+    pub(super) len: u64,
+    /// The source has no chunks in the range. Known once the job starts.
+    pub(super) is_hole: bool,
+}
+
+impl CopyCall {
+    pub(super) const fn end(&self) -> u64 {
+        self.offset + self.len
+    }
+}

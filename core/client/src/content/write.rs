@@ -1,0 +1,231 @@
+//! Buffers writes, applies backpressure and starts write-back.
+
+use alloc::vec::Vec;
+
+use polyfs_schema::error::FsError;
+use polyfs_schema::level::Level;
+use polyfs_schema::limits::{CHUNK_BYTES, FILE_BYTES_MAX, INLINE_BYTES_MAX};
+use polyfs_schema::place::Ino;
+use polyfs_schema::planted;
+use polyfs_schema::request::LeaseKind;
+use polyfs_schema::vfs::Reply;
+
+use super::cache::ContentCache;
+use super::context::ContentContext;
+use super::file::{SyncWaiter, write_back_due};
+use super::job::Finish;
+use super::queued::ContentCall;
+use super::{commit, lease, plan, replies};
+use crate::env::Env;
+use crate::notices::LossCause;
+use crate::requests::table::Requests;
+use crate::timers::Wake;
+
+/// Write-back starts at this many dirty bytes, before the writer runs out of buffer space.
+const WRITE_BACK_SOON: usize = 8 << 20;
+
+/// The result of trying to start a queued call.
+pub(super) enum Started {
+    /// It is running or has finished.
+    Yes,
+    /// It waits, and so do calls behind it.
+    Waits,
+}
+
+pub(super) fn buffer(cx: &mut ContentContext<'_>, ino: Ino, call: &ContentCall) -> Started {
+    let ContentCall::Write {
+        id,
+        handle,
+        offset,
+        data,
+        mapped,
+    } = call
+    else {
+        unreachable!("the caller tells these apart");
+    };
+    let flags = cx
+        .files
+        .handles
+        .get(handle)
+        .map(|opened| opened.flags)
+        .unwrap_or_default();
+    let (now, wall) = (
+        cx.env.now.mono,
+        cx.env.now.wall.or_seen(cx.metadata.hints.latest_time()),
+    );
+    if !has_buffer_space(cx.files, cx.requests, cx.env, ino, data.len(), *mapped) {
+        cx.files.stalled.insert(ino);
+        write_back_all(cx, ino);
+        return Started::Waits;
+    }
+    let file = cx.files.file(ino);
+    if *mapped && file.pages.overtaken {
+        // The page could overwrite another mount's newer data. msync(2) fails until the file is reopened.
+        cx.files.barriers.record_loss(ino);
+        replies::report_loss(cx.metadata, cx.env, ino, LossCause::Conflict);
+        replies::send(cx, *id, Err(FsError::Io));
+        return Started::Yes;
+    }
+    let at = offset.unwrap_or(file.content.size);
+    let len = u64::try_from(data.len()).expect("a length fits u64");
+    let Some(end) = at.checked_add(len).filter(|end| *end <= FILE_BYTES_MAX) else {
+        replies::send(cx, *id, Err(FsError::TooLarge));
+        return Started::Yes;
+    };
+    let reply = Reply::Written(u32::try_from(data.len()).expect("a write is small"));
+    if data.is_empty() {
+        replies::send(cx, *id, Ok(reply));
+        return Started::Yes;
+    }
+    cx.files.writes += 1;
+    cx.files.unsaved.touch(ino);
+    let batch_bytes = WRITE_BACK_SOON.min(cx.requests.buffer_limit() / 4);
+    let file = cx.files.file(ino);
+    // The kernel may keep the page that it fills.
+    file.has_pages();
+    file.keeps_set_id = cx.env.context(*id).keeps_set_id && (file.keeps_set_id || !file.is_dirty());
+    let before = file.back.dirty.len();
+    file.back.dirty.put(at, data.clone());
+    let after = file.back.dirty.len();
+    file.back.writes += 1;
+    file.back.last_data_write = file.back.writes;
+    file.content.size = file.content.size.max(end);
+    file.content.touched(wall);
+    if after >= batch_bytes {
+        file.back.wanted = file.back.writes;
+    }
+    if let Some(sync) = file.back.fsync_predictor.wrote() {
+        file.back.want(file.back.writes, sync.data_only);
+    }
+    let mtime = file.content.mtime;
+    let first = file.back.since.is_none();
+    file.back.since.get_or_insert(now);
+    let waits = flags.sync || flags.direct;
+    if waits {
+        let target = file.back.writes;
+        file.back.wanted = target;
+        file.back.timely = target;
+        file.back.syncs.push(SyncWaiter {
+            id: *id,
+            target,
+            reply: reply.clone(),
+            of_all: false,
+            by: Some(*handle),
+            closes: None,
+        });
+    }
+    cx.files.dirty_bytes = cx.files.dirty_bytes + after - before;
+    cx.metadata.hints.observe_time(mtime);
+    if first {
+        cx.env.timers.set(write_back_due(now), Wake::File(ino));
+    }
+    if !waits {
+        replies::send(cx, *id, Ok(reply));
+    }
+    Started::Yes
+}
+
+/// Backpressure: whether a write may be buffered now.
+fn has_buffer_space(
+    files: &ContentCache,
+    requests: &Requests,
+    env: &Env,
+    ino: Ino,
+    bytes: usize,
+    mapped: bool,
+) -> bool {
+    let mut limit = env.config.write_back_bytes_max;
+    // Data that is stuck in an unavailable region must not stop other files. Mapped pages are dirty already.
+    let has_backlog = files.by_ino[&ino].has_bytes() || requests.is_congested();
+    if has_backlog && !mapped {
+        limit = limit.min(requests.buffer_limit());
+    }
+    files.dirty_bytes == 0 || files.dirty_bytes + bytes <= limit
+}
+
+/// Memory is full: everything dirty is written back.
+fn write_back_all(cx: &mut ContentContext<'_>, but: Ino) {
+    let dirty: Vec<Ino> = cx
+        .files
+        .by_ino
+        .iter_mut()
+        .filter(|(_, file)| file.has_bytes())
+        .map(|(ino, file)| {
+            file.back.wanted = file.back.wanted.max(file.back.last_data_write);
+            *ino
+        })
+        .collect();
+    for ino in dirty {
+        if ino != but && start_write_back(cx, ino) && cx.files.by_ino[&ino].job.is_none() {
+            lease::acquire(cx, ino, LeaseKind::Exclusive);
+        }
+    }
+}
+
+/// Starts write-back when it is due; true when it needs the lease first.
+pub(super) fn start_write_back(cx: &mut ContentContext<'_>, ino: Ino) -> bool {
+    let now = cx.env.now.mono;
+    let file = cx.files.file(ino);
+    let old = file
+        .back
+        .since
+        .is_some_and(|since| now >= write_back_due(since));
+    if old {
+        file.back.want_all();
+    }
+    let due = file.is_dirty() && (old || file.back.wanted > file.back.committed);
+    if due && file.job.is_some() {
+        commit::extend_write_back(cx, ino);
+        return false;
+    }
+    // An incomplete chunk map would show false holes.
+    if !due || file.lease.mapping {
+        return false;
+    }
+    // The leader that recalls a lease still counts it as held.
+    let recalled = file.lease.recall.is_some()
+        && file
+            .lease
+            .held
+            .is_some_and(|held| held.kind == LeaseKind::Exclusive);
+    if !recalled && !file.allows(LeaseKind::Exclusive, now) {
+        return true;
+    }
+    if file.lacks_bases() {
+        return false;
+    }
+    file.back.after_reads = file.reads > 0 && !planted!("write_back_under_reads");
+    if file.back.after_reads {
+        return false;
+    }
+    file.back.in_flight = file.back.dirty.take();
+    file.back.since = None;
+    let upto = file.back.writes;
+    // An overwrite in a sparse file may fill a hole, which its commit must report.
+    let may_fill = cx.env.level >= Level::VOLUMES
+        && file
+            .content
+            .latest()
+            .is_some_and(|attr| attr.allocated < attr.size);
+    let may_defer_times = !may_fill && file.times_within(file.times_behind());
+    let first = file
+        .back
+        .in_flight
+        .pieces()
+        .next()
+        .map(|(offset, _)| offset);
+    if cx.env.level >= Level::BATCHES
+        && file.content.size > INLINE_BYTES_MAX as u64
+        && first.is_some_and(|offset| offset < CHUNK_BYTES)
+        && file.allows(LeaseKind::Exclusive, now)
+    {
+        file.content.use_reservation();
+    }
+    let plan = plan::write_back(&file.content, &file.back.in_flight, may_defer_times);
+    if plan::leaves_time(&plan) && file.is_behind() {
+        // Count the deferred mtime now, so that a concurrent sync or flush can wait for it.
+        file.back.writes += 1;
+    }
+    commit::start_job(cx, ino, plan, Finish::WriteBack(upto));
+    false
+}

@@ -1,0 +1,96 @@
+//! The environment of the client's parts: time, randomness, settings, the era and output.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::string::String;
+
+use polyfs_schema::level::Level;
+use polyfs_schema::time::Now;
+use polyfs_schema::vfs::CallContext;
+use polyfs_schema::volume::VolumeSettings;
+
+use super::deadlines::Deadlines;
+use super::era::MountEra;
+use super::ids::RequestId;
+use super::links::LinkEstimates;
+use super::notices::Notice;
+use super::rng::Rng;
+use super::timers::Timers;
+use crate::port::{CallId, MessageId, Output};
+
+/// A mount's settings.
+#[derive(Clone, Debug)]
+pub struct ClientConfig {
+    /// The volume to mount.
+    pub volume: String,
+    /// Changes are refused with `ReadOnly`.
+    pub read_only: bool,
+    /// The limit on buffered dirty bytes, beyond which writers wait. One write is always accepted.
+    pub write_back_bytes_max: usize,
+}
+
+/// The clock, settings and output queues that all parts share.
+#[derive(Debug)]
+pub(super) struct Env {
+    pub(super) config: ClientConfig,
+    pub(super) now: Now,
+    /// The feature level that the cluster is known to have reached.
+    pub(super) level: Level,
+    pub(super) volume_settings: VolumeSettings,
+    pub(super) era: MountEra,
+    pub(super) rng: Rng,
+    pub(super) out: VecDeque<Output>,
+    pub(super) notices: VecDeque<Notice>,
+    pub(super) links: LinkEstimates,
+    pub(super) timers: Timers,
+    pub(super) deadlines: Deadlines,
+    /// The contexts of running calls, where they differ from the default.
+    pub(super) contexts: BTreeMap<CallId, CallContext>,
+    /// Requests and messages are numbered in one sequence.
+    last_id: u64,
+}
+
+impl Env {
+    pub(super) fn new(config: ClientConfig, seed: u64, now: Now) -> Self {
+        Self {
+            config,
+            now,
+            level: Level::FIRST,
+            volume_settings: VolumeSettings::default(),
+            era: MountEra::default(),
+            rng: Rng::new(seed),
+            out: VecDeque::new(),
+            notices: VecDeque::new(),
+            links: LinkEstimates::default(),
+            timers: Timers::default(),
+            deadlines: Deadlines::default(),
+            contexts: BTreeMap::new(),
+            last_id: 0,
+        }
+    }
+
+    pub(super) fn context(&self, id: CallId) -> CallContext {
+        let mut context = self.contexts.get(&id).copied().unwrap_or_default();
+        context.keeps_set_id &= self.level >= Level::VOLUMES;
+        context
+    }
+
+    pub(super) const fn next_request(&mut self) -> RequestId {
+        self.last_id += 1;
+        RequestId(self.last_id)
+    }
+
+    pub(super) const fn next_message(&mut self) -> MessageId {
+        self.last_id += 1;
+        MessageId(self.last_id)
+    }
+
+    /// No message sent so far has a higher ID.
+    pub(super) const fn last_message(&self) -> MessageId {
+        MessageId(self.last_id)
+    }
+
+    /// Continues a predecessor's numbering, so that its late responses match nothing.
+    pub(super) const fn continue_after(&mut self, last: MessageId) {
+        self.last_id = last.0;
+    }
+}

@@ -1,0 +1,155 @@
+//! Routes inputs, timers and the events of lower parts to their handlers.
+
+use polyfs_schema::request::RecallKind;
+
+use super::calls::{completion, dispatch, locking, runner, signals};
+use super::content::{disk_results, leaders, lease, queue, recall, renewal, view_leases};
+use super::deferred::driver;
+use super::ops::machine::OpEvent;
+use super::parts::Parts;
+use super::requests::receive::RequestEvent;
+use super::requests::{receive, send, transfers};
+use super::session::SessionEvent;
+use super::timers::Wake;
+use super::{era_notices, session_loss, unmount};
+use crate::port::Input;
+
+/// Handles one input, then the timers that are due.
+pub(super) fn handle(parts: &mut Parts, input: Input) {
+    let now = parts.env.now.mono;
+    match input {
+        Input::Call { id, call } => {
+            parts.env.deadlines.start(now, id, &call);
+            dispatch::start(parts, id, call);
+        }
+        Input::Cancel { id } => runner::cancel(parts, id),
+        Input::Answer {
+            message,
+            answer,
+            payload,
+        } => {
+            if let Some(event) =
+                receive::on_response(&mut parts.request_context(), message, answer, payload)
+            {
+                on_request_event(parts, event);
+            }
+        }
+        Input::Undelivered { message } => {
+            if !leaders::frame_undelivered(&mut parts.content_context(), message) {
+                receive::on_undelivered(&mut parts.request_context(), message);
+            }
+        }
+        Input::MasterAnswer { message, reply } => {
+            if let Some(event) = parts.session.on_response(&mut parts.env, message, reply) {
+                on_session_event(parts, event);
+            }
+        }
+        Input::MasterSilent { message } => parts.session.on_unreachable(&mut parts.env, message),
+        Input::LeasesRenewed { message, node, by } => {
+            renewal::on_response(&mut parts.content_context(), message, node, &by)
+        }
+        Input::Recall { node, recall } => match recall.want {
+            RecallKind::View => view_leases::on_recall(
+                &mut parts.content_context(),
+                recall.group,
+                recall.ino,
+                recall.serial,
+            ),
+            RecallKind::Directory => {
+                let (layer, mut cx) = parts.deferred_context();
+                driver::on_recall(layer, &mut cx, recall.ino, recall.round);
+            }
+            RecallKind::Locks => locking::on_recall(parts, recall.ino, recall.round),
+            RecallKind::Flush | RecallKind::Share | RecallKind::Release => {
+                recall::on_recall(&mut parts.content_context(), node, recall)
+            }
+        },
+        Input::AskOpen { inos } => runner::on_orphan_query(parts, inos),
+        Input::Invalidated { ino } => recall::on_invalidated(&mut parts.content_context(), ino),
+        Input::Era { session, notice } => era_notices::handle(parts, session, notice),
+        Input::Unmount => unmount::start(parts),
+        Input::Tick => {}
+    }
+    runner::run_deferred(parts);
+    while let Some(wake) = parts.env.timers.due(now) {
+        on_timer(parts, wake);
+    }
+    dispatch::drive_deferral(parts);
+    completion::send_ready(parts);
+    runner::drive_barriers(parts);
+    signals::clean_up_abandoned(parts);
+    unmount::drive(parts);
+    completion::send_ready(parts);
+    if parts.metadata.hints.paths.needs_pruning() {
+        let in_use = parts.files.used_files();
+        parts.metadata.hints.paths.prune(in_use);
+    }
+}
+
+fn on_timer(parts: &mut Parts, wake: Wake) {
+    match wake {
+        Wake::Session => parts.session.drive(&mut parts.env),
+        // The layer is driven after every input.
+        Wake::Deferred => {}
+        Wake::Era => era_notices::on_timer(parts),
+        Wake::DiskCache(id) => disk_results::on_timeout(&mut parts.content_context(), id),
+        Wake::Leases => leaders::drive(&mut parts.content_context()),
+        Wake::Request(id) => {
+            if parts
+                .requests
+                .has_expired(&parts.regions, &mut parts.env, id)
+            {
+                completion::give_up(parts, id);
+            } else {
+                send::on_timer(&mut parts.request_context(), id);
+            }
+        }
+        Wake::Probe(group) => transfers::drive_probes(&mut parts.request_context(), group),
+        Wake::Task(id) => runner::step_waiting(parts, id, OpEvent::Woken),
+        Wake::File(ino) => queue::advance(&mut parts.content_context(), ino),
+    }
+    completion::send_ready(parts);
+}
+
+fn on_request_event(parts: &mut Parts, event: RequestEvent) {
+    match event {
+        RequestEvent::Completed {
+            id,
+            answer,
+            route,
+            views,
+            may_lease,
+        } => {
+            if may_lease {
+                leaders::track_region(&mut parts.content_context(), &route);
+            }
+            completion::finish(parts, id, answer, Some((route, views)));
+        }
+        RequestEvent::NoSpace(id) => completion::give_up(parts, id),
+        RequestEvent::HolderProgress(ino) => parts.files.note_progress(ino, parts.env.now.mono),
+        RequestEvent::NotLeader(group, node) => {
+            leaders::suspect(&mut parts.content_context(), group, node)
+        }
+        RequestEvent::Split => leaders::follow_splits(&mut parts.content_context()),
+        RequestEvent::SessionEnded => session_loss::recover(parts),
+    }
+}
+
+fn on_session_event(parts: &mut Parts, event: SessionEvent) {
+    match event {
+        SessionEvent::Opened { root } => {
+            parts.metadata.hints.paths.root = Some(root);
+            parts.requests.unpark();
+            lease::introduce_session(&mut parts.content_context());
+        }
+        SessionEvent::Reconfirmed => parts.requests.unpark(),
+        SessionEvent::Ended => session_loss::recover(parts),
+        SessionEvent::Map(lines) => {
+            parts.regions.replace(lines);
+            leaders::follow_splits(&mut parts.content_context());
+            parts.requests.unpark();
+            parts.session.drive(&mut parts.env);
+        }
+        SessionEvent::Stats(task, stats) => runner::step(parts, task, OpEvent::Stats(stats), None),
+    }
+}

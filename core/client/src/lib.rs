@@ -1,0 +1,382 @@
+//! The client: turns a mount's calls into requests to regions, and caches what leases allow.
+//!
+//! It knows no socket, thread, kernel or clock: a driver moves its messages, and the FUSE adapter its calls. Each layer
+//! imports only those below it, and reports upwards through return values or a queue.
+//!
+//! | layer | responsibility |
+//! |---|---|
+//! | `handover`, `events`, `unmount`, `session_loss`, `era_notices` | inputs, timers, and sequences that involve every part |
+//! | `calls` | a call from its arrival to its reply |
+//! | `deferred` | changes that are answered under directory leases and committed later |
+//! | `content` | open files, leases, reads and write-back |
+//! | `tasks`, `ops`, `interrupts` | the state of running calls |
+//! | `requests` | slots, flow control, retries and timeouts |
+//! | `metadata`, `locks` | cached names and attributes; held and delegated locks |
+//! | `session`, `routing` | the session with the master; the region map |
+//! | `env`, `era` | time, randomness, settings and output; the era that requests carry |
+#![no_std]
+#![warn(missing_docs)]
+#![warn(clippy::wildcard_enum_match_arm)]
+
+extern crate alloc;
+#[cfg(test)]
+extern crate std;
+
+mod calls;
+mod content;
+mod deadlines;
+mod deferred;
+pub mod disk_cache;
+mod env;
+mod era;
+mod era_notices;
+mod events;
+mod handover;
+mod ids;
+mod interrupts;
+pub mod kernel_cache;
+mod links;
+pub mod lock_layout;
+mod locks;
+mod metadata;
+mod notices;
+mod ops;
+mod parts;
+pub mod port;
+mod requests;
+mod rng;
+mod routing;
+mod session;
+mod session_loss;
+mod tasks;
+mod timers;
+mod unmount;
+
+#[cfg(test)]
+mod tests;
+
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use polyfs_schema::attr::Attr;
+use polyfs_schema::level::Level;
+use polyfs_schema::place::Ino;
+use polyfs_schema::time::{Instant, Now};
+use polyfs_schema::vfs::{CallContext, Handle, LockOwner, LockRange};
+use polyfs_schema::volume::VolumeSettings;
+
+use self::calls::signals;
+pub use self::content::cache::DEFERRED_QUEUE;
+use self::content::{disk_results, pages};
+pub use self::deferred::state::DeferredStats;
+pub use self::env::ClientConfig;
+use self::env::Env;
+use self::handover::Handover;
+pub use self::handover::{ImportError, SuspendError};
+pub use self::links::LinkSample;
+use self::metadata::kernel_attrs::LATE;
+pub use self::notices::{LossCause, Notice};
+use self::parts::Parts;
+use self::port::{CallId, Input, Output, Signal};
+use crate::disk_cache::{CacheRequest, LookupId};
+
+/// A mount's state machine. After each input the driver drains the outputs and rearms its timer.
+#[derive(Debug)]
+pub struct Client {
+    parts: Parts,
+    handover: Handover,
+}
+
+impl Client {
+    /// Creates a client, which requests a session at once. `seed` determines all its random choices.
+    #[must_use]
+    pub fn new(config: ClientConfig, seed: u64, now: Now) -> Self {
+        let mut parts = Parts::new(Env::new(config, seed, now));
+        parts.session.drive(&mut parts.env);
+        Self {
+            parts,
+            handover: Handover::default(),
+        }
+    }
+
+    /// Creates a read-only client of a snapshot. If there is none of that name, [`Output::Refused`] names `VOLUME@NAME`.
+    #[must_use]
+    pub fn at_snapshot(mut config: ClientConfig, name: &str, seed: u64, now: Now) -> Self {
+        config.read_only = true;
+        let mut client = Self::new(config, seed, now);
+        client.parts.env.era = era::MountEra::import((None, Some(name.into())));
+        client.parts.locks.delegations.keep_private(&[]);
+        client
+    }
+
+    /// The name of the snapshot that it reads.
+    #[must_use]
+    pub fn snapshot(&self) -> Option<&str> {
+        self.parts.env.era.snapshot()
+    }
+
+    /// Sets how long later calls, and an unmount, may go without progress before they fail. `None` waits forever.
+    pub fn set_timeout(&mut self, timeout: Option<Duration>) {
+        let timeout = timeout.unwrap_or(Duration::MAX);
+        self.parts.env.deadlines.set_timeout(timeout);
+    }
+
+    /// See [`Self::set_timeout`].
+    #[must_use]
+    pub fn timeout(&self) -> Option<Duration> {
+        Some(self.parts.env.deadlines.timeout()).filter(|timeout| *timeout < Duration::MAX)
+    }
+
+    /// Reports a feature level that the cluster has reached. The client's level never falls.
+    pub fn set_level(&mut self, level: Level) {
+        self.parts.env.level = self.parts.env.level.max(level);
+    }
+
+    /// The feature level that the cluster is known to have reached.
+    #[must_use]
+    pub const fn level(&self) -> Level {
+        self.parts.env.level
+    }
+
+    /// Reports the volume's current settings. The driver follows it with an input.
+    pub const fn set_volume_settings(&mut self, settings: VolumeSettings) {
+        self.parts.env.volume_settings = settings;
+    }
+
+    /// The volume's settings as last reported.
+    #[must_use]
+    pub const fn volume_settings(&self) -> VolumeSettings {
+        self.parts.env.volume_settings
+    }
+
+    /// Makes close(2) of every descriptor that writes wait until its file is durable.
+    pub const fn set_sync_on_close(&mut self, enabled: bool) {
+        self.parts.files.set_sync_on_close(enabled);
+    }
+
+    /// Sets after how many lock calls on an open file the client requests a delegation. The default is
+    /// [`LOCK_CALLS_ASKED`](polyfs_schema::limits::LOCK_CALLS_ASKED).
+    pub const fn delegate_locks_from(&mut self, call: u32) {
+        self.parts.locks.delegations.set_threshold(call);
+    }
+
+    /// Places every new directory in a random region. By default, only those in the volume's root leave their parent's.
+    pub const fn scatter_directories(&mut self, enabled: bool) {
+        self.parts.metadata.hints.scatters_dirs = enabled;
+    }
+
+    /// Declares that the driver loses no message silently: each [`Output::Send`] ends in a response or in
+    /// [`Input::Undelivered`]. The client then never repeats a read or write of file data on a live connection.
+    pub const fn use_reliable_transport(&mut self) {
+        self.parts.requests.use_reliable_transport();
+    }
+
+    /// Names the nodes on this machine, whose replicas serve reads instead of a remote leader.
+    pub fn set_local_nodes(&mut self, nodes: Vec<polyfs_schema::ids::NodeId>) {
+        self.parts.requests.local_replicas.set_nodes(nodes);
+    }
+
+    /// Makes reads try a disk cache first. The driver serves [`Self::poll_cache_request`] from now on.
+    pub const fn use_disk_cache(&mut self, cluster: polyfs_schema::ids::ClusterId) {
+        self.parts.files.disk.enable(cluster);
+    }
+
+    /// The next request to the disk cache.
+    pub fn poll_cache_request(&mut self) -> Option<CacheRequest> {
+        self.parts.files.disk.poll_request()
+    }
+
+    /// Ends a lookup with the result of [`CacheRange::decode`](crate::disk_cache::CacheRange::decode). The driver follows it
+    /// with `Input::Tick`.
+    pub fn on_cache_lookup(&mut self, now: Now, id: LookupId, data: Option<bytes::Bytes>) {
+        self.parts.env.now = now;
+        disk_results::on_result(&mut self.parts.content_context(), id, data);
+    }
+
+    /// Takes a measurement of a connection. A driver reports several per second.
+    pub fn observe_link(&mut self, now: Now, sample: LinkSample) {
+        self.parts.env.links.observe(now.mono, sample);
+    }
+
+    /// Describes the process behind the [`Input::Call`] with this ID, which must follow.
+    pub fn set_context(&mut self, id: CallId, context: CallContext) {
+        if context != CallContext::default() {
+            self.parts.env.contexts.insert(id, context);
+        }
+    }
+
+    /// Handles one input.
+    pub fn handle_input(&mut self, now: Now, input: Input) {
+        self.parts.env.now = now;
+        self.handover.handle(&mut self.parts, input);
+    }
+
+    /// The caller has a signal pending. The driver repeats this while the call waits, and follows it with `Input::Tick`.
+    pub fn interrupt(&mut self, now: Now, id: CallId, signal: Signal) {
+        self.parts.env.now = now;
+        signals::interrupt(&mut self.parts, id, signal);
+    }
+
+    /// The next action for the driver.
+    pub fn poll_output(&mut self) -> Option<Output> {
+        if let Some(ino) = self.parts.metadata.views.outdated() {
+            return Some(Output::DropAttr { ino });
+        }
+        let output = self.parts.env.out.pop_front()?;
+        if let Output::Reply {
+            id: era::FLUSH_CALL,
+            outcome,
+        } = &output
+        {
+            era_notices::on_flushed(&mut self.parts, outcome.is_ok());
+            return self.poll_output();
+        }
+        Some(output)
+    }
+
+    /// The next notice. Each [`Output::Lost`] has one.
+    pub fn poll_notice(&mut self) -> Option<Notice> {
+        self.parts.env.notices.pop_front()
+    }
+
+    /// When the next `Tick` is due, and why.
+    #[must_use]
+    pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
+        self.handover.next_timeout(&self.parts)
+    }
+
+    /// How long the kernel may cache attributes that it is about to receive. [`Output::DropAttr`] ends that early.
+    #[must_use]
+    pub fn keep_attr(&mut self, now: Now, attr: &Attr) -> Duration {
+        if let Some(own) = self.parts.deferral.attr(attr.ino) {
+            let is_current = own == attr && self.parts.session.is_valid(now.mono + LATE);
+            return self
+                .parts
+                .metadata
+                .views
+                .keep_if(is_current, attr.ino, now.mono);
+        }
+        pages::keep_attr(&mut self.parts.content_context(), now, attr)
+    }
+
+    /// Whether a directory's entries may lie in several regions. Its attributes then need not show every change.
+    #[must_use]
+    pub fn spans_regions(&self, dir: Ino) -> bool {
+        self.parts.regions.spans_regions(dir)
+    }
+
+    /// Whether the kernel may keep its cached pages of a file that is being opened.
+    #[must_use]
+    pub fn keeps_pages(&self, now: Now, handle: Handle) -> bool {
+        pages::keeps_pages(&self.parts.files, now, handle)
+    }
+
+    /// The size of a file in use as this mount last knew it, buffered writes included.
+    #[must_use]
+    pub fn cached_size(&self, ino: Ino) -> Option<u64> {
+        let own = self.parts.deferral.attr(ino).map(|attr| attr.size);
+        own.or_else(|| self.parts.files.cached_size(ino))
+    }
+
+    /// An inode's attributes as this mount last received them, if it still has them. They may be outdated.
+    #[must_use]
+    pub fn cached_attr(&self, ino: Ino) -> Option<Attr> {
+        let view = self.parts.metadata.views.attr(ino, self.parts.env.now.mono);
+        let view = self.parts.deferral.attr(ino).or(view);
+        view.or_else(|| self.parts.files.cached_attr(ino)).cloned()
+    }
+
+    /// How often this mount has had to discard buffered writes.
+    #[must_use]
+    pub const fn write_losses(&self) -> u64 {
+        self.parts.files.write_losses()
+    }
+
+    /// Counters of deferred metadata changes.
+    #[must_use]
+    pub fn deferred_stats(&self) -> DeferredStats {
+        self.parts.deferral.stats()
+    }
+
+    /// The paths of files with buffered writes, relative to the mount point.
+    #[must_use]
+    pub fn unsaved_paths(&self) -> Vec<Vec<u8>> {
+        self.parts.files.unsaved_paths(&self.parts.metadata)
+    }
+
+    /// The path in the volume by which this mount last reached an inode.
+    #[must_use]
+    pub fn last_path(&self, ino: Ino) -> Vec<u8> {
+        self.parts.metadata.hints.paths.of(ino)
+    }
+
+    /// The locks that this mount's programs hold.
+    pub fn held_locks(&self) -> impl Iterator<Item = (Ino, LockOwner, LockRange)> {
+        self.parts.locks.held()
+    }
+
+    /// The open session.
+    #[must_use]
+    pub fn session_id(&self) -> Option<polyfs_schema::ids::SessionId> {
+        self.parts.session.live().map(|live| live.id)
+    }
+
+    /// Begins a handover: finishes running calls, writes back, and returns delegations and the leases of closed files.
+    /// Blocked lock calls end with `Interrupted`, to be repeated later. [`Self::poll_suspended`] has the result within `limit`.
+    ///
+    /// # Errors
+    /// If an unmount or another handover has begun.
+    pub fn suspend(&mut self, now: Now, limit: Duration) -> Result<(), SuspendError> {
+        self.parts.env.now = now;
+        self.handover.suspend(&mut self.parts, limit)
+    }
+
+    /// The record for [`Self::import`]. From then on the client only renews its session and leases, and queues all other
+    /// input until [`Self::resume`]. After an error it is running as before.
+    pub const fn poll_suspended(&mut self) -> Option<Result<Vec<u8>, SuspendError>> {
+        self.handover.take_result()
+    }
+
+    /// Creates the successor of a suspended client, and returns it with the root inode. It has no output until
+    /// [`Self::resume`], so it can be dropped without harm.
+    ///
+    /// # Errors
+    /// If the record is unreadable or does not match `config`.
+    pub fn import(
+        config: ClientConfig,
+        seed: u64,
+        now: Now,
+        record: &[u8],
+    ) -> Result<(Self, Ino), ImportError> {
+        let mut parts = Parts::new(Env::new(config, seed, now));
+        let (handover, root) = Handover::import(&mut parts, record)?;
+        Ok((Self { parts, handover }, root))
+    }
+
+    /// Starts an imported client, or cancels a handover. Only one of the clients that share a record may ever resume.
+    pub fn resume(&mut self, now: Now) {
+        self.parts.env.now = now;
+        self.handover.resume(&mut self.parts);
+    }
+
+    /// Numbers new handles above `floor`, so that they differ from those of a crashed predecessor.
+    pub fn start_handles_at(&mut self, floor: u64) {
+        self.parts.files.start_handles_at(floor);
+    }
+
+    /// Records that a crashed predecessor lost writes to a file. Its next fsync fails.
+    pub fn mark_lost(&mut self, ino: Ino) {
+        self.parts.files.mark_lost(ino);
+    }
+
+    /// Enables [`Self::poll_unsaved`].
+    pub fn track_unsaved(&mut self) {
+        self.parts.files.track_unsaved();
+    }
+
+    /// The next file that now has (`true`), or no longer has, buffered writes or a loss that no fsync has reported.
+    /// The driver must record these before it passes on any reply.
+    pub fn poll_unsaved(&mut self) -> Option<(Ino, bool)> {
+        self.parts.files.poll_unsaved()
+    }
+}

@@ -1,0 +1,209 @@
+//! The locks that programs on this mount hold or are requesting, whether or not they are delegated (P8).
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use polyfs_schema::error::FsError;
+use polyfs_schema::handover::OwnerRecord;
+use polyfs_schema::locks::{HeldLock, Locks};
+use polyfs_schema::place::Ino;
+use polyfs_schema::planted;
+use polyfs_schema::vfs::{Call, LockOwner, LockRange, Outcome};
+
+use super::delegations::Delegations;
+use crate::env::Env;
+use crate::port::CallId;
+use crate::session::Session;
+
+/// The locks that one owner was granted on a file.
+#[derive(Debug)]
+enum OwnerLocks {
+    /// Possibly none yet.
+    Has(Locks<()>),
+    /// The file's locks were lost. The owner cannot lock it again before closing it.
+    Lost,
+}
+
+impl OwnerLocks {
+    fn has_some(&self) -> bool {
+        matches!(self, Self::Has(locks) if !locks.is_empty())
+    }
+}
+
+impl Default for OwnerLocks {
+    fn default() -> Self {
+        Self::Has(Locks::default())
+    }
+}
+
+/// The file locks of this mount's programs.
+#[derive(Debug, Default)]
+pub(crate) struct LockTable {
+    /// The owners that may hold locks, which close(2) must release.
+    owners: BTreeMap<(Ino, LockOwner), OwnerLocks>,
+    /// Owners whose locks are being released, and their new lock calls: the kernel reuses an owner ID at once.
+    releasing: BTreeMap<(Ino, LockOwner), Vec<(CallId, Call)>>,
+    /// Running lock calls. One may be granted after its owner has closed another descriptor and released all it held.
+    acquiring: BTreeMap<CallId, (Ino, LockOwner, LockRange)>,
+    pub(crate) delegations: Delegations,
+}
+
+impl LockTable {
+    /// From now on close(2) releases this owner's locks.
+    pub(crate) fn add_owner(&mut self, ino: Ino, owner: LockOwner) {
+        self.owners.entry((ino, owner)).or_default();
+    }
+
+    /// Returns whether the owner may have held locks.
+    pub(crate) fn remove_owner(&mut self, ino: Ino, owner: LockOwner) -> bool {
+        self.owners.remove(&(ino, owner)).is_some()
+    }
+
+    pub(crate) fn begin_lock(&mut self, id: CallId, ino: Ino, owner: LockOwner, lock: LockRange) {
+        self.add_owner(ino, owner);
+        self.acquiring.insert(id, (ino, owner, lock));
+    }
+
+    pub(crate) fn abandon_lock(&mut self, id: CallId) {
+        self.acquiring.remove(&id);
+    }
+
+    /// The running lock calls on the selected files.
+    pub(crate) fn lock_calls(&self, selects: impl Fn(Ino) -> bool) -> Vec<CallId> {
+        let calls = self.acquiring.iter().filter(|(_, (ino, ..))| selects(*ino));
+        calls.map(|(id, _)| *id).collect()
+    }
+
+    pub(crate) fn begin_release(&mut self, ino: Ino, owner: LockOwner) {
+        self.releasing.entry((ino, owner)).or_default();
+    }
+
+    /// Returns the calls that waited for the release.
+    pub(crate) fn end_release(&mut self, ino: Ino, owner: LockOwner) -> Vec<(CallId, Call)> {
+        self.releasing.remove(&(ino, owner)).unwrap_or_default()
+    }
+
+    /// Queues a call if its owner's locks are being released, and returns whether it did.
+    pub(crate) fn queue_behind_release(
+        &mut self,
+        of: (Ino, LockOwner),
+        id: CallId,
+        call: &Call,
+    ) -> bool {
+        let Some(queue) = self.releasing.get_mut(&of) else {
+            return false;
+        };
+        queue.push((id, call.clone()));
+        true
+    }
+
+    /// Returns whether the call was queued behind a release.
+    pub(crate) fn remove_queued(&mut self, id: CallId) -> bool {
+        self.releasing
+            .values_mut()
+            .any(|queue| queue.extract_if(.., |(call, _)| *call == id).count() > 0)
+    }
+
+    /// Whether locks are held under a session that may have expired. Regions may still respond, because they learn of a
+    /// session's end at different times.
+    pub(crate) fn may_be_lost(&self, session: &Session, env: &Env) -> bool {
+        !session.is_valid(env.now.mono)
+            && self.owners.values().any(OwnerLocks::has_some)
+            && !planted!("doubtful_locks_relied_on")
+    }
+
+    pub(crate) fn has_lost_locks(&self, ino: Ino, owner: LockOwner) -> bool {
+        matches!(self.owners.get(&(ino, owner)), Some(OwnerLocks::Lost))
+    }
+
+    pub(crate) fn held(&self) -> impl Iterator<Item = (Ino, LockOwner, LockRange)> {
+        let owners = self
+            .owners
+            .iter()
+            .filter_map(|(&(ino, owner), locks)| match locks {
+                OwnerLocks::Has(locks) => {
+                    Some(locks.iter().map(move |held| (ino, owner, held.range)))
+                }
+                OwnerLocks::Lost => None,
+            });
+        owners.flatten()
+    }
+
+    /// The owners that hold locks.
+    pub(crate) fn lock_holders(&self) -> Vec<(Ino, LockOwner)> {
+        let held = self.owners.iter().filter(|(_, told)| told.has_some());
+        held.map(|(holder, _)| *holder).collect()
+    }
+
+    /// Whether a lock call's owner already holds part of the range, or is asking for it in another thread.
+    pub(crate) fn converts_lock(&self, id: CallId) -> bool {
+        let Some(&(ino, owner, lock)) = self.acquiring.get(&id) else {
+            return false;
+        };
+        let overlaps = |other: LockRange| other.start <= lock.end && lock.start <= other.end;
+        let holds = matches!(self.owners.get(&(ino, owner)), Some(OwnerLocks::Has(locks)) if locks.iter().any(|held| overlaps(held.range)));
+        holds
+            || self.acquiring.iter().any(|(call, &(file, by, range))| {
+                *call != id && (file, by) == (ino, owner) && overlaps(range)
+            })
+    }
+
+    /// Records a granted lock when its call ends, or fails the call if the file's locks were lost.
+    pub(crate) fn finish_call(&mut self, id: CallId, outcome: Outcome) -> Outcome {
+        let Some((ino, owner, lock)) = self.acquiring.remove(&id) else {
+            return outcome;
+        };
+        if self.has_lost_locks(ino, owner) {
+            return Err(FsError::Io);
+        }
+        if outcome.is_ok()
+            && let OwnerLocks::Has(locks) = self.owners.entry((ino, owner)).or_default()
+        {
+            // Exceeding the limit is harmless: the owner is still recorded as holding locks.
+            let _ = locks.set((), lock);
+        }
+        outcome
+    }
+
+    /// Records an unlock when it starts: the owner no longer relies on the range, whatever the outcome.
+    pub(crate) fn record_unlock(&mut self, of: (Ino, LockOwner), start: u64, end: u64) {
+        if let Some(OwnerLocks::Has(locks)) = self.owners.get_mut(&of) {
+            locks.unlock((), start, end);
+        }
+    }
+
+    /// Marks every owner of each locked file as having lost its locks. Returns those files.
+    pub(crate) fn mark_lost(&mut self) -> BTreeSet<Ino> {
+        let held = self.owners.iter().filter(|(_, told)| told.has_some());
+        let lost: BTreeSet<Ino> = held.map(|((ino, _), _)| *ino).collect();
+        for ((ino, _), told) in &mut self.owners {
+            if lost.contains(ino) {
+                *told = OwnerLocks::Lost;
+            }
+        }
+        lost
+    }
+
+    pub(crate) fn export(&self) -> Vec<OwnerRecord> {
+        let records = self.owners.iter().map(|(&(ino, owner), locks)| {
+            let ranges = match locks {
+                OwnerLocks::Has(locks) => Some(locks.iter().map(|held| held.range).collect()),
+                OwnerLocks::Lost => None,
+            };
+            OwnerRecord { ino, owner, ranges }
+        });
+        records.collect()
+    }
+
+    pub(crate) fn import(&mut self, records: Vec<OwnerRecord>) {
+        for OwnerRecord { ino, owner, ranges } in records {
+            let locks = ranges.map_or(OwnerLocks::Lost, |ranges| {
+                let held = ranges
+                    .into_iter()
+                    .map(|range| HeldLock { owner: (), range });
+                OwnerLocks::Has(held.collect::<Vec<_>>().into())
+            });
+            self.owners.insert((ino, owner), locks);
+        }
+    }
+}

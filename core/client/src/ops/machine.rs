@@ -1,0 +1,110 @@
+//! The interface between an operation's state machine and the runner. A machine knows no node or message.
+
+use alloc::vec::Vec;
+
+use polyfs_schema::attr::Attr;
+use polyfs_schema::error::FsError;
+use polyfs_schema::level::Level;
+use polyfs_schema::place::{Ino, Place, Places};
+use polyfs_schema::request::{Answer, Grant, MetaReply, Refusal, RequestBody};
+use polyfs_schema::time::Instant;
+use polyfs_schema::vfs::{FsStats, Outcome};
+
+use crate::locks::delegations::Delegations;
+use crate::metadata::hints::Hints;
+use crate::rng::Rng;
+use crate::routing::RegionMap;
+
+/// An input to an operation.
+#[derive(Clone, Debug)]
+pub(crate) enum OpEvent {
+    /// The operation starts, or restarts now that a salt is known.
+    Start,
+    /// A region's response.
+    Meta(Result<MetaReply, FsError>),
+    /// An entry named in the request has changed.
+    Changed,
+    /// The master's space statistics.
+    Stats(FsStats),
+    /// The wait has ended.
+    Woken,
+}
+
+/// An operation's next step.
+#[derive(Debug)]
+pub(crate) enum Next {
+    /// Send a request to the region of its first key.
+    Request(RequestBody),
+    /// Send a request to the region of this place.
+    RequestAt(Place, RequestBody),
+    /// Learn a directory's salt, then start again.
+    Salt(Ino),
+    /// Wait until earlier writes to these files are durable or lost. [`OpEvent::Meta`] carries the result.
+    Barrier { files: Vec<Ino>, fail_on_loss: bool },
+    /// Wait that long.
+    Sleep(core::time::Duration),
+    /// Wait for the file's pending delegation request or return.
+    AwaitLocks(Ino),
+    /// Return the file's delegation, then continue.
+    ReturnLocks(Ino),
+    /// Return a delegation that never arrived, then continue.
+    RefuseLocks(Ino, u64),
+    /// Ask the master about space.
+    Stats,
+    /// Finish with this outcome.
+    Done(Outcome),
+    /// Finish by opening a file.
+    Opened {
+        attr: Attr,
+        /// Its lease, if one was granted.
+        grant: Option<Grant>,
+        /// For a create: whether the file is new.
+        created: Option<bool>,
+    },
+}
+
+impl Next {
+    pub(crate) const fn fail(error: FsError) -> Self {
+        Self::Done(Err(error))
+    }
+}
+
+/// The state that an operation may use.
+pub(crate) struct OpContext<'a> {
+    pub(crate) hints: &'a mut Hints,
+    pub(crate) rng: &'a mut Rng,
+    pub(crate) regions: &'a RegionMap,
+    pub(crate) delegations: &'a mut Delegations,
+    pub(crate) now: Instant,
+    /// The session cannot have expired.
+    pub(crate) session_valid: bool,
+    /// The range of the region that sent the response.
+    pub(crate) answered: Option<Places>,
+    pub(crate) level: Level,
+    /// The root of the volume, while a session is open.
+    pub(crate) root: Option<Ino>,
+}
+
+/// A call's state machine.
+pub(crate) trait Op: core::fmt::Debug + Send {
+    /// Handles an event and returns the next step.
+    fn next(&mut self, cx: &mut OpContext<'_>, event: OpEvent) -> Next;
+    /// The caller has gone. `Some` ends the call at once when it is only waiting.
+    fn cancel(&mut self, _waiting: bool) -> Option<Next> {
+        None
+    }
+    /// A lock call fails with this error instead of waiting for the lock's holder. `Some` if it is doing so now.
+    fn stop_lock_wait(&mut self, _error: FsError) -> Option<Next> {
+        None
+    }
+}
+
+pub(crate) fn event_of(answer: Answer) -> OpEvent {
+    match answer {
+        Answer::Meta(result) => OpEvent::Meta(result),
+        Answer::Refused(Refusal::Changed) => OpEvent::Changed,
+        Answer::Data(_) | Answer::Txn(_) | Answer::Refused(_) | Answer::Viewed(..) => {
+            OpEvent::Meta(Err(FsError::Io))
+        }
+    }
+}

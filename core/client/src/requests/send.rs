@@ -1,0 +1,274 @@
+//! Submits requests, routes them to a replica, and resends them.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use polyfs_schema::limits::{CALL_DEADLINE, CLIENT_RETRY, REQUEST_DEADLINE};
+use polyfs_schema::place::Place;
+use polyfs_schema::planted;
+use polyfs_schema::request::{Header, LeaseDone, Request, RequestBody, Space};
+use polyfs_schema::time::Instant;
+
+use super::context::RequestContext;
+use super::local_replicas::LocalRead;
+use super::pending::{Flight, Owner, PendingRequest, RetryState, is_patient, is_unfenced};
+use super::target::target;
+use super::{admission, batching, transfers};
+use crate::env::Env;
+use crate::ids::RequestId;
+use crate::metadata::cache::keeps_xattrs;
+use crate::port::{MessageId, Output};
+use crate::routing::RegionMap;
+use crate::timers::Wake;
+
+/// Limits the requests in flight to one region, so that an unavailable one cannot exhaust the mount (P11).
+const IN_FLIGHT_PER_REGION: u32 = 128;
+/// A request that is retried through a long outage forgets its finished messages beyond this many.
+const MESSAGES_KEPT: usize = 64;
+
+/// Submits a request. Its response is delivered to `owner` exactly once, and never during this call.
+pub(crate) fn submit(cx: &mut RequestContext<'_>, owner: Owner, body: RequestBody, payload: Bytes) {
+    let (_, place) = target(&body);
+    submit_at(cx, owner, place, body, payload);
+}
+
+/// Submits a request to the region that holds `place`.
+pub(crate) fn submit_at(
+    cx: &mut RequestContext<'_>,
+    owner: Owner,
+    place: Place,
+    body: RequestBody,
+    payload: Bytes,
+) {
+    if batching::join_create(cx, owner, &body) {
+        return;
+    }
+    let (space, _) = target(&body);
+    let id = cx.env.next_request();
+    // A data operation has a slot too: a late copy of one must not undo what was written after it.
+    let slotted = match body {
+        RequestBody::MetaOp(_) => true,
+        RequestBody::DataOp(_) => !planted!("data_op_without_slot"),
+        RequestBody::MetaQuery(_)
+        | RequestBody::DataQuery(_)
+        | RequestBody::LeaseDone(_)
+        | RequestBody::InEra(..)
+        | RequestBody::AtSnapshot(..)
+        | RequestBody::Txn(_) => false,
+    };
+    let aside = match &body {
+        RequestBody::MetaOp(op) => cx.metadata.affected_by(cx.regions, cx.env, op),
+        RequestBody::MetaQuery(_)
+        | RequestBody::DataQuery(_)
+        | RequestBody::DataOp(_)
+        | RequestBody::LeaseDone(_)
+        | RequestBody::InEra(..)
+        | RequestBody::AtSnapshot(..)
+        | RequestBody::Txn(_) => Vec::new(),
+    };
+    cx.metadata.views.begin_mutation(&aside);
+    if !keeps_xattrs(&body) {
+        cx.metadata.views.forget_xattrs(&aside);
+    }
+    let deadline = request_deadline(cx.env, owner);
+    if let Some(deadline) = deadline {
+        cx.env.timers.set(deadline, Wake::Request(id));
+    }
+    let pending = PendingRequest {
+        owner,
+        follower: None,
+        had_follower: false,
+        submitted: cx.env.now.mono,
+        space,
+        place,
+        body,
+        payload,
+        slotted,
+        slot: None,
+        aside,
+        retry: RetryState {
+            deadline,
+            awaits_window: true,
+            ..RetryState::default()
+        },
+    };
+    let bulk_bytes = pending.bulk_bytes();
+    cx.requests.open.insert(id, pending);
+    match bulk_bytes {
+        Some(bytes) => cx.requests.window(slotted).enqueue(id, bytes),
+        None => admission::on_admitted(cx, id),
+    }
+}
+
+pub(crate) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
+    cx.requests.uncount(id);
+    cx.requests.parked.remove(&id);
+    cx.requests.lingering.retain(|_, other| *other != id);
+    let now = cx.env.now.mono;
+    let doubts_locks = cx.locks.may_be_lost(cx.session, cx.env);
+    let Some(pending) = cx.requests.open.get_mut(&id) else {
+        return;
+    };
+    pending.retry.held = None;
+    let live = cx
+        .session
+        .live()
+        .filter(|_| !cx.env.era.withholds(&pending.body));
+    let Some(live) = live.filter(|_| !doubts_locks || !is_unfenced(&pending.body)) else {
+        cx.requests.parked.insert(id);
+        return;
+    };
+    let line = cx.regions.find(pending.space, pending.place).cloned();
+    let node = line
+        .as_ref()
+        .and_then(|line| RegionMap::node_for(line, pending.retry.failed));
+    let (Some(line), Some(mut node)) = (line, node) else {
+        cx.session.refresh_map(cx.env);
+        return cx.requests.back_off(cx.env, id);
+    };
+    if pending.may_be_coming(&cx.requests.flights, node, now) {
+        pending.retry.failed = Some(node);
+        return cx.requests.back_off(cx.env, id);
+    }
+    let is_first = pending.retry.attempt == 0 && pending.retry.messages.is_empty();
+    let tries_local = is_first && pending.is_replica_read(cx.env.era.snapshot().is_some());
+    let position = tries_local.then(|| pending.body.read_position());
+    let local = position.and_then(|at| cx.requests.local_replicas.choose(now, &line, at));
+    if let Some(follower) = local {
+        node = follower;
+    } else if cx.requests.is_reliable && pending.space == Space::Data {
+        match transfers::transfer_target(cx.requests, cx.regions, cx.env, id, &line) {
+            Some(leader) => node = leader,
+            None => return transfers::hold(cx, id, &line),
+        }
+    }
+    let renewal = cx.requests.renewal_for(id, line.group, live.renewal);
+    let pending = cx.requests.open.get_mut(&id).expect("found above");
+    let count = cx.requests.in_flight.entry(line.group).or_insert(0);
+    // Returns of leases and locks bypass the limit, to avoid deadlock between mounts.
+    if *count >= IN_FLIGHT_PER_REGION && !pending.body.gives_back() {
+        let queue = cx.requests.throttled.entry(line.group).or_default();
+        queue.push_back(id);
+        return;
+    }
+    *count += 1;
+    let message = cx.env.next_message();
+    let wait = if is_patient(&pending.body) {
+        REQUEST_DEADLINE
+    } else {
+        cx.env.links.timeout(node, CLIENT_RETRY)
+    };
+    forget_finished(&mut pending.retry.messages, &cx.requests.flights);
+    pending.retry.local = local.map(|node| LocalRead {
+        message,
+        group: line.group,
+        node,
+    });
+    pending.retry.counted = Some(line.group);
+    pending.retry.messages.push(message);
+    pending.retry.wake = now + wait;
+    cx.env.timers.set(now + wait, Wake::Request(id));
+    let header = Header {
+        group: line.group,
+        epoch: line.epoch,
+        session: live.id,
+        renewal,
+        slot: pending.slot,
+        seen: cx.metadata.hints.latest_time(),
+        aside: cx.metadata.views.aside(&pending.aside),
+    };
+    let request = Request {
+        header,
+        body: cx.env.era.wrap(pending.body.clone()),
+    };
+    let payload = pending.payload.clone();
+    let flight = Flight {
+        request: id,
+        node,
+        group: line.group,
+        epoch: line.epoch,
+        places: line.places,
+        sent: now,
+        renewal,
+    };
+    cx.requests.flights.insert(message, flight);
+    cx.env.out.push_back(Output::Send {
+        message,
+        node,
+        request,
+        payload,
+    });
+}
+
+fn forget_finished(messages: &mut Vec<MessageId>, flights: &BTreeMap<MessageId, Flight>) {
+    if messages.len() > MESSAGES_KEPT {
+        let first = messages[0];
+        messages.retain(|it| *it == first || flights.contains_key(it));
+    }
+}
+
+/// Retries a request whose message has timed out or whose backoff has ended.
+pub(crate) fn on_timer(cx: &mut RequestContext<'_>, id: RequestId) {
+    let now = cx.env.now.mono;
+    let Some(pending) = cx.requests.open.get_mut(&id) else {
+        return;
+    };
+    let waits = pending.awaits_slot()
+        || pending.retry.awaits_window
+        || cx.requests.parked.contains(&id)
+        || cx
+            .requests
+            .throttled
+            .values()
+            .any(|queue| queue.contains(&id));
+    if now < pending.retry.wake || waits {
+        return;
+    }
+    if let Some(read) = pending.retry.local.take() {
+        cx.requests.local_replicas.timed_out(now, read);
+    }
+    let is_probed = cx.requests.is_reliable && pending.space == Space::Data;
+    if pending.retry.counted.is_some() && !is_probed {
+        let last = pending.retry.messages.last();
+        let node = last.and_then(|message| cx.requests.flights.get(message));
+        pending.retry.failed = node.map(|flight| flight.node);
+        pending.retry.unresponsive = pending.retry.failed;
+        pending.retry.attempt += 1;
+        cx.session.refresh_map(cx.env);
+        cx.requests.prepare_retry(id);
+    }
+    cx.requests.ready.push_back(id);
+}
+
+/// Reports a returned, downgraded or flushed lease to its leader.
+pub(crate) fn report_lease(cx: &mut RequestContext<'_>, done: LeaseDone) {
+    if cx.env.era.snapshot().is_some() {
+        return;
+    }
+    submit(
+        cx,
+        Owner::Detached,
+        RequestBody::LeaseDone(done),
+        Bytes::new(),
+    );
+}
+
+/// When a new request times out. Write-back never does: its data would be lost.
+fn request_deadline(env: &Env, owner: Owner) -> Option<Instant> {
+    let now = env.now.mono;
+    match (owner.call(), owner) {
+        (Some(call), _) => env
+            .deadlines
+            .of(call)
+            .or(Some(now + env.deadlines.timeout())),
+        (None, Owner::Job(..) | Owner::Batch(..))
+            if !polyfs_schema::planted!("write_back_times_out") =>
+        {
+            None
+        }
+        (None, Owner::Deferred(_)) => None,
+        (None, Owner::Prefetch(_)) => Some(now + env.links.longest_timeout(REQUEST_DEADLINE)),
+        (None, _) => Some(now + CALL_DEADLINE),
+    }
+}

@@ -1,0 +1,318 @@
+//! The mount's copy of the region map: which region holds a place, and which node leads it.
+//!
+//! The master supplies it, and refusals from replicas correct it.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use polyfs_schema::attr::{Attr, FileKind};
+use polyfs_schema::ids::{Epoch, GroupId, NodeId};
+use polyfs_schema::limits::{CLOCK_DRIFT_PPM, LEASE_TERM};
+use polyfs_schema::master_rpc::{RegionLine, ReplicaPlace};
+use polyfs_schema::place::{Bucket, Ino, Place, Places};
+use polyfs_schema::request::Space;
+use polyfs_schema::split::{Seat, Split};
+use polyfs_schema::time::Instant;
+
+use super::rng::Rng;
+use crate::port::MessageId;
+
+/// A region with fewer whole buckets scatters its subdirectories. They would share buckets, which a split must then cut.
+const SPARE_BUCKETS_MIN: usize = 1024;
+
+/// Where and when the message that produced a response was sent.
+#[derive(Clone, Debug)]
+pub(super) struct Route {
+    pub(super) node: NodeId,
+    pub(super) group: GroupId,
+    /// The message that was answered: later ones have higher numbers.
+    pub(super) message: MessageId,
+    pub(super) epoch: Epoch,
+    pub(super) sent: Instant,
+    pub(super) places: Places,
+    pub(super) payload: Bytes,
+}
+
+/// The mount's region map.
+#[derive(Debug, Default)]
+pub(super) struct RegionMap {
+    lines: BTreeMap<GroupId, RegionLine>,
+    index: BTreeMap<(Space, u32), GroupId>,
+    /// The nodes that have responded as leaders since the last map arrived.
+    served: BTreeMap<GroupId, NodeId>,
+}
+
+impl RegionMap {
+    /// Installs the master's map, keeping local knowledge that is newer: later epochs, confirmed leaders and new regions.
+    pub(super) fn replace(&mut self, lines: Vec<RegionLine>) {
+        let mut fresh = BTreeMap::new();
+        for mut line in lines {
+            if let Some(old) = self.lines.get(&line.group) {
+                if old.epoch > line.epoch {
+                    line.epoch = old.epoch;
+                    line.places = old.places;
+                }
+                // A client can learn of an election before the master does.
+                let proven = self.served.get(&line.group).copied();
+                line.leader = proven.or(line.leader).or(old.leader);
+            }
+            fresh.insert(line.group, line);
+        }
+        let succeeds = |line: &RegionLine, old: &RegionLine| {
+            line.space == old.space
+                && line.epoch >= old.epoch
+                && line.places.overlap(old.places).is_some()
+        };
+        self.lines.retain(|group, old| {
+            !fresh.contains_key(group) && !fresh.values().any(|line| succeeds(line, old))
+        });
+        self.lines.append(&mut fresh);
+        self.served.clear();
+        self.reindex();
+    }
+
+    fn reindex(&mut self) {
+        let mut lines: Vec<&RegionLine> = self.lines.values().collect();
+        lines.sort_by_key(|line| line.epoch);
+        self.index = lines
+            .into_iter()
+            .map(|line| ((line.space, line.places.start), line.group))
+            .collect();
+    }
+
+    /// The region believed to hold a place.
+    pub(super) fn find(&self, space: Space, place: Place) -> Option<&RegionLine> {
+        let (_, group) = self
+            .index
+            .range((space, 0)..=(space, place.0))
+            .next_back()?;
+        self.lines
+            .get(group)
+            .filter(|line| line.places.contains(place))
+    }
+
+    /// Applies a replica's report of its epoch and range.
+    pub(super) fn update_epoch(&mut self, group: GroupId, epoch: Epoch, places: Places) {
+        if let Some(line) = self.lines.get_mut(&group)
+            && epoch >= line.epoch
+        {
+            line.epoch = epoch;
+            line.places = places;
+            self.reindex();
+        }
+    }
+
+    /// Applies a split reported by the leader at `node`, which initially leads the new regions too.
+    pub(super) fn apply_split(&mut self, group: GroupId, node: NodeId, split: &Split) {
+        let line = self.lines.get_mut(&group);
+        let Some(line) = line.filter(|line| line.epoch == split.epoch) else {
+            return;
+        };
+        let Some((kept, born)) = split.pieces(line.places) else {
+            return;
+        };
+        let (space, epoch) = (line.space, split.next_epoch());
+        (line.epoch, line.places) = (epoch, kept);
+        let seated = |seat: &Seat| ReplicaPlace {
+            replica: seat.new,
+            node: seat.node,
+        };
+        for (places, birth) in born {
+            self.lines.entry(birth.group).or_insert_with(|| RegionLine {
+                group: birth.group,
+                space,
+                places,
+                epoch,
+                replicas: birth.seats.iter().map(seated).collect(),
+                leader: Some(node),
+            });
+        }
+        self.reindex();
+    }
+
+    /// All meta regions.
+    pub(super) fn meta_lines(&self) -> impl Iterator<Item = &RegionLine> {
+        self.lines.values().filter(|line| line.space == Space::Meta)
+    }
+
+    /// Whether a region is known, at this epoch or a later one.
+    pub(super) fn knows(&self, group: GroupId, epoch: Epoch) -> bool {
+        self.lines
+            .get(&group)
+            .is_some_and(|line| line.epoch >= epoch)
+    }
+
+    /// The cells of a place's bucket that share its region; regions only shrink, so in truth they may be fewer, never more.
+    pub(super) fn part_at(&self, place: Place) -> Places {
+        let bucket = place.bucket().places();
+        let line = self.find(Space::Meta, place);
+        line.and_then(|line| line.places.overlap(bucket))
+            .unwrap_or(bucket)
+    }
+
+    /// These cells of a bucket, region by region.
+    pub(super) fn parts(&self, mut cells: Places) -> Vec<Places> {
+        let mut parts = Vec::new();
+        while cells.start < cells.end {
+            let end = self.part_at(Place(cells.start)).end.min(cells.end);
+            parts.push(Places { end, ..cells });
+            cells.start = end;
+        }
+        parts
+    }
+
+    /// Whether a directory may have entries in several regions. Always true once a region with only part of its bucket
+    /// has served it.
+    pub(super) fn spans_regions(&self, dir: Ino) -> bool {
+        let home = self.find(Space::Meta, dir.place());
+        !home.is_some_and(|home| home.places.covers(dir.bucket().places()))
+    }
+
+    /// Applies a replica's leader hint.
+    pub(super) fn update_leader(&mut self, group: GroupId, leader: Option<NodeId>) {
+        self.served.remove(&group);
+        if let Some(line) = self.lines.get_mut(&group) {
+            line.leader = leader;
+        }
+    }
+
+    /// A node has answered as a region's leader.
+    pub(super) fn served_by(&mut self, group: GroupId, node: NodeId) {
+        if let Some(line) = self.lines.get_mut(&group) {
+            line.leader = Some(node);
+            self.served.insert(group, node);
+        }
+    }
+
+    /// Routes around an unreachable node that has lost one leadership, and probably all. This saves a timeout per region.
+    pub(super) fn avoid_node(&mut self, node: NodeId) {
+        self.served.retain(|_, by| *by != node);
+        for line in self
+            .lines
+            .values_mut()
+            .filter(|line| line.leader == Some(node))
+        {
+            line.leader = Self::node_for(line, Some(node));
+        }
+    }
+
+    /// Where a region's replicas are.
+    pub(super) fn replicas(&self, group: GroupId) -> impl Iterator<Item = NodeId> {
+        let line = self.lines.get(&group).into_iter();
+        line.flat_map(|line| line.replicas.iter().map(|replica| replica.node))
+    }
+
+    /// The region believed to hold an inode.
+    pub(super) fn meta_group(&self, ino: Ino) -> Option<GroupId> {
+        self.group_at(ino.place())
+    }
+
+    /// The meta region believed to hold a place.
+    pub(super) fn group_at(&self, place: Place) -> Option<GroupId> {
+        self.find(Space::Meta, place).map(|line| line.group)
+    }
+
+    /// A place that a region holds.
+    pub(super) fn first_place(&self, group: GroupId) -> Option<Place> {
+        let line = self.lines.get(&group)?;
+        Some(Place(line.places.start))
+    }
+
+    /// The node to try: the leader or, if that just failed, the next replica.
+    pub(super) fn node_for(line: &RegionLine, failed: Option<NodeId>) -> Option<NodeId> {
+        if line.leader.is_some() && line.leader != failed {
+            return line.leader;
+        }
+        let nodes: Vec<NodeId> = line.replicas.iter().map(|replica| replica.node).collect();
+        let after = failed
+            .and_then(|node| nodes.iter().position(|other| *other == node))
+            .map_or(0, |position| (position + 1) % nodes.len());
+        nodes.get(after).copied()
+    }
+
+    /// Whether the region of this place is wide enough to keep its own subdirectories.
+    pub(super) fn has_spare_buckets(&self, place: Place) -> bool {
+        self.find(Space::Meta, place)
+            .is_some_and(|line| line.places.whole_buckets().len() >= SPARE_BUCKETS_MIN)
+    }
+
+    /// Buckets for new directories: whole ones of one meta region drawn at random.
+    pub(super) fn draw_buckets(&self, rng: &mut Rng, count: usize) -> Vec<Bucket> {
+        let regions: Vec<_> = self
+            .lines
+            .values()
+            .filter(|line| line.space == Space::Meta && !line.places.whole_buckets().is_empty())
+            .collect();
+        let Some(bound) = u64::try_from(regions.len()).ok().filter(|len| *len > 0) else {
+            return Vec::new();
+        };
+        let chosen = usize::try_from(rng.below(bound)).expect("below a usize");
+        let buckets = regions[chosen].places.whole_buckets();
+        let span = u64::from(buckets.end - buckets.start);
+        (0..count)
+            .map(|_| {
+                let offset = u32::try_from(rng.below(span)).expect("below a u32");
+                Bucket(buckets.start + offset)
+            })
+            .collect()
+    }
+
+    /// Whether these attributes cover only part of their directory.
+    pub(super) fn is_partial(&self, attr: &Attr) -> bool {
+        attr.kind == FileKind::Directory && attr.nlink > 0 && self.spans_regions(attr.ino)
+    }
+
+    pub(super) fn export(&self) -> Vec<RegionLine> {
+        self.lines.values().cloned().collect()
+    }
+}
+
+/// When a lease expires, given the time at which its request was sent.
+pub(super) fn term_end(sent: Instant) -> Instant {
+    sent + (LEASE_TERM - LEASE_TERM * CLOCK_DRIFT_PPM / 1_000_000)
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec;
+
+    use super::*;
+
+    #[test]
+    fn a_narrow_region_scatters_its_subdirectories() {
+        for (buckets, keeps) in [(1023, false), (1024, true)] {
+            let end = Bucket(buckets).places().start;
+            let mut map = RegionMap::default();
+            map.replace(vec![RegionLine {
+                group: GroupId(1),
+                space: Space::Meta,
+                places: Places { start: 0, end },
+                epoch: Epoch(1),
+                replicas: Vec::new(),
+                leader: None,
+            }]);
+            assert_eq!(map.has_spare_buckets(Place(0)), keeps);
+        }
+    }
+
+    #[test]
+    fn who_has_served_outlasts_one_word_of_the_master_and_no_more() {
+        let (group, space) = (GroupId(1), Space::Meta);
+        let line = RegionLine {
+            group,
+            space,
+            places: Places::ALL,
+            epoch: Epoch(1),
+            replicas: Vec::new(),
+            leader: Some(NodeId(1)),
+        };
+        let mut map = RegionMap::default();
+        map.replace(vec![line.clone()]);
+        map.served_by(group, NodeId(2));
+        for leader in [2, 1] {
+            map.replace(vec![line.clone()]);
+            assert_eq!(map.lines[&group].leader, Some(NodeId(leader)));
+        }
+    }
+}

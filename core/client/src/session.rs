@@ -1,0 +1,454 @@
+//! The mount's session with the master: opening, renewing, closing, and fetching the region map.
+//!
+//! A confirmation counts from the time its request was sent (P8).
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use polyfs_schema::admin;
+use polyfs_schema::handover::SessionRecord;
+use polyfs_schema::ids::{Renewal, SessionId};
+use polyfs_schema::limits::{CLOCK_DRIFT_PPM, REQUEST_DEADLINE, SESSION_RENEWAL, SESSION_TERM};
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine};
+use polyfs_schema::place::Ino;
+use polyfs_schema::planted;
+use polyfs_schema::snapshot::{SnapshotReply, SnapshotRequest, VolumeEra};
+use polyfs_schema::time::Instant;
+use polyfs_schema::vfs::FsStats;
+
+use super::env::Env;
+use super::ids::TaskId;
+use super::timers::Wake;
+use crate::port::{MessageId, Output};
+
+/// The retry delay when the master is unreachable.
+const MASTER_PAUSE: Duration = Duration::from_millis(200);
+
+/// The purpose of a request to the master.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    Open,
+    Renew,
+    Close,
+    Map,
+    Stats(TaskId),
+    /// Makes this session a holder of the mounted snapshot.
+    Pin(SessionId),
+}
+
+/// An open session.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Live {
+    pub(super) id: SessionId,
+    pub(super) renewal: Renewal,
+    pub(super) root: Ino,
+}
+
+/// The session's lifecycle.
+#[derive(Clone, Copy, Debug)]
+enum Stage {
+    Opening,
+    Open(Live),
+    /// All leases are returned, and the master is being notified.
+    Closing(SessionId),
+    /// A mounted client was refused a new session.
+    Denied,
+    Gone,
+}
+
+/// The session.
+#[derive(Debug)]
+pub(super) struct Session {
+    stage: Stage,
+    nonce: u64,
+    in_flight: BTreeMap<MessageId, (Purpose, Instant)>,
+    renew_at: Instant,
+    /// When the first open request was sent.
+    opening_since: Option<Instant>,
+    /// The session cannot expire before this.
+    valid_until: Instant,
+    map_wanted: bool,
+    /// Buffered writes may not fit. True until the first renewal.
+    low_on_space: bool,
+    /// The latest known version of the region map.
+    map_version: u64,
+    /// The root of the mounted volume, once the first session has opened.
+    root: Option<Ino>,
+    /// The last session that became a holder of the mounted snapshot.
+    pinned: Option<SessionId>,
+}
+
+impl Session {
+    pub(super) const fn new(nonce: u64) -> Self {
+        Self {
+            stage: Stage::Opening,
+            nonce,
+            in_flight: BTreeMap::new(),
+            renew_at: Instant(0),
+            opening_since: None,
+            valid_until: Instant(0),
+            map_wanted: true,
+            low_on_space: true,
+            map_version: 0,
+            root: None,
+            pinned: None,
+        }
+    }
+
+    /// Whether the session is open and cannot have expired, so that leaders still wait for this mount.
+    pub(super) fn is_valid(&self, now: Instant) -> bool {
+        self.live().is_some() && now < self.valid_until
+    }
+
+    /// Whether close(2) must wait for write-back, because that may fail for lack of space.
+    pub(super) fn is_low_on_space(&self) -> bool {
+        self.low_on_space && !planted!("full_cluster_untold")
+    }
+
+    /// Extends the session after the master confirmed a request sent at `sent`.
+    pub(super) fn confirmed(&mut self, sent: Instant) {
+        let life = SESSION_TERM - SESSION_TERM * CLOCK_DRIFT_PPM / 1_000_000;
+        self.valid_until = self.valid_until.max(sent + life);
+    }
+
+    /// The session, while it is open.
+    pub(super) const fn live(&self) -> Option<Live> {
+        match self.stage {
+            Stage::Open(live) => Some(live),
+            Stage::Opening | Stage::Closing(_) | Stage::Denied | Stage::Gone => None,
+        }
+    }
+
+    fn is_in_flight(&self, purpose: Purpose) -> bool {
+        self.in_flight.values().any(|(other, _)| *other == purpose)
+    }
+
+    /// Sends the requests that are due.
+    pub(super) fn drive(&mut self, env: &mut Env) {
+        let now = env.now.mono;
+        let timeout = env.links.longest_timeout(REQUEST_DEADLINE);
+        let lost: Vec<MessageId> = self
+            .in_flight
+            .iter()
+            .filter(|(_, (_, sent))| now.since(*sent) >= timeout)
+            .map(|(message, _)| *message)
+            .collect();
+        for message in lost {
+            self.on_unreachable(env, message);
+        }
+        match self.stage {
+            Stage::Opening => {
+                self.opening_since.get_or_insert(now);
+                self.send_once(
+                    env,
+                    Purpose::Open,
+                    MasterRequest::OpenSession {
+                        volume: env.config.volume.clone(),
+                        read_only: env.config.read_only,
+                        nonce: self.nonce,
+                    },
+                );
+            }
+            Stage::Open(live) => {
+                if let Some(name) = env.era.snapshot().filter(|_| self.pinned != Some(live.id)) {
+                    let mount = SnapshotRequest::Mount {
+                        session: live.id,
+                        name: name.into(),
+                    };
+                    let request = MasterRequest::Operator(admin::Request::Snapshot(mount));
+                    self.send_once(env, Purpose::Pin(live.id), request);
+                }
+                if now >= self.renew_at {
+                    self.renew_at = now + SESSION_RENEWAL;
+                    self.send_once(
+                        env,
+                        Purpose::Renew,
+                        MasterRequest::Renew {
+                            session: live.id,
+                            renewal: live.renewal,
+                        },
+                    );
+                }
+                env.timers.set(self.renew_at, Wake::Session);
+            }
+            // The session has expired, so it needs no closing.
+            Stage::Closing(_) if now >= self.valid_until => {
+                self.on_closed(env);
+                return;
+            }
+            Stage::Closing(session) => {
+                env.timers.set(self.valid_until, Wake::Session);
+                self.send_once(env, Purpose::Close, MasterRequest::CloseSession { session });
+            }
+            Stage::Denied | Stage::Gone => return,
+        }
+        if self.map_wanted {
+            self.send_once(env, Purpose::Map, MasterRequest::Map);
+        }
+    }
+
+    fn send_once(&mut self, env: &mut Env, purpose: Purpose, request: MasterRequest) {
+        if !self.is_in_flight(purpose) {
+            self.send(env, purpose, request);
+        }
+    }
+
+    fn send(&mut self, env: &mut Env, purpose: Purpose, request: MasterRequest) {
+        let message = env.next_message();
+        let now = env.now.mono;
+        self.in_flight.insert(message, (purpose, now));
+        let timeout = env.links.longest_timeout(REQUEST_DEADLINE);
+        env.timers.set(now + timeout, Wake::Session);
+        env.out.push_back(Output::SendMaster { message, request });
+    }
+
+    pub(super) fn request_stats(&mut self, env: &mut Env, task: TaskId) {
+        self.send(env, Purpose::Stats(task), MasterRequest::Stats);
+    }
+
+    /// A mount that only holds leases gets no redirects, but must still find new leaders in time (P8).
+    fn observe_map_version(&mut self, env: &mut Env, version: u64) {
+        if self.map_version < version && !planted!("old_map_kept") {
+            self.map_version = version;
+            self.refresh_map(env);
+        }
+    }
+
+    /// Fetches the region map again.
+    pub(super) fn refresh_map(&mut self, env: &mut Env) {
+        if !self.map_wanted {
+            self.map_wanted = true;
+            self.drive(env);
+        }
+    }
+
+    /// Renews at once, because a region refused the renewal number.
+    pub(super) fn renew_soon(&mut self, env: &mut Env) {
+        self.renew_at = env.now.mono;
+        self.drive(env);
+    }
+
+    pub(super) fn on_unreachable(&mut self, env: &mut Env, message: MessageId) {
+        let Some((purpose, _)) = self.in_flight.remove(&message) else {
+            return;
+        };
+        let again = env.now.mono + MASTER_PAUSE;
+        match purpose {
+            Purpose::Stats(task) => env.timers.set(again, Wake::Task(task)),
+            Purpose::Renew => {
+                self.renew_at = again;
+                env.timers.set(again, Wake::Session);
+            }
+            Purpose::Open | Purpose::Close | Purpose::Map | Purpose::Pin(_) => {
+                env.timers.set(again, Wake::Session)
+            }
+        }
+    }
+
+    pub(super) fn on_response(
+        &mut self,
+        env: &mut Env,
+        message: MessageId,
+        reply: MasterReply,
+    ) -> Option<SessionEvent> {
+        let (purpose, sent) = self.in_flight.remove(&message)?;
+        match reply {
+            MasterReply::Opened {
+                session,
+                renewal,
+                root,
+            } => {
+                return self.on_opened(
+                    env,
+                    Live {
+                        id: session,
+                        renewal,
+                        root,
+                    },
+                );
+            }
+            MasterReply::OpenedInEra {
+                session: id,
+                renewal,
+                root,
+                era,
+            } => {
+                let event = self.on_opened(env, Live { id, renewal, root })?;
+                env.era.enter(era);
+                return Some(event);
+            }
+            MasterReply::Operator(admin::Answer::Snapshot(SnapshotReply::Snapshot(found))) => {
+                return self.on_pinned(env, purpose, found.ok().map(|it| it.id));
+            }
+            MasterReply::Renewed {
+                renewal,
+                map,
+                low_on_space,
+            } => {
+                self.low_on_space = low_on_space;
+                if let Stage::Open(live) = &mut self.stage {
+                    live.renewal = live.renewal.max(renewal);
+                    let was_good = self.is_valid(env.now.mono);
+                    self.confirmed(sent);
+                    self.observe_map_version(env, map);
+                    return (!was_good).then_some(SessionEvent::Reconfirmed);
+                }
+            }
+            MasterReply::Closed => self.on_closed(env),
+            MasterReply::SessionOver => {
+                if purpose == Purpose::Close {
+                    self.on_closed(env);
+                } else {
+                    return Some(SessionEvent::Ended);
+                }
+            }
+            MasterReply::NoVolume => self.on_refused(env),
+            MasterReply::Map { version, lines } => {
+                // A newer version may have been announced since.
+                self.map_wanted = version < self.map_version;
+                self.map_version = self.map_version.max(version);
+                return Some(SessionEvent::Map(lines));
+            }
+            MasterReply::Stats(stats) => {
+                if let Purpose::Stats(task) = purpose {
+                    return Some(SessionEvent::Stats(task, stats));
+                }
+            }
+            // A mount never sends these requests.
+            MasterReply::Status(_)
+            | MasterReply::Joined(_)
+            | MasterReply::ComeBackEmpty
+            | MasterReply::Removed
+            | MasterReply::Operator(_) => {}
+        }
+        None
+    }
+
+    fn on_opened(&mut self, env: &mut Env, live: Live) -> Option<SessionEvent> {
+        if !matches!(self.stage, Stage::Opening) {
+            return None;
+        }
+        if self.root.is_some_and(|root| root != live.root) {
+            // The name now belongs to another volume. The unused session expires.
+            self.on_refused(env);
+            return None;
+        }
+        self.stage = Stage::Open(live);
+        // A retry returns the session that the first request opened.
+        if let Some(sent) = self.opening_since.take() {
+            self.confirmed(sent);
+        }
+        // Renew at once, to learn whether space is low.
+        self.renew_at = env.now.mono;
+        env.timers.set(self.renew_at, Wake::Session);
+
+        if !env.era.is_unresolved() && self.root.replace(live.root).is_none() {
+            env.out.push_back(Output::Mounted { root: live.root });
+        }
+        Some(SessionEvent::Opened { root: live.root })
+    }
+
+    fn on_pinned(
+        &mut self,
+        env: &mut Env,
+        purpose: Purpose,
+        found: Option<VolumeEra>,
+    ) -> Option<SessionEvent> {
+        let live = self
+            .live()
+            .filter(|live| purpose == Purpose::Pin(live.id))?;
+        if !found.is_some_and(|id| env.era.resolve(id)) {
+            self.stage = self.root.map_or(Stage::Gone, |_| Stage::Denied);
+            self.send(
+                env,
+                Purpose::Close,
+                MasterRequest::CloseSession { session: live.id },
+            );
+            self.in_flight
+                .retain(|_, (purpose, _)| *purpose != Purpose::Close);
+            let volume =
+                alloc::format!("{}@{}", env.config.volume, env.era.snapshot()?).into_bytes();
+            env.out.push_back(Output::Refused { volume });
+            return None;
+        }
+        self.pinned = Some(live.id);
+        if self.root.replace(live.root).is_none() {
+            env.out.push_back(Output::Mounted { root: live.root });
+        }
+        Some(SessionEvent::Reconfirmed)
+    }
+
+    /// Discards the open session so that a new one is opened. Returns false if none was open.
+    pub(super) fn reset(&mut self, env: &mut Env) -> bool {
+        if !matches!(self.stage, Stage::Open(_)) {
+            return false;
+        }
+        self.stage = Stage::Opening;
+        self.nonce = env.rng.next();
+        self.opening_since = None;
+        self.valid_until = Instant(0);
+        // Late responses for the old session must not affect the new one.
+        let in_flight = &mut self.in_flight;
+        in_flight.retain(|_, (purpose, _)| {
+            *purpose != Purpose::Renew || planted!("old_session_answered")
+        });
+        true
+    }
+
+    pub(super) fn close(&mut self, env: &mut Env) {
+        match self.stage {
+            Stage::Open(live) => {
+                self.stage = Stage::Closing(live.id);
+                self.map_wanted = false;
+                self.drive(env);
+            }
+            Stage::Denied | Stage::Opening => self.on_closed(env),
+            Stage::Closing(_) | Stage::Gone => {}
+        }
+    }
+
+    fn on_closed(&mut self, env: &mut Env) {
+        if !matches!(self.stage, Stage::Gone) {
+            self.stage = Stage::Gone;
+            env.out.push_back(Output::Gone);
+        }
+    }
+
+    /// `None` unless the session is open.
+    pub(super) fn export(&self) -> Option<SessionRecord> {
+        let Live { id, renewal, root } = self.live()?;
+        Some(SessionRecord { id, renewal, root })
+    }
+
+    /// Adopts a predecessor's session. It is not valid until the master has confirmed it.
+    pub(super) const fn import(&mut self, record: SessionRecord) {
+        let SessionRecord { id, renewal, root } = record;
+        self.stage = Stage::Open(Live { id, renewal, root });
+        self.root = Some(root);
+    }
+
+    /// Whether the volume was removed, or the token revoked, while it was mounted.
+    pub(super) const fn is_denied(&self) -> bool {
+        matches!(self.stage, Stage::Denied)
+    }
+
+    fn on_refused(&mut self, env: &mut Env) {
+        self.stage = self.root.map_or(Stage::Gone, |_| Stage::Denied);
+        let volume = env.config.volume.clone().into_bytes();
+        env.out.push_back(Output::Refused { volume });
+    }
+}
+
+/// What a response from the master means for the other parts.
+#[derive(Debug)]
+pub(super) enum SessionEvent {
+    Opened {
+        root: Ino,
+    },
+    /// A session that might have expired is alive.
+    Reconfirmed,
+    Ended,
+    Map(Vec<RegionLine>),
+    Stats(TaskId, FsStats),
+}

@@ -1,0 +1,278 @@
+//! Splits, and a directory that they cut, as a mount meets them.
+
+use alloc::format;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use polyfs_schema::attr::{Attr, FileKind, MODE_SGID, NewInode, SetAttr, SetTime};
+use polyfs_schema::error::FsError;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::limits::{ATTR_KEPT, LEASE_RENEWAL};
+use polyfs_schema::place::{Cookie, NameHash, Place};
+use polyfs_schema::request::{MetaOp, MetaQuery, RequestBody};
+use polyfs_schema::time::Timestamp;
+use polyfs_schema::vfs::{Call, Handle, OpenFlags, Reply};
+
+use super::real::{ROOT, Real, SALT};
+
+/// Makes a file and closes it.
+fn create(real: &mut Real, number: u32) -> Attr {
+    let new = NewInode {
+        kind: FileKind::Regular,
+        mode: 0o644,
+        uid: 0,
+        gid: 0,
+        rdev: 0,
+        target: Bytes::new(),
+    };
+    let flags = OpenFlags {
+        write: true,
+        exclusive: true,
+        ..OpenFlags::default()
+    };
+    let name = format!("f{number}").into_bytes();
+    let Ok(Reply::Created(attr, handle)) = real.call(Call::Create {
+        dir: ROOT,
+        name,
+        new,
+        flags,
+    }) else {
+        panic!("file {number} is made");
+    };
+    let (ino, owner) = (attr.ino, None);
+    real.call(Call::Release { ino, handle, owner }).unwrap();
+    attr
+}
+
+fn attr(real: &mut Real, call: Call) -> Attr {
+    match real.call(call) {
+        Ok(Reply::Attr(attr)) => attr,
+        other => panic!("no attributes: {other:?}"),
+    }
+}
+
+fn stat(real: &mut Real) -> Attr {
+    attr(real, Call::GetAttr { ino: ROOT })
+}
+
+fn set(real: &mut Real, set: SetAttr) -> Attr {
+    attr(
+        real,
+        Call::SetAttr {
+            ino: ROOT,
+            set,
+            size: None,
+            handle: None,
+        },
+    )
+}
+
+/// The root has 20 files, and is cut in three.
+fn cut() -> Real {
+    let mut real = Real::new();
+    for number in 0..20 {
+        create(&mut real, number);
+    }
+    real.split(1, &[80, 160]);
+    create(&mut real, 20);
+    real
+}
+
+#[test]
+fn a_directory_is_shown_over_all_its_parts_though_the_master_knows_of_none() {
+    let mut real = cut();
+    for number in 21..40 {
+        if number == 30 {
+            // Of that split the mount learns while it gathers.
+            real.split(3, &[200]);
+            real.pass(LEASE_RENEWAL);
+            assert_eq!(stat(&mut real).size, 30);
+        }
+        let made = create(&mut real, number);
+        let dir = stat(&mut real);
+        assert_eq!(
+            (dir.size, dir.mtime, dir.ctime),
+            (u64::from(number) + 1, made.btime, made.btime)
+        );
+    }
+    let list = Call::ReadDir {
+        ino: ROOT,
+        handle: Handle(0),
+        cookie: Cookie::DOT_DOT,
+        limit: 99,
+        plus: true,
+    };
+    let Ok(Reply::Entries(entries)) = real.call(list) else {
+        panic!("it can be listed");
+    };
+    assert_eq!(entries.len(), 40);
+    assert!(entries.is_sorted_by_key(|entry| entry.cookie));
+}
+
+#[test]
+fn of_many_regions_frames_name_those_in_use() {
+    let idle = |real: &mut Real| (0..50).for_each(|_| real.pass(LEASE_RENEWAL));
+    let mut real = cut();
+    idle(&mut real);
+    assert_eq!(real.named.len(), 3, "so few never rest");
+    real.split(1, &[10, 20, 30, 40, 50, 60, 70]);
+    let ino = create(&mut real, 21).ino;
+    let flags = OpenFlags::default();
+    let Ok(Reply::Opened(handle)) = real.call(Call::Open { ino, flags }) else {
+        panic!("it can be opened");
+    };
+    idle(&mut real);
+    assert_eq!(real.named.len(), 1, "that of the open file");
+    let owner = None;
+    real.call(Call::Release { ino, handle, owner }).unwrap();
+    idle(&mut real);
+    assert_eq!(real.named.len(), 0);
+    create(&mut real, 22);
+    real.pass(LEASE_RENEWAL);
+    assert!(!real.named.is_empty());
+}
+
+/// The kernel asks for a directory's attributes after each create.
+#[test]
+fn a_create_and_a_stat_of_its_directory_are_one_round_trip() {
+    let mut real = cut();
+    stat(&mut real);
+    for number in 21..60 {
+        real.asked.clear();
+        create(&mut real, number);
+        let dir = stat(&mut real);
+        assert!(
+            matches!(real.asked[..], [RequestBody::MetaOp(MetaOp::Make { .. })]),
+            "{:?}",
+            real.asked
+        );
+        assert_eq!(dir.size, u64::from(number) + 1);
+        assert_eq!(real.client.keep_attr(real.now, &dir), ATTR_KEPT);
+    }
+}
+
+#[test]
+fn what_is_set_holds_in_every_part() {
+    let mut real = cut();
+    let (mode, gid) = (Some(0o755 | MODE_SGID), Some(9));
+    let dir = set(
+        &mut real,
+        SetAttr {
+            mode,
+            gid,
+            ..SetAttr::default()
+        },
+    );
+    assert_eq!((dir.gid, dir.size), (9, 21));
+    for (number, seconds) in (21..41).zip([5, 5000].into_iter().cycle()) {
+        let time = Timestamp { seconds, nanos: 0 };
+        let mtime = Some(SetTime::To(time));
+        assert_eq!(
+            set(
+                &mut real,
+                SetAttr {
+                    mtime,
+                    ..SetAttr::default()
+                }
+            )
+            .mtime,
+            time
+        );
+        assert_eq!(stat(&mut real).mtime, time);
+        let made = create(&mut real, number);
+        assert_eq!((made.gid, stat(&mut real).mtime), (9, made.btime));
+    }
+}
+
+#[test]
+fn a_lease_lives_through_a_split() {
+    let mut real = Real::new();
+    // The first create admits the session.
+    create(&mut real, 0);
+    let ino = create(&mut real, 1).ino;
+    assert!(ino.place() > ROOT.place(), "it is cut off");
+    real.split(1, &[1]);
+    real.asked.clear();
+    for _ in 0..8 {
+        real.pass(LEASE_RENEWAL);
+    }
+    let flags = OpenFlags {
+        read: true,
+        ..OpenFlags::default()
+    };
+    real.call(Call::Open { ino, flags }).unwrap();
+    let opens = |body: &RequestBody| matches!(body, RequestBody::MetaQuery(MetaQuery::Open { ino: it, .. }) if *it == ino);
+    assert!(!real.asked.iter().any(opens), "{:?}", real.asked);
+}
+
+/// Leases outlive close: who fills a directory has more than it can assert, and would stand still for a term at each split.
+#[test]
+fn who_has_made_many_files_goes_on_at_once_after_a_split() {
+    let mut real = Real::new();
+    for number in 0..10_200 {
+        create(&mut real, number);
+    }
+    real.split(1, &[1]);
+    assert!(create(&mut real, 10_200).ino.place() > ROOT.place());
+}
+
+/// Looks for a name that is not there, in this cell of the root's bucket.
+fn looking(cell: u8) -> Call {
+    let mut names = (0_u32..).map(|number| format!("n{number}").into_bytes());
+    let place = Place::new(ROOT.bucket(), cell);
+    let name = names.find(|name| NameHash::of(SALT, name).place(ROOT) == place);
+    Call::Lookup {
+        dir: ROOT,
+        name: name.unwrap(),
+    }
+}
+
+/// Whether a region is asked for such a name.
+fn asks_for(real: &mut Real, cell: u8) -> bool {
+    real.asked.clear();
+    assert_eq!(real.call(looking(cell)), Err(FsError::NotFound));
+    !real.asked.is_empty()
+}
+
+/// P8: who asserts to the new region has forgotten what its parent showed, though it has not heard of the parent since.
+#[test]
+fn no_view_of_the_parent_outlives_an_assertion_to_its_child() {
+    let mut real = Real::new();
+    assert!(asks_for(&mut real, 200));
+    assert!(!asks_for(&mut real, 200));
+    real.split(1, &[192]);
+    real.mute = Some(GroupId(1));
+    real.pass(LEASE_RENEWAL);
+    assert!(asks_for(&mut real, 200));
+}
+
+/// P8: the new region has been told all that this mount holds; of its parent the mount had never had anything.
+#[test]
+fn a_first_grant_that_a_split_has_overtaken_is_not_used() {
+    let mut real = Real::new();
+    real.split(1, &[128]);
+    assert!(asks_for(&mut real, 5));
+    real.held_back = Some(Vec::new());
+    // The first question admits the session, the second is granted a view.
+    real.start(looking(200));
+    real.start(looking(200));
+    let late = real.held_back.replace(Vec::new()).unwrap();
+    real.split(2, &[192]);
+    real.mute = Some(GroupId(2));
+    real.pass(LEASE_RENEWAL);
+    real.held_back = None;
+    for answer in late {
+        real.input(answer);
+    }
+    assert!(asks_for(&mut real, 200));
+}
+
+/// Growing seed 382: changes stood still for a term after a split, for a mount that had only reserved numbers there.
+#[test]
+fn no_leader_waits_for_who_was_shown_nothing() {
+    let mut real = Real::new();
+    real.call(Call::ListXattr { ino: ROOT }).unwrap();
+    assert!(!real.is_admitted());
+    stat(&mut real);
+    assert!(real.is_admitted());
+}

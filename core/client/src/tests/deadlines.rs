@@ -1,0 +1,124 @@
+//! Until when calls end that wait for one another.
+
+use core::time::Duration;
+
+use polyfs_schema::attr::{FileKind, SetAttr};
+use polyfs_schema::error::FsError;
+use polyfs_schema::limits::CALL_DEADLINE;
+use polyfs_schema::place::{Cookie, Ino};
+use polyfs_schema::vfs::{Call, Handle};
+
+use super::cluster::ROOT;
+use super::content::{BOTH, create, open, write};
+use super::harness::Net;
+use super::names::make;
+use crate::port::CallId;
+
+const A_SECOND: Duration = Duration::from_secs(1);
+
+fn start_read(net: &mut Net, (ino, handle): (Ino, Handle)) -> CallId {
+    let (offset, size) = (0, 9);
+    net.start(
+        0,
+        Call::Read {
+            ino,
+            handle,
+            offset,
+            size,
+        },
+    )
+}
+
+/// Regrown seeds 4457 and 9345: the second waited for the lease that the first had asked for, and failed with it.
+#[test]
+fn each_call_has_its_own_time_to_wait_for_a_lease() {
+    let mut net = Net::new(1, 5);
+    let (ino, _) = create(&mut net, 0);
+    let file = (ino, open(&mut net, 0, ino, BOTH));
+    net.lose_leases(|_| {});
+    net.silent = true;
+    let first = start_read(&mut net, file);
+    net.pass(CALL_DEADLINE / 2);
+    let second = start_read(&mut net, file);
+    let began = net.now;
+    let ended = |id| move |net: &Net| net.outcomes.contains_key(&(0, id));
+    assert!(net.run_until(CALL_DEADLINE / 2 + A_SECOND, ended(first)));
+    assert_eq!(net.outcomes[&(0, first)], Err(FsError::Io));
+    assert!(net.run_until(CALL_DEADLINE, ended(second)));
+    assert_eq!(net.outcomes[&(0, second)], Err(FsError::Io));
+    let took = net.now.since(began);
+    assert!(took + A_SECOND >= CALL_DEADLINE, "it took {took:?}");
+}
+
+/// Regrown seed 6033: a call that needs several answers had so long for each.
+#[test]
+fn a_call_has_one_time_for_all_that_it_asks() {
+    let mut net = Net::new(1, 5);
+    net.silent = true;
+    let before = (net.now, net.cluster.queries);
+    let made = net.start(0, make(ROOT, b"d", FileKind::Directory));
+    net.pass(CALL_DEADLINE - 2 * A_SECOND);
+    net.silent = false;
+    assert!(net.run_until(A_SECOND, |net| net.cluster.queries > before.1));
+    net.silent = true;
+    assert!(net.run_until(CALL_DEADLINE, |net| net.outcomes.contains_key(&(0, made))));
+    assert_eq!(net.outcomes[&(0, made)], Err(FsError::Io));
+    assert_eq!(net.now.since(before.0), CALL_DEADLINE);
+}
+
+/// It waited behind what was being saved for longer than a call may take, and had no time left when its turn came.
+#[test]
+fn a_call_that_waited_for_what_goes_on_has_time_when_it_begins() {
+    let mut net = Net::new(1, 5);
+    let file = create(&mut net, 0);
+    write(&mut net, 0, file, 0, &[1; 9000]);
+    net.silent = true;
+    let cut = Call::SetAttr {
+        ino: file.0,
+        set: SetAttr::default(),
+        size: Some(5000),
+        handle: None,
+    };
+    let waiting = [net.start(0, cut), start_read(&mut net, file)];
+    for _ in 0..2 {
+        net.pass(CALL_DEADLINE * 2 / 3);
+        let before = net.cluster.executed;
+        net.silent = false;
+        assert!(net.run_until(5 * A_SECOND, |net| net.cluster.executed > before));
+        net.silent = true;
+        net.pass(A_SECOND / 50);
+    }
+    net.silent = false;
+    net.pass(5 * A_SECOND);
+    for id in waiting {
+        assert!(
+            net.outcomes[&(0, id)].is_ok(),
+            "{:?}",
+            net.outcomes[&(0, id)]
+        );
+    }
+}
+
+/// `set` under `slow`: ten listings, each sent again every half second, kept a line of 2 Mbit/s busy for 3.3 s.
+#[test]
+fn a_node_that_is_late_with_a_listing_is_not_asked_for_it_again_soon() {
+    let mut net = Net::new(1, 5);
+    create(&mut net, 0);
+    net.pass(A_SECOND);
+    let regions = &net.clients[0].parts.regions;
+    let line = regions.find(polyfs_schema::request::Space::Meta, ROOT.place());
+    net.dead = line.expect("the root is somewhere").leader;
+    let list = Call::ReadDir {
+        ino: ROOT,
+        handle: Handle(0),
+        cookie: Cookie::DOT_DOT,
+        limit: 9,
+        plus: true,
+    };
+    let listed = net.start(0, list);
+    net.pass(A_SECOND * 19 / 10);
+    assert_eq!(net.sent_to_the_dead, 1);
+    net.dead = None;
+    assert!(net.run_until(A_SECOND, |net| net.outcomes.contains_key(&(0, listed))));
+    assert!(net.outcomes[&(0, listed)].is_ok());
+}

@@ -1,0 +1,198 @@
+//! Handles: what their holders are told, and what open and O_APPEND mean for each.
+
+use core::time::Duration;
+
+use polyfs_schema::error::FsError;
+use polyfs_schema::limits::SESSION_RENEWAL;
+use polyfs_schema::vfs::{Call, LockOwner, OpenFlags, Reply};
+
+use super::cluster::ROOT;
+use super::content::{BOTH, create, open, read, sync, write};
+use super::harness::Net;
+
+/// fsync(2) of one descriptor says nothing to the others, and a child that closes what it inherited says it to nobody.
+#[test]
+fn each_descriptor_hears_of_a_lost_write() {
+    let mut net = Net::new(1, 16);
+    let file = create(&mut net, 0);
+    let handles = [file.1, open(&mut net, 0, file.0, BOTH)];
+    write(&mut net, 0, file, 0, b"mine");
+    net.lose_leases(|cluster| cluster.change_content(file.0));
+    net.pass(Duration::from_secs(4));
+    let child_closes = Call::Flush {
+        ino: file.0,
+        handle: handles[1],
+        owner: LockOwner(2),
+    };
+    assert_eq!(net.call(0, child_closes), Err(FsError::Io));
+    let mut sync = |handle| {
+        let call = Call::Sync {
+            ino: file.0,
+            handle: Some(handle),
+            data_only: true,
+        };
+        net.call(0, call)
+    };
+    for handle in handles {
+        assert_eq!(sync(handle), Err(FsError::Io));
+        assert_eq!(sync(handle), Ok(Reply::Done), "once");
+    }
+}
+
+/// cp(1), then sync(1) of the copy: whoever wrote is gone when the bytes are lost.
+#[test]
+fn who_opens_a_file_later_hears_of_a_lost_write() {
+    let mut net = Net::new(1, 21);
+    let file = create(&mut net, 0);
+    write(&mut net, 0, file, 0, b"mine");
+    net.lose_leases(|cluster| cluster.change_content(file.0));
+    let close = Call::Release {
+        ino: file.0,
+        handle: file.1,
+        owner: None,
+    };
+    assert_eq!(net.call(0, close), Ok(Reply::Done));
+    net.pass(Duration::from_secs(4));
+    for told in [Err(FsError::Io), Ok(Reply::Done)] {
+        let sync = Call::Sync {
+            ino: file.0,
+            handle: Some(open(&mut net, 0, file.0, BOTH)),
+            data_only: false,
+        };
+        assert_eq!(net.call(0, sync), told);
+    }
+}
+
+/// A mapping of a file that was opened to append, or one whose O_APPEND was cleared since.
+#[test]
+fn what_is_written_at_a_place_is_not_appended() {
+    let mut net = Net::new(1, 17);
+    let file = create(&mut net, 0);
+    write(&mut net, 0, file, 0, b"12345678");
+    let append = OpenFlags {
+        append: true,
+        ..BOTH
+    };
+    let handle = open(&mut net, 0, file.0, append);
+    write(&mut net, 0, (file.0, handle), 0, b"x");
+    assert_eq!(&read(&mut net, 0, file, 0, 20)[..], b"x2345678");
+}
+
+/// The kernel closes only what it was told is open.
+#[test]
+fn an_open_that_could_not_truncate_leaves_nothing_open() {
+    let mut net = Net::new(1, 18);
+    let file = create(&mut net, 0);
+    write(&mut net, 0, file, 0, &[1; 9000]);
+    sync(&mut net, 0, file.0);
+    let release = Call::Release {
+        ino: file.0,
+        handle: file.1,
+        owner: None,
+    };
+    assert_eq!(net.call(0, release), Ok(Reply::Done));
+    net.cut_off = true;
+    let truncate = Call::Open {
+        ino: file.0,
+        flags: OpenFlags {
+            truncate: true,
+            ..BOTH
+        },
+    };
+    assert!(net.call(0, truncate).is_err());
+    assert!(!net.clients[0].parts.files.has_open(file.0));
+}
+
+#[test]
+fn a_directory_is_open_while_it_is_listed() {
+    let mut net = Net::new(1, 19);
+    let Ok(Reply::Opened(handle)) = net.call(0, Call::OpenDir { ino: ROOT }) else {
+        panic!("not opened");
+    };
+    assert!(
+        net.clients[0]
+            .parts
+            .files
+            .is_open(&net.clients[0].parts.tasks, ROOT)
+    );
+    let close = Call::ReleaseDir { handle };
+    assert_eq!(net.call(0, close), Ok(Reply::Done));
+    assert!(
+        !net.clients[0]
+            .parts
+            .files
+            .is_open(&net.clients[0].parts.tasks, ROOT)
+    );
+}
+
+/// cp(1) looks at the answer of close(2) and at nothing later.
+#[test]
+fn close_waits_for_what_may_find_no_room() {
+    for no_room in [false, true] {
+        let mut net = Net::new(1, 7);
+        let file = create(&mut net, 0);
+        net.pass(SESSION_RENEWAL);
+        net.cluster.low_on_space = true;
+        net.pass(SESSION_RENEWAL + Duration::from_millis(50));
+        net.cluster.no_room = no_room;
+        write(&mut net, 0, file, 0, &[1; 9000]);
+        let (ino, handle) = file;
+        let owner = LockOwner(7);
+        let close = Call::Flush { ino, handle, owner };
+        let began = net.now;
+        let expected = if no_room {
+            Err(FsError::NoSpace)
+        } else {
+            Ok(Reply::Done)
+        };
+        assert_eq!(net.call(0, close.clone()), expected);
+        assert!(net.now.since(began) < Duration::from_secs(1));
+        assert_eq!(net.cluster.chunks.is_empty(), no_room);
+        assert_eq!(net.call(0, close), Ok(Reply::Done), "told once");
+    }
+}
+
+/// An earlier copy may still be carried out: that is waited for, but not for as long as a call may take.
+#[test]
+fn a_write_that_finds_no_room_fails_soon_though_an_earlier_copy_is_on_its_way() {
+    let mut net = Net::new(1, 8);
+    let file = create(&mut net, 0);
+    write(&mut net, 0, file, 0, &[1; 9000]);
+    net.silent = true;
+    let sync = Call::Sync {
+        ino: file.0,
+        handle: None,
+        data_only: true,
+    };
+    let sync = net.start(0, sync);
+    net.pass(Duration::from_secs(1));
+    net.silent = false;
+    net.cluster.no_room = true;
+    net.pass(Duration::from_secs(6));
+    assert_eq!(net.outcomes.get(&(0, sync)), Some(&Err(FsError::NoSpace)));
+}
+
+#[test]
+fn a_write_reports_that_an_earlier_one_found_no_space() {
+    let mut net = Net::new(1, 7);
+    let (ino, handle) = create(&mut net, 0);
+    net.cluster.no_room = true;
+    write(&mut net, 0, (ino, handle), 0, &[1; 9000]);
+    net.pass(Duration::from_secs(3));
+    net.cluster.no_room = false;
+    let next = Call::Write {
+        ino,
+        handle,
+        offset: Some(0),
+        data: "x".into(),
+        mapped: false,
+    };
+    assert_eq!(net.call(0, next.clone()), Err(FsError::NoSpace));
+    assert_eq!(net.call(0, next), Ok(Reply::Written(1)));
+    let fsync = Call::Sync {
+        ino,
+        handle: Some(handle),
+        data_only: false,
+    };
+    assert_eq!(net.call(0, fsync), Err(FsError::NoSpace));
+}

@@ -1,0 +1,229 @@
+//! The times of contents: what is left behind when bytes are saved, and who sees it.
+
+use core::time::Duration;
+
+use polyfs_schema::attr::{SetAttr, SetTime};
+use polyfs_schema::error::FsError;
+use polyfs_schema::limits::{TIMES_BEHIND, TIMES_BEHIND_UNSEEN};
+use polyfs_schema::place::Ino;
+use polyfs_schema::time::Timestamp;
+use polyfs_schema::vfs::{Call, Handle, Reply};
+
+use super::content::{BOTH, create, end, open, read, start_sync, sync, write};
+use super::harness::Net;
+use super::names::attr;
+
+/// What a mount that dies now would leave of a file's time, and what it shows itself.
+pub(super) fn times(net: &mut Net, ino: Ino) -> (Timestamp, Timestamp) {
+    let shown = attr(net.call(0, Call::GetAttr { ino })).mtime;
+    (net.cluster.inodes[&ino].attr.mtime, shown)
+}
+
+/// Overwrites and syncs until the time of the last overwrite was left behind; gives that time.
+fn leave_behind(net: &mut Net, file: (Ino, Handle)) -> Timestamp {
+    write(net, 0, file, 0, &[1; 9000]);
+    sync(net, 0, file.0);
+    for round in 2..20 {
+        let executed = net.cluster.executed;
+        write(net, 0, file, 1000, &[round; 100]);
+        sync(net, 0, file.0);
+        let chunk = net.cluster.chunks.values().next().expect("one chunk");
+        assert_eq!(chunk[1000], round, "committed");
+        let (told, shown) = times(net, file.0);
+        assert!(shown <= told + TIMES_BEHIND_UNSEEN, "{told:?} {shown:?}");
+        if told < shown {
+            assert_eq!(net.cluster.executed, executed, "an entry was saved");
+            return shown;
+        }
+    }
+    panic!("two overwrites within 10 ms are no rarity here");
+}
+
+#[test]
+fn synced_overwrites_are_one_entry_each_and_times_follow() {
+    let mut net = Net::new(2, 3);
+    let file = create(&mut net, 0);
+    let shown = leave_behind(&mut net, file);
+    let executed = net.cluster.executed;
+    net.pass(Duration::from_millis(1500));
+    assert_eq!(net.cluster.executed, executed + 1);
+    assert_eq!(times(&mut net, file.0), (shown, shown), "by itself");
+    net.pass(Duration::from_secs(3));
+    assert_eq!(net.cluster.executed, executed + 1, "once");
+}
+
+/// Overwrites and syncs fifty times, every 5 ms and more; how often a time was committed besides.
+fn times_committed(net: &mut Net, file: (Ino, Handle), looks: bool) -> u64 {
+    let before = net.cluster.executed;
+    for round in 0..50 {
+        net.pass(Duration::from_millis(5));
+        write(net, 0, file, 1000, &[round; 100]);
+        sync(net, 0, file.0);
+        if looks {
+            times(net, file.0);
+        }
+    }
+    net.cluster.executed - before
+}
+
+/// Who looks between two synced overwrites sees by the time that there was another one, also after the mount has died; what
+/// nobody looks at need not be committed as often.
+#[test]
+fn times_that_nobody_sees_are_committed_less_often() {
+    let mut net = Net::new(1, 4);
+    let file = create(&mut net, 0);
+    write(&mut net, 0, file, 0, &[1; 9000]);
+    sync(&mut net, 0, file.0);
+    times_committed(&mut net, file, false);
+    let unseen = times_committed(&mut net, file, false);
+    let (told, shown) = times(&mut net, file.0);
+    assert!(shown <= told + TIMES_BEHIND_UNSEEN, "{told:?} {shown:?}");
+    net.pass(Duration::from_millis(5));
+    let (told, shown_again) = times(&mut net, file.0);
+    assert!(
+        shown_again == shown && shown <= told + TIMES_BEHIND,
+        "{told:?}"
+    );
+    let seen = times_committed(&mut net, file, true);
+    assert!(unseen > 0 && seen >= 4 * unseen, "{seen} {unseen}");
+}
+
+#[test]
+fn a_time_that_is_due_goes_out_beside_the_bytes() {
+    let mut net = Net::new(1, 5);
+    let file = create(&mut net, 0);
+    leave_behind(&mut net, file);
+    net.pass(TIMES_BEHIND * 2);
+    write(&mut net, 0, file, 2000, b"late");
+    let before = net.arriving();
+    let id = start_sync(&mut net, file.0);
+    assert_eq!(net.arriving(), before + 2, "bytes and time");
+    assert_eq!(end(&mut net, id), Ok(Reply::Done));
+    let (told, shown) = times(&mut net, file.0);
+    assert_eq!(told, shown);
+}
+
+#[test]
+fn a_time_left_behind_outlives_bytes_that_are_lost_after_it() {
+    let mut net = Net::new(1, 8);
+    let file = create(&mut net, 0);
+    let shown = leave_behind(&mut net, file);
+    let size = attr(net.call(0, Call::GetAttr { ino: file.0 })).size;
+    net.cluster.data_lost = true;
+    write(&mut net, 0, file, 20_000, b"lost");
+    let id = start_sync(&mut net, file.0);
+    assert_eq!(end(&mut net, id), Err(FsError::Io));
+    net.cluster.data_lost = false;
+    let after = attr(net.call(0, Call::GetAttr { ino: file.0 })).size;
+    assert_eq!(after, size, "of bytes that are lost nothing is shown");
+    assert_eq!(read(&mut net, 0, file, 0, 30_000).len() as u64, size);
+    net.pass(Duration::from_secs(3));
+    assert!(net.cluster.inodes[&file.0].attr.mtime >= shown, "told");
+}
+
+#[test]
+fn whoever_is_let_in_finds_times_that_were_left_behind() {
+    let mut net = Net::new(2, 4);
+    let file = create(&mut net, 0);
+    let shown = leave_behind(&mut net, file);
+    let other = open(&mut net, 1, file.0, BOTH);
+    assert_eq!(read(&mut net, 1, (file.0, other), 0, 10000).len(), 9000);
+    let seen = attr(net.call(1, Call::GetAttr { ino: file.0 })).mtime;
+    assert_eq!(seen, shown, "before the lease was given back");
+}
+
+/// utimensat(2) may set a time ahead of everything: what is written later is not later than that.
+#[test]
+fn a_time_that_was_set_ahead_ends_with_the_next_change() {
+    let ahead = Timestamp {
+        seconds: 1 << 40,
+        nanos: 0,
+    };
+    for places in [[0, 9000], [9000, 0]] {
+        let mut net = Net::new(2, 9);
+        let (ino, _) = create(&mut net, 0);
+        let inode = net.cluster.inodes.get_mut(&ino).expect("it was made");
+        (inode.attr.mtime, inode.attr.change) = (ahead, inode.attr.change + 1);
+        let handle = open(&mut net, 1, ino, BOTH);
+        let shown = |net: &mut Net| attr(net.call(1, Call::GetAttr { ino })).mtime;
+        assert_eq!(shown(&mut net), ahead);
+        for at in places {
+            write(&mut net, 1, (ino, handle), at, b"now");
+            let before = shown(&mut net);
+            assert!(before < ahead, "before it is committed");
+            let sync = Call::Sync {
+                ino,
+                handle: None,
+                data_only: false,
+            };
+            let id = net.start(1, sync);
+            while !net.outcomes.contains_key(&(1, id)) {
+                net.run_until(Duration::from_micros(100), |_| false);
+                let now = shown(&mut net);
+                assert!(before <= now && now < ahead, "meanwhile: {now:?}");
+            }
+            assert!(net.cluster.inodes[&ino].attr.mtime < ahead);
+        }
+    }
+}
+
+#[test]
+fn fdatasync_leaves_times_to_a_later_fsync() {
+    let mut net = Net::new(1, 5);
+    let file = create(&mut net, 0);
+    write(&mut net, 0, file, 0, &[1; 9000]);
+    sync(&mut net, 0, file.0);
+    net.pass(Duration::from_millis(100));
+    let executed = net.cluster.executed;
+    write(&mut net, 0, file, 1000, b"data");
+    let data_only = Call::Sync {
+        ino: file.0,
+        handle: None,
+        data_only: true,
+    };
+    assert_eq!(net.call(0, data_only), Ok(Reply::Done));
+    assert_eq!(net.cluster.executed, executed, "bytes alone");
+    sync(&mut net, 0, file.0);
+    assert_eq!(net.cluster.executed, executed + 1, "and now the time");
+    let (told, shown) = times(&mut net, file.0);
+    assert_eq!(told, shown);
+}
+
+#[test]
+fn a_time_that_can_not_be_told_any_more_is_no_lost_write() {
+    let mut net = Net::new(1, 6);
+    let file = create(&mut net, 0);
+    leave_behind(&mut net, file);
+    net.lose_leases(|cluster| cluster.change_content(file.0));
+    sync(&mut net, 0, file.0);
+    assert_eq!(read(&mut net, 0, file, 0, 10000).len(), 9000);
+}
+
+/// Who copies a file with its times and overwrites some of it has changed it, and the time that was set is not that of the
+/// change.
+#[test]
+fn a_time_that_was_set_is_not_left_standing() {
+    let mut net = Net::new(1, 18);
+    let file = create(&mut net, 0);
+    write(&mut net, 0, file, 0, &[1; 9000]);
+    sync(&mut net, 0, file.0);
+    let long_ago = Timestamp {
+        seconds: 1_000_000,
+        nanos: 0,
+    };
+    let set = SetAttr {
+        mtime: Some(SetTime::To(long_ago)),
+        ..SetAttr::default()
+    };
+    let call = Call::SetAttr {
+        ino: file.0,
+        set,
+        size: None,
+        handle: None,
+    };
+    assert_eq!(attr(net.call(0, call)).mtime, long_ago);
+    write(&mut net, 0, file, 1000, &[2; 100]);
+    sync(&mut net, 0, file.0);
+    let (told, shown) = times(&mut net, file.0);
+    assert!(told > long_ago && told == shown, "{told:?} {shown:?}");
+}

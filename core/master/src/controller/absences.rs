@@ -1,0 +1,63 @@
+//! Detects long absences of nodes, and keeps the replicated record of them current.
+//!
+//! An absence is recorded when the node returns. Silence counts only from this master's election, so a failover is not one.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::level::Level;
+use polyfs_schema::planted;
+use polyfs_schema::status::Vitals;
+use polyfs_schema::time::Timestamp;
+
+use crate::entry::Entry;
+use crate::state::{MasterState, OFTEN_AWAY_ABSENCES};
+
+/// Shorter silences are restarts or network glitches.
+pub(super) const ABSENCE_MIN: Duration = Duration::from_secs(5 * 60);
+/// An absence counts for this long after it ended.
+pub(super) const ABSENCE_KEPT: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// Whether a silence between two heartbeats counts. One that ends with another release was an upgrade.
+pub(super) fn is_absence(silence: Duration, before: Option<&Vitals>, after: &Vitals) -> bool {
+    let is_upgrade =
+        before.is_some_and(|it| it.version != after.version || it.levels != after.levels);
+    silence >= ABSENCE_MIN && (!is_upgrade || planted!("upgrade_counts_as_absence"))
+}
+
+/// The ends of absences that the replicated state does not have yet.
+pub(super) struct PendingAbsences(BTreeMap<NodeId, Timestamp>);
+
+impl PendingAbsences {
+    pub(super) const NONE: Self = Self(BTreeMap::new());
+
+    pub(super) fn record(&mut self, node: NodeId, end: Timestamp) {
+        self.0.insert(node, end);
+    }
+
+    /// The entries that add the pending absences and drop the expired ones. A draining node's absence is planned.
+    pub(super) fn entries(&mut self, now: Timestamp, state: &MasterState) -> Vec<Entry> {
+        let stored = |node: &NodeId| state.absences.get(node).cloned().unwrap_or_default();
+        self.0.retain(|node, end| {
+            state.level >= Level::ERASURE
+                && state.nodes.get(node).is_some_and(|it| !it.draining)
+                && !stored(node).contains(end)
+        });
+        let nodes: BTreeSet<NodeId> = self
+            .0
+            .keys()
+            .chain(state.absences.keys())
+            .copied()
+            .collect();
+        let entry = |node: NodeId| {
+            let mut ends = stored(&node);
+            ends.extend(self.0.get(&node).copied());
+            ends.retain(|end| now < *end + ABSENCE_KEPT);
+            let ends = ends.split_off(ends.len().saturating_sub(OFTEN_AWAY_ABSENCES));
+            (ends != stored(&node)).then_some(Entry::SetAbsences { node, ends })
+        };
+        nodes.into_iter().filter_map(entry).collect()
+    }
+}

@@ -1,0 +1,85 @@
+//! When the cluster's feature level is raised: as soon as every node and every mount is known to support a higher one.
+//!
+//! Owns what holds it back. An unreachable node does, also a dead one: it may return with the release it had.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::level::{Level, Levels};
+use polyfs_schema::planted;
+use polyfs_schema::time::Instant;
+
+use super::{Controller, Liveness, Output, abridged};
+use crate::entry::Entry;
+use crate::state::MasterState;
+use crate::status::{LevelStatus, Vitals};
+
+impl Controller {
+    /// What a node says of itself, if it is heard and has not started again since.
+    fn present(&self, now: Instant, state: &MasterState, node: NodeId) -> Option<&Vitals> {
+        let vitals = self.vitals.get(&node)?;
+        let is_latest = vitals.boot >= state.nodes.get(&node)?.boot;
+        (is_latest && self.liveness(now, node) == Liveness::Alive).then_some(vitals)
+    }
+
+    /// The proposal of the highest level that all know, if the cluster is below it.
+    pub(super) fn raise(&self, now: Instant, state: &MasterState) -> Option<Output> {
+        let mut reports = BTreeMap::new();
+        for node in state.nodes.keys() {
+            reports.insert(*node, self.present(now, state, *node)?);
+        }
+        let newest = reports.values().map(|vitals| vitals.levels.newest);
+        let to = match planted!("level_raised_before_all_know_it") {
+            true => newest.max()?,
+            false => newest.min()?,
+        };
+        let to = self
+            .mounts
+            .ceiling(state)
+            .map_or(to, |ceiling| ceiling.min(to));
+        let starts = reports.iter().map(|(node, vitals)| (*node, vitals.boot));
+        let known_by = starts.collect();
+        (to > state.level).then_some(Output::Propose(Entry::Raise { to, known_by }))
+    }
+
+    /// Whether every mount supports `level`. Check this again just before proposing a raise: sessions may have been opened
+    /// since it was decided, and the entry itself cannot name them.
+    #[must_use]
+    pub fn mounts_support(&self, state: &MasterState, level: Level) -> bool {
+        self.mounts
+            .ceiling(state)
+            .is_none_or(|ceiling| ceiling >= level)
+    }
+
+    /// A sentence for status, when only mounts hold the level back.
+    pub(crate) fn old_mounts(&self, state: &MasterState, level: &LevelStatus) -> Option<String> {
+        if level.newest <= level.current || !level.held_back_by.is_empty() {
+            return None;
+        }
+        let mounts = self.mounts.holding_back(state);
+        (!mounts.is_empty()).then(|| {
+            format!(
+                "feature level {} is held back until these mounts are upgraded or unmounted: {}",
+                level.newest,
+                abridged(&mounts)
+            )
+        })
+    }
+
+    pub(crate) fn level_status(&self, now: Instant, state: &MasterState) -> LevelStatus {
+        let known = |node: &NodeId| Some(self.present(now, state, *node)?.levels.newest);
+        let newest = state.nodes.keys().filter_map(known);
+        let newest = newest.fold(Levels::BUILD.newest, Ord::max);
+        let holds_back = |node: &&NodeId| newest > state.level && known(node) <= Some(state.level);
+        LevelStatus {
+            current: state.level,
+            newest,
+            held_back_by: state.nodes.keys().filter(holds_back).copied().collect(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,194 @@
+//! Whether an operator's order may be carried out.
+//!
+//! Owns the checks that need heartbeats, and the words for what would be lost. Deliberately proposes nothing: it says
+//! which entry it takes.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use polyfs_schema::ids::{GroupId, NodeId};
+use polyfs_schema::time::Instant;
+
+use super::survey::{Held, Seen, Survey, copies, seats};
+use super::{Controller, Liveness, abridged};
+use crate::entry::{Entry, Role};
+use crate::operator::Order;
+use crate::settings;
+use crate::state::MasterState;
+
+impl Controller {
+    /// The entry for an order, what is lost by it if it is forced, and warnings.
+    ///
+    /// # Errors
+    /// Why it is refused, in words.
+    pub fn judge(
+        &self,
+        now: Instant,
+        state: &MasterState,
+        order: &Order,
+    ) -> Result<(Entry, Vec<String>), String> {
+        let known = |node: &NodeId| {
+            let known = state.nodes.get(node);
+            known.ok_or_else(|| format!("there is no node {node}; polyfs status lists them"))
+        };
+        let mut warning = None;
+        let (entry, mut losses, force) = match order {
+            Order::Set { name, value } => {
+                let (name, value) = (name.clone(), settings::check(name, value)?);
+                (Entry::Set { name, value }, Vec::new(), false)
+            }
+            Order::Undrain { node } => {
+                let (node, draining) = known(node).map(|_| (*node, false))?;
+                (Entry::SetDraining { node, draining }, Vec::new(), false)
+            }
+            Order::Drain { node, force } if known(node)?.draining => {
+                let (node, others_min) = (*node, 0);
+                (Entry::Drain { node, others_min }, Vec::new(), *force)
+            }
+            Order::Drain { node, force } => {
+                let survey = Survey::new(self, now, state, Some(*node));
+                warning = survey.awaited_replacements();
+                let others_min = if *force { 1 } else { survey.settings.replicas };
+                let (node, others_min) = (*node, u8::try_from(others_min).expect("a few"));
+                (
+                    Entry::Drain { node, others_min },
+                    survey.lost_by_drain(node)?,
+                    *force,
+                )
+            }
+            Order::Remove { node, force } if state.removed.contains_key(node) => {
+                (Entry::Remove { node: *node }, Vec::new(), *force)
+            }
+            Order::Remove { node, force } => {
+                known(node)?;
+                let survey = Survey::new(self, now, state, None);
+                let losses = survey.lost_by_removal(*node)?;
+                warning = survey.shrinks_without_dead(*node);
+                (Entry::Remove { node: *node }, losses, *force)
+            }
+        };
+        if force || losses.is_empty() {
+            losses.extend(warning);
+            return Ok((entry, losses));
+        }
+        Err(format!(
+            "{}; --force does it all the same",
+            losses.join("; ")
+        ))
+    }
+
+    /// Whether this master knows enough of the nodes to judge an order: it has heard them all, or had time to.
+    #[must_use]
+    pub fn can_judge(&self, now: Instant, state: &MasterState) -> bool {
+        let is_settled = now.since(self.since) >= super::ALIVE_WITHIN;
+        // Who has been silent for less has only just joined: a drain would be refused for want of it.
+        let is_known = |node: &NodeId| {
+            self.liveness(now, *node) != Liveness::Silent
+                || is_settled && self.silence(now, *node) >= super::ALIVE_WITHIN
+        };
+        state.nodes.keys().all(is_known)
+    }
+}
+
+impl Survey<'_> {
+    /// Of a survey that has the node as draining: every replica on it is given a place, on trial.
+    fn lost_by_drain(&self, node: NodeId) -> Result<Vec<String>, String> {
+        if self.usable == 0 {
+            return Err(format!("no node but {node} is left to hold anything"));
+        }
+        let mut losses = Vec::from_iter(self.too_few_without(node));
+        let mut layout = self.layout();
+        layout.rules.pace = usize::MAX;
+        let mut homeless = Vec::new();
+        for (load, seen) in self.groups.iter().enumerate() {
+            let is_there = seen.held.iter().any(|held| held.node == node);
+            // A voter that waits for a dead node only causes a warning.
+            let placeable = copies(self.goal(seen.id), self.usable);
+            if is_there && seen.leader.is_some() && seen.staying() < placeable {
+                match layout.pick(load, None) {
+                    Some(to) => layout.add(load, to),
+                    None => homeless.push(seen.id),
+                }
+            }
+        }
+        if !homeless.is_empty() {
+            losses.push(format!(
+                "no living node in a fitting zone has room for {}: {node} can't be emptied until one has",
+                abridged(&homeless)
+            ));
+        }
+        Ok(losses)
+    }
+
+    /// What follows if the other nodes are fewer than the copies.
+    fn too_few_without(&self, node: NodeId) -> Option<String> {
+        let others = self.nodes.iter().filter(|seen| seen.id != node);
+        let left = others.filter(|seen| seen.is_usable).count();
+        let replicas = self.settings.replicas;
+        let then = match left {
+            ..3 => "the loss of one disk can then lose data",
+            3.. => "fewer are kept until another node joins",
+        };
+        (left < replicas).then(|| {
+            format!("without {node} only {left} usable nodes remain for {replicas} copies: {then}")
+        })
+    }
+
+    /// A warning if removing a dead node leaves groups with fewer voters than the setting `replicas`.
+    fn shrinks_without_dead(&self, node: NodeId) -> Option<String> {
+        let removed = &self.nodes[self.site(node)?];
+        let shrinks = |seen: &Seen<'_>| seen.seats > seats(self.goal(seen.id), self.enrolled - 1);
+        let warns = removed.is_enrolled && !removed.is_usable && self.groups.iter().any(shrinks);
+        self.too_few_without(node).filter(|_| warns)
+    }
+
+    fn lost_by_removal(&self, node: NodeId) -> Result<Vec<String>, String> {
+        if self.state.nodes.len() == 1 {
+            return Err(format!("{node} is the only node"));
+        }
+        let is_there = |seen: &&Seen<'_>| seen.held.iter().any(|held| held.node == node);
+        let there: Vec<&Seen<'_>> = self.groups.iter().filter(is_there).collect();
+        let mut losses = Vec::new();
+        if !there.is_empty() && self.controller.liveness(self.now, node) == Liveness::Alive {
+            losses.push(format!(
+                "{node} is alive and holds {} replicas, whose groups are a copy short without it: drain it first, and wait until it holds none",
+                there.len()
+            ));
+        }
+        // One that is dead or draining is done without already.
+        let is_counted = self
+            .site(node)
+            .is_some_and(|site| self.nodes[site].is_usable);
+        losses.extend(self.too_few_without(node).filter(|_| is_counted));
+        let needy = there.iter().filter(|seen| seen.needs(node));
+        let needy: Vec<GroupId> = needy.map(|seen| seen.id).collect();
+        if !needy.is_empty() {
+            let what = match needy[0] == GroupId::MASTER {
+                true => "the master's group and with it the whole cluster is",
+                false => "their files are",
+            };
+            losses.push(format!(
+                "without {node} there is no living majority of {}: {what} lost unless other nodes that hold them return, for a removed node never does",
+                abridged(&needy)
+            ));
+        }
+        Ok(losses)
+    }
+}
+
+impl Seen<'_> {
+    /// Whether a node has a vote, and the living voters on the others are no majority.
+    fn needs(&self, node: NodeId) -> bool {
+        let votes = |held: &&Held<'_>| match self.leader {
+            Some(_) => held.votes(),
+            None => held.role == Role::Voter,
+        };
+        let voters = || self.held.iter().filter(votes);
+        let all = self
+            .leader
+            .map_or(voters().count(), |leader| leader.voter_count());
+        let others = voters().filter(|held| held.node != node && held.serves());
+        voters().any(|held| held.node == node) && others.count() * 2 <= all
+    }
+}

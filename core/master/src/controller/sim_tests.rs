@@ -1,0 +1,299 @@
+//! The controller, simulated: nodes join, drain, fall silent and die; masters change; proposals, directives and
+//! reports are lost and late; deposed leaders go on reporting.
+//!
+//! Laws: voters are odd, nobody votes who has not caught up, a change leaves a living majority, replicas of a group are
+//! on distinct nodes (the state's own law), and after the faults everything has its goal. Only an admin command
+//! lowers the number of voters, and no healthy voter is unplaced on the report of a deposed leader.
+
+#![expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "a law is about a few entries, and no other"
+)]
+
+mod elastic;
+mod home_nodes;
+mod large;
+mod leaders;
+mod orders;
+mod voters;
+mod world;
+
+use std::format;
+use std::string::{String, ToString};
+use std::vec;
+
+use polyfs_schema::ids::{BootNumber, StoreId};
+
+use self::world::{CALM, END, World};
+use super::*;
+
+fn run(seed: u64) -> Result<usize, String> {
+    let mut world = World::new(seed);
+    while world.step < END {
+        world.step();
+        if let Some(broken) = world.broken {
+            return Err(format!("step {}: {broken}", world.step));
+        }
+        if world.step >= CALM && world.step.is_multiple_of(20) && world.at_goal().is_ok() {
+            return Ok(world.state.nodes.len());
+        }
+    }
+    let left = world.at_goal().expect_err("checked above");
+    Err(format!("no goal in the end: {left}"))
+}
+
+#[test]
+fn every_group_grows_and_mends_itself_by_lawful_steps() {
+    let (mut failed, mut grew) = (Vec::new(), false);
+    for seed in polyfs_seeds::wanted(0..150) {
+        match run(seed) {
+            Ok(nodes) => grew |= nodes == 7,
+            Err(broken) => {
+                std::eprintln!("seed {seed} failed: {broken}");
+                failed.push(seed);
+            }
+        }
+    }
+    assert!(failed.is_empty(), "seeds {failed:?} failed");
+    assert!(grew, "some worlds grow");
+}
+
+/// P1: what a node has lost and does not report is replaced, and until then counts as no copy.
+#[test]
+fn a_replica_that_its_living_node_has_lost_is_replaced_and_no_copy_meanwhile() {
+    let mut world = calm(3, 3);
+    let lost = world.voters(GroupId(1)).pop_last().expect("three voters");
+    world.lost.insert(lost);
+    world.created.remove(&lost);
+    let mut copies_lack = false;
+    for _ in 0..400 {
+        world.step();
+        let health = world.controller.health(world.now().mono, &world.state);
+        copies_lack |= health.under_replicated > 0;
+    }
+    assert!(copies_lack, "status tells of it");
+    assert_eq!(world.at_goal(), Ok(()));
+}
+
+/// Seed 68: one zone was enough for the one vote, so the second copy waited for a node in another.
+#[test]
+fn two_nodes_in_one_zone_hold_a_copy_each() {
+    let mut world = World::new(1);
+    join(&mut world, 2);
+    for node in world.state.nodes.values_mut() {
+        node.zone = "z".to_string();
+    }
+    world.step = CALM;
+    (0..400).for_each(|_| world.step());
+    assert_eq!(world.at_goal(), Ok(()));
+}
+
+fn join(world: &mut World, node: u64) {
+    world.state.apply(Entry::Join {
+        store: StoreId(u128::from(node)),
+        boot: BootNumber(1),
+        process: 0,
+        address: "x".to_string(),
+        zone: String::new(),
+        capacity: 1,
+    });
+}
+
+/// A calm cluster with all its copies.
+fn calm(seed: u64, nodes: u64) -> World {
+    let mut world = World::new(seed);
+    (2..=nodes).for_each(|node| join(&mut world, node));
+    world.step = CALM;
+    while world.at_goal().is_err() {
+        world.step();
+        assert!(world.step < END, "as many copies as nodes");
+    }
+    world
+}
+
+/// P10: what stands on a disk that failed a sync is replaced one by one, on whatever number of disks, and serves meanwhile.
+#[test]
+fn suspect_replicas_serve_and_are_replaced_one_by_one() {
+    for count in 1..=3_u64 {
+        let mut world = calm(10 + count, 3);
+        for node in 1..=count {
+            world.poison(NodeId(node));
+        }
+        let suspects = world.suspect.clone();
+        assert_eq!(
+            suspects.len(),
+            world.groups.len() * usize::try_from(count).expect("small")
+        );
+        let mut told = false;
+        for _ in 0..2000 {
+            world.step();
+            assert_eq!(world.broken, None);
+            for id in world.groups.keys() {
+                assert!(world.has_majority(&world.voters(*id)), "{id} is served");
+            }
+            let health = world.controller.health(world.now().mono, &world.state);
+            told |= health.why.iter().any(|why| why.contains("failed a sync"));
+        }
+        assert!(told, "status tells of it");
+        assert_eq!(world.at_goal(), Ok(()), "{count} disks");
+        assert!(
+            world
+                .created
+                .keys()
+                .all(|replica| !suspects.contains(replica))
+        );
+    }
+}
+
+/// P10: the old one votes until the new one on another disk is level.
+#[test]
+fn a_suspect_replica_is_replaced_on_another_disk_if_there_is_one() {
+    let mut world = calm(30, 3);
+    join(&mut world, 4);
+    world.poison(NodeId(1));
+    let mut replaced = false;
+    for _ in 0..2000 {
+        world.step();
+        for id in world.groups.keys() {
+            let voters = world.voters(*id);
+            assert!(
+                voters.iter().all(|voter| world.up(*voter)),
+                "{id}: all serve"
+            );
+        }
+        replaced |= world.at_goal() == Ok(());
+    }
+    assert!(replaced);
+    let placed = world
+        .state
+        .groups
+        .values()
+        .flat_map(|group| group.replicas.values());
+    assert!(placed.into_iter().all(|placed| placed.node != NodeId(1)));
+}
+
+/// P10: as long as no healthy majority is there without it, a suspect replica is kept.
+#[test]
+fn a_suspect_replica_stays_while_it_is_needed() {
+    let mut world = calm(20, 3);
+    world.poison(NodeId(2));
+    world.down.insert(NodeId(3), CALM + END);
+    let suspects = world.suspect.clone();
+    for _ in 0..60 {
+        world.step();
+        assert!(
+            suspects
+                .iter()
+                .all(|suspect| world.created.contains_key(suspect))
+        );
+    }
+    world.down.clear();
+    for _ in 0..2000 {
+        world.step();
+    }
+    assert_eq!(world.at_goal(), Ok(()));
+}
+
+/// Seeds 186 and 604: the voter's node is drained just when the suspect learner is replaced. That one got the only vote, and
+/// was ended for its successor.
+#[test]
+fn a_replica_that_is_being_replaced_never_gets_the_only_vote() {
+    for pause in 0..30 {
+        let mut world = calm(pause, 2);
+        world.poison(NodeId(2));
+        (0..pause).for_each(|_| world.step());
+        world.state.apply(Entry::SetDraining {
+            node: NodeId(1),
+            draining: true,
+        });
+        (0..300).for_each(|_| world.step());
+        assert_eq!(world.broken, None, "drained after {pause} steps");
+        assert_eq!(world.at_goal(), Ok(()), "drained after {pause} steps");
+    }
+}
+
+/// A leader that is cut off from its peers still reaches the master. Its successor has brought in a voter, and dies.
+#[test]
+fn a_deposed_leader_is_not_believed_when_its_successor_is_silent() {
+    let mut world = calm(50, 4);
+    world.elastic.is_steady = true;
+    (0..5).for_each(|_| world.step());
+    let group = GroupId(1);
+    let led = world.controller.leader(world.now().mono, group);
+    let (successor, _, report) = led.expect("it is led");
+    let mut old = report.clone();
+    let mut others = world
+        .created
+        .iter()
+        .filter(|(_, at)| at.0 == group && at.1 != successor);
+    let mut other = || others.next().map(|(id, at)| (*id, at.1)).expect("three");
+    let (deposed, newcomer) = (other(), other());
+    old.term -= 1;
+    // As below feature level 3.
+    world.controller.replica_terms.clear();
+    let seat = old.members.iter_mut().find(|it| it.replica == newcomer.0);
+    seat.expect("it is a member").replica = ReplicaId(0);
+    world.state.apply(Entry::SetDraining {
+        node: newcomer.1,
+        draining: true,
+    });
+    for _ in 0..10 {
+        world.step += 1;
+        for ((replica, node), leader) in [(deposed, Some(old.clone())), (newcomer, None)] {
+            let replicas = vec![ReplicaReport {
+                group,
+                replica,
+                suspect: false,
+                leader,
+                split: None,
+                received_bytes: 0,
+            }];
+            let (now, input) = (world.now(), Input::Report(NodeReport { node, replicas }));
+            world.controller.handle_input(now, &world.state, input);
+            while let Some(output) = world.controller.poll_output() {
+                let goes = matches!(output, Output::Propose(Entry::Unplace { replica, .. }) if replica == newcomer.0);
+                assert!(!goes, "a voter is given up on the word of a deposed leader");
+            }
+        }
+    }
+}
+
+/// Nobody has been silent for long before a new master: what fills up to replace a dead node's replicas stays all the same.
+#[test]
+fn a_new_master_keeps_what_replaces_a_dead_nodes_replicas() {
+    let mut world = calm(40, 3);
+    join(&mut world, 4);
+    world.down.insert(NodeId(3), u64::MAX);
+    for group in world.groups.values_mut() {
+        group.last_log += 200_000;
+    }
+    let filling = |world: &World| {
+        let created = world.created.iter();
+        let there = created.filter(|(_, (_, node))| *node == NodeId(4));
+        there.map(|(replica, _)| *replica).collect::<Vec<_>>()
+    };
+    while filling(&world).len() < world.groups.len() {
+        world.step();
+        assert!(world.step < END, "a dead node is replaced");
+    }
+    let begun = filling(&world);
+    world.controller = Controller::new(world.now());
+    for _ in 0..60 {
+        world.step();
+    }
+    assert_eq!(filling(&world), begun);
+}
+
+#[test]
+fn a_cluster_of_one_is_degraded_and_says_so() {
+    let mut world = World::new(1);
+    world.step();
+    world.step();
+    world.report();
+    let health = world.controller.health(world.now().mono, &world.state);
+    assert_eq!(health.verdict, health::Verdict::Degraded, "{health:?}");
+    assert_eq!(
+        health.why,
+        vec!["one copy: add two nodes to survive the loss of one".to_string()]
+    );
+}

@@ -1,0 +1,711 @@
+//! The toy cluster with content: regions grow and split, replicas move, settings change, and what earlier masters have
+//! said arrives long after.
+//!
+//! More laws: a move's old replica is not given up before the new one has caught up; moves never add to what stays; a new
+//! replica comes into a zone of its own while there are zones enough. In the end the master knows every region, none is
+//! too large, and nodes and leaders are level.
+
+use std::format;
+use std::string::{String, ToString};
+use std::time::Duration;
+use std::vec;
+
+use polyfs_schema::limits::SESSION_TERM;
+use polyfs_schema::place::Place;
+
+use super::super::*;
+use super::world::{CALM, END, Group, STEP, World};
+use super::{calm, join};
+use crate::entry::{Reply, Why};
+use crate::events::Topic;
+
+pub(super) const REGION_SIZE: u64 = 1 << 20;
+/// Of a node for which nothing else is said.
+const CAPACITY: u64 = 1 << 30;
+/// What one more replica to copy adds to the time until all is at rest, with several nodes copying side by side.
+const STEPS_PER_TURN: u64 = 10;
+/// So many worlds meet everything that should happen.
+const USUAL_SEEDS: u64 = 40;
+
+/// What a group holds.
+#[derive(Clone)]
+pub(super) struct Content {
+    region: Option<(Space, Places)>,
+    epoch: Epoch,
+    pub(super) bytes: u64,
+    load: u32,
+    pub(super) last_split: Option<Split>,
+}
+
+impl Content {
+    pub(super) const fn new(region: Option<(Space, Places)>, epoch: Epoch) -> Self {
+        Self {
+            region,
+            epoch,
+            bytes: 0,
+            load: 0,
+            last_split: None,
+        }
+    }
+
+    pub(super) fn weight(&self) -> Option<Weight> {
+        self.region.map(|(_, places)| Weight {
+            epoch: self.epoch,
+            bytes: self.bytes,
+            is_divisible: places.end - places.start > 64,
+            load: self.load,
+        })
+    }
+
+    /// Cuts it evenly; what each new region holds.
+    pub(super) fn cut(&mut self, births: Vec<Birth>) -> Vec<(Birth, Self)> {
+        let (space, places) = self.region.expect("only regions are split");
+        let pieces = u32::try_from(births.len() + 1).expect("a few");
+        let step = (places.end - places.start) / pieces;
+        let starts = (1..).map(|piece| Place(places.start + piece * step));
+        let (epoch, cuts) = (self.epoch, starts.zip(births).collect());
+        let split = Split { epoch, cuts };
+        let (kept, born) = split.pieces(places).expect("the cuts are inside");
+        let piece = |places| Self {
+            bytes: self.bytes / u64::from(pieces),
+            load: self.load / pieces,
+            ..Self::new(Some((space, places)), split.next_epoch())
+        };
+        let born = born
+            .into_iter()
+            .map(|(at, birth)| (birth.clone(), piece(at)));
+        let born = born.collect();
+        *self = piece(kept);
+        self.last_split = Some(split);
+        born
+    }
+}
+
+/// Disks, births and moves of a world.
+#[derive(Default)]
+pub(super) struct Elastic {
+    has_faults: bool,
+    /// No leader is replaced without a reason.
+    pub(super) is_steady: bool,
+    /// Members that a split has not given birth to on their nodes.
+    pub(super) unborn: BTreeSet<ReplicaId>,
+    pub(super) capacities: BTreeMap<NodeId, u64>,
+    pub(super) stalled: BTreeSet<NodeId>,
+    /// Nodes that the master hears, and no leader does.
+    pub(super) unreached: BTreeSet<NodeId>,
+    /// Replicas whose next entry finds no room.
+    pub(super) stuck: BTreeSet<ReplicaId>,
+    pub(super) write_times: BTreeMap<NodeId, Duration>,
+    /// The bytes per second of the nodes that report a slow uplink.
+    pub(super) uplinks: BTreeMap<NodeId, u64>,
+    pub(super) versions: BTreeMap<NodeId, String>,
+    /// What has happened, of all that should.
+    seen: BTreeSet<&'static str>,
+    /// Moves that have begun.
+    pub(super) moves: usize,
+}
+
+impl World {
+    pub(super) fn set(&mut self, name: &str, value: impl ToString) {
+        let (name, value) = (name.to_string(), value.to_string());
+        self.state.apply(Entry::Set { name, value });
+    }
+
+    pub(super) fn content(&mut self, group: u64) -> &mut Content {
+        &mut self.groups.get_mut(&GroupId(group)).expect("there").content
+    }
+
+    pub(super) fn vitals(&self, node: NodeId) -> Vitals {
+        let here = self.created.values().filter(|(_, at)| *at == node);
+        Vitals {
+            used_bytes: here
+                .map(|(group, _)| self.groups[group].content.bytes)
+                .sum(),
+            capacity_bytes: *self.elastic.capacities.get(&node).unwrap_or(&CAPACITY),
+            version: self
+                .elastic
+                .versions
+                .get(&node)
+                .cloned()
+                .unwrap_or_default(),
+            log_stalled: self.elastic.stalled.contains(&node),
+            write_time: *self
+                .elastic
+                .write_times
+                .get(&node)
+                .unwrap_or(&Duration::ZERO),
+            ..Vitals::default()
+        }
+    }
+
+    /// Regions that each usable node leads.
+    pub(super) fn leads(&self) -> Vec<usize> {
+        let regions = self.groups.values().skip(1);
+        let leaders = regions.filter_map(|group| self.created.get(&group.leader?));
+        let leads = |node| leaders.clone().filter(|(_, at)| *at == node).count();
+        self.usable().into_iter().map(leads).collect()
+    }
+
+    pub(super) fn elastic_faults(&mut self) {
+        if !self.elastic.has_faults {
+            return;
+        }
+        let pick = usize::try_from(self.draw.below(self.groups.len() as u64)).expect("a few");
+        let group = self.groups.keys().nth(pick).expect("below the length").0;
+        let node = NodeId(1 + self.draw.below(self.state.nodes.len() as u64));
+        let is_data = matches!(self.content(group).region, Some((Space::Data, _)));
+        match self.draw.below(400) {
+            0..=19 if self.groups.len() < 24 => {
+                let most = if is_data {
+                    3 * REGION_SIZE
+                } else {
+                    REGION_SIZE / 16
+                };
+                self.content(group).bytes += self.draw.below(most) * group.min(1);
+            }
+            20 => self.content(group).load = 25_000,
+            21 => self.content(group).bytes /= 4,
+            22 => {
+                let name = ["replicas", "master_replicas"][pick % 2];
+                let value = 3 + 2 * self.draw.below(2);
+                self.set(name, value);
+            }
+            23 => self.set("moves_per_node", 1 + pick % 4),
+            24 => drop(self.elastic.stalled.insert(node)),
+            25..=29 => self.elastic.stalled.clear(),
+            30..=35 => self.controller = Controller::new(self.now()),
+            36..=38 => {
+                let full = self.vitals(node).used_bytes;
+                self.elastic.capacities.insert(node, full);
+            }
+            39..=48 => self.elastic.capacities.clear(),
+            _ => {}
+        }
+    }
+
+    /// Steps that an output is later than others: it may be an earlier master's by then.
+    pub(super) fn straggles(&mut self) -> u64 {
+        match self.elastic.has_faults && self.draw.below(10) == 0 {
+            true => self.draw.below(40),
+            false => 0,
+        }
+    }
+
+    /// The nodes of the replicas that are not being moved away.
+    fn staying(&self, group: GroupId) -> Vec<NodeId> {
+        let leaving = self.state.moves.get(&group).map(|moving| moving.from);
+        let placed = self.state.groups[&group].replicas.iter();
+        let placed = placed.filter(|(replica, _)| Some(**replica) != leaving);
+        placed.map(|(_, placed)| placed.node).collect()
+    }
+
+    fn zone(&self, node: NodeId) -> String {
+        match self
+            .state
+            .nodes
+            .get(&node)
+            .filter(|known| !known.zone.is_empty())
+        {
+            Some(known) => known.zone.clone(),
+            None => node.to_string(),
+        }
+    }
+
+    /// By what the master knew when it decided.
+    pub(super) fn check_decision(&mut self, output: &Output) {
+        let Output::Propose(Entry::Add {
+            group,
+            node,
+            instead_of,
+            ..
+        }) = output
+        else {
+            return;
+        };
+        let now = self.now().mono;
+        let with = |liveness: &[Liveness]| -> Vec<NodeId> {
+            let nodes = self.state.nodes.iter().filter(|(_, node)| !node.draining);
+            let ids = nodes.map(|(id, _)| *id);
+            ids.filter(|id| liveness.contains(&self.controller.liveness(now, *id)))
+                .collect()
+        };
+        let alive = with(&[Liveness::Alive]).into_iter();
+        let zones: BTreeSet<String> = alive.map(|node| self.zone(node)).collect();
+        let usable = with(&[Liveness::Alive, Liveness::Silent]);
+        let leaving = instead_of.map(|from| self.state.groups[group].replicas[&from].node);
+        let mut others = self.staying(*group);
+        others.retain(|other| usable.contains(other) && Some(*other) != leaving);
+        let is_crowded = others
+            .iter()
+            .any(|other| self.zone(*other) == self.zone(*node));
+        let goal = self.state.chosen().replicas;
+        if *group != GroupId::MASTER && zones.len() >= goal && is_crowded {
+            self.broken = Some(format!(
+                "{group} is given a second replica in the zone of {node}"
+            ));
+        }
+    }
+
+    pub(super) fn commit(&mut self, entry: Entry) {
+        let (moves, at) = (self.state.moves.clone(), self.now().wall);
+        let stayed = match entry {
+            Entry::Add {
+                group,
+                instead_of: Some(_),
+                ..
+            } => self.staying(group).len(),
+            _ => usize::MAX,
+        };
+        let reply = self.state.apply_all(at, vec![entry.clone()]);
+        match (entry, reply) {
+            (
+                Entry::Add {
+                    group,
+                    why,
+                    instead_of,
+                    ..
+                },
+                Reply::Placed(_),
+            ) => {
+                self.elastic.seen.insert(why.in_words());
+                self.elastic.moves += usize::from(instead_of.is_some());
+                if self.staying(group).len() > stayed {
+                    self.broken = Some(format!("{group}: two moves are mixed"));
+                }
+            }
+            (Entry::Unplace { group, replica, .. }, Reply::Done) => {
+                let is_sound = self.up(replica) && !self.suspect.contains(&replica);
+                let moving = moves.get(&group).filter(|moving| moving.from == replica);
+                let voters = self.voters(group);
+                let is_awaited = moving.is_some_and(|moving| !voters.contains(&moving.to));
+                if is_sound && is_awaited && voters.contains(&replica) {
+                    self.broken = Some(format!(
+                        "{group}: {replica} went before its successor had caught up"
+                    ));
+                }
+            }
+            (Entry::CallOff { .. }, Reply::Done) => drop(self.elastic.seen.insert("called off")),
+            _ => {}
+        }
+    }
+
+    /// As a leader does: only with seats for exactly its members, and perhaps in fewer pieces.
+    pub(super) fn split(&mut self, id: GroupId, epoch: Epoch, mut births: Vec<Birth>) {
+        let parent = self.groups.get_mut(&id).expect("there");
+        let olds = births[0].seats.iter().map(|seat| &seat.old);
+        if parent.content.epoch != epoch || !olds.eq(parent.members.keys()) {
+            return;
+        }
+        if self.state.groups[&id].epoch != epoch {
+            self.broken = Some(format!(
+                "{id} splits again before the master knows of the last time"
+            ));
+        }
+        births.truncate(1 + usize::try_from(self.draw.below(16)).expect("a few"));
+        let (members, leader) = (parent.members.clone(), parent.leader);
+        for (birth, content) in parent.content.cut(births) {
+            for seat in &birth.seats {
+                if self.up(seat.old) && self.draw.below(6) > 0 {
+                    self.created.insert(seat.new, (birth.group, seat.node));
+                } else {
+                    self.elastic.unborn.insert(seat.new);
+                }
+            }
+            let seats = birth.seats.iter();
+            let child = Group {
+                members: seats
+                    .clone()
+                    .map(|seat| (seat.new, (members[&seat.old].0, 0)))
+                    .collect(),
+                leader: seats
+                    .clone()
+                    .find(|seat| Some(seat.old) == leader)
+                    .map(|seat| seat.new),
+                term: 1,
+                last_log: 1000,
+                content,
+            };
+            self.groups.insert(birth.group, child);
+        }
+    }
+
+    pub(super) fn create_unborn(&mut self, node: NodeId, group: GroupId, replica: ReplicaId) {
+        if !self.created.contains_key(&replica) && self.elastic.unborn.remove(&replica) {
+            self.created.insert(replica, (group, node));
+            let is_led = self.groups[&group].leader.is_some();
+            self.elastic.seen.insert(if is_led {
+                "unborn"
+            } else {
+                "unborn, and needed"
+            });
+        }
+    }
+
+    /// Whether nothing is left to do.
+    pub(super) fn at_rest(&self) -> Result<(), String> {
+        self.at_goal()?;
+        let (usable, settings) = (self.usable(), self.state.chosen());
+        let zones: BTreeSet<String> = usable.iter().map(|node| self.zone(*node)).collect();
+        for (id, Group { content, .. }) in self.groups.iter().skip(1) {
+            let known = &self.state.groups[id];
+            let nodes = self.staying(*id);
+            let apart: BTreeSet<String> = nodes.iter().map(|node| self.zone(*node)).collect();
+            let limit = match content.region {
+                Some((Space::Meta, _)) => settings.region_size / 32,
+                _ => settings.region_size,
+            };
+            let is_divisible = content.weight().is_some_and(|weight| weight.is_divisible);
+            if (known.region, known.epoch) != (content.region, content.epoch) {
+                return Err(format!("a split of {id} is not known"));
+            } else if self.awaits_replacement(*id, &usable) {
+                // It is neither split nor moved before it is repaired.
+                continue;
+            } else if is_divisible && content.bytes > limit
+                || u64::from(content.load) > settings.split_load
+            {
+                return Err(format!("{id} is not split"));
+            } else if nodes.len() > 2 && apart.len() < nodes.len().min(zones.len()) {
+                return Err(format!("{id} is in {apart:?} of {zones:?}"));
+            }
+        }
+        match self.state.moves.is_empty() {
+            true => Ok(()),
+            false => Err(format!("moves: {:?}", self.state.moves)),
+        }
+    }
+
+    /// Goes on until it has been at rest for a while.
+    pub(super) fn settle(&mut self) -> Result<(), String> {
+        self.settle_within(END - CALM)
+    }
+
+    fn settle_within(&mut self, steps: u64) -> Result<(), String> {
+        let mut rested = 0;
+        for _ in 0..steps {
+            self.step();
+            if let Some(broken) = self.broken.take() {
+                return Err(format!("step {}: {broken}", self.step));
+            }
+            rested = if self.at_rest().is_ok() {
+                rested + 1
+            } else {
+                0
+            };
+            if rested == 30 {
+                return Ok(());
+            }
+        }
+        Err(format!("no rest in the end: {:?}", self.at_rest()))
+    }
+
+    /// By how much the emptiest usable node is below the fullest, in percent.
+    pub(super) fn unevenness(&self) -> u64 {
+        let vitals = self.usable().into_iter().map(|node| self.vitals(node));
+        let fills: Vec<u64> = vitals
+            .map(|v| (v.used_bytes << 24) / v.capacity_bytes)
+            .collect();
+        let (least, most) = (fills.iter().min(), fills.iter().max());
+        100 - least.expect("a node") * 100 / most.expect("a node")
+    }
+}
+
+fn run(seed: u64) -> Result<BTreeSet<&'static str>, String> {
+    let mut world = World::new(seed);
+    world.elastic.has_faults = true;
+    world.set("region_size", REGION_SIZE);
+    world.set(
+        "dead_after",
+        ["1m", "5m"][usize::from(seed.is_multiple_of(2))],
+    );
+    world.step = CALM - 1500;
+    while world.step < CALM {
+        world.step();
+        if let Some(broken) = world.broken {
+            return Err(format!("step {}: {broken}", world.step));
+        }
+    }
+    world.elastic.capacities.clear();
+    world.elastic.stalled.clear();
+    // Every replica may be suspect by now, and is replaced at the pace that is set.
+    let turns = world.created.len() / world.state.chosen().moves_per_node;
+    world.settle_within(END - CALM + STEPS_PER_TURN * turns as u64)?;
+    Ok(world.elastic.seen)
+}
+
+#[test]
+fn regions_split_and_move_by_lawful_steps() {
+    let (mut failed, mut seen) = (Vec::new(), BTreeSet::new());
+    let seeds = polyfs_seeds::wanted(0..USUAL_SEEDS);
+    for seed in seeds.clone() {
+        match run(seed) {
+            Ok(more) => seen.extend(more),
+            Err(broken) => {
+                std::eprintln!("seed {seed} failed: {broken}");
+                failed.push(seed);
+            }
+        }
+    }
+    assert!(failed.is_empty(), "seeds {failed:?} failed");
+    let whys = [Why::Repair, Why::Drain, Why::Zone, Why::Full, Why::Balance].map(Why::in_words);
+    let others = ["called off", "unborn", "unborn, and needed"];
+    for wanted in whys.iter().chain(&others) {
+        let is_met = seen.contains(wanted);
+        // `cargo xtask sim` adds these up, and judges the sums.
+        std::println!("\nmark {} {wanted}", u8::from(is_met));
+        let are_few = seeds.end - seeds.start < USUAL_SEEDS;
+        assert!(is_met || are_few, "in no world: {wanted}");
+    }
+}
+
+/// Seeds 513 and 783: a member that was never born was taken out, made blank and brought in again, and the word to make it
+/// came once more. Seed 160: 85 groups of five, nearly all suspect, with one move at a time.
+#[test]
+fn worlds_that_raised_false_alarms_hold() {
+    for seed in [160, 513, 783] {
+        assert_eq!(run(seed).map(drop), Ok(()), "seed {seed}");
+    }
+}
+
+/// A calm cluster whose two data regions have grown to `size` times the limit together, and were split.
+pub(super) fn filled(seed: u64, nodes: u64, size: u64) -> World {
+    let mut world = calm(seed, nodes);
+    world.elastic.is_steady = true;
+    world.set("region_size", REGION_SIZE);
+    (3..=4).for_each(|group| world.content(group).bytes = size * REGION_SIZE / 2);
+    assert_eq!(world.settle(), Ok(()));
+    world
+}
+
+#[test]
+fn new_nodes_take_their_share_of_bytes_and_leaders_and_then_nothing_moves() {
+    for seed in 0..6 {
+        let mut world = filled(seed, 3, 3 + seed);
+        (4..=6).for_each(|node| join(&mut world, node));
+        assert_eq!(world.settle(), Ok(()));
+        assert!(
+            world.unevenness() <= 10,
+            "seed {seed}: {} %",
+            world.unevenness()
+        );
+        let leads = world.leads();
+        let spread = leads
+            .iter()
+            .max()
+            .zip(leads.iter().min())
+            .map(|(most, least)| most - least);
+        assert!(spread <= Some(2), "seed {seed}: {leads:?}");
+        let moves = world.elastic.moves;
+        world.controller = Controller::new(world.now());
+        (0..100).for_each(|_| world.step());
+        assert_eq!(world.elastic.moves, moves, "seed {seed}");
+        let told = |topic| {
+            world
+                .state
+                .events
+                .values()
+                .any(|event| event.topic == topic)
+        };
+        assert!(told(Topic::Split) && told(Topic::Move) && told(Topic::Leader));
+    }
+}
+
+#[test]
+fn a_cluster_that_holds_next_to_nothing_stays_as_it_is() {
+    let mut world = calm(1, 3);
+    world.elastic.is_steady = true;
+    world.content(3).bytes = 30 << 20;
+    world.content(4).bytes = 30 << 20;
+    let leads = world.leads();
+    (4..=6).for_each(|node| join(&mut world, node));
+    assert_eq!(world.settle(), Ok(()));
+    assert_eq!((world.elastic.moves, world.groups.len()), (0, 5));
+    assert_eq!(world.leads()[..3], leads);
+}
+
+#[test]
+fn leaders_leave_a_node_whose_disk_stands_still() {
+    let mut world = filled(2, 3, 8);
+    assert!(world.leads()[1] > 0);
+    world.elastic.stalled.insert(NodeId(2));
+    (0..30).for_each(|_| world.step());
+    assert_eq!(world.leads()[1], 0);
+}
+
+#[test]
+fn a_leader_that_does_not_reach_one_heir_is_named_the_other() {
+    for unreached in [1, 3] {
+        let mut world = filled(2, 3, 8);
+        (0..200).for_each(|_| world.step());
+        assert!(world.leads()[1] > 0);
+        world.elastic.stalled.insert(NodeId(2));
+        world.elastic.unreached.insert(NodeId(unreached));
+        (0..60).for_each(|_| world.step());
+        assert_eq!(world.leads()[1], 0, "node {unreached} is not reached");
+    }
+}
+
+#[test]
+fn evenness_gives_a_full_node_nothing_to_lead() {
+    let (mut world, node) = (filled(2, 3, 8), NodeId(2));
+    world.elastic.stalled.insert(node);
+    (0..60).for_each(|_| world.step());
+    world.elastic.capacities.insert(node, 0);
+    world.elastic.stalled.clear();
+    (0..100).for_each(|_| world.step());
+    assert_eq!(world.leads()[1], 0);
+    world.elastic.capacities.clear();
+    (0..100).for_each(|_| world.step());
+    assert!(world.leads()[1] > 0);
+}
+
+/// With real processes a call waited 3.3 s while 5 regions became 190.
+#[test]
+fn regions_that_are_all_too_large_are_not_split_all_at_once() {
+    let mut world = filled(5, 3, 30);
+    let before = world.groups.len();
+    world.set("region_size", REGION_SIZE / 8);
+    let births = (0..400).map(|_| {
+        let count = world.groups.len();
+        world.step();
+        world.groups.len() - count
+    });
+    let most = births.max().expect("some steps");
+    assert!(most <= 40, "{most} regions were born at once");
+    assert_eq!(world.settle(), Ok(()));
+    assert!(world.groups.len() > 6 * before, "nothing to show");
+}
+
+#[test]
+fn leaders_leave_a_slow_node_unless_all_are_slow() {
+    let mut world = filled(2, 3, 8);
+    // Until the leaders of the new regions are spread.
+    (0..200).for_each(|_| world.step());
+    let (before, slow) = (world.leads(), Duration::from_millis(200));
+    world.elastic.write_times = (1..=3).map(|node| (NodeId(node), slow)).collect();
+    (0..100).for_each(|_| world.step());
+    assert_eq!(world.leads(), before);
+    world.elastic.write_times = BTreeMap::from([(NodeId(2), slow)]);
+    (0..100).for_each(|_| world.step());
+    for _ in 0..200 {
+        world.step();
+        assert_eq!(world.leads()[1], 0, "evenness gives it none back");
+    }
+    world.elastic.write_times.clear();
+    (0..200).for_each(|_| world.step());
+    assert!(world.leads()[1] > 0);
+}
+
+/// The next copy would be filled from it.
+#[test]
+fn a_suspect_leader_hands_over_though_it_cannot_be_spared() {
+    let mut world = filled(2, 3, 8);
+    (0..200).for_each(|_| world.step());
+    assert!(world.leads()[1] > 0);
+    world.down.insert(NodeId(3), u64::MAX);
+    world.poison(NodeId(2));
+    (0..100).for_each(|_| world.step());
+    assert_eq!(world.leads()[1], 0);
+}
+
+#[test]
+fn a_full_node_gets_nothing_and_gives_until_it_has_room() {
+    let mut world = filled(3, 4, 8);
+    let used = world.vitals(NodeId(2)).used_bytes;
+    world.elastic.capacities = BTreeMap::from([(NodeId(2), used), (NodeId(5), 0)]);
+    join(&mut world, 5);
+    assert_eq!(world.settle(), Ok(()));
+    let relieved = world.vitals(NodeId(2));
+    assert!(relieved.free_bytes() > relieved.headroom_bytes());
+    assert_eq!(world.vitals(NodeId(5)).used_bytes, 0);
+}
+
+/// With real processes a node kept 119 MiB of deleted files for good, and was full for it.
+#[test]
+fn a_voter_that_waits_for_room_is_moved_however_little_its_region_weighs() {
+    let mut world = filled(3, 4, 8);
+    (0..200).for_each(|_| world.step());
+    let (node, mut placed) = (NodeId(2), world.created.iter());
+    let here = placed.rfind(|(_, (_, at))| *at == node);
+    let (replica, group) = here.map(|(id, (group, _))| (*id, *group)).expect("one");
+    world.content(group.0).bytes = 0;
+    world.elastic.stuck.insert(replica);
+    world.elastic.stalled.insert(node);
+    world.elastic.capacities.insert(node, 0);
+    (0..300).for_each(|_| world.step());
+    assert_eq!(world.broken, None);
+    assert!(!world.created.contains_key(&replica), "it is still there");
+    assert_eq!(world.voters(group).len(), 3);
+}
+
+/// Nodes that are level fill up together.
+#[test]
+fn a_voter_that_waits_for_room_is_moved_though_another_group_waits_on_a_node_beside_it() {
+    let mut world = filled(3, 5, 8);
+    (0..200).for_each(|_| world.step());
+    let group = *world.groups.keys().last().expect("one");
+    let leader = world.groups[&group].leader;
+    let followers = world.voters(group).into_iter();
+    let followers: Vec<_> = followers.filter(|id| Some(*id) != leader).collect();
+    world.content(group.0).bytes = 0;
+    world.elastic.stuck.insert(followers[0]);
+    for follower in &followers {
+        let (_, node) = world.created[follower];
+        world.elastic.stalled.insert(node);
+        world.elastic.capacities.insert(node, 0);
+    }
+    (0..300).for_each(|_| world.step());
+    assert_eq!(world.broken, None);
+    let is_there = world.created.contains_key(&followers[0]);
+    assert!(!is_there, "it is still there");
+}
+
+/// Cluster seeds 431 and 459: a node had died with its mount, and each heir waited for that mount again.
+#[test]
+fn no_region_of_names_is_handed_over_for_evenness_soon_after_an_election() {
+    let (mut world, node) = (filled(1, 3, 8), NodeId(1));
+    (0..50).for_each(|_| world.step());
+    for (replica, (id, at)) in &world.created {
+        let group = world.groups.get_mut(id).expect("there");
+        if *at == node && group.leader.replace(*replica) != Some(*replica) {
+            group.term += 1;
+        }
+    }
+    for _ in 0..SESSION_TERM.as_secs() / STEP.as_secs() {
+        world.step();
+    }
+    let space = |id: &GroupId| world.state.groups[id].region.map(|(space, _)| space);
+    let handed: Vec<_> = world.controller.handed.keys().filter_map(space).collect();
+    assert!(handed.contains(&Space::Data), "nothing to show");
+    assert!(!handed.contains(&Space::Meta), "handed over at once");
+}
+
+/// Cluster seed 372: a call waited for an election in one region, and then in another for a mount that had died 8 s before.
+#[test]
+fn no_region_of_names_is_split_while_a_mount_is_overdue_unless_one_always_is() {
+    let mut world = filled(1, 3, 2);
+    world.content(1).bytes = REGION_SIZE / 8;
+    let epoch = world.content(1).epoch;
+    let mut is_split_after = |steps| {
+        for _ in 0..steps {
+            let (now, overdue) = (world.now(), Input::MountOverdue);
+            world.controller.handle_input(now, &world.state, overdue);
+            world.step();
+        }
+        world.content(1).epoch != epoch
+    };
+    assert!(!is_split_after(25));
+    assert!(is_split_after(25));
+}
+
+#[test]
+fn the_numbers_of_replicas_change_both_ways() {
+    let mut world = filled(4, 5, 2);
+    for (replicas, masters) in [(5, 3), (1, 1), (3, 5)] {
+        world.set("replicas", replicas);
+        world.set("master_replicas", masters);
+        assert_eq!(world.settle(), Ok(()));
+        assert_eq!(world.voters(GroupId(1)).len(), replicas);
+        assert_eq!(world.voters(GroupId::MASTER).len(), masters);
+        assert_eq!(world.health().verdict, health::Verdict::Ok, "{replicas}");
+    }
+}

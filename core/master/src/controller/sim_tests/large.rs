@@ -1,0 +1,416 @@
+//! The controller alone before many nodes in ten zones, with disks of three sizes: the cluster grows from its founding,
+//! nodes join, die and fill. Nothing is lost or late here, and a replica is filled in one step.
+//!
+//! Laws, after every step: no region has two staying replicas in a zone, and no node receives more than its pace. At each
+//! rest: all copies are there, no node has more partners than its bound, and the fullest and the emptiest differ by at
+//! most a tenth.
+
+mod costs;
+mod scale;
+
+use std::string::ToString;
+use std::{format, println, vec};
+
+use polyfs_schema::ids::{BootNumber, ClusterId, StoreId};
+use polyfs_schema::place::Ino;
+
+use super::super::*;
+use super::elastic::Content;
+use crate::join::Draw;
+use crate::placement::scatter_width_max;
+use crate::state::Founder;
+
+const ZONES: u64 = 10;
+const TIB: u64 = 1 << 40;
+
+struct Group {
+    members: BTreeMap<ReplicaId, Role>,
+    leader: ReplicaId,
+    term: u64,
+    content: Content,
+}
+
+#[derive(Default)]
+struct Node {
+    capacity: u64,
+    is_down: bool,
+    held: BTreeMap<ReplicaId, GroupId>,
+}
+
+/// What it took to come to rest.
+#[derive(Debug, Default)]
+struct Effort {
+    looks: usize,
+    replicas_placed: usize,
+    /// Of the looks that placed any: the plan.
+    planning: Duration,
+    /// Of all looks, those too that only saw it carried out.
+    cpu: Duration,
+    slowest: Duration,
+}
+
+struct Cluster {
+    draw: Draw,
+    now: Now,
+    state: MasterState,
+    controller: Controller,
+    groups: BTreeMap<GroupId, Group>,
+    nodes: BTreeMap<NodeId, Node>,
+}
+
+/// The CPU time of this thread so far.
+fn cpu() -> Duration {
+    let stat: procfs::process::Stat =
+        procfs::FromRead::from_file("/proc/thread-self/stat").expect("Linux");
+    Duration::from_millis((stat.utime + stat.stime) * 1000 / procfs::ticks_per_second())
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let founder = Founder {
+            store: StoreId(1),
+            boot: BootNumber(1),
+            process: 0,
+            address: "1".to_string(),
+            zone: "z1".to_string(),
+            capacity: 0,
+        };
+        let state = MasterState::found(ClusterId(1), founder, Ino(1));
+        let mut founder = Node {
+            capacity: TIB,
+            ..Node::default()
+        };
+        let groups = state.groups.iter().map(|(id, group)| {
+            let leader = *group.replicas.keys().next().expect("one replica");
+            founder.held.insert(leader, *id);
+            let members = BTreeMap::from([(leader, Role::Voter)]);
+            let content = Content::new(group.region, group.epoch);
+            (
+                *id,
+                Group {
+                    members,
+                    leader,
+                    term: 1,
+                    content,
+                },
+            )
+        });
+        Self {
+            draw: Draw::new(1),
+            now: Now::default(),
+            controller: Controller::new(Now::default()),
+            groups: groups.collect(),
+            nodes: BTreeMap::from([(NodeId(1), founder)]),
+            state,
+        }
+    }
+
+    fn set(&mut self, name: &str, value: &str) {
+        let (name, value) = (name.to_string(), value.to_string());
+        self.state.apply(Entry::Set { name, value });
+    }
+
+    fn grow_to(&mut self, nodes: u64) {
+        let mut joins = Vec::new();
+        for id in self.nodes.len() as u64 + 1..=nodes {
+            let capacity = TIB + TIB / 2 * self.draw.below(3);
+            self.nodes.insert(
+                NodeId(id),
+                Node {
+                    capacity,
+                    ..Node::default()
+                },
+            );
+            joins.push(Entry::Join {
+                store: StoreId(id.into()),
+                boot: BootNumber(1),
+                process: 0,
+                address: id.to_string(),
+                zone: format!("z{}", id % ZONES),
+                capacity,
+            });
+        }
+        self.state.apply_all(self.now.wall, joins);
+    }
+
+    /// Writes until there are so many GiB, evenly over all places, as hashes scatter them.
+    fn fill_to(&mut self, gibs: u64) {
+        for (id, group) in &mut self.groups {
+            if let Some((Space::Data, places)) = self.state.groups[id].region {
+                let part = u64::from(places.end - places.start) * gibs / 2;
+                group.content.bytes = part * (95 + self.draw.below(11)) / 100;
+            }
+        }
+    }
+
+    fn used(&self, node: &Node) -> u64 {
+        node.held
+            .values()
+            .map(|id| self.groups[id].content.bytes)
+            .sum()
+    }
+
+    fn report(&mut self) {
+        for (id, node) in self.nodes.iter().filter(|(_, node)| !node.is_down) {
+            let mut used_bytes = 0;
+            let replicas = node.held.iter().map(|(replica, of)| {
+                let group = &self.groups[of];
+                used_bytes += group.content.bytes;
+                let member = |(replica, role): (&ReplicaId, &Role)| MemberReport {
+                    replica: *replica,
+                    role: *role,
+                    matched: 1,
+                };
+                let leader = (group.leader == *replica).then(|| LeaderReport {
+                    term: group.term,
+                    last_log: 1,
+                    joint: false,
+                    members: group.members.iter().map(member).collect(),
+                    weight: group.content.weight(),
+                });
+                ReplicaReport {
+                    group: *of,
+                    replica: *replica,
+                    suspect: false,
+                    split: leader
+                        .as_ref()
+                        .and_then(|_| group.content.last_split.clone()),
+                    leader,
+                    received_bytes: 0,
+                }
+            });
+            let report = NodeReport {
+                node: *id,
+                replicas: replicas.collect(),
+            };
+            let vitals = Vitals {
+                used_bytes,
+                capacity_bytes: node.capacity,
+                ..Vitals::default()
+            };
+            for input in [Input::Vitals(*id, vitals), Input::Report(report)] {
+                self.controller.handle_input(self.now, &self.state, input);
+            }
+        }
+    }
+
+    fn obey(&mut self, node: NodeId, directive: Directive) {
+        let held = &mut self.nodes.get_mut(&node).expect("a node").held;
+        let groups = &mut self.groups;
+        match directive {
+            Directive::CreateReplica { group, replica } => _ = held.insert(replica, group),
+            Directive::DestroyReplica { replica, .. } => _ = held.remove(&replica),
+            Directive::AddLearner { group, replica, .. } => {
+                of(groups, group).members.insert(replica, Role::Learner);
+            }
+            Directive::RemoveLearner { group, replica } => {
+                _ = of(groups, group).members.remove(&replica)
+            }
+            Directive::ChangeVoters { group, voters, .. } => {
+                let group = of(groups, group);
+                group.members.retain(|_, role| *role == Role::Learner);
+                group
+                    .members
+                    .extend(voters.iter().map(|voter| (*voter, Role::Voter)));
+                assert!(voters.contains(&group.leader), "a leader hands over first");
+            }
+            Directive::TransferLeader { group, to } => {
+                let group = of(groups, group);
+                (group.leader, group.term) = (to, group.term + 1);
+            }
+            Directive::Split { group, births, .. } => self.split(group, births),
+            Directive::CreateUnborn { .. } => panic!("all are born here"),
+        }
+    }
+
+    fn split(&mut self, id: GroupId, births: Vec<Birth>) {
+        let parent = of(&mut self.groups, id);
+        let led_by = parent.leader;
+        for (Birth { group, seats }, content) in parent.content.cut(births) {
+            for seat in &seats {
+                self.nodes
+                    .get_mut(&seat.node)
+                    .expect("a node")
+                    .held
+                    .insert(seat.new, group);
+            }
+            let members = seats.iter().map(|seat| (seat.new, Role::Voter)).collect();
+            let leader = seats
+                .iter()
+                .find(|seat| seat.old == led_by)
+                .expect("a seat")
+                .new;
+            self.groups.insert(
+                group,
+                Group {
+                    members,
+                    leader,
+                    term: 1,
+                    content,
+                },
+            );
+        }
+    }
+
+    /// Its groups elect others.
+    fn kill(&mut self, id: NodeId) {
+        let node = self.nodes.get_mut(&id).expect("a node");
+        node.is_down = true;
+        for group in node.held.values().copied().collect::<Vec<_>>() {
+            let mut placed = self.state.groups[&group].replicas.iter();
+            let heir = placed.find(|(_, placed)| !self.nodes[&placed.node].is_down);
+            let group = of(&mut self.groups, group);
+            (group.leader, group.term) = (*heir.expect("in another zone").0, group.term + 1);
+        }
+    }
+
+    /// One look, and all that follows from it; whether it wanted more than other leaders.
+    fn step(&mut self, effort: &mut Effort) -> bool {
+        self.now.mono = self.now.mono + 2 * LOOK_EVERY;
+        // All reports come before the look.
+        self.controller.next_look = self.now.mono + LOOK_EVERY;
+        self.report();
+        self.controller.next_look = self.now.mono;
+        let before = cpu();
+        self.controller
+            .handle_input(self.now, &self.state, Input::Tick);
+        let took = cpu() - before;
+        (effort.cpu, effort.looks) = (effort.cpu + took, effort.looks + 1);
+        effort.slowest = effort.slowest.max(took);
+        let (mut entries, mut is_busy) = (Vec::new(), false);
+        let mut received: BTreeMap<NodeId, usize> = BTreeMap::new();
+        while let Some(output) = self.controller.poll_output() {
+            is_busy |= !matches!(
+                output,
+                Output::Direct(_, Directive::TransferLeader { .. })
+                    | Output::Propose(Entry::Tell { .. })
+            );
+            if let Output::Propose(Entry::Add { node, group, .. }) = &output {
+                *received.entry(*node).or_default() += usize::from(*group != GroupId::MASTER);
+            }
+            match output {
+                Output::Propose(entry) => entries.push(entry),
+                Output::Direct(node, directive) => self.obey(node, directive),
+            }
+        }
+        effort.replicas_placed += received.values().sum::<usize>();
+        let pace = self.state.chosen().moves_per_node;
+        assert!(
+            received.values().all(|count| *count <= pace),
+            "the pace is kept"
+        );
+        self.state.apply_all(self.now.wall, entries);
+        if !received.is_empty() {
+            effort.planning += took;
+            self.check_zones();
+        }
+        is_busy || !self.state.moves.is_empty()
+    }
+
+    fn check_zones(&self) {
+        for (id, group) in self.state.groups.iter().skip(1) {
+            let leaving = self.state.moves.get(id).map(|moving| moving.from);
+            let staying = group.replicas.iter().filter(|(replica, placed)| {
+                Some(**replica) != leaving && !self.state.dead.contains(&placed.node)
+            });
+            let mut zones = 0_u32;
+            for zone in staying.map(|(_, placed)| 1 << (placed.node.0 % ZONES)) {
+                assert!(zones & zone == 0, "{id} has two replicas in a zone");
+                zones |= zone;
+            }
+        }
+    }
+
+    fn settle(&mut self) -> Effort {
+        let (mut effort, mut idle) = (Effort::default(), 0);
+        while idle < 3 {
+            idle = if self.step(&mut effort) { 0 } else { idle + 1 };
+            assert!(effort.looks < 2000, "it comes to rest");
+        }
+        effort
+    }
+
+    /// Comes to rest, and checks the laws of that.
+    fn rest(&mut self, after: &str) -> Effort {
+        let effort = self.settle();
+        let mut partners = vec![BTreeSet::new(); self.nodes.len() + 1];
+        for (id, group) in self.state.groups.iter().skip(1) {
+            let nodes = || group.replicas.values().map(|placed| placed.node);
+            assert_eq!(
+                nodes().filter(|node| !self.nodes[node].is_down).count(),
+                3,
+                "{id}"
+            );
+            for node in nodes() {
+                partners[usize::try_from(node.0).expect("a few")]
+                    .extend(nodes().filter(|n| *n != node));
+            }
+        }
+        let width = partners.iter().map(BTreeSet::len).max().expect("nodes");
+        let living = self.nodes.values().filter(|node| !node.is_down);
+        let fills: Vec<f64> = living
+            .map(|node| self.used(node) as f64 / node.capacity as f64)
+            .collect();
+        let most = fills.iter().copied().fold(0.0, f64::max);
+        let spread = 100.0 - 100.0 * fills.iter().copied().fold(most, f64::min) / most;
+        let (nodes, regions) = (fills.len(), self.groups.len() - 1);
+        println!(
+            "{after}: {nodes} nodes, {regions} regions, {spread:.1} % apart, at most {width} partners, {effort:?}"
+        );
+        assert!(width <= scatter_width_max(3), "{after}: {width} partners");
+        assert!(spread <= 10.0, "{after}: {spread} % apart");
+        effort
+    }
+}
+
+fn of(groups: &mut BTreeMap<GroupId, Group>, id: GroupId) -> &mut Group {
+    groups.get_mut(&id).expect("a group")
+}
+
+/// A cluster's life, up to a hundred regions a node; what it took when its last tenth of nodes joined.
+fn live(nodes: u64, pace: &str) -> Effort {
+    let mut cluster = Cluster::new();
+    cluster.set("moves_per_node", pace);
+    cluster.set("dead_after", "6s");
+    cluster.grow_to(ZONES);
+    cluster.settle();
+    for part in [10, 30, 90] {
+        cluster.grow_to(nodes * part / 100);
+        cluster.fill_to(nodes * part / 4);
+        cluster.rest("grown");
+    }
+    cluster.fill_to(nodes * 95);
+    cluster.rest("filled");
+    assert!(
+        cluster.groups.len() as u64 > nodes * 100,
+        "a hundred regions a node"
+    );
+    cluster.grow_to(nodes);
+    let joined = cluster.rest("a tenth joined");
+    (0..nodes / 50).for_each(|nth| cluster.kill(NodeId(3 + nth * 4 * ZONES)));
+    cluster.now.mono = cluster.now.mono + cluster.state.chosen().dead_after;
+    cluster.rest("a fiftieth died");
+    for id in (5..nodes).step_by(47).map(NodeId) {
+        let used = cluster.used(&cluster.nodes[&id]);
+        cluster.nodes.get_mut(&id).expect("a node").capacity = used.max(1) * 2;
+    }
+    cluster.rest("others took most of some disks");
+    joined
+}
+
+#[test]
+fn a_hundred_nodes_stay_level_and_apart() {
+    live(100, "16");
+}
+
+/// The acceptance line `controller-large` reads the last line.
+#[test]
+#[ignore = "a minute or more; cargo xtask accept runs it"]
+fn a_thousand_nodes_stay_level_and_apart() {
+    let effort = live(1000, "1024");
+    let (plan, all) = (effort.planning.as_millis(), effort.cpu.as_millis());
+    println!(
+        "planned with {plan} ms of CPU; {} replicas moved in {} looks of {all} ms together",
+        effort.replicas_placed, effort.looks
+    );
+}

@@ -1,0 +1,153 @@
+//! A group keeps its number of voters through every failure; only an admin command lowers it.
+
+use std::format;
+
+use super::super::health::Verdict;
+use super::super::*;
+use super::world::World;
+use super::{calm, join};
+
+/// A cluster with a voter of every group on every node, of which those in `dead` are past `dead_after`.
+fn with_dead(nodes: u64, dead: &[u64]) -> World {
+    let mut world = calm(nodes, nodes);
+    world.set("replicas", nodes);
+    world.set("dead_after", "30s");
+    assert_eq!(world.settle(), Ok(()));
+    world
+        .down
+        .extend(dead.iter().map(|node| (NodeId(*node), u64::MAX)));
+    world.run(100);
+    assert_eq!(world.state.dead.len(), dead.len());
+    world
+}
+
+#[track_caller]
+fn assert_voters(world: &World, all: usize, running: usize) {
+    for id in world.groups.keys() {
+        let voters = world.voters(*id);
+        let up = voters.iter().filter(|voter| world.up(**voter)).count();
+        assert_eq!((voters.len(), up), (all, running), "{id}");
+    }
+}
+
+#[track_caller]
+fn assert_status(world: &mut World, text: &str) {
+    let why = world.health().why;
+    assert!(why.iter().any(|line| line.contains(text)), "{why:?}");
+}
+
+#[test]
+fn a_dead_voter_stays_until_it_returns_or_is_replaced() {
+    let mut world = with_dead(3, &[3]);
+    assert_voters(&world, 3, 2);
+    assert_eq!(world.health().verdict, Verdict::Degraded);
+    assert_status(&mut world, "no node is free to replace");
+    world.down = [(NodeId(1), u64::MAX)].into();
+    world.run(100);
+    assert_voters(&world, 3, 2);
+    join(&mut world, 4);
+    assert_eq!(world.settle(), Ok(()));
+    assert_voters(&world, 3, 3);
+}
+
+#[test]
+fn one_new_node_replaces_one_of_two_dead_voters() {
+    let mut world = with_dead(5, &[2, 4]);
+    assert_voters(&world, 5, 3);
+    join(&mut world, 6);
+    world.run(200);
+    assert_voters(&world, 5, 4);
+}
+
+#[test]
+fn retired_and_suspect_voters_are_replaced_beside_a_dead_one() {
+    let mut world = with_dead(5, &[5]);
+    let retired = world
+        .created
+        .extract_if(.., |_, (_, node)| *node == NodeId(2));
+    world.lost.extend(retired.map(|(replica, _)| replica));
+    world.run(200);
+    assert_voters(&world, 5, 4);
+    world.poison(NodeId(3));
+    world.run(300);
+    assert_voters(&world, 5, 4);
+    assert!(world.suspect.iter().all(|old| !world.up(*old)));
+}
+
+#[test]
+fn a_full_node_is_no_replacement() {
+    let mut world = with_dead(3, &[3]);
+    world.elastic.capacities.insert(NodeId(4), 0);
+    join(&mut world, 4);
+    world.run(200);
+    assert!(world.groups.keys().all(|id| world.voters(*id).len() == 3));
+}
+
+#[test]
+fn a_drain_waits_when_its_replacement_dies() {
+    let mut world = with_dead(3, &[]);
+    join(&mut world, 4);
+    assert_eq!(world.drain(3, false).as_deref(), Ok(""));
+    world.down.insert(NodeId(4), u64::MAX);
+    world.run(200);
+    assert_voters(&world, 3, 3);
+    assert_status(&mut world, "no node is free to replace");
+    let warning = world.remove(4, false).expect("it is dead");
+    assert!(warning.contains("only 2 usable nodes"), "{warning}");
+}
+
+#[test]
+fn a_drain_that_must_wait_for_a_dead_node_is_accepted_with_a_warning() {
+    let mut world = calm(1, 6);
+    world.set("dead_after", "30s");
+    world.down.insert(NodeId(2), u64::MAX);
+    world.run(200);
+    let warning = world.drain(3, false).expect("four nodes remain");
+    assert!(warning.contains("restart n2"), "{warning}");
+    assert!(world.remove(2, false).is_ok());
+    assert_eq!(world.settle(), Ok(()));
+    assert_voters(&world, 3, 3);
+}
+
+#[test]
+fn removing_a_dead_one_of_three_warns_and_status_names_the_last_voter() {
+    let mut world = with_dead(3, &[3]);
+    let warning = world.remove(3, false).expect("it is dead");
+    assert!(warning.contains("only 2 usable nodes"), "{warning}");
+    assert_eq!(world.settle(), Ok(()));
+    assert_voters(&world, 1, 1);
+    let voter = world.voters(GroupId(1)).pop_first().expect("one");
+    let (_, node) = world.created[&voter];
+    assert_status(&mut world, &format!("depend on the disk of node {node} "));
+    world.down.insert(node, u64::MAX);
+    world.run(5);
+    assert_status(&mut world, &format!("depend on the disk of node {node} "));
+}
+
+#[test]
+fn the_master_group_shrinks_when_its_dead_member_is_removed() {
+    let mut world = calm(1, 5);
+    world.set("dead_after", "30s");
+    world.down.insert(NodeId(2), u64::MAX);
+    assert_eq!(world.settle(), Ok(()));
+    assert_eq!(world.voters(GroupId::MASTER).len(), 5);
+    assert_eq!(world.remove(2, false).as_deref(), Ok(""));
+    assert_eq!(world.settle(), Ok(()));
+    assert_voters(&world, 3, 3);
+}
+
+#[test]
+fn quorums_count_neither_dead_voters_nor_learners() {
+    for (mut world, expected) in [
+        (with_dead(3, &[]), (3, 2)),
+        (with_dead(5, &[5]), (4, 3)),
+        (calm(2, 2), (1, 1)),
+    ] {
+        world.run(20);
+        let quorums = world.controller.quorums(world.now().mono, &world.state);
+        assert!(!quorums.is_empty());
+        for quorum in quorums {
+            assert_eq!((quorum.voters.len(), quorum.needed), expected);
+        }
+    }
+}

@@ -1,0 +1,553 @@
+//! A toy cluster around the controller: groups with a toy consensus, and nodes that report and obey.
+
+use std::format;
+use std::string::{String, ToString};
+
+use polyfs_schema::ids::{BootNumber, ClusterId, StoreId};
+use polyfs_schema::place::Ino;
+
+use super::super::survey::{copies, seats};
+use super::super::*;
+use super::elastic::{Content, Elastic};
+use crate::join::Draw;
+use crate::state::Founder;
+
+pub(super) const CALM: u64 = 2500;
+pub(super) const END: u64 = 6000;
+pub(super) const STEP: Duration = Duration::from_secs(2);
+
+pub(super) struct Group {
+    /// Role and how far each member's log is.
+    pub(super) members: BTreeMap<ReplicaId, (Role, u64)>,
+    pub(super) leader: Option<ReplicaId>,
+    pub(super) term: u64,
+    pub(super) last_log: u64,
+    pub(super) content: Content,
+}
+
+impl Group {
+    fn report(&self) -> LeaderReport {
+        let member = |(id, (role, matched)): (&ReplicaId, &(Role, u64))| MemberReport {
+            replica: *id,
+            role: *role,
+            matched: *matched,
+        };
+        let members = self.members.iter().map(member).collect();
+        LeaderReport {
+            term: self.term,
+            last_log: self.last_log,
+            joint: false,
+            members,
+            weight: self.content.weight(),
+        }
+    }
+}
+
+pub(super) struct World {
+    pub(super) draw: Draw,
+    pub(super) step: u64,
+    pub(super) state: MasterState,
+    pub(super) controller: Controller,
+    pub(super) groups: BTreeMap<GroupId, Group>,
+    /// Where each replica that was created is.
+    pub(super) created: BTreeMap<ReplicaId, (GroupId, NodeId)>,
+    /// Damaged: these never speak again, whatever their nodes are told (P1).
+    pub(super) lost: BTreeSet<ReplicaId>,
+    /// A sync failed under these: they serve, and are replaced (P10).
+    pub(super) suspect: BTreeSet<ReplicaId>,
+    /// Former leaders that are partitioned from their groups until this step, and the stale report they keep sending.
+    deposed: BTreeMap<ReplicaId, (u64, LeaderReport)>,
+    /// The last term that each replica has seen.
+    terms: ReplicaTerms,
+    /// Down until this step.
+    pub(super) down: BTreeMap<NodeId, u64>,
+    pub(super) late: BTreeMap<(u64, u64), Output>,
+    pub(super) numbers: u64,
+    pub(super) broken: Option<String>,
+    pub(super) elastic: Elastic,
+}
+
+impl World {
+    pub(super) fn new(seed: u64) -> Self {
+        let founder = Founder {
+            store: StoreId(1),
+            boot: BootNumber(1),
+            process: 0,
+            address: "1".to_string(),
+            zone: String::new(),
+            capacity: 1,
+        };
+        let state = MasterState::found(ClusterId(1), founder, Ino(1));
+        let (mut groups, mut created) = (BTreeMap::new(), BTreeMap::new());
+        for (id, group) in &state.groups {
+            let replica = *group.replicas.keys().next().expect("one replica");
+            created.insert(replica, (*id, NodeId(1)));
+            let members = BTreeMap::from([(replica, (Role::Voter, 5000))]);
+            groups.insert(
+                *id,
+                Group {
+                    members,
+                    leader: None,
+                    term: 1,
+                    last_log: 5000,
+                    content: Content::new(group.region, group.epoch),
+                },
+            );
+        }
+        Self {
+            draw: Draw::new(seed),
+            step: 0,
+            state,
+            controller: Controller::new(Now::default()),
+            groups,
+            created,
+            lost: BTreeSet::new(),
+            suspect: BTreeSet::new(),
+            deposed: BTreeMap::new(),
+            terms: BTreeMap::new(),
+            down: BTreeMap::new(),
+            late: BTreeMap::new(),
+            numbers: 0,
+            broken: None,
+            elastic: Elastic::default(),
+        }
+    }
+
+    pub(super) fn now(&self) -> Now {
+        let mono = Instant(0) + STEP * u32::try_from(self.step).expect("short");
+        let wall = polyfs_schema::time::Timestamp::default() + mono.since(Instant(0));
+        Now { mono, wall }
+    }
+
+    pub(super) fn up(&self, replica: ReplicaId) -> bool {
+        self.created
+            .get(&replica)
+            .is_some_and(|(_, node)| !self.down.contains_key(node))
+            && !self.deposed.contains_key(&replica)
+    }
+
+    pub(super) fn has_majority(&self, voters: &BTreeSet<ReplicaId>) -> bool {
+        voters.iter().filter(|voter| self.up(**voter)).count() * 2 > voters.len()
+    }
+
+    pub(super) fn voters(&self, id: GroupId) -> BTreeSet<ReplicaId> {
+        let members = self.groups[&id].members.iter();
+        members
+            .filter(|(_, (role, _))| *role == Role::Voter)
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
+    pub(super) fn usable(&self) -> BTreeSet<NodeId> {
+        let gone = |id: &NodeId| self.down.get(id) == Some(&u64::MAX);
+        let nodes = self.state.nodes.iter();
+        nodes
+            .filter(|(id, node)| !node.draining && !gone(id))
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
+    fn faults(&mut self) {
+        let nodes = self.state.nodes.len() as u64;
+        let pick = NodeId(1 + self.draw.below(nodes));
+        match self.draw.below(300) {
+            0..=2 if nodes < 7 => {
+                let zone = format!("z{}", self.draw.below(3));
+                self.state.apply(Entry::Join {
+                    store: StoreId(u128::from(nodes) + 1),
+                    boot: BootNumber(1),
+                    process: 0,
+                    address: "x".to_string(),
+                    zone,
+                    capacity: 1,
+                });
+            }
+            3..=5 => {
+                let until = self.step + self.draw.below(40);
+                self.down.entry(pick).or_insert(until);
+            }
+            6 if self.usable().len() > 1 => {
+                let draining = self.draw.below(2) == 0;
+                self.state.apply(Entry::SetDraining {
+                    node: pick,
+                    draining,
+                });
+            }
+            // For good, when everything can bear it.
+            7 if self.step > 300
+                && self.down.is_empty()
+                && self.at_goal().is_ok()
+                && self.groups.keys().all(|id| self.voters(*id).len() >= 3) =>
+            {
+                self.down.insert(pick, u64::MAX);
+            }
+            // One replica, while all others of its group live.
+            11..=13 if self.down.is_empty() && self.at_goal().is_ok() => {
+                let pick = self.draw.below(self.created.len() as u64);
+                let pick = usize::try_from(pick).expect("small");
+                let (replica, (group, _)) =
+                    self.created.iter().nth(pick).expect("below the length");
+                let (replica, group) = (*replica, *group);
+                if self.voters(group).len() >= 3 || !self.voters(group).contains(&replica) {
+                    self.lost.insert(replica);
+                    self.created.remove(&replica);
+                }
+            }
+            // The disk under a node fails a sync; however many have.
+            14..=16 => self.poison(pick),
+            17..=19 => {
+                let nth = usize::try_from(self.draw.below(self.groups.len() as u64));
+                let group = self.groups.keys().nth(nth.expect("small")).copied();
+                let until = self.step + self.draw.below(120);
+                self.depose(group.expect("below the length"), until);
+            }
+            8..=10 => self.controller = Controller::new(self.now()),
+            _ => {}
+        }
+    }
+
+    /// Partitions a group's leader from its followers, but not from the master.
+    pub(super) fn depose(&mut self, id: GroupId, until: u64) {
+        let group = &self.groups[&id];
+        if let Some(leader) = group.leader.filter(|_| self.voters(id).len() > 1) {
+            self.deposed.insert(leader, (until, group.report()));
+        }
+    }
+
+    #[track_caller]
+    pub(super) fn run(&mut self, steps: u64) {
+        for _ in 0..steps {
+            self.step();
+            assert_eq!(self.broken, None);
+        }
+    }
+
+    fn goal(&self, group: GroupId) -> usize {
+        match group == GroupId::MASTER {
+            true => self.state.chosen().master_replicas,
+            false => self.state.chosen().replicas,
+        }
+    }
+
+    /// Whether the settings, drains and removals leave room for so many voters. Failures play no part.
+    fn admin_allows(&self, group: GroupId, voters: usize) -> bool {
+        let nodes = self.state.nodes.values().filter(|node| !node.draining);
+        voters <= self.goal(group).min(nodes.count())
+    }
+
+    fn check_voters_are_kept(&mut self, output: &Output) {
+        match output {
+            Output::Direct(
+                _,
+                Directive::ChangeVoters {
+                    group,
+                    from,
+                    voters,
+                },
+            ) if voters.len() < from.len() && self.admin_allows(*group, voters.len() + 2) => {
+                self.broken = Some(format!("{group} drops a voter without a replacement"));
+            }
+            Output::Propose(Entry::Unplace { group, replica, .. }) => {
+                let leader = self.controller.leader(self.now().mono, *group);
+                let is_misled = leader.is_some_and(|(_, leader, report)| {
+                    let mut members = report.members.iter();
+                    self.deposed.contains_key(&leader) && members.all(|it| it.replica != *replica)
+                });
+                if is_misled && self.voters(*group).contains(replica) {
+                    self.broken = Some(format!(
+                        "{group}: a deposed leader's report unplaces voter {replica}"
+                    ));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn step(&mut self) {
+        self.step += 1;
+        let mourning = self.down.values().any(|until| *until == u64::MAX);
+        if self.step < CALM && !(mourning && self.at_goal().is_err()) {
+            self.faults();
+            self.elastic_faults();
+        }
+        let step = self.step;
+        self.down.retain(|_, until| *until > step);
+        self.deposed.retain(|_, (until, _)| *until > step);
+        self.consensus();
+        self.report();
+        while let Some(entry) = self.late.first_entry().filter(|e| e.key().0 <= step) {
+            match entry.remove() {
+                Output::Propose(entry) => self.commit(entry),
+                Output::Direct(node, directive) => self.obey(node, directive),
+            }
+        }
+    }
+
+    fn consensus(&mut self) {
+        for id in self.groups.keys().copied().collect::<Vec<_>>() {
+            let voters = self.voters(id);
+            let alive = self.has_majority(&voters);
+            let ups: BTreeSet<_> = self.groups[&id].members.keys().copied().collect();
+            let ups: BTreeSet<_> = ups.into_iter().filter(|r| self.up(*r)).collect();
+            let grown = self.draw.below(5);
+            let pick = self.draw.below(8);
+            let group = self.groups.get_mut(&id).expect("there");
+            let leads = |r: ReplicaId| alive && ups.contains(&r) && voters.contains(&r);
+            if !group.leader.is_some_and(leads) || pick == 0 && !self.elastic.is_steady {
+                let heir = voters.iter().copied().filter(|v| leads(*v));
+                group.leader = heir.max_by_key(|v| (group.members[v].1, v.0 ^ pick));
+                group.term += 1;
+            }
+            if group.leader.is_some() {
+                self.terms.extend(ups.iter().map(|id| (*id, group.term)));
+                group.last_log += grown;
+                let last = group.last_log;
+                let follows = |id: &ReplicaId| ups.contains(id) && !self.elastic.stuck.contains(id);
+                for (_, (role, matched)) in group.members.iter_mut().filter(|(id, _)| follows(id)) {
+                    let most = if *role == Role::Voter { 5000 } else { 300 };
+                    *matched = last.min(*matched + most);
+                }
+            }
+        }
+    }
+
+    pub(super) fn report(&mut self) {
+        let nodes: Vec<NodeId> = self.state.nodes.keys().copied().collect();
+        for node in nodes {
+            if self.down.contains_key(&node) || self.draw.below(10) == 0 {
+                continue;
+            }
+            let here = self.created.iter().filter(|(_, (_, at))| *at == node);
+            let replicas: Vec<_> = here
+                .map(|(replica, (group, _))| {
+                    let known = &self.groups[group];
+                    let leader = (known.leader == Some(*replica)).then(|| known.report());
+                    let stale = self.deposed.get(replica).map(|(_, report)| report.clone());
+                    let leader = stale.or(leader);
+                    ReplicaReport {
+                        group: *group,
+                        replica: *replica,
+                        suspect: self.suspect.contains(replica),
+                        leader,
+                        split: known.content.last_split.clone(),
+                        received_bytes: 0,
+                    }
+                })
+                .collect();
+            let term = |id| (id, self.terms.get(&id).copied().unwrap_or(0));
+            let terms = replicas.iter().map(|held| term(held.replica)).collect();
+            self.controller.replica_terms.insert(node, terms);
+            let input = Input::Report(NodeReport { node, replicas });
+            let now = self.now();
+            self.controller.record_vitals(now, node, self.vitals(node));
+            if let Some(rate) = self.elastic.uplinks.get(&node) {
+                self.controller.uplinks.record(now.mono, node, *rate);
+            }
+            self.controller.handle_input(now, &self.state, input);
+            while let Some(output) = self.controller.poll_output() {
+                self.check_decision(&output);
+                self.check_voters_are_kept(&output);
+                if self.draw.below(10) > 0 {
+                    self.numbers += 1;
+                    let at = self.step + self.draw.below(4) + self.straggles();
+                    self.late.insert((at, self.numbers), output);
+                }
+            }
+        }
+    }
+
+    fn obey(&mut self, node: NodeId, directive: Directive) {
+        if self.down.contains_key(&node) {
+            return;
+        }
+        let leads = |world: &Self, group: GroupId| {
+            let leader = world.groups[&group].leader;
+            leader.is_some_and(|leader| world.created.get(&leader) == Some(&(group, node)))
+        };
+        match directive {
+            Directive::CreateReplica { group, replica } => {
+                let placed = self.state.groups[&group].replicas.contains_key(&replica);
+                // A node refuses what the master no longer has placed: it asks when it starts the replica.
+                if self.elastic.unborn.contains(&replica)
+                    && self.groups[&group].members.contains_key(&replica)
+                {
+                    self.broken = Some(format!(
+                        "{replica} of {group} is created, and may yet be born"
+                    ));
+                }
+                if placed && !self.lost.contains(&replica) {
+                    self.make_way(group, node, replica);
+                    // A birth that comes now finds it there, and gives way.
+                    self.elastic.unborn.remove(&replica);
+                    self.created.insert(replica, (group, node));
+                }
+            }
+            Directive::DestroyReplica { group, replica } => {
+                // A late AddLearner may have brought an unplaced replica back: harmless, but never with a vote.
+                if self.voters(group).contains(&replica) {
+                    self.broken = Some(format!("{replica} of {group} was destroyed as a voter"));
+                }
+                self.created.remove(&replica);
+            }
+            Directive::AddLearner { group, replica, .. } if leads(self, group) => {
+                let members = &mut self.groups.get_mut(&group).expect("there").members;
+                if self.created.contains_key(&replica) {
+                    members.entry(replica).or_insert((Role::Learner, 0));
+                }
+            }
+            Directive::RemoveLearner { group, replica } if leads(self, group) => {
+                let members = &mut self.groups.get_mut(&group).expect("there").members;
+                if members
+                    .get(&replica)
+                    .is_some_and(|(role, _)| *role == Role::Learner)
+                {
+                    members.remove(&replica);
+                }
+            }
+            Directive::ChangeVoters {
+                group,
+                from,
+                voters,
+            } if leads(self, group) => {
+                if self.groups[&group].report().may_change(&from, &voters) {
+                    self.change_voters(group, &voters);
+                }
+            }
+            Directive::TransferLeader { group, to } if leads(self, group) => {
+                let is_reached = || !self.elastic.unreached.contains(&self.created[&to].1);
+                if self.up(to) && is_reached() && self.voters(group).contains(&to) {
+                    let group = self.groups.get_mut(&group).expect("there");
+                    group.leader = Some(to);
+                    group.term += 1;
+                }
+            }
+            Directive::Split {
+                group,
+                epoch,
+                births,
+                ..
+            } if leads(self, group) => self.split(group, epoch, births),
+            Directive::CreateUnborn { group, replica, .. } => {
+                self.create_unborn(node, group, replica)
+            }
+            Directive::AddLearner { .. }
+            | Directive::Split { .. }
+            | Directive::RemoveLearner { .. }
+            | Directive::ChangeVoters { .. }
+            | Directive::TransferLeader { .. } => {}
+        }
+    }
+
+    /// Every replica there that is not its group's only voter is suspect from now on.
+    pub(super) fn poison(&mut self, node: NodeId) {
+        let here = self.created.iter().filter(|(_, (_, at))| *at == node);
+        let here: Vec<_> = here
+            .map(|(replica, (group, _))| (*replica, *group))
+            .collect();
+        for (replica, group) in here {
+            if self.voters(group) != BTreeSet::from([replica]) {
+                self.suspect.insert(replica);
+            }
+        }
+    }
+
+    /// A suspect replica ends when its node is told to hold another of its group. Nobody who is alive is outvoted by that.
+    fn make_way(&mut self, group: GroupId, node: NodeId, next: ReplicaId) {
+        let old = self.created.iter().find(|(replica, (of, at))| {
+            (*of, *at) == (group, node) && **replica < next && self.suspect.contains(replica)
+        });
+        let Some(old) = old.map(|(replica, _)| *replica) else {
+            return;
+        };
+        self.created.remove(&old);
+        let voters = self.voters(group);
+        let is_partitioned = voters.iter().any(|voter| self.deposed.contains_key(voter));
+        if self.down.is_empty() && !is_partitioned && !self.has_majority(&voters) {
+            self.broken = Some(format!("{group}: {old} went and was needed"));
+        }
+    }
+
+    fn change_voters(&mut self, id: GroupId, voters: &BTreeSet<ReplicaId>) {
+        if voters.len().is_multiple_of(2) {
+            self.broken = Some(format!("{id}: an even number of voters"));
+        }
+        let known = &self.groups[&id];
+        if !voters.iter().all(|voter| known.members.contains_key(voter)) {
+            return;
+        }
+        for voter in voters {
+            let (role, matched) = known.members[voter];
+            if role == Role::Learner && matched + 64 + 60 < known.last_log {
+                self.broken = Some(format!("{id}: {voter} votes and holds {matched}"));
+            }
+        }
+        // Consensus lets a change through only with both majorities.
+        if !self.has_majority(voters) || !self.has_majority(&self.voters(id)) {
+            return;
+        }
+        let group = self.groups.get_mut(&id).expect("there");
+        group
+            .members
+            .retain(|replica, (role, _)| voters.contains(replica) || *role == Role::Learner);
+        for voter in voters {
+            group.members.get_mut(voter).expect("checked").0 = Role::Voter;
+        }
+    }
+
+    /// Whether a group must keep more voters than there are usable nodes.
+    pub(super) fn awaits_replacement(&self, id: GroupId, usable: &BTreeSet<NodeId>) -> bool {
+        self.voters(id).len() > usable.len() && self.admin_allows(id, (usable.len() + 1) | 1)
+    }
+
+    /// The goal of such a group: a voter on every usable node, and no suspect one there that it could do without.
+    fn uses_every_node(&self, id: GroupId, usable: &BTreeSet<NodeId>) -> Result<(), String> {
+        let (voters, placed) = (self.voters(id), &self.state.groups[&id].replicas);
+        let running = voters.iter().filter(|voter| self.up(**voter)).count();
+        // Repairs go one at a time, and one on an unusable node cannot finish.
+        let can_repair =
+            running > voters.len() / 2 + 1 && voters.iter().all(|voter| placed.contains_key(voter));
+        let good = voters
+            .iter()
+            .filter(|voter| !(can_repair && self.suspect.contains(voter)));
+        let nodes = good.filter_map(|voter| Some(self.created.get(voter)?.1));
+        match usable.is_subset(&nodes.collect()) {
+            true => Ok(()),
+            false => Err(format!("{id} waits: {voters:?} {placed:?} {usable:?}")),
+        }
+    }
+
+    pub(super) fn at_goal(&self) -> Result<(), String> {
+        let usable = self.usable();
+        for id in self.groups.keys() {
+            let voters = self.voters(*id);
+            let known = self.state.groups.get(id);
+            let placed = &known.ok_or(format!("{id} is not known"))?.replicas;
+            if self.awaits_replacement(*id, &usable) {
+                self.uses_every_node(*id, &usable)?;
+                continue;
+            }
+            let goal = self.goal(*id);
+            let on_usable = placed.values().all(|placed| usable.contains(&placed.node));
+            let (seats, copies) = (seats(goal, usable.len()), copies(goal, usable.len()));
+            let recorded: BTreeSet<ReplicaId> = placed
+                .iter()
+                .filter(|(_, r)| r.role == Role::Voter)
+                .map(|(id, _)| *id)
+                .collect();
+            if voters.len() != seats
+                || placed.len() != copies
+                || !on_usable
+                || recorded != voters
+                || voters.iter().any(|voter| !self.created.contains_key(voter))
+                // Who is alone was verified in place, and nobody can take its seat.
+                || (copies > 1 && voters.iter().any(|voter| self.suspect.contains(voter)))
+                || self.groups[id].members.len() != copies
+            {
+                return Err(format!(
+                    "{id}: {seats} {copies} {voters:?} {placed:?} {usable:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+}

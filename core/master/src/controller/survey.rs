@@ -1,0 +1,426 @@
+//! State and reports, put side by side for one look.
+//!
+//! Owns what is so: which node is usable, which replica is there, is a member, stays. Everything is looked up once here,
+//! so that a look is about linear in the number of replicas. Deliberately decides nothing.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
+use polyfs_schema::limits::FIRST_REGIONS_PER_KIND;
+use polyfs_schema::planted;
+use polyfs_schema::status::Vitals;
+use polyfs_schema::time::Instant;
+
+use super::{
+    ALIVE_WITHIN, Ailment, Controller, LeaderReport, Liveness, MemberReport, ReplicaReport, Weight,
+    of_group,
+};
+use crate::entry::Role;
+use crate::settings::Settings;
+use crate::state::{Group, MasterState, Move};
+
+/// How many voters a group should have: the largest odd number of at most `goal` and of usable nodes (P2).
+pub(super) fn seats(goal: usize, usable: usize) -> usize {
+    let most = goal.min(usable).max(1);
+    if planted!("voters_even") {
+        most
+    } else {
+        most - (most + 1) % 2
+    }
+}
+
+/// How many copies: as many as voters, and a learner when there are exactly two nodes (P2).
+pub(super) fn copies(goal: usize, usable: usize) -> usize {
+    if usable == 2 {
+        goal.min(2)
+    } else {
+        seats(goal, usable)
+    }
+}
+
+/// A node, or one that was removed.
+pub(super) struct NodeSeen<'a> {
+    pub(super) id: NodeId,
+    pub(super) liveness: Liveness,
+    /// Neither dead nor draining.
+    pub(super) is_usable: bool,
+    /// Neither removed nor draining: only an admin command changes this, never a failure.
+    pub(super) is_enrolled: bool,
+    pub(super) is_often_away: bool,
+    /// The same number for all nodes of a zone.
+    pub(super) zone: usize,
+    pub(super) vitals: Option<&'a Vitals>,
+    /// What it reported last, if it ever has.
+    pub(super) reports: Option<&'a [ReplicaReport]>,
+    /// Replicas placed on it.
+    pub(super) placed: usize,
+    /// Those of them that it reports.
+    pub(super) found: usize,
+    /// Regions that it leads.
+    pub(super) leads: usize,
+}
+
+impl NodeSeen<'_> {
+    pub(super) fn is_alive(&self) -> bool {
+        self.liveness == Liveness::Alive
+    }
+
+    pub(super) fn is_stalled(&self) -> bool {
+        self.vitals.is_some_and(|vitals| vitals.log_stalled)
+    }
+
+    /// Whether its disk is slow enough to be felt, and many times slower than the other's: where all are slow, none is.
+    pub(super) fn is_slow_beside(&self, other: &Self) -> bool {
+        const FELT: Duration = Duration::from_millis(100);
+        let (Some(own), Some(other)) = (self.vitals, other.vitals) else {
+            return false;
+        };
+        own.write_time >= FELT && own.write_time / 4 >= other.write_time
+    }
+}
+
+/// A placed replica.
+pub(super) struct Held<'a> {
+    pub(super) replica: ReplicaId,
+    pub(super) node: NodeId,
+    /// Its node's place in [`Survey::nodes`].
+    pub(super) site: usize,
+    pub(super) liveness: Liveness,
+    /// As the state has it.
+    pub(super) role: Role,
+    /// As its node has it.
+    pub(super) report: Option<&'a ReplicaReport>,
+    /// As its leader has it.
+    pub(super) member: Option<&'a MemberReport>,
+    /// A member, and as far as the leader.
+    pub(super) is_near: bool,
+    pub(super) ailment: Option<Ailment>,
+    /// A suspect replica of the group that its node holds in its place.
+    pub(super) suspect_before: Option<ReplicaId>,
+    /// Its node is usable, and it is not being moved away.
+    pub(super) stays: bool,
+}
+
+impl Held<'_> {
+    pub(super) fn is_alive(&self) -> bool {
+        self.liveness == Liveness::Alive
+    }
+
+    pub(super) fn votes(&self) -> bool {
+        self.member.is_some_and(|member| member.role == Role::Voter)
+    }
+
+    /// Whether it is there, on a living node.
+    pub(super) fn serves(&self) -> bool {
+        self.is_alive() && self.ailment != Some(Ailment::Missing)
+    }
+
+    /// Whether it is wanted, and has yet to get what the others have.
+    pub(super) fn is_filling(&self) -> bool {
+        self.stays && self.is_alive() && !self.votes() && !self.is_near
+    }
+
+    pub(super) fn received_bytes(&self) -> u64 {
+        self.report.map_or(0, |report| report.received_bytes)
+    }
+}
+
+/// A group's leader.
+#[derive(Clone, Copy)]
+pub(super) struct Leader<'a> {
+    pub(super) node: NodeId,
+    pub(super) site: usize,
+    pub(super) replica: ReplicaId,
+    pub(super) report: &'a LeaderReport,
+}
+
+impl Leader<'_> {
+    pub(super) fn voter_count(&self) -> usize {
+        let members = self.report.members.iter();
+        members.filter(|member| member.role == Role::Voter).count()
+    }
+}
+
+/// A group.
+pub(super) struct Seen<'a> {
+    pub(super) id: GroupId,
+    pub(super) group: &'a Group,
+    pub(super) held: Vec<Held<'a>>,
+    pub(super) leader: Option<Leader<'a>>,
+    pub(super) moving: Option<&'a Move>,
+    /// The last that was heard, of whatever epoch.
+    pub(super) weight: Option<&'a Weight>,
+    /// How many voters it should have.
+    pub(super) seats: usize,
+    /// How many replicas it should have.
+    pub(super) copies: usize,
+}
+
+impl<'a> Seen<'a> {
+    pub(super) fn find(&self, replica: ReplicaId) -> Option<&Held<'a>> {
+        self.held.iter().find(|held| held.replica == replica)
+    }
+
+    pub(super) fn staying(&self) -> usize {
+        self.held.iter().filter(|held| held.stays).count()
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.weight.map_or(0, |weight| weight.bytes)
+    }
+
+    pub(super) fn is_weighed(&self) -> bool {
+        let is_current = |weight: &Weight| weight.epoch == self.group.epoch;
+        self.id == GroupId::MASTER || self.weight.is_some_and(is_current)
+    }
+
+    /// Whether it is led, has the replicas it should have and no others, and the state knows it.
+    pub(super) fn is_settled(&self) -> bool {
+        let is_in_place = |held: &Held<'_>| {
+            held.stays
+                && held.ailment.is_none()
+                && held.member.is_some_and(|member| member.role == held.role)
+                && !held.is_filling()
+        };
+        self.leader.is_some_and(|leader| {
+            !leader.report.joint
+                && leader.voter_count() == self.seats
+                && leader.report.members.len() == self.copies
+        }) && self.held.len() == self.copies
+            && self.held.iter().all(is_in_place)
+    }
+}
+
+/// Everything.
+pub(super) struct Survey<'a> {
+    pub(super) controller: &'a Controller,
+    pub(super) now: Instant,
+    pub(super) state: &'a MasterState,
+    pub(super) settings: Settings,
+    /// By id.
+    pub(super) nodes: Vec<NodeSeen<'a>>,
+    /// By id: group 0 first.
+    pub(super) groups: Vec<Seen<'a>>,
+    /// How many nodes are neither dead nor draining.
+    pub(super) usable: usize,
+    /// How many are neither removed nor draining.
+    pub(super) enrolled: usize,
+}
+
+impl<'a> Survey<'a> {
+    /// As things are, or as they would be if the node `without` were draining.
+    pub(super) fn new(
+        controller: &'a Controller,
+        now: Instant,
+        state: &'a MasterState,
+        without: Option<NodeId>,
+    ) -> Self {
+        let mut zones = BTreeMap::new();
+        let ids = state.nodes.keys().chain(state.removed.keys());
+        let see = |(index, id): (usize, &NodeId)| {
+            let known = state.nodes.get(id);
+            let liveness = known.map_or(Liveness::Dead, |_| controller.liveness(now, *id));
+            let is_draining = known.is_some_and(|node| node.draining) || without == Some(*id);
+            // A node without a named zone is a zone of its own.
+            let zone = known.map(|node| &node.zone).filter(|zone| !zone.is_empty());
+            NodeSeen {
+                id: *id,
+                liveness,
+                is_usable: liveness != Liveness::Dead && !is_draining,
+                is_enrolled: known.is_some() && !is_draining,
+                is_often_away: state.is_often_away(*id),
+                zone: zone.map_or(index, |zone| *zones.entry(zone).or_insert(index)),
+                vitals: controller.vitals.get(id),
+                reports: controller.heard.get(id).map(|(_, reports)| &reports[..]),
+                placed: 0,
+                found: 0,
+                leads: 0,
+            }
+        };
+        let mut nodes: Vec<NodeSeen<'a>> = ids.enumerate().map(see).collect();
+        nodes.sort_by_key(|node| node.id);
+        let mut survey = Self {
+            controller,
+            now,
+            state,
+            settings: state.chosen(),
+            usable: nodes.iter().filter(|node| node.is_usable).count(),
+            enrolled: nodes.iter().filter(|node| node.is_enrolled).count(),
+            nodes,
+            groups: Vec::new(),
+        };
+        let groups = state.groups.iter();
+        survey.groups = groups.map(|(id, group)| survey.see(*id, group)).collect();
+        survey
+    }
+
+    fn see(&mut self, id: GroupId, group: &'a Group) -> Seen<'a> {
+        let leader = self.controller.leader(self.now, id);
+        let leader =
+            leader.filter(|(_, replica, report)| self.is_confirmed(id, group, *replica, report));
+        let leader = leader.and_then(|(node, replica, report)| {
+            let site = self.site(node)?;
+            self.nodes[site].leads += usize::from(id != GroupId::MASTER);
+            Some(Leader {
+                node,
+                site,
+                replica,
+                report,
+            })
+        });
+        let moving = self.state.moves.get(&id);
+        let mut held = Vec::with_capacity(group.replicas.len());
+        for (replica, placed) in &group.replicas {
+            let Some(site) = self.site(placed.node) else {
+                continue;
+            };
+            let node = &mut self.nodes[site];
+            let here = of_group(node.reports.unwrap_or_default(), id);
+            let report = here.iter().find(|there| there.replica == *replica);
+            let before = here.iter().find(|there| there.suspect && report.is_none());
+            let members = leader.map_or(&[][..], |leader| &leader.report.members);
+            let member = members.iter().find(|member| member.replica == *replica);
+            node.placed += 1;
+            node.found += usize::from(report.is_some());
+            held.push(Held {
+                replica: *replica,
+                node: placed.node,
+                site,
+                liveness: node.liveness,
+                role: placed.role,
+                report,
+                member,
+                is_near: leader
+                    .zip(member)
+                    .is_some_and(|(l, m)| l.report.is_near(m.matched)),
+                ailment: match report {
+                    Some(report) => report.suspect.then_some(Ailment::Suspect),
+                    // It comes when the suspect one before it can be spared.
+                    None if before.is_some() => None,
+                    None => node.reports.map(|_| Ailment::Missing),
+                },
+                suspect_before: before.map(|there| there.replica),
+                stays: node.is_usable && moving.is_none_or(|moving| moving.from != *replica),
+            });
+        }
+        let recorded = || held.iter().filter(|held| held.role == Role::Voter).count();
+        let voters = leader.map_or_else(recorded, |leader| leader.voter_count());
+        let seats = self.target_voters(id, voters);
+        Seen {
+            id,
+            group,
+            held,
+            leader,
+            moving,
+            weight: self.controller.weights.get(&id),
+            seats,
+            copies: copies(self.goal(id), self.usable).max(seats),
+        }
+    }
+
+    /// P2: a group grows with the usable nodes, but shrinks only with the settings and the enrolled nodes. A dead voter
+    /// that cannot be replaced keeps its vote: without it, fewer disks would acknowledge each write.
+    fn target_voters(&self, group: GroupId, current: usize) -> usize {
+        let goal = self.goal(group);
+        let kept = match planted!("dead_voter_dropped") {
+            true => 1,
+            false => (current | 1).min(seats(goal, self.enrolled)),
+        };
+        seats(goal, self.usable).max(kept)
+    }
+
+    /// P2: whether a quorum of a leader's voters has reported to this master, with no later term than the leader's. A
+    /// successor elected under an earlier master needed the vote of one of them, which now has a later term or is gone.
+    fn is_confirmed(
+        &self,
+        id: GroupId,
+        group: &Group,
+        leader: ReplicaId,
+        report: &LeaderReport,
+    ) -> bool {
+        let Controller {
+            heard,
+            replica_terms,
+            ..
+        } = self.controller;
+        let confirms_on = |node: &NodeId, voter: ReplicaId| match replica_terms.get(node) {
+            Some(terms) => terms.get(&voter).is_some_and(|term| *term <= report.term),
+            // Below feature level 3 a heartbeat shows only that the replica exists.
+            None => heard.get(node).is_some_and(|(_, replicas)| {
+                of_group(replicas, id)
+                    .iter()
+                    .any(|held| held.replica == voter)
+            }),
+        };
+        let confirms = |voter: &ReplicaId| match group.replicas.get(voter) {
+            _ if *voter == leader => true,
+            Some(placed) => confirms_on(&placed.node, *voter),
+            None => heard.keys().any(|node| confirms_on(node, *voter)),
+        };
+        let voters = report
+            .members
+            .iter()
+            .filter(|member| member.role == Role::Voter);
+        let voters = voters.map(|member| member.replica);
+        let half = voters.clone().count() / 2;
+        voters.filter(confirms).nth(half).is_some() || planted!("unconfirmed_leader_believed")
+    }
+
+    /// A node's place in [`Self::nodes`].
+    pub(super) fn site(&self, node: NodeId) -> Option<usize> {
+        self.nodes.binary_search_by_key(&node, |seen| seen.id).ok()
+    }
+
+    /// How many voters a group has when there are nodes enough.
+    pub(super) fn goal(&self, group: GroupId) -> usize {
+        match group == GroupId::MASTER {
+            true => self.settings.master_replicas,
+            false => self.settings.replicas,
+        }
+    }
+
+    /// Whether the cluster has only the regions that it was founded with.
+    pub(super) fn is_young(&self) -> bool {
+        self.groups.len() <= 1 + 2 * FIRST_REGIONS_PER_KIND as usize
+    }
+
+    /// Whether this master has led for long enough to have heard all nodes that live.
+    pub(super) fn has_heard_all(&self) -> bool {
+        self.now.since(self.controller.since) >= ALIVE_WITHIN
+    }
+
+    /// For how long a replica on a living node has had the ailment that it has.
+    pub(super) fn ails_for(&self, held: &Held<'_>) -> Duration {
+        let known = self.controller.ailing.get(&held.replica);
+        let same = known.filter(|(ailment, _)| Some(*ailment) == held.ailment && held.is_alive());
+        same.map_or(Duration::ZERO, |(_, since)| self.now.since(*since))
+    }
+
+    /// What ails, and since when: for the next look.
+    pub(super) fn ailing(&self) -> BTreeMap<ReplicaId, (Ailment, Instant)> {
+        let all = self.groups.iter().flat_map(|seen| &seen.held);
+        let ailing = all.filter(|held| held.is_alive()).filter_map(|held| {
+            Some((
+                held.replica,
+                (held.ailment?, self.now - self.ails_for(held)),
+            ))
+        });
+        ailing.collect()
+    }
+
+    /// What receives a snapshot, since when, and how much it had then: for the next look.
+    pub(super) fn filling(&self) -> BTreeMap<ReplicaId, (Instant, u64)> {
+        let all = self.groups.iter().flat_map(|seen| &seen.held);
+        let filling = all.filter(|held| held.received_bytes() > 0).map(|held| {
+            let known = self.controller.filling.get(&held.replica).copied();
+            let known = known.filter(|(_, had)| *had <= held.received_bytes());
+            (
+                held.replica,
+                known.unwrap_or((self.now, held.received_bytes())),
+            )
+        });
+        filling.collect()
+    }
+}

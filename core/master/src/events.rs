@@ -1,0 +1,53 @@
+//! What the master did, and why: the last of it, in plain words.
+//!
+//! Owns the ring and its bound, and that what happens many times in a minute is told once. It is part of the replicated
+//! state, so the next master knows it too. Deliberately is read by no decision.
+
+use alloc::collections::BTreeMap;
+use core::time::Duration;
+
+pub use polyfs_schema::admin::{Event, Topic};
+
+/// So many events are kept.
+pub const EVENTS_MAX: usize = 200;
+/// What happens again for the same reason within this is counted, not told.
+const TOLD_ONCE_IN: Duration = Duration::from_secs(60);
+
+/// Adds an event to the ring, whose keys rise.
+pub(super) fn record(ring: &mut BTreeMap<u64, Event>, event: Event) {
+    let is_frequent = !matches!(event.topic, Topic::Node | Topic::Operator);
+    let latest = ring.values_mut().rev();
+    let mut recent = latest.take_while(|old| is_frequent && event.at < old.at + TOLD_ONCE_IN);
+    if let Some(like) = recent.find(|old| old.topic == event.topic && old.why == event.why) {
+        like.more = like.more.saturating_add(event.more).saturating_add(1);
+        return;
+    }
+    let next = ring.last_key_value().map_or(0, |(last, _)| last + 1);
+    ring.insert(next, event);
+    if ring.len() > EVENTS_MAX {
+        ring.pop_first();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use polyfs_schema::time::Timestamp;
+
+    #[test]
+    fn a_flood_is_one_event_a_minute_and_the_oldest_go() {
+        let event = |seconds, topic| Event {
+            at: Timestamp { seconds, nanos: 0 },
+            topic,
+            what: "it".into(),
+            why: "so".into(),
+            more: 0,
+        };
+        let mut ring = BTreeMap::new();
+        (0..90).for_each(|second| record(&mut ring, event(second, Topic::Move)));
+        assert!(ring.values().map(|event| event.more).eq([59, 29]));
+        (0..EVENTS_MAX).for_each(|_| record(&mut ring, event(90, Topic::Operator)));
+        assert_eq!(ring.len(), EVENTS_MAX);
+        assert!(ring.values().all(|event| event.topic == Topic::Operator));
+    }
+}

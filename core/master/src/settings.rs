@@ -1,0 +1,318 @@
+//! What an operator may set for a whole cluster.
+//!
+//! Owns the names, defaults, bounds and help of the settings, and how their values are written. They are stored as text
+//! in group 0. Deliberately knows nothing of what follows from one.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::ops::RangeInclusive;
+use core::time::Duration;
+
+pub use polyfs_schema::admin::SettingLine;
+use polyfs_schema::limits::{DEAD_AFTER, MRG_REPLICAS_GOAL, REGION_REPLICAS_GOAL};
+
+/// Bytes a second that a node sends as snapshots, unless it is set otherwise.
+pub const MOVE_RATE_DEFAULT: u64 = 200_000_000;
+
+/// All settings, with defaults for those that were not set.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Settings {
+    /// Voters of a region; odd.
+    pub replicas: usize,
+    /// Voters of group 0; odd.
+    pub master_replicas: usize,
+    /// A node unheard for this long is dead.
+    pub dead_after: Duration,
+    /// Bytes at which a data region is split at the latest.
+    pub region_size: u64,
+    /// Requests a second at which a region is split.
+    pub split_load: u64,
+    /// Replicas that a node receives at a time, and as many that it sends.
+    pub moves_per_node: usize,
+    /// Bytes a second that a node sends as snapshots.
+    pub move_rate: u64,
+}
+
+/// What a setting measures.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Unit {
+    /// A whole number.
+    Count,
+    /// An odd number.
+    OddCount,
+    /// A duration.
+    Seconds,
+    /// A size.
+    Bytes,
+    /// A rate.
+    BytesPerSecond,
+}
+
+struct Setting {
+    name: &'static str,
+    unit: Unit,
+    default: u64,
+    bounds: RangeInclusive<u64>,
+    help: &'static str,
+}
+
+const ALL: [Setting; 7] = [
+    Setting {
+        name: "replicas",
+        unit: Unit::OddCount,
+        default: REGION_REPLICAS_GOAL as u64,
+        bounds: 1..=7,
+        help: "copies of every name and byte, as far as there are nodes",
+    },
+    Setting {
+        name: "master_replicas",
+        unit: Unit::OddCount,
+        default: MRG_REPLICAS_GOAL as u64,
+        bounds: 1..=7,
+        help: "members of the master's group, as far as there are nodes",
+    },
+    Setting {
+        name: "dead_after",
+        unit: Unit::Seconds,
+        default: DEAD_AFTER.as_secs(),
+        bounds: 5..=30 * 86_400,
+        help: "a node unheard for so long loses its replicas to others",
+    },
+    Setting {
+        name: "region_size",
+        unit: Unit::Bytes,
+        default: 1 << 30,
+        bounds: 1 << 10..=1 << 40,
+        help: "a region of content is split at this size at the latest, one of names at a 32nd of it",
+    },
+    Setting {
+        name: "split_load",
+        unit: Unit::Count,
+        default: 10_000,
+        bounds: 1..=1_000_000_000,
+        help: "a region is split at so many requests a second",
+    },
+    Setting {
+        name: "moves_per_node",
+        unit: Unit::Count,
+        default: 4,
+        bounds: 1..=1024,
+        help: "replicas that a node receives at a time, and as many that it sends",
+    },
+    Setting {
+        name: "move_rate",
+        unit: Unit::BytesPerSecond,
+        default: MOVE_RATE_DEFAULT,
+        bounds: 1 << 10..=1 << 40,
+        help: "how fast a node sends replicas to others",
+    },
+];
+
+impl Unit {
+    /// What may follow a number, the largest first.
+    const fn suffixes(self) -> &'static [(&'static str, u64)] {
+        match self {
+            Self::Count | Self::OddCount => &[("", 1)],
+            Self::Seconds => &[("d", 86_400), ("h", 3600), ("m", 60), ("s", 1)],
+            Self::Bytes | Self::BytesPerSecond => &[
+                ("TiB", 1 << 40),
+                ("TB", 1_000_000_000_000),
+                ("GiB", 1 << 30),
+                ("GB", 1_000_000_000),
+                ("MiB", 1 << 20),
+                ("MB", 1_000_000),
+                ("KiB", 1 << 10),
+                ("kB", 1000),
+                ("B", 1),
+                ("", 1),
+            ],
+        }
+    }
+
+    /// Reads the stored form. The command line converts all other spellings to it.
+    fn read(self, text: &str) -> Option<u64> {
+        // A bit rate must not be taken for bytes.
+        if self == Self::BytesPerSecond
+            && text.ends_with("b/s")
+            && (text.ends_with("kb/s") || text.contains(char::is_uppercase))
+        {
+            return Some(Self::Bytes.read(text.strip_suffix("/s")?)? / 8);
+        }
+        let text = match self {
+            Self::BytesPerSecond => text.strip_suffix("/s").unwrap_or(text),
+            Self::Count | Self::OddCount | Self::Seconds | Self::Bytes => text,
+        };
+        let digits = text.bytes().take_while(u8::is_ascii_digit).count();
+        let (number, suffix) = text.split_at(digits);
+        let mut suffixes = self.suffixes().iter();
+        let (_, factor) = suffixes.find(|(known, _)| known.eq_ignore_ascii_case(suffix.trim()))?;
+        number.parse::<u64>().ok()?.checked_mul(*factor)
+    }
+
+    fn write(self, value: u64) -> String {
+        let mut suffixes = self.suffixes().iter();
+        let fitting = suffixes.find(|(_, factor)| value.is_multiple_of(*factor));
+        let (suffix, factor) = fitting.expect("every unit has a suffix for 1");
+        let rate = if self == Self::BytesPerSecond {
+            "/s"
+        } else {
+            ""
+        };
+        format!("{}{suffix}{rate}", value / factor)
+    }
+}
+
+impl Setting {
+    fn read(&self, text: &str) -> Option<u64> {
+        let is_odd_enough = |value: &u64| self.unit != Unit::OddCount || value % 2 == 1;
+        let value = self.unit.read(text).filter(is_odd_enough);
+        value.filter(|value| self.bounds.contains(value))
+    }
+
+    fn value(&self, stored: &BTreeMap<String, String>) -> u64 {
+        let set = stored.get(self.name).and_then(|text| self.read(text));
+        set.unwrap_or(self.default)
+    }
+}
+
+impl Settings {
+    /// What holds with these stored.
+    #[must_use]
+    pub fn of(stored: &BTreeMap<String, String>) -> Self {
+        let [replicas, masters, dead, size, load, moves, rate] = ALL.map(|one| one.value(stored));
+        let count = |value| usize::try_from(value).expect("counts have small bounds");
+        Self {
+            replicas: count(replicas),
+            master_replicas: count(masters),
+            dead_after: Duration::from_secs(dead),
+            region_size: size,
+            split_load: load,
+            moves_per_node: count(moves),
+            move_rate: rate,
+        }
+    }
+}
+
+/// All settings, to be shown.
+#[must_use]
+pub fn lines(stored: &BTreeMap<String, String>) -> Vec<SettingLine> {
+    let line = |setting: Setting| SettingLine {
+        name: setting.name.into(),
+        value: setting.unit.write(setting.value(stored)),
+        default: setting.unit.write(setting.default),
+        help: setting.help.into(),
+    };
+    ALL.map(line).into()
+}
+
+/// A span of time as a setting has it.
+#[must_use]
+pub fn span(time: Duration) -> String {
+    Unit::Seconds.write(time.as_secs())
+}
+
+/// Whether there is a setting of this name.
+///
+/// # Errors
+/// In words, which there are.
+pub fn check_name(name: &str) -> Result<(), String> {
+    find(name).map(drop)
+}
+
+fn find(name: &str) -> Result<Setting, String> {
+    let found = ALL.into_iter().find(|setting| setting.name == name);
+    found.ok_or_else(|| {
+        let names = ALL.map(|setting| setting.name).join(", ");
+        format!("there is no such setting; these are: {names}")
+    })
+}
+
+/// The unit of a setting.
+///
+/// # Errors
+/// When there is no such setting.
+pub fn unit(name: &str) -> Result<Unit, String> {
+    find(name).map(|setting| setting.unit)
+}
+
+/// The stored form of `value`, which is given in the setting's [`Unit`].
+///
+/// # Errors
+/// When there is no such setting, or the value is out of bounds.
+pub fn check_value(name: &str, value: u64) -> Result<String, String> {
+    check(name, &unit(name)?.write(value))
+}
+
+/// A value as it is stored.
+///
+/// # Errors
+/// In words, what is wrong with name or value.
+pub fn check(name: &str, text: &str) -> Result<String, String> {
+    let setting = find(name)?;
+    let write = |value| setting.unit.write(value);
+    setting.read(text).map(write).ok_or_else(|| {
+        let kind = match setting.unit {
+            Unit::Count => "a whole number",
+            Unit::OddCount => "an odd number",
+            Unit::Seconds => "a duration in s, m, h or d",
+            Unit::Bytes => "a size",
+            Unit::BytesPerSecond => "a rate",
+        };
+        let (least, most) = (write(*setting.bounds.start()), write(*setting.bounds.end()));
+        format!("{name} is {kind}, from {least} to {most}")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_read_as_people_write_them_and_stored_in_one_form() {
+        let mut stored = BTreeMap::new();
+        for (name, text, kept) in [
+            ("replicas", "5", "5"),
+            ("master_replicas", "1", "1"),
+            ("dead_after", "120s", "2m"),
+            ("region_size", "4096", "4KiB"),
+            ("split_load", "50", "50"),
+            ("moves_per_node", "2", "2"),
+            ("move_rate", "80Mb/s", "10MB/s"),
+            ("move_rate", "30 mb", "30MB/s"),
+        ] {
+            assert_eq!(check(name, text).as_deref(), Ok(kept));
+            stored.insert(name.into(), kept.into());
+        }
+        let wanted = Settings {
+            replicas: 5,
+            master_replicas: 1,
+            dead_after: Duration::from_secs(120),
+            region_size: 4096,
+            split_load: 50,
+            moves_per_node: 2,
+            move_rate: 30_000_000,
+        };
+        assert_eq!(Settings::of(&stored), wanted);
+        for line in lines(&BTreeMap::new()) {
+            assert_eq!(check(&line.name, &line.default), Ok(line.value));
+        }
+    }
+
+    #[test]
+    fn a_wrong_value_is_refused_with_the_bounds() {
+        for (name, text, says) in [
+            ("replicas", "2", "odd number, from 1 to 7"),
+            ("replicas", "", "odd"),
+            ("dead_after", "20", "s, m, h or d"),
+            ("dead_after", "1s", "from 5s"),
+            ("region_size", "99999999999TiB", "to 1TiB"),
+            ("moves_per_node", "0", "from 1"),
+            ("replica", "3", "replicas, master_replicas"),
+        ] {
+            let refusal = check(name, text).expect_err(name);
+            assert!(refusal.contains(says), "{refusal}");
+        }
+    }
+}

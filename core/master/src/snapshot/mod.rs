@@ -1,0 +1,15 @@
+//! The master's side of volume snapshots (P13): their catalog, how one is taken, and how its space is reclaimed.
+//!
+//! The regions' side is in `polyfs_region::era` and `polyfs_region::old`.
+
+mod catalog;
+mod cut;
+mod scheduler;
+mod sweep;
+#[cfg(test)]
+mod tests;
+
+pub use self::catalog::SnapshotCatalog;
+pub use self::cut::{CUT_TIMEOUT, Cut, CutAction};
+pub use self::scheduler::Scheduler;
+pub use self::sweep::{Cleanup, OldSweep};

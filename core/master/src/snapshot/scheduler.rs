@@ -1,0 +1,196 @@
+//! Decides when the master takes and removes scheduled snapshots.
+//!
+//! The snapshots themselves are the only replicated progress, so a failover neither repeats nor skips one. Retention counts
+//! snapshots in the order of their eras, so a wrong clock cannot expire them.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::planted;
+use polyfs_schema::schedule::Interval;
+use polyfs_schema::snapshot::{Era, Holder, NewSnapshot, SnapshotError, SnapshotInfo, VolumeEra};
+use polyfs_schema::time::{Instant, Now};
+use polyfs_schema::volume::Phase;
+
+use super::catalog::SnapshotCatalog;
+use crate::volume::Catalog;
+
+/// The most snapshots in progress, and the most removals in one turn.
+const AT_ONCE: usize = 16;
+/// The pause after a failed snapshot.
+const RETRY: Duration = Duration::from_secs(30);
+/// The monotonic clock triggers a snapshot only when the wall clock is this late.
+const GRACE: Duration = Duration::from_secs(2);
+
+/// One rule of a volume that is ready, with its snapshots, oldest first.
+struct Rule<'a> {
+    volume: VolumeId,
+    interval: Interval,
+    keep: usize,
+    taken: Vec<&'a SnapshotInfo>,
+}
+
+fn rules<'a>(volumes: &Catalog, snapshots: &'a SnapshotCatalog) -> Vec<Rule<'a>> {
+    let mut rules = Vec::new();
+    for (&volume, schedule) in volumes.schedules() {
+        if volumes
+            .get(volume)
+            .is_some_and(|it| it.phase == Phase::Ready)
+        {
+            for (&interval, &keep) in &schedule.0 {
+                let all = snapshots.table(volume).snapshots.values();
+                let taken = all.filter(|it| it.interval() == Some(interval)).collect();
+                rules.push(Rule {
+                    volume,
+                    interval,
+                    keep: keep.into(),
+                    taken,
+                });
+            }
+        }
+    }
+    rules
+}
+
+/// The newest snapshot of a rule that this master has seen. An operator may have removed it since.
+#[derive(Clone, Copy, Debug)]
+struct Latest {
+    era: Era,
+    period: i64,
+    seen: Instant,
+}
+
+/// One leadership's state of all schedules.
+#[derive(Debug, Default)]
+pub struct Scheduler {
+    latest: BTreeMap<(VolumeId, Interval), Latest>,
+    running: BTreeMap<VolumeId, NewSnapshot>,
+    /// The volumes whose last attempt failed, and when.
+    failed: BTreeMap<VolumeId, Instant>,
+}
+
+impl Scheduler {
+    /// The snapshots to take. Each is returned until [`Self::finished`]. `date` is the wall-clock time for their names.
+    pub fn due(
+        &mut self,
+        now: Now,
+        date: &str,
+        volumes: &Catalog,
+        snapshots: &SnapshotCatalog,
+    ) -> Vec<NewSnapshot> {
+        self.latest.retain(|(volume, interval), _| {
+            volumes
+                .schedules()
+                .get(volume)
+                .is_some_and(|it| it.0.contains_key(interval))
+        });
+        self.failed
+            .retain(|volume, _| volumes.schedules().contains_key(volume));
+        let mut due = rules(volumes, snapshots);
+        due.retain(|rule| self.is_due(now, rule));
+        // A short interval must not starve the others.
+        due.sort_by_key(|rule| {
+            self.latest
+                .get(&(rule.volume, rule.interval))
+                .map(|it| it.seen)
+        });
+        for Rule {
+            volume, interval, ..
+        } in due
+        {
+            let new = interval.snapshot(volume, date);
+            let is_paused = self
+                .failed
+                .get(&volume)
+                .is_some_and(|at| now.mono.since(*at) < RETRY);
+            if !is_paused
+                && self.running.len() < AT_ONCE
+                && snapshots.table(volume).named(&new.name).is_none()
+            {
+                self.running.entry(volume).or_insert(new);
+            }
+        }
+        self.running.values().cloned().collect()
+    }
+
+    fn is_due(
+        &mut self,
+        now: Now,
+        Rule {
+            volume,
+            interval,
+            taken,
+            ..
+        }: &Rule<'_>,
+    ) -> bool {
+        let key = (*volume, *interval);
+        if let Some(newest) = taken.last().filter(|it| {
+            self.latest
+                .get(&key)
+                .is_none_or(|known| known.era < it.id.era)
+        }) {
+            self.latest.insert(
+                key,
+                Latest {
+                    era: newest.id.era,
+                    period: interval.period(newest.created),
+                    seen: now.mono,
+                },
+            );
+        }
+        let Some(latest) = self.latest.get(&key) else {
+            return true;
+        };
+        let period = interval.period(now.wall);
+        // Older snapshots count too, or masters whose clocks differ would take one at each failover.
+        let is_covered = latest.period == period
+            || (taken.iter().any(|it| interval.period(it.created) == period)
+                && !planted!("schedule_follows_each_clock"));
+        // A clock that was set back passes through covered periods.
+        let is_overdue = now.mono.since(latest.seen) >= interval.duration() + GRACE
+            && !planted!("schedule_waits_for_the_clock");
+        !is_covered || is_overdue
+    }
+
+    /// Ends a volume's attempt. Returns whether it is the first of a series of failures, which should be reported.
+    pub fn finished(
+        &mut self,
+        now: Instant,
+        volume: VolumeId,
+        error: Option<&SnapshotError>,
+    ) -> bool {
+        self.running.remove(&volume);
+        if matches!(error, None | Some(SnapshotError::NoVolume)) {
+            self.failed.remove(&volume);
+            return false;
+        }
+        self.failed.insert(volume, now).is_none()
+    }
+
+    /// The next snapshots that retention removes. A mounted one stays until it is unmounted.
+    #[must_use]
+    pub fn expired(volumes: &Catalog, snapshots: &SnapshotCatalog) -> Vec<VolumeEra> {
+        let surplus = rules(volumes, snapshots).into_iter().flat_map(
+            |Rule {
+                 keep, mut taken, ..
+             }| {
+                if planted!("retention_by_clock") {
+                    taken.sort_by_key(|it| it.created);
+                }
+                taken.truncate(taken.len().saturating_sub(keep));
+                taken
+            },
+        );
+        let unmounted = surplus.filter(|it| {
+            !it.holders
+                .iter()
+                .any(|holder| matches!(holder, Holder::Session(_)))
+        });
+        unmounted.map(|it| it.id).take(AT_ONCE).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests;

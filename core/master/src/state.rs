@@ -1,0 +1,719 @@
+//! The replicated state of group 0: who is there, which regions exist, who mounts what.
+//!
+//! Owns [`MasterState`] and what each [`Entry`] does to it: a pure function, the same on every replica. Stored and
+//! sent as pieces, one per thing ([`Piece`]). Deliberately knows no liveness: heartbeats are not replicated.
+
+mod clones;
+mod groups;
+mod level;
+mod nodes;
+mod snapshots;
+#[cfg(test)]
+mod tests;
+pub mod tokens;
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use polyfs_schema::ids::{
+    BootNumber, ClusterId, Epoch, GroupId, NodeId, ReplicaId, SessionId, StoreId, VolumeId,
+};
+use polyfs_schema::level::{Level, Levels};
+use polyfs_schema::limits::FIRST_REGIONS_PER_KIND;
+use polyfs_schema::master_rpc::{RegionLine, ReplicaPlace};
+pub use polyfs_schema::master_state::{Group, Header, Move, Node, Piece, Replica, Session, Volume};
+use polyfs_schema::place::{Ino, PLACES, Places};
+use polyfs_schema::planted;
+use polyfs_schema::request::Space;
+use polyfs_schema::security::{PublicKey, TokenRecord};
+use polyfs_schema::time::Timestamp;
+use polyfs_schema::volume::{Phase, VolumeEntry};
+
+pub use self::groups::BIRTHS_MAX;
+#[cfg(test)]
+use super::entry::Why;
+use super::entry::{Entry, Reply, Role};
+use super::events::{self, Event, Topic};
+use super::mirrors::{self, MirrorTable};
+use super::settings::Settings;
+use crate::snapshot::SnapshotCatalog;
+use crate::volume::Catalog;
+
+/// The longest name, address, zone or setting, in bytes.
+pub const TEXT_BYTES_MAX: usize = 512;
+/// Nodes, volumes, sessions and settings, each.
+pub const TABLE_MAX: usize = 65_536;
+/// A node with this many recent absences is often away.
+pub const OFTEN_AWAY_ABSENCES: usize = 3;
+
+/// The whole state.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MasterState {
+    /// What is one of its kind.
+    pub header: Header,
+    /// What the cluster may use. Beside the header, whose stored form has no room for it.
+    pub level: Level,
+    /// All nodes that joined and were not removed.
+    pub nodes: BTreeMap<NodeId, Node>,
+    /// Group 0 and all regions.
+    pub groups: BTreeMap<GroupId, Group>,
+    /// The volumes that can be mounted, by name.
+    pub volumes: BTreeMap<String, Volume>,
+    /// All volumes, in every phase.
+    pub catalog: Catalog,
+    /// The snapshots of all volumes.
+    pub snapshots: SnapshotCatalog,
+    /// Alive, and over but not forgotten.
+    pub sessions: BTreeMap<SessionId, Session>,
+    /// By name.
+    pub settings: BTreeMap<String, String>,
+    /// Volume tokens, by their keys.
+    pub tokens: BTreeMap<PublicKey, TokenRecord>,
+    /// Moves under way: one of a group at most.
+    pub moves: BTreeMap<GroupId, Move>,
+    /// Mirrors and their locks.
+    pub mirrors: MirrorTable,
+    /// Nodes that a master has given up, and none has heard since.
+    pub dead: BTreeSet<NodeId>,
+    /// When the recent long absences of nodes ended, oldest first.
+    pub absences: BTreeMap<NodeId, Vec<Timestamp>>,
+    /// Nodes that are none any more. Replicas may still be placed on them.
+    pub removed: BTreeMap<NodeId, StoreId>,
+    /// What was done lately, by rising numbers.
+    pub events: BTreeMap<u64, Event>,
+    /// The time of the entries that are being applied, if they have one; `None` between two applies.
+    applying_at: Option<Timestamp>,
+}
+
+/// The founder, as it joins its own cluster.
+#[derive(Clone, Debug)]
+pub struct Founder {
+    /// Its store.
+    pub store: StoreId,
+    /// This start.
+    pub boot: BootNumber,
+    /// This process.
+    pub process: u128,
+    /// Where it listens.
+    pub address: String,
+    /// Its failure domain.
+    pub zone: String,
+    /// Bytes it offers.
+    pub capacity: u64,
+}
+
+impl MasterState {
+    /// The state of a cluster that is being founded: the founder as node 1 holds the only replica of group 0 and of the
+    /// first regions, which divide the places evenly; the volume "default" has the root inode `root`. A pure function,
+    /// so that a founding resumed after a crash founds the same cluster.
+    #[must_use]
+    pub fn found(cluster: ClusterId, founder: Founder, root: Ino) -> Self {
+        let Founder {
+            store,
+            boot,
+            process,
+            address,
+            zone,
+            capacity,
+        } = founder;
+        let header = Header {
+            cluster,
+            last_node: NodeId(1),
+            last_replica: ReplicaId(0),
+            last_group: GroupId::MASTER,
+            last_session: SessionId::CLUSTER,
+            last_volume: VolumeId(1),
+            map_version: 1,
+            wrote: false,
+            dissolved: None,
+        };
+        let node = Node {
+            store,
+            boot,
+            process,
+            address,
+            zone,
+            capacity,
+            draining: false,
+        };
+        let mut state = Self::empty(header);
+        state.level = Levels::BUILD.newest;
+        state.nodes.insert(NodeId(1), node);
+        let id = VolumeId(1);
+        state.volumes.insert("default".into(), Volume { id, root });
+        state.first_group(GroupId::MASTER, None);
+        let size = PLACES / FIRST_REGIONS_PER_KIND;
+        for space in [Space::Meta, Space::Data] {
+            for part in 0..FIRST_REGIONS_PER_KIND {
+                let start = part * size;
+                let end = if part + 1 == FIRST_REGIONS_PER_KIND {
+                    PLACES
+                } else {
+                    start + size
+                };
+                state.header.last_group.0 += 1;
+                let group = state.header.last_group;
+                state.first_group(group, Some((space, Places { start, end })));
+            }
+        }
+        state.check_invariants();
+        state
+    }
+
+    fn empty(header: Header) -> Self {
+        Self {
+            header,
+            level: Level::FIRST,
+            nodes: BTreeMap::new(),
+            groups: BTreeMap::new(),
+            volumes: BTreeMap::new(),
+            catalog: Catalog::default(),
+            snapshots: SnapshotCatalog::default(),
+            sessions: BTreeMap::new(),
+            settings: BTreeMap::new(),
+            tokens: BTreeMap::new(),
+            moves: BTreeMap::new(),
+            mirrors: MirrorTable::new(),
+            dead: BTreeSet::new(),
+            absences: BTreeMap::new(),
+            removed: BTreeMap::new(),
+            events: BTreeMap::new(),
+            applying_at: None,
+        }
+    }
+
+    /// The settings that hold.
+    #[must_use]
+    pub fn chosen(&self) -> Settings {
+        Settings::of(&self.settings)
+    }
+
+    fn first_group(&mut self, id: GroupId, region: Option<(Space, Places)>) {
+        let replica = self.next_replica();
+        let replicas = BTreeMap::from([(
+            replica,
+            Replica {
+                node: NodeId(1),
+                role: Role::Voter,
+            },
+        )]);
+        let group = Group {
+            region,
+            epoch: Epoch(1),
+            replicas,
+            version: 1,
+            split: Vec::new(),
+        };
+        self.groups.insert(id, group);
+    }
+
+    const fn next_replica(&mut self) -> ReplicaId {
+        self.header.last_replica.0 += 1;
+        self.header.last_replica
+    }
+
+    /// One entry, in the order of group 0's log. It has no time, and so leaves no event. What an [`Entry::All`] holds is for
+    /// [`Self::apply_all`].
+    pub fn apply(&mut self, entry: Entry) -> Reply {
+        let reply = self.apply_entry(entry);
+        snapshots::settle(self);
+        if cfg!(debug_assertions) {
+            self.check_invariants();
+        }
+        reply
+    }
+
+    /// What an [`Entry::All`] holds, each by itself; the answer is that of the last.
+    pub fn apply_all(&mut self, at: Timestamp, entries: Vec<Entry>) -> Reply {
+        self.applying_at = Some(at);
+        let mut reply = Reply::Done;
+        for entry in entries {
+            reply = self.apply_entry(entry);
+            snapshots::settle(self);
+        }
+        self.applying_at = None;
+        if cfg!(debug_assertions) {
+            self.check_invariants();
+        }
+        reply
+    }
+
+    fn tell(&mut self, topic: Topic, what: String, why: &str) {
+        let Some(at) = self.applying_at else { return };
+        let event = Event {
+            at,
+            topic,
+            what,
+            why: why.into(),
+            more: 0,
+        };
+        events::record(&mut self.events, event);
+    }
+
+    fn apply_entry(&mut self, entry: Entry) -> Reply {
+        match entry {
+            Entry::Join {
+                store,
+                boot,
+                process,
+                address,
+                zone,
+                capacity,
+            } => self.join(Node {
+                store,
+                boot,
+                process,
+                address,
+                zone,
+                capacity,
+                draining: false,
+            }),
+            Entry::SetDraining { node, draining } => self.set_draining(node, draining),
+            Entry::Drain { node, others_min } => self.drain(node, others_min),
+            Entry::SetDead { node, dead } => self.set_dead(node, dead),
+            Entry::SetAbsences { node, ends } => self.set_absences(node, ends),
+            Entry::Remove { node } => self.remove(node),
+            Entry::Place { group, node } => self.place(group, node),
+            Entry::Add {
+                group,
+                version,
+                node,
+                instead_of,
+                why,
+            } => self.add(group, version, node, instead_of, why),
+            Entry::Restore {
+                group,
+                version,
+                replica,
+                node,
+            } => self.restore(group, version, replica, node),
+            Entry::CallOff { group, version } => self.call_off(group, version),
+            Entry::SetRole {
+                group,
+                replica,
+                role,
+            } => self.set_role(group, replica, role),
+            Entry::Unplace {
+                group,
+                replica,
+                version,
+            } => self.unplace(group, replica, version),
+            Entry::DrawSplit {
+                group,
+                epoch,
+                births,
+                by,
+            } => self.draw_split(group, epoch, births, by),
+            Entry::Split { group, split } => self.split(group, &split),
+            Entry::Clone(entry) => clones::apply(self, entry),
+            Entry::Volume(entry) => self.change_volume(entry),
+            Entry::CreateVolume { name, root } => self.create_volume(name, root),
+            Entry::RemoveVolume { name } => match self.volumes.remove(&name) {
+                Some(_) => Reply::Done,
+                None => Reply::NotFound,
+            },
+            Entry::CreateSession {
+                volume,
+                read_only,
+                nonce,
+            } => self.create_session(&volume, read_only, nonce),
+            Entry::EndSession { session } => match self.sessions.get_mut(&session) {
+                Some(session) => {
+                    session.ended = true;
+                    Reply::Done
+                }
+                None => Reply::NotFound,
+            },
+            Entry::ForgetSession { session } => match self.sessions.get(&session) {
+                Some(known) if known.ended => {
+                    self.sessions.remove(&session);
+                    Reply::Done
+                }
+                Some(_) => Reply::InUse,
+                None => Reply::Done,
+            },
+            Entry::Set { name, value } => self.set(name, value),
+            Entry::Snapshot(entry) => snapshots::apply(self, entry),
+            Entry::Token(entry) => tokens::apply(self, entry),
+            Entry::Dissolve { in_favour_of } => self.dissolve(in_favour_of),
+            Entry::Mirror(entry) => mirrors::apply(&mut self.mirrors, entry),
+            Entry::Tell { topic, what, why } => {
+                self.tell(topic, what, &why);
+                Reply::Done
+            }
+            Entry::Raise { to, known_by } => self.raise(to, &known_by),
+            Entry::All { .. } => Reply::NotFound,
+        }
+    }
+
+    /// P3: only a cluster that never had a second node, removed since or not.
+    fn dissolve(&mut self, in_favour_of: ClusterId) -> Reply {
+        if let Some(other) = self.header.dissolved {
+            return Reply::Dissolved(other);
+        }
+        if self.header.wrote || self.header.last_node > NodeId(1) {
+            return Reply::InUse;
+        }
+        self.header.dissolved = Some(in_favour_of);
+        Reply::Dissolved(in_favour_of)
+    }
+
+    /// P1: the same store gets the same answer; an older start, or a second process of the same one, is a copy.
+    fn join(&mut self, new: Node) -> Reply {
+        if let Some(other) = self.header.dissolved {
+            return Reply::Dissolved(other);
+        }
+        if new.address.len() > TEXT_BYTES_MAX || new.zone.len() > TEXT_BYTES_MAX {
+            return Reply::TooLarge;
+        }
+        if self.removed.values().any(|store| *store == new.store) {
+            return Reply::Removed;
+        }
+        let known = self
+            .nodes
+            .iter_mut()
+            .find(|(_, node)| node.store == new.store);
+        let Some((id, node)) = known else {
+            if self.nodes.len() >= TABLE_MAX {
+                return Reply::TooLarge;
+            }
+            self.header.last_node.0 += 1;
+            self.header.map_version += 1;
+            let what = format!("{} at {} has joined", self.header.last_node, new.address);
+            self.tell(Topic::Node, what, "it asked to");
+            self.nodes.insert(self.header.last_node, new);
+            return Reply::Joined(self.header.last_node);
+        };
+        let is_copy =
+            new.boot < node.boot || (new.boot == node.boot && new.process != node.process);
+        if is_copy && !planted!("boot_number_unchecked") {
+            return Reply::ComeBackEmpty;
+        }
+        let id = *id;
+        let has_moved = node.address != new.address;
+        *node = Node {
+            draining: node.draining,
+            ..new
+        };
+        if has_moved {
+            self.header.map_version += 1;
+        }
+        Reply::Joined(id)
+    }
+
+    fn change_volume(&mut self, entry: VolumeEntry) -> Reply {
+        if let Some(other) = self.header.dissolved {
+            return Reply::Dissolved(other);
+        }
+        let is_mounted = |id| {
+            self.sessions
+                .values()
+                .any(|it| it.volume == id && !it.ended)
+        };
+        let now = self.applying_at.unwrap_or_default();
+        let result = self
+            .catalog
+            .apply(entry, now, &mut self.header.last_volume, &is_mounted);
+        Reply::VolumeChanged(result.map(|outcome| {
+            let (id, record) = (outcome.id, outcome.record);
+            self.header.wrote = true;
+            if record.name != crate::volume::DEFAULT_NAME {
+                self.volumes.retain(|_, volume| volume.id != id);
+                if record.phase == Phase::Ready {
+                    self.volumes.insert(
+                        record.name.clone(),
+                        Volume {
+                            id,
+                            root: id.root(),
+                        },
+                    );
+                }
+            }
+            if let Some(event) = outcome.event {
+                self.tell(Topic::Operator, event, nodes::ORDERED);
+            }
+            (id, record)
+        }))
+    }
+
+    /// The volumes whose data is kept, removed ones included, each with a unique label.
+    #[must_use]
+    pub fn trees(&self) -> Vec<(String, Volume)> {
+        let removed = self
+            .catalog
+            .iter()
+            .filter(|(_, it)| it.phase.purge_at().is_some());
+        let removed = removed.map(|(id, it)| {
+            (
+                it.label(id),
+                Volume {
+                    id,
+                    root: id.root(),
+                },
+            )
+        });
+        self.volumes.clone().into_iter().chain(removed).collect()
+    }
+
+    fn create_volume(&mut self, name: String, root: Ino) -> Reply {
+        if let Some(volume) = self.volumes.get(&name) {
+            return Reply::Volume(volume.id, volume.root);
+        }
+        if name.is_empty() || name.len() > TEXT_BYTES_MAX || self.volumes.len() >= TABLE_MAX {
+            return Reply::TooLarge;
+        }
+        self.header.last_volume.0 += 1;
+        let id = self.header.last_volume;
+        self.volumes.insert(name, Volume { id, root });
+        Reply::Volume(id, root)
+    }
+
+    fn create_session(&mut self, volume: &str, read_only: bool, nonce: u64) -> Reply {
+        if let Some(other) = self.header.dissolved {
+            return Reply::Dissolved(other);
+        }
+        let Some(volume) = self.volumes.get(volume) else {
+            return Reply::NotFound;
+        };
+        let same = self.sessions.iter().find(|(_, session)| {
+            session.nonce == nonce
+                && session.volume == volume.id
+                && session.read_only == read_only
+                && !session.ended
+        });
+        if let Some((id, session)) = same {
+            return Reply::Session(*id, session.root);
+        }
+        if self.sessions.len() >= TABLE_MAX {
+            return Reply::TooLarge;
+        }
+        self.header.wrote |= !read_only;
+        if !read_only {
+            self.snapshots.session_opened(volume.id);
+        }
+        self.header.last_session.0 += 1;
+        let id = self.header.last_session;
+        let (volume, root) = (volume.id, volume.root);
+        self.sessions.insert(
+            id,
+            Session {
+                volume,
+                root,
+                read_only,
+                nonce,
+                ended: false,
+            },
+        );
+        Reply::Session(id, root)
+    }
+
+    fn set(&mut self, name: String, value: String) -> Reply {
+        let is_full = self.settings.len() >= TABLE_MAX && !self.settings.contains_key(&name);
+        if name.len() > TEXT_BYTES_MAX || value.len() > TEXT_BYTES_MAX || is_full {
+            return Reply::TooLarge;
+        }
+        if self.settings.get(&name).map_or("", String::as_str) != value {
+            let what = format!("{name} is set to {value}");
+            self.tell(Topic::Operator, what, nodes::ORDERED);
+        }
+        if value.is_empty() {
+            self.settings.remove(&name);
+        } else {
+            self.settings.insert(name, value);
+        }
+        Reply::Done
+    }
+
+    /// The lines of the region map that changed after version `since` (0: all), and the version they bring it to.
+    #[must_use]
+    pub fn map_since(&self, since: u64) -> (u64, Vec<RegionLine>) {
+        let changed = self
+            .groups
+            .iter()
+            .filter(|(_, group)| group.version > since);
+        let lines = changed.filter_map(|(id, group)| {
+            let (space, places) = group.region?;
+            let place = |(replica, placed): (&ReplicaId, &Replica)| ReplicaPlace {
+                replica: *replica,
+                node: placed.node,
+            };
+            let replicas = group.replicas.iter().map(place).collect();
+            Some(RegionLine {
+                group: *id,
+                space,
+                places,
+                epoch: group.epoch,
+                replicas,
+                leader: None,
+            })
+        });
+        (self.header.map_version, lines.collect())
+    }
+
+    /// Where every node listens.
+    pub fn addresses(&self) -> impl Iterator<Item = (NodeId, &str)> {
+        self.nodes
+            .iter()
+            .map(|(id, node)| (*id, node.address.as_str()))
+    }
+
+    /// The whole state, piece by piece.
+    pub fn pieces(&self) -> impl Iterator<Item = Piece> + '_ {
+        let header = core::iter::once(Piece::Header(self.header.clone()));
+        let nodes = self.nodes.iter().map(|(id, v)| Piece::Node(*id, v.clone()));
+        let groups = self
+            .groups
+            .iter()
+            .map(|(id, v)| Piece::Group(*id, v.clone()));
+        let volumes = self
+            .volumes
+            .iter()
+            .map(|(id, v)| Piece::Volume(id.clone(), v.clone()));
+        let sessions = self
+            .sessions
+            .iter()
+            .map(|(id, v)| Piece::Session(*id, v.clone()));
+        let settings = self
+            .settings
+            .iter()
+            .map(|(id, v)| Piece::Setting(id.clone(), v.clone()));
+        let moves = self.moves.iter().map(|(id, v)| Piece::Move(*id, *v));
+        let absences = self.absences.iter();
+        let dead = self.dead.iter().map(|id| Piece::Dead(*id));
+        let removed = self.removed.iter().map(|(id, v)| Piece::Removed(*id, *v));
+        let events = self.events.iter().map(|(n, v)| Piece::Event(*n, v.clone()));
+        header
+            .chain(nodes)
+            .chain(groups)
+            .chain(volumes)
+            .chain(
+                self.catalog
+                    .stored()
+                    .map(|(id, v)| Piece::VolumeRecord(id, v.clone())),
+            )
+            .chain(
+                self.catalog
+                    .stored_settings()
+                    .map(|(id, v)| Piece::VolumeSettings(id, v)),
+            )
+            .chain(
+                self.snapshots
+                    .iter()
+                    .map(|(id, v)| Piece::Snapshots(id, v.clone())),
+            )
+            .chain(
+                self.catalog
+                    .clones()
+                    .iter()
+                    .map(|(id, v)| Piece::Clone(*id, *v)),
+            )
+            .chain(
+                self.catalog
+                    .schedules()
+                    .iter()
+                    .map(|(id, v)| Piece::Schedule(*id, v.clone())),
+            )
+            .chain(
+                self.catalog
+                    .erasure_policies()
+                    .cloned()
+                    .map(Piece::ErasurePolicies),
+            )
+            .chain(sessions)
+            .chain(settings)
+            .chain(self.tokens.iter().map(|(k, v)| Piece::Token(*k, v.clone())))
+            .chain(moves)
+            .chain(
+                self.mirrors
+                    .iter()
+                    .map(|(k, v)| Piece::Mirror(k.clone(), v.clone())),
+            )
+            .chain(dead)
+            .chain(absences.map(|(id, v)| Piece::Absences(*id, v.clone())))
+            .chain(removed)
+            .chain(events)
+            .chain([Piece::Level(self.level)])
+    }
+
+    /// The state that [`Self::pieces`] came from, or `None` when the header is missing.
+    #[must_use]
+    pub fn from_pieces(pieces: impl IntoIterator<Item = Piece>) -> Option<Self> {
+        let pieces: Vec<Piece> = pieces.into_iter().collect();
+        let mut state = pieces.iter().find_map(|piece| {
+            let Piece::Header(header) = piece else {
+                return None;
+            };
+            Some(Self::empty(header.clone()))
+        })?;
+        for piece in pieces {
+            match piece {
+                Piece::Header(_) => {}
+                Piece::Snapshots(id, value) => state.snapshots.insert(id, value),
+                Piece::Level(level) => state.level = level,
+                Piece::Node(id, value) => drop(state.nodes.insert(id, value)),
+                Piece::Group(id, value) => drop(state.groups.insert(id, value)),
+                Piece::Schedule(id, value) => drop(state.catalog.set_schedule(id, value)),
+                Piece::ErasurePolicies(all) => state.catalog.add_erasure_policies(all),
+                Piece::Clone(id, value) => state.catalog.insert_clone(id, value),
+                Piece::VolumeRecord(id, value) => state.catalog.insert(id, value),
+                Piece::VolumeSettings(id, value) => state.catalog.configure(id, value),
+                Piece::Volume(id, value) => drop(state.volumes.insert(id, value)),
+                Piece::Session(id, value) => drop(state.sessions.insert(id, value)),
+                Piece::Setting(id, value) => drop(state.settings.insert(id, value)),
+                Piece::Token(key, value) => drop(state.tokens.insert(key, value)),
+                Piece::Move(id, value) => drop(state.moves.insert(id, value)),
+                Piece::Mirror(key, value) => drop(state.mirrors.insert(key, value)),
+                Piece::Dead(id) => drop(state.dead.insert(id)),
+                Piece::Absences(id, value) => drop(state.absences.insert(id, value)),
+                Piece::Removed(id, value) => drop(state.removed.insert(id, value)),
+                Piece::Event(number, value) => drop(state.events.insert(number, value)),
+            }
+        }
+        Some(state)
+    }
+
+    /// The laws of the state.
+    ///
+    /// # Panics
+    /// When one is broken.
+    pub fn check_invariants(&self) {
+        for space in [Space::Meta, Space::Data] {
+            let mut parts: Vec<Places> = self
+                .groups
+                .values()
+                .filter_map(|group| group.region)
+                .filter(|(kind, _)| *kind == space)
+                .map(|(_, places)| places)
+                .collect();
+            parts.sort();
+            let end = parts.iter().fold(0, |at, part| {
+                assert!(
+                    at == part.start && part.start < part.end,
+                    "regions tile the places"
+                );
+                part.end
+            });
+            assert!(end == PLACES, "regions tile the places to their end");
+        }
+        for group in self.groups.values() {
+            let mut nodes: Vec<NodeId> = group.replicas.values().map(|r| r.node).collect();
+            let count = nodes.len();
+            nodes.sort();
+            nodes.dedup();
+            assert!(
+                count == nodes.len(),
+                "a node holds one replica of a group at most"
+            );
+            assert!(count > 0, "a group has a replica");
+        }
+        for (id, moving) in &self.moves {
+            let is_placed = |replica| self.groups[id].replicas.contains_key(replica);
+            assert!(
+                is_placed(&moving.from) && is_placed(&moving.to),
+                "both ends of a move are placed"
+            );
+        }
+    }
+}

@@ -1,0 +1,380 @@
+//! What the entries of clones and restores do to the master's volumes, snapshots and tokens.
+
+use alloc::collections::BTreeSet;
+use alloc::format;
+
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::planted;
+use polyfs_schema::schedule::Schedule;
+use polyfs_schema::snapshot::{Holder, VolumeEra};
+use polyfs_schema::volume::{
+    CloneEntry, CloneRecord, NewClone, Phase, VolumeChange, VolumeEntry, VolumeError,
+    VolumeOptions, VolumeRecord,
+};
+
+use super::{MasterState, Volume};
+use crate::entry::Reply;
+use crate::events::Topic;
+use crate::volume::replaced_name;
+
+pub(super) fn apply(state: &mut MasterState, entry: CloneEntry) -> Reply {
+    let changed = match entry {
+        CloneEntry::Create(new) => create(state, new),
+        CloneEntry::Copied(id, borrowed) => copied(state, id, borrowed.as_ref()),
+        CloneEntry::Replace { old, revision, new } => replace(state, old, revision, new),
+    };
+    Reply::VolumeChanged(changed.and_then(|id| Ok((id, record(state, id)?))))
+}
+
+fn record(state: &MasterState, id: VolumeId) -> Result<VolumeRecord, VolumeError> {
+    state
+        .catalog
+        .get(id)
+        .cloned()
+        .ok_or_else(|| VolumeError::NotFound(format!("with ID {}", id.0)))
+}
+
+fn create(state: &mut MasterState, new: NewClone) -> Result<VolumeId, VolumeError> {
+    let NewClone {
+        name,
+        origin,
+        replaces,
+        quota,
+        settings,
+        nonce,
+    } = new;
+    let clones = state.catalog.clones();
+    let restores = replaces.map(|old| clones.get(&old).and_then(|it| it.restores).unwrap_or(old));
+    let is_same = |(id, volume): &(VolumeId, &VolumeRecord)| {
+        let is_resumed = volume.name == name && volume.phase == Phase::Creating;
+        clones
+            .get(id)
+            .is_some_and(|it| (it.origin, it.restores) == (origin, restores))
+            && (is_resumed || volume.root.salt == nonce)
+    };
+    if let Some((id, _)) = state.catalog.iter().find(is_same) {
+        return Ok(id);
+    }
+    // A source that is being purged is about to lose the pins that the clone inherits.
+    let source = record(state, origin.volume)?;
+    if source.phase == Phase::Purging || state.snapshots.get(origin).is_none() {
+        return Err(VolumeError::Conflict(source.name));
+    }
+    let (before, now) = (
+        state.header.last_volume,
+        state.applying_at.unwrap_or_default(),
+    );
+    let entry = VolumeEntry::CreateWith {
+        name,
+        quota,
+        root: VolumeOptions::default().root(nonce),
+        settings,
+    };
+    let created = state
+        .catalog
+        .apply(entry, now, &mut state.header.last_volume, &|_| false)?;
+    if created.id <= before {
+        return Err(VolumeError::Exists(created.record.name));
+    }
+    state.catalog.insert_clone(
+        created.id,
+        CloneRecord {
+            origin,
+            restores,
+            is_copied: false,
+        },
+    );
+    state
+        .catalog
+        .set_erasure_after(created.id, state.catalog.erasure_after(origin.volume));
+    let mut pins = BTreeSet::from([origin]);
+    if !planted!("clone_inherits_no_pins") {
+        pins.extend(state.snapshots.pinned_by(Holder::Volume(origin.volume)));
+    }
+    state.snapshots.set_pins(Holder::Volume(created.id), &pins);
+    Ok(created.id)
+}
+
+fn copied(
+    state: &mut MasterState,
+    id: VolumeId,
+    borrowed: Option<&BTreeSet<VolumeEra>>,
+) -> Result<VolumeId, VolumeError> {
+    let revision = record(state, id)?.revision;
+    let Some((_, clone)) = state.catalog.copying().find(|(other, _)| *other == id) else {
+        return Ok(id);
+    };
+    state.catalog.insert_clone(
+        id,
+        CloneRecord {
+            is_copied: true,
+            ..clone
+        },
+    );
+    if let Some(borrowed) = borrowed {
+        state.snapshots.set_pins(Holder::Volume(id), borrowed);
+    }
+    if clone.restores.is_none() {
+        state.change_volume(VolumeEntry::Change {
+            id,
+            revision,
+            change: VolumeChange::Activate,
+        });
+    }
+    Ok(id)
+}
+
+fn replace(
+    state: &mut MasterState,
+    old: VolumeId,
+    revision: u64,
+    new: VolumeId,
+) -> Result<VolumeId, VolumeError> {
+    let (previous, copy) = (record(state, old)?, record(state, new)?);
+    if copy.phase == Phase::Ready {
+        return Ok(new);
+    }
+    let (name, aside) = (previous.name.clone(), replaced_name(&previous.name, old));
+    let is_copied = copy.phase == Phase::Creating
+        && state
+            .catalog
+            .clones()
+            .get(&new)
+            .is_some_and(|it| it.is_copied);
+    if !is_copied || previous.phase != Phase::Ready || previous.revision != revision {
+        return Err(VolumeError::Conflict(name));
+    }
+    if state.catalog.named(&aside).is_some() {
+        return Err(VolumeError::Conflict(aside));
+    }
+    if state
+        .sessions
+        .values()
+        .any(|it| it.volume == old && !it.ended)
+        && !planted!("mounted_volume_restored")
+    {
+        return Err(VolumeError::Mounted {
+            name,
+            hosts: alloc::vec::Vec::new(),
+        });
+    }
+    let what =
+        format!("volume {name} was restored from a snapshot; its previous state is volume {aside}");
+    let tree = state.volumes.insert(
+        name,
+        Volume {
+            id: new,
+            root: new.root(),
+        },
+    );
+    state.volumes.extend(tree.map(|tree| (aside.clone(), tree)));
+    // The root's options stay, so that a repeated `volume create` still agrees with the volume.
+    let root = polyfs_schema::volume::RootSpec {
+        salt: copy.root.salt,
+        ..previous.root
+    };
+    state.catalog.insert(
+        new,
+        VolumeRecord {
+            root,
+            revision: copy.revision + 1,
+            ..previous.clone()
+        },
+    );
+    state.catalog.insert(
+        old,
+        VolumeRecord {
+            name: aside,
+            revision: revision + 1,
+            ..previous
+        },
+    );
+    state.catalog.configure(new, state.catalog.settings(old));
+    let schedule = state.catalog.set_schedule(old, Schedule::default());
+    state.catalog.set_schedule(new, schedule);
+    state
+        .catalog
+        .set_erasure_after(new, state.catalog.erasure_after(old));
+    for token in state
+        .tokens
+        .values_mut()
+        .filter(|it| it.rights.volume == old)
+    {
+        token.rights.volume = new;
+    }
+    state.tell(Topic::Operator, what, super::nodes::ORDERED);
+    Ok(new)
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec::Vec;
+
+    use super::super::tests::founded;
+    use super::*;
+    use crate::entry::Entry;
+    use polyfs_schema::place::Salt;
+    use polyfs_schema::security::{NewToken, PublicKey, TokenEntry};
+    use polyfs_schema::snapshot::{NewSnapshot, SnapshotEntry};
+    use polyfs_schema::time::Timestamp;
+    use polyfs_schema::volume::{Quota, VolumeSettings};
+
+    const FIRST: VolumeId = VolumeId::DEFAULT;
+
+    fn snapshot(state: &mut MasterState, volume: VolumeId) -> VolumeEra {
+        let id = VolumeEra {
+            volume,
+            era: state.snapshots.table(volume).era,
+        };
+        let new = NewSnapshot {
+            volume,
+            name: "s".into(),
+            nonce: id.era.0,
+            is_temporary: false,
+        };
+        state.apply(Entry::Snapshot(SnapshotEntry::Begin { id, attempt: 1 }));
+        state.apply(Entry::Snapshot(SnapshotEntry::Commit { new, attempt: 1 }));
+        id
+    }
+
+    /// Applies an entry twice, and reloads the state.
+    fn run(state: &mut MasterState, entry: CloneEntry) -> Result<VolumeId, VolumeError> {
+        let reply = state.apply(Entry::Clone(entry.clone()));
+        assert_eq!(state.apply(Entry::Clone(entry)), reply);
+        assert_eq!(
+            MasterState::from_pieces(state.pieces()).as_ref(),
+            Some(&*state)
+        );
+        let Reply::VolumeChanged(result) = reply else {
+            panic!("{reply:?}")
+        };
+        result.map(|(id, _)| id)
+    }
+
+    fn start(
+        state: &mut MasterState,
+        name: &str,
+        origin: VolumeEra,
+        replaces: Option<VolumeId>,
+    ) -> Result<VolumeId, VolumeError> {
+        let (quota, settings, nonce) = (
+            Quota::default(),
+            VolumeSettings::default(),
+            Salt(state.header.last_volume.0.into()),
+        );
+        run(
+            state,
+            CloneEntry::Create(NewClone {
+                name: name.into(),
+                origin,
+                replaces,
+                quota,
+                settings,
+                nonce,
+            }),
+        )
+    }
+
+    fn purge(state: &mut MasterState, id: VolumeId) {
+        for change in [VolumeChange::Purge, VolumeChange::Forget] {
+            let revision = state.catalog.get(id).unwrap().revision;
+            state.apply(Entry::Volume(VolumeEntry::Change {
+                id,
+                revision,
+                change,
+            }));
+        }
+    }
+
+    fn kept(state: &MasterState) -> Vec<VolumeEra> {
+        state.snapshots.snapshots().map(|it| it.id).collect()
+    }
+
+    #[test]
+    fn a_clone_keeps_every_snapshot_that_it_may_borrow_from() {
+        let state = &mut founded();
+        let first = snapshot(state, FIRST);
+        let child = start(state, "child", first, None).unwrap();
+        assert_eq!(
+            start(state, "child", first, None),
+            Ok(child),
+            "the command resumes"
+        );
+        assert!(!state.volumes.contains_key("child"));
+        run(state, CloneEntry::Copied(child, None)).unwrap();
+        assert_eq!(state.volumes["child"].id, child);
+        assert_eq!(
+            start(state, "child", first, None),
+            Err(VolumeError::Exists("child".into()))
+        );
+        state.apply(Entry::Snapshot(SnapshotEntry::Remove(first)));
+        assert_eq!(state.snapshots.table(FIRST).named("s"), None);
+        let second = snapshot(state, child);
+        let grandchild = start(state, "grandchild", second, None).unwrap();
+        purge(state, child);
+        assert_eq!(kept(state), [first, second]);
+        run(state, CloneEntry::Copied(grandchild, Some([first].into()))).unwrap();
+        assert_eq!(kept(state), [first]);
+        purge(state, grandchild);
+        assert_eq!((kept(state).len(), state.catalog.clones().len()), (0, 0));
+        assert!(start(state, "late", first, None).is_err());
+    }
+
+    #[test]
+    fn a_restore_moves_the_name_and_tokens_of_an_unmounted_volume() {
+        let (state, key) = (&mut founded(), PublicKey([1; 32]));
+        let token = NewToken {
+            key,
+            issuer: key,
+            volume: "default".into(),
+            read_only: false,
+        };
+        state.apply(Entry::Token(TokenEntry::Create {
+            token,
+            at: Timestamp::default(),
+        }));
+        let origin = snapshot(state, FIRST);
+        let new = start(state, "copy", origin, Some(FIRST)).unwrap();
+        let replace = CloneEntry::Replace {
+            old: FIRST,
+            revision: 0,
+            new,
+        };
+        assert!(matches!(
+            run(state, replace.clone()),
+            Err(VolumeError::Conflict(_))
+        ));
+        run(state, CloneEntry::Copied(new, None)).unwrap();
+        state.apply(Entry::CreateSession {
+            volume: "default".into(),
+            read_only: true,
+            nonce: 1,
+        });
+        assert!(matches!(
+            run(state, replace.clone()),
+            Err(VolumeError::Mounted { .. })
+        ));
+        state.apply(Entry::EndSession {
+            session: state.header.last_session,
+        });
+        assert_eq!(run(state, replace.clone()), Ok(new));
+        let names: Vec<_> = state
+            .volumes
+            .iter()
+            .map(|(name, it)| (name.as_str(), it.id))
+            .collect();
+        assert_eq!(
+            names,
+            [("default", new), ("default.before-restore-1", FIRST)]
+        );
+        assert_eq!(state.tokens[&key].rights.volume, new);
+        purge(state, new);
+        purge(state, FIRST);
+        assert!(run(state, replace).is_err());
+        assert!(
+            state.catalog.iter().map(|(id, _)| id).eq([new]),
+            "only `default` is permanent"
+        );
+        assert_eq!(kept(state), [origin]);
+    }
+}

@@ -1,0 +1,222 @@
+//! What entries do to groups: replicas placed, moved and unplaced, regions split.
+//!
+//! Owns that a decision counts only on the version of the group it was made on: two masters' decisions, or a master's
+//! own late ones, never mix.
+
+use alloc::format;
+use alloc::vec::Vec;
+
+use polyfs_schema::ids::{Epoch, GroupId, NodeId, ReplicaId};
+use polyfs_schema::planted;
+use polyfs_schema::split::Measure;
+use polyfs_schema::split::{Birth, Seat, Split};
+
+use super::{Group, MasterState, Move, Replica};
+use crate::entry::{Reply, Role, Why};
+use crate::events::Topic;
+
+/// New regions that one split makes at most.
+pub const BIRTHS_MAX: usize = 16;
+
+impl MasterState {
+    /// Gives a group the next version of the map.
+    fn touch(&mut self, id: GroupId) -> &mut Group {
+        self.header.map_version += 1;
+        let group = self.groups.get_mut(&id).expect("it was looked up");
+        group.version = self.header.map_version;
+        group
+    }
+
+    pub(super) fn place(&mut self, group: GroupId, node: NodeId) -> Reply {
+        let known = self.groups.get(&group);
+        let Some(known) = known.filter(|_| self.nodes.contains_key(&node)) else {
+            return Reply::NotFound;
+        };
+        let mut placed = known.replicas.iter();
+        if let Some((replica, _)) = placed.find(|(_, placed)| placed.node == node) {
+            return Reply::Placed(*replica);
+        }
+        let (replica, role) = (self.next_replica(), Role::Learner);
+        let replicas = &mut self.touch(group).replicas;
+        replicas.insert(replica, Replica { node, role });
+        Reply::Placed(replica)
+    }
+
+    pub(super) fn set_role(&mut self, group: GroupId, replica: ReplicaId, role: Role) -> Reply {
+        let known = self.groups.get_mut(&group);
+        let Some(placed) = known.and_then(|known| known.replicas.get_mut(&replica)) else {
+            return Reply::NotFound;
+        };
+        placed.role = role;
+        self.touch(group);
+        Reply::Done
+    }
+
+    pub(super) fn unplace(&mut self, group: GroupId, replica: ReplicaId, decided_on: u64) -> Reply {
+        let Some(known) = self.groups.get_mut(&group) else {
+            return Reply::NotFound;
+        };
+        let is_last = known.replicas.len() == 1;
+        let is_late = known.version != decided_on && !planted!("unplaced_together");
+        if is_last || is_late || known.replicas.remove(&replica).is_none() {
+            return Reply::NotFound;
+        }
+        self.touch(group);
+        let moving = self.moves.get(&group);
+        if moving.is_some_and(|moving| [moving.from, moving.to].contains(&replica)) {
+            self.moves.remove(&group);
+        }
+        Reply::Done
+    }
+
+    pub(super) fn add(
+        &mut self,
+        group: GroupId,
+        decided_on: u64,
+        node: NodeId,
+        instead_of: Option<ReplicaId>,
+        why: Why,
+    ) -> Reply {
+        let Some(known) = self.groups.get(&group) else {
+            return Reply::NotFound;
+        };
+        let is_late = known.version != decided_on && !planted!("late_move_applied");
+        let leaves = instead_of.and_then(|from| Some((from, known.replicas.get(&from)?.node)));
+        let is_there = known.replicas.values().any(|placed| placed.node == node);
+        if is_late || is_there || instead_of.is_some() != leaves.is_some() {
+            return Reply::NotFound;
+        }
+        let Reply::Placed(to) = self.place(group, node) else {
+            return Reply::NotFound;
+        };
+        let what = match leaves {
+            Some((from, left)) => {
+                self.moves.insert(group, Move { from, to, why });
+                format!("a replica of {group} moves from {left} to {node}")
+            }
+            None => format!("{group} gets a replica on {node}"),
+        };
+        let topic = match why {
+            Why::Growth | Why::Repair => Topic::Repair,
+            Why::Drain | Why::Zone | Why::Full | Why::Balance => Topic::Move,
+        };
+        self.tell(topic, what, why.in_words());
+        Reply::Placed(to)
+    }
+
+    pub(super) fn restore(
+        &mut self,
+        id: GroupId,
+        decided_on: u64,
+        replica: ReplicaId,
+        node: NodeId,
+    ) -> Reply {
+        let version = self.groups.get(&id).map(|known| known.version);
+        if version != Some(decided_on) || !self.nodes.contains_key(&node) {
+            return Reply::NotFound;
+        }
+        self.moves.remove(&id);
+        let (replicas, role) = (&mut self.touch(id).replicas, Role::Voter);
+        replicas.retain(|_, placed| placed.node != node);
+        replicas.insert(replica, Replica { node, role });
+        let what = format!("{id} keeps its replica on {node}");
+        self.tell(Topic::Repair, what, "it was missed, and is there after all");
+        Reply::Done
+    }
+
+    pub(super) fn call_off(&mut self, group: GroupId, decided_on: u64) -> Reply {
+        let version = self.groups.get(&group).map(|known| known.version);
+        if version != Some(decided_on) || self.moves.remove(&group).is_none() {
+            return Reply::NotFound;
+        }
+        self.touch(group);
+        let why = "the new node is silent, full or draining, or the old replica is needed";
+        self.tell(
+            Topic::Move,
+            format!("the move of {group} is called off"),
+            why,
+        );
+        Reply::Done
+    }
+
+    pub(super) fn draw_split(
+        &mut self,
+        id: GroupId,
+        epoch: Epoch,
+        count: u8,
+        by: Measure,
+    ) -> Reply {
+        let known = self.groups.get(&id);
+        let Some(known) = known.filter(|known| known.region.is_some() && known.epoch == epoch)
+        else {
+            return Reply::NotFound;
+        };
+        if known.is_split_drawn() {
+            return Reply::SplitDrawn(known.split.clone());
+        }
+        let olds = known.replicas.clone();
+        let mut births = Vec::new();
+        for _ in 0..usize::from(count).clamp(1, BIRTHS_MAX) {
+            self.header.last_group.0 += 1;
+            let group = self.header.last_group;
+            let seats = olds.iter().map(|(old, placed)| Seat {
+                old: *old,
+                new: self.next_replica(),
+                node: placed.node,
+            });
+            let seats = seats.collect();
+            births.push(Birth { group, seats });
+        }
+        let known = self.groups.get_mut(&id).expect("it was looked up");
+        known.split.clone_from(&births);
+        let why = match by {
+            Measure::Size => "it has grown too large",
+            Measure::Load => "it gets too many requests",
+        };
+        self.tell(Topic::Split, format!("{id} is asked to split"), why);
+        Reply::SplitDrawn(births)
+    }
+
+    /// Goes by the report alone: the ids may have been drawn anew since, and replicas may have come and gone.
+    pub(super) fn split(&mut self, id: GroupId, split: &Split) -> Reply {
+        let Some(parent) = self.groups.get(&id).cloned() else {
+            return Reply::NotFound;
+        };
+        if split.epoch < parent.epoch {
+            return Reply::Done;
+        }
+        let region = parent.region.filter(|_| split.epoch == parent.epoch);
+        let pieces = region.and_then(|(space, places)| Some((space, split.pieces(places)?)));
+        let Some((space, (kept, born))) = pieces else {
+            return Reply::NotFound;
+        };
+        let is_new = |birth: &Birth| !self.groups.contains_key(&birth.group);
+        if !born
+            .iter()
+            .all(|(_, birth)| is_new(birth) && !birth.seats.is_empty())
+        {
+            return Reply::NotFound;
+        }
+        let cut = self.touch(id);
+        (cut.region, cut.epoch) = (Some((space, kept)), split.next_epoch());
+        cut.split.clear();
+        let seated = |seat: &Seat| {
+            let old = parent.replicas.get(&seat.old);
+            let (node, role) = (seat.node, old.map_or(Role::Voter, |old| old.role));
+            (seat.new, Replica { node, role })
+        };
+        for (places, birth) in &born {
+            let child = Group {
+                region: Some((space, *places)),
+                epoch: split.next_epoch(),
+                replicas: birth.seats.iter().map(seated).collect(),
+                version: self.header.map_version,
+                split: Vec::new(),
+            };
+            self.groups.insert(birth.group, child);
+        }
+        let what = format!("{id} is split in {}", born.len() + 1);
+        self.tell(Topic::Split, what, "it was asked to");
+        Reply::Done
+    }
+}

@@ -1,0 +1,90 @@
+//! What entries do to the standing of nodes: given up for dead, back again, drained, removed.
+//!
+//! Owns the checks that need no heartbeat, made here because two orders may have been judged on the same state.
+
+use alloc::format;
+use alloc::vec::Vec;
+
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::time::Timestamp;
+
+use super::{MasterState, OFTEN_AWAY_ABSENCES};
+use crate::entry::Reply;
+use crate::events::Topic;
+use crate::settings::span;
+
+/// Why an operator's order was carried out.
+pub(super) const ORDERED: &str = "an operator ordered it";
+
+impl MasterState {
+    /// Whether a node has had several long absences in the last week. Placement prefers other nodes.
+    #[must_use]
+    pub fn is_often_away(&self, node: NodeId) -> bool {
+        self.absences
+            .get(&node)
+            .is_some_and(|ends| ends.len() >= OFTEN_AWAY_ABSENCES)
+    }
+
+    pub(super) fn set_absences(&mut self, node: NodeId, ends: Vec<Timestamp>) -> Reply {
+        if ends.is_empty() || !self.nodes.contains_key(&node) {
+            self.absences.remove(&node);
+        } else {
+            self.absences.insert(node, ends);
+        }
+        Reply::Done
+    }
+
+    pub(super) fn set_dead(&mut self, node: NodeId, dead: bool) -> Reply {
+        if !self.nodes.contains_key(&node) {
+            return Reply::NotFound;
+        }
+        if dead && self.dead.insert(node) {
+            let why = format!("it was not heard for {}", span(self.chosen().dead_after));
+            self.tell(Topic::Node, format!("{node} is given up for dead"), &why);
+        } else if !dead && self.dead.remove(&node) {
+            self.tell(Topic::Node, format!("{node} is back"), "it is heard again");
+        }
+        Reply::Done
+    }
+
+    pub(super) fn set_draining(&mut self, id: NodeId, draining: bool) -> Reply {
+        let Some(node) = self.nodes.get_mut(&id) else {
+            return Reply::NotFound;
+        };
+        if core::mem::replace(&mut node.draining, draining) != draining {
+            let now = if draining { "is being" } else { "is no longer" };
+            self.tell(Topic::Operator, format!("{id} {now} drained"), ORDERED);
+        }
+        Reply::Done
+    }
+
+    pub(super) fn drain(&mut self, node: NodeId, others_min: u8) -> Reply {
+        let others = self.nodes.iter();
+        let others =
+            others.filter(|(id, other)| **id != node && !other.draining && !self.dead.contains(id));
+        if others.count() < usize::from(others_min) {
+            return Reply::InUse;
+        }
+        self.set_draining(node, true)
+    }
+
+    /// Its replicas stay placed until others have taken their seats, as a dead node's do.
+    pub(super) fn remove(&mut self, id: NodeId) -> Reply {
+        if self.removed.contains_key(&id) {
+            return Reply::Done;
+        }
+        if self.nodes.keys().eq([&id]) {
+            return Reply::InUse;
+        }
+        let Some(node) = self.nodes.remove(&id) else {
+            return Reply::NotFound;
+        };
+        self.removed.insert(id, node.store);
+        self.dead.remove(&id);
+        self.absences.remove(&id);
+        self.header.map_version += 1;
+        let what = format!("{id} at {} is removed", node.address);
+        self.tell(Topic::Operator, what, ORDERED);
+        Reply::Done
+    }
+}

@@ -1,0 +1,57 @@
+//! Ties the catalog of snapshots to the master's volumes and sessions.
+
+use alloc::format;
+
+use polyfs_schema::snapshot::{Holder, SnapshotEntry, SnapshotError};
+use polyfs_schema::volume::Phase;
+
+use super::MasterState;
+use crate::entry::Reply;
+use crate::events::Topic;
+
+pub(super) fn apply(state: &mut MasterState, entry: SnapshotEntry) -> Reply {
+    let mut removed = None;
+    if let SnapshotEntry::Begin { id, .. } = entry {
+        let is_ready = state
+            .catalog
+            .get(id.volume)
+            .is_some_and(|it| it.phase == Phase::Ready);
+        if !is_ready || state.header.dissolved.is_some() {
+            return Reply::Snapshot(Err(SnapshotError::NoVolume));
+        }
+        state.header.wrote = true;
+    } else if let SnapshotEntry::Remove(id) = entry {
+        // Retention would crowd all other events out.
+        let named = state
+            .snapshots
+            .get(id)
+            .filter(|it| !it.is_temporary && it.interval().is_none());
+        removed = named.zip(state.catalog.get(id.volume)).map(|(it, volume)| {
+            format!("snapshot {} of volume {} was removed", it.name, volume.name)
+        });
+    }
+    let result = state
+        .snapshots
+        .apply(entry, state.applying_at.unwrap_or_default());
+    if let (Some(what), Ok(())) = (removed, &result) {
+        state.tell(Topic::Operator, what, super::nodes::ORDERED);
+    }
+    Reply::Snapshot(result)
+}
+
+/// Follows ended sessions and purged volumes, after any entry.
+pub(super) fn settle(state: &mut MasterState) {
+    state
+        .snapshots
+        .follow_clones(|id| state.catalog.get(id).is_some());
+    state.snapshots.release(|holder| match holder {
+        Holder::Session(id) => state.sessions.get(&id).is_some_and(|it| !it.ended),
+        Holder::Volume(id) => state.catalog.get(id).is_some(),
+    });
+    state.snapshots.follow_purges(|id| {
+        state
+            .catalog
+            .get(id)
+            .is_none_or(|it| it.phase == Phase::Purging)
+    });
+}

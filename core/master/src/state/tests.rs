@@ -1,0 +1,247 @@
+//! What entries of group 0 do, case by case.
+
+use std::string::ToString;
+use std::vec;
+
+use polyfs_schema::place::Place;
+
+use super::*;
+
+pub(super) fn founded() -> MasterState {
+    let founder = Founder {
+        store: StoreId(1),
+        boot: BootNumber(1),
+        process: 1,
+        address: "a:1".to_string(),
+        zone: String::new(),
+        capacity: 1,
+    };
+    MasterState::found(ClusterId(9), founder, Ino(77))
+}
+
+fn join(store: u128, boot: u64, process: u128) -> Entry {
+    Entry::Join {
+        store: StoreId(store),
+        boot: BootNumber(boot),
+        process,
+        address: "b:1".to_string(),
+        zone: String::new(),
+        capacity: 1,
+    }
+}
+
+fn session(read_only: bool, nonce: u64) -> Entry {
+    Entry::CreateSession {
+        volume: "default".to_string(),
+        read_only,
+        nonce,
+    }
+}
+
+#[test]
+fn a_store_stays_the_same_node_and_a_copy_of_it_comes_back_empty() {
+    let mut state = founded();
+    assert_eq!(state.apply(join(2, 1, 5)), Reply::Joined(NodeId(2)));
+    assert_eq!(
+        state.apply(join(2, 1, 5)),
+        Reply::Joined(NodeId(2)),
+        "a repeat"
+    );
+    assert_eq!(
+        state.apply(join(2, 1, 6)),
+        Reply::ComeBackEmpty,
+        "a second process"
+    );
+    assert_eq!(state.apply(join(2, 3, 7)), Reply::Joined(NodeId(2)));
+    assert_eq!(
+        state.apply(join(2, 2, 8)),
+        Reply::ComeBackEmpty,
+        "a rollback"
+    );
+    assert_eq!(state.apply(join(3, 1, 9)), Reply::Joined(NodeId(3)));
+}
+
+#[test]
+fn replicas_are_placed_once_per_node_under_ids_that_never_return() {
+    let mut state = founded();
+    state.apply(join(2, 1, 5));
+    let place = Entry::Place {
+        group: GroupId(1),
+        node: NodeId(2),
+    };
+    let Reply::Placed(first) = state.apply(place.clone()) else {
+        panic!("placed")
+    };
+    assert_eq!(state.apply(place.clone()), Reply::Placed(first));
+    let unplace = |version| Entry::Unplace {
+        group: GroupId(1),
+        replica: first,
+        version,
+    };
+    let version = state.groups[&GroupId(1)].version;
+    assert_eq!(state.apply(unplace(version - 1)), Reply::NotFound);
+    assert_eq!(state.apply(unplace(version)), Reply::Done);
+    let Reply::Placed(second) = state.apply(place) else {
+        panic!("placed")
+    };
+    assert!(second > first);
+}
+
+#[test]
+fn a_split_tiles_the_places_and_map_readers_fetch_only_changes() {
+    let mut state = founded();
+    let (version, all) = state.map_since(0);
+    assert_eq!(all.len(), 4);
+    let draw = Entry::DrawSplit {
+        group: GroupId(1),
+        epoch: Epoch(1),
+        births: 3,
+        by: crate::controller::Measure::Size,
+    };
+    let drawn = state.apply(draw.clone());
+    assert_eq!(
+        state.apply(draw.clone()),
+        drawn,
+        "asked again, the same ids"
+    );
+    let Reply::SplitDrawn(births) = drawn.clone() else {
+        panic!("drawn")
+    };
+    // The report comes when the region has another replica, and other ids are drawn.
+    state.apply(join(2, 1, 5));
+    let (group, node) = (GroupId(1), NodeId(2));
+    state.apply(Entry::Place { group, node });
+    assert_ne!(state.apply(draw), drawn);
+    let cuts = [Place(1000), Place(2000)].into_iter().zip(births).collect();
+    let split = polyfs_schema::split::Split {
+        epoch: Epoch(1),
+        cuts,
+    };
+    let split = Entry::Split { group, split };
+    assert_eq!(state.apply(split.clone()), Reply::Done);
+    assert_eq!(state.apply(split), Reply::Done, "a repeated report");
+    let (_, changed) = state.map_since(version);
+    let groups: Vec<GroupId> = changed.iter().map(|line| line.group).collect();
+    assert_eq!(groups, vec![GroupId(1), GroupId(5), GroupId(6)]);
+    let copies = changed.iter().map(|line| line.replicas.len());
+    assert!(copies.eq([2, 1, 1]), "born where the region was then");
+}
+
+#[test]
+fn writing_or_dissolving_the_first_in_the_log_wins() {
+    let other = Entry::Dissolve {
+        in_favour_of: ClusterId(4),
+    };
+    let mut state = founded();
+    assert!(matches!(state.apply(session(true, 1)), Reply::Session(..)));
+    assert_eq!(state.apply(other.clone()), Reply::Dissolved(ClusterId(4)));
+    assert_eq!(
+        state.apply(session(false, 2)),
+        Reply::Dissolved(ClusterId(4))
+    );
+    let mut state = founded();
+    let reply = state.apply(session(false, 1));
+    assert_eq!(
+        state.apply(session(false, 1)),
+        reply,
+        "the nonce makes it one session"
+    );
+    assert_eq!(state.apply(other), Reply::InUse);
+}
+
+#[test]
+fn a_removed_store_never_joins_again_and_its_cluster_never_dissolves() {
+    let mut state = founded();
+    state.apply(join(2, 1, 5));
+    assert_eq!(state.apply(Entry::Remove { node: NodeId(2) }), Reply::Done);
+    assert_eq!(state.apply(join(2, 2, 6)), Reply::Removed);
+    assert_eq!(state.apply(Entry::Remove { node: NodeId(1) }), Reply::InUse);
+    let in_favour_of = ClusterId(4);
+    assert_eq!(state.apply(Entry::Dissolve { in_favour_of }), Reply::InUse);
+    assert_eq!(state.apply(join(3, 1, 7)), Reply::Joined(NodeId(3)));
+}
+
+#[test]
+fn of_two_drains_that_were_judged_together_the_second_is_refused() {
+    let mut state = founded();
+    (2..=4).for_each(|store| drop(state.apply(join(store, 1, 5))));
+    let drain = |node| Entry::Drain {
+        node: NodeId(node),
+        others_min: 3,
+    };
+    assert_eq!(state.apply(drain(1)), Reply::Done);
+    assert_eq!(state.apply(drain(2)), Reply::InUse);
+}
+
+#[test]
+fn many_entries_are_packed_in_few_that_can_be_decoded() {
+    let entries: Vec<Entry> = (0..100_000)
+        .map(|node| Entry::Remove { node: NodeId(node) })
+        .collect();
+    let packs = Entry::pack(Timestamp::default(), &entries);
+    assert!((2..10).contains(&packs.len()));
+    let unpacked = packs.iter().flat_map(|pack| {
+        let Ok(Entry::All { entries, .. }) =
+            polyfs_schema::codec::decode("pack", &polyfs_schema::codec::encode(pack))
+        else {
+            panic!("a pack can be decoded")
+        };
+        Entry::unpack(&entries).expect("entries")
+    });
+    assert!(unpacked.eq(entries));
+}
+
+/// As it was written when a group had at most one split drawn, and never had one.
+#[test]
+fn a_group_of_an_older_data_directory_is_read() {
+    let group = founded().groups[&GroupId(1)].clone();
+    let none: Option<(GroupId, Vec<(ReplicaId, ReplicaId)>)> = None;
+    let old = (
+        group.region,
+        group.epoch,
+        &group.replicas,
+        group.version,
+        none,
+    );
+    assert_eq!(
+        polyfs_schema::codec::decode("group", &polyfs_schema::codec::encode(&old)),
+        Ok(group)
+    );
+}
+
+#[test]
+fn the_pieces_make_the_whole_again() {
+    let mut state = founded();
+    state.apply(join(2, 1, 5));
+    state.apply(session(false, 1));
+    state.apply(Entry::Set {
+        name: "a".to_string(),
+        value: "b".to_string(),
+    });
+    let moved = Entry::Add {
+        group: GroupId(1),
+        version: 1,
+        node: NodeId(2),
+        instead_of: Some(ReplicaId(2)),
+        why: Why::Balance,
+    };
+    let (node, dead) = (NodeId(2), true);
+    let gone = Entry::Remove { node: NodeId(3) };
+    let entries = vec![moved, Entry::SetDead { node, dead }, join(3, 1, 5), gone];
+    state.apply_all(Timestamp::default(), entries);
+    let counts = [
+        state.moves.len(),
+        state.dead.len(),
+        state.removed.len(),
+        state.events.len(),
+    ];
+    assert_eq!(counts, [1, 1, 1, 4]);
+    let stored: Vec<Vec<u8>> = state
+        .pieces()
+        .map(|p| polyfs_schema::codec::encode(&p))
+        .collect();
+    let pieces = stored
+        .iter()
+        .map(|p| polyfs_schema::codec::decode("piece", p).expect("valid"));
+    assert_eq!(MasterState::from_pieces(pieces), Some(state));
+}

@@ -1,0 +1,216 @@
+//! How the cluster is doing, in numbers and sentences: what `polyfs status` shows.
+//!
+//! Owns the answer's shape and its making from state and reports. Deliberately decides nothing: the verdict is
+//! [`health`](super::controller::health)'s.
+
+use alloc::format;
+use alloc::vec::Vec;
+
+use polyfs_schema::ids::{GroupId, NodeId};
+use polyfs_schema::request::Space;
+pub use polyfs_schema::status::{
+    ClusterStatus, LevelStatus, MoveLine, MrgStatus, NodeLine, NodeState, RegionCounts, Vitals,
+    is_low_on_space,
+};
+use polyfs_schema::status::{StatusSource, Verdict};
+use polyfs_schema::time::Instant;
+
+use super::controller::{Controller, Liveness};
+use super::state::MasterState;
+
+/// A status lists so many moves at most.
+pub const MOVES_SHOWN_MAX: usize = 4096;
+
+/// What is wrong with its disk, and what to do about it.
+fn disk_faults(vitals: &Vitals) -> impl Iterator<Item = &'static str> + use<> {
+    let full = vitals.free_bytes() < vitals.headroom_bytes();
+    let stalled = vitals.log_stalled;
+    let stalled = stalled.then_some("keeps its log waiting: look at that disk");
+    let full = full.then_some("is full, or nearly so: delete files or add nodes");
+    stalled.into_iter().chain(full)
+}
+
+impl StatusSource for Controller {
+    type State = MasterState;
+
+    fn status(
+        &self,
+        me: NodeId,
+        state: &MasterState,
+        commits: bool,
+        now: Instant,
+    ) -> ClusterStatus {
+        let controller = self;
+        let (vitals, overview) = (controller.vitals(), controller.overview(now, state));
+        let mut health = overview.health;
+        for (id, node) in &state.nodes {
+            let heard = vitals.get(id);
+            let heard = heard.filter(|_| controller.liveness(now, *id) == Liveness::Alive);
+            for ails in heard.into_iter().flat_map(disk_faults) {
+                health.verdict = health.verdict.max(Verdict::Degraded);
+                health
+                    .why
+                    .push(format!("the disk of node {id} at {} {ails}", node.address));
+            }
+        }
+        if !commits {
+            health.verdict = Verdict::Unavailable;
+            health.unavailable = health.unavailable.max(1);
+            health.why.push(
+                "the master can't commit: no majority of its group writes its log; look at the disks and the network of its members"
+                    .into(),
+            );
+        }
+        let level = controller.level_status(now, state);
+        health.why.extend(controller.old_mounts(state, &level));
+        health.why.extend(controller.avoided_nodes(state));
+        let mut regions = RegionCounts {
+            under_replicated: health.under_replicated,
+            unavailable: health.unavailable,
+            ..RegionCounts::default()
+        };
+        for (space, _) in state.groups.values().filter_map(|group| group.region) {
+            match space {
+                Space::Meta => regions.meta += 1,
+                Space::Data => regions.data += 1,
+            }
+        }
+        let line = |(id, node): (&NodeId, &super::state::Node)| {
+            let heard = vitals.get(id).cloned().unwrap_or_default();
+            let known_capacity = if heard.capacity_bytes > 0 {
+                heard.capacity_bytes
+            } else {
+                node.capacity
+            };
+            let (replicas, leaders) = overview.counts.get(id).copied().unwrap_or_default();
+            NodeLine {
+                id: *id,
+                address: node.address.clone(),
+                zone: node.zone.clone(),
+                state: match controller.liveness(now, *id) {
+                    Liveness::Dead => NodeState::Dead,
+                    Liveness::Silent => NodeState::Silent,
+                    Liveness::Alive if node.draining => NodeState::Draining,
+                    Liveness::Alive if heard.log_stalled => NodeState::Stalled,
+                    Liveness::Alive => NodeState::Alive,
+                },
+                version: heard.version,
+                used_bytes: heard.used_bytes,
+                capacity_bytes: known_capacity,
+                replicas,
+                leaders,
+            }
+        };
+        ClusterStatus {
+            cluster_id: state.header.cluster,
+            health: health.verdict,
+            why: health.why,
+            master: me,
+            mrg: MrgStatus {
+                members: mrg_members(state, controller, now),
+                leader: me,
+            },
+            nodes: state.nodes.iter().map(line).collect(),
+            regions,
+            moves: overview.moves,
+            level,
+        }
+    }
+}
+
+/// The nodes with a vote in group 0, as its leader reported, or else as the state has it.
+fn mrg_members(state: &MasterState, controller: &Controller, now: Instant) -> Vec<NodeId> {
+    let Some(group) = state.groups.get(&GroupId::MASTER) else {
+        return Vec::new();
+    };
+    let reported = controller.leader(now, GroupId::MASTER);
+    let voters = reported.map(|(_, _, leader)| leader.voters());
+    let votes = |replica, role| {
+        voters
+            .as_ref()
+            .map_or(role == super::entry::Role::Voter, |voters| {
+                voters.contains(&replica)
+            })
+    };
+    let members = group.replicas.iter();
+    members
+        .filter(|(id, placed)| votes(**id, placed.role))
+        .map(|(_, placed)| placed.node)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::{Input, NodeReport};
+    use crate::state::Founder;
+    use alloc::string::String;
+    use polyfs_schema::ids::StoreId;
+    use polyfs_schema::ids::{BootNumber, ClusterId};
+    use polyfs_schema::place::Ino;
+    use polyfs_schema::time::Now;
+
+    /// A region of three replicas refuses what two of them have no room for, one of two what one has not.
+    #[test]
+    fn mounts_are_warned_before_half_of_a_regions_replicas_can_be_full() {
+        let with_free = |free| Vitals {
+            capacity_bytes: free,
+            ..Vitals::default()
+        };
+        let (low, roomy) = (with_free(500 << 20), with_free(50 << 30));
+        let warned = |low_nodes: usize, roomy_nodes: usize| {
+            let low = core::iter::repeat_n(&low, low_nodes);
+            is_low_on_space(low.chain(core::iter::repeat_n(&roomy, roomy_nodes)), 3)
+        };
+        assert!(warned(0, 0) && warned(1, 0) && warned(1, 1) && warned(2, 1) && warned(2, 9));
+        assert!(!warned(0, 1) && !warned(1, 2) && !warned(1, 9));
+    }
+
+    #[test]
+    fn a_master_that_can_not_commit_is_never_ok_and_a_stalled_disk_is_named() {
+        let founder = Founder {
+            store: StoreId(1),
+            boot: BootNumber(1),
+            process: 1,
+            address: "a:1".into(),
+            zone: String::new(),
+            capacity: 0,
+        };
+        let state = MasterState::found(ClusterId(1), founder, Ino(1 << 32));
+        let now = Now::default();
+        let mut controller = Controller::new(now);
+        let report = NodeReport {
+            node: NodeId(1),
+            replicas: Vec::new(),
+        };
+        controller.handle_input(now, &state, Input::Report(report));
+        let mut status = |vitals: Vitals, commits| {
+            controller.handle_input(now, &state, Input::Vitals(NodeId(1), vitals));
+            ClusterStatus::new(NodeId(1), &state, &controller, commits, now.mono)
+        };
+        let says = |status: &ClusterStatus, what: &str| {
+            status.why.iter().filter(|why| why.contains(what)).count()
+        };
+        assert_eq!(says(&status(Vitals::default(), true), "commit"), 0);
+        let stuck = status(Vitals::default(), false);
+        assert_eq!(stuck.health, Verdict::Unavailable);
+        assert_eq!(says(&stuck, "can't commit"), 1);
+        assert!(stuck.regions.unavailable > 0);
+        let stalled = Vitals {
+            log_stalled: true,
+            ..Vitals::default()
+        };
+        let stalled = status(stalled, true);
+        assert!(stalled.health >= Verdict::Degraded);
+        assert_eq!(says(&stalled, "a:1 keeps its log waiting"), 1);
+        let of = |used_bytes, capacity_bytes| Vitals {
+            used_bytes,
+            capacity_bytes,
+            ..Vitals::default()
+        };
+        let full = status(of(296 << 20, 300 << 20), true);
+        assert!(full.health >= Verdict::Degraded);
+        assert_eq!(says(&full, "node n1 at a:1 is full"), 1);
+        assert_eq!(says(&status(of(200 << 20, 300 << 20), true), "full"), 0);
+    }
+}

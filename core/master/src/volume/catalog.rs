@@ -1,0 +1,522 @@
+//! The master's replicated table of volumes, and the rules of their life cycle.
+//!
+//! ```text
+//!  Creating ──▶ Ready ◀──▶ Removed ──▶ Purging ──▶ forgotten
+//! ```
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use polyfs_schema::clone::{CloneRecord, ImportSeal};
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::planted;
+use polyfs_schema::schedule::Schedule;
+use polyfs_schema::time::Timestamp;
+use polyfs_schema::volume::check_name;
+use polyfs_schema::volume::{
+    Phase, VolumeChange, VolumeEntry, VolumeError, VolumeRecord, VolumeSettings,
+};
+
+/// The name of [`VolumeId::DEFAULT`].
+pub const DEFAULT_NAME: &str = "default";
+/// How long a removed volume can be restored.
+pub const RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
+/// The list of all volumes must fit in one frame.
+const VOLUMES_MAX: usize = 4096;
+
+/// The name under which a restore keeps the volume that it replaces.
+#[must_use]
+pub fn replaced_name(name: &str, id: VolumeId) -> String {
+    format!("{name:.200}.before-restore-{}", id.0)
+}
+
+/// The result of an accepted entry.
+pub(crate) struct Outcome {
+    pub(crate) id: VolumeId,
+    pub(crate) record: VolumeRecord,
+    /// For `polyfs events`; `None` if there is nothing to report.
+    pub(crate) event: Option<String>,
+}
+
+/// All volumes that have not been purged completely.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Catalog {
+    records: BTreeMap<VolumeId, VolumeRecord>,
+    /// Only those that differ from the default.
+    settings: BTreeMap<VolumeId, VolumeSettings>,
+    clones: BTreeMap<VolumeId, CloneRecord>,
+    schedules: BTreeMap<VolumeId, Schedule>,
+    erasure: Option<BTreeMap<VolumeId, Duration>>,
+}
+
+impl Default for Catalog {
+    fn default() -> Self {
+        Self {
+            records: [(VolumeId::DEFAULT, VolumeRecord::plain(DEFAULT_NAME.into()))].into(),
+            settings: BTreeMap::new(),
+            clones: BTreeMap::new(),
+            schedules: BTreeMap::new(),
+            erasure: None,
+        }
+    }
+}
+
+impl Catalog {
+    /// One volume.
+    #[must_use]
+    pub fn get(&self, id: VolumeId) -> Option<&VolumeRecord> {
+        self.records.get(&id)
+    }
+
+    /// All volumes, oldest first.
+    pub fn iter(&self) -> impl Iterator<Item = (VolumeId, &VolumeRecord)> {
+        self.records.iter().map(|(id, record)| (*id, record))
+    }
+
+    /// The records to store. That of `default` is implied until it changes, which needs feature level 4.
+    pub(crate) fn stored(&self) -> impl Iterator<Item = (VolumeId, &VolumeRecord)> {
+        self.iter()
+            .filter(|(id, record)| *id != VolumeId::DEFAULT || record.revision > 0)
+    }
+
+    /// Replaces a volume's record, outside the log: for restoring and recovery.
+    pub fn insert(&mut self, id: VolumeId, record: VolumeRecord) {
+        // The first volume is no longer implied once a restore has replaced it.
+        if record.name == DEFAULT_NAME
+            && self
+                .get(VolumeId::DEFAULT)
+                .is_some_and(|it| it.revision == 0)
+        {
+            self.records.remove(&VolumeId::DEFAULT);
+        }
+        self.records.insert(id, record);
+    }
+
+    /// The volumes that began as clones.
+    #[must_use]
+    pub const fn clones(&self) -> &BTreeMap<VolumeId, CloneRecord> {
+        &self.clones
+    }
+
+    pub(crate) fn insert_clone(&mut self, id: VolumeId, record: CloneRecord) {
+        self.clones.insert(id, record);
+    }
+
+    /// The clones whose trees the master has to copy.
+    pub fn copying(&self) -> impl Iterator<Item = (VolumeId, CloneRecord)> {
+        let all = self.clones.iter().map(|(id, clone)| (*id, *clone));
+        all.filter(|(id, clone)| {
+            !clone.is_copied && self.get(*id).is_some_and(|it| it.phase == Phase::Creating)
+        })
+    }
+
+    /// The seal for all other volumes. `last` is the highest ID issued.
+    #[must_use]
+    pub fn import_seal(&self, last: VolumeId) -> ImportSeal {
+        ImportSeal {
+            last,
+            open: self.copying().map(|(id, _)| id).collect(),
+        }
+    }
+
+    /// The schedules of snapshots that are not empty.
+    #[must_use]
+    pub const fn schedules(&self) -> &BTreeMap<VolumeId, Schedule> {
+        &self.schedules
+    }
+
+    /// Returns the previous schedule.
+    pub(crate) fn set_schedule(&mut self, id: VolumeId, schedule: Schedule) -> Schedule {
+        let previous = match schedule.0.is_empty() {
+            true => self.schedules.remove(&id),
+            false => self.schedules.insert(id, schedule),
+        };
+        previous.unwrap_or_default()
+    }
+
+    /// The age at which each volume's chunks are sealed. `None` if no volume has ever had one, so that no block exists.
+    #[must_use]
+    pub const fn erasure_policies(&self) -> Option<&BTreeMap<VolumeId, Duration>> {
+        self.erasure.as_ref()
+    }
+
+    /// Also records that blocks may exist.
+    pub fn add_erasure_policies(&mut self, policies: BTreeMap<VolumeId, Duration>) {
+        self.erasure.get_or_insert_default().extend(policies);
+    }
+
+    pub(crate) fn erasure_after(&self, id: VolumeId) -> Option<Duration> {
+        self.erasure.as_ref()?.get(&id).copied()
+    }
+
+    pub(crate) fn set_erasure_after(&mut self, id: VolumeId, after: Option<Duration>) {
+        if let Some(after) = after {
+            self.add_erasure_policies([(id, after)].into());
+        } else if let Some(all) = &mut self.erasure {
+            all.remove(&id);
+        }
+    }
+
+    /// A volume's settings.
+    #[must_use]
+    pub fn settings(&self, id: VolumeId) -> VolumeSettings {
+        self.settings.get(&id).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn stored_settings(&self) -> impl Iterator<Item = (VolumeId, VolumeSettings)> {
+        self.settings.iter().map(|(id, settings)| (*id, *settings))
+    }
+
+    pub(crate) fn configure(&mut self, id: VolumeId, settings: VolumeSettings) {
+        match settings == VolumeSettings::default() {
+            true => self.settings.remove(&id),
+            false => self.settings.insert(id, settings),
+        };
+    }
+
+    /// The volume that holds a name.
+    pub fn named(&self, name: &str) -> Option<(VolumeId, &VolumeRecord)> {
+        self.iter()
+            .find(|(_, record)| record.name == name && record.phase.is_live())
+    }
+
+    /// Applies an entry. `last` is the highest ID issued. A repeated entry succeeds and changes nothing.
+    pub(crate) fn apply(
+        &mut self,
+        entry: VolumeEntry,
+        now: Timestamp,
+        last: &mut VolumeId,
+        is_mounted: &dyn Fn(VolumeId) -> bool,
+    ) -> Result<Outcome, VolumeError> {
+        let outcome = match entry {
+            VolumeEntry::CreateWith {
+                name,
+                quota,
+                root,
+                settings,
+            } => {
+                let before = *last;
+                let outcome = self.apply(
+                    VolumeEntry::Create { name, quota, root },
+                    now,
+                    last,
+                    is_mounted,
+                )?;
+                if outcome.id > before {
+                    self.configure(outcome.id, settings);
+                }
+                Ok(outcome)
+            }
+            VolumeEntry::Create { name, quota, root } => {
+                let (phase, created) = (Phase::Creating, Some(now));
+                let record = VolumeRecord {
+                    name,
+                    phase,
+                    quota,
+                    root,
+                    created,
+                    revision: 1,
+                    is_superseded: false,
+                };
+                let id = self.create(record, last)?;
+                Ok(Outcome {
+                    id,
+                    record: self.records[&id].clone(),
+                    event: None,
+                })
+            }
+            VolumeEntry::Change {
+                id,
+                revision,
+                change,
+            } => self.change(id, revision, &change, now, is_mounted(id)),
+        }?;
+        if outcome.record.phase.is_live() {
+            for other in self
+                .records
+                .values_mut()
+                .filter(|it| it.name == outcome.record.name && !it.phase.is_live())
+            {
+                other.is_superseded = true;
+            }
+        }
+        Ok(outcome)
+    }
+
+    fn create(&mut self, new: VolumeRecord, last: &mut VolumeId) -> Result<VolumeId, VolumeError> {
+        check_name(&new.name)?;
+        let repeated = self
+            .iter()
+            .find(|(_, old)| old.root == new.root && old.name == new.name);
+        if let Some((id, _)) = repeated.or_else(|| self.named(&new.name)) {
+            return Ok(id);
+        }
+        if self.records.len() >= VOLUMES_MAX || *last >= VolumeId::MAX {
+            return Err(VolumeError::TooMany);
+        }
+        last.0 += 1;
+        self.records.insert(*last, new);
+        Ok(*last)
+    }
+
+    fn change(
+        &mut self,
+        id: VolumeId,
+        revision: u64,
+        change: &VolumeChange,
+        now: Timestamp,
+        is_mounted: bool,
+    ) -> Result<Outcome, VolumeError> {
+        let old = self
+            .get(id)
+            .ok_or_else(|| VolumeError::NotFound(format!("with ID {}", id.0)))?;
+        let (mut record, verb) = transition(old, change, now)?;
+        let (name, forgets) = (record.name.clone(), *change == VolumeChange::Forget);
+        let mut settings = self.settings(id);
+        if let VolumeChange::Configure(new) = change {
+            settings = *new;
+        } else if forgets {
+            settings = VolumeSettings::default();
+        }
+        let reschedules = matches!(change, VolumeChange::Schedule(new) if *new != self.schedules.get(&id).cloned().unwrap_or_default());
+        let erasure_after = if let VolumeChange::ErasureAfter(new) = change {
+            *new
+        } else {
+            self.erasure_after(id).filter(|_| !forgets)
+        };
+        if record == *old
+            && settings == self.settings(id)
+            && erasure_after == self.erasure_after(id)
+            && !forgets
+            && !reschedules
+        {
+            return Ok(Outcome {
+                id,
+                record,
+                event: None,
+            });
+        }
+        if revision != old.revision && !planted!("volume_revision_unchecked") {
+            return Err(VolumeError::Conflict(name));
+        }
+        if record.phase.is_live() {
+            if self.named(&name).is_some_and(|(holder, _)| holder != id) {
+                return Err(VolumeError::NameTaken(name));
+            }
+        } else if name == DEFAULT_NAME {
+            return Err(VolumeError::IsDefault);
+        } else if is_mounted && !planted!("mounted_volume_removed") {
+            // Hosts are not replicated: the master that responds adds them.
+            return Err(VolumeError::Mounted {
+                name,
+                hosts: Vec::new(),
+            });
+        }
+        record.revision += 1;
+        self.set_erasure_after(id, erasure_after);
+        self.configure(id, settings);
+        if forgets {
+            self.clones.remove(&id);
+            self.schedules.remove(&id);
+        } else if let VolumeChange::Schedule(new) = change {
+            self.set_schedule(id, new.clone());
+        }
+        match forgets {
+            true => self.records.remove(&id),
+            false => self.records.insert(id, record.clone()),
+        };
+        Ok(Outcome {
+            id,
+            record,
+            event: Some(format!("volume {name} {verb}")),
+        })
+    }
+}
+
+/// The record after a change, and the words for its event.
+fn transition(
+    old: &VolumeRecord,
+    change: &VolumeChange,
+    now: Timestamp,
+) -> Result<(VolumeRecord, &'static str), VolumeError> {
+    let mut new = old.clone();
+    let (phase, verb) = match (change, old.phase) {
+        (VolumeChange::Activate, Phase::Creating | Phase::Ready) => (Phase::Ready, "was created"),
+        (VolumeChange::SetQuota(quota), Phase::Creating | Phase::Ready) => {
+            new.quota = *quota;
+            (old.phase, "has a new quota")
+        }
+        (VolumeChange::Configure(_), Phase::Creating | Phase::Ready) => {
+            (old.phase, "has new settings")
+        }
+        (VolumeChange::Schedule(new), Phase::Creating | Phase::Ready) if new.check().is_ok() => {
+            (old.phase, "has a new schedule of snapshots")
+        }
+        (VolumeChange::ErasureAfter(_), Phase::Creating | Phase::Ready) => {
+            (old.phase, "has a new erasure policy")
+        }
+        (VolumeChange::Remove, Phase::Ready) => (
+            Phase::Removed {
+                purge_at: now + RETENTION,
+            },
+            "was removed",
+        ),
+        (VolumeChange::Remove, Phase::Removed { .. }) => (old.phase, "was removed"),
+        // A volume that was never ready has nothing to restore.
+        (VolumeChange::Remove | VolumeChange::Purge, _) => (Phase::Purging, "is being purged"),
+        (VolumeChange::Restore(name), Phase::Removed { .. } | Phase::Ready) => {
+            check_name(name)?;
+            new.name.clone_from(name);
+            new.is_superseded = false;
+            (Phase::Ready, "was restored")
+        }
+        (VolumeChange::Restore(_), Phase::Purging) => return Err(VolumeError::Purging(new.name)),
+        (VolumeChange::Forget, Phase::Purging) => (old.phase, "was purged"),
+        _ => return Err(VolumeError::Conflict(new.name)),
+    };
+    Ok((VolumeRecord { phase, ..new }, verb))
+}
+
+#[cfg(test)]
+mod tests {
+    use polyfs_schema::place::Salt;
+    use polyfs_schema::volume::VolumeOptions;
+
+    use super::*;
+    use VolumeChange::{Activate, Forget, Purge, Remove, Restore};
+
+    #[derive(Default)]
+    struct Master {
+        catalog: Catalog,
+        last: VolumeId,
+        is_mounted: bool,
+    }
+
+    impl Master {
+        fn apply(&mut self, entry: VolumeEntry) -> Result<Outcome, VolumeError> {
+            self.last = self.last.max(VolumeId::DEFAULT);
+            self.catalog
+                .apply(entry, Timestamp::default(), &mut self.last, &|_| {
+                    self.is_mounted
+                })
+        }
+
+        fn create(&mut self, salt: u64) -> VolumeId {
+            let options = VolumeOptions::default();
+            let (name, quota, root) = ("db".into(), options.quota(), options.root(Salt(salt)));
+            self.apply(VolumeEntry::Create { name, quota, root })
+                .unwrap()
+                .id
+        }
+
+        /// Sends every change twice.
+        fn change(
+            &mut self,
+            id: VolumeId,
+            revision: u64,
+            change: VolumeChange,
+        ) -> Result<&'static str, VolumeError> {
+            let entry = VolumeEntry::Change {
+                id,
+                revision,
+                change,
+            };
+            let first = self.apply(entry.clone())?.record;
+            if self.catalog.get(id).is_some() {
+                assert_eq!(self.apply(entry).unwrap().record, first);
+            }
+            Ok(first.phase.word())
+        }
+    }
+
+    #[test]
+    fn settings_survive_delayed_duplicates_and_end_with_the_volume() {
+        let (mut master, off) = (Master::default(), VolumeSettings::default());
+        let on = off.with(polyfs_schema::volume::Setting::DeferredMetadata, true);
+        let VolumeRecord {
+            name, quota, root, ..
+        } = VolumeRecord::plain("a".into());
+        let create = VolumeEntry::CreateWith {
+            name,
+            quota,
+            root,
+            settings: on,
+        };
+        let id = master.apply(create.clone()).unwrap().id;
+        assert_eq!(master.catalog.settings(id), on);
+        let at = |revision, change| VolumeEntry::Change {
+            id,
+            revision,
+            change,
+        };
+        master.apply(at(1, VolumeChange::Configure(off))).unwrap();
+        master.apply(create).unwrap();
+        assert!(master.apply(at(1, VolumeChange::Configure(on))).is_err());
+        assert_eq!(master.catalog.settings(id), off);
+        for (revision, change) in (2..).zip([VolumeChange::Configure(on), Purge, Forget]) {
+            master.apply(at(revision, change)).unwrap();
+        }
+        assert_eq!(master.catalog, Catalog::default());
+    }
+
+    #[test]
+    fn a_removed_volume_frees_its_name_and_can_be_restored_until_purged() {
+        let mut master = Master::default();
+        assert_eq!(master.catalog.stored().count(), 0);
+        let old = master.create(1);
+        assert_eq!(master.create(2), old);
+        assert_eq!(master.change(old, 1, Activate), Ok("ready"));
+        assert_eq!(master.change(old, 2, Remove), Ok("removed"));
+        assert_eq!(master.create(1), old, "a late duplicate creates nothing");
+        assert!(!master.catalog.get(old).unwrap().is_superseded);
+        assert_ne!(master.create(3), old);
+        assert!(master.catalog.get(old).unwrap().is_superseded);
+        assert_eq!(
+            master.change(old, 3, Restore("db".into())),
+            Err(VolumeError::NameTaken("db".into()))
+        );
+        assert_eq!(master.change(old, 3, Restore("old".into())), Ok("ready"));
+        assert!(master.change(old, 4, Forget).is_err());
+        assert_eq!(master.change(old, 4, Purge), Ok("purging"));
+        assert_eq!(
+            master.change(old, 5, Restore("old".into())),
+            Err(VolumeError::Purging("old".into()))
+        );
+        master.change(old, 5, Forget).unwrap();
+        assert_eq!(master.catalog.get(old), None);
+    }
+
+    #[test]
+    fn a_delayed_purge_does_not_undo_a_restore() {
+        let mut master = Master::default();
+        let id = master.create(1);
+        for (revision, change) in (1..).zip([Activate, Remove, Restore("db".into())]) {
+            master.change(id, revision, change).unwrap();
+        }
+        assert_eq!(
+            master.change(id, 3, Purge),
+            Err(VolumeError::Conflict("db".into()))
+        );
+    }
+
+    #[test]
+    fn default_and_mounted_volumes_cannot_be_removed() {
+        let mut master = Master::default();
+        let id = master.create(1);
+        master.change(id, 1, Activate).unwrap();
+        master.is_mounted = true;
+        for change in [Remove, Purge] {
+            assert_eq!(
+                master.change(VolumeId::DEFAULT, 0, change.clone()),
+                Err(VolumeError::IsDefault)
+            );
+            assert!(matches!(
+                master.change(id, 2, change),
+                Err(VolumeError::Mounted { .. })
+            ));
+        }
+    }
+}

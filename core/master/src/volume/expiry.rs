@@ -1,0 +1,60 @@
+//! When a master purges a removed volume. A wall clock alone is not trusted with that: it may be wrong, or jump.
+
+use alloc::collections::BTreeMap;
+use core::time::Duration;
+
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::time::{Instant, Now};
+use polyfs_schema::volume::VolumeRecord;
+
+use super::catalog::RETENTION;
+
+/// Leaves time to correct a clock that was wrong from the start.
+const WAIT_MIN: Duration = Duration::from_secs(60 * 60);
+
+/// For each removed volume, its revision and its deadline by this process's monotonic clock.
+#[derive(Debug, Default)]
+pub struct Expiry(BTreeMap<VolumeId, (u64, Instant)>);
+
+impl Expiry {
+    /// Whether a volume's retention has ended by both clocks. Call it periodically for every volume.
+    pub fn is_due(&mut self, now: Now, id: VolumeId, record: &VolumeRecord) -> bool {
+        let known = self
+            .0
+            .remove(&id)
+            .filter(|(revision, _)| *revision == record.revision);
+        let Some(purge_at) = record.phase.purge_at() else {
+            return false;
+        };
+        let left = u64::try_from(purge_at.seconds.saturating_sub(now.wall.seconds)).unwrap_or(0);
+        let first = now.mono + Duration::from_secs(left).clamp(WAIT_MIN, RETENTION);
+        let deadline = known.map_or(first, |(_, deadline)| deadline);
+        self.0.insert(id, (record.revision, deadline));
+        purge_at <= now.wall && deadline <= now.mono
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use polyfs_schema::volume::Phase;
+
+    #[test]
+    fn a_clock_that_jumps_ahead_does_not_shorten_the_retention() {
+        let (mut expiry, mut now) = (Expiry::default(), Now::default());
+        let phase = Phase::Removed {
+            purge_at: now.wall + RETENTION,
+        };
+        let record = VolumeRecord {
+            phase,
+            ..VolumeRecord::plain("db".into())
+        };
+        assert!(!expiry.is_due(now, VolumeId(2), &record));
+        now.wall = now.wall + RETENTION * 2;
+        for is_due in [false, true] {
+            now.mono = now.mono + RETENTION / 2;
+            assert_eq!(expiry.is_due(now, VolumeId(2), &record), is_due);
+            assert!(!Expiry::default().is_due(now, VolumeId(2), &record));
+        }
+    }
+}

@@ -1,0 +1,16 @@
+//! Volumes: named directory trees that share the regions, each with an optional quota.
+//!
+//! The master keeps the [`Catalog`] and sums reported usage in a [`UsageLedger`]. A [`Sweep`] takes a creation or a purge
+//! through the metadata regions. See docs/volumes.md.
+
+mod catalog;
+mod expiry;
+mod ledger;
+mod sweep;
+mod tree_copy;
+
+pub use catalog::{Catalog, DEFAULT_NAME, RETENTION, replaced_name};
+pub use expiry::Expiry;
+pub use ledger::UsageLedger;
+pub use sweep::Sweep;
+pub use tree_copy::{CopyRequest, TreeCopy};

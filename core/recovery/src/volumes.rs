@@ -1,0 +1,98 @@
+//! Reconciles the master's volume catalog, which may be stale or lost, with the volumes that the regions hold.
+
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use polyfs_master::state::{MasterState, Volume};
+use polyfs_region::inode_usage;
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::key::{self, Kind};
+use polyfs_schema::kv::{KvError, KvRead};
+use polyfs_schema::place::Ino;
+use polyfs_schema::request::ChunkName;
+use polyfs_schema::volume::{Phase, VolumeRecord};
+
+/// The volumes of the inodes and chunks in a region.
+pub(super) fn held_by(state: &dyn KvRead) -> Result<BTreeSet<VolumeId>, KvError> {
+    let all = |kind| {
+        let (from, to) = key::all_of(kind);
+        state.scan(&from, &to, usize::MAX)
+    };
+    let mut volumes: BTreeSet<_> = all(Kind::Inode)?
+        .iter()
+        .map(|(_, record)| inode_usage(record).0)
+        .collect();
+    for (key, _) in all(Kind::Chunk)? {
+        volumes.extend(key::number(&key, 2).map(|version| {
+            ChunkName {
+                ino: Ino(0),
+                version,
+                number: 0,
+            }
+            .volume()
+        }));
+    }
+    Ok(volumes)
+}
+
+/// Makes all `held` data reachable, and returns the volumes to repair with their labels.
+pub(super) fn reconcile(
+    state: &mut MasterState,
+    held: &BTreeSet<VolumeId>,
+    is_stale: bool,
+) -> Vec<(String, Volume)> {
+    for &id in held {
+        let record = match state.catalog.get(id).cloned() {
+            None => VolumeRecord::plain(unused_name(state, format!("recovered-{}", id.0))),
+            // It may be incomplete, so it must not get its name. A stale master cannot tell whether it was used.
+            Some(old)
+                if old.phase == Phase::Creating && state.catalog.clones().contains_key(&id) =>
+            {
+                if !is_stale {
+                    state.catalog.insert(
+                        id,
+                        VolumeRecord {
+                            phase: Phase::Purging,
+                            ..old
+                        },
+                    );
+                    continue;
+                }
+                let name = unused_name(state, format!("{:.200}.recovered-{}", old.name, id.0));
+                VolumeRecord { name, ..old }
+            }
+            Some(old) if old.phase == Phase::Creating => old,
+            // The lost end of the log may have restored it, so it must not expire.
+            Some(old) if is_stale && old.phase.purge_at().is_some() => {
+                let name = unused_name(state, format!("{:.200}.recovered-{}", old.name, id.0));
+                VolumeRecord { name, ..old }
+            }
+            Some(_) => continue,
+        };
+        state.header.last_volume = state.header.last_volume.max(id);
+        state.volumes.insert(
+            record.name.clone(),
+            Volume {
+                id,
+                root: id.root(),
+            },
+        );
+        state.catalog.insert(
+            id,
+            VolumeRecord {
+                phase: Phase::Ready,
+                ..record
+            },
+        );
+    }
+    state.trees()
+}
+
+fn unused_name(state: &MasterState, mut name: String) -> String {
+    while state.catalog.named(&name).is_some() {
+        name.push('_');
+    }
+    name
+}

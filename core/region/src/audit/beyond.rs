@@ -1,0 +1,85 @@
+//! What lies beyond the ends of files (P9).
+//!
+//! Owns one check: a file that grows over a gap reads as zeros there, whatever somebody wrote and never committed. What lies
+//! there is cut first where the state says so; what only some leader remembers, the next one will not know. Looks at maps and
+//! at data together, so it needs a cluster at rest.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use polyfs_schema::attr::FileKind;
+use polyfs_schema::key::{self, Kind};
+use polyfs_schema::kv::{KvError, KvRead};
+use polyfs_schema::limits::CHUNK_BYTES;
+use polyfs_schema::place::Ino;
+use polyfs_schema::request::ChunkName;
+use polyfs_schema::stored::Stored;
+
+use crate::fences;
+use crate::inode::Inode;
+use crate::runs;
+
+/// Finds bytes that nobody committed and that the file's next growth would show, in words.
+///
+/// # Errors
+/// As [`KvError`].
+pub fn beyond_ends(meta: &[&dyn KvRead], data: &[&dyn KvRead]) -> Result<Vec<String>, KvError> {
+    let mut found = Vec::new();
+    for state in meta {
+        let sure_from = fences::sure_from(*state)?;
+        let (from, to) = key::all_of(Kind::Inode);
+        for (key, value) in state.scan(&from, &to, usize::MAX)? {
+            let inode = Inode::from_stored(&value)?;
+            let Some(ino) = key::number(&key, 0).map(Ino) else {
+                continue;
+            };
+            if inode.kind != FileKind::Regular || inode.fence < sure_from {
+                continue;
+            }
+            if let Some(chunk) = beyond_end(*state, data, ino, &inode)? {
+                found.push(format!(
+                    "{chunk:?} has bytes beyond the end at {}, which nobody will cut",
+                    inode.size
+                ));
+            }
+        }
+    }
+    Ok(found)
+}
+
+fn beyond_end(
+    state: &dyn KvRead,
+    data: &[&dyn KvRead],
+    ino: Ino,
+    inode: &Inode,
+) -> Result<Option<ChunkName>, KvError> {
+    let last = inode.size / CHUNK_BYTES;
+    for run in runs::list(state, ino, last, u64::MAX, usize::MAX)? {
+        for number in run.first.max(last)..run.first + run.count {
+            // A cut is carried out before the file grows.
+            if number == last && inode.cut.is_some() {
+                continue;
+            }
+            let chunk = ChunkName {
+                ino,
+                version: run.version,
+                number,
+            };
+            let inside = if number == last {
+                inode.size % CHUNK_BYTES
+            } else {
+                0
+            };
+            let offset = u32::try_from(inside).expect("a chunk is small");
+            let len = u32::try_from(CHUNK_BYTES - inside).expect("a chunk is small");
+            for region in data {
+                let bytes = region.read_chunk(&chunk, offset, len)?;
+                if bytes.is_some_and(|bytes| bytes.iter().any(|byte| *byte != 0)) {
+                    return Ok(Some(chunk));
+                }
+            }
+        }
+    }
+    Ok(None)
+}

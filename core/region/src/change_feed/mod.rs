@@ -1,0 +1,10 @@
+//! The change feed: the paths of a volume that changed, on any machine. See `docs/design/change-feed.md`.
+
+mod consumer;
+mod cursor;
+mod event;
+mod index;
+
+pub use self::consumer::{Batch, Consumer, Rescan};
+pub use self::cursor::{Cursor, CursorError};
+pub use self::event::{Event, EventKind};

@@ -1,0 +1,333 @@
+//! Chunks in a data region: written, cut, fenced, deleted (P8, P9).
+//!
+//! Owns the fence that each chunk keeps, and the tombstones that refuse late writes to a deleted name. Deliberately
+//! knows no file: which names are in use is the chunk map's to say.
+
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use bytes::Bytes;
+use polyfs_schema::erasure::Stage;
+use polyfs_schema::error::FsError;
+use polyfs_schema::ids::Fence;
+use polyfs_schema::key::{self, Kind};
+use polyfs_schema::kv::{Kv, KvError, KvRead};
+use polyfs_schema::limits::{EXTENT_PAYLOAD_BYTES_MIN, SESSION_RENEWAL, SESSION_TERM};
+use polyfs_schema::place::Places;
+use polyfs_schema::planted;
+pub(super) use polyfs_schema::records::Chunk;
+use polyfs_schema::request::{Answer, ChunkName, DataOp, DataReply, Refusal};
+use polyfs_schema::stored::Stored;
+use polyfs_schema::time::Timestamp;
+
+use super::sealed::changes::{Admission, Fill};
+use super::{era, old_pages, record, sealed};
+
+/// Tombstones looked at for each that is added, and some more: as many go as come, however many are added at once.
+const TOMBSTONES_PER_NEW: usize = 2;
+const TOMBSTONES_PER_STEP: usize = 64;
+
+pub(super) fn chunk(state: &dyn KvRead, name: &ChunkName) -> Result<Option<Chunk>, KvError> {
+    record::read(state, "chunk", &key::chunk(Kind::Chunk, name))
+}
+
+/// How long nothing that was asked before a deletion can still be on its way: two renewals of a session, and its term.
+fn tombstone_life() -> Duration {
+    SESSION_RENEWAL * 2 + SESSION_TERM
+}
+
+/// Applies an operation on chunks.
+pub(super) fn apply(
+    state: &mut dyn Kv,
+    time: Timestamp,
+    op: &DataOp,
+    payload: &Bytes,
+) -> Result<Answer, KvError> {
+    match op {
+        DataOp::Write {
+            chunk,
+            fence,
+            offset,
+        } => {
+            let len = u32::try_from(payload.len()).unwrap_or(u32::MAX);
+            under_fence(
+                state,
+                chunk,
+                *fence,
+                &[(*offset, len)],
+                Fill::Payload,
+                |state| state.write_chunk(chunk, *offset, payload),
+            )
+        }
+        DataOp::Zero {
+            chunk,
+            fence,
+            offset,
+            len,
+        } => under_fence(
+            state,
+            chunk,
+            *fence,
+            &[(*offset, *len)],
+            Fill::Zeros,
+            |state| state.zero_chunk(chunk, *offset, *len),
+        ),
+        DataOp::Scatter {
+            chunk,
+            fence,
+            parts,
+        } => {
+            let Some(pieces) = cut(payload, parts) else {
+                return Ok(Answer::Data(Err(FsError::Invalid)));
+            };
+            under_fence(state, chunk, *fence, parts, Fill::Payload, |state| {
+                let mut pieces = pieces.iter();
+                pieces.try_for_each(|(offset, piece)| state.write_chunk(chunk, *offset, piece))
+            })
+        }
+        DataOp::Unshare {
+            chunk: name, fence, ..
+        } => {
+            // A delayed copy must not undo the writes that followed an earlier one.
+            if chunk(state, name)?.is_some_and(|it| it.written) && !planted!("unshare_overwrites") {
+                return under_fence(state, name, *fence, &[], Fill::Payload, |_| Ok(()));
+            }
+            apply(
+                state,
+                time,
+                &DataOp::Write {
+                    chunk: *name,
+                    fence: *fence,
+                    offset: 0,
+                },
+                payload,
+            )
+        }
+        DataOp::Copy { .. } => Ok(Answer::Data(Err(FsError::Stale))),
+        DataOp::RaiseFence { chunk: name, fence } => {
+            let before = chunk(state, name)?;
+            let written = before.is_some_and(|chunk| chunk.written);
+            let fence = before.map_or(*fence, |chunk| chunk.fence.max(*fence));
+            let stage = before.map_or(Stage::Active, |chunk| chunk.stage);
+            put(
+                state,
+                name,
+                Chunk {
+                    fence,
+                    written,
+                    stage,
+                },
+            )?;
+            Ok(Answer::Data(Ok(DataReply::Done)))
+        }
+        DataOp::Erasure(op) => sealed::entries::apply(state, time, op, payload),
+        DataOp::Delete { chunks } => delete(state, time, chunks),
+        DataOp::DeleteInEras { chunks, eras } => {
+            for stamp in eras {
+                era::raise(state, *stamp)?;
+            }
+            delete(state, time, chunks)
+        }
+    }
+}
+
+fn delete(state: &mut dyn Kv, time: Timestamp, chunks: &[ChunkName]) -> Result<Answer, KvError> {
+    for name in chunks {
+        if !sealed::changes::before_delete(state, name)? {
+            old_pages::before_delete(state, name)?;
+        }
+        state.delete_chunk(name)?;
+        state.delete(&key::chunk(Kind::Chunk, name))?;
+        record::write(state, &key::chunk(Kind::Tombstone, name), &time)?;
+    }
+    let limit = TOMBSTONES_PER_STEP + chunks.len() * TOMBSTONES_PER_NEW;
+    drop_old_tombstones(state, time, limit)?;
+    Ok(Answer::Data(Ok(DataReply::Done)))
+}
+
+pub(super) fn put(state: &mut dyn Kv, name: &ChunkName, chunk: Chunk) -> Result<(), KvError> {
+    state.put(&key::chunk(Kind::Chunk, name), &chunk.to_stored())
+}
+
+/// The pieces of a scattered write, each with its offset; none when the payload is not that of these parts.
+fn cut(payload: &Bytes, parts: &[(u32, u32)]) -> Option<Vec<(u32, Bytes)>> {
+    let mut rest = payload.clone();
+    let mut pieces = Vec::new();
+    for (offset, len) in parts {
+        let len = usize::try_from(*len)
+            .ok()
+            .filter(|len| *len <= rest.len())?;
+        pieces.push((*offset, rest.split_to(len)));
+    }
+    (rest.is_empty() && payload.len() < EXTENT_PAYLOAD_BYTES_MIN).then_some(pieces)
+}
+
+/// Changes a chunk unless its name is deleted or its holder shut out.
+fn under_fence(
+    state: &mut dyn Kv,
+    name: &ChunkName,
+    fence: Fence,
+    parts: &[(u32, u32)],
+    fill: Fill,
+    change: impl FnOnce(&mut dyn Kv) -> Result<(), KvError>,
+) -> Result<Answer, KvError> {
+    let fits = |(offset, len): &(u32, u32)| ChunkName::has_room_for(*offset, *len);
+    if !parts.iter().all(fits) {
+        return Ok(Answer::Data(Err(FsError::Invalid)));
+    }
+    if state.get(&key::chunk(Kind::Tombstone, name))?.is_some() {
+        return Ok(Answer::Refused(Refusal::Fenced));
+    }
+    let before = chunk(state, name)?;
+    let seen = before.map_or(Fence(0), |chunk| chunk.fence);
+    if fence < seen && !planted!("chunk_fence_unchecked") {
+        return Ok(Answer::Refused(Refusal::Fenced));
+    }
+    // A block that snapshots keep outlives its chunk's tombstone.
+    if !before.is_some_and(|it| it.written) && sealed::block(state, name)?.is_some() {
+        return Ok(Answer::Refused(Refusal::Fenced));
+    }
+    let stage = before.map_or(Stage::Active, |chunk| chunk.stage);
+    let stage = match sealed::changes::before_write(state, name, stage, parts, fill)? {
+        Admission::Unseal => return Ok(Answer::Refused(Refusal::Busy)),
+        Admission::Skip => stage,
+        Admission::Write => {
+            old_pages::before_write(state, name, parts)?;
+            change(state)?;
+            Stage::Active
+        }
+    };
+    let after = Chunk {
+        fence,
+        written: true,
+        stage,
+    };
+    if before != Some(after) {
+        put(state, name, after)?;
+    }
+    Ok(Answer::Data(Ok(DataReply::Done)))
+}
+
+fn drop_old_tombstones(state: &mut dyn Kv, now: Timestamp, limit: usize) -> Result<(), KvError> {
+    let (from, to) = key::all_of(Kind::Tombstone);
+    for (key, value) in state.scan(&from, &to, limit)? {
+        let since = Timestamp::from_stored(&value)?;
+        if since + tombstone_life() < now {
+            state.delete(&key)?;
+        }
+    }
+    Ok(())
+}
+
+/// The names held in `places` after one, in the order of their keys, at most `limit`.
+pub(super) fn list(
+    state: &dyn KvRead,
+    places: Places,
+    after: Option<&ChunkName>,
+    limit: usize,
+) -> Result<Vec<ChunkName>, KvError> {
+    let (mut from, to) = key::kind_in(Kind::Chunk, places);
+    if let Some(name) = after {
+        from = key::chunk(Kind::Chunk, name);
+        from.push(0);
+    }
+    let truncated = || KvError::Corrupt("truncated chunk key".into());
+    state
+        .scan(&from, &to, limit)?
+        .iter()
+        .map(|(key, _)| key::chunk_name(key).ok_or_else(truncated))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mem::MemKv;
+    use polyfs_schema::place::Ino;
+
+    const CHUNK: ChunkName = ChunkName {
+        ino: Ino(7),
+        version: 1,
+        number: 0,
+    };
+
+    fn written(state: &mut MemKv, fence: u64) -> Answer {
+        let op = DataOp::Write {
+            chunk: CHUNK,
+            fence: Fence(fence),
+            offset: 0,
+        };
+        let payload = Bytes::from_static(b"x");
+        apply(state, Timestamp::default(), &op, &payload).expect("memory")
+    }
+
+    /// P8: what a dead holder still has in some log changes nothing that the next one has seen, whether that one wrote or
+    /// only read, and be the chunk not yet written.
+    #[test]
+    fn a_chunk_refuses_fences_below_the_highest_it_saw() {
+        let done = Answer::Data(Ok(DataReply::Done));
+        let refused = Answer::Refused(Refusal::Fenced);
+        let mut state = MemKv::default();
+        assert_eq!(written(&mut state, 2), done);
+        assert_eq!(written(&mut state, 1), refused);
+        assert_eq!(written(&mut state, 2), done);
+
+        let mut unwritten = MemKv::default();
+        let raised = DataOp::RaiseFence {
+            chunk: CHUNK,
+            fence: Fence(2),
+        };
+        let raised = apply(&mut unwritten, Timestamp::default(), &raised, &Bytes::new());
+        assert_eq!(raised.expect("memory"), done);
+        assert_eq!(written(&mut unwritten, 1), refused);
+    }
+
+    /// Bytes of a peer: lengths that don't add up change nothing.
+    #[test]
+    fn a_scattered_write_is_all_its_parts_or_nothing() {
+        let mut state = MemKv::default();
+        let mut scatter = |parts: &[(u32, u32)], payload: &'static [u8]| {
+            let op = DataOp::Scatter {
+                chunk: CHUNK,
+                fence: Fence(1),
+                parts: parts.to_vec(),
+            };
+            let payload = Bytes::from_static(payload);
+            apply(&mut state, Timestamp::default(), &op, &payload).expect("memory")
+        };
+        let invalid = Answer::Data(Err(FsError::Invalid));
+        assert_eq!(scatter(&[(0, 2), (9, 2)], b"abc"), invalid);
+        assert_eq!(scatter(&[(0, 2)], b"abc"), invalid);
+        assert_eq!(scatter(&[(0, 2), (u32::MAX, 1)], b"abc"), invalid);
+        assert_eq!(
+            scatter(&[(0, 2), (9, 1)], b"abc"),
+            Answer::Data(Ok(DataReply::Done))
+        );
+        let found = state.read_chunk(&CHUNK, 0, 10).expect("memory");
+        assert_eq!(found.as_deref(), Some(&b"ab\0\0\0\0\0\0\0c"[..]));
+    }
+
+    /// Large files are deleted one after the other: their tombstones do not pile up.
+    #[test]
+    fn as_many_tombstones_go_as_come() {
+        let mut state = MemKv::default();
+        for file in 0..100_u64 {
+            let name = |number| ChunkName {
+                ino: Ino(file + 1),
+                version: 1,
+                number,
+            };
+            let op = DataOp::Delete {
+                chunks: (0..256).map(name).collect(),
+            };
+            let time =
+                Timestamp::default() + tombstone_life() * u32::try_from(file).expect("small") * 2;
+            apply(&mut state, time, &op, &Bytes::new()).expect("memory");
+        }
+        assert!(
+            state.pairs().len() < 2000,
+            "{} are kept",
+            state.pairs().len()
+        );
+    }
+}

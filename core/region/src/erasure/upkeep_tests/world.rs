@@ -1,0 +1,292 @@
+//! One data region, its leader's schedule, and holders that store only the IDs of shards.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::sync::Arc;
+use alloc::vec;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use bytes::Bytes;
+use polyfs_schema::command::{Applied, Command, CommandBody, Descriptor};
+use polyfs_schema::erasure::{
+    AttemptId, Block, ContentHash, ErasureOp, ErasureReply, Layout, Shard, ShardId,
+};
+use polyfs_schema::ids::{Epoch, Fence, GroupId, NodeId, Renewal, SessionId, VolumeId};
+use polyfs_schema::level::Level;
+use polyfs_schema::place::{Ino, Places};
+use polyfs_schema::request::{Answer, ChunkName, ChunkState, DataOp, DataReply, Space};
+use polyfs_schema::shard_health::{Holder, HolderState, RegionShards, SealPlan};
+use polyfs_schema::time::Now;
+
+use crate::erasure::{Outcome, Placement, Roster, Schedule, Surveyor, Task, shards_on};
+use crate::mem::MemKv;
+use crate::{self as region, sealed};
+
+const LENGTH: u32 = 256 << 10;
+pub(super) const CHUNKS: u64 = 3;
+
+pub(super) fn name(number: u64) -> ChunkName {
+    ChunkName {
+        ino: Ino(1),
+        version: 1,
+        number,
+    }
+}
+
+pub(super) fn holder(zone: &str) -> Holder {
+    Holder {
+        zone: zone.into(),
+        state: HolderState::Up,
+        fill_percent: 0,
+        is_often_away: false,
+    }
+}
+
+#[derive(Default)]
+pub(super) struct World {
+    pub(super) state: MemKv,
+    pub(super) plan: SealPlan,
+    pub(super) schedule: Schedule,
+    pub(super) stored: BTreeMap<ShardId, NodeId>,
+    pub(super) report: Option<RegionShards>,
+    /// While set, attempts begin and never finish.
+    pub(super) puts_fail: bool,
+    pub(super) entries: u64,
+    roster: Roster,
+    now: Now,
+    content: Bytes,
+}
+
+impl World {
+    /// Chunks that become cold in 10 s.
+    pub(super) fn new(nodes: u64) -> Self {
+        let mut world = Self {
+            content: vec![7; LENGTH as usize].into(),
+            ..Self::default()
+        };
+        let descriptor = Descriptor {
+            space: Space::Data,
+            places: Places::ALL,
+            epoch: Epoch(1),
+        };
+        region::found(&mut world.state, &descriptor, None).unwrap();
+        world
+            .plan
+            .policies
+            .insert(VolumeId::DEFAULT, Duration::from_secs(10));
+        (1..=nodes).for_each(|it| world.set(it, HolderState::Up));
+        (0..CHUNKS).for_each(|it| world.write(it));
+        world
+    }
+
+    pub(super) fn sealed(nodes: u64) -> Self {
+        let mut world = Self::new(nodes);
+        world.run(20);
+        world
+    }
+
+    pub(super) fn set(&mut self, node: u64, state: HolderState) {
+        self.plan.nodes.insert(
+            NodeId(node),
+            Holder {
+                state,
+                ..holder("")
+            },
+        );
+    }
+
+    pub(super) fn apply(&mut self, op: DataOp, payload: Bytes) -> DataReply {
+        let command = Command {
+            epoch: Epoch(1),
+            session: SessionId::CLUSTER,
+            renewal: Renewal(0),
+            slot: None,
+            time: self.now.wall,
+            unseen: Vec::new(),
+            body: CommandBody::Data(op),
+        };
+        self.entries += 1;
+        let applied = region::apply_at(&mut self.state, Level::ERASURE, &command, &payload);
+        let Ok(Applied::Answer(Answer::Data(Ok(reply)))) = applied else {
+            panic!("{command:?} returned {applied:?}");
+        };
+        reply
+    }
+
+    pub(super) fn write(&mut self, number: u64) {
+        self.apply(
+            DataOp::Write {
+                chunk: name(number),
+                fence: Fence(0),
+                offset: 0,
+            },
+            self.content.clone(),
+        );
+    }
+
+    fn commit(&mut self, op: ErasureOp) -> DataReply {
+        self.apply(DataOp::Erasure(op), Bytes::new())
+    }
+
+    fn blocks(&self) -> Vec<(ChunkName, Block)> {
+        sealed::blocks(&self.state, None, usize::MAX).unwrap()
+    }
+
+    /// For each block: its stored shards on nodes that are up, and its width.
+    pub(super) fn health(&self) -> Vec<(usize, usize)> {
+        let is_good = |(id, node): &(ShardId, NodeId)| {
+            self.stored.get(id) == Some(node) && self.plan.nodes[node].state == HolderState::Up
+        };
+        let health = |(chunk, block): (ChunkName, Block)| {
+            assert_eq!(block.pending, None, "an attempt is still pending");
+            let layout = block.layout.unwrap();
+            (
+                layout.holders(chunk).filter(is_good).count(),
+                layout.shards.len(),
+            )
+        };
+        self.blocks().into_iter().map(health).collect()
+    }
+
+    /// Begins an attempt, and stores its shards.
+    fn begin(&mut self, op: ErasureOp) -> Option<(AttemptId, Vec<ChunkName>)> {
+        let wanted = op.chunks();
+        let DataReply::Erasure(ErasureReply::Begun { attempt, chunks }) = self.commit(op) else {
+            panic!("no attempt began");
+        };
+        assert_eq!(chunks, wanted, "apply rejected a task");
+        if self.puts_fail {
+            return None;
+        }
+        for (chunk, block) in self.blocks() {
+            for (id, node) in block.owned(chunk).filter(|(id, _)| id.attempt == attempt) {
+                assert_eq!(self.plan.nodes[&node].state, HolderState::Up);
+                self.stored.insert(id, node);
+            }
+        }
+        Some((attempt, chunks))
+    }
+
+    fn seal(
+        &mut self,
+        chunks: Vec<ChunkName>,
+        Placement { data_shards, nodes }: Placement,
+    ) -> Option<()> {
+        let (attempt, chunks) = self.begin(ErasureOp::BeginSeal {
+            chunks,
+            nodes: nodes.clone(),
+        })?;
+        let hash = ContentHash::of(&self.content);
+        let shards = nodes
+            .into_iter()
+            .map(|node| Shard {
+                node,
+                attempt,
+                hash,
+            })
+            .collect();
+        let layout = Layout {
+            attempt,
+            hash,
+            length: LENGTH,
+            data_shards,
+            shards,
+        };
+        assert_eq!(layout.parity_shards(), 2);
+        let blocks = chunks.into_iter().map(|it| (it, layout.clone())).collect();
+        self.commit(ErasureOp::Seal { blocks });
+        Some(())
+    }
+
+    fn execute(&mut self, task: Task) -> Option<Outcome> {
+        match task {
+            Task::Commit(op) => {
+                self.commit(op);
+                return Some(Outcome::Done);
+            }
+            Task::Seal(chunks, placement) => self.seal(chunks, placement)?,
+            Task::Replace(blocks) => {
+                let blocks = blocks.into_iter().map(|it| it.0).collect();
+                let (attempt, chunks) = self.begin(ErasureOp::BeginReplace { blocks })?;
+                self.commit(ErasureOp::FinishReplace { attempt, chunks });
+            }
+            Task::Rewrite(blocks, placement) => {
+                let chunks: Vec<_> = blocks.iter().map(|it| it.0).collect();
+                for (chunk, Layout { attempt, .. }) in blocks {
+                    self.apply(
+                        DataOp::Erasure(ErasureOp::Unseal { chunk, attempt }),
+                        self.content.clone(),
+                    );
+                }
+                self.commit(ErasureOp::MarkIdle {
+                    chunks: chunks.clone(),
+                });
+                if let Some(placement) = placement {
+                    self.seal(chunks, placement)?;
+                }
+            }
+        }
+        Some(Outcome::Progressed)
+    }
+
+    pub(super) fn scan(&mut self) -> Vec<Task> {
+        let surveyor = Surveyor {
+            group: GroupId(1),
+            term: 1,
+            roster: self.roster.clone(),
+            missing: self.schedule.missing().clone(),
+            now: self.now.wall,
+            batch: 2,
+            seed: self.entries,
+        };
+        let survey = surveyor.survey(&self.state).unwrap();
+        self.schedule
+            .scanned(self.now.mono, &self.roster, self.entries, &survey);
+        self.report = Some(survey.report);
+        survey.tasks
+    }
+
+    fn take_turn(&mut self) {
+        let now = self.now.mono;
+        for (node, ids) in shards_on(&self.state, &self.schedule.take_probes(now)).unwrap() {
+            let states = ids
+                .into_iter()
+                .map(|id| match self.stored.contains_key(&id) {
+                    true => (id, ChunkState::Whole),
+                    false => (id, ChunkState::Absent),
+                });
+            self.schedule.probed(now, node, states, 0);
+        }
+        let outcomes = self
+            .scan()
+            .into_iter()
+            .map(|it| self.execute(it).unwrap_or(Outcome::Failed));
+        let outcome = outcomes.max().unwrap_or(Outcome::Done);
+        self.schedule.finished(now, outcome);
+        let mut owned = BTreeSet::new();
+        for (chunk, block) in self.blocks() {
+            owned.extend(block.owned(chunk));
+        }
+        self.stored.retain(|id, node| owned.contains(&(*id, *node)));
+    }
+
+    pub(super) fn run(&mut self, seconds: u64) {
+        let (plan, second) = (Arc::new(self.plan.clone()), Duration::from_secs(1));
+        for _ in 0..seconds {
+            self.now = Now {
+                mono: self.now.mono + second,
+                wall: self.now.wall + second,
+            };
+            self.roster.update(self.now.mono, Arc::clone(&plan));
+            if self
+                .schedule
+                .is_scan_due(self.now, &self.roster, self.entries)
+            {
+                self.scan();
+            }
+            if self.schedule.rank(self.now.mono).is_some() {
+                self.take_turn();
+            }
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! One volume's change log in one region: appending, reading, trimming and splitting.
+
+use alloc::vec::Vec;
+
+use polyfs_schema::feed::LogHead;
+use polyfs_schema::feed::{
+    FeedReply, LOG_BYTES_MAX, LoggedChange, PAGE_BYTES, PAGE_RECORDS, RETENTION,
+};
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::key::{self, Kind};
+use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};
+use polyfs_schema::planted;
+use polyfs_schema::split::Split;
+use polyfs_schema::stored::Stored as _;
+use polyfs_schema::time::Timestamp;
+
+use crate::{clock, record};
+
+/// How many files can be written in turn without growing the log.
+const RECENT_MAX: usize = 16;
+/// Records that one entry trims by age.
+const TRIM_BATCH: usize = 1024;
+
+fn head(state: &dyn KvRead, volume: VolumeId) -> Result<Option<LogHead>, KvError> {
+    record::read(state, "change log", &key::change_log(Kind::LogHead, volume))
+}
+
+fn put_head(state: &mut dyn Kv, volume: VolumeId, head: &LogHead) -> Result<(), KvError> {
+    record::write(state, &key::change_log(Kind::LogHead, volume), head)
+}
+
+/// The volume's log, if it is on.
+pub(crate) fn active(state: &dyn KvRead, volume: VolumeId) -> Result<Option<LogHead>, KvError> {
+    Ok(head(state, volume)?.filter(|it| it.is_on))
+}
+
+/// The volumes that have a log here, stopped ones included.
+pub(crate) fn volumes(state: &dyn KvRead, limit: usize) -> Result<Vec<VolumeId>, KvError> {
+    let (from, to) = key::all_of(Kind::LogHead);
+    let heads = state.scan(&from, &to, limit)?;
+    Ok(heads
+        .iter()
+        .filter_map(|(key, _)| Some(VolumeId(u32::from_be_bytes(*key.last_chunk()?))))
+        .collect())
+}
+
+fn scan(
+    state: &dyn KvRead,
+    volume: VolumeId,
+    after: Timestamp,
+    limit: usize,
+) -> Result<Vec<(Timestamp, Vec<u8>)>, KvError> {
+    let (_, to) = key::prefix(&key::change_log(Kind::Change, volume));
+    let mut from = key::change(volume, after);
+    from.push(0);
+    let timed = |(key, value): Pair| Some((key::time_of_change(&key)?, value));
+    let records: Option<_> = state
+        .scan(&from, &to, limit)?
+        .into_iter()
+        .map(timed)
+        .collect();
+    records.ok_or_else(|| KvError::Corrupt("a change record's key has no time".into()))
+}
+
+pub(super) fn start(state: &mut dyn Kv, volume: VolumeId, now: Timestamp) -> Result<(), KvError> {
+    let mut head = head(state, volume)?.unwrap_or_default();
+    if !head.is_on {
+        let time = clock::stamp(state, now)?;
+        (head.is_on, head.since, head.last) = (true, time, time);
+    }
+    head.renewed = now;
+    put_head(state, volume, &head)
+}
+
+/// Stops logging. The leader then trims all records.
+pub(crate) fn stop(state: &mut dyn Kv, volume: VolumeId) -> Result<(), KvError> {
+    active(state, volume)?.map_or(Ok(()), |head| {
+        put_head(
+            state,
+            volume,
+            &LogHead {
+                is_on: false,
+                ..head
+            },
+        )
+    })
+}
+
+/// Appends a record if the log is on. A full log drops its oldest records, so a consumer never delays a writer.
+pub(crate) fn append(
+    state: &mut dyn Kv,
+    volume: VolumeId,
+    now: Timestamp,
+    change: &LoggedChange,
+) -> Result<(), KvError> {
+    let Some(mut head) = active(state, volume)? else {
+        return Ok(());
+    };
+    head.last = clock::stamp(state, now)?;
+    if let LoggedChange::Content(ino) = change {
+        if let Some(at) = head.recent.iter().position(|(file, _)| file == ino) {
+            let (_, superseded) = head.recent.remove(at);
+            delete(state, volume, &mut head, superseded)?;
+        }
+        head.recent.insert(0, (*ino, head.last));
+        head.recent.truncate(RECENT_MAX);
+    }
+    let (key, value) = (key::change(volume, head.last), change.to_stored());
+    head.bytes += (key.len() + value.len()) as u64;
+    state.put(&key, &value)?;
+    while head.bytes > LOG_BYTES_MAX
+        && let Some((oldest, _)) = scan(state, volume, Timestamp::default(), 1)?.pop()
+    {
+        delete(state, volume, &mut head, oldest)?;
+        head.since = head.since.max(oldest);
+    }
+    put_head(state, volume, &head)
+}
+
+fn delete(
+    state: &mut dyn Kv,
+    volume: VolumeId,
+    head: &mut LogHead,
+    time: Timestamp,
+) -> Result<(), KvError> {
+    let key = key::change(volume, time);
+    let bytes = state.get(&key)?.map_or(0, |value| key.len() + value.len());
+    head.bytes = head.bytes.saturating_sub(bytes as u64);
+    state.delete(&key)
+}
+
+/// Whether [`trim`] has work. It waits a further day, so that records go in batches.
+pub(crate) fn needs_trim(
+    state: &dyn KvRead,
+    volume: VolumeId,
+    now: Timestamp,
+) -> Result<bool, KvError> {
+    let oldest = scan(state, volume, Timestamp::default(), 1)?.pop();
+    Ok(
+        active(state, volume)?.is_none_or(|head| head.renewed + RETENTION < now)
+            || oldest.is_some_and(|(time, _)| time + RETENTION + RETENTION / 7 < now),
+    )
+}
+
+pub(super) fn trim(state: &mut dyn Kv, volume: VolumeId, now: Timestamp) -> Result<(), KvError> {
+    let Some(mut head) = head(state, volume)? else {
+        return Ok(());
+    };
+    head.is_on &= now <= head.renewed + RETENTION;
+    let oldest = scan(state, volume, Timestamp::default(), TRIM_BATCH)?;
+    for (time, _) in &oldest {
+        if !head.is_on || *time + RETENTION < now {
+            delete(state, volume, &mut head, *time)?;
+            head.since = head.since.max(*time);
+        }
+    }
+    if !head.is_on && oldest.len() < TRIM_BATCH {
+        return state.delete(&key::change_log(Kind::LogHead, volume));
+    }
+    put_head(state, volume, &head)
+}
+
+pub(super) fn page(
+    state: &dyn KvRead,
+    volume: VolumeId,
+    head: &LogHead,
+    after: Timestamp,
+) -> Result<FeedReply, KvError> {
+    if !(head.since..=head.last).contains(&after) && !planted!("feed_gap_unreported") {
+        return Ok(FeedReply::Gap);
+    }
+    let records = scan(state, volume, after, PAGE_RECORDS)?;
+    let (mut changes, mut bytes) = (Vec::new(), 0);
+    for (time, value) in &records {
+        if bytes >= PAGE_BYTES {
+            break;
+        }
+        bytes += value.len();
+        changes.push((*time, LoggedChange::from_stored(value)?));
+    }
+    let is_last = changes.len() == records.len() && records.len() < PAGE_RECORDS;
+    Ok(FeedReply::Changes { changes, is_last })
+}
+
+/// Logs a split. Returns the records with which each new region starts its own, empty logs.
+pub(crate) fn split(state: &mut dyn Kv, split: &Split) -> Result<Vec<Pair>, KvError> {
+    let change = LoggedChange::Split(split.cuts.iter().map(|(at, _)| *at).collect());
+    let mut heads = Vec::new();
+    for volume in volumes(state, usize::MAX)? {
+        if !planted!("feed_split_unlogged") {
+            append(state, volume, Timestamp::default(), &change)?;
+        }
+        if let Some(head) = active(state, volume)?.filter(|_| !planted!("feed_log_not_inherited")) {
+            let empty = LogHead {
+                since: head.last,
+                bytes: 0,
+                recent: Vec::new(),
+                ..head
+            };
+            heads.push((key::change_log(Kind::LogHead, volume), empty.to_stored()));
+        }
+    }
+    Ok(heads)
+}

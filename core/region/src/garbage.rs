@@ -1,0 +1,147 @@
+//! Names that were freed and whose data is to be deleted (P9).
+//!
+//! Owns garbage records: the only thing that reclaim works from.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+use polyfs_schema::key::{self, Kind};
+use polyfs_schema::kv::{Kv, KvError, KvRead};
+use polyfs_schema::place::Ino;
+use polyfs_schema::planted;
+pub(super) use polyfs_schema::records::GarbageRecord as Record;
+use polyfs_schema::request::{ChunkName, Run};
+use polyfs_schema::snapshot::{Era, VolumeEra};
+use polyfs_schema::stored::Stored;
+
+use super::{era, record};
+
+/// The names in these runs are freed.
+pub(super) fn add(state: &mut dyn Kv, ino: Ino, runs: &[Run]) -> Result<(), KvError> {
+    for run in runs {
+        let more = u64::from(planted!("live_chunk_reclaimed")).min(run.first);
+        let (first, count) = (run.first - more, run.count + more);
+        put(
+            state,
+            ino,
+            &Run {
+                first,
+                count,
+                ..*run
+            },
+        )?;
+    }
+    Ok(())
+}
+
+fn put(state: &mut dyn Kv, ino: Ino, run: &Run) -> Result<(), KvError> {
+    let key = key::garbage(ino, run.version, run.first);
+    record::write(state, &key, &Record { count: run.count })
+}
+
+pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<(Ino, Run), KvError> {
+    let Record { count } = Stored::from_stored(value)?;
+    let (ino, version, first) = (
+        key::number(key, 0),
+        key::number(key, 1),
+        key::number(key, 2),
+    );
+    match (ino, version, first) {
+        (Some(ino), Some(version), Some(first)) => Ok((
+            Ino(ino),
+            Run {
+                first,
+                count,
+                version,
+                written: true,
+            },
+        )),
+        _ => Err(KvError::Corrupt("truncated garbage record key".into())),
+    }
+}
+
+/// The first freed names whose data is to be deleted, at most `limit`.
+///
+/// # Errors
+/// As [`KvError`].
+pub fn list(state: &dyn KvRead, limit: usize) -> Result<Vec<ChunkName>, KvError> {
+    list_after(state, None, limit)
+}
+
+/// As [`list`], of those that follow a name.
+pub(super) fn list_after(
+    state: &dyn KvRead,
+    after: Option<ChunkName>,
+    limit: usize,
+) -> Result<Vec<ChunkName>, KvError> {
+    let (mut from, to) = key::all_of(Kind::Garbage);
+    let mut runs = Vec::new();
+    if let Some(last) = after {
+        let (start, end) = keys_beside(last);
+        for (key, value) in state.scan(&start, &end, usize::MAX)? {
+            let (ino, run) = decode(&key, &value)?;
+            let rest = run.first.max(last.number + 1)..run.first + run.count;
+            runs.push((ino, run.version, rest));
+        }
+        from = end;
+    }
+    for (key, value) in state.scan(&from, &to, limit)? {
+        let (ino, run) = decode(&key, &value)?;
+        runs.push((ino, run.version, run.first..run.first + run.count));
+    }
+    let names = runs.into_iter().flat_map(|(ino, version, numbers)| {
+        numbers.map(move |number| ChunkName {
+            ino,
+            version,
+            number,
+        })
+    });
+    Ok(names.take(limit).collect())
+}
+
+/// The region's non-zero eras for the volumes of these names. Only snapshots of earlier eras can refer to them.
+pub(super) fn eras(state: &dyn KvRead, chunks: &[ChunkName]) -> Result<Vec<VolumeEra>, KvError> {
+    let mut eras = Vec::new();
+    for volume in BTreeSet::from_iter(chunks.iter().map(ChunkName::volume)) {
+        let era = era::of(state, volume)?.era;
+        if era > Era(0) && !planted!("delete_without_era") {
+            eras.push(VolumeEra { volume, era });
+        }
+    }
+    Ok(eras)
+}
+
+/// The range of the records that have a name's file and version.
+fn keys_beside(chunk: ChunkName) -> (Vec<u8>, Vec<u8>) {
+    let mut prefix = key::garbage(chunk.ino, chunk.version, 0);
+    prefix.truncate(prefix.len() - 8);
+    key::prefix(&prefix)
+}
+
+/// The data of these names is gone: so are their records.
+pub(super) fn strike(state: &mut dyn Kv, chunks: &[ChunkName]) -> Result<(), KvError> {
+    for chunk in chunks {
+        let (from, to) = keys_beside(*chunk);
+        for (key, value) in state.scan(&from, &to, usize::MAX)? {
+            let (ino, run) = decode(&key, &value)?;
+            let end = run.first + run.count;
+            if run.first <= chunk.number && chunk.number < end {
+                state.delete(&key)?;
+                let low = Run {
+                    count: chunk.number - run.first,
+                    ..run
+                };
+                let first = chunk.number + 1;
+                let high = Run {
+                    first,
+                    count: end - first,
+                    ..run
+                };
+                for rest in [low, high].iter().filter(|run| run.count > 0) {
+                    put(state, ino, rest)?;
+                }
+            }
+        }
+    }
+    Ok(())
+}

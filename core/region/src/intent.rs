@@ -1,0 +1,342 @@
+//! Intents: what a transaction that is not finished has announced to change (P7).
+//!
+//! Owns where intents are kept and which are in whose way. What becomes of them is `txn`'s business.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+use polyfs_schema::attr::FileKind;
+use polyfs_schema::footprint::{EntryKey, StepKey};
+use polyfs_schema::key::{self, Kind};
+use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};
+use polyfs_schema::place::{Bucket, Ino, NameHash, Places, Salt};
+use polyfs_schema::planted;
+pub(super) use polyfs_schema::records::Intent;
+use polyfs_schema::request::{MetaOp, MetaReply};
+use polyfs_schema::stored::Stored;
+use polyfs_schema::time::Timestamp;
+use polyfs_schema::txn::{Step, TxnId};
+
+use super::record;
+
+/// The key that a step's intent guards, in a region that holds `places`.
+fn guarded(step: &Step, places: Places, txn: &TxnId) -> Vec<u8> {
+    match step.key() {
+        StepKey::Entry(at) => name_key(at.dir, at.salt, at.name),
+        StepKey::Inode(ino) | StepKey::NewInode(ino) => key::of_inode(Kind::Inode, ino),
+        StepKey::NewXattrs(ino) => key::of_inode(Kind::Xattr, ino),
+        StepKey::Fragments(dir) => key::fragment(dir, places),
+        StepKey::RenameLock(volume) => {
+            let place = polyfs_schema::txn::rename_lock_place(volume);
+            key::of_inode(Kind::Locks, Ino::new(place, 0))
+        }
+        // Counting goes together with counting: each slot has an intent of its own.
+        StepKey::Subdirs(dir) => {
+            let mut guarded = key::of_inode(Kind::Inode, dir);
+            guarded.extend_from_slice(&txn.session.0.to_be_bytes());
+            guarded.push(txn.slot.slot);
+            guarded
+        }
+    }
+}
+
+fn name_key(dir: Ino, salt: Salt, name: &[u8]) -> Vec<u8> {
+    let mut guarded = key::entry(dir, NameHash::of(salt, name).cookie(0));
+    guarded.extend_from_slice(name);
+    guarded
+}
+
+fn decode(pairs: Vec<Pair>) -> Result<Vec<(Vec<u8>, Intent)>, KvError> {
+    let mut intents = Vec::with_capacity(pairs.len());
+    for (key, value) in pairs {
+        let intent = Stored::from_stored(&value)?;
+        intents.push((key, intent));
+    }
+    Ok(intents)
+}
+
+/// The intents on an inode itself.
+fn on_inode(state: &dyn KvRead, ino: Ino) -> Result<Vec<Intent>, KvError> {
+    let guarded = key::of_inode(Kind::Inode, ino);
+    let mut prefix = key::intent(&guarded);
+    prefix.pop();
+    let (from, to) = key::prefix(&prefix);
+    let all = decode(state.scan(&from, &to, usize::MAX)?)?;
+    let of_inode = |key: &[u8]| key.last() == Some(&(Kind::Inode as u8));
+    Ok(all
+        .into_iter()
+        .filter(|(key, _)| of_inode(key))
+        .map(|(_, intent)| intent)
+        .collect())
+}
+
+/// Whether a directory may be about to have another parent.
+pub(super) fn moves(state: &dyn KvRead, ino: Ino) -> Result<bool, KvError> {
+    let moves = |intent: &Intent| {
+        matches!(
+            intent.step,
+            Step::Moved {
+                parent: Some(_),
+                ..
+            }
+        )
+    };
+    Ok(on_inode(state, ino)?.iter().any(moves))
+}
+
+/// The intents on names of a directory in these places.
+fn on_names(state: &dyn KvRead, places: Places, dir: Ino) -> Result<Vec<Intent>, KvError> {
+    let Some(here) = places.overlap(dir.bucket().places()) else {
+        return Ok(Vec::new());
+    };
+    let (from, to) = key::kind_in(Kind::Intent, here);
+    let all = decode(state.scan(&from, &to, usize::MAX)?)?;
+    let names =
+        |key: &[u8]| key.last() == Some(&(Kind::Entry as u8)) && key::number(key, 0) == Some(dir.0);
+    Ok(all
+        .into_iter()
+        .filter(|(key, _)| names(key))
+        .map(|(_, intent)| intent)
+        .collect())
+}
+
+fn exactly(state: &dyn KvRead, guarded: &[u8]) -> Result<Option<Intent>, KvError> {
+    record::read(state, "intent", &key::intent(guarded))
+}
+
+/// Whose intent is in the way of reading an inode.
+///
+/// `past` are transactions that are not.
+pub(super) fn blocks_inode(
+    state: &dyn KvRead,
+    ino: Ino,
+    past: &[TxnId],
+) -> Result<Option<TxnId>, KvError> {
+    Ok(first_but(&on_inode(state, ino)?, past))
+}
+
+fn first_but(intents: &[Intent], past: &[TxnId]) -> Option<TxnId> {
+    let mut names = intents.iter().map(|intent| intent.txn);
+    names.find(|txn| !past.contains(txn))
+}
+
+/// Whose intent is in the way of reading a name.
+pub(super) fn blocks_name(
+    state: &dyn KvRead,
+    dir: Ino,
+    salt: Salt,
+    name: &[u8],
+    past: &[TxnId],
+) -> Result<Option<TxnId>, KvError> {
+    let intent = exactly(state, &name_key(dir, salt, name))?;
+    Ok(intent
+        .map(|intent| intent.txn)
+        .filter(|txn| !past.contains(txn)))
+}
+
+/// Whose intent is in the way of listing a directory.
+pub(super) fn blocks_listing(
+    state: &dyn KvRead,
+    places: Places,
+    dir: Ino,
+    past: &[TxnId],
+) -> Result<Option<TxnId>, KvError> {
+    Ok(first_but(&on_names(state, places, dir)?, past))
+}
+
+/// Whose intent is in the way of reading a directory's fragment here.
+pub(super) fn blocks_fragment(
+    state: &dyn KvRead,
+    places: Places,
+    dir: Ino,
+    past: &[TxnId],
+) -> Result<Option<TxnId>, KvError> {
+    let mut intents = on_names(state, places, dir)?;
+    intents.extend(exactly(state, &key::fragment(dir, places))?);
+    Ok(first_but(&intents, past))
+}
+
+/// Whose intent is in the way of answering an operation on names that changes nothing, because of what its names say:
+/// they may be committed to say something else already (P7).
+pub(super) fn blocks_answer(
+    state: &dyn KvRead,
+    op: &MetaOp,
+    reply: &MetaReply,
+) -> Result<Option<TxnId>, KvError> {
+    for at in op.footprint().entries {
+        if let Some(txn) = blocks_name(state, at.dir, at.salt, at.name, &[])? {
+            return Ok(Some(txn));
+        }
+    }
+    let MetaReply::Made { attr, .. } = reply else {
+        return Ok(None);
+    };
+    blocks_inode(state, attr.ino, &[])
+}
+
+/// Whose intent is in the way of saying that an operation on names fails: what it found missing or there may be
+/// committed otherwise already (P7).
+pub(super) fn blocks_failure(
+    state: &dyn KvRead,
+    places: Places,
+    op: &MetaOp,
+) -> Result<Option<TxnId>, KvError> {
+    for dir in op.footprint().dirs() {
+        if places.overlap(dir.bucket().places()).is_none() {
+            continue;
+        }
+        let fragment = exactly(state, &key::fragment(dir, places))?.map(|intent| intent.txn);
+        let found = match fragment {
+            Some(txn) => Some(txn),
+            None => blocks_listing(state, places, dir, &[])?.or(blocks_inode(state, dir, &[])?),
+        };
+        if found.is_some() {
+            return Ok(found);
+        }
+    }
+    Ok(None)
+}
+
+/// Whose intent, other than `own`, is in the way of a step.
+pub(super) fn blocks_step(
+    state: &dyn KvRead,
+    places: Places,
+    step: &Step,
+    own: Option<&TxnId>,
+) -> Result<Option<TxnId>, KvError> {
+    let foreign = |intent: &Intent| Some(&intent.txn) != own;
+    let mut found: Vec<Intent> = Vec::new();
+    match step.key() {
+        StepKey::Entry(EntryKey { dir, salt, name }) => {
+            found.extend(exactly(state, &name_key(dir, salt, name))?);
+            // A directory that is about to die, or to pass another group on, takes no part in anything new.
+            found.extend(exactly(state, &key::fragment(dir, places))?);
+            found.extend(making(state, dir)?);
+        }
+        StepKey::Fragments(dir) => {
+            found.extend(exactly(state, &key::fragment(dir, places))?);
+            found.extend(making(state, dir)?);
+            found.extend(on_names(state, places, dir)?);
+        }
+        StepKey::Subdirs(dir) => {
+            let all = on_inode(state, dir)?;
+            found.extend(
+                all.into_iter()
+                    .filter(|held| !matches!(held.step, Step::Subdirs { .. })),
+            );
+            // One of this slot that is answered but not finished here stands under the very key of this one.
+            if let Some(own) = own {
+                found.extend(exactly(state, &guarded(step, places, own))?);
+            }
+        }
+        StepKey::Inode(ino) | StepKey::NewInode(ino) | StepKey::NewXattrs(ino) => {
+            let all = on_inode(state, ino)?;
+            let counting = |held: &Intent| {
+                matches!(held.step, Step::Subdirs { .. }) && matches!(step, Step::Moved { .. })
+            };
+            found.extend(all.into_iter().filter(|held| !counting(held)));
+        }
+        StepKey::RenameLock(_) if planted!("rename_lock_shared") => {}
+        StepKey::RenameLock(_) => {
+            let anybody = TxnId::nobody();
+            found.extend(exactly(state, &guarded(step, places, &anybody))?);
+        }
+    }
+    Ok(found.into_iter().find(foreign).map(|intent| intent.txn))
+}
+
+/// The intent to make a directory: its names can't be called missing while that may be committed already.
+fn making(state: &dyn KvRead, dir: Ino) -> Result<Option<Intent>, KvError> {
+    let all = on_inode(state, dir)?;
+    Ok(all
+        .into_iter()
+        .find(|held| matches!(held.step, Step::Create { .. })))
+}
+
+/// The volume of a directory that a transaction is creating.
+pub(super) fn volume_of_pending(
+    state: &dyn KvRead,
+    dir: Ino,
+) -> Result<Option<polyfs_schema::ids::VolumeId>, KvError> {
+    Ok(match making(state, dir)?.map(|intent| intent.step) {
+        Some(Step::Create { volume, .. }) => Some(volume),
+        _ => None,
+    })
+}
+
+/// Whether an intent here concerns a directory in all cells of its bucket that the region holds: a cut through the bucket
+/// would leave it on one side.
+pub(super) fn spans_bucket(
+    state: &dyn KvRead,
+    places: Places,
+    bucket: Bucket,
+) -> Result<bool, KvError> {
+    let Some(here) = places.overlap(bucket.places()) else {
+        return Ok(false);
+    };
+    let (from, to) = key::kind_in(Kind::Intent, here);
+    let spans = |(key, intent): &(Vec<u8>, Intent)| {
+        matches!(&intent.step, Step::Create { new, .. } if new.kind == FileKind::Directory)
+            || key.last() == Some(&(Kind::Fragment as u8))
+    };
+    Ok(decode(state.scan(&from, &to, usize::MAX)?)?
+        .iter()
+        .any(spans))
+}
+
+/// A transaction with an intent in a bucket.
+pub(super) fn blocks_bucket(state: &dyn KvRead, bucket: Bucket) -> Result<Option<TxnId>, KvError> {
+    let (from, to) = key::kind_in(Kind::Intent, bucket.places());
+    Ok(decode(state.scan(&from, &to, 1)?)?
+        .pop()
+        .map(|(_, intent)| intent.txn))
+}
+
+/// Leaves an intent.
+pub(super) fn put(
+    state: &mut dyn Kv,
+    places: Places,
+    txn: &TxnId,
+    step: &Step,
+) -> Result<(), KvError> {
+    let key = key::intent(&guarded(step, places, txn));
+    record::write(
+        state,
+        &key,
+        &Intent {
+            txn: *txn,
+            step: step.clone(),
+        },
+    )
+}
+
+/// Transactions that began before `time` and have intents here, at most `limit`.
+///
+/// # Errors
+/// As [`KvError`].
+pub(super) fn older_than(
+    state: &dyn KvRead,
+    time: Timestamp,
+    limit: usize,
+) -> Result<BTreeSet<TxnId>, KvError> {
+    let (from, to) = key::all_of(Kind::Intent);
+    let intents = decode(state.scan(&from, &to, limit)?)?;
+    let old = intents
+        .into_iter()
+        .map(|(_, intent)| intent.txn)
+        .filter(|txn| txn.began < time);
+    Ok(old.collect())
+}
+
+/// Takes a transaction's intents in `places` away and returns their steps, in the order of their keys.
+pub(super) fn take(state: &mut dyn Kv, places: Places, txn: &TxnId) -> Result<Vec<Step>, KvError> {
+    let (from, to) = key::kind_in(Kind::Intent, places);
+    let mut steps = Vec::new();
+    for (key, intent) in decode(state.scan(&from, &to, usize::MAX)?)? {
+        if intent.txn == *txn {
+            state.delete(&key)?;
+            steps.push(intent.step);
+        }
+    }
+    Ok(steps)
+}

@@ -1,0 +1,171 @@
+//! Responds to queries at a snapshot.
+//!
+//! A snapshot never changes, so their leases and views are neither recorded nor recalled.
+
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use polyfs_schema::error::FsError;
+use polyfs_schema::ids::SessionId;
+use polyfs_schema::kv::{KvError, KvRead};
+use polyfs_schema::limits::{PREFETCH_ENTRIES_MAX, PREFETCH_FILES_MAX};
+use polyfs_schema::place::Cookie;
+use polyfs_schema::request::{
+    Answer, Header, LeaseKind, LeaseSerial, MetaQuery, MetaReply, NameView, Refusal, RequestBody,
+    Views,
+};
+use polyfs_schema::security::policy::{Target, requirement};
+use polyfs_schema::snapshot::VolumeEra;
+
+use super::port::{Asker, Output};
+use super::{Leader, prefetch, show};
+use crate::old::SnapshotView;
+use crate::query::{self, DataFound, Miss};
+use crate::volume::boundary::volume_of;
+use crate::{era, old_pages, xattr};
+
+/// Responds to `body`. The region's era is later than the snapshot's.
+pub(super) fn respond(
+    leader: &mut Leader,
+    state: &dyn KvRead,
+    asker: Asker,
+    header: &Header,
+    id: VolumeEra,
+    body: &RequestBody,
+) -> Result<(), KvError> {
+    let is_removed = era::of(state, id.volume)?.is_removed(id.era);
+    let RequestBody::MetaQuery(query) = body else {
+        let found = match body
+            .chunk_read()
+            .filter(|it| it.chunk.volume() == id.volume)
+        {
+            None => DataFound::Error(FsError::Invalid),
+            Some(_) if is_removed => DataFound::Error(FsError::Stale),
+            Some(read) if !leader.descriptor.places.contains(read.chunk.place()) => {
+                DataFound::Refused(Refusal::NoRegion)
+            }
+            Some(read) => old_pages::read(state, id.era, &read)?,
+        };
+        let (answer, payload) = match found {
+            DataFound::Reply(reply, bytes) => (Answer::Data(Ok(reply)), bytes),
+            DataFound::Error(error) => (Answer::Data(Err(error)), Bytes::new()),
+            DataFound::Refused(refusal) => (Answer::Refused(refusal), Bytes::new()),
+            DataFound::RaiseFence { .. } => unreachable!("a snapshot has no fences"),
+        };
+        leader.outputs.push_back(Output::Answer {
+            asker,
+            answer,
+            payload,
+        });
+        return Ok(());
+    };
+    let view = SnapshotView::new(state, id);
+    let answer = if is_removed {
+        Answer::Meta(Err(FsError::Stale))
+    } else if is_foreign(&view, id, body)? {
+        Answer::Meta(Err(FsError::Access))
+    } else {
+        let serial = leader.views.next_serial();
+        let (answer, views) = read(&view, id, query, serial)?;
+        answer.with_views(Some(views).filter(|_| header.aside.generation > 0))
+    };
+    leader.answer(asker, answer);
+    Ok(())
+}
+
+/// The view also shows other volumes, which a token must not read.
+fn is_foreign(view: &dyn KvRead, id: VolumeEra, body: &RequestBody) -> Result<bool, KvError> {
+    if let (_, Target::Inodes(inodes)) = requirement(body) {
+        for ino in inodes {
+            if volume_of(view, ino)?.is_some_and(|volume| volume != id.volume) {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}
+
+fn read(
+    view: &dyn KvRead,
+    id: VolumeEra,
+    query: &MetaQuery,
+    serial: LeaseSerial,
+) -> Result<(Answer, Views), KvError> {
+    if let MetaQuery::PrefetchDir { dir } = *query {
+        let list = MetaQuery::ReadDir {
+            dir,
+            cookie: Cookie::DOT_DOT,
+            limit: PREFETCH_ENTRIES_MAX,
+            plus: true,
+        };
+        let (answer, mut views) = read(view, id, &list, serial)?;
+        let (_, own) = read(view, id, &MetaQuery::GetAttr { ino: dir }, serial)?;
+        views.attrs.splice(..0, own.attrs);
+        return Ok((answer, views));
+    }
+    let mut found = show::Found::default();
+    let answer = match reply(view, id, query, serial)? {
+        Ok(reply) => {
+            found = show::found_in(query, &reply);
+            Answer::Meta(Ok(reply))
+        }
+        Err(Miss::Error(error)) => {
+            if let (MetaQuery::Lookup { dir, name, .. }, FsError::NotFound) = (query, error) {
+                found.names.push(NameView {
+                    dir: *dir,
+                    name: name.clone(),
+                    seen: None,
+                });
+            }
+            Answer::Meta(Err(error))
+        }
+        Err(Miss::Refused(refusal)) => Answer::Refused(refusal),
+        Err(Miss::Blocked(_) | Miss::Delegated(..)) => {
+            unreachable!("a snapshot has no intents or locks")
+        }
+    };
+    let show::Found {
+        names,
+        mut attrs,
+        parts,
+    } = found;
+    for attr in &mut attrs {
+        if xattr::has_none(view, attr.ino)? {
+            attr.mode |= Views::NO_XATTRS;
+        }
+    }
+    Ok((
+        answer,
+        Views {
+            serial,
+            names,
+            attrs,
+            parts,
+        },
+    ))
+}
+
+fn reply(
+    view: &dyn KvRead,
+    id: VolumeEra,
+    query: &MetaQuery,
+    serial: LeaseSerial,
+) -> Result<Result<MetaReply, Miss>, KvError> {
+    let lease = |ino| query::grant(view, ino, LeaseKind::Shared, serial);
+    if let MetaQuery::PrefetchFiles { first, others } = query {
+        let mut grants = Vec::new();
+        for ino in [first].into_iter().chain(others).take(PREFETCH_FILES_MAX) {
+            grants.extend(lease(*ino)?.filter(|it| {
+                it.attr.volume == id.volume && it.attr.size <= prefetch::FILE_BYTES_MAX
+            }));
+        }
+        return Ok(Ok(MetaReply::Grants(grants)));
+    }
+    let mut reply = query::meta(view, query, &[], SessionId::CLUSTER)?;
+    if let MetaQuery::Open { .. } | MetaQuery::Lookup { lease: Some(_), .. } = query
+        && let Ok(MetaReply::Inode { attr, grant }) = &mut reply
+    {
+        *grant = lease(attr.ino)?;
+    }
+    Ok(reply)
+}

@@ -1,0 +1,337 @@
+//! The change log and writing marks of one region.
+
+use polyfs_schema::feed::{
+    FeedOp, FeedQuery, FeedQueryKind, FeedReply, LOG_BYTES_MAX, Link, LoggedChange, RETENTION,
+};
+use polyfs_schema::footprint::Access;
+use polyfs_schema::key::Kind;
+use polyfs_schema::level::Level;
+
+use super::*;
+use crate::entry::{self, Entry, Fragment};
+use crate::feed::{log, marks};
+
+const VOLUME: VolumeId = VolumeId(1);
+const FILE: Ino = Ino(7);
+const WRITER: SessionId = SessionId(5);
+const REPORTED: [LoggedChange; 1] = [LoggedChange::Content(FILE)];
+
+fn new_inode(kind: FileKind, volume: VolumeId) -> Inode {
+    let new = NewInode {
+        kind,
+        mode: 0o644,
+        uid: 0,
+        gid: 0,
+        rdev: 0,
+        target: Bytes::new(),
+    };
+    Inode::new(&new, Salt(0), Ino(1), volume, Timestamp::default())
+}
+
+/// A region with one file that has a chunk, and a leader whose entries commit at once.
+struct Watched {
+    state: MemKv,
+    leader: Leader,
+    now: Now,
+    position: Timestamp,
+    /// If set, it takes the deletions of marks instead of the log.
+    delayed: Option<Vec<Command>>,
+}
+
+impl Watched {
+    fn new() -> Self {
+        let mut state = founded(Space::Meta, Places::ALL);
+        crate::raise_level(&mut state, Level::SNAPSHOTS).unwrap();
+        inode::put(
+            &mut state,
+            FILE,
+            &Inode {
+                mapped: 1,
+                ..new_inode(FileKind::Regular, VOLUME)
+            },
+        )
+        .unwrap();
+        Self {
+            leader: lead(&state),
+            state,
+            now: now(0),
+            position: Timestamp::default(),
+            delayed: None,
+        }
+    }
+
+    fn started() -> Self {
+        let mut region = Self::new();
+        region.start();
+        region
+    }
+
+    fn input(&mut self, input: Input) -> Option<Answer> {
+        self.leader
+            .handle_input(self.now, &self.state, input)
+            .unwrap();
+        let mut response = None;
+        while let Some(output) = self.leader.poll_output() {
+            if let Output::Answer { answer, .. } = output {
+                response = Some(answer);
+            } else if let Output::ReadIndex { token } = output {
+                response = self.input(Input::ReadReady { token }).or(response);
+            } else if let Output::Propose { token, command, .. } = output {
+                if let (CommandBody::Meta(MetaOp::Feed(FeedOp::Unmark(_))), Some(delayed)) =
+                    (&command.body, &mut self.delayed)
+                {
+                    delayed.push(command);
+                    continue;
+                }
+                let applied = crate::apply(&mut self.state, &command, &Bytes::new()).unwrap();
+                response = self.input(Input::Applied { token, applied }).or(response);
+            }
+        }
+        response
+    }
+
+    fn request(&mut self, session: SessionId, body: RequestBody) -> MetaReply {
+        let Input::Request {
+            asker,
+            mut request,
+            payload,
+        } = request_of(body)
+        else {
+            panic!("not a request")
+        };
+        (request.header.session, request.header.slot) = (session, None);
+        let answer = self.input(Input::Request {
+            asker,
+            request,
+            payload,
+        });
+        let Some(Answer::Meta(Ok(reply))) = answer else {
+            panic!("{answer:?}")
+        };
+        reply
+    }
+
+    fn query(&mut self, place: Place, kind: FeedQueryKind) -> FeedReply {
+        let body = RequestBody::MetaQuery(MetaQuery::Feed(FeedQuery {
+            volume: VOLUME,
+            place,
+            kind,
+        }));
+        assert_eq!(
+            polyfs_schema::security::policy::requirement(&body).0,
+            Access::Cluster
+        );
+        let MetaReply::Feed(reply) = self.request(SessionId::CLUSTER, body) else {
+            panic!("another reply")
+        };
+        reply
+    }
+
+    fn start(&mut self) {
+        let FeedReply::Started { last, next: None } = self.query(Place(0), FeedQueryKind::Start)
+        else {
+            panic!("not started")
+        };
+        self.position = last;
+    }
+
+    /// `None` at a gap.
+    fn read(&mut self) -> Option<Vec<LoggedChange>> {
+        let FeedReply::Changes { changes, .. } =
+            self.query(Place(0), FeedQueryKind::Changes(self.position))
+        else {
+            return None;
+        };
+        self.position = changes.last().map_or(self.position, |(time, _)| *time);
+        Some(changes.into_iter().map(|(_, change)| change).collect())
+    }
+
+    fn open(&mut self) -> LeaseSerial {
+        let open = MetaQuery::Open {
+            ino: FILE,
+            lease: LeaseKind::Exclusive,
+            patient: true,
+            held: None,
+        };
+        let MetaReply::Inode {
+            grant: Some(grant), ..
+        } = self.request(WRITER, RequestBody::MetaQuery(open))
+        else {
+            panic!("no lease")
+        };
+        grant.serial
+    }
+
+    fn open_and_release(&mut self) {
+        let serial = self.open();
+        self.request(
+            WRITER,
+            RequestBody::LeaseDone(LeaseDone::Released(FILE, serial)),
+        );
+    }
+
+    /// Lets time pass, in ten ticks.
+    fn wait(&mut self, seconds: u64) {
+        let step = Duration::from_secs(seconds) / 10;
+        for _ in 0..10 {
+            self.now = Now {
+                mono: self.now.mono + step,
+                wall: self.now.wall + step,
+            };
+            self.input(Input::Tick);
+        }
+    }
+
+    fn append(&mut self, change: &LoggedChange) {
+        log::append(&mut self.state, VOLUME, self.now.wall, change).unwrap();
+    }
+
+    fn count(&self, kind: Kind) -> usize {
+        self.state
+            .pairs()
+            .keys()
+            .filter(|key| key[0] == kind as u8)
+            .count()
+    }
+
+    /// The file is reported at once, and again when no write can be in flight any more.
+    fn assert_abandoned(&mut self) {
+        for seconds in [5, 80] {
+            self.wait(seconds);
+            assert_eq!(self.read().unwrap(), REPORTED, "the file was not reported");
+        }
+        assert_eq!(self.count(Kind::Writing), 0);
+    }
+}
+
+#[test]
+fn a_dead_writer_is_reported_even_if_its_lease_is_older_than_the_log() {
+    let mut region = Watched::new();
+    region.open();
+    assert_eq!(region.count(Kind::Writing), 0);
+    region.start();
+    region.wait(100);
+    assert_eq!(region.read().unwrap(), []);
+    region.input(Input::SessionOver { session: WRITER });
+    region.assert_abandoned();
+}
+
+#[test]
+fn a_writer_that_dies_with_its_leader_is_reported() {
+    let mut region = Watched::started();
+    region.open();
+    region.leader = lead(&region.state);
+    region.assert_abandoned();
+}
+
+#[test]
+fn a_released_lease_leaves_no_record() {
+    let mut region = Watched::started();
+    region.open_and_release();
+    assert_eq!(region.count(Kind::Writing), 1);
+    region.wait(5);
+    assert_eq!(region.count(Kind::Writing) + region.count(Kind::Change), 0);
+}
+
+#[test]
+fn a_delayed_deletion_spares_the_mark_of_a_new_lease() {
+    let mut region = Watched::started();
+    region.delayed = Some(Vec::new());
+    region.open_and_release();
+    region.wait(5);
+    region.open();
+    let deletion = region.delayed.take().unwrap().remove(0);
+    crate::apply(&mut region.state, &deletion, &Bytes::new()).unwrap();
+    assert_eq!(
+        marks::list(&region.state, None, 9).unwrap().len(),
+        1,
+        "the lease has no mark"
+    );
+}
+
+#[test]
+fn a_busy_file_takes_one_record() {
+    let mut region = Watched::started();
+    for _ in 0..3 {
+        region.append(&REPORTED[0]);
+        assert_eq!(region.read().unwrap(), REPORTED);
+    }
+    assert_eq!(region.count(Kind::Change), 1);
+}
+
+#[test]
+fn a_full_log_drops_its_oldest_records_and_reports_a_gap() {
+    let mut region = Watched::started();
+    let name = vec![b'x'; usize::try_from(LOG_BYTES_MAX / 64).unwrap()];
+    let change = LoggedChange::Linked(Link {
+        dir: Ino(1),
+        name,
+        child: FILE,
+        kind: FileKind::Regular,
+    });
+    (0..63).for_each(|_| region.append(&change));
+    assert_eq!(region.read().unwrap().len(), 1);
+    region.append(&change);
+    assert_eq!(region.read().unwrap().len(), 1);
+    (0..2).for_each(|_| region.append(&change));
+    assert_eq!(region.count(Kind::Change), 63);
+    assert!(region.read().is_none(), "no gap was reported");
+}
+
+#[test]
+fn a_log_stays_on_only_while_it_is_read() {
+    let mut region = Watched::started();
+    region.append(&REPORTED[0]);
+    for _ in 0..3 {
+        region.wait(RETENTION.as_secs() / 2);
+        assert!(region.read().is_some());
+    }
+    assert_eq!(region.count(Kind::Change), 0);
+    region.append(&REPORTED[0]);
+    region.wait(RETENTION.as_secs() + 10);
+    region.append(&REPORTED[0]);
+    assert_eq!(region.count(Kind::LogHead) + region.count(Kind::Change), 0);
+    assert_eq!(region.read(), None);
+    // Another consumer's log does not continue the old one.
+    region.query(Place(0), FeedQueryKind::Start);
+    assert_eq!(region.read(), None);
+}
+
+#[test]
+fn pages_list_each_entry_of_the_volume_once() {
+    let mut region = Watched::new();
+    let mut expected = BTreeSet::new();
+    for number in 0..1200 {
+        // Two volumes share each bucket.
+        let (dir, volume) = (
+            Ino::new(Place::new(Bucket(number / 2), 0), number + 100),
+            VolumeId(number % 2),
+        );
+        let fragment = Fragment::of(&new_inode(FileKind::Directory, volume));
+        entry::put_fragment(&mut region.state, Places::ALL, dir, &fragment).unwrap();
+        for file in 0..if number == 9 { 5000_u32 } else { 1 } {
+            let entry = Entry {
+                name: file.to_be_bytes().into(),
+                child: FILE,
+                kind: FileKind::Regular,
+            };
+            entry::insert(&mut region.state, dir, Salt(0), &entry).unwrap();
+            expected.extend((volume == VOLUME).then_some((dir, entry.name)));
+        }
+    }
+    let mut from = Some(Vec::new());
+    while let Some(key) = from {
+        let place = key::place_of(&key).unwrap_or(Place(0));
+        let FeedReply::Links { links, next, .. } = region.query(place, FeedQueryKind::Links(key))
+        else {
+            panic!("no page")
+        };
+        assert!(
+            links
+                .into_iter()
+                .all(|it| expected.remove(&(it.dir, it.name)))
+        );
+        from = next;
+    }
+    assert_eq!(expected, BTreeSet::new());
+}

@@ -1,0 +1,89 @@
+//! Region state in memory: an extract of a replica's records, and edits on top of read-only state.
+
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};
+pub use polyfs_schema::recovery::{Edits, Extract};
+use polyfs_schema::request::ChunkName;
+
+fn no_content<T>() -> Result<T, KvError> {
+    Err(KvError::Failed(
+        "chunk content is not available during a repair".into(),
+    ))
+}
+
+/// Writable records over read-only state.
+pub struct Patch<'a> {
+    pub(super) base: &'a dyn KvRead,
+    pub(super) edits: Edits,
+}
+
+impl<'a> Patch<'a> {
+    /// Starts without edits.
+    #[must_use]
+    pub fn new(base: &'a dyn KvRead) -> Self {
+        let edits = Edits::new();
+        Self { base, edits }
+    }
+
+    pub(crate) fn into_edits(self) -> Edits {
+        self.edits
+    }
+}
+
+impl KvRead for Patch<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
+        let edited = self.edits.get(key).cloned();
+        edited.map_or_else(|| self.base.get(key), Ok)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Pair>, KvError> {
+        if from >= to {
+            return Ok(Vec::new());
+        }
+        let edits = self.edits.range(from.to_vec()..to.to_vec());
+        // Each edit hides at most one record of the base.
+        let mut pairs = self
+            .base
+            .scan(from, to, limit.saturating_add(edits.clone().count()))?;
+        pairs.retain(|(key, _)| !self.edits.contains_key(key));
+        pairs.extend(edits.filter_map(|(key, value)| Some((key.clone(), value.clone()?))));
+        pairs.sort();
+        pairs.truncate(limit);
+        Ok(pairs)
+    }
+
+    fn read_chunk(
+        &self,
+        chunk: &ChunkName,
+        offset: u32,
+        len: u32,
+    ) -> Result<Option<Bytes>, KvError> {
+        self.base.read_chunk(chunk, offset, len)
+    }
+}
+
+impl Kv for Patch<'_> {
+    fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), KvError> {
+        self.edits.insert(key.to_vec(), Some(value.to_vec()));
+        Ok(())
+    }
+
+    fn delete(&mut self, key: &[u8]) -> Result<(), KvError> {
+        self.edits.insert(key.to_vec(), None);
+        Ok(())
+    }
+
+    fn write_chunk(&mut self, _: &ChunkName, _: u32, _: &Bytes) -> Result<(), KvError> {
+        no_content()
+    }
+
+    fn zero_chunk(&mut self, _: &ChunkName, _: u32, _: u32) -> Result<(), KvError> {
+        no_content()
+    }
+
+    fn delete_chunk(&mut self, _: &ChunkName) -> Result<(), KvError> {
+        no_content()
+    }
+}

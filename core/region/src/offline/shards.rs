@@ -1,0 +1,182 @@
+//! Matches the layouts of a recovered data region with the shards that survive.
+//!
+//! A stale replica does not know where shards were rebuilt or moved. Without this, their holders would delete them.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use polyfs_schema::erasure::{Block, Layout, Shard};
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::key::{self, Kind};
+use polyfs_schema::kv::KvError;
+use polyfs_schema::planted;
+use polyfs_schema::recovery::HeldShards;
+use polyfs_schema::request::ChunkName;
+
+use super::{Draft, all, decode};
+use crate::record;
+
+/// The surviving shards, and the blocks that they cannot restore.
+#[derive(Default)]
+pub struct SurvivingShards {
+    /// By owner and index.
+    listed: BTreeMap<(ChunkName, u8), Vec<Shard>>,
+    /// Survivors without a list are taken to hold what the layouts say.
+    unlisted: BTreeSet<NodeId>,
+    /// Whether any region has a sealed block.
+    pub has_blocks: bool,
+    /// The sealed chunks that have too few shards.
+    pub lost: BTreeSet<ChunkName>,
+}
+
+impl SurvivingShards {
+    /// Starts from the shards that the surviving nodes hold.
+    pub fn new(survivors: impl Iterator<Item = NodeId>, held: &HeldShards) -> Self {
+        let mut shards = Self::default();
+        for node in survivors {
+            if !held.contains_key(&node) {
+                shards.unlisted.insert(node);
+            }
+            for &(id, hash) in held.get(&node).into_iter().flatten() {
+                let shard = Shard {
+                    node,
+                    attempt: id.attempt,
+                    hash,
+                };
+                shards
+                    .listed
+                    .entry((id.chunk, id.index))
+                    .or_default()
+                    .push(shard);
+            }
+        }
+        shards
+    }
+
+    /// Notes a region's lost blocks. Only a region that is rebuilt can take new layouts.
+    ///
+    /// # Errors
+    /// As [`KvError`].
+    pub fn reconcile(&mut self, draft: &mut Draft<'_>, is_rebuilt: bool) -> Result<(), KvError> {
+        for (key, value) in all(&draft.state, Kind::Block, draft.region.places)? {
+            self.has_blocks = true;
+            let mut block: Block = decode(&value)?;
+            let (Some(chunk), Some(mut layout)) = (key::chunk_name(&key), block.layout.clone())
+            else {
+                continue;
+            };
+            if is_rebuilt && !planted!("recovery_ignores_moved_shards") {
+                self.relink(chunk, &mut layout);
+            }
+            let present = (0..=u8::MAX)
+                .zip(&layout.shards)
+                .filter(|(index, it)| self.has(chunk, *index, it));
+            if present.count() < usize::from(layout.data_shards) {
+                self.lost.insert(chunk);
+            }
+            if block.layout.as_ref() != Some(&layout) {
+                (block.layout, block.pending) = (Some(layout), None);
+                record::write(&mut draft.state, &key, &block)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn copies(&self, chunk: ChunkName, index: u8) -> &[Shard] {
+        self.listed.get(&(chunk, index)).map_or(&[], Vec::as_slice)
+    }
+
+    fn has(&self, chunk: ChunkName, index: u8, shard: &Shard) -> bool {
+        self.unlisted.contains(&shard.node) || self.copies(chunk, index).contains(shard)
+    }
+
+    /// Replaces each missing shard with a surviving one that has its hash.
+    fn relink(&self, chunk: ChunkName, layout: &mut Layout) {
+        let shards = &mut layout.shards;
+        for (index, at) in (0..=u8::MAX).zip(0..shards.len()) {
+            for copy in self.copies(chunk, index) {
+                let old = shards[at];
+                if copy.hash != old.hash || self.has(chunk, index, &old) {
+                    continue;
+                }
+                // A layout names each node once, so a missing shard gives up its node.
+                match (0..=u8::MAX)
+                    .zip(shards.iter_mut())
+                    .find(|(_, it)| it.node == copy.node)
+                {
+                    Some((other, shard)) if self.has(chunk, other, shard) => continue,
+                    Some((_, shard)) => shard.node = old.node,
+                    None => {}
+                }
+                shards[at] = *copy;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec;
+
+    use super::*;
+    use crate::offline::Extract;
+    use crate::sealed;
+    use polyfs_schema::command::Descriptor;
+    use polyfs_schema::erasure::{AttemptId, ContentHash, ShardId};
+    use polyfs_schema::ids::Epoch;
+    use polyfs_schema::place::{Ino, Places};
+    use polyfs_schema::request::Space;
+
+    #[test]
+    fn a_stale_layout_finds_moved_shards_by_their_hashes() {
+        let chunk = ChunkName {
+            ino: Ino(7),
+            version: 1,
+            number: 0,
+        };
+        let shard = |index: u8| Shard {
+            node: NodeId(index.into()),
+            attempt: AttemptId(1),
+            hash: ContentHash([index; 32]),
+        };
+        let layout = Layout {
+            attempt: AttemptId(1),
+            hash: ContentHash([9; 32]),
+            length: 8192,
+            data_shards: 2,
+            shards: (0..4).map(shard).collect(),
+        };
+        let block = Block {
+            layout: Some(layout),
+            ..Block::default()
+        };
+        let moved = |node, index, hash| {
+            let id = ShardId {
+                chunk,
+                attempt: AttemptId(2),
+                index,
+            };
+            (NodeId(node), vec![(id, ContentHash([hash; 32]))])
+        };
+        for (hash, is_lost) in [(1, false), (8, true)] {
+            let held = HeldShards::from([moved(3, 0, 0), moved(5, 1, hash)]);
+            let region = Descriptor {
+                space: Space::Data,
+                places: Places::ALL,
+                epoch: Epoch(1),
+            };
+            let source = Extract::default();
+            let mut draft = Draft::new(region, &source);
+            record::write(&mut draft.state, &key::chunk(Kind::Block, &chunk), &block).unwrap();
+            let mut shards = SurvivingShards::new(held.keys().copied(), &held);
+            shards.reconcile(&mut draft, true).unwrap();
+            assert_eq!(shards.lost.contains(&chunk), is_lost);
+            let after = sealed::block(&draft.state, &chunk).unwrap().unwrap();
+            assert_eq!(
+                after.owned(chunk).next(),
+                Some((held[&NodeId(3)][0].0, NodeId(3)))
+            );
+            assert!(after.layout.unwrap().is_valid());
+        }
+    }
+}

@@ -1,0 +1,20 @@
+//! The earlier versions of metadata records that snapshots read (P13).
+//!
+//! A version of era `e` is a record's value, or its absence, before its first change in `e`. Snapshot `s` reads the first
+//! version after `s`, or else the live record.
+
+mod fragments;
+mod save;
+mod sweep;
+#[cfg(test)]
+mod tests;
+mod version;
+mod view;
+
+pub(super) use self::fragments::cut_fragments;
+pub(super) use self::save::preserving;
+pub(super) use self::sweep::{apply_raise, apply_sweep};
+pub use polyfs_schema::key::is_old_of;
+
+pub use self::version::is_old;
+pub use self::view::SnapshotView;

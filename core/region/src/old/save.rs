@@ -1,0 +1,170 @@
+//! Saves the records that a log entry changes while a snapshot still reads them.
+
+use alloc::collections::BTreeMap;
+use alloc::collections::btree_map::Entry;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::key::{self, Kind};
+use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};
+use polyfs_schema::place::Ino;
+use polyfs_schema::records::{Fragment, Inode};
+use polyfs_schema::request::ChunkName;
+use polyfs_schema::snapshot::OldRecord;
+use polyfs_schema::stored::Stored as _;
+
+use super::version;
+use crate::era::{self, RegionEra};
+use crate::volume::boundary::volume_of;
+
+/// With this many era records, a region assumes that one has a snapshot rather than read them all for each entry.
+const ERAS_CHECKED: usize = 4;
+
+/// The values of records before their first change.
+type Before = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+
+/// Makes a change to a metadata region without affecting any snapshot. The change must not raise an era as well.
+pub(crate) fn preserving<T>(
+    state: &mut dyn Kv,
+    change: impl FnOnce(&mut dyn Kv) -> Result<T, KvError>,
+) -> Result<T, KvError> {
+    let eras = era::list(state, ERAS_CHECKED)?;
+    if eras.len() < ERAS_CHECKED && eras.iter().all(|(_, it)| it.newest_snapshot().is_none()) {
+        return change(state);
+    }
+    let mut recorder = Recorder {
+        state,
+        before: Before::new(),
+    };
+    let result = change(&mut recorder)?;
+    save_all(recorder.state, recorder.before, eras.into_iter().collect())?;
+    Ok(result)
+}
+
+/// Keys name no volume. It is that of the inode or fragment, which exists before or after the change.
+fn save_all(
+    state: &mut dyn Kv,
+    before: Before,
+    mut eras: BTreeMap<VolumeId, RegionEra>,
+) -> Result<(), KvError> {
+    let ino = |key: &[u8]| Ino(key::number(key, 0).unwrap_or_default());
+    let mut volumes = BTreeMap::new();
+    for (key, value) in &before {
+        let volume = match value {
+            Some(value) if key[0] == Kind::Inode as u8 => Inode::from_stored(value)?.volume,
+            Some(value) if key[0] == Kind::Fragment as u8 => Fragment::from_stored(value)?.volume,
+            Some(_) | None => continue,
+        };
+        volumes.insert(ino(key), Some(volume));
+    }
+    for (key, value) in before {
+        let volume = match volumes.entry(ino(&key)) {
+            Entry::Occupied(known) => *known.get(),
+            Entry::Vacant(unknown) => *unknown.insert(volume_of(state, ino(&key))?),
+        };
+        let Some(volume) = volume else { continue };
+        let known = match eras.entry(volume) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(unknown) => unknown.insert(era::of(state, volume)?),
+        };
+        save(
+            state,
+            known,
+            &key,
+            &OldRecord {
+                volume,
+                value: value.map(Bytes::from),
+            },
+        )?;
+    }
+    Ok(())
+}
+
+fn save(
+    state: &mut dyn Kv,
+    known: &RegionEra,
+    live: &[u8],
+    old: &OldRecord,
+) -> Result<(), KvError> {
+    let Some(snapshot) = known.newest_snapshot() else {
+        return Ok(());
+    };
+    let current = state.get(live)?;
+    if current.as_deref() == old.value.as_deref() {
+        return Ok(());
+    }
+    let absence = OldRecord {
+        volume: old.volume,
+        value: None,
+    };
+    match &version::after(state, live, snapshot, 2)?[..] {
+        [] => state.put(&version::key_of(live, known.era), &old.to_stored()),
+        // A file that comes and goes between two snapshots leaves nothing.
+        [(key, value)] if current.is_none() && *value == absence.to_stored() => state.delete(key),
+        _ => Ok(()),
+    }
+}
+
+/// Passes changes through, and remembers what they replace.
+struct Recorder<'a> {
+    state: &'a mut dyn Kv,
+    before: Before,
+}
+
+impl Recorder<'_> {
+    fn remember(&mut self, key: &[u8]) -> Result<(), KvError> {
+        if version::is_versioned(key) && !self.before.contains_key(key) {
+            self.before.insert(key.to_vec(), self.state.get(key)?);
+        }
+        Ok(())
+    }
+}
+
+impl KvRead for Recorder<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
+        self.state.get(key)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Pair>, KvError> {
+        self.state.scan(from, to, limit)
+    }
+
+    fn read_chunk(
+        &self,
+        chunk: &ChunkName,
+        offset: u32,
+        len: u32,
+    ) -> Result<Option<Bytes>, KvError> {
+        self.state.read_chunk(chunk, offset, len)
+    }
+}
+
+impl Kv for Recorder<'_> {
+    fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), KvError> {
+        self.remember(key)?;
+        self.state.put(key, value)
+    }
+
+    fn delete(&mut self, key: &[u8]) -> Result<(), KvError> {
+        self.remember(key)?;
+        self.state.delete(key)
+    }
+
+    fn write_chunk(
+        &mut self,
+        chunk: &ChunkName,
+        offset: u32,
+        payload: &Bytes,
+    ) -> Result<(), KvError> {
+        self.state.write_chunk(chunk, offset, payload)
+    }
+
+    fn zero_chunk(&mut self, chunk: &ChunkName, offset: u32, len: u32) -> Result<(), KvError> {
+        self.state.zero_chunk(chunk, offset, len)
+    }
+
+    fn delete_chunk(&mut self, chunk: &ChunkName) -> Result<(), KvError> {
+        self.state.delete_chunk(chunk)
+    }
+}

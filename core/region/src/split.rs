@@ -1,0 +1,146 @@
+//! A region is cut in pieces: an entry of its own log (P5).
+//!
+//! Owns what that entry does to the state. Records of a place stay where they are and are the new region's from then on: no
+//! data moves. What belongs to the region as a whole is copied, and a directory whose bucket is cut gets a fragment on each
+//! side (P4). Deliberately knows no consensus: whether the members are those that the entry names is for its driver to see.
+
+use alloc::vec::Vec;
+
+use polyfs_schema::command::{Descriptor, RegionRecord};
+use polyfs_schema::key::{self, Kind};
+use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};
+use polyfs_schema::place::{Bucket, Place, Places};
+use polyfs_schema::planted;
+pub use polyfs_schema::split::{Birth, Seat, Split};
+use polyfs_schema::stored::Stored;
+
+use super::record;
+use super::{dir_lease, entry, intent};
+
+/// A new region, as the split leaves it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Newborn {
+    /// Its ids.
+    pub birth: Birth,
+    /// What it holds: the records of these places, where they are.
+    pub places: Places,
+    /// Its records that belong to no place.
+    pub records: Vec<Pair>,
+}
+
+/// What an applied split leaves.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Pieces {
+    /// What the region holds from now on. Its driver shows it no record of another place any more.
+    pub kept: Places,
+    /// The new regions.
+    pub born: Vec<Newborn>,
+}
+
+/// The split that gave a region its epoch, if it is the region that was cut: the master learns of it from there.
+///
+/// # Errors
+/// As [`KvError`].
+pub fn last(state: &dyn KvRead) -> Result<Option<Split>, KvError> {
+    record::read(state, "split", &key::last_split())
+}
+
+/// Applies a split. `None`, and nothing is changed, when it is of another epoch, does not fit the region's places, or has
+/// to wait for a transaction. It also waits for directory leases, which it marks.
+///
+/// # Errors
+/// Only when the state can't be read or written: the replica stops.
+pub fn apply(state: &mut dyn Kv, split: &Split) -> Result<Option<Pieces>, KvError> {
+    let before = record::descriptor(state)?;
+    let pieces = split.pieces(before.places);
+    let Some((kept, cut_off)) = pieces.filter(|_| split.epoch == before.epoch) else {
+        return Ok(None);
+    };
+    if dir_lease::delay_split(state, split.cuts.iter().map(|(at, _)| *at))? {
+        return Ok(None);
+    }
+    for (at, _) in split.cuts.iter().filter(|(at, _)| at.cuts_bucket()) {
+        if intent::spans_bucket(state, before.places, at.bucket())? {
+            return Ok(None);
+        }
+    }
+    let epoch = match planted!("split_keeps_epoch") {
+        true => before.epoch,
+        false => split.next_epoch(),
+    };
+    let level = record::level(state)?;
+    let describe = |places| {
+        let descriptor = Descriptor {
+            space: before.space,
+            places,
+            epoch,
+        };
+        RegionRecord { level, descriptor }.to_stored()
+    };
+    let change_logs = super::feed::log::split(state, split)?;
+    let mut born = Vec::with_capacity(cut_off.len());
+    // From the right: each cut takes its entries out of what is left.
+    for (places, birth) in cut_off.into_iter().rev() {
+        let (start, end) = (before.places.start, places.end);
+        entry::cut_fragments(state, Places { start, end }, Place(places.start))?;
+        super::old::cut_fragments(state, Places { start, end }, Place(places.start))?;
+        if planted!("split_loses_key") {
+            let (from, to) = key::kind_in(Kind::Entry, places);
+            for (key, _) in state.scan(&from, &to, 1)? {
+                state.delete(&key)?;
+            }
+        }
+        let mut records = alloc::vec![(key::descriptor(), describe(places))];
+        records.extend(inherited(state, places)?);
+        records.extend_from_slice(&change_logs);
+        born.push(Newborn {
+            birth: birth.clone(),
+            places,
+            records,
+        });
+    }
+    born.reverse();
+    let given = Places {
+        start: kept.end,
+        ..before.places
+    };
+    for (key, _) in counters(state, given.whole_buckets().start, given)? {
+        state.delete(&key)?;
+    }
+    state.put(&key::descriptor(), &describe(kept))?;
+    record::write(state, &key::last_split(), split)?;
+    Ok(Some(Pieces { kept, born }))
+}
+
+/// What a new region for these places takes along of what belongs to no place.
+fn inherited(state: &dyn KvRead, places: Places) -> Result<Vec<Pair>, KvError> {
+    let mut records = counters(state, Place(places.start).bucket().0, places)?;
+    for kind in [
+        Kind::Slot,
+        Kind::Session,
+        Kind::Admitted,
+        Kind::Clock,
+        Kind::CarriedOut,
+        Kind::ImportSeal,
+        Kind::Fences,
+        Kind::Era,
+        Kind::SealCounters,
+    ] {
+        let forgotten = kind == Kind::Slot && planted!("split_forgets_slots")
+            || kind == Kind::SealCounters && planted!("split_forgets_attempts")
+            || kind == Kind::Era && planted!("split_forgets_eras")
+            || kind == Kind::Admitted && planted!("split_forgets_lease_holders");
+        if !forgotten {
+            let (from, to) = key::all_of(kind);
+            records.extend(state.scan(&from, &to, usize::MAX)?);
+        }
+    }
+    Ok(records)
+}
+
+/// The counters from the bucket `first` to the last one that has cells in `places`.
+fn counters(state: &dyn KvRead, first: u32, places: Places) -> Result<Vec<Pair>, KvError> {
+    let beyond = Place(places.end - 1).bucket().0 + 1;
+    let (from, to) = (key::counter(Bucket(first)), key::counter(Bucket(beyond)));
+    state.scan(&from, &to, usize::MAX)
+}

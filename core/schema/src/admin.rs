@@ -1,0 +1,128 @@
+//! Admin requests to the master and their responses.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use super::ids::NodeId;
+use super::time::Timestamp;
+
+/// An admin query or command.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Request {
+    /// Lists all settings.
+    Settings,
+    /// Lists the master's recent events.
+    Events,
+    /// Changes the cluster.
+    Order(Order),
+    /// A request about volumes. Level 4.
+    Volume(super::volume::VolumeRequest),
+    /// A token request. Level 4.
+    Token(super::security::TokenRequest),
+    /// A request about mirrors. Level 6.
+    Mirror(super::mirror::MirrorRequest),
+    /// A request about snapshots. Level 6.
+    Snapshot(super::snapshot::SnapshotRequest),
+}
+
+/// An idempotent admin command.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Order {
+    /// Moves all replicas off a node.
+    Drain {
+        /// The node to drain.
+        node: NodeId,
+        /// Proceed even if this reduces redundancy.
+        force: bool,
+    },
+    /// Allows a drained node to hold replicas again.
+    Undrain {
+        /// The affected node.
+        node: NodeId,
+    },
+    /// Removes a node permanently.
+    Remove {
+        /// The node to remove.
+        node: NodeId,
+        /// Proceed even if replicas or data are lost.
+        force: bool,
+    },
+    /// Changes a cluster setting.
+    Set {
+        /// The setting's name.
+        name: String,
+        /// The new value.
+        value: String,
+    },
+}
+
+/// The response to an admin request.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Answer {
+    /// All settings.
+    Settings(Vec<SettingLine>),
+    /// Recent events, oldest first.
+    Events(Vec<Event>),
+    /// The command took effect.
+    Done {
+        /// Warnings, and descriptions of any loss caused by forcing the command.
+        losses: Vec<String>,
+    },
+    /// Nothing was changed, for this reason.
+    Refused(String),
+    /// The response to [`Request::Volume`].
+    Volume(super::volume::VolumeReply),
+    /// The response to [`Request::Token`].
+    Token(super::security::TokenResponse),
+    /// The response to [`Request::Mirror`].
+    Mirror(super::mirror::MirrorReply),
+    /// The response to [`Request::Snapshot`].
+    Snapshot(super::snapshot::SnapshotReply),
+}
+
+/// The category of an event.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Topic {
+    /// A node joined, died or returned, or the feature level rose.
+    Node,
+    /// An operator ran an admin command.
+    Operator,
+    /// A region was split.
+    Split,
+    /// A replica moved to another node.
+    Move,
+    /// A missing replica was replaced.
+    Repair,
+    /// Leadership was transferred.
+    Leader,
+}
+
+/// An entry in the master's event log.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Event {
+    /// The master's wall-clock time.
+    pub at: Timestamp,
+    /// The category of an event.
+    pub topic: Topic,
+    /// A description of the action.
+    pub what: String,
+    /// The reason for the action.
+    pub why: String,
+    /// The number of similar events in the following minute.
+    pub more: u32,
+}
+
+/// A setting, formatted for display.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SettingLine {
+    /// The setting's name.
+    pub name: String,
+    /// The effective value.
+    pub value: String,
+    /// The default value.
+    pub default: String,
+    /// A description of the setting.
+    pub help: String,
+}

@@ -1,0 +1,237 @@
+//! The inconsistencies that fsck can report.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::attr::FileKind;
+use super::data::ChunkName;
+use super::ids::NodeId;
+use super::place::Ino;
+
+/// A violated filesystem invariant.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the fields are named for what they hold")]
+pub enum Finding {
+    /// A directory entry points to a missing inode.
+    EntryWithoutInode { dir: Ino, child: Ino },
+    /// An entry and its inode disagree on the file type.
+    KindDiffers {
+        dir: Ino,
+        child: Ino,
+        entry: FileKind,
+        inode: FileKind,
+    },
+    /// The link count differs from the number of entries.
+    LinkCount { ino: Ino, names: u64, nlink: u32 },
+    /// A directory does not have exactly one entry pointing to it.
+    DirectoryNames { ino: Ino, names: u64 },
+    /// A directory's link count does not match its subdirectories.
+    SubdirectoryCount { ino: Ino, subdirs: u32, nlink: u32 },
+    /// A directory's recorded parent has no entry for it.
+    WrongParent { ino: Ino, parent: Ino },
+    /// A directory's entry count is wrong.
+    EntryCount {
+        dir: Ino,
+        entries: u64,
+        counted: u64,
+    },
+    /// A directory has entries and no fragment.
+    NoFragment { dir: Ino },
+    /// An unlinked inode has no orphan record.
+    Forgotten { ino: Ino },
+    /// A record belongs to a missing inode.
+    Stray { ino: Ino, what: String },
+    /// Two runs of a chunk map hold one chunk.
+    RunsOverlap { ino: Ino, number: u64 },
+    /// An inode's chunk count does not match its chunk map.
+    ChunkCount { ino: Ino, named: u64, counted: u64 },
+    /// A record cannot be decoded.
+    Undecodable { key: Vec<u8>, what: String },
+    /// A written chunk is missing.
+    ChunkMissing { chunk: ChunkName },
+    /// A chunk's checksums do not match.
+    ChunkDamaged { chunk: ChunkName },
+    /// A chunk has leaked: it is neither mapped nor queued for deletion.
+    ChunkUnclaimed { chunk: ChunkName },
+    /// Unreachable directories that form a cycle, sorted by inode number.
+    Cycle { dirs: Vec<Ino> },
+    /// An entry names an inode of another volume.
+    WrongVolume { dir: Ino, child: Ino },
+    /// Pages that are kept for snapshots are missing, or their checksums do not match.
+    SnapshotDataDamaged { chunk: ChunkName },
+    /// A snapshot's metadata violates one of the other invariants.
+    SnapshotDamaged {
+        volume: super::ids::VolumeId,
+        name: String,
+        what: String,
+    },
+    /// A holder's shard of a sealed chunk is missing or damaged.
+    ShardDamaged { chunk: ChunkName, node: NodeId },
+    /// A sealed chunk has too few intact shards on reachable nodes.
+    BlockLost {
+        chunk: ChunkName,
+        intact: u8,
+        needed: u8,
+    },
+}
+
+impl Finding {
+    /// A machine-readable name.
+    #[must_use]
+    pub const fn kind(&self) -> &'static str {
+        match self {
+            Self::EntryWithoutInode { .. } => "entry-without-inode",
+            Self::KindDiffers { .. } => "kind-differs",
+            Self::LinkCount { .. } => "link-count",
+            Self::DirectoryNames { .. } => "directory-names",
+            Self::SubdirectoryCount { .. } => "subdirectory-count",
+            Self::WrongParent { .. } => "wrong-parent",
+            Self::EntryCount { .. } => "entry-count",
+            Self::NoFragment { .. } => "no-fragment",
+            Self::Forgotten { .. } => "forgotten",
+            Self::Stray { .. } => "stray",
+            Self::RunsOverlap { .. } => "runs-overlap",
+            Self::ChunkCount { .. } => "chunk-count",
+            Self::Undecodable { .. } => "undecodable",
+            Self::ChunkMissing { .. } => "chunk-missing",
+            Self::ChunkDamaged { .. } => "chunk-damaged",
+            Self::SnapshotDataDamaged { .. } => "snapshot-data-damaged",
+            Self::ChunkUnclaimed { .. } => "chunk-unclaimed",
+            Self::WrongVolume { .. } => "wrong-volume",
+            Self::SnapshotDamaged { .. } => "snapshot-damaged",
+            Self::ShardDamaged { .. } => "shard-damaged",
+            Self::BlockLost { .. } => "block-lost",
+            Self::Cycle { .. } => "cycle",
+        }
+    }
+
+    /// The inodes to read again in order to confirm the finding.
+    #[must_use]
+    pub fn subjects(&self) -> Vec<Ino> {
+        match self {
+            Self::EntryWithoutInode { dir, child }
+            | Self::WrongVolume { dir, child }
+            | Self::KindDiffers { dir, child, .. } => {
+                alloc::vec![*dir, *child]
+            }
+            Self::WrongParent { ino, parent } => alloc::vec![*ino, *parent],
+            Self::LinkCount { ino, .. }
+            | Self::DirectoryNames { ino, .. }
+            | Self::SubdirectoryCount { ino, .. }
+            | Self::EntryCount { dir: ino, .. }
+            | Self::NoFragment { dir: ino }
+            | Self::Forgotten { ino }
+            | Self::Stray { ino, .. }
+            | Self::RunsOverlap { ino, .. }
+            | Self::ChunkCount { ino, .. } => alloc::vec![*ino],
+            Self::ChunkMissing { chunk }
+            | Self::ChunkDamaged { chunk }
+            | Self::ShardDamaged { chunk, .. }
+            | Self::BlockLost { chunk, .. }
+            | Self::SnapshotDataDamaged { chunk }
+            | Self::ChunkUnclaimed { chunk } => alloc::vec![chunk.ino],
+            Self::Cycle { dirs } => dirs.clone(),
+            Self::SnapshotDamaged { .. } | Self::Undecodable { .. } => Vec::new(),
+        }
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::EntryWithoutInode { dir, child } => {
+                write!(f, "{child:?} is named in {dir:?} but has no inode")
+            }
+            Self::KindDiffers {
+                dir,
+                child,
+                entry,
+                inode,
+            } => write!(
+                f,
+                "{child:?} is named in {dir:?} as {entry:?} but is {inode:?}"
+            ),
+            Self::LinkCount { ino, names, nlink } => {
+                write!(f, "{ino:?} has {names} names but nlink {nlink}")
+            }
+            Self::DirectoryNames { ino, names } => {
+                write!(f, "directory {ino:?} has {names} names")
+            }
+            Self::SubdirectoryCount {
+                ino,
+                subdirs,
+                nlink,
+            } => write!(
+                f,
+                "directory {ino:?} has {subdirs} subdirectories but nlink {nlink}"
+            ),
+            Self::WrongParent { ino, parent } => write!(
+                f,
+                "directory {ino:?} says it is in {parent:?}, which does not name it"
+            ),
+            Self::EntryCount {
+                dir,
+                entries,
+                counted,
+            } => write!(
+                f,
+                "directory {dir:?} has {entries} entries but counts {counted}"
+            ),
+            Self::Cycle { dirs } => write!(
+                f,
+                "directories {dirs:?} are inside each other: no path leads to them"
+            ),
+            Self::WrongVolume { dir, child } => write!(
+                f,
+                "{child:?} is named in {dir:?}, which is in another volume"
+            ),
+            Self::SnapshotDamaged { volume, name, what } => {
+                write!(f, "snapshot {name} of volume {volume}: {what}")
+            }
+            Self::ShardDamaged { chunk, node } => {
+                write!(f, "the shard of {chunk:?} on {node} is missing or damaged")
+            }
+            Self::BlockLost {
+                chunk,
+                intact,
+                needed,
+            } => write!(
+                f,
+                "{chunk:?} needs {needed} shards, but reachable nodes have only {intact} intact"
+            ),
+            Self::NoFragment { dir } => write!(f, "directory {dir:?} has entries but no fragment"),
+            Self::Forgotten { ino } => {
+                write!(f, "{ino:?} has no name and nobody waits for its end")
+            }
+            Self::Stray { ino, what } => write!(f, "{what} of {ino:?}, which is not there"),
+            Self::RunsOverlap { ino, number } => {
+                write!(f, "two runs of {ino:?} hold chunk {number}")
+            }
+            Self::ChunkCount {
+                ino,
+                named,
+                counted,
+            } => write!(
+                f,
+                "the map of {ino:?} names {named} chunks but counts {counted}"
+            ),
+            Self::Undecodable { key, what } => {
+                write!(f, "the record {key:02x?} is damaged: {what}")
+            }
+            Self::ChunkMissing { chunk } => write!(f, "{chunk:?} was written and is not there"),
+            Self::ChunkDamaged { chunk } => {
+                write!(f, "{chunk:?} can't be read: its checksums do not match")
+            }
+            Self::SnapshotDataDamaged { chunk } => {
+                write!(f, "{chunk:?} is unreadable in a snapshot or clone")
+            }
+            Self::ChunkUnclaimed { chunk } => write!(
+                f,
+                "{chunk:?} takes space, no map names it and nothing will free it"
+            ),
+        }
+    }
+}

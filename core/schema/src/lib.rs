@@ -1,0 +1,78 @@
+//! Every type that PolyFS stores or sends, and the rules about them on which clients and servers must agree.
+//!
+//! The encoding is positional, so the order of fields and variants is the format: never reorder, insert or remove one.
+//! `docs/format.md` explains how to change a format. This crate contains no state machine.
+#![no_std]
+#![warn(missing_docs)]
+#![warn(clippy::wildcard_enum_match_arm)]
+
+extern crate alloc;
+#[cfg(any(test, planted = "any"))]
+extern crate std;
+
+pub mod acl;
+pub mod admin;
+pub mod attr;
+pub mod batch;
+pub mod clone;
+pub mod codec;
+pub mod command;
+pub mod data;
+pub mod deferred;
+pub mod diagnosis;
+pub mod erasure;
+pub mod error;
+pub mod escape;
+pub mod extensions;
+pub mod extents;
+pub mod feed;
+pub mod finding;
+pub mod footprint;
+#[doc(hidden)]
+pub mod handover;
+pub mod handshake;
+pub mod header;
+pub mod heartbeat;
+pub mod ids;
+pub mod key;
+pub mod kv;
+pub mod lease;
+pub mod level;
+pub mod limits;
+pub mod locks;
+pub mod master_log;
+pub mod master_rpc;
+pub mod master_state;
+pub mod meta;
+pub mod metrics;
+pub mod mirror;
+pub mod node;
+pub mod old_pages;
+pub mod op_batch;
+pub mod place;
+pub mod planted;
+pub mod raft;
+#[doc(hidden)]
+pub mod records;
+pub mod recovery;
+pub mod request;
+pub mod rollback;
+pub mod schedule;
+pub mod scrub;
+pub mod security;
+pub mod shard;
+pub mod shard_health;
+pub mod snapshot;
+pub mod split;
+pub mod status;
+pub mod stored;
+#[cfg(test)]
+mod tests;
+pub mod time;
+pub mod txn;
+mod versions;
+pub mod vfs;
+mod viewed;
+pub mod volume;
+pub mod waypoint;
+pub mod wire;

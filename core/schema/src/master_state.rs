@@ -1,0 +1,174 @@
+//! The stored records of the master's state.
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use super::admin::Event;
+use super::header::Space;
+use super::ids::{
+    BootNumber, ClusterId, Epoch, GroupId, NodeId, ReplicaId, SessionId, StoreId, VolumeId,
+};
+use super::level::Level;
+use super::master_log::{Role, Why};
+use super::place::{Ino, Places};
+use super::split::Birth;
+
+/// The master's record of a node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Node {
+    /// The ID of the data directory.
+    pub store: StoreId,
+    /// The highest boot number that it has joined with.
+    pub boot: BootNumber,
+    /// The random process ID of that boot.
+    pub process: u128,
+    /// The node's advertised address.
+    pub address: String,
+    /// The failure domain. If empty, the node is its own zone.
+    pub zone: String,
+    /// The node's capacity in bytes.
+    pub capacity: u64,
+    /// Whether the node is being drained.
+    pub draining: bool,
+}
+
+/// One placement of a group on a node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Replica {
+    /// The node that hosts the replica.
+    pub node: NodeId,
+    /// A replica's role, as last reported by its leader.
+    pub role: Role,
+}
+
+/// A Raft group: a region, or group 0 itself.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Group {
+    /// The key space and range; `None` for the master group.
+    pub region: Option<(Space, Places)>,
+    /// Raised by each split.
+    pub epoch: Epoch,
+    /// Its replicas.
+    pub replicas: BTreeMap<ReplicaId, Replica>,
+    /// The version of the map that changed it last.
+    pub version: u64,
+    /// IDs allocated for a split that has not been reported yet.
+    pub split: Vec<Birth>,
+}
+
+/// A move of a healthy replica to another node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Move {
+    /// The source replica.
+    pub from: ReplicaId,
+    /// The replacement replica.
+    pub to: ReplicaId,
+    /// The reason for adding a replica.
+    pub why: Why,
+}
+
+/// A named tree.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Volume {
+    /// The volume's ID.
+    pub id: VolumeId,
+    /// The volume's root directory.
+    pub root: Ino,
+}
+
+/// A mount's session.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Session {
+    /// Its volume.
+    pub volume: VolumeId,
+    /// The volume's root directory.
+    pub root: Ino,
+    /// Whether the session is read-only.
+    pub read_only: bool,
+    /// A random number from the client that deduplicates retries.
+    pub nonce: u64,
+    /// The session has ended, and is kept until every region has recorded that.
+    pub ended: bool,
+}
+
+/// Cluster-wide counters and flags.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Header {
+    /// The cluster ID.
+    pub cluster: ClusterId,
+    /// The last allocated node ID. IDs are never reused (P1).
+    pub last_node: NodeId,
+    /// The last allocated replica ID.
+    pub last_replica: ReplicaId,
+    /// The last allocated group ID.
+    pub last_group: GroupId,
+    /// The last allocated session ID.
+    pub last_session: SessionId,
+    /// The last allocated volume ID.
+    pub last_volume: VolumeId,
+    /// Raised by each change of the region map or of a node's address.
+    pub map_version: u64,
+    /// Whether a session was ever allowed to write (P3).
+    pub wrote: bool,
+    /// The surviving cluster, if this one was dissolved.
+    pub dissolved: Option<ClusterId>,
+}
+
+/// One record of the master's state, on disk and in snapshots.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Piece {
+    /// Cluster-wide counters and flags.
+    Header(Header),
+    /// A node.
+    Node(NodeId, Node),
+    /// A group.
+    Group(GroupId, Group),
+    /// A volume.
+    Volume(String, Volume),
+    /// A session.
+    Session(SessionId, Session),
+    /// A setting.
+    Setting(String, String),
+    /// A move under way.
+    Move(GroupId, Move),
+    /// A node that is considered dead.
+    Dead(NodeId),
+    /// A node that was removed.
+    Removed(NodeId, StoreId),
+    /// An event, by its number.
+    Event(u64, Event),
+    /// The feature level.
+    Level(Level),
+    /// A volume's record in the catalog. Level 4.
+    VolumeRecord(VolumeId, super::volume::VolumeRecord),
+    /// A token. Level 4.
+    Token(super::security::PublicKey, super::security::TokenRecord),
+    /// A volume's settings, unless all are off. Level 5.
+    VolumeSettings(VolumeId, super::volume::VolumeSettings),
+    /// A mirror. Level 6.
+    Mirror(super::mirror::MirrorKey, super::mirror::MirrorRecord),
+    /// A volume's snapshots. Level 6.
+    Snapshots(VolumeId, super::snapshot::SnapshotTable),
+    /// The origin of a cloned volume. Level 6.
+    Clone(VolumeId, super::clone::CloneRecord),
+    /// A volume's schedule of snapshots, unless it is empty. Level 6.
+    Schedule(VolumeId, super::schedule::Schedule),
+    /// The age at which each volume's chunks are sealed. It stays when it is empty, because blocks may remain. Level 7.
+    ErasurePolicies(BTreeMap<VolumeId, core::time::Duration>),
+    /// When a node's recent absences ended, unless it had none. Level 7.
+    Absences(NodeId, Vec<super::time::Timestamp>),
+}
+
+impl Group {
+    /// Whether ids are drawn for a split of the replicas that it has now.
+    #[must_use]
+    pub fn is_split_drawn(&self) -> bool {
+        self.split.first().is_some_and(|birth| {
+            let olds = birth.seats.iter().map(|seat| &seat.old);
+            olds.eq(self.replicas.keys())
+        })
+    }
+}

@@ -1,0 +1,145 @@
+//! The operations on an inode's lock record, and when its locks may be delegated to a session (P8).
+
+use alloc::vec::Vec;
+
+use super::{LockRecord, Owner};
+use crate::error::FsError;
+use crate::ids::SessionId;
+use crate::limits::{LOCKS_CONTENDED, LOCKS_DELEGATED_MAX};
+use crate::locks::{Delegation, HeldLock};
+use crate::meta::MetaReply;
+use crate::planted;
+use crate::time::Timestamp;
+use crate::vfs::{LockOwner, LockRange};
+
+/// What a lock call comes to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// It has this answer.
+    Replied(Result<MetaReply, FsError>),
+    /// Somebody else is to give the locks back first: nothing was done.
+    Elsewhere(Delegation),
+}
+
+impl LockRecord {
+    /// Whose the locks are to give, if they are somebody else's than this session's.
+    pub fn elsewhere(&self, session: SessionId) -> Option<Delegation> {
+        self.delegated.filter(|to| to.session != session)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.held.is_empty() && self.delegated.is_none() && self.contended.is_none()
+    }
+
+    /// Who has to do it, when that is not this region.
+    fn not_here(&self, session: SessionId) -> Option<Outcome> {
+        let to = self.delegated?;
+        Some(if to.session == session {
+            let grant = to.grant;
+            Outcome::Replied(Ok(MetaReply::LocksAreYours { grant }))
+        } else {
+            Outcome::Elsewhere(to)
+        })
+    }
+
+    /// A lock in the way of `wanted`, if any.
+    pub fn test(&self, owner: Owner, wanted: LockRange) -> Outcome {
+        self.not_here(owner.0).unwrap_or_else(|| {
+            let mut found = self.held.in_the_way(owner, wanted);
+            if let Some(range) = &mut found
+                && !self.is_held_by(owner.0, range)
+            {
+                // On that machine it may be another program's (fcntl(2) names none for a lock held elsewhere).
+                range.pid = 0;
+            }
+            Outcome::Replied(Ok(MetaReply::Lock(found)))
+        })
+    }
+
+    fn is_held_by(&self, session: SessionId, range: &LockRange) -> bool {
+        let mut held = self.held.iter();
+        held.any(|held| held.owner.0 == session && held.range == *range)
+    }
+
+    /// Takes a lock at `now`; with a wish perhaps all of them.
+    pub fn set(
+        &mut self,
+        owner: Owner,
+        wanted: LockRange,
+        wish: Option<u64>,
+        now: Timestamp,
+    ) -> Outcome {
+        if let Some(outcome) = self.not_here(owner.0) {
+            return outcome;
+        }
+        let taken = self.held.set(owner, wanted);
+        let reply = taken.map(|()| match wish {
+            Some(grant) if self.may_delegate(owner.0, now) => self.delegate(owner.0, grant),
+            Some(_) | None => MetaReply::Done,
+        });
+        Outcome::Replied(reply)
+    }
+
+    fn may_delegate(&self, session: SessionId, now: Timestamp) -> bool {
+        let alone = self.held.iter().all(|held| held.owner.0 == session)
+            || planted!("delegated_beside_a_lock");
+        let contended = self.contended.is_some_and(|until| now < until);
+        alone && !contended && self.held.len() <= LOCKS_DELEGATED_MAX
+    }
+
+    fn delegate(&mut self, session: SessionId, grant: u64) -> MetaReply {
+        self.delegated = Some(Delegation { session, grant });
+        self.contended = None;
+        let own = self.held.iter().filter(|held| held.owner.0 == session);
+        let locks = own.map(|held| HeldLock {
+            owner: held.owner.1,
+            range: held.range,
+        });
+        MetaReply::LocksGiven {
+            grant,
+            locks: locks.collect(),
+        }
+    }
+
+    /// Gives up an owner's locks in a range at `now`. Of what is somebody else's to give the owner has none.
+    pub fn unlock(&mut self, owner: Owner, (start, end): (u64, u64), now: Timestamp) -> MetaReply {
+        if let Some(Outcome::Replied(Ok(reply))) = self.not_here(owner.0) {
+            return reply;
+        }
+        if self.delegated.is_none() {
+            self.held.unlock(owner, start, end);
+            self.contended = self.contended.filter(|until| now < *until);
+        }
+        MetaReply::Done
+    }
+
+    /// The session gives the locks back at `now`, if they are its own by that grant.
+    pub fn give_back(
+        &mut self,
+        to: Delegation,
+        locks: Option<&[HeldLock<LockOwner>]>,
+        recalled: bool,
+        now: Timestamp,
+    ) {
+        if self.delegated != Some(to) {
+            return;
+        }
+        self.delegated = None;
+        self.contended = recalled.then(|| now + LOCKS_CONTENDED);
+        if let Some(locks) = locks {
+            let own = |held: &HeldLock<LockOwner>| HeldLock {
+                owner: (to.session, held.owner),
+                range: held.range,
+            };
+            let kept = !planted!("returned_locks_forgotten");
+            let held: Vec<HeldLock<Owner>> = locks.iter().filter(|_| kept).map(own).collect();
+            self.held = held.into();
+        }
+    }
+
+    /// A session is over: its locks go.
+    pub fn drop_session(&mut self, session: SessionId) {
+        self.held.retain(|held| held.owner.0 != session);
+        self.delegated = self.elsewhere(session);
+    }
+}

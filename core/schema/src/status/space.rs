@@ -1,0 +1,47 @@
+//! When a node counts as low on space or nearly full.
+
+use super::{NodeLine, Vitals};
+
+/// A node with less than this is low on space: some mounts' unsaved writes ([`crate::limits::WRITE_BACK_BYTES_MAX`] each)
+/// may not fit.
+const LOW_SPACE_BYTES: u64 = 1 << 30;
+/// A node is nearly full when it is low on space and has less than one part in so many.
+const NEARLY_FULL_PART: u64 = 20;
+
+fn headroom_bytes(capacity_bytes: u64) -> u64 {
+    LOW_SPACE_BYTES.min(capacity_bytes / NEARLY_FULL_PART)
+}
+
+impl NodeLine {
+    /// Whether the node has less free space than [`Vitals::headroom_bytes`].
+    #[must_use]
+    pub fn is_nearly_full(&self) -> bool {
+        self.capacity_bytes.saturating_sub(self.used_bytes) < headroom_bytes(self.capacity_bytes)
+    }
+}
+
+impl Vitals {
+    /// Bytes it can still take.
+    #[must_use]
+    pub fn free_bytes(&self) -> u64 {
+        self.capacity_bytes.saturating_sub(self.used_bytes)
+    }
+
+    /// With less free than this it is nearly full: it gets no more replicas.
+    #[must_use]
+    pub fn headroom_bytes(&self) -> u64 {
+        headroom_bytes(self.capacity_bytes)
+    }
+}
+
+/// Whether so many nodes are low on space that what mounts have not saved yet may find no room: half of a region's replicas
+/// are enough to refuse it. Also as long as no node has been heard.
+#[must_use]
+pub fn is_low_on_space<'a>(heard: impl Iterator<Item = &'a Vitals>, replicas: usize) -> bool {
+    let (mut nodes, mut low) = (0, 0);
+    for vitals in heard {
+        nodes += 1;
+        low += usize::from(vitals.free_bytes() < LOW_SPACE_BYTES);
+    }
+    2 * low >= nodes.min(replicas)
+}

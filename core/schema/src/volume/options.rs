@@ -1,0 +1,122 @@
+//! What a user chooses for a new volume.
+
+use crate::place::Salt;
+use crate::volume::{Quota, RootSpec, VolumeError, VolumeRecord, VolumeSettings};
+
+const ROOT_MODE: u16 = 0o755;
+
+/// Checks a volume name. Valid names are safe as file names and in mount options.
+///
+/// # Errors
+/// [`VolumeError::InvalidName`].
+pub fn check_name(name: &str) -> Result<(), VolumeError> {
+    let is_valid = name.len() <= crate::limits::NAME_BYTES_MAX
+        && name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
+    is_valid.then_some(()).ok_or(VolumeError::InvalidName)
+}
+
+/// A behaviour of a volume's mounts that is off by default. The discriminant is its stored bit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Setting {
+    /// Metadata changes become durable in order, at the latest at an fsync.
+    DeferredMetadata = 0,
+}
+
+impl VolumeSettings {
+    /// Whether a setting is on.
+    #[must_use]
+    pub const fn has(self, setting: Setting) -> bool {
+        self.0 & (1 << setting as u32) != 0
+    }
+
+    /// Turns a setting on or off.
+    #[must_use]
+    pub const fn with(self, setting: Setting, is_on: bool) -> Self {
+        let bit = 1 << setting as u32;
+        Self(if is_on { self.0 | bit } else { self.0 & !bit })
+    }
+
+    /// Turns several settings on or off.
+    #[must_use]
+    pub fn with_all(self, choices: &[(Setting, bool)]) -> Self {
+        choices
+            .iter()
+            .fold(self, |all, (setting, is_on)| all.with(*setting, *is_on))
+    }
+}
+
+/// The options of `polyfs volume create`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct VolumeOptions {
+    /// The limit on bytes.
+    pub size: Option<u64>,
+    /// The limit on inodes.
+    pub files: Option<u64>,
+    /// The root's owner; 0 by default.
+    pub uid: Option<u32>,
+    /// The root's group; 0 by default.
+    pub gid: Option<u32>,
+    /// The root's permission bits; 0755 by default.
+    pub mode: Option<u16>,
+}
+
+impl VolumeOptions {
+    /// The new volume's limits.
+    #[must_use]
+    pub const fn quota(&self) -> Quota {
+        Quota {
+            bytes: self.size,
+            files: self.files,
+        }
+    }
+
+    /// The new volume's root.
+    #[must_use]
+    pub fn root(&self, salt: Salt) -> RootSpec {
+        RootSpec {
+            uid: self.uid.unwrap_or(0),
+            gid: self.gid.unwrap_or(0),
+            mode: self.mode.unwrap_or(ROOT_MODE),
+            salt,
+        }
+    }
+
+    /// Whether an existing volume agrees with every option that was given.
+    #[must_use]
+    pub fn matches(&self, VolumeRecord { quota, root, .. }: &VolumeRecord) -> bool {
+        self.size.or(quota.bytes) == quota.bytes
+            && self.files.or(quota.files) == quota.files
+            && self.uid.is_none_or(|uid| uid == root.uid)
+            && self.gid.is_none_or(|gid| gid == root.gid)
+            && self.mode.is_none_or(|mode| mode == root.mode)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_safe_as_file_names() {
+        for good in ["a", "7", "Stack_db-1.old", &"x".repeat(255)] {
+            assert_eq!(check_name(good), Ok(()), "{good}");
+        }
+        for bad in [
+            "",
+            "..",
+            "-a",
+            "a/b",
+            "a b",
+            "a,b",
+            "é",
+            "a\n",
+            &"x".repeat(256),
+        ] {
+            assert_eq!(check_name(bad), Err(VolumeError::InvalidName), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! Writes the inputs that every fuzzing begins with into `corpus/`: real frames, logs, records and pieces, one value of each
+//! variant of each type, and calls drawn at random.
+//!
+//! `cargo run -p polyfs-fuzz --example seeds`, when a format has changed or a type has been added. The same code writes the
+//! same files; what a fuzzer has found lies beside them and stays.
+
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use polyfs_fuzz::{fold, play, samples, values};
+use polyfs_model::script::Script;
+use polyfs_node::frame;
+use polyfs_node::raft::types::{GroupCommand, Membership, Vote, log_id};
+use polyfs_node::wire::{
+    AppendHead, Dialler, Ends, EntryHead, Hello, Message, SnapshotPiece, WIRE_VERSION,
+};
+use polyfs_schema::codec;
+use polyfs_schema::ids::{ClusterId, GroupId, ReplicaId};
+use polyfs_schema::level::{Level, Levels};
+use polyfs_store::memory::Dice;
+
+/// Calls of one seed.
+const CALLS: usize = 48;
+
+fn main() -> std::io::Result<()> {
+    let manifest = include_bytes!("../../briefcase/testdata/manifest.json");
+    write("briefcase", "manifest", manifest)?;
+    let changes = include_bytes!("../../mirror/testdata/changes-v1");
+    write("mirror", "changes", changes)?;
+    write_values()?;
+    write_frames()?;
+    write_log()?;
+    write_state()?;
+    write_requests()?;
+    write_config()?;
+    write_region()
+}
+
+/// The file of an input.
+fn file(target: &str, name: &str) -> std::io::Result<PathBuf> {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("corpus")
+        .join(target);
+    std::fs::create_dir_all(&folder)?;
+    Ok(folder.join(name.replace([' ', '\''], "-")))
+}
+
+fn write(target: &str, name: &str, input: &[u8]) -> std::io::Result<()> {
+    std::fs::write(file(target, name)?, input)
+}
+
+/// One of each variant, as the encoder writes it.
+fn write_values() -> std::io::Result<()> {
+    for decoder in values::decoders() {
+        let mut dice = Dice::new(7);
+        let mut samples = samples::of_each_variant(&mut dice, decoder);
+        if samples.is_empty() {
+            samples = samples::of(&mut dice, decoder);
+            samples.truncate(1);
+        }
+        for (number, sample) in samples.iter().enumerate() {
+            let value = (decoder.again)(sample).expect("a sample is a value");
+            let input = [&values::tag(decoder)[..], &value].concat();
+            write("values", &format!("{}-{number}", decoder.name), &input)?;
+        }
+    }
+    Ok(())
+}
+
+/// What a node says first, and how entries and a piece of a snapshot reach a follower.
+fn write_frames() -> std::io::Result<()> {
+    let hello = Message::Hello(Hello {
+        version: WIRE_VERSION,
+        cluster: ClusterId(7),
+        expects: None,
+        from: Dialler::Mount,
+        levels: Levels::BUILD,
+        level: Some(Level::FIRST),
+    });
+    let command = GroupCommand::new(&5_u64, Bytes::from_static(b"what is written"));
+    let membership = Membership::new_with_defaults(vec![[1, 2].into()], [1, 2, 3]);
+    let membership = [&[0x81][..], &codec::encode_versioned(1, &membership)].concat();
+    // Consensus' own entries and a command: docs/format.md.
+    let heads: [(Bytes, usize); 3] = [
+        (Bytes::from_static(&[0x80]), 0),
+        (command.head, command.payload.len()),
+        (membership.into(), 0),
+    ];
+    let entry = |(index, (head, payload)): (u64, (Bytes, usize))| EntryHead {
+        term: 3,
+        index,
+        head,
+        payload_bytes: u32::try_from(payload).expect("it is short"),
+    };
+    let append = Message::Append {
+        ends: Ends {
+            group: GroupId(4),
+            from: ReplicaId(1),
+            to: ReplicaId(2),
+        },
+        stream: 1,
+        head: AppendHead {
+            vote: Vote::new_committed(3, 1),
+            prev: None,
+            commit: Some(log_id(3, 1)),
+            acknowledged: None,
+            entries: (1..).zip(heads).map(entry).collect(),
+        },
+    };
+    let frames = [
+        ("hello", hello.frame(vec![])),
+        ("append", append.frame(vec![command.payload])),
+    ];
+    let mut stream = Vec::new();
+    for (name, frame) in frames {
+        let bytes = frame::encode(&frame).expect("it is short");
+        write("frames", name, &bytes)?;
+        stream.extend_from_slice(&bytes);
+    }
+    write("frames", "both", &stream)
+}
+
+/// The golden log, which has a record of each kind: as it is, and with sums that are made right when it is changed.
+fn write_log() -> std::io::Result<()> {
+    let golden = include_bytes!("../../store/testdata/format/v1/log-0001");
+    let mut input = fold(golden);
+    for (seals, name) in [
+        (0, "as-written"),
+        (1, "batches-sealed"),
+        (3, "records-sealed"),
+    ] {
+        input[0] = seals;
+        write("log", name, &input)?;
+    }
+    Ok(())
+}
+
+fn calls(dice: &mut Dice, shape: u8, calls: usize) -> Vec<u8> {
+    let bytes = (0..calls * Script::CALL_BYTES).map(|_| dice.roll().to_le_bytes()[0]);
+    std::iter::once(shape).chain(bytes).collect()
+}
+
+fn write_region() -> std::io::Result<()> {
+    let mut dice = Dice::new(7);
+    for shape in 0..16 {
+        let input = calls(&mut dice, shape, CALLS);
+        write("region", &format!("shape-{shape:02}"), &input)?;
+    }
+    Ok(())
+}
+
+/// What is in a region after some calls: for the audit, and as pieces of a snapshot.
+fn write_state() -> std::io::Result<()> {
+    let mut dice = Dice::new(7);
+    for shape in 0..4 {
+        let world = play(&calls(&mut dice, shape, CALLS));
+        for (group, replicas) in world.states() {
+            let mut records = Vec::new();
+            let mut pairs = Vec::new();
+            for (key, value) in replicas[0].pairs() {
+                let short = u8::try_from(key.len()).expect("keys are short");
+                let length = u16::try_from(value.len()).expect("so are values here");
+                records.push(short);
+                records.extend_from_slice(&length.to_le_bytes());
+                records.extend_from_slice(key);
+                records.extend_from_slice(value);
+                pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+            }
+            let name = format!("shape-{shape}-group-{}", group.0);
+            write("records", &name, &records)?;
+            write("snapshot", &name, &piece(pairs))?;
+        }
+    }
+    Ok(())
+}
+
+/// What the mounts asked for on the way.
+fn write_requests() -> std::io::Result<()> {
+    let mut dice = Dice::new(7);
+    // One region of each kind; see `play`.
+    for shape in [0, 2, 4, 6] {
+        let world = play(&calls(&mut dice, shape, CALLS));
+        let mut input = Vec::new();
+        for (request, payload) in world.asked() {
+            let header = codec::encode(request);
+            for bytes in [&header[..], payload] {
+                let length = u16::try_from(bytes.len()).expect("small requests");
+                input.extend_from_slice(&length.to_le_bytes());
+            }
+            input.extend_from_slice(&header);
+            input.extend_from_slice(payload);
+        }
+        write("requests", &format!("shape-{shape}"), &input)?;
+    }
+    Ok(())
+}
+
+/// A piece with these pairs, two overlapping writes to one chunk, and a chunk that is empty.
+fn piece(mut pairs: Vec<(Bytes, Bytes)>) -> Vec<u8> {
+    let (one, other) = (Bytes::from_static(b"one"), Bytes::from_static(b"other"));
+    pairs.truncate(16);
+    let piece = SnapshotPiece {
+        last: Some(log_id(2, 70)),
+        number: 0,
+        pairs,
+        chunks: vec![(one.clone(), 4000, 200), (one, 4096, 50), (other, 0, 0)],
+    };
+    let header = codec::encode(&piece);
+    let length = u16::try_from(header.len()).expect("few pairs");
+    [&length.to_le_bytes()[..], &header, &[7; 250]].concat()
+}
+
+fn write_config() -> std::io::Result<()> {
+    let node = "data = \"/var/lib/polyfs\"\nlisten = \"10.0.0.11:7791\"\nadvertise = \"n1.example:7791\"\n\
+                waypoint = [\"w1:7790\", \"[::1]:7790\"]\nzone = \"rack 7\"\ncapacity = \"2TiB\"\njoin-only = true\n";
+    let mount = "waypoint = \"w1:7790,w2:7790\"\nread-only = true\ndaemon = true\nwait = 30\nlog = \"warn,polyfs_node=debug\"\n";
+    let up = "nodes = 3\nlisten = \"127.0.0.1:7790\"\nexpect = 3\n";
+    for (name, text) in [("node", node), ("mount", mount), ("up", up)] {
+        write("config", name, text.as_bytes())?;
+    }
+    Ok(())
+}

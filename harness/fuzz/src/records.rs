@@ -1,0 +1,25 @@
+//! Records of region state, as an audit reads them from other nodes.
+//!
+//! Owns how an input becomes records: lengths of key and value, a byte and two, then both.
+
+use polyfs_region::audit::Census;
+
+/// Chunks looked at: a map may name very many.
+const CHUNKS: usize = 64;
+
+pub(crate) fn run(mut input: &[u8]) {
+    let mut census = Census::default();
+    while let Some(([key, low, high], rest)) = input.split_first_chunk::<3>() {
+        let (key, behind) = rest.split_at(usize::from(*key).min(rest.len()));
+        let value = usize::from(u16::from_le_bytes([*low, *high]));
+        let (value, behind) = behind.split_at(value.min(behind.len()));
+        census.take(key, value);
+        input = behind;
+    }
+    for finding in census.judge() {
+        assert!(!finding.to_string().is_empty(), "a finding is said");
+    }
+    for chunk in census.written().take(CHUNKS) {
+        assert!(census.claims(&chunk) && census.is_written(&chunk));
+    }
+}

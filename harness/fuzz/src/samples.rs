@@ -1,0 +1,104 @@
+//! Values that nobody wrote by hand: whatever decodes after enough random bytes is one, and there is one of every variant.
+//!
+//! Owns how they are drawn, and how they are damaged.
+
+use polyfs_decoders::Decoder;
+use polyfs_schema::codec::DecodeError;
+use polyfs_store::memory::Dice;
+
+/// So many values of a type, or one of each variant if that is more.
+const SAMPLES: usize = 40;
+const TRIES: usize = 4_000;
+/// For one of a given variant, of which some hold much that must fit together.
+const TRIES_FOR_VARIANT: usize = 400_000;
+const BYTES: usize = 512;
+
+/// Mostly small numbers, which are lengths and variants that exist.
+fn byte(dice: &mut Dice) -> u8 {
+    let end = [3, 16, 256][dice.below_len(3)];
+    // What says that a long number follows, and makes lengths that nothing keeps.
+    match dice.below(40) {
+        0 => [251, 252, 253, 254, 255][dice.below_len(5)],
+        _ => u8::try_from(dice.below(end)).expect("below 256"),
+    }
+}
+
+/// Only 0 and 1, which every flag, option and length accepts. Large records need this.
+fn bit(dice: &mut Dice) -> u8 {
+    u8::from(dice.below(2) == 0)
+}
+
+/// Random bytes that are a value, of this variant if any is given.
+fn sample(
+    dice: &mut Dice,
+    decoder: &Decoder,
+    variant: Option<u8>,
+    draw: fn(&mut Dice) -> u8,
+) -> Option<Vec<u8>> {
+    let mut bytes: Vec<u8> = (0..BYTES).map(|_| draw(dice)).collect();
+    if let Some(variant) = variant {
+        bytes[0] = variant;
+    }
+    match (decoder.again)(&bytes) {
+        Ok(_) => Some(bytes),
+        Err(DecodeError::Trailing(_, more)) => {
+            bytes.truncate(bytes.len() - more);
+            (decoder.again)(&bytes).is_ok().then_some(bytes)
+        }
+        Err(_) => None,
+    }
+}
+
+/// One value of each variant.
+///
+/// # Panics
+/// When there is a variant that no random bytes are.
+#[must_use]
+pub fn of_each_variant(dice: &mut Dice, decoder: &Decoder) -> Vec<Vec<u8>> {
+    let of_variant = |variant: usize| {
+        let variant = u8::try_from(variant).expect("few variants");
+        let found = [byte, bit].into_iter().find_map(|draw| {
+            (0..TRIES_FOR_VARIANT).find_map(|_| sample(dice, decoder, Some(variant), draw))
+        });
+        found.unwrap_or_else(|| panic!("{}: no variant {variant}", decoder.name))
+    };
+    (0..(decoder.variants)()).map(of_variant).collect()
+}
+
+/// Enough values, some of each variant.
+///
+/// # Panics
+/// When no random bytes are any.
+#[must_use]
+pub fn of(dice: &mut Dice, decoder: &Decoder) -> Vec<Vec<u8>> {
+    let mut samples = of_each_variant(dice, decoder);
+    for draw in [byte, bit] {
+        for _ in 0..TRIES {
+            if samples.len() >= SAMPLES {
+                break;
+            }
+            samples.extend(sample(dice, decoder, None, draw));
+        }
+    }
+    assert!(
+        !samples.is_empty(),
+        "{}: no random bytes decode",
+        decoder.name
+    );
+    samples
+}
+
+/// Inserts, removes and changes a few bytes.
+pub fn damage(dice: &mut Dice, bytes: &mut Vec<u8>) {
+    for _ in 0..=dice.below(4) {
+        let at = dice.below_len(bytes.len() + 1);
+        match dice.below(4) {
+            0 => bytes.insert(at, byte(dice)),
+            1 if at < bytes.len() => drop(bytes.remove(at)),
+            // A length of 2^64 - 1 and the like.
+            2 if at < bytes.len() => drop(bytes.splice(at..=at, [253; 9])),
+            _ if at < bytes.len() => bytes[at] ^= 1 << dice.below(8),
+            _ => bytes.push(byte(dice)),
+        }
+    }
+}

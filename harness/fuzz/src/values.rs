@@ -1,0 +1,86 @@
+//! Values in the project's own encoding: every type that comes over the wire, or back from log and state.
+//!
+//! Owns the list of all decoders. An input names its decoder by two bytes that follow from the decoder's name, so that it
+//! means the same when others are added.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crc_fast::crc32_iscsi;
+use polyfs_decoders::{self as decoders, Decoder};
+use polyfs_node::heartbeat::{Heard, Heartbeat};
+use polyfs_node::identity::StoreIdentity;
+use polyfs_node::node::Peers;
+use polyfs_node::raft::history::History;
+use polyfs_node::raft::state::{ReplicaRecord, SetAside};
+use polyfs_node::raft::types::{Membership, SnapshotMeta, Vote};
+use polyfs_node::retired::Marked;
+use polyfs_node::rollback::Ledger;
+use polyfs_node::wire::{Call, Message, RaftCall, RaftReply, Reply, SnapshotPiece};
+use polyfs_schema::ids::{ClusterId, GroupId, Lineage, ReplicaId};
+use polyfs_schema::time::Timestamp;
+use polyfs_store::extents::PageMap;
+
+/// Those of node and store; core has a list of its own.
+const DECODERS: &[Decoder] = &[
+    Decoder::of::<Message>("message"),
+    Decoder::of::<Call>("call"),
+    Decoder::of::<Reply>("reply"),
+    Decoder::of::<RaftCall>("raft call"),
+    Decoder::of::<RaftReply>("raft reply"),
+    Decoder::of::<SnapshotPiece>("snapshot piece"),
+    Decoder::of::<SnapshotMeta>("snapshot"),
+    Decoder::of::<Heartbeat>("heartbeat"),
+    Decoder::of::<Heard>("its answer"),
+    Decoder::of::<StoreIdentity>("identity"),
+    Decoder::of::<ClusterId>("waypoint's state"),
+    Decoder::of::<Marked>("marked replicas"),
+    Decoder::of::<Peers>("peers"),
+    Decoder::of::<(ReplicaId, History)>("history"),
+    Decoder::of::<Ledger>("rollback ledger"),
+    Decoder::of::<Vec<SetAside>>("set-aside replicas"),
+    Decoder::of::<(BTreeMap<GroupId, ReplicaId>, BTreeSet<Lineage>)>("gone replicas"),
+    Decoder::of::<ReplicaRecord>("replica record"),
+    Decoder::of::<(Timestamp, GroupId)>("scrub's bookmark"),
+    Decoder::of::<Membership>("membership"),
+    Decoder::of::<Vote>("vote"),
+    Decoder::of::<(u64, u64)>("log id"),
+    Decoder {
+        name: "page map",
+        again: |bytes| Ok(PageMap::decode(bytes)?.encode()),
+        variants: || 0,
+    },
+];
+
+/// All decoders.
+pub fn decoders() -> impl Iterator<Item = &'static Decoder> {
+    decoders::all().chain(DECODERS)
+}
+
+/// What an input for this decoder begins with.
+#[must_use]
+pub fn tag(decoder: &Decoder) -> [u8; 2] {
+    let [first, second, ..] = crc32_iscsi(decoder.name.as_bytes()).to_le_bytes();
+    [first, second]
+}
+
+/// Whether a decoder takes its input for a value.
+///
+/// # Panics
+/// When the value does not come back: it is decoded, encoded, and is another one then.
+#[must_use]
+pub fn is_taken(decoder: &Decoder, bytes: &[u8]) -> bool {
+    let Ok(value) = (decoder.again)(bytes) else {
+        return false;
+    };
+    let again = (decoder.again)(&value);
+    assert_eq!(again.as_ref(), Ok(&value), "a {} comes back", decoder.name);
+    true
+}
+
+pub(crate) fn run(input: &[u8]) {
+    if let Some((named, bytes)) = input.split_first_chunk::<2>()
+        && let Some(decoder) = decoders().find(|decoder| tag(decoder) == *named)
+    {
+        let _ = is_taken(decoder, bytes);
+    }
+}

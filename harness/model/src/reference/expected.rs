@@ -1,0 +1,120 @@
+//! What a local filesystem would reply to a call that succeeds.
+//!
+//! Owns the comparison with what was replied. Data and not code, so that a failure can be told.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use polyfs_schema::attr::Name;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::Reply;
+
+use super::node::Shown;
+
+fn listed<'a>(names: impl IntoIterator<Item = &'a Name>) -> String {
+    let names = names.into_iter().map(|name| String::from_utf8_lossy(name));
+    let names: Vec<_> = names.collect();
+    format!("{} names: {}", names.len(), names.join(" "))
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(super) enum Expected {
+    Done,
+    Attr(Shown),
+    Created(Shown),
+    /// This inode, whatever it is like by now.
+    Linked(Ino),
+    Opened,
+    Data(Vec<u8>),
+    /// Of a file whose writes were lost.
+    AnyData,
+    Written(usize),
+    /// In any order.
+    Names(BTreeSet<Name>),
+    /// One call may show a part of the directory: all of it when it begins at the start and shows less than it may.
+    Entries {
+        entries: BTreeMap<Name, Ino>,
+        /// How many a listing from the start may show.
+        limit: Option<u32>,
+    },
+    /// Whether nothing is in the way.
+    Lock {
+        free: bool,
+    },
+    /// Any.
+    Offset,
+    /// Any.
+    Stats,
+}
+
+impl Expected {
+    /// Whether the reply names the inode that a local filesystem would, whatever that is like.
+    pub(super) fn names(&self, reply: &Reply) -> bool {
+        match (self, reply) {
+            (Self::Attr(shown), Reply::Attr(attr))
+            | (Self::Created(shown), Reply::Created(attr, _)) => {
+                shown.kind == attr.kind && shown.ino.is_none_or(|ino| ino == attr.ino)
+            }
+            _ => self.admits(reply),
+        }
+    }
+
+    /// For people to read, beside what was replied.
+    pub(super) fn told(&self, reply: Option<&Reply>) -> String {
+        match (self, reply) {
+            (Self::Attr(shown) | Self::Created(shown), _) => shown.told(),
+            (Self::Data(bytes), Some(Reply::Data(data))) => {
+                let same = bytes
+                    .iter()
+                    .zip(data)
+                    .take_while(|(one, other)| one == other);
+                let (same, len) = (same.count(), bytes.len());
+                match (bytes.get(same), data.get(same)) {
+                    (Some(byte), Some(other)) => {
+                        format!("{len} bytes, and byte {same} is {byte:02x}, not {other:02x}")
+                    }
+                    _ => format!("{len} bytes"),
+                }
+            }
+            (Self::Data(bytes), _) => format!("{} bytes", bytes.len()),
+            (Self::Names(names), _) => listed(names),
+            (Self::Entries { entries, .. }, _) => listed(entries.keys()),
+            _ => format!("{self:?}"),
+        }
+    }
+
+    /// Whether a local filesystem may have replied that.
+    pub(super) fn admits(&self, reply: &Reply) -> bool {
+        match (self, reply) {
+            (Self::Done, Reply::Done)
+            | (Self::Opened, Reply::Opened(_))
+            | (Self::AnyData, Reply::Data(_))
+            | (Self::Offset, Reply::Offset(_))
+            | (Self::Stats, Reply::Stats(_)) => true,
+            // A step of a call, of which nobody is shown the attributes.
+            (Self::Attr(_) | Self::Linked(_), Reply::Done) => true,
+            (Self::Attr(shown), Reply::Attr(attr))
+            | (Self::Created(shown), Reply::Created(attr, _)) => shown.is(attr),
+            (Self::Linked(ino), Reply::Attr(attr)) => attr.ino == *ino || ino.0 > i64::MAX as u64,
+            (Self::Data(bytes), Reply::Data(data)) => data == bytes,
+            (Self::Written(len), Reply::Written(written)) => usize::try_from(*written) == Ok(*len),
+            (Self::Names(names), Reply::Names(found)) => {
+                found.iter().cloned().collect::<BTreeSet<_>>() == *names
+            }
+            (Self::Lock { free }, Reply::Lock(held)) => held.is_none() == *free,
+            (Self::Entries { entries, limit }, Reply::Entries(found)) => {
+                let mut names = found
+                    .iter()
+                    .filter(|entry| entry.name != b"." && entry.name != b"..");
+                let shown = names.clone().count();
+                let whole = limit.is_some_and(|limit| found.len() < limit as usize);
+                (!whole || shown == entries.len())
+                    && names.all(|entry| {
+                        let named = entries.get(&entry.name);
+                        named.is_some_and(|named| *named == entry.ino || named.0 > i64::MAX as u64)
+                    })
+            }
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! What a test may ask of a tree when it chooses its next call.
+//!
+//! Owns the questions; none of them changes anything.
+
+use polyfs_schema::attr::Name;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::Call;
+
+use super::Tree;
+use crate::history::ClientId;
+
+impl Tree {
+    /// What a name in a directory stands for.
+    #[must_use]
+    pub fn named(&self, dir: Ino, name: &[u8]) -> Option<Ino> {
+        self.nodes.get(&dir)?.entries.get(name).copied()
+    }
+
+    /// The first name of an inode, after the directory it is in.
+    #[must_use]
+    pub fn name_of(&self, ino: Ino) -> Option<(Ino, Name)> {
+        let names_it = |dir: Ino| {
+            let mut entries = self.nodes[&dir].entries.iter();
+            let (name, _) = entries.find(|(_, named)| **named == ino)?;
+            Some((dir, name.clone()))
+        };
+        self.nodes.those(|_| true).into_iter().find_map(names_it)
+    }
+
+    /// Whether a local filesystem in this state would do what a call asks for.
+    #[must_use]
+    pub fn allows(&self, client: ClientId, call: &Call) -> bool {
+        self.clone().carry_out(client, call, None).is_ok()
+    }
+}

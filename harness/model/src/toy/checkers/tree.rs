@@ -1,0 +1,12 @@
+//! Names make a tree, connected and without cycles; link counts are right, and no rename is left half done (P4, P7).
+//! `polyfs fsck` has the same eyes.
+
+use polyfs_region::audit;
+use polyfs_schema::kv::KvError;
+use polyfs_schema::request::Space;
+
+use super::World;
+
+pub(super) fn check(world: &World) -> Result<Vec<String>, KvError> {
+    audit::meta(&world.states_of(Space::Meta))
+}

@@ -1,0 +1,354 @@
+//! Finding a smaller run that still fails: with fewer calls, faults and lost messages, fewer mounts, nodes and regions, and
+//! less time between what is left.
+//!
+//! Owns what is left out and in which order. Whether a run fails is the caller's to say.
+
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::account::Tell;
+use super::course::{Again, Course, Draws, MatchBy, Noted, Step, What};
+use super::world::{Config, World, nanos};
+
+/// A run that can be gone through again, also with less in it.
+#[derive(Clone, Debug)]
+pub struct Case {
+    config: Config,
+    seed: u64,
+    draws: Rc<Draws>,
+    steps: Vec<Step>,
+    match_by: MatchBy,
+}
+
+/// How much a run has in it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Parts {
+    /// Nodes.
+    pub nodes: u64,
+    /// Regions of each kind.
+    pub regions: u32,
+    /// Mounts that make calls.
+    pub mounts: usize,
+    /// Calls.
+    pub calls: usize,
+    /// Faults of machines, and splits.
+    pub faults: usize,
+    /// Messages that are lost or late.
+    pub messages: usize,
+}
+
+impl Parts {
+    /// Each with its name.
+    #[must_use]
+    pub fn named(&self) -> [(&'static str, u64); 6] {
+        [
+            ("calls", self.calls as u64),
+            ("faults", self.faults as u64),
+            ("lost or late messages", self.messages as u64),
+            ("mounts", self.mounts as u64),
+            ("nodes", self.nodes),
+            ("regions", self.regions.into()),
+        ]
+    }
+}
+
+/// What is left may be so far apart, the first that still fails.
+const GAPS: [Duration; 5] = [
+    Duration::from_millis(2),
+    Duration::from_millis(20),
+    Duration::from_millis(200),
+    Duration::from_secs(1),
+    Duration::from_secs(3),
+];
+
+/// Whether a step is of a kind.
+type Kind = fn(&Step) -> bool;
+
+/// Steps are left out kind by kind. Neither order leads to the smaller run every time.
+const ORDERS: [[Kind; 3]; 2] = [
+    [is_call, is_fault, is_message],
+    [is_message, is_fault, is_call],
+];
+
+impl Case {
+    /// Lets `run` run a new world, and keeps what that went through. Also after a panic that `run` has caught.
+    pub fn of<T>(config: Config, seed: u64, run: impl FnOnce(&mut World) -> T) -> (Self, T) {
+        let noted = Course::Noted(Noted::default());
+        let mut world = World::under(config.clone(), seed, noted);
+        let result = run(&mut world);
+        let Course::Noted(Noted { draws, mut steps }) = std::mem::take(&mut world.course) else {
+            unreachable!("a world keeps its course");
+        };
+        let events = world.history.events();
+        for step in &mut steps {
+            if let What::Call(made) = &mut step.what {
+                let ended = events[made.event].ended.as_ref();
+                made.outcome = ended.map(|(_, outcome)| outcome.clone());
+            }
+        }
+        let case = Self {
+            config,
+            seed,
+            draws: Rc::new(draws),
+            steps,
+            match_by: MatchBy::Name,
+        };
+        (case, result)
+    }
+
+    /// A world that goes through it again.
+    #[must_use]
+    pub fn world(&self, tell: Tell) -> World {
+        let again = Again::new(Rc::clone(&self.draws), &self.steps, self.match_by);
+        let config = Config {
+            tell,
+            ..self.config.clone()
+        };
+        World::under(config, self.seed, Course::Again(again))
+    }
+
+    /// What is in it.
+    #[must_use]
+    pub fn parts(&self) -> Parts {
+        let calls = self.steps.iter().filter_map(|step| match &step.what {
+            What::Call(made) => Some(made.client),
+            _ => None,
+        });
+        let mut mounts: Vec<_> = calls.collect();
+        let calls = mounts.len();
+        mounts.sort_unstable();
+        mounts.dedup();
+        Parts {
+            nodes: self.config.nodes,
+            regions: self.config.regions,
+            mounts: mounts.len(),
+            calls,
+            faults: self.count(is_fault),
+            messages: self.count(is_message),
+        }
+    }
+
+    /// Leaves out whatever it can while `fails` says that the run still fails, in at most `runs_max` runs; how many it took.
+    pub fn shrink(&mut self, runs_max: u32, mut fails: impl FnMut(&mut World) -> bool) -> u32 {
+        let mut runs = 0;
+        let mut fails = |case: &Self| {
+            let may = runs < runs_max;
+            runs += u32::from(may);
+            may && fails(&mut case.world(Tell::Nothing))
+        };
+        let shrunk = ORDERS.map(|order| {
+            let mut case = self.clone();
+            case.shrink_in(order, &mut fails);
+            case
+        });
+        let smallest = shrunk.into_iter().min_by_key(|case| case.steps.len());
+        *self = smallest.expect("there are orders");
+        runs
+    }
+
+    fn shrink_in(&mut self, order: [Kind; 3], fails: &mut impl FnMut(&Self) -> bool) {
+        loop {
+            let before = self.parts();
+            for kind in order {
+                self.leave_out(kind, fails);
+            }
+            self.take_fewer(fails);
+            // Last of all: between steps that are close together, any other may come to be needed for the time it takes.
+            if self.parts() == before && !self.pull_together(fails) && !self.match_by_kind(fails) {
+                return;
+            }
+        }
+    }
+
+    /// Nothing more can be left out, perhaps only since something else would lead to a message that must be lost: tries
+    /// all that are left by their kinds, then each alone.
+    fn match_by_kind(&mut self, fails: &mut impl FnMut(&Self) -> bool) -> bool {
+        let count = self.count(is_message);
+        if self.match_by == MatchBy::Kind || count == 0 {
+            return false;
+        }
+        let mut other = self.clone();
+        other.match_by = MatchBy::Kind;
+        let alone = |number| {
+            let others = other.without(is_message, number + 1..count);
+            others.without(is_message, 0..number)
+        };
+        let alone = (0..count).rev().map(alone);
+        let better = std::iter::once(other.clone()).chain(alone).find(fails);
+        let found = better.is_some();
+        *self = better.unwrap_or_else(|| self.clone());
+        found
+    }
+
+    fn count(&self, of: Kind) -> usize {
+        self.steps.iter().filter(|step| of(step)).count()
+    }
+
+    /// Leaves out steps of a kind: all, then halves, down to each alone.
+    fn leave_out(&mut self, of: Kind, fails: &mut impl FnMut(&Self) -> bool) {
+        let mut size = self.count(of);
+        while size > 0 {
+            // From the end: what comes after the failure is needed least.
+            let mut end = self.count(of);
+            while end > 0 {
+                let begin = end.saturating_sub(size);
+                let smaller = self.without(of, begin..end);
+                if fails(&smaller) {
+                    *self = smaller;
+                }
+                end = begin;
+            }
+            size = if size == 1 { 0 } else { size.div_ceil(2) };
+        }
+    }
+
+    fn without(&self, of: Kind, which: Range<usize>) -> Self {
+        let mut number = 0;
+        let mut smaller = self.clone();
+        smaller.steps.retain(|step| {
+            if !of(step) {
+                return true;
+            }
+            number += 1;
+            !which.contains(&(number - 1))
+        });
+        smaller
+    }
+
+    fn take_fewer(&mut self, fails: &mut impl FnMut(&Self) -> bool) {
+        for nodes in (1..self.config.nodes).step_by(2) {
+            let mut smaller = self.clone();
+            smaller.config.nodes = nodes;
+            if fails(&smaller) {
+                *self = smaller;
+                break;
+            }
+        }
+        for regions in 1..self.config.regions {
+            let mut smaller = self.clone();
+            smaller.config.regions = regions;
+            if fails(&smaller) {
+                *self = smaller;
+                break;
+            }
+        }
+    }
+
+    /// Shortens the waits between steps; false when it can't.
+    fn pull_together(&mut self, fails: &mut impl FnMut(&Self) -> bool) -> bool {
+        for gap in GAPS {
+            let mut shorter = self.clone();
+            let (mut before, mut now) = (0, 0);
+            for step in &mut shorter.steps {
+                now += (step.at - before).min(nanos(gap));
+                before = std::mem::replace(&mut step.at, now);
+            }
+            if now < before && fails(&shorter) {
+                *self = shorter;
+                return true;
+            }
+        }
+        false
+    }
+}
+
+const fn is_call(step: &Step) -> bool {
+    matches!(step.what, What::Call(_))
+}
+
+const fn is_fault(step: &Step) -> bool {
+    matches!(step.what, What::Fault | What::Split)
+}
+
+const fn is_message(step: &Step) -> bool {
+    matches!(step.what, What::Loss(_) | What::Late(_))
+}
+
+#[cfg(test)]
+mod tests {
+    use polyfs_schema::vfs::Call;
+
+    use super::*;
+
+    /// Much goes wrong.
+    fn config() -> Config {
+        Config {
+            nodes: 3,
+            regions: 2,
+            clients: 3,
+            threads: 2,
+            calls: 150,
+            mix: crate::generate::Mix::Even,
+            file_bytes_max: 5000,
+            loss_per_mille: 20,
+            late_per_mille: 5,
+            delay_max: Duration::from_millis(10),
+            delegate_locks_from: 1,
+            fault_every: Some(Duration::from_millis(700)),
+            split_every: Some(Duration::from_millis(900)),
+            stormy: true,
+            tell: Tell::Nothing,
+        }
+    }
+
+    fn run(world: &mut World) -> String {
+        world.run(Duration::from_secs(3600));
+        format!("{:?}", world.history().events())
+    }
+
+    #[test]
+    fn a_run_can_be_gone_through_again() {
+        for seed in 0..10 {
+            let (case, first) = Case::of(config(), seed, run);
+            assert!(case.parts().faults > 0 && case.parts().messages > 0);
+            assert_eq!(run(&mut World::new(config(), seed)), first, "seed {seed}");
+            assert_eq!(run(&mut case.world(Tell::Keep)), first, "seed {seed}");
+        }
+    }
+
+    /// Some mount removes from the root what another has made there.
+    fn removes_what_another_made(world: &mut World) -> bool {
+        run(world);
+        let events = world.history().events();
+        let root = world.root();
+        let done = |number: &usize| matches!(events[*number].ended, Some((_, Ok(_))));
+        let made = |number: &usize| match &events[*number].call {
+            Call::Create { dir, name, .. } if *dir == root => Some((events[*number].client, name)),
+            _ => None,
+        };
+        let removed = |number: usize| match &events[number].call {
+            Call::Unlink { dir, name } if *dir == root => {
+                let before = (0..number).filter(done);
+                let before = before
+                    .rev()
+                    .find_map(|number| made(&number).filter(|(_, made)| *made == name));
+                before.is_some_and(|(client, _)| client != events[number].client)
+            }
+            _ => false,
+        };
+        (0..events.len()).filter(done).any(removed)
+    }
+
+    #[test]
+    fn a_failure_made_on_purpose_ends_in_the_small_case() {
+        let fails = |seed: &u64| removes_what_another_made(&mut World::new(config(), *seed));
+        let seed = (0..100).find(fails).expect("some seed does it");
+        let (mut case, failed) = Case::of(config(), seed, removes_what_another_made);
+        assert!(failed);
+        let mut again = case.clone();
+        let runs = case.shrink(2000, removes_what_another_made);
+        assert!(removes_what_another_made(&mut case.world(Tell::Nothing)));
+        let smallest = Parts {
+            nodes: 1,
+            regions: 1,
+            mounts: 2,
+            calls: 2,
+            faults: 0,
+            messages: 0,
+        };
+        assert_eq!(case.parts(), smallest, "after {runs} runs");
+        assert_eq!(again.shrink(2000, removes_what_another_made), runs);
+        assert_eq!(again.shrink(0, |_| true), 0, "no run is left");
+    }
+}

@@ -1,0 +1,712 @@
+//! Machine-level simulation: whole clusters of core's machines on the toy network, one seed after the other.
+//!
+//! `POLYFS_SEED=n` runs one seed and says more; `POLYFS_SEEDS=a..b` runs a range (b excluded). With `POLYFS_EXPLAIN=file` a
+//! failing seed is made small and drawn there.
+
+mod deferred;
+mod disk_cache;
+mod explain;
+mod feed;
+mod snapshots;
+
+use std::ops::Range;
+use std::panic::AssertUnwindSafe;
+use std::path::Path;
+use std::time::Duration;
+
+use polyfs_model::failure::said;
+use polyfs_model::generate::Mix;
+use polyfs_model::history::{Event, History, Kind};
+use polyfs_model::linearize::{self, Verdict};
+use polyfs_model::marks::Marks;
+use polyfs_model::toy::{Config, MARKS, Tell, World};
+use polyfs_schema::vfs::Call;
+use rand::{RngExt as _, SeedableRng as _};
+use rand_chacha::ChaCha8Rng;
+
+/// Seeds run when nothing else is asked for.
+const SEEDS: Range<u64> = 0..2000;
+/// The same, of rough weather.
+const ROUGH_SEEDS: Range<u64> = 300..1500;
+/// The same, where regions are split.
+const REGROWN_SEEDS: Range<u64> = 300..700;
+/// Tests that share the seeds.
+const PARTS: u64 = 4;
+/// Files are open for so few calls here that the first lock call wishes for all.
+const DELEGATE_LOCKS_FROM: u32 = 1;
+/// Calls of one seed.
+const CALLS: u32 = 500;
+/// A call takes at most so long, in simulated time, where nothing goes wrong.
+const CALL_MAX: Duration = Duration::from_secs(3);
+/// The same where up to nine callers do little but move directories: they take turns at one lock, in no fair order. So do
+/// those who change a directory that is cut in many pieces: seeds 804 and 1256 of growing regions take 4 s.
+const CALL_MAX_MOVING: Duration = Duration::from_secs(10);
+
+/// A call takes at most so long whatever goes wrong: its deadline, and what a mount that stands still adds to it.
+const CALL_MAX_ROUGH: Duration = Duration::from_secs(37);
+
+fn seeds(weather: Weather) -> Range<u64> {
+    if let Ok(seed) = std::env::var("POLYFS_SEED") {
+        let seed = seed.parse().expect("POLYFS_SEED is a number");
+        return seed..seed + 1;
+    }
+    let Ok(range) = std::env::var("POLYFS_SEEDS") else {
+        return match weather {
+            Weather::Rough | Weather::Stormy => ROUGH_SEEDS,
+            Weather::Regrown | Weather::Growing => REGROWN_SEEDS,
+            Weather::Calm | Weather::Crowded => SEEDS,
+        };
+    };
+    let (from, to) = range.split_once("..").expect("POLYFS_SEEDS is a..b");
+    from.parse().expect("a number")..to.parse().expect("a number")
+}
+
+/// How much goes wrong.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Weather {
+    /// Nothing: one mount, one call at a time.
+    Calm,
+    /// Nothing, but mounts meet: leases are recalled, locks are in the way, transactions cross.
+    Crowded,
+    /// Messages are lost, leaders change, nodes crash and are cut off, mounts meet.
+    Rough,
+    /// Rough, with more late requests, and mounts that stand still when a lease is recalled from them.
+    Stormy,
+    /// Rough, and regions are split all the time.
+    Regrown,
+    /// Crowded, and regions are split all the time: that hurts nobody.
+    Growing,
+}
+
+impl Weather {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Calm => "calm",
+            Self::Crowded => "crowded",
+            Self::Rough => "rough",
+            Self::Stormy => "stormy",
+            Self::Regrown => "regrown",
+            Self::Growing => "growing",
+        }
+    }
+
+    /// Whether machines fail.
+    const fn is_rough(self) -> bool {
+        matches!(self, Self::Rough | Self::Stormy | Self::Regrown)
+    }
+}
+
+/// Each seed draws its own world.
+fn config(seed: u64, weather: Weather) -> Config {
+    let mut random = ChaCha8Rng::seed_from_u64(seed ^ 0x5eed);
+    let (mounts, threads) = match weather {
+        Weather::Calm => (1..=1, 1..=1),
+        Weather::Crowded | Weather::Growing => (2..=3, 1..=3),
+        Weather::Rough | Weather::Stormy | Weather::Regrown => (1..=3, 1..=2),
+    };
+    let rough = weather.is_rough();
+    let splits = matches!(weather, Weather::Regrown | Weather::Growing);
+    let stormy = weather == Weather::Stormy;
+    let late_max = if stormy { 20 } else { 6 };
+    Config {
+        nodes: random.random_range(1..=3) * 2 - 1,
+        regions: random.random_range(1..=3),
+        clients: random.random_range(mounts),
+        threads: random.random_range(threads),
+        calls: CALLS,
+        file_bytes_max: [300, 5000, 3 << 20][random.random_range(0..3)],
+        loss_per_mille: if rough { random.random_range(0..30) } else { 0 },
+        late_per_mille: if rough {
+            random.random_range(0..late_max)
+        } else {
+            0
+        },
+        delegate_locks_from: DELEGATE_LOCKS_FROM,
+        delay_max: Duration::from_millis(random.random_range(1..20)),
+        fault_every: rough.then(|| Duration::from_millis(random.random_range(500..5000))),
+        split_every: splits.then(|| {
+            Duration::from_millis(random.random_range(50..if rough { 2000 } else { 500 }))
+        }),
+        mix: Mix::draw(random.random()),
+        stormy,
+        tell: match std::env::var("POLYFS_TELL") {
+            Ok(_) => Tell::Print,
+            Err(_) => Tell::Nothing,
+        },
+    }
+}
+
+/// Why a seed fails.
+struct Failure {
+    text: String,
+    /// Which of the history's events can't be, each with why.
+    wrong: Vec<(Event, String)>,
+}
+
+impl Failure {
+    const fn of(text: String) -> Self {
+        let wrong = Vec::new();
+        Self { text, wrong }
+    }
+
+    /// A call that should not have ended so.
+    fn call(why: String, event: &Event) -> Self {
+        let text = format!("{why}:\n  {}", line(event));
+        let wrong = vec![(event.clone(), why)];
+        Self { text, wrong }
+    }
+}
+
+/// Where nothing goes wrong, nothing is unknown, and no call takes long.
+fn nothing_hurt(world: &World, weather: Weather) -> Result<(), Failure> {
+    let events = world.history().events();
+    if let Some(event) = events.iter().find(|event| event.ended.is_none()) {
+        let why = "EIO where nothing went wrong".to_owned();
+        return Err(Failure::call(why, event));
+    }
+    if world.marks().times("change waited for a term") > 0 {
+        return Err(Failure::of(
+            "a leader waited in vain for a mount that lives".into(),
+        ));
+    }
+    let (took, event) = world.slowest();
+    let is_of_names = events
+        .get(event)
+        .is_some_and(|slowest| changes_names(&slowest.call));
+    let most = match world.mix() {
+        Mix::Directories => CALL_MAX_MOVING,
+        _ if weather == Weather::Growing && is_of_names => CALL_MAX_MOVING,
+        Mix::Even | Mix::Names | Mix::Content => CALL_MAX,
+    };
+    if took > most {
+        let why = format!("took {took:?} where nothing went wrong");
+        return Err(Failure::call(why, &events[event]));
+    }
+    Ok(())
+}
+
+/// In a directory that is cut these are transactions, which take no turns.
+fn changes_names(call: &Call) -> bool {
+    matches!(
+        call,
+        Call::Make { .. }
+            | Call::Create { .. }
+            | Call::Link { .. }
+            | Call::Rename { .. }
+            | Call::Unlink { .. }
+            | Call::RemoveDir { .. }
+            | Call::SetAttr { size: None, .. }
+    ) || matches!(call, Call::SetXattr { name, .. } | Call::RemoveXattr { name, .. } if name.ends_with(b"acl_default"))
+}
+
+/// Whatever goes wrong, a call ends, and in EIO only at its deadline or after its mount said what it lost.
+fn nothing_hangs(world: &World) -> Result<(), Failure> {
+    let events = world.history().events();
+    let (took, event) = world.slowest();
+    if took > CALL_MAX_ROUGH {
+        return Err(Failure::call(format!("took {took:?}"), &events[event]));
+    }
+    if let Some((took, event)) = world.early_errors().first() {
+        return Err(Failure::call(
+            format!("EIO after {took:?}"),
+            &events[*event],
+        ));
+    }
+    Ok(())
+}
+
+/// An event in one line; content is cut short.
+fn line(event: &Event) -> String {
+    let ended = event.ended.as_ref();
+    let at = ended.map_or("?".into(), |(at, _)| at.to_string());
+    let outcome = ended.map_or("nobody knows".into(), |(_, outcome)| format!("{outcome:?}"));
+    let (invoked, client) = (event.invoked, event.client.0);
+    let lost = if event.kind == Kind::Lost {
+        " LOST"
+    } else {
+        ""
+    };
+    let call = short(&format!("{:?}", event.call));
+    format!(
+        "{invoked}..{at} #{client}{lost} {call} => {}",
+        short(&outcome)
+    )
+}
+
+fn short(text: &str) -> String {
+    text.chars().take(260).collect()
+}
+
+/// The whole history, when one seed was asked for and is not explained.
+fn tell(world: &World) {
+    if std::env::var("POLYFS_SEED").is_ok() && std::env::var_os("POLYFS_EXPLAIN").is_none() {
+        for event in world.history().events() {
+            eprintln!("{}", line(event));
+        }
+    }
+}
+
+/// What each part of the usual range must have exercised.
+const CALM_MARKS: [&str; 18] = [
+    "locks delegated",
+    "locked without asking",
+    "locks returned at close",
+    "answered by the kernel",
+    "view granted",
+    "answered from a view",
+    "read without a round",
+    "time told later",
+    "inline to chunks",
+    "cut carried out",
+    "truncated",
+    "chunks freed",
+    "exchange",
+    "transaction committed",
+    "name found, inode elsewhere",
+    "orphan disowned",
+    "garbage reclaimed",
+    "lock in the way",
+];
+/// The same, where mounts meet.
+const CROWDED_MARKS: [&str; 17] = [
+    "locks recalled",
+    "locks returned, some held",
+    "lock call left to the mount",
+    "the kernel dropped what it was told to keep",
+    "view recalled",
+    "view forgotten",
+    "change waited for a view",
+    "flush recalled",
+    "flush answered",
+    "lease recalled to be shared",
+    "lease shared",
+    "lease recalled",
+    "lease given back",
+    "exclusive lease awaited",
+    "transaction aborted",
+    "refused: busy",
+    "refused: changed",
+];
+
+/// The same, where machines fail.
+const ROUGH_MARKS: [&str; 13] = [
+    "session ended with locks delegated",
+    "recall of a view lost",
+    "recall of a flush lost",
+    "recall of a lease lost",
+    "change waited for assertions",
+    "change waited for a term",
+    "request late",
+    "mount died after fsync",
+    "mount paused",
+    "mount died",
+    "session ended",
+    "takeover",
+    "refused: no lease",
+];
+
+/// What late requests bring about. In rough weather it happens in one seed of seventy or so: a part may have none.
+const STORMY_MARKS: [&str; 1] = ["refused: fenced"];
+
+/// The same, where regions are split.
+const REGROWN_MARKS: [&str; 13] = [
+    "meta region split",
+    "data region split",
+    "several cuts at once",
+    "directory cut",
+    "born late",
+    "split amid a transaction",
+    "entry outlived by a split",
+    "request of another epoch",
+    "refused: epoch",
+    "map mended by a reply",
+    "lease taken up after a split",
+    "part of a directory shown",
+    "set in all fragments",
+];
+
+/// A range that exercises nothing of a rule says nothing about it.
+fn all_marked(marks: &Marks, weather: Weather) {
+    if *marks != Marks::of(MARKS) {
+        eprintln!("{marks}");
+    }
+    let usual = std::env::var("POLYFS_SEED").is_err() && std::env::var("POLYFS_SEEDS").is_err();
+    let mut required = CALM_MARKS.to_vec();
+    // Of regrown regions there are too few seeds for all that others meet in many.
+    match weather {
+        Weather::Calm => {}
+        Weather::Crowded => required.extend(CROWDED_MARKS),
+        Weather::Rough | Weather::Stormy => {
+            required.extend(CROWDED_MARKS.iter().chain(&ROUGH_MARKS));
+            if weather == Weather::Stormy {
+                required.extend(STORMY_MARKS);
+            }
+        }
+        Weather::Regrown | Weather::Growing => required.extend(REGROWN_MARKS),
+    }
+    required.retain(|mark| marks.times(mark) == 0);
+    assert!(
+        !usual || required.is_empty(),
+        "never happened: {required:?}"
+    );
+}
+
+fn run(seed: u64, weather: Weather, marks: &mut Marks) -> Result<(), String> {
+    let mut world = World::new(config(seed, weather), seed);
+    let judged = judge(&mut world, weather);
+    marks.add(world.marks());
+    judged.map_err(|failure| {
+        tell(&world);
+        failure.text
+    })
+}
+
+/// Runs a world and judges what happened.
+fn judge(world: &mut World, weather: Weather) -> Result<(), Failure> {
+    world.run(Duration::from_secs(3600));
+    world.settle(Duration::from_secs(60));
+    let findings = world.audit();
+    if !findings.is_empty() {
+        return Err(Failure::of(format!("the audit found: {findings:#?}")));
+    }
+    match weather {
+        Weather::Rough | Weather::Stormy | Weather::Regrown => nothing_hangs(world)?,
+        Weather::Calm | Weather::Crowded | Weather::Growing => nothing_hurt(world, weather)?,
+    }
+    let history = world.history().in_order();
+    match linearize::check(&world.start(), &history) {
+        Verdict::Linearizable => Ok(()),
+        Verdict::TooHard { longest, stuck } => {
+            let mut failure = stopped_at(&history, longest, stuck);
+            failure.text.insert_str(0, "the checker gave up; ");
+            Err(failure)
+        }
+        Verdict::Violated { longest, stuck } => Err(stopped_at(&history, longest, stuck)),
+    }
+}
+
+/// Where the longest order that was found ends.
+fn stopped_at(history: &History, longest: usize, stuck: Vec<(usize, String)>) -> Failure {
+    let events = history.events();
+    let told = |(at, expected): &(usize, String)| {
+        format!("{}\n    expected {}", line(&events[*at]), short(expected))
+    };
+    let told: Vec<String> = stuck.iter().map(told).collect();
+    let told = told.join("\n  ");
+    let why = |(at, expected): (usize, String)| {
+        let why =
+            format!("No order of the calls allows this. A filesystem answers here: {expected}");
+        (events[at].clone(), why)
+    };
+    Failure {
+        text: format!(
+            "no order beyond {longest} of {} events:\n  {told}",
+            events.len()
+        ),
+        wrong: stuck.into_iter().map(why).collect(),
+    }
+}
+
+/// After so many failed seeds a test gives up: POLYFS_FAILURES says otherwise.
+fn failures_max() -> usize {
+    let asked = std::env::var("POLYFS_FAILURES").ok();
+    asked.map_or(5, |number| {
+        number.parse().expect("POLYFS_FAILURES is a number")
+    })
+}
+
+/// Runs one of `PARTS` parts of the seeds, so that they run side by side.
+fn part_passes(part: u64, weather: Weather) {
+    let mut failed = Vec::new();
+    let mut marks = Marks::of(MARKS);
+    let part = seeds(weather).filter(|seed| seed % PARTS == part);
+    for seed in part {
+        let result = std::panic::catch_unwind(AssertUnwindSafe(|| run(seed, weather, &mut marks)));
+        let error = match result {
+            Ok(Ok(())) => continue,
+            Ok(Err(error)) => error,
+            Err(panic) => said(panic.as_ref()),
+        };
+        if let Some(file) = std::env::var_os("POLYFS_EXPLAIN") {
+            explain::explain(seed, weather, Path::new(&file));
+        }
+        eprintln!("seed {seed} failed: {error}");
+        failed.push(seed);
+        if failed.len() >= failures_max() {
+            break;
+        }
+    }
+    assert!(
+        failed.is_empty(),
+        "failed: {failed:?}; replay: POLYFS_SEED={} cargo test -p polyfs-model --test sim -- --nocapture",
+        failed[0]
+    );
+    all_marked(&marks, weather);
+}
+
+#[test]
+fn acls_temporary_files_and_whiteouts_are_linearizable() {
+    let is_chosen = ["POLYFS_SEED", "POLYFS_SEEDS"]
+        .iter()
+        .any(|name| std::env::var(name).is_ok());
+    for weather in [Weather::Crowded, Weather::Stormy, Weather::Regrown] {
+        for seed in if is_chosen { seeds(weather) } else { 0..25 } {
+            let mut world = World::new(config(seed, weather), seed);
+            world.uses_extensions = true;
+            if let Err(failure) = judge(&mut world, weather) {
+                tell(&world);
+                panic!("seed {seed} ({}) failed: {}", weather.name(), failure.text);
+            }
+        }
+    }
+}
+
+/// On a fast network, where changes complete while a name is cached.
+#[test]
+fn names_that_the_kernel_caches_are_linearizable() {
+    let count = std::env::var_os("POLYFS_SEEDS").map_or(12, |_| usize::MAX);
+    let mut marks = Marks::of(MARKS);
+    for weather in [Weather::Crowded, Weather::Stormy, Weather::Regrown] {
+        for seed in seeds(weather).take(count) {
+            let config = Config {
+                mix: Mix::Directories,
+                delay_max: Duration::from_micros(300),
+                ..config(seed, weather)
+            };
+            let mut world = World::new(config, seed);
+            world.repeats_paths = true;
+            if let Err(failure) = judge(&mut world, weather) {
+                tell(&world);
+                panic!("{} seed {seed}: {}", weather.name(), failure.text);
+            }
+            marks.add(world.marks());
+        }
+    }
+    eprintln!("{marks}");
+    for mark in [
+        "cached name found stale",
+        "cached name verified",
+        "name resolved by the kernel",
+    ] {
+        assert!(marks.times(mark) > 0, "not reached: {mark}");
+    }
+}
+
+#[test]
+fn batches_and_reserved_chunks_are_linearizable() {
+    let count = std::env::var_os("POLYFS_SEEDS").map_or(10, |_| usize::MAX);
+    let mut unreached = vec![
+        "batch with a create",
+        "batch with attributes",
+        "reserved chunk claimed",
+    ];
+    for weather in [Weather::Crowded, Weather::Stormy, Weather::Regrown] {
+        for seed in seeds(weather).take(count) {
+            let mut world = World::new(config(seed, weather), seed);
+            world.unpacks = true;
+            if let Err(failure) = judge(&mut world, weather) {
+                tell(&world);
+                panic!("{} seed {seed}: {}", weather.name(), failure.text);
+            }
+            unreached.retain(|mark| world.marks().times(mark) == 0);
+        }
+    }
+    assert!(unreached.is_empty(), "not reached: {unreached:?}");
+}
+
+#[test]
+fn prefetches_and_follower_reads_are_linearizable() {
+    let count = std::env::var_os("POLYFS_SEEDS").map_or(8, |_| usize::MAX);
+    let mut marks = Marks::of(MARKS);
+    for weather in [Weather::Crowded, Weather::Stormy, Weather::Regrown] {
+        for seed in seeds(weather).take(count) {
+            let config = Config {
+                nodes: 3,
+                clients: 3,
+                file_bytes_max: 20_000,
+                ..config(seed, weather)
+            };
+            let mut world = World::new(config, seed);
+            world.walks_trees = true;
+            if let Err(failure) = judge(&mut world, weather) {
+                tell(&world);
+                panic!("{} seed {seed}: {}", weather.name(), failure.text);
+            }
+            marks.add(world.marks());
+        }
+    }
+    for mark in [
+        "prefetched leases",
+        "prefetched listing",
+        "read position refused",
+        "read served by a follower",
+    ] {
+        eprintln!("{mark}: {}", marks.times(mark));
+        assert!(marks.times(mark) > 0, "never happened: {mark}");
+    }
+}
+
+/// 3691: a rename said EINVAL of a target that had changed, and changed back. 1499: a false alarm of the checker.
+#[test]
+fn what_failed_beyond_the_usual_ranges_holds() {
+    for (seed, weather) in [(3691, Weather::Stormy), (1499, Weather::Regrown)] {
+        assert_eq!(run(seed, weather, &mut Marks::of(MARKS)), Ok(()), "{seed}");
+    }
+}
+
+#[test]
+fn mounts_that_are_upgraded_under_load_stay_linearizable() {
+    let count = std::env::var_os("POLYFS_SEEDS").map_or(8, |_| usize::MAX);
+    for weather in [Weather::Crowded, Weather::Stormy, Weather::Regrown] {
+        let mut upgrades = 0;
+        for seed in seeds(weather).take(count) {
+            let mut world = World::new(config(seed, weather), seed);
+            world.upgrade_mounts_every(5 + seed % 20);
+            if let Err(failure) = judge(&mut world, weather) {
+                tell(&world);
+                panic!("{} seed {seed}: {}", weather.name(), failure.text);
+            }
+            upgrades += world.marks().times("mount upgraded");
+        }
+        eprintln!("{}: {upgrades} upgrades", weather.name());
+        assert!(upgrades > 0);
+    }
+}
+
+#[test]
+fn seeds_in_calm_weather_0() {
+    part_passes(0, Weather::Calm);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn seeds_in_calm_weather_1() {
+    part_passes(1, Weather::Calm);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn seeds_in_calm_weather_2() {
+    part_passes(2, Weather::Calm);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn seeds_in_calm_weather_3() {
+    part_passes(3, Weather::Calm);
+}
+
+#[test]
+fn seeds_in_crowded_weather_0() {
+    part_passes(0, Weather::Crowded);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn seeds_in_crowded_weather_1() {
+    part_passes(1, Weather::Crowded);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn seeds_in_crowded_weather_2() {
+    part_passes(2, Weather::Crowded);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn seeds_in_crowded_weather_3() {
+    part_passes(3, Weather::Crowded);
+}
+
+#[test]
+fn seeds_in_rough_weather_0() {
+    part_passes(0, Weather::Rough);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn seeds_in_rough_weather_1() {
+    part_passes(1, Weather::Rough);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn seeds_in_rough_weather_2() {
+    part_passes(2, Weather::Rough);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn seeds_in_rough_weather_3() {
+    part_passes(3, Weather::Rough);
+}
+
+#[test]
+fn seeds_in_stormy_weather_0() {
+    part_passes(0, Weather::Stormy);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn seeds_in_stormy_weather_1() {
+    part_passes(1, Weather::Stormy);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn seeds_in_stormy_weather_2() {
+    part_passes(2, Weather::Stormy);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn seeds_in_stormy_weather_3() {
+    part_passes(3, Weather::Stormy);
+}
+
+#[test]
+fn seeds_in_regrown_regions_0() {
+    part_passes(0, Weather::Regrown);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn seeds_in_regrown_regions_1() {
+    part_passes(1, Weather::Regrown);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn seeds_in_regrown_regions_2() {
+    part_passes(2, Weather::Regrown);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn seeds_in_regrown_regions_3() {
+    part_passes(3, Weather::Regrown);
+}
+
+#[test]
+fn seeds_in_growing_regions_0() {
+    part_passes(0, Weather::Growing);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn seeds_in_growing_regions_1() {
+    part_passes(1, Weather::Growing);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn seeds_in_growing_regions_2() {
+    part_passes(2, Weather::Growing);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn seeds_in_growing_regions_3() {
+    part_passes(3, Weather::Growing);
+}
