@@ -23,9 +23,9 @@ use polyfs_store::memory::Dice;
 const CALLS: usize = 48;
 
 fn main() -> std::io::Result<()> {
-    let manifest = include_bytes!("../../briefcase/testdata/manifest.json");
+    let manifest = include_bytes!("../../../sync/briefcase/testdata/manifest.json");
     write("briefcase", "manifest", manifest)?;
-    let changes = include_bytes!("../../mirror/testdata/changes-v1");
+    let changes = include_bytes!("../../../sync/mirror/testdata/changes-v1");
     write("mirror", "changes", changes)?;
     write_values()?;
     write_frames()?;
@@ -122,7 +122,7 @@ fn write_frames() -> std::io::Result<()> {
 
 /// The golden log, which has a record of each kind: as it is, and with sums that are made right when it is changed.
 fn write_log() -> std::io::Result<()> {
-    let golden = include_bytes!("../../store/testdata/format/v1/log-0001");
+    let golden = include_bytes!("../../../store/testdata/format/v1/log-0001");
     let mut input = fold(golden);
     for (seals, name) in [
         (0, "as-written"),
