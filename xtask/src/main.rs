@@ -10,6 +10,7 @@
 )]
 
 mod accept;
+mod api;
 mod bench;
 mod ci;
 mod fuzz;

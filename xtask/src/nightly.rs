@@ -1,6 +1,4 @@
-//! What takes too long for CI, in one command.
-//!
-//! Owns what that is, and goes on after a failure. Running and reporting each part is the business of who does it by day.
+//! Runs the checks that take too long for CI, and continues after a failure.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -12,11 +10,13 @@ use polyfs_processes::{self as process, Echo};
 
 use crate::sim::{self, Floor};
 use crate::workspace::Workspace;
-use crate::{accept, fuzz, jepsen, kernels, planted, released};
+use crate::{accept, api, fuzz, jepsen, kernels, planted, released};
 
 /// The parts, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Part {
+    /// The public Rust API, compared with each release
+    Api,
     /// The tests that `cargo test` ignores because they are long
     Tests,
     /// 4,000 seeds of core's machines in each of six weathers
@@ -81,6 +81,7 @@ impl Part {
     fn run(self, arguments: &Arguments) -> Result<()> {
         let swarm = |floor, depth, seeds| sim::run(&sim::Arguments::many(floor, depth, seeds));
         match self {
+            Self::Api => api::run(),
             Self::Tests => ignored_tests(&["--skip", SCALE_TESTS]),
             Self::Scale => ignored_tests(&[SCALE_TESTS, "--nocapture", "--test-threads=1"]),
             Self::Machines => swarm(Floor::Machine, None, 0..4_000),

@@ -1,7 +1,7 @@
-//! Builds the previous release from the repository's history, for upgrade tests.
+//! The releases, and how to get their sources and binaries from the repository's history.
 
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -10,11 +10,31 @@ use polyfs_processes as process;
 use crate::install;
 use crate::workspace::Workspace;
 
-/// The commit of the previous release.
-const COMMIT: &str = "b6a809c";
+/// The commit of the latest release.
+pub(crate) const LATEST: &str = "893bb70";
+/// The commits of the other releases, oldest first.
+pub(crate) const EARLIER: &[&str] = &["b6a809c"];
+/// The release that the upgrade test starts from.
+const COMMIT: &str = EARLIER[0];
 const BUILD_LIMIT: Duration = Duration::from_secs(60 * 60);
 
-/// The release's binary, from the cache if it was built before.
+/// Replaces the directory `source` with a checkout of `commit`.
+pub(crate) fn check_out(workspace: &Workspace, commit: &str, source: &Path) -> Result<()> {
+    workspace
+        .git(&["cat-file", "-e", commit])
+        .with_context(|| {
+            format!("this clone lacks commit {commit}; run `git fetch --unshallow`")
+        })?;
+    if source.exists() {
+        std::fs::remove_dir_all(source)?;
+    }
+    let clone = source.to_str().context("POLYFS_CACHE is not UTF-8")?;
+    workspace.git(&["clone", "--shared", "--no-checkout", ".", clone])?;
+    workspace.git(&["-C", clone, "checkout", "--detach", commit])?;
+    Ok(())
+}
+
+/// The first release's binary, from the cache if it was built before.
 pub(crate) fn binary(workspace: &Workspace) -> Result<PathBuf> {
     let home = std::path::absolute(install::cache().join(format!("polyfs-{COMMIT}")))?;
     std::fs::create_dir_all(&home)?;
@@ -24,17 +44,10 @@ pub(crate) fn binary(workspace: &Workspace) -> Result<PathBuf> {
     if binary.is_file() {
         return Ok(binary);
     }
-    workspace.git(&["cat-file", "-e", COMMIT]).with_context(|| {
-        format!("this clone lacks commit {COMMIT}; run `git fetch --unshallow`, or pass --old-binary")
-    })?;
     println!("building {COMMIT} in {}", home.display());
     let (source, target) = (home.join("source"), home.join("target"));
-    if source.exists() {
-        std::fs::remove_dir_all(&source)?;
-    }
-    let clone = source.to_str().context("POLYFS_CACHE is not UTF-8")?;
-    workspace.git(&["clone", "--shared", "--no-checkout", ".", clone])?;
-    workspace.git(&["-C", clone, "checkout", "--detach", COMMIT])?;
+    check_out(workspace, COMMIT, &source)
+        .context("cannot build the release without --old-binary")?;
     // Its manifest optimises the dependencies slightly, which is fast enough for the test.
     let mut build = workspace.cargo(&["build", "--locked", "--package", "polyfs-cli"]);
     build
