@@ -1,44 +1,11 @@
 //! Configuration files, and with them the values that may follow a flag.
-//!
-//! Owns nothing of how they are read: those are the binary's own modules, which is no library.
 
 use std::ffi::OsString;
 use std::path::Path;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory as _, Parser as _};
-
-use arguments::Invocation;
-
-#[path = "../../../cli/src/arguments.rs"]
-#[expect(dead_code, reason = "the binary does what is asked for")]
-mod arguments;
-#[path = "../../../cli/src/briefcase_options.rs"]
-mod briefcase_options;
-#[path = "../../../cli/src/configuration.rs"]
-mod configuration;
-#[path = "../../../cli/src/docker_options.rs"]
-mod docker_options;
-#[path = "../../../cli/src/mirror_options.rs"]
-mod mirror_options;
-#[path = "../../../cli/src/mount_options.rs"]
-#[expect(dead_code, reason = "only the binary applies them")]
-mod mount_options;
-#[path = "../../../cli/src/recovery_options.rs"]
-mod recovery_options;
-#[path = "../../../cli/src/schedule_options.rs"]
-mod schedule_options;
-#[path = "../../../cli/src/security_options.rs"]
-mod security_options;
-#[path = "../../../cli/src/snapshot_options.rs"]
-mod snapshot_options;
-#[path = "../../../cli/src/units.rs"]
-mod units;
-#[path = "../../../cli/src/values.rs"]
-mod values;
-#[path = "../../../cli/src/volume_options.rs"]
-#[expect(dead_code, reason = "only the binary runs the commands")]
-mod volume_options;
+use polyfs_args::{Invocation, configuration, units};
 
 /// One file may serve several commands.
 const TYPED: &[&[&str]] = &[

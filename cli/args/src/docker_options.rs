@@ -1,0 +1,55 @@
+//! The arguments of `polyfs docker`.
+
+use std::path::PathBuf;
+
+use super::{mount_options, values};
+
+#[derive(clap::Subcommand, Debug)]
+pub enum DockerCommand {
+    /// Install the volume plugin on this host and keep it configured. Runs in a container of the PolyFS image.
+    Agent(Agent),
+    /// Run the volume plugin. Only Docker starts this command.
+    Plugin,
+    /// Remove the volume plugin from this host and stop its node. The data is kept.
+    Uninstall(Engine),
+}
+
+#[derive(clap::Args, Debug)]
+pub struct Engine {
+    /// The socket of this host's Docker engine.
+    #[arg(long, value_name = "PATH", default_value = "/var/run/docker.sock")]
+    pub docker_socket: String,
+}
+
+#[derive(clap::Args, Debug)]
+pub struct Agent {
+    #[command(flatten)]
+    pub engine: Engine,
+    /// The host's directory that is mounted at /host. Data is stored in its subdirectory polyfs-docker.
+    #[arg(long, value_name = "DIR", env = "POLYFS_DIR", default_value = "/var/lib", value_parser = absolute)]
+    pub host_dir: PathBuf,
+    /// Mount the existing cluster with these waypoints, and store nothing on this host.
+    #[arg(long, value_name = "ADDR", env = "POLYFS_WAYPOINT", value_delimiter = ',', value_parser = values::waypoint_address)]
+    pub waypoint: Vec<String>,
+    /// Disk space to offer on this host, such as 500GB [default: the whole disk].
+    #[arg(long, value_name = "SIZE", env = "POLYFS_CAPACITY", value_parser = values::capacity)]
+    pub capacity: Option<u64>,
+    /// Serve the web console, /metrics and /healthz at HOST or HOST:PORT [default port: 7780].
+    #[arg(long, value_name = "ADDR", env = "POLYFS_HTTP", value_parser = values::http_listen)]
+    pub http: Option<String>,
+    /// Fail a system call on a volume with EIO after this long without progress [default: 30s].
+    #[arg(long, value_name = "DURATION|never", env = "POLYFS_TIMEOUT", value_parser = timeout)]
+    pub timeout: Option<String>,
+    /// Cache up to this much file data on this host's disk, for all volumes together [default: no cache].
+    #[arg(long, value_name = "SIZE", env = "POLYFS_CACHE_SIZE", value_parser = mount_options::cache_size)]
+    pub cache_size: Option<u64>,
+}
+
+fn absolute(text: &str) -> Result<PathBuf, String> {
+    let path = text.starts_with('/').then(|| text.into());
+    path.ok_or_else(|| "the path must be absolute".into())
+}
+
+fn timeout(text: &str) -> Result<String, String> {
+    mount_options::check_timeout(text).map(|()| text.into())
+}

@@ -1,0 +1,351 @@
+//! What may follow a flag: addresses, zones, sizes.
+//!
+//! Owns the limits and what is said of a value beyond them; the parser of the arguments names the flag and ends with the
+//! code for wrong usage. Deliberately asks nothing of the machine: that an address can be had is found out later.
+
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use polyfs_schema::ids::NodeId;
+use tracing::level_filters::{LevelFilter, STATIC_MAX_LEVEL};
+use tracing_subscriber::EnvFilter;
+
+use super::units;
+pub use super::units::duration;
+
+/// The default port of a waypoint.
+pub const WAYPOINT_PORT: u16 = 7790;
+/// The default port of a node.
+const NODE_PORT: u16 = 7791;
+/// The default port of `--http`.
+const HTTP_PORT: u16 = 7780;
+/// The longest host name (RFC 1035), in bytes.
+const HOST_BYTES_MAX: usize = 253;
+/// The longest zone, in bytes.
+const ZONE_BYTES_MAX: usize = 64;
+/// The least that a node may offer, in bytes: some steps by which data files grow.
+const CAPACITY_BYTES_MIN: u64 = 256 << 20;
+/// The most, in bytes: no disk comes near.
+const CAPACITY_BYTES_MAX: u64 = 1 << 60;
+
+/// A duration, or `None` for `never`.
+pub fn duration_or_never(text: &str) -> Result<Option<Duration>, String> {
+    if text.trim().eq_ignore_ascii_case("never") {
+        return Ok(None);
+    }
+    duration(text)
+        .map(Some)
+        .map_err(|cause| format!("{cause}; for no limit, write never"))
+}
+
+/// `HOST[:PORT]` of a waypoint to connect to.
+pub fn waypoint_address(text: &str) -> Result<String, String> {
+    dialled(&with_port(text, WAYPOINT_PORT)?)
+}
+
+/// `HOST[:PORT]` of a node to connect to.
+pub fn node_address(text: &str) -> Result<String, String> {
+    dialled(&with_port(text, NODE_PORT)?)
+}
+
+/// `HOST[:PORT]` for a waypoint to listen at.
+pub fn waypoint_listen(text: &str) -> Result<String, String> {
+    listening(&with_port(text, WAYPOINT_PORT)?)
+}
+
+/// `HOST[:PORT]` for a node to listen at.
+pub fn node_listen(text: &str) -> Result<String, String> {
+    listening(&with_port(text, NODE_PORT)?)
+}
+
+/// `HOST[:PORT]` to serve HTTP at. As in other exporters, `:PORT` means all interfaces.
+pub fn http_listen(text: &str) -> Result<String, String> {
+    match text.trim().rsplit_once(':') {
+        Some(("", port)) => listening(&format!("0.0.0.0:{port}")),
+        _ => listening(&with_port(text, HTTP_PORT)?),
+    }
+}
+
+/// `HOST[:PORT]` that a node advertises. A missing port is added once the node listens.
+pub fn advertised(text: &str) -> Result<String, String> {
+    node_address(text).map(|_| text.to_owned())
+}
+
+/// Trims an address, and adds `port` if it has none.
+pub fn with_port(text: &str, port: u16) -> Result<String, String> {
+    let text = text.trim();
+    let is_number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
+    let is_ipv6 = |text: &str| text.parse::<Ipv6Addr>().is_ok();
+    match text.rsplit_once(':') {
+        _ if text.is_empty() => Ok(String::new()),
+        _ if text.contains("://") => Err("write HOST or HOST:PORT, not a URL".into()),
+        // The resolver would read `7790` or `10.0.1` as an abbreviated IPv4 address.
+        None if text.split('.').all(is_number) && text.parse::<IpAddr>().is_err() => Err(format!(
+            "{text} is not a host: write HOST or HOST:PORT, such as 10.0.0.11:{port}"
+        )),
+        Some((host, last)) if is_ipv6(host) && last.len() >= 4 && is_number(last) => Err(format!(
+            "write this IPv6 address in brackets: [{host}]:{last} if {last} is the port, otherwise [{text}]"
+        )),
+        Some(_) if is_ipv6(text) => Ok(format!("[{text}]:{port}")),
+        Some(_) if !text.ends_with(']') => Ok(text.to_owned()),
+        _ => Ok(format!("{text}:{port}")),
+    }
+}
+
+/// `HOST:PORT` of this machine, to listen at.
+pub fn listening(text: &str) -> Result<String, String> {
+    split(text)?;
+    Ok(text.to_owned())
+}
+
+/// `ADDRESS:PORT` of this machine, the first of several ports to listen at.
+pub fn listening_here(text: &str) -> Result<SocketAddr, String> {
+    let text = &with_port(text, WAYPOINT_PORT)?;
+    let host = split(text)?;
+    text.parse().map_err(|_| {
+        format!("{host} is a host name; use an IP address of this machine, such as 10.0.0.11:7791")
+    })
+}
+
+/// `HOST:PORT` that somebody dials.
+pub fn dialled(text: &str) -> Result<String, String> {
+    if text.is_empty() {
+        return Err("it is empty; use HOST:PORT, remove a stray comma, or unset the empty environment variable".into());
+    }
+    let host = split(text)?;
+    match host.parse::<IpAddr>() {
+        Ok(address) if address.is_unspecified() => Err(format!(
+            "{host} is a wildcard address, which peers cannot connect to; use a specific HOST:PORT"
+        )),
+        _ => Ok(text.to_owned()),
+    }
+}
+
+/// The host of an address; what is wrong with it if anything.
+fn split(text: &str) -> Result<&str, String> {
+    let Some((host, port)) = text.rsplit_once(':') else {
+        return Err("it has no port; use HOST:PORT, such as 10.0.0.11:7791".into());
+    };
+    match port.parse::<u16>() {
+        Ok(0) => {
+            return Err("port 0 is not allowed; choose one from 1 to 65535".into());
+        }
+        Ok(_) if port.bytes().all(|byte| byte.is_ascii_digit()) => {}
+        _ => {
+            return Err(format!(
+                "invalid port {port:?}; use HOST:PORT with a port from 1 to 65535"
+            ));
+        }
+    }
+    let bracketed = host
+        .strip_prefix('[')
+        .and_then(|host| host.strip_suffix(']'));
+    if let Some(host) = bracketed {
+        return match host.parse::<Ipv6Addr>() {
+            Ok(_) => Ok(host),
+            Err(_) => Err(format!("invalid IPv6 address [{host}]")),
+        };
+    }
+    if host.contains(':') {
+        return Err("an IPv6 address is written in brackets: [ADDRESS]:PORT".into());
+    }
+    let in_names = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+    if host.is_empty() || host.len() > HOST_BYTES_MAX || !host.chars().all(in_names) {
+        return Err(format!(
+            "invalid host {host:?}; use HOST:PORT, with an IP address or a name of letters, digits, dots and hyphens"
+        ));
+    }
+    Ok(host)
+}
+
+/// The words for levels.
+const LEVELS: [&str; 6] = ["error", "warn", "info", "debug", "trace", "off"];
+
+/// A log filter. A word that is no level would be taken for the only part of the program that may log.
+pub fn log_filter(text: &str) -> Result<String, String> {
+    let parts = text.split(',').map(str::trim);
+    let mut words = parts.filter(|part| !part.is_empty() && !part.contains(['=', '[']));
+    if let Some(word) = words.find(|word| !LEVELS.contains(&word.to_ascii_lowercase().as_str())) {
+        return Err(format!(
+            "invalid log level {word:?}; use error, warn, info or off, or MODULE=LEVEL such as polyfs_node=info"
+        ));
+    }
+    let text = at_most(STATIC_MAX_LEVEL, text);
+    match EnvFilter::try_new(&text) {
+        Ok(_) => Ok(text),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+/// Who asks for more than a build has gets all that it has.
+fn at_most(most: LevelFilter, filter: &str) -> String {
+    let lowered = filter.split(',').map(str::trim).map(|part| {
+        let (of, level) = part.split_at(part.rfind('=').map_or(0, |at| at + 1));
+        match level.trim().parse::<LevelFilter>() {
+            Ok(level) if level > most => format!("{of}{most}"),
+            _ => part.to_owned(),
+        }
+    });
+    lowered.collect::<Vec<_>>().join(",")
+}
+
+/// A node of a cluster, with or without its letter.
+pub fn node(text: &str) -> Result<NodeId, String> {
+    let text = text.trim();
+    let number = text.strip_prefix(['n', 'N']).unwrap_or(text).parse();
+    number
+        .map(NodeId)
+        .map_err(|_| "expected a node ID from polyfs status, such as n3".to_owned())
+}
+
+/// A failure domain.
+pub fn zone(text: &str) -> Result<String, String> {
+    if text.is_empty() || text.len() > ZONE_BYTES_MAX || text.chars().any(char::is_control) {
+        return Err(format!(
+            "a zone has 1 to {ZONE_BYTES_MAX} bytes and no control characters, and this one has {} bytes; use --no-zone for none",
+            text.len()
+        ));
+    }
+    Ok(text.to_owned())
+}
+
+/// Bytes that a node offers, as people write them.
+pub fn capacity(text: &str) -> Result<u64, String> {
+    let bytes = units::size(text)?;
+    if bytes < CAPACITY_BYTES_MIN {
+        return Err("a node needs at least 256MiB; omit the flag to use the whole disk".into());
+    }
+    if bytes > CAPACITY_BYTES_MAX {
+        return Err("at most 1EiB; omit the flag to use the whole disk".into());
+    }
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_port_gets_the_default() {
+        for (text, address) in [
+            ("w1", "w1:7790"),
+            (" w1:80\r", "w1:80"),
+            ("10.0.0.1", "10.0.0.1:7790"),
+            ("::1", "[::1]:7790"),
+            ("fd00::1:2", "[fd00::1:2]:7790"),
+            ("[fd00::1:7790]", "[fd00::1:7790]:7790"),
+        ] {
+            assert_eq!(waypoint_address(text).as_deref(), Ok(address));
+        }
+        assert_eq!(node_address("n1").as_deref(), Ok("n1:7791"));
+        assert_eq!(node_listen("::").as_deref(), Ok("[::]:7791"));
+        assert_eq!(waypoint_listen("0.0.0.0").as_deref(), Ok("0.0.0.0:7790"));
+        assert_eq!(listening_here("::1").unwrap().port(), 7790);
+        for bad in [
+            "",
+            "7790",
+            "10.0.1",
+            "10.0.0.1.7790",
+            "::1:7790",
+            "::",
+            "w1:",
+            "[w1]",
+            "tcp://w1",
+        ] {
+            assert!(waypoint_address(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn never_is_no_limit() {
+        assert_eq!(duration_or_never("Never"), Ok(None));
+        assert_eq!(duration_or_never("2m"), Ok(Some(Duration::from_secs(120))));
+        assert!(duration_or_never("always").unwrap_err().contains("never"));
+    }
+
+    #[test]
+    fn addresses_have_a_host_and_a_port() {
+        for good in ["10.0.0.11:7791", "w1:7790", "[::1]:7790", "a-b.example_c:1"] {
+            assert_eq!(dialled(good).as_deref(), Ok(good));
+        }
+        for bad in [
+            "",
+            "foo",
+            "foo:",
+            ":7790",
+            "foo:0",
+            "foo:65536",
+            "foo:x",
+            "foo:-1",
+            "::1:7790",
+            "[x]:1",
+            "a b:7790",
+            "a\n:7790",
+            "foo:+7",
+            "0.0.0.0:7790",
+            "[::]:7790",
+        ] {
+            assert!(dialled(bad).is_err(), "{bad:?}");
+        }
+        let long = format!("{}:7790", "x".repeat(254));
+        assert!(dialled(&long).is_err());
+        assert!(listening("0.0.0.0:7790").is_ok());
+        assert!(listening("0.0.0.0:0").is_err());
+        assert!(listening_here("[::1]:7790").is_ok());
+        let name = listening_here("localhost:7790").expect_err("a host name");
+        assert!(name.contains("an IP address of this machine"), "{name}");
+    }
+
+    #[test]
+    fn a_level_that_a_build_lacks_is_its_finest() {
+        let asked = "DEBUG,polyfs=trace,openraft=warn";
+        assert_eq!(
+            at_most(LevelFilter::INFO, asked),
+            "info,polyfs=info,openraft=warn"
+        );
+        assert_eq!(at_most(LevelFilter::TRACE, asked), asked);
+    }
+
+    #[test]
+    fn a_log_filter_names_levels() {
+        for good in [
+            "",
+            "warn",
+            "INFO",
+            "warn,openraft=error",
+            "polyfs_node::raft=info",
+        ] {
+            assert_eq!(log_filter(good).as_deref(), Ok(good));
+        }
+        for bad in ["debgu", "polyfs_node", "a=b=c", "warn,openraft=loud"] {
+            assert!(log_filter(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn zones_are_short_and_printable() {
+        assert_eq!(zone("rack 7").as_deref(), Ok("rack 7"));
+        for bad in ["", "a\nb", "a\u{1b}[31mb", &"z".repeat(65)] {
+            let error = zone(bad).expect_err("it is refused");
+            assert!(error.contains("64 bytes"), "{error}");
+        }
+    }
+
+    #[test]
+    fn sizes_have_bounds() {
+        assert_eq!(capacity("16GiB"), Ok(16 << 30));
+        assert_eq!(capacity("2TB"), Ok(2_000_000_000_000));
+        for bad in [
+            "0",
+            "1MB",
+            "255MiB",
+            "2EiB",
+            "99999999999999999999TB",
+            "-5GB",
+            "much",
+            "",
+        ] {
+            assert!(capacity(bad).is_err(), "{bad}");
+        }
+    }
+}

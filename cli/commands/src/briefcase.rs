@@ -1,0 +1,184 @@
+//! `polyfs briefcase`: an encrypted copy of a tree on removable media (docs/briefcase.md).
+
+mod mount;
+mod passphrase;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+use bytesize::ByteSize;
+use indicatif::ProgressBar;
+use polyfs_args::briefcase_options::{BriefcaseCommand, BriefcaseSync, Location};
+use polyfs_briefcase::{Briefcase, Folder, Peer};
+use polyfs_cli_support::output;
+use polyfs_mirror::Options;
+use polyfs_mirror_runner::{Connection, Progress, summary};
+
+use crate::cluster;
+
+/// Each sync first verifies this much content, so that damage shows up while a good copy is at hand.
+const SCRUB_BYTES: u64 = 256 << 20;
+
+/// Whether the command connects to a cluster.
+pub(crate) fn connects(command: &BriefcaseCommand) -> bool {
+    matches!(command, BriefcaseCommand::Sync(options) if options.volume.is_some())
+}
+
+pub(crate) fn run(command: &BriefcaseCommand) -> anyhow::Result<ExitCode> {
+    // A core dump would leave the key on this machine.
+    nix::sys::prctl::set_dumpable(false)?;
+    let success = |()| ExitCode::SUCCESS;
+    let (verb, location, result) = match command {
+        BriefcaseCommand::Init(location) => ("create", location, init(location).map(success)),
+        BriefcaseCommand::Sync(options) => ("sync", &options.location, sync(options)),
+        BriefcaseCommand::Mount(options) => return mount::run(options).map(success),
+        BriefcaseCommand::Verify {
+            location,
+            repair: false,
+        } => ("verify", location, verify(location).map(success)),
+        BriefcaseCommand::Verify { location, .. } => {
+            ("repair", location, repair(location).map(success))
+        }
+    };
+    result.with_context(|| failure(verb, location))
+}
+
+fn failure(verb: &str, location: &Location) -> String {
+    format!("cannot {verb} the briefcase {}", location.path.display())
+}
+
+fn init(location: &Location) -> anyhow::Result<()> {
+    Folder::check_unused(&location.path)?;
+    Briefcase::init(&location.path, &passphrase::choose(location)?.into())?;
+    output::print(&format!(
+        "created the briefcase {}",
+        location.path.display()
+    ))
+}
+
+fn open(location: &Location, writable: bool) -> anyhow::Result<Briefcase> {
+    let folder = Folder::lock(&location.path, writable)?;
+    Ok(Briefcase::open(
+        folder,
+        &passphrase::obtain(location)?.into(),
+    )?)
+}
+
+fn sync(options: &BriefcaseSync) -> anyhow::Result<ExitCode> {
+    let dry_run = options.dry_run;
+    if let Some(dir) = &options.dir {
+        check_disjoint(&options.location.path, dir)?;
+        anyhow::ensure!(
+            dir.is_dir() || !dir.exists(),
+            "{} is not a directory",
+            dir.display()
+        );
+    }
+    let mut briefcase = open(&options.location, !dry_run)?;
+    scrub(&briefcase, SCRUB_BYTES)?;
+    let labels = [
+        if options.dir.is_some() {
+            "directory"
+        } else {
+            "volume"
+        },
+        "briefcase",
+    ];
+    let connection;
+    let (peer, progress) = match (&options.dir, &options.volume) {
+        (Some(dir), _) => {
+            let peer = Peer::directory(dir, dry_run)
+                .with_context(|| format!("the directory {}", dir.display()))?;
+            (peer, Progress::new(labels, dry_run))
+        }
+        (None, volume) => {
+            let volume = volume
+                .as_deref()
+                .expect("the parser requires --dir or --volume");
+            connection = Connection::open(cluster::address(&options.cluster), volume, !dry_run)?;
+            let peer = Peer::new(
+                format!("volume {}", connection.identity()),
+                connection.remote(),
+            );
+            (peer, connection.progress(labels, dry_run))
+        }
+    };
+    if options.reset {
+        briefcase.forget(&peer);
+    }
+    let settings = Options {
+        dry_run,
+        allow_mass_delete: options.allow_mass_delete,
+        ..Options::new(briefcase.name())
+    };
+    let report = polyfs_briefcase::sync(briefcase, &peer, settings, &progress)?;
+    drop(progress);
+    summary::print(&report, labels, dry_run, options.json)
+}
+
+/// Refuses a directory that would put plaintext into the briefcase, or the briefcase into itself.
+fn check_disjoint(briefcase: &Path, other: &Path) -> anyhow::Result<()> {
+    let (first, second) = (resolve(briefcase)?, resolve(other)?);
+    if first.starts_with(&second) || second.starts_with(&first) {
+        return Err(output::usage(format!(
+            "{} contains the briefcase or is inside it; name another directory",
+            other.display()
+        )));
+    }
+    Ok(())
+}
+
+/// Resolves the symbolic links of a path as far as it exists.
+fn resolve(path: &Path) -> anyhow::Result<PathBuf> {
+    let path = std::path::absolute(path)?;
+    let resolved = path.ancestors().find_map(|ancestor| {
+        Some(
+            ancestor
+                .canonicalize()
+                .ok()?
+                .join(path.strip_prefix(ancestor).ok()?),
+        )
+    });
+    Ok(resolved.unwrap_or(path))
+}
+
+fn verification_bar(bytes: u64) -> ProgressBar {
+    let bar = polyfs_cli_support::progress::start("verifying", "{bytes}/{total_bytes}", false);
+    bar.set_length(bytes);
+    bar
+}
+
+fn scrub(briefcase: &Briefcase, limit_bytes: u64) -> std::io::Result<()> {
+    let bar = verification_bar(briefcase.stored_bytes().min(limit_bytes));
+    briefcase.verify(limit_bytes, &|bytes| bar.inc(bytes))
+}
+
+fn verify(location: &Location) -> anyhow::Result<()> {
+    let briefcase = open(location, false)?;
+    scrub(&briefcase, u64::MAX)?;
+    output::print(&format!(
+        "ok: {} verified",
+        ByteSize(briefcase.stored_bytes())
+    ))
+}
+
+fn repair(location: &Location) -> anyhow::Result<()> {
+    let folder = Folder::lock(&location.path, true)?;
+    let (passphrase, bar) = (passphrase::obtain(location)?.into(), verification_bar(0));
+    let repair = Briefcase::repair(folder, &passphrase, &|done, total| {
+        bar.set_length(total);
+        bar.set_position(done);
+    })?;
+    drop(bar);
+    for path in &repair.lost {
+        output::print(&format!("dropped {path}"))?;
+    }
+    output::print(match (repair.damaged, repair.lost.len()) {
+        (0, _) => "ok: nothing to repair",
+        (_, 0) => "repaired",
+        _ => {
+            "repaired; sync with a volume or directory that has the dropped files to get them back"
+        }
+    })
+}

@@ -1,0 +1,83 @@
+//! Reads a briefcase's passphrase from a file or the terminal.
+
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read};
+use std::path::Path;
+
+use anyhow::{Context as _, ensure};
+use polyfs_args::briefcase_options::Location;
+use polyfs_cli_support::output;
+use polyfs_mount::background;
+
+const BYTES_MAX: usize = 1024;
+
+/// The passphrase of an existing briefcase.
+pub(super) fn obtain(location: &Location) -> anyhow::Result<String> {
+    match &location.passphrase_file {
+        _ if background::is_child() => first_line(io::stdin()),
+        Some(file) => read(file).with_context(|| format!("the passphrase file {}", file.display())),
+        None => prompt("Passphrase: "),
+    }
+}
+
+/// The passphrase for a new one. A prompt asks twice.
+pub(super) fn choose(location: &Location) -> anyhow::Result<String> {
+    let passphrase = obtain(location)?;
+    ensure!(
+        location.passphrase_file.is_some() || prompt("Repeat the passphrase: ")? == passphrase,
+        "the passphrases differ"
+    );
+    Ok(passphrase)
+}
+
+fn prompt(text: &str) -> anyhow::Result<String> {
+    if !io::stdin().is_terminal() {
+        return Err(output::usage(
+            "there is no terminal to ask for the passphrase; use --passphrase-file FILE",
+        ));
+    }
+    let typed = rpassword::prompt_password(text)
+        .context("cannot ask for the passphrase (use --passphrase-file FILE)")?;
+    first_line(typed.as_bytes())
+}
+
+fn read(file: &Path) -> anyhow::Result<String> {
+    if file == Path::new("-") {
+        return first_line(io::stdin());
+    }
+    first_line(File::open(file)?)
+}
+
+/// Drops the line ending and byte order mark, so that a file means the same as typing.
+fn first_line(source: impl Read) -> anyhow::Result<String> {
+    let mut bytes = Vec::new();
+    BufReader::new(source.take(BYTES_MAX as u64 + 1)).read_until(b'\n', &mut bytes)?;
+    ensure!(
+        bytes.len() <= BYTES_MAX,
+        "the passphrase is longer than {BYTES_MAX} bytes"
+    );
+    let text = str::from_utf8(&bytes)
+        .ok()
+        .filter(|text| !text.contains('\0'))
+        .context("the passphrase is not UTF-8 text")?;
+    let line = text
+        .trim_start_matches('\u{feff}')
+        .trim_end_matches(['\r', '\n']);
+    ensure!(!line.trim().is_empty(), "the passphrase is empty");
+    Ok(line.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_editor_does_not_change_the_passphrase() {
+        for file in ["a b ", "a b \n", "\u{feff}a b \r\n", "a b \nnotes"] {
+            assert_eq!(first_line(file.as_bytes()).unwrap(), "a b ");
+        }
+        for file in [&b""[..], b" \n", b"\xff\xfea\0", b"a\0b\0", &[b'a'; 2000]] {
+            assert!(first_line(file).is_err());
+        }
+    }
+}

@@ -1,0 +1,19 @@
+//! Connects to the cluster that the command line names.
+
+use polyfs_args::Cluster;
+pub(crate) use polyfs_connect::cluster::ClusterAccess;
+use polyfs_connect::cluster::{self, ClusterAddress};
+pub(crate) use polyfs_connect::executor::block_on;
+use polyfs_node::find::FindError;
+
+pub(crate) fn address(flags: &Cluster) -> ClusterAddress {
+    ClusterAddress {
+        waypoints: flags.waypoint.clone(),
+        nodes: flags.node.clone(),
+    }
+}
+
+/// Without flags, connects to the cluster that `polyfs up` runs on this machine.
+pub(crate) async fn reach(flags: &Cluster) -> Result<ClusterAccess, FindError> {
+    cluster::reach(address(flags)).await
+}

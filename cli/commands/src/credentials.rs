@@ -1,0 +1,71 @@
+//! Loads this process's secret or token, and implements `polyfs secret new`.
+
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::PermissionsExt as _;
+
+use polyfs_args::{Command, Invocation};
+use polyfs_cli_support::output::{self, usage};
+use polyfs_mount::{goes_to_background, kept_secret, worker};
+use polyfs_runtime_tokio::Credentials;
+
+/// Makes all connections of this process use the given credentials.
+pub(crate) fn install(invocation: &Invocation) -> anyhow::Result<()> {
+    let options = &invocation.credentials;
+    let credentials = match (
+        &invocation.command,
+        &options.secret_file,
+        &options.token_file,
+    ) {
+        // These connect to nothing, so they work even if the environment names a missing file.
+        (
+            Command::Secret(_)
+            | Command::Umount(_)
+            | Command::Reload { .. }
+            | Command::Sync { .. }
+            | Command::Salvage(_)
+            | Command::ManPages { .. }
+            | Command::Completions { .. },
+            ..,
+        )
+        | (_, None, None) => return Ok(()),
+        (Command::Briefcase(command), ..) if !crate::briefcase::connects(command) => return Ok(()),
+        // The checks of this machine need no secret.
+        (Command::Doctor(_), None, _) => return Ok(()),
+        // Only the worker connects, and a pipe can be read only once.
+        (Command::Mount(command), secret, token) if !worker::is_worker() => {
+            if let Some(path) = token.as_ref().or(secret.as_ref())
+                && !goes_to_background(command.daemon)
+            {
+                kept_secret::keep(path);
+            }
+            return Ok(());
+        }
+        (Command::Mount(_), _, Some(token)) => {
+            Credentials::from_token_file(kept_secret::resolve(token))?
+        }
+        (_, Some(secret), _) => Credentials::from_secret_file(kept_secret::resolve(secret))?,
+        (_, None, Some(_)) => {
+            return Err(usage(
+                "a token only permits `polyfs mount`; this command needs --secret-file",
+            ));
+        }
+    };
+    credentials
+        .allowing_plaintext(options.allow_plaintext)
+        .install();
+    Ok(())
+}
+
+/// Prints a secret or token. If stdout is a new file, other users lose access to it first.
+pub(crate) fn print_private(text: &str) -> anyhow::Result<()> {
+    let stdout = std::fs::File::from(std::io::stdout().as_fd().try_clone_to_owned()?);
+    let metadata = stdout.metadata()?;
+    let mode = metadata.permissions().mode();
+    if metadata.is_file() && metadata.len() == 0 && mode & 0o004 != 0 {
+        let private = std::fs::Permissions::from_mode(mode & 0o700);
+        if let Err(error) = stdout.set_permissions(private) {
+            tracing::warn!(%error, "cannot make the output file private; other users can read it");
+        }
+    }
+    output::print(text)
+}

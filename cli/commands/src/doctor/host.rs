@@ -1,0 +1,221 @@
+//! Checks this machine. It needs no cluster, and leaves no file behind.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use nix::sys::{stat::makedev, statvfs::fstatvfs, utsname::uname};
+use polyfs_cli_support::format::bytes;
+use polyfs_cli_support::paths;
+use polyfs_schema::diagnosis::FilesystemFlaw;
+use procfs::KernelVersion;
+use procfs::process::Process;
+
+use super::finding::{Check, Finding, Fix};
+use crate::path_checks;
+
+const FUSE_DEVICE: u64 = makedev(10, 229);
+const CAP_SYS_ADMIN: u64 = 1 << 21;
+/// A healthy spinning disk stays below this.
+const SYNC_MAX: Duration = Duration::from_millis(50);
+const SYNC_SAMPLES: u8 = 15;
+const SYNC_BUDGET: Duration = Duration::from_secs(2);
+const DISK_TIMEOUT: Duration = Duration::from_secs(20);
+/// A new node takes half of this for its log and reserve.
+const FREE_BYTES_MIN: u64 = 1 << 30;
+const OTHER_DISK: Fix<'_> = (
+    "Keep the data on a local SSD with ext4 or XFS.",
+    "polyfs node --data DIR ...",
+);
+
+pub(super) fn kernel() -> Finding {
+    let release = uname().map(|it| it.release().to_string_lossy().into_owned());
+    kernel_release(&release.unwrap_or_default())
+}
+
+pub(super) fn kernel_release(release: &str) -> Finding {
+    match release
+        .parse()
+        .map(|it: KernelVersion| (it.major, it.minor))
+    {
+        Err(_) => Check::Kernel.skipped(&format!("unrecognised release {release:?}")),
+        Ok(version) if version < (5, 10) => Check::Kernel.error(
+            format!("Linux {release} is older than 5.10, the oldest supported kernel"),
+            (
+                "Install a newer kernel and reboot. On Debian:",
+                "apt install linux-image-$(dpkg --print-architecture)",
+            ),
+        ),
+        Ok(version) if version < (6, 1) => {
+            Check::Kernel.ok(&format!("Linux {release}; O_TMPFILE needs 6.1"))
+        }
+        Ok(_) => Check::Kernel.ok(&format!("Linux {release}")),
+    }
+}
+
+pub(super) fn fuse() -> Finding {
+    let fail =
+        |cause: &str, fix| Check::Fuse.error(format!("this machine cannot mount: {cause}"), fix);
+    let load = (
+        "Load the FUSE module, or start the container with --device /dev/fuse --cap-add SYS_ADMIN.",
+        "modprobe fuse",
+    );
+    match File::options()
+        .read(true)
+        .write(true)
+        .open("/dev/fuse")
+        .and_then(|it| it.metadata())
+    {
+        Err(error) if error.raw_os_error() == Some(nix::libc::EACCES) => {
+            return fail(
+                "this user may not open /dev/fuse",
+                ("Restore its usual mode, as root.", "chmod 666 /dev/fuse"),
+            );
+        }
+        Err(error) => return fail(&format!("cannot open /dev/fuse: {error}"), load),
+        Ok(device) if device.rdev() != FUSE_DEVICE => {
+            return fail("/dev/fuse is not the FUSE device", load);
+        }
+        Ok(_) => {}
+    }
+    let Ok(process) = Process::myself().and_then(|it| it.status()) else {
+        return fail(
+            "/proc is unreadable",
+            ("Mount it.", "mount -t proc proc /proc"),
+        );
+    };
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    if process.capeff & CAP_SYS_ADMIN != 0 {
+        Check::Fuse.ok("/dev/fuse is usable")
+    } else if process
+        .capbnd
+        .is_some_and(|bound| bound & CAP_SYS_ADMIN == 0)
+    {
+        fail(
+            "CAP_SYS_ADMIN is not available",
+            (
+                "Give the container or service that capability.",
+                "docker run --device /dev/fuse --cap-add SYS_ADMIN ...",
+            ),
+        )
+    } else if std::env::split_paths(&path).any(|dir| dir.join("fusermount3").is_file()) {
+        Check::Fuse.ok("/dev/fuse is usable through fusermount3")
+    } else {
+        fail(
+            "fusermount3 is missing",
+            ("Install it, or mount as root.", "apt install fuse3"),
+        )
+    }
+}
+
+/// Checks a data directory, or the place where it would be created.
+pub(super) fn disk(data: &Path) -> Vec<Finding> {
+    let ((sender, receiver), path) = (std::sync::mpsc::channel(), data.to_owned());
+    // A stalled disk must not hold up the report.
+    std::thread::spawn(move || sender.send(probe(&path)));
+    let name = data.display();
+    match receiver.recv_timeout(DISK_TIMEOUT) {
+        Ok(Ok(found)) => found,
+        Ok(Err(error)) => vec![Check::Filesystem.error(
+            format!("cannot write in {name}: {error}"),
+            (
+                "Name a writable directory on a disk with free space, and run as the node's user.",
+                "polyfs doctor --data DIR",
+            ),
+        )],
+        Err(_) => vec![Check::SyncLatency.error(
+            format!("the disk of {name} is stalled"),
+            ("Look for I/O errors.", "dmesg --level=err,warn"),
+        )],
+    }
+}
+
+fn probe(data: &Path) -> io::Result<Vec<Finding>> {
+    if let Err(error) = path_checks::check_data(data) {
+        return Ok(vec![Check::Filesystem.error(error.to_string(), OTHER_DISK)]);
+    }
+    let (name, real) = (data.display().to_string(), paths::real(data));
+    let dir = real.ancestors().find(|it| it.exists()).unwrap_or(&real);
+    let file = tempfile::tempfile_in(dir)?;
+    let flaws = polyfs_runtime_tokio::filesystem_flaws(&file);
+    let mut found: Vec<_> = flaws.iter().map(|it| flaw(&name, it, OTHER_DISK)).collect();
+    let space = fstatvfs(&file)?;
+    let free = space
+        .blocks_available()
+        .saturating_mul(space.fragment_size());
+    if space.blocks() > 0 && free < FREE_BYTES_MIN {
+        found.push(Check::Filesystem.warning(
+            format!("{name} has only {} free", bytes(free)),
+            ("Free at least 1 GiB, or use a larger disk.", OTHER_DISK.1),
+        ));
+    }
+    let time = median_sync(&file)?;
+    found.extend(slow_sync(&name, time));
+    Check::Filesystem.conclude(
+        &mut found,
+        &format!("{name} is suitable, with {} free", bytes(free)),
+    );
+    Check::SyncLatency.conclude(&mut found, &format!("{time:.1?} in {name}"));
+    Ok(found)
+}
+
+/// Overwrites an allocated block, as the log does.
+fn median_sync(file: &File) -> io::Result<Duration> {
+    let mut times = Vec::new();
+    for sample in 1..=SYNC_SAMPLES {
+        let started = Instant::now();
+        file.write_all_at(&[sample; 4096], 0)?;
+        file.sync_data()?;
+        times.push(started.elapsed());
+        if sample >= 3 && times.iter().sum::<Duration>() > SYNC_BUDGET {
+            break;
+        }
+    }
+    times.sort_unstable();
+    Ok(times[times.len() / 2])
+}
+
+pub(super) fn slow_sync(name: &str, time: Duration) -> Option<Finding> {
+    let fix = (
+        "Move other load off that disk, or move the data to an SSD. To see its load:",
+        "iostat -xz 1",
+    );
+    let text = format!("the disk of {name} is slow or overloaded: a sync takes {time:.0?}");
+    (time > SYNC_MAX).then(|| Check::SyncLatency.warning(text, fix))
+}
+
+/// `name` is a node or a directory, and `relocate` moves its data.
+pub(super) fn flaw(name: &str, flaw: &FilesystemFlaw, relocate: Fix<'_>) -> Finding {
+    let check = Check::Filesystem;
+    let place = match flaw {
+        FilesystemFlaw::Volatile(kind) => {
+            return check.error(
+                format!("{name} is on {kind}, so a reboot erases its data"),
+                relocate,
+            );
+        }
+        FilesystemFlaw::UnsafeOption(option) => {
+            let remount = (
+                "Remove the option from /etc/fstab, remount, and restart the node.",
+                "mount -o remount,barrier MOUNTPOINT",
+            );
+            return check.error(
+                format!("{name} is on a filesystem mounted with {option}, so a power cut can lose synced writes"),
+                if option == "nobarrier" { remount } else { relocate },
+            );
+        }
+        FilesystemFlaw::Overlay => "overlayfs, so its data is deleted with the container",
+        FilesystemFlaw::Remote(kind) => {
+            &format!("{kind}, which is not a local disk and may not honour fsync")
+        }
+        FilesystemFlaw::CopyOnWrite => {
+            "a copy-on-write filesystem, so a full disk can stop the node"
+        }
+        FilesystemFlaw::NoFallocate => {
+            "a filesystem without full fallocate support, so files grow slowly or never shrink"
+        }
+    };
+    check.warning(format!("{name} is on {place}"), relocate)
+}

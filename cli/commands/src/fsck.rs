@@ -1,0 +1,164 @@
+//! `polyfs fsck`: everything a cluster holds, checked.
+//!
+//! Owns the progress bar, both presentations and the exit code: 1 when something is wrong or a region was not checked.
+//! The checks are core's.
+
+use std::process::ExitCode;
+
+use indicatif::ProgressBar;
+use polyfs_args::CommonOptions;
+use polyfs_cli_support::{output, progress};
+use polyfs_connect::checks;
+use polyfs_node::fsck::{Coverage, Progress, Report};
+use polyfs_region::audit::Finding;
+use polyfs_schema::escape::escaped;
+use polyfs_schema::place::Ino;
+use serde_json::{Value, json};
+
+use crate::cluster;
+use crate::wording::for_terminal;
+
+/// Audits and prints.
+pub(crate) fn run(options: &CommonOptions) -> anyhow::Result<ExitCode> {
+    let bar = progress::start("checking", "", options.json);
+    let report = cluster::block_on(async {
+        let access = cluster::reach(&options.cluster).await?;
+        Ok(checks::fsck(access, &|progress| show(&bar, progress)).await?)
+    });
+    bar.finish_and_clear();
+    let (report, coverage) = report?;
+    let text = if options.json {
+        format!("{:#}", to_json(&report, &coverage))
+    } else {
+        for_people(&report, &coverage)
+    };
+    output::print(&text)?;
+    Ok(
+        if report.findings.is_empty() && coverage.regions.is_empty() {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
+        },
+    )
+}
+
+fn show(bar: &ProgressBar, progress: Progress) {
+    match progress.total {
+        Some(total) => {
+            bar.set_style(progress::style("{pos}/{len} {eta}"));
+            bar.set_length(total);
+        }
+        None => {
+            bar.set_style(progress::style("{pos}"));
+            bar.unset_length();
+        }
+    }
+    bar.set_position(progress.done);
+    if bar.message() != progress.stage {
+        bar.set_message(progress.stage);
+        // The rate limit would skip a short stage.
+        bar.force_draw();
+    }
+}
+
+fn is_complete(report: &Report, coverage: &Coverage) -> bool {
+    coverage.regions.is_empty() && report.unsettled == 0
+}
+
+fn to_json(report: &Report, coverage: &Coverage) -> Value {
+    let path = |ino: &Ino| String::from_utf8_lossy(&coverage.paths.of(*ino)).into_owned();
+    let finding = |found: &Finding| {
+        let inodes: Vec<u64> = found.subjects().iter().map(|ino| ino.0).collect();
+        let paths: Vec<String> = found.subjects().iter().map(path).collect();
+        json!({ "kind": found.kind(), "what": found.to_string(), "inodes": inodes, "paths": paths })
+    };
+    json!({
+        "clean": report.findings.is_empty() && is_complete(report, coverage),
+        "unchecked_regions": coverage.regions.iter().map(|line| line.group.0).collect::<Vec<_>>(),
+        "unchecked_paths": coverage.inodes.iter().map(path).collect::<Vec<_>>(),
+        "regions": report.regions,
+        "inodes": report.inodes,
+        "chunks": report.chunks,
+        "chunks_verified": report.verified,
+        "unsettled": report.unsettled,
+        "findings": report.findings.iter().map(finding).collect::<Vec<_>>(),
+    })
+}
+
+fn for_people(report: &Report, coverage: &Coverage) -> String {
+    let path = |ino: &Ino| escaped(&coverage.paths.of(*ino)).to_string();
+    let mut text = String::new();
+    for found in &report.findings {
+        let paths: Vec<String> = found.subjects().iter().map(path).collect();
+        let what = for_terminal(&found.to_string());
+        text += &match paths.is_empty() {
+            true => format!("{}: {what}\n", found.kind()),
+            false => format!("{}: {what} ({})\n", found.kind(), paths.join(", ")),
+        };
+    }
+    for ino in &coverage.inodes {
+        text += &format!("not checked: {}\n", path(ino));
+    }
+    for line in &coverage.regions {
+        text += &format!(
+            "not checked: region {} is unavailable; see `polyfs status`\n",
+            line.group
+        );
+    }
+    if report.unsettled > 0 {
+        text += &format!(
+            "{} items changed too fast to be checked; run it again under less write load\n",
+            report.unsettled
+        );
+    }
+    let Report {
+        regions,
+        inodes,
+        verified,
+        ..
+    } = report;
+    text += &format!("read {regions} regions, {inodes} inodes, {verified} chunks: ");
+    text += &match report.findings.len() {
+        count if !is_complete(report, coverage) => {
+            format!("{count} findings, but the check is incomplete")
+        }
+        0 => "all is well".to_owned(),
+        count => format!("{count} findings"),
+    };
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn for_people(report: &Report) -> String {
+        super::for_people(report, &Coverage::default())
+    }
+
+    fn to_json(report: &Report) -> Value {
+        super::to_json(report, &Coverage::default())
+    }
+
+    #[test]
+    fn an_incomplete_check_is_not_clean() {
+        let report = Report {
+            unsettled: 1,
+            ..Report::default()
+        };
+        assert!(for_people(&report).ends_with("the check is incomplete"));
+        assert_eq!(to_json(&report)["clean"], false);
+    }
+
+    #[test]
+    fn findings_are_said_to_people_and_to_programs() {
+        let mut report = Report::default();
+        assert!(for_people(&report).ends_with("all is well"));
+        assert_eq!(to_json(&report)["clean"], true);
+        report.findings.push(Finding::Forgotten { ino: Ino(77) });
+        let json = to_json(&report);
+        assert_eq!(json["findings"][0]["kind"], "forgotten");
+        assert_eq!(json["findings"][0]["inodes"][0], 77);
+        assert!(for_people(&report).contains("1 findings"));
+    }
+}

@@ -1,0 +1,147 @@
+//! The commands of the `polyfs` binary, their output, and the HTTP endpoints.
+//!
+//! Exit codes are 0, 1 for a failure, and 2 for wrong usage.
+//!
+//! This crate is not optimised, even in release builds. Code on the data path belongs in `polyfs-daemon`, `polyfs-mount`
+//! or `polyfs-connect`, behind an entry point that is neither generic nor an `async fn`.
+
+mod briefcase;
+mod cluster;
+mod console;
+mod credentials;
+mod data_dir;
+mod docker;
+mod doctor;
+mod drain;
+mod erasure;
+mod fsck;
+mod http;
+mod listen;
+mod logging;
+mod man_pages;
+mod metrics;
+mod mirror;
+mod mirror_status;
+mod mount;
+mod mount_helper;
+mod node;
+mod operator;
+mod overview;
+mod path_checks;
+mod prompt;
+mod recover;
+mod rollback;
+mod salvage;
+mod schedule;
+mod scrub;
+mod secure;
+mod setting_change;
+mod snapshot;
+mod status;
+mod stopped_nodes;
+mod token;
+mod top;
+mod up;
+mod volume;
+mod watch;
+mod waypoint;
+mod wording;
+
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+use clap::error::ContextValue;
+use polyfs_args::security_options::SecretCommand;
+use polyfs_args::{Command, Invocation, Node};
+use polyfs_cli_support::output;
+use polyfs_mount::{goes_to_background, reload, shutdown, worker};
+use polyfs_schema::escape::escaped;
+
+/// Parses the command line, starts logging, and runs the command.
+pub fn main() -> ExitCode {
+    if mount_helper::is_invoked() {
+        return mount_helper::run();
+    }
+    let invocation = match polyfs_args::parse(std::env::args_os().collect()) {
+        Ok(invocation) => invocation,
+        Err(error) => {
+            let text = error.to_string();
+            let summary = text.lines().next().unwrap_or_default();
+            worker::forward_error(&output::usage(summary.trim_start_matches("error: ")));
+            exit_with_usage(error)
+        }
+    };
+    let log_file = match &invocation.command {
+        Command::Mount(options) if !goes_to_background(options.daemon) => options.log_file.clone(),
+        _ => None,
+    };
+    let log = match &invocation.command {
+        Command::Briefcase(_) => Some(logging::without_fuse_requests(invocation.log.as_deref())),
+        _ => invocation.log.clone(),
+    };
+    let done = logging::start(log.as_deref(), log_file.as_deref());
+    match done.and_then(|()| run(invocation)) {
+        Ok(code) => code,
+        Err(error) => {
+            worker::forward_error(&error);
+            output::fail(&error)
+        }
+    }
+}
+
+/// Prints the argument parser's help or error, with the quoted input escaped, and exits.
+fn exit_with_usage(mut error: clap::Error) -> ! {
+    let quoted = error.context().filter_map(|(kind, value)| match value {
+        ContextValue::String(text) => Some((kind, escaped(text).to_string())),
+        _ => None,
+    });
+    for (kind, text) in quoted.collect::<Vec<_>>() {
+        error.insert(kind, ContextValue::String(text));
+    }
+    if !error.use_stderr() {
+        error.exit();
+    }
+    output::notice(error.render().to_string().trim_end());
+    std::process::exit(error.exit_code())
+}
+
+fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
+    credentials::install(&invocation)?;
+    match invocation.command {
+        Command::Up(options) => up::run(&options)?,
+        Command::Node(Node::Run(options)) => node::run(&options)?,
+        Command::Node(Node::Order(command)) => operator::node(&command)?,
+        Command::Volume(command) => volume::run(&command)?,
+        Command::Snapshot(command) => snapshot::run(&command)?,
+        Command::Settings(command) => operator::settings(&command)?,
+        Command::Token(command) => token::run(&command)?,
+        Command::Console(options) => console::run(&options)?,
+        Command::Secure(options) => secure::run(&options)?,
+        Command::Secret(SecretCommand::New) => {
+            credentials::print_private(&polyfs_runtime_tokio::new_secret())?;
+        }
+        Command::Events(options) => operator::events(&options)?,
+        Command::Top(options) => top::run(&options)?,
+        Command::Watch(options) => watch::run(&options)?,
+        Command::Waypoint(options) => waypoint::run(&options)?,
+        Command::Mount(options) => mount::run(options)?,
+        Command::Umount(options) => shutdown::unmount(&options.mountpoint, options.lazy)?,
+        Command::Reload { mountpoint } => reload::run(&mountpoint)?,
+        Command::Sync { mountpoint } => polyfs_fuse::sync(&mountpoint)
+            .with_context(|| format!("cannot sync {}", mountpoint.display()))?,
+        Command::Status(options) => return status::run(&options),
+        Command::Mirror(options) => return mirror::run(options),
+        Command::Fsck(options) => return fsck::run(&options),
+        Command::Doctor(options) => return doctor::run(&options),
+        Command::Scrub(options) => return scrub::run(&options),
+        Command::Briefcase(command) => return briefcase::run(&command),
+        Command::Recover(options) => recover::run(&options)?,
+        Command::Salvage(options) => salvage::run(&options)?,
+        Command::ManPages { directory } => man_pages::write(&directory)?,
+        Command::Docker(command) => docker::run(command, &invocation.credentials)?,
+        Command::Completions { shell } => {
+            output::print(polyfs_args::completions(shell).trim_end())?
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,14 @@
+//! `polyfs man-pages`: generates the manual pages from the command definitions, for packages.
+
+use std::path::Path;
+
+use anyhow::Context as _;
+use clap::CommandFactory as _;
+use polyfs_args::Invocation;
+
+/// Writes one page for each command.
+pub(crate) fn write(directory: &Path) -> anyhow::Result<()> {
+    std::fs::create_dir_all(directory)
+        .and_then(|()| clap_mangen::generate_to(Invocation::command(), directory))
+        .with_context(|| format!("cannot write manual pages to {}", directory.display()))
+}

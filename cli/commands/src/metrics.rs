@@ -1,0 +1,181 @@
+//! Collects the measurements of nodes and mounts for Prometheus, the console and `polyfs top` (docs/monitoring.md).
+//!
+//! Each mount reports to one node. A reader asks all nodes, so it needs no quorum.
+
+mod exposition;
+pub(crate) mod live;
+mod series;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use polyfs_connect::metrics::{clock, request};
+use polyfs_daemon::handle::NodeHandle;
+use polyfs_master::mirrors::{MirrorReply, MirrorRequest};
+use polyfs_node::metrics::HISTORY_STEPS;
+use polyfs_node::wire::{Call, Reply};
+use polyfs_node::{mirrors, volume};
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::level::Level;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::metrics::{Load, MountReport, MountReports};
+use serde_json::Value;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+use self::exposition::Exposition;
+use crate::cluster::ClusterAccess;
+
+/// The media type of [`Exporter::text`].
+pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+/// Bounds the work that HTTP requests can cause.
+const CACHE_TIME: Duration = Duration::from_secs(1);
+const MASTER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The reports at all reachable nodes.
+#[derive(Default)]
+pub(crate) struct Collected {
+    mounts: Vec<MountReport>,
+    /// Newest first.
+    history: Vec<Load>,
+    pub(crate) responses: usize,
+    /// Connected nodes that are too old or too slow. Unreachable ones are not listed: their mounts report elsewhere.
+    pub(crate) missing: Vec<NodeId>,
+}
+
+impl Collected {
+    /// `local` is the node that `access` belongs to.
+    pub(crate) async fn fetch(access: &ClusterAccess, local: Option<&dyn NodeHandle>) -> Self {
+        let (mut all, mut nodes) = (Self::default(), access.links().addresses());
+        if let Some(node) = local {
+            nodes.remove(&node.id());
+            all.add(node.mount_reports());
+        }
+        let requests = nodes
+            .keys()
+            .map(|node| request(access.clone(), *node, Call::MountReports));
+        let responses = futures::future::join_all(requests.collect::<Vec<_>>());
+        for (response, node) in responses.await.into_iter().zip(nodes.into_keys()) {
+            match response {
+                Some(Reply::MountReports(reports)) => all.add(reports),
+                _ if access.links().reaches(node) => all.missing.push(node),
+                _ => {}
+            }
+        }
+        all
+    }
+
+    fn add(&mut self, reports: MountReports) {
+        self.responses += 1;
+        self.history.resize(HISTORY_STEPS, Load::default());
+        for (sum, load) in self.history.iter_mut().zip(&reports.history) {
+            sum.add(load);
+        }
+        // A mount that has changed nodes has an old report at the previous one.
+        self.mounts.extend(reports.mounts);
+        self.mounts
+            .sort_by(|a, b| (&a.labels, a.id, b.sequence).cmp(&(&b.labels, b.id, a.sequence)));
+        self.mounts.dedup_by_key(|report| report.id);
+    }
+}
+
+/// The metrics that a process serves over HTTP.
+pub(crate) struct Exporter {
+    nodes: Vec<Arc<dyn NodeHandle>>,
+    access: ClusterAccess,
+    /// With and without the cluster's series.
+    texts: [Mutex<(Instant, String)>; 2],
+    live: Mutex<(Instant, Value)>,
+}
+
+impl Exporter {
+    /// `nodes` are those of this process, at least one.
+    pub(crate) fn new(nodes: Vec<Arc<dyn NodeHandle>>) -> Self {
+        for node in &nodes {
+            node.measure_requests(clock);
+        }
+        let expired = Instant::now();
+        Self {
+            access: nodes[0].access(),
+            nodes,
+            texts: [(); 2].map(|()| Mutex::new((expired, String::new()))),
+            live: Mutex::new((expired, Value::Null)),
+        }
+    }
+
+    /// The body of `/metrics`.
+    pub(crate) async fn text(&self, node_only: bool) -> String {
+        let mut cached = self.texts[usize::from(node_only)].lock().await;
+        if Instant::now() >= cached.0 {
+            let mut out = Exposition::default();
+            let mut mounts = None;
+            if !node_only {
+                mounts = Some(
+                    tokio::join!(self.collect(), self.ask_master(&mut out))
+                        .0
+                        .mounts,
+                );
+            }
+            for node in &self.nodes {
+                series::node(&mut out, &**node);
+            }
+            // Hundreds of mounts take too long for the thread that runs Raft.
+            let text = tokio::task::spawn_blocking(move || {
+                if let Some(mounts) = mounts {
+                    series::mounts(&mut out, &mounts);
+                }
+                out.into_text()
+            });
+            let text = text.await.unwrap_or_default();
+            *cached = (Instant::now() + CACHE_TIME, text);
+        }
+        cached.1.clone()
+    }
+
+    /// The current load and its history, for the console.
+    pub(crate) async fn live(&self) -> Value {
+        let mut cached = self.live.lock().await;
+        if Instant::now() >= cached.0 {
+            let json = live::with_history(&self.collect().await);
+            *cached = (Instant::now() + CACHE_TIME, json);
+        }
+        cached.1.clone()
+    }
+
+    async fn collect(&self) -> Collected {
+        Collected::fetch(&self.access, self.nodes.first().map(Arc::as_ref)).await
+    }
+
+    /// Adds what the master returns in time.
+    async fn ask_master(&self, out: &mut Exposition) {
+        let (access, mut is_reachable) = (&self.access, false);
+        let requests = async {
+            let Some(MasterReply::Status(status)) = access.ask_master(MasterRequest::Status).await
+            else {
+                return;
+            };
+            is_reachable = true;
+            series::cluster(out, &status);
+            if status.level.current >= Level::ERASURE
+                && let Ok(blocks) = volume::erasure::status(access).await
+            {
+                series::sealed_blocks(out, &blocks.unwrap_or_default());
+            }
+            if let Ok(volumes) = volume::list(access).await {
+                series::volumes(out, volumes);
+            }
+            if status.level.current >= Level::SNAPSHOTS
+                && let Some(MirrorReply::Mirrors(all)) =
+                    mirrors::request(access, MirrorRequest::List).await
+            {
+                series::mirrors(out, &all);
+            }
+        };
+        let _ = timeout(MASTER_TIMEOUT, requests).await;
+        out.with(&[]).flag(
+            "cluster_master_reachable",
+            "Whether the master responded to this scrape.",
+            is_reachable,
+        );
+    }
+}

@@ -1,0 +1,75 @@
+//! Translates the flags of the commands that mount into the settings of [`polyfs_mount`].
+
+use std::path::Path;
+
+use polyfs_args::Mount;
+use polyfs_args::configuration::{PIPED, PIPED_VARIABLE};
+use polyfs_args::mount_options::MountOptions;
+use polyfs_cli_support::signals::ShutdownSignals;
+use polyfs_daemon::node::{JoinError, RunningNode};
+use polyfs_mount::in_process::{self, Ended, HostNode, NodeExit};
+use polyfs_mount::{ClientSettings, MountConfig};
+use polyfs_runtime_tokio::Credentials;
+
+use crate::cluster;
+
+/// `polyfs mount`.
+pub(crate) fn run(options: Mount) -> anyhow::Result<()> {
+    let options = with_defaults(options);
+    let piped = PIPED.get().map(|text| (PIPED_VARIABLE, text.clone()));
+    polyfs_mount::run(&MountConfig {
+        mountpoint: options.mountpoint,
+        cluster: cluster::address(&options.cluster),
+        volume: options.tree.volume().to_owned(),
+        snapshot: options.tree.snapshot,
+        subdir: options.tree.subdir,
+        read_only: options.read_only,
+        nosuid: options.nosuid,
+        nodev: options.nodev,
+        noexec: options.noexec,
+        source: options.source,
+        daemon: options.daemon,
+        client: client_settings(options.mounting),
+        cache_dir: options.cache.cache_dir,
+        cache_size: options.cache.cache_size,
+        wait: options.wait,
+        worker_environment: piped.into_iter().collect(),
+    })
+}
+
+/// Mounts the default volume through a node of this process, until the mount or the node ends.
+pub(crate) async fn run_in_process(
+    node: &mut dyn RunningNode,
+    mountpoint: &Path,
+    options: MountOptions,
+    end: &mut ShutdownSignals,
+) -> anyhow::Result<Ended> {
+    let handle = node.handle();
+    let host = HostNode {
+        access: handle.access(),
+        store_report: Box::new(move |report| handle.insert_mount_report(report)),
+        ended: Box::pin(async {
+            let reason = node.ended().await;
+            let is_planned = matches!(reason.downcast_ref(), Some(JoinError::Removed));
+            NodeExit { reason, is_planned }
+        }),
+    };
+    in_process::run(host, mountpoint, client_settings(options), end).await
+}
+
+const fn client_settings(options: MountOptions) -> ClientSettings {
+    ClientSettings {
+        timeout: options.timeout(),
+        sync_on_close: options.sync_on_close(),
+    }
+}
+
+/// Takes a mount's volume and access mode from its token, if it has one. A snapshot is always read-only.
+fn with_defaults(mut options: Mount) -> Mount {
+    options.read_only |= options.tree.snapshot.is_some();
+    if let Some(token) = Credentials::installed().and_then(|it| it.token()) {
+        options.read_only |= token.read_only;
+        options.tree.volume.get_or_insert(token.volume);
+    }
+    options
+}

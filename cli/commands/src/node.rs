@@ -1,0 +1,112 @@
+//! `polyfs node`: this machine's part of a cluster.
+//!
+//! Owns the order of a node's life, with a mount in the same process if one is wanted.
+
+use polyfs_args::NodeOptions;
+use polyfs_args::values;
+use polyfs_cli_support::output::usage;
+use polyfs_cli_support::signals;
+use polyfs_daemon::node::{self, JoinConfig, JoinError, RunningNode};
+use polyfs_mount::in_process::{Ended, UnmountedWithLoss};
+use polyfs_runtime_tokio::TokioRuntime;
+use polyfs_schema::level::Level;
+
+use crate::http::Http;
+use crate::listen::{is_unspecified, warn_if_open};
+use crate::{cluster, mount, path_checks, waypoint};
+
+/// Runs until told to stop.
+pub(crate) fn run(options: &NodeOptions) -> anyhow::Result<()> {
+    if is_unspecified(&options.listen) && options.advertise.is_none() {
+        return Err(usage(format!(
+            "peers cannot connect to --listen {}; add --advertise HOST:PORT with this machine's address",
+            options.listen
+        )));
+    }
+    if let Some(mountpoint) = &options.mount {
+        // What is wrong with the mountpoint is said before anything is started.
+        polyfs_fuse::check(mountpoint)?;
+        path_checks::check(&options.data, mountpoint)?;
+    }
+    path_checks::check_data(&options.data)?;
+    cluster::block_on(serve(options))
+}
+
+async fn serve(options: &NodeOptions) -> anyhow::Result<()> {
+    warn_if_open(&options.listen);
+    let runtime = TokioRuntime::new();
+    if options.mount.is_some() {
+        runtime.keep_log_apart();
+    }
+    let advertise = advertised_address(options)?;
+    let mut opened = node::open(
+        &runtime,
+        &options.data,
+        &options.listen,
+        advertise.as_deref(),
+    )
+    .await?;
+    let http = Http::listen(options.http.as_deref()).await?;
+    if let Some(level) = options.max_feature_level {
+        opened.limit_level(Level(level));
+    }
+    let config = JoinConfig {
+        waypoints: waypoint::for_node(&runtime, options, opened.address()).await?,
+        address: opened.address().to_owned(),
+        zone: opened.zone(options.zone.as_deref().or(options.no_zone.then_some("")))?,
+        capacity: options.capacity.unwrap_or(0),
+        expect: options.expect.unwrap_or(1),
+        join_only: options.join_only,
+    };
+    let mut end = signals::listen()?;
+    let mut running = tokio::select! {
+        biased;
+        () = end.wait() => return Ok(()),
+        running = opened.serve(config) => running.map_err(classify)?,
+    };
+    http.attach(std::slice::from_ref(&running));
+    signals::announce("ready", &running.handle().address())?;
+    let result = until_end(&mut *running, options, &mut end).await;
+    running.stop().await;
+    result
+}
+
+/// `--advertise`, with the port of `--listen` if it has none.
+fn advertised_address(options: &NodeOptions) -> anyhow::Result<Option<String>> {
+    let Some(address) = &options.advertise else {
+        return Ok(None);
+    };
+    let port = options.listen.rsplit(':').next().unwrap_or_default();
+    let address = values::with_port(address, port.parse()?).map_err(usage)?;
+    Ok(Some(address))
+}
+
+/// A new node without a waypoint is a usage error.
+fn classify(error: anyhow::Error) -> anyhow::Error {
+    match error.downcast_ref() {
+        Some(JoinError::NoWaypoint) => usage(polyfs_cli_support::output::explain(&error)),
+        _ => error,
+    }
+}
+
+/// The cluster needs this node, whoever unmounts what it mounts besides.
+async fn until_end(
+    running: &mut dyn RunningNode,
+    options: &NodeOptions,
+    end: &mut signals::ShutdownSignals,
+) -> anyhow::Result<()> {
+    if let Some(mountpoint) = &options.mount {
+        match mount::run_in_process(running, mountpoint, options.mounting, end).await {
+            Ok(Ended::Signalled) => return Ok(()),
+            Ok(Ended::Unmounted) => {}
+            Err(error) if error.is::<UnmountedWithLoss>() => tracing::error!("{error}"),
+            Err(error) => return Err(error),
+        }
+        tracing::warn!("unmounted; the node keeps running");
+    }
+    tokio::select! {
+        biased;
+        () = end.wait() => Ok(()),
+        why = running.ended() => Err(why),
+    }
+}

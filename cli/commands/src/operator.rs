@@ -1,0 +1,244 @@
+//! `polyfs node drain|undrain|remove`, `polyfs settings` and `polyfs events`.
+//!
+//! Owns both presentations of the master's answers; a refusal is a failure with its reason. Whether an order may be
+//! carried out is the master's to say.
+
+use anyhow::{Context as _, bail};
+use polyfs_args::{CommonOptions, Drain, Forcible, NodeCommand, SettingsCommand};
+use polyfs_cli_support::format::table;
+use polyfs_cli_support::format::utc;
+use polyfs_cli_support::output::{self, usage};
+use polyfs_master::events::{Event, Topic};
+use polyfs_master::operator::{Answer, Order, Request};
+use polyfs_master::settings::{self, SettingLine};
+use polyfs_schema::escape::escaped;
+use serde_json::{Value, json};
+
+use crate::prompt::{Confirmation, confirm};
+use crate::wording::for_terminal;
+use crate::{cluster, drain, setting_change};
+
+const OTHER_ANSWER: &str = "unexpected response from the master";
+
+/// An order about a node.
+pub(crate) fn node(command: &NodeCommand) -> anyhow::Result<()> {
+    match command {
+        NodeCommand::Drain(Drain { of, force, wait }) => {
+            let (node, force) = (of.id, *force);
+            if *wait {
+                let (json, warnings) = submit(&of.common, Order::Drain { node, force })?;
+                if !warnings.is_empty() {
+                    output::notice(warnings.trim_start());
+                }
+                cluster::block_on(drain::wait(&of.common, node))?;
+                return print(
+                    &of.common,
+                    &json,
+                    &format!("{node} is drained; it can be stopped or removed"),
+                );
+            }
+            let done = format!(
+                "{node} is being drained; when polyfs status shows no replicas or shards on it, it can be stopped or removed"
+            );
+            order(&of.common, Order::Drain { node, force }, &done)
+        }
+        NodeCommand::Release(options) => crate::rollback::release(options),
+        NodeCommand::AcceptLogLoss { data } => crate::rollback::accept_log_loss(data),
+        NodeCommand::Undrain(of) => {
+            let done = format!("{} accepts replicas again", of.id);
+            order(&of.common, Order::Undrain { node: of.id }, &done)
+        }
+        NodeCommand::Remove(Forcible { of, force }) => {
+            let (node, force) = (of.id, *force);
+            let done = format!("{node} is removed; if it is still running, it will exit");
+            order(&of.common, Order::Remove { node, force }, &done)
+        }
+    }
+}
+
+/// `polyfs settings`. What is wrong with a name or a value is said before anybody is asked.
+pub(crate) fn settings(command: &SettingsCommand) -> anyhow::Result<()> {
+    match command {
+        SettingsCommand::Get { name, common } => show_settings(name.as_deref(), common),
+        SettingsCommand::Set {
+            name,
+            value,
+            yes,
+            common,
+        } => {
+            let value = setting_change::normalize(name, value).map_err(usage)?;
+            if setting_change::can_be_risky(name) {
+                confirm_change(common, name, &value, *yes)?;
+            }
+            let (done, name) = (format!("{name} is {value}"), name.clone());
+            order(common, Order::Set { name, value }, &done)
+        }
+    }
+}
+
+/// Warns of a risky change, and fails if a user at a terminal declines it.
+fn confirm_change(
+    options: &CommonOptions,
+    name: &str,
+    value: &str,
+    yes: bool,
+) -> anyhow::Result<()> {
+    let Answer::Settings(current) = ask(options, &Request::Settings)? else {
+        bail!(OTHER_ANSWER);
+    };
+    if let Some(risk) = setting_change::risk(&current, name, value) {
+        output::notice(&format!("warning: {risk}"));
+        if !yes && confirm(&format!("Set {name} to {value}?"))? == Confirmation::No {
+            bail!("cancelled; {name} is unchanged");
+        }
+    }
+    Ok(())
+}
+
+/// `polyfs events`.
+pub(crate) fn events(options: &CommonOptions) -> anyhow::Result<()> {
+    let Answer::Events(events) = ask(options, &Request::Events)? else {
+        bail!(OTHER_ANSWER);
+    };
+    let text = match events.is_empty() {
+        true => "no events yet".to_owned(),
+        false => events.iter().map(event_text).collect::<Vec<_>>().join("\n"),
+    };
+    print(options, &events.iter().map(event_json).collect(), &text)
+}
+
+fn ask(options: &CommonOptions, request: &Request) -> anyhow::Result<Answer> {
+    cluster::block_on(async {
+        let access = cluster::reach(&options.cluster).await?;
+        let answer = polyfs_node::status::operate(&access, request).await;
+        answer.context(
+            "cannot reach the master; run `polyfs status` for the cause. It is safe to retry this command",
+        )
+    })
+}
+
+pub(crate) fn print(options: &CommonOptions, json: &Value, text: &str) -> anyhow::Result<()> {
+    match options.json {
+        true => output::print(&format!("{json:#}")),
+        false => output::print(text),
+    }
+}
+
+fn order(options: &CommonOptions, order: Order, done: &str) -> anyhow::Result<()> {
+    let (json, warnings) = submit(options, order)?;
+    print(options, &json, &format!("{done}{warnings}"))
+}
+
+/// Returns the result as JSON, and its warnings, each after a newline.
+fn submit(options: &CommonOptions, order: Order) -> anyhow::Result<(Value, String)> {
+    let is_forced = matches!(
+        order,
+        Order::Drain { force: true, .. } | Order::Remove { force: true, .. }
+    );
+    let label = if is_forced { "forced" } else { "warning" };
+    match ask(options, &Request::Order(order))? {
+        Answer::Done { losses } => {
+            let lost: String = losses
+                .iter()
+                .map(|loss| format!("\n{label}: {}", for_terminal(loss)))
+                .collect();
+            let json = json!({ "done": true, "losses": losses });
+            Ok((json, lost))
+        }
+        Answer::Refused(why) => {
+            if options.json {
+                output::print(&format!("{:#}", json!({ "done": false, "why": why })))?;
+            }
+            bail!("refused: {}", for_terminal(&why))
+        }
+        _ => {
+            bail!(OTHER_ANSWER)
+        }
+    }
+}
+
+fn show_settings(name: Option<&str>, options: &CommonOptions) -> anyhow::Result<()> {
+    name.map_or(Ok(()), settings::check_name).map_err(usage)?;
+    let Answer::Settings(mut lines) = ask(options, &Request::Settings)? else {
+        bail!(OTHER_ANSWER);
+    };
+    lines.retain(|line| name.is_none_or(|name| line.name == name));
+    let mut table = table(&["name", "value", "default", "meaning"]);
+    for line in &lines {
+        table.add_row([
+            &line.name,
+            &line.value,
+            &line.default,
+            &for_terminal(&line.help),
+        ]);
+    }
+    let text = match &lines[..] {
+        [only] => only.value.clone(),
+        _ => table.to_string(),
+    };
+    let field = |line: &SettingLine| {
+        let about = json!({ "value": line.value, "default": line.default, "help": line.help });
+        (line.name.clone(), about)
+    };
+    print(options, &lines.iter().map(field).collect(), &text)
+}
+
+const fn topic(topic: Topic) -> &'static str {
+    match topic {
+        Topic::Node => "node",
+        Topic::Operator => "operator",
+        Topic::Split => "split",
+        Topic::Move => "move",
+        Topic::Repair => "repair",
+        Topic::Leader => "leader",
+    }
+}
+
+pub(crate) fn event_json(event: &Event) -> Value {
+    json!({
+        "time": utc(event.at),
+        "topic": topic(event.topic),
+        "what": event.what,
+        "why": event.why,
+        "more": event.more,
+    })
+}
+
+fn event_text(event: &Event) -> String {
+    let more = match event.more {
+        0 => String::new(),
+        more => format!(" (and {more} more like it)"),
+    };
+    let (time, topic) = (utc(event.at), topic(event.topic));
+    format!(
+        "{time}  {topic:<8}  {}{more}: {}",
+        escaped(&for_terminal(&event.what)),
+        escaped(&for_terminal(&event.why))
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use polyfs_schema::time::Timestamp;
+
+    use super::*;
+
+    #[test]
+    fn an_event_is_one_line_with_its_time_in_utc() {
+        let at = |seconds| Timestamp { seconds, nanos: 0 };
+        assert_eq!(utc(at(-1)), "1969-12-31T23:59:59Z");
+        assert_eq!(utc(at(951_782_400)), "2000-02-29T00:00:00Z");
+        assert_eq!(utc(at(i64::MAX)), "@9223372036854775807");
+        let event = Event {
+            at: at(1_700_000_000),
+            topic: Topic::Split,
+            what: "g3 is split in 2".into(),
+            why: "so".into(),
+            more: 4,
+        };
+        assert_eq!(
+            event_text(&event),
+            "2023-11-14T22:13:20Z  split     g3 is split in 2 (and 4 more like it): so"
+        );
+    }
+}

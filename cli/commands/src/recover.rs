@@ -1,0 +1,212 @@
+//! `polyfs recover`: rebuilds a cluster from the data directories of its stopped survivors.
+//!
+//! Owns the checks that come before any change, and the exchange of reports between machines.
+
+mod preview;
+
+use std::collections::BTreeSet;
+use std::io::Write as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context as _, bail, ensure};
+use polyfs_args::recovery_options::Recover as Options;
+use polyfs_cli_support::{output, progress};
+use polyfs_daemon::offline;
+use polyfs_node::links::cluster_at;
+use polyfs_recovery::{self as recovery, HeldShards, Inventory, Loss, Plan};
+use polyfs_runtime_tokio::{TokioDir, TokioRuntime, lock_data_dir};
+
+use crate::prompt::{self, Confirmation};
+use crate::{cluster, stopped_nodes};
+
+/// What some survivors hold.
+type Report = (Vec<Inventory>, HeldShards);
+
+pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
+    let paths = stopped_nodes::directories(&options.data)?;
+    let mut locks = Vec::new();
+    for path in &paths {
+        let shared = stopped_nodes::lock(path)?;
+        if options.dry_run || options.export.is_some() {
+            locks.extend(shared);
+        } else {
+            drop(shared);
+            check_owner(path)?;
+            locks.push(lock_data_dir(path)?);
+        }
+    }
+    let interrupted = offline::interrupted_recovery(&paths)?;
+    if let Some(file) = &options.export {
+        ensure!(
+            interrupted.is_none(),
+            "a recovery was interrupted here; finish it first, by running this command without --export"
+        );
+        return export(&inventories(&paths)?, file);
+    }
+    let plan = match interrupted {
+        Some(plan) => {
+            output::print("An earlier recovery was interrupted. This run finishes it.")?;
+            plan
+        }
+        None => new_plan(options, inventories(&paths)?)?,
+    };
+    if options.dry_run {
+        return output::print("Dry run: nothing was changed.");
+    }
+    if !options.yes {
+        match prompt::confirm("Recover the cluster? This cannot be undone.")? {
+            Confirmation::Yes => {}
+            Confirmation::No => bail!("cancelled; nothing was changed"),
+            Confirmation::NoTerminal => bail!(
+                "nothing was changed: there is no terminal to confirm on; add --yes to recover"
+            ),
+        }
+    }
+    let dirs = paths.iter().map(|path| TokioDir::open(path).map(Arc::new));
+    let bar = progress::start("rebuilding", "{percent}% {elapsed}", false);
+    offline::apply_recovery(
+        &dirs.collect::<Result<Vec<_>, _>>()?,
+        &plan,
+        &|done, total| {
+            bar.set_position(done);
+            bar.set_length(total);
+        },
+    )
+    .context("the recovery is not finished; fix the cause and run the same command again")?;
+    bar.force_draw();
+    drop(bar);
+    output::print(&format!("Recovered as cluster {}.", plan.cluster))?;
+    if plan.stores.len() > paths.len() {
+        output::print(
+            "Run this command on every other survivor too; each must print the same ID.",
+        )?;
+    }
+    output::print(
+        "Next: start the survivors, mount again, run `polyfs fsck`, and add nodes with empty data directories.",
+    )
+}
+
+/// The node could not read the files that another user creates in its directory.
+pub(crate) fn check_owner(path: &Path) -> anyhow::Result<()> {
+    let owner = path.join("state.redb").metadata()?.uid();
+    ensure!(
+        owner == nix::unistd::geteuid().as_raw(),
+        "the data in {} belongs to user {owner}; run this command as that user: sudo -u '#{owner}' polyfs ...",
+        path.display()
+    );
+    Ok(())
+}
+
+fn inventories(paths: &BTreeSet<PathBuf>) -> anyhow::Result<Report> {
+    let bar = stopped_nodes::reading(2 * paths.len());
+    let (mut all, mut shards) = Report::default();
+    for path in paths {
+        let context = || format!("cannot recover from {}", path.display());
+        let image = stopped_nodes::image(path)?;
+        bar.inc(1);
+        all.push(image.inventory(&mut shards).with_context(context)?);
+        bar.inc(1);
+    }
+    Ok((all, shards))
+}
+
+fn export(local: &Report, path: &Path) -> anyhow::Result<()> {
+    // Below level 7, another survivor may run a release that reads only inventories.
+    let bytes = match local {
+        (inventories, shards) if shards.is_empty() => recovery::to_file(inventories),
+        report => recovery::to_file(report),
+    };
+    let write = || {
+        // It lists the file names of all users.
+        let mut file = std::fs::File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(path)?;
+        file.write_all(&bytes)?;
+        file.sync_all()
+    };
+    write().with_context(|| format!("cannot create the report {}", path.display()))?;
+    output::print(&format!(
+        "Wrote {}. Keep the node stopped, copy the reports of all survivors to each, and run there: polyfs recover --data DIR --reports FILE...",
+        path.display()
+    ))
+}
+
+/// Reads the reports, and checks that they show this machine's nodes as they are now.
+fn import(files: &[PathBuf], local: &[Inventory]) -> anyhow::Result<Report> {
+    let (mut all, mut shards) = Report::default();
+    for file in files {
+        let read = || -> anyhow::Result<Report> {
+            ensure!(file.metadata()?.is_file(), "it is not a regular file");
+            let (what, bytes) = ("recovery report", std::fs::read(file)?);
+            match recovery::from_file(what, &bytes) {
+                Ok(report) => Ok(report),
+                Err(_) => Ok((recovery::from_file(what, &bytes)?, HeldShards::new())),
+            }
+        };
+        let (inventories, held) =
+            read().with_context(|| format!("cannot read the report {}", file.display()))?;
+        all.extend(inventories);
+        shards.extend(held);
+    }
+    for own in local {
+        let (node, cluster) = (own.node, own.cluster);
+        let reported = all.iter().find(|it| it.store == own.store);
+        let reported = reported.with_context(|| {
+            format!("no report is of {node}; export one here, and name it on every survivor")
+        })?;
+        ensure!(
+            !recovery::supersedes(cluster, reported.cluster),
+            "nothing to recover: {node} is already recovered, as cluster {cluster}"
+        );
+        ensure!(
+            reported == own,
+            "{node} has run since its report was exported; stop all survivors, and export new reports on all of them"
+        );
+    }
+    Ok((all, shards))
+}
+
+fn new_plan(options: &Options, (mut survivors, mut shards): Report) -> anyhow::Result<Plan> {
+    if !options.reports.is_empty() {
+        (survivors, shards) = import(&options.reports, &survivors)?;
+    }
+    let (plan, loss) = offline::plan_with_shards(&survivors, &shards)?;
+    cluster::block_on(check_unreachable(&plan, &loss))?;
+    output::print(&preview::text(&survivors, &loss))?;
+    let empty = loss
+        .groups
+        .iter()
+        .any(|it| it.space.is_some() && it.source.is_none());
+    ensure!(
+        !empty || options.discard_lost_regions || options.dry_run,
+        "nothing was changed: some regions have no replica on these nodes. Include more survivors, or add --discard-lost-regions to give up their content"
+    );
+    Ok(plan)
+}
+
+/// Refuses to fence out a node that is running: it may have a quorum, or newer data.
+async fn check_unreachable(plan: &Plan, loss: &Loss) -> anyhow::Result<()> {
+    let (runtime, mut probes) = (TokioRuntime::new(), tokio::task::JoinSet::new());
+    for (node, address) in loss.nodes.clone() {
+        let runtime = runtime.clone();
+        probes.spawn(async move { (cluster_at(&runtime, &address).await, node, address) });
+    }
+    for (response, node, address) in probes.join_all().await {
+        if let Err(polyfs_node::runtime::NetError::Denied(reason)) = response {
+            anyhow::bail!(
+                "cannot check whether {node} is still running at {address}: {reason}. Nothing was changed"
+            );
+        }
+        ensure!(
+            !response.is_ok_and(
+                |other| other != plan.cluster && recovery::is_related(other, plan.cluster)
+            ),
+            "{node} is still running at {address}; nothing was changed. If `polyfs status` says the cluster is unavailable, stop that node and include it as a survivor (see `polyfs recover --help`)"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,91 @@
+//! What `polyfs recover` shows before it asks.
+
+use polyfs_cli_support::format::utc;
+use polyfs_recovery::{Inventory, Loss, LostGroup};
+use polyfs_schema::escape::escaped;
+use polyfs_schema::request::Space;
+
+pub(super) fn text(survivors: &[Inventory], loss: &Loss) -> String {
+    let mut text = String::new();
+    let mut section = |title: &str, lines: Vec<String>| {
+        if !lines.is_empty() {
+            text += &format!("{title}:\n  {}\n\n", lines.join("\n  "));
+        }
+    };
+    let survivor = |it: &Inventory| {
+        format!(
+            "{} of cluster {}, with {} replicas",
+            it.node,
+            it.cluster,
+            it.replicas.len()
+        )
+    };
+    section("Survivors", survivors.iter().map(survivor).collect());
+    section(
+        "Nodes that will be fenced out for good (if one still has its disk, start it or include it instead)",
+        loss.nodes
+            .iter()
+            .map(|(node, address)| format!("{node} at {}", escaped(address)))
+            .collect(),
+    );
+    section(
+        "Groups without a quorum",
+        loss.groups.iter().map(group).collect(),
+    );
+    let repairs = &loss.repairs;
+    for (title, paths) in [
+        ("Paths that are lost", &repairs.removed),
+        (
+            "Paths that lose part of their content (reading a lost range fails with EIO)",
+            &repairs.incomplete,
+        ),
+        (
+            "Files and directories that lose their names, and move to",
+            &repairs.adopted,
+        ),
+    ] {
+        section(
+            title,
+            paths.iter().map(|path| escaped(path).to_string()).collect(),
+        );
+    }
+    if repairs.freed_chunks > 0 {
+        text += &format!(
+            "Up to {} MiB of content belongs to no surviving file, and will be deleted.\n",
+            repairs.freed_chunks
+        );
+    }
+    if repairs.last_change.seconds > 0 {
+        text += &format!(
+            "The newest surviving change is from {}.\n",
+            utc(repairs.last_change)
+        );
+    }
+    text + "Changes that reached only the missing nodes may be lost, even if they were fsynced; they cannot be listed.\nRecently written files may hold older bytes or zeros.\n"
+}
+
+fn group(lost: &LostGroup) -> String {
+    let kind = match lost.space {
+        None => "master",
+        Some(Space::Meta) => "metadata",
+        Some(Space::Data) => "file content",
+    };
+    let fate = match &lost.source {
+        None if lost.space.is_none() => {
+            "no surviving replica; settings return to their defaults".into()
+        }
+        None => "NO SURVIVING REPLICA; it starts empty (needs --discard-lost-regions)".into(),
+        Some((node, replica)) => {
+            let defect = replica
+                .defect
+                .as_ref()
+                .map(|why| format!("; {}", escaped(why)));
+            format!(
+                "rebuilt from {node}, up to log entry {}{}",
+                replica.last.1,
+                defect.unwrap_or_default()
+            )
+        }
+    };
+    format!("{} ({kind}): {fate}", lost.group)
+}

@@ -1,0 +1,56 @@
+//! `polyfs node release` and `polyfs node accept-log-loss`: the operator gives up writes that a disk has lost.
+
+use std::path::Path;
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use polyfs_args::Forcible;
+use polyfs_cli_support::output;
+use polyfs_daemon::offline;
+use polyfs_node::status::{Known, look};
+use polyfs_runtime_tokio::lock_data_dir;
+use serde_json::json;
+
+use crate::cluster;
+
+/// Deletes a node's set-aside replicas.
+pub(crate) fn release(Forcible { of, force }: &Forcible) -> anyhow::Result<()> {
+    let node = of.id;
+    let count = cluster::block_on(async {
+        let access = cluster::reach(&of.common.cluster).await?;
+        match look(&access).await {
+            Known::Cluster(status) if status.nodes.iter().all(|line| line.id != node) => {
+                bail!("there is no node {node}; `polyfs status` lists the nodes")
+            }
+            Known::Cluster(status) if status.regions.unavailable == 0 => {}
+            _ => ensure!(
+                *force,
+                "some regions are unavailable, so a set-aside replica may be their last; see `polyfs status`, or add --force"
+            ),
+        }
+        let released = polyfs_node::rollback::release(&access, node).await;
+        released.map_err(|why| anyhow!("cannot release the set-aside replicas of {node}: {why}"))
+    })?;
+    output::print(&match (of.common.json, count) {
+        (true, _) => format!("{:#}", json!({ "done": true, "released": count })),
+        (false, 0) => format!("{node} has no set-aside replicas"),
+        (false, _) => format!("{node} is deleting {count} set-aside replicas"),
+    })
+}
+
+/// Lets a stopped node start again although the end of its log is lost.
+pub(crate) fn accept_log_loss(data: &Path) -> anyhow::Result<()> {
+    let shown = data.display();
+    ensure!(
+        data.join("identity").is_file(),
+        "{shown} is not a node's data directory: it has no file named identity"
+    );
+    crate::recover::check_owner(data)?;
+    let _lock = lock_data_dir(data)?;
+    let accepted = cluster::block_on(offline::accept_log_loss(data));
+    output::print(
+        match accepted.with_context(|| format!("the data directory {shown}"))? {
+            true => "the lost writes are given up; start the node, then run `polyfs fsck`",
+            false => "no synced write is known to be missing; the node can start",
+        },
+    )
+}

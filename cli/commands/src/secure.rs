@@ -1,0 +1,215 @@
+//! `polyfs secure`, which ends a migration to TLS, and the security part of `polyfs status`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use polyfs_args::security_options::Secure;
+use polyfs_cli_support::output::usage;
+use polyfs_master::status::NodeState;
+use polyfs_node::runtime::Net as _;
+use polyfs_node::security::admin;
+use polyfs_node::status::{Known, look};
+use polyfs_node::waypoint;
+use polyfs_runtime_tokio::{Credentials, SocketNet};
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::security::{SecurityReport, TlsMode};
+use serde_json::{Value, json};
+
+use crate::cluster::{self, ClusterAccess};
+use crate::operator;
+
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Includes a sync of the node's disk.
+const SECURE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The TLS state of the nodes that responded.
+#[derive(Default)]
+pub(crate) struct Survey {
+    /// This process got in without a secret, and asked no node.
+    is_open: bool,
+    reports: BTreeMap<NodeId, SecurityReport>,
+}
+
+impl Survey {
+    /// Asks the nodes that are known to be up.
+    pub(crate) async fn of(access: &ClusterAccess, known: &Known) -> Self {
+        let nodes = match known {
+            Known::Cluster(status) => {
+                let up = status
+                    .nodes
+                    .iter()
+                    .filter(|node| !matches!(node.state, NodeState::Silent | NodeState::Dead));
+                up.map(|node| node.id).collect()
+            }
+            Known::Headless(left) => left.reachable.keys().copied().collect(),
+        };
+        Self::ask(access, nodes, STATUS_TIMEOUT).await
+    }
+
+    pub(crate) async fn of_all(access: &ClusterAccess) -> Self {
+        Self::ask(
+            access,
+            access.links().addresses().into_keys().collect(),
+            STATUS_TIMEOUT,
+        )
+        .await
+    }
+
+    async fn ask(access: &ClusterAccess, nodes: Vec<NodeId>, timeout: Duration) -> Self {
+        let is_open = SocketNet.tls_mode() == TlsMode::Off;
+        let reports = match is_open {
+            true => BTreeMap::new(),
+            false => admin::survey(access, nodes, false, timeout).await,
+        };
+        Self { is_open, reports }
+    }
+
+    /// The least strict mode of any node.
+    pub(crate) fn mode(&self) -> Option<TlsMode> {
+        let modes = self.reports.values().map(|report| report.mode);
+        modes.chain(self.is_open.then_some(TlsMode::Off)).min()
+    }
+
+    fn plaintext_peers(&self) -> Vec<String> {
+        let mut peers = BTreeSet::new();
+        for (node, report) in &self.reports {
+            peers.extend((report.mode == TlsMode::Off).then(|| node.to_string()));
+            peers.extend(report.plaintext_peers.iter().cloned());
+        }
+        peers.into_iter().collect()
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let peers = self.plaintext_peers();
+        let mut warnings = Vec::new();
+        if self.is_open {
+            warnings.push("the cluster accepts plaintext, so anyone who can reach it has full access; see `polyfs secure --help` to add a secret".into());
+        } else if !peers.is_empty() {
+            warnings.push(format!("still using plaintext: {}; restart them with --secret-file --allow-plaintext, then run `polyfs secure`", peers.join(", ")));
+        } else if self.mode() == Some(TlsMode::Optional) {
+            warnings.push("the cluster still accepts plaintext; run `polyfs secure`".into());
+        }
+        if self
+            .reports
+            .values()
+            .any(|report| report.cluster_keys.len() > 1)
+        {
+            let nodes = self
+                .reports
+                .iter()
+                .map(|(node, report)| format!("{node} {:?}", report.cluster_keys));
+            let nodes = nodes.collect::<Vec<_>>().join(", ");
+            warnings.push(format!(
+                "a secret rotation is in progress; fingerprints: {nodes}"
+            ));
+        }
+        warnings
+    }
+
+    /// Completes both forms of a status.
+    pub(crate) fn annotate(&self, (json, mut text): (Value, String)) -> (Value, String) {
+        for warning in self.warnings() {
+            text += &format!("\nwarning: {warning}");
+        }
+        (self.annotate_json(json), text)
+    }
+
+    /// Adds the keys `security` and `warnings` to a status.
+    pub(crate) fn annotate_json(&self, mut status: Value) -> Value {
+        let node = |(id, report): (&NodeId, &SecurityReport)| {
+            let keys: Vec<_> = report
+                .cluster_keys
+                .iter()
+                .map(ToString::to_string)
+                .collect();
+            json!({ "id": id.0, "tls": name(report.mode), "fingerprints": keys })
+        };
+        status["security"] = json!({
+            "tls": self.mode().map(name),
+            "plaintext_peers": self.plaintext_peers(),
+            "nodes": self.reports.iter().map(node).collect::<Vec<_>>(),
+        });
+        status["warnings"] = json!(self.warnings());
+        status
+    }
+}
+
+const fn name(mode: TlsMode) -> &'static str {
+    match mode {
+        TlsMode::Off => "off",
+        TlsMode::Optional => "optional",
+        TlsMode::Required | TlsMode::Enforced => "required",
+    }
+}
+
+pub(crate) fn run(options: &Secure) -> anyhow::Result<()> {
+    let Some(credentials) = Credentials::installed() else {
+        return Err(usage(
+            "`polyfs secure` needs the cluster secret; pass --secret-file or set POLYFS_SECRET_FILE",
+        ));
+    };
+    // To tell the peers that have no secret from those that are down.
+    credentials.allowing_plaintext(true).install();
+    cluster::block_on(secure(options))
+}
+
+async fn secure(options: &Secure) -> anyhow::Result<()> {
+    let access = cluster::reach(&options.common.cluster).await?;
+    let Known::Cluster(status) = look(&access).await else {
+        bail!("cannot reach the master; run `polyfs status` for the cause. Nothing was changed");
+    };
+    let nodes: Vec<NodeId> = status.nodes.iter().map(|node| node.id).collect();
+    let waypoints = &options.common.cluster.waypoint;
+    if !options.force {
+        let obstacles = obstacles(&access, &nodes, waypoints).await;
+        ensure!(
+            obstacles.is_empty(),
+            "{}. Restart them with --secret-file --allow-plaintext, or pass --force to disconnect them. Nothing was changed",
+            obstacles.join("; ")
+        );
+    }
+    // From here on, every handshake of this process tells the peer to enforce TLS.
+    SocketNet.enforce_tls()?;
+    let mut reports = admin::survey(&access, nodes.clone(), true, SECURE_TIMEOUT).await;
+    reports.retain(|_, report| report.mode == TlsMode::Enforced);
+    let missing = nodes.iter().filter(|node| !reports.contains_key(node));
+    let mut unconfirmed: Vec<_> = missing.map(ToString::to_string).collect();
+    for address in waypoints {
+        let response = waypoint::probe(access.runtime(), address).await;
+        if !response.is_ok_and(|response| response.enforces_tls) {
+            unconfirmed.push(format!("waypoint {address}"));
+        }
+    }
+    ensure!(
+        unconfirmed.is_empty(),
+        "{} of {} nodes now refuse plaintext, but these did not confirm: {}. Start them with --secret-file and without --allow-plaintext",
+        reports.len(),
+        nodes.len(),
+        unconfirmed.join(", ")
+    );
+    let done = "the cluster now refuses plaintext; remove --allow-plaintext from all command lines";
+    operator::print(&options.common, &json!({ "done": true }), done)
+}
+
+/// The peers that enforcing TLS would disconnect or miss.
+async fn obstacles(access: &ClusterAccess, nodes: &[NodeId], waypoints: &[String]) -> Vec<String> {
+    let survey = Survey::ask(access, nodes.to_vec(), SECURE_TIMEOUT).await;
+    let peers = survey.plaintext_peers();
+    let mut obstacles: Vec<_> = peers
+        .iter()
+        .map(|peer| format!("{peer} uses plaintext"))
+        .collect();
+    let silent = nodes
+        .iter()
+        .filter(|node| !survey.reports.contains_key(node));
+    obstacles.extend(silent.map(|node| format!("{node} is unreachable")));
+    for address in waypoints {
+        match waypoint::probe(access.runtime(), address).await {
+            Ok(response) if response.uses_tls => {}
+            Ok(_) => obstacles.push(format!("waypoint {address} uses plaintext")),
+            Err(error) => obstacles.push(format!("waypoint {address} is unreachable ({error})")),
+        }
+    }
+    obstacles
+}

@@ -1,0 +1,151 @@
+//! `polyfs snapshot`: runs the commands and prints their results.
+
+use polyfs_args::CommonOptions;
+use polyfs_args::snapshot_options::{SnapshotCommand, SnapshotTarget};
+use polyfs_cli_support::format::table;
+use polyfs_cli_support::format::utc;
+use polyfs_master::volume::replaced_name;
+use polyfs_node::snapshot::admin;
+use polyfs_node::volume::history::{self, Found};
+use polyfs_node::volume::{self, clones};
+use polyfs_schema::snapshot::{Holder, SnapshotError};
+use polyfs_schema::volume::Phase;
+use serde_json::{Value, json};
+
+use crate::cluster;
+use crate::volume::{progress_bar, report};
+
+/// A command's result, as JSON and as text.
+type Outcome = anyhow::Result<(Value, String)>;
+
+pub(crate) fn run(command: &SnapshotCommand) -> anyhow::Result<()> {
+    match command {
+        SnapshotCommand::Create(target) => {
+            report(&target.common, cluster::block_on(create(target)))
+        }
+        SnapshotCommand::List { volume, common } => {
+            report(common, cluster::block_on(list(volume.as_deref(), common)))
+        }
+        SnapshotCommand::Remove(target) => {
+            report(&target.common, cluster::block_on(remove(target)))
+        }
+        SnapshotCommand::Schedule(options) => report(
+            &options.common,
+            cluster::block_on(crate::schedule::execute(options)),
+        ),
+        SnapshotCommand::Restore(target) => {
+            report(&target.common, cluster::block_on(restore(target)))
+        }
+    }
+}
+
+async fn create(
+    SnapshotTarget {
+        volume,
+        name,
+        common,
+    }: &SnapshotTarget,
+) -> Outcome {
+    let access = &cluster::reach(&common.cluster).await?;
+    let source = volume::find(access, volume).await?;
+    if history::list(access, &source)
+        .await?
+        .iter()
+        .any(|it| it.snapshot.name == *name)
+    {
+        return Err(SnapshotError::Exists(name.clone()).into());
+    }
+    let created = Found {
+        volume: volume.clone(),
+        snapshot: admin::create(access, source.id, name).await?,
+    };
+    Ok((
+        json!({ "done": true, "snapshot": to_json(&created) }),
+        format!("created snapshot {name} of volume {volume}"),
+    ))
+}
+
+async fn list(volume: Option<&str>, common: &CommonOptions) -> Outcome {
+    let access = &cluster::reach(&common.cluster).await?;
+    let mut all = Vec::new();
+    if let Some(name) = volume {
+        all = history::list(access, &volume::find(access, name).await?).await?;
+    } else {
+        for volume in volume::list(access).await? {
+            if volume.record.phase == Phase::Ready {
+                all.extend(history::own(access, &volume).await?);
+            }
+        }
+    }
+    let mut table = table(&["volume", "name", "created", "clones"]);
+    for it in &all {
+        table.add_row([
+            it.volume.clone(),
+            it.snapshot.name.clone(),
+            utc(it.snapshot.created),
+            clone_count(it).to_string(),
+        ]);
+    }
+    let text = if all.is_empty() {
+        "no snapshots".to_owned()
+    } else {
+        table.to_string()
+    };
+    Ok((all.iter().map(to_json).collect(), text))
+}
+
+async fn remove(
+    SnapshotTarget {
+        volume,
+        name,
+        common,
+    }: &SnapshotTarget,
+) -> Outcome {
+    let access = &cluster::reach(&common.cluster).await?;
+    let found = history::find(access, &volume::find(access, volume).await?, name).await?;
+    admin::remove(access, found.snapshot.id).await?;
+    let mut text = format!("removed snapshot {name} of volume {volume}");
+    if clone_count(&found) > 0 {
+        text += "; its space is freed once the volumes cloned or restored from it are purged";
+    }
+    Ok((json!({ "done": true, "snapshot": to_json(&found) }), text))
+}
+
+async fn restore(
+    SnapshotTarget {
+        volume,
+        name,
+        common,
+    }: &SnapshotTarget,
+) -> Outcome {
+    let access = &cluster::reach(&common.cluster).await?;
+    let previous = replaced_name(volume, volume::find(access, volume).await?.id);
+    let restored = clones::restore(access, volume, name, &progress_bar(common)).await?;
+    let restored =
+        crate::volume::to_json(&restored, &crate::volume::Settings::fetch(access).await?);
+    Ok((
+        json!({ "done": true, "volume": restored, "previous": previous }),
+        format!(
+            "restored volume {volume} to snapshot {name}; its previous state and snapshots are kept until you remove volume {previous}"
+        ),
+    ))
+}
+
+fn clone_count(found: &Found) -> usize {
+    found
+        .snapshot
+        .holders
+        .iter()
+        .filter(|it| matches!(it, Holder::Volume(_)))
+        .count()
+}
+
+fn to_json(found: &Found) -> Value {
+    json!({
+        "volume": found.volume,
+        "name": found.snapshot.name,
+        "created": utc(found.snapshot.created),
+        "clones": clone_count(found),
+        "scheduled": found.snapshot.interval().is_some(),
+    })
+}

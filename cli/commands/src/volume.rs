@@ -1,0 +1,477 @@
+//! `polyfs volume`: runs the commands and prints their results.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
+use std::time::Duration;
+
+use polyfs_args::CommonOptions;
+use polyfs_args::volume_options::{
+    CloneVolume, Create, ErasureAfter, Limits, Modes, VolumeCommand, bare_name,
+};
+use polyfs_cli_support::format::utc;
+use polyfs_cli_support::format::{bytes, table};
+use polyfs_cli_support::output::{self, usage};
+use polyfs_node::volume;
+use polyfs_node::volume::clones::{self, CloneError, Overrides, Progress};
+use polyfs_node::volume::erasure::{self, ErasureError};
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::snapshot::SnapshotError;
+use polyfs_schema::volume::{Phase, Quota, Setting, VolumeError, VolumeInfo, VolumeSettings};
+use serde_json::{Value, json};
+
+use crate::cluster::{self, ClusterAccess};
+
+/// The options of all volumes that are not in their records.
+pub(crate) struct Settings {
+    flags: BTreeMap<VolumeId, VolumeSettings>,
+    erasure: BTreeMap<VolumeId, Duration>,
+}
+
+impl Settings {
+    pub(crate) async fn fetch(access: &ClusterAccess) -> Result<Self, VolumeError> {
+        let (flags, erasure) =
+            tokio::try_join!(volume::settings(access), erasure::policies(access))?;
+        Ok(Self { flags, erasure })
+    }
+
+    /// A volume's erasure policy in the largest unit that divides it.
+    fn erasure_text(&self, id: VolumeId) -> Option<String> {
+        let seconds = self.erasure.get(&id)?.as_secs();
+        let mut units = [(86_400, "d"), (3600, "h"), (60, "m"), (1, "s")].into_iter();
+        let (unit, name) = units.find(|(unit, _)| seconds.is_multiple_of(*unit))?;
+        Some(format!("{}{name}", seconds / unit))
+    }
+}
+
+/// All volumes with their settings.
+pub(crate) struct Listing {
+    pub(crate) volumes: Vec<VolumeInfo>,
+    settings: Settings,
+}
+
+impl Listing {
+    pub(crate) async fn fetch(access: &ClusterAccess) -> Result<Self, VolumeError> {
+        Ok(Self {
+            volumes: volume::list(access).await?,
+            settings: Settings::fetch(access).await?,
+        })
+    }
+
+    pub(crate) fn to_json(&self) -> Value {
+        self.volumes
+            .iter()
+            .map(|it| to_json(it, &self.settings))
+            .collect()
+    }
+}
+
+fn is_deferred(settings: &Settings, id: VolumeId) -> bool {
+    settings
+        .flags
+        .get(&id)
+        .is_some_and(|it| it.has(Setting::DeferredMetadata))
+}
+
+fn metadata_mode(settings: &Settings, id: VolumeId) -> &'static str {
+    if is_deferred(settings, id) {
+        "deferred"
+    } else {
+        "durable"
+    }
+}
+
+pub(crate) fn run(command: &VolumeCommand) -> anyhow::Result<()> {
+    let common = match command {
+        VolumeCommand::Set {
+            limits: Limits {
+                size: None,
+                files: None,
+            },
+            modes:
+                Modes {
+                    metadata: None,
+                    schedule: None,
+                    erasure_after: None,
+                },
+            ..
+        } => {
+            return Err(usage(
+                "nothing to set: give --size, --files, --metadata, --schedule or --erasure-after",
+            ));
+        }
+        VolumeCommand::Clone(CloneVolume {
+            source: (_, Some(_)),
+            snapshot: Some(_),
+            ..
+        }) => {
+            return Err(usage(
+                "name the snapshot once: as VOLUME@SNAPSHOT or with --snapshot",
+            ));
+        }
+        VolumeCommand::List { common, .. } | VolumeCommand::Clone(CloneVolume { common, .. }) => {
+            common
+        }
+        VolumeCommand::Create(Create { target, .. })
+        | VolumeCommand::Set { target, .. }
+        | VolumeCommand::Remove { target, .. }
+        | VolumeCommand::Restore { target, .. } => &target.common,
+    };
+    report(common, cluster::block_on(execute(command, common)))
+}
+
+/// Prints a command's result, which is given as JSON and as text.
+pub(crate) fn report(
+    common: &CommonOptions,
+    result: anyhow::Result<(Value, String)>,
+) -> anyhow::Result<()> {
+    match result {
+        Ok((json, _)) if common.json => output::print(&format!("{json:#}")),
+        Ok((_, text)) => output::print(&text),
+        Err(error) => {
+            if common.json {
+                let json = json!({ "done": false, "code": code(&error), "why": error.to_string() });
+                output::print(&format!("{json:#}"))?;
+            }
+            Err(error)
+        }
+    }
+}
+
+/// Returns the result as JSON and as text.
+async fn execute(
+    command: &VolumeCommand,
+    common: &CommonOptions,
+) -> anyhow::Result<(Value, String)> {
+    let access = &cluster::reach(&common.cluster).await?;
+    let changed = match command {
+        VolumeCommand::List { all, .. } => {
+            let mut listing = Listing::fetch(access).await?;
+            let volumes = &mut listing.volumes;
+            volumes.retain(|it| *all || it.is_live());
+            volumes.sort_by(|a, b| a.record.name.cmp(&b.record.name));
+            return Ok((listing.to_json(), to_table(&listing)));
+        }
+        VolumeCommand::Clone(options) => {
+            check_erasure(access, &options.name, &options.modes).await?;
+            set_erasure(access, clone(access, options).await?, &options.modes).await?
+        }
+        VolumeCommand::Create(options) => {
+            check_erasure(access, &options.target.name, &options.modes).await?;
+            set_erasure(access, create(access, options).await?, &options.modes).await?
+        }
+        VolumeCommand::Set {
+            target,
+            limits,
+            modes,
+        } => {
+            let found = volume::find(access, &target.name).await?;
+            let mut found = set_erasure(access, found, modes).await?;
+            if let Some(schedule) = &modes.schedule {
+                found = volume::schedule::set(access, &found, schedule).await?;
+            }
+            let found = volume::configure(access, &found, &modes.choices()).await?;
+            let quota = limits.over(found.record.quota);
+            match limits.size.or(limits.files) {
+                Some(_) => volume::set_quota(access, &found, quota).await?,
+                None => found,
+            }
+        }
+        VolumeCommand::Remove { target, now } => volume::remove(access, &target.name, *now).await?,
+        VolumeCommand::Restore { target, new_name } => {
+            volume::restore(
+                access,
+                &target.name,
+                new_name.as_deref().unwrap_or(bare_name(&target.name)),
+            )
+            .await?
+        }
+    };
+    if let Some(warning) = quota_warning(&changed) {
+        output::notice(&warning);
+    }
+    let settings = Settings::fetch(access).await?;
+    Ok((
+        json!({ "done": true, "volume": to_json(&changed, &settings) }),
+        summary(&changed, &settings),
+    ))
+}
+
+/// Refuses an erasure policy before the volume is created. A repeated command may add a missing one.
+async fn check_erasure(
+    access: &ClusterAccess,
+    name: &str,
+    modes: &Modes,
+) -> Result<(), ErasureError> {
+    let Some(ErasureAfter(wanted)) = modes.erasure_after else {
+        return Ok(());
+    };
+    let current = match volume::find(access, name).await {
+        Ok(found) if found.record.phase == Phase::Ready => {
+            erasure::policies(access).await?.remove(&found.id)
+        }
+        Ok(_) | Err(VolumeError::NotFound(_)) => None,
+        Err(error) => return Err(error.into()),
+    };
+    match current {
+        _ if current == wanted => Ok(()),
+        Some(_) => Err(VolumeError::Exists(name.into()).into()),
+        None => erasure::check_cluster(access).await,
+    }
+}
+
+async fn set_erasure(
+    access: &ClusterAccess,
+    volume: VolumeInfo,
+    modes: &Modes,
+) -> Result<VolumeInfo, ErasureError> {
+    match modes.erasure_after {
+        Some(ErasureAfter(after)) => erasure::set(access, &volume.record.name, after).await,
+        None => Ok(volume),
+    }
+}
+
+/// A new root belongs to the caller, as a new directory would.
+async fn create(access: &ClusterAccess, create: &Create) -> Result<VolumeInfo, CloneError> {
+    let (name, mut options) = (&create.target.name, create.options());
+    match volume::find(access, name).await {
+        Ok(_) => {}
+        Err(VolumeError::NotFound(_)) => {
+            let caller = std::fs::metadata("/proc/self").ok();
+            options.uid = options.uid.or(caller.as_ref().map(|it| it.uid()));
+            options.gid = options.gid.or(caller.as_ref().map(|it| it.gid()));
+        }
+        Err(error) => return Err(error.into()),
+    }
+    let choices = create.modes.choices();
+    let creation = volume::create_with(access, name, &options, &choices);
+    let Some(wanted) = &create.modes.schedule else {
+        return Ok(creation.await?);
+    };
+    // A cluster without schedules must refuse before the volume exists. A repeated command adds a missing one.
+    let schedules = volume::schedule::list(access).await?;
+    let created = creation.await?;
+    if schedules.get(&created.id).is_some_and(|it| it != wanted) {
+        return Err(VolumeError::Exists(name.clone()).into());
+    }
+    volume::schedule::set(access, &created, wanted).await
+}
+
+async fn clone(access: &ClusterAccess, options: &CloneVolume) -> Result<VolumeInfo, CloneError> {
+    let source = volume::find(access, &options.source.0).await?;
+    let snapshot = options.source.1.as_deref().or(options.snapshot.as_deref());
+    let mut overrides = Overrides::default();
+    overrides.quota = Some(options.limits.over(source.record.quota));
+    overrides.choices = options.modes.choices();
+    overrides.schedule.clone_from(&options.modes.schedule);
+    clones::create_with(
+        access,
+        (&source, snapshot),
+        &options.name,
+        &overrides,
+        &progress_bar(&options.common),
+    )
+    .await
+}
+
+/// Shows the progress of a clone on a terminal, until it is dropped.
+pub(crate) fn progress_bar(common: &CommonOptions) -> impl Fn(Progress) + Sync + use<> {
+    let bar = polyfs_cli_support::progress::start("cloning", "{pos}/{len} files", common.json);
+    move |progress: Progress| {
+        bar.set_length(progress.total);
+        bar.set_position(progress.done);
+    }
+}
+
+fn code(error: &anyhow::Error) -> &'static str {
+    match error.downcast_ref() {
+        Some(ErasureError::Volume(error)) => return volume_code(Some(error)),
+        Some(_) => return "refused",
+        None => {}
+    }
+    match (error.downcast_ref(), error.downcast_ref()) {
+        (Some(CloneError::Snapshot(error)), _) | (_, Some(error)) => snapshot_code(error),
+        (Some(CloneError::Volume(error)), _) => volume_code(Some(error)),
+        (Some(CloneError::Mounted(..)), _) => "mounted",
+        (Some(CloneError::Exists(_)), _) => "exists",
+        (Some(CloneError::Stalled(_)) | None, None) => volume_code(error.downcast_ref()),
+    }
+}
+
+const fn snapshot_code(error: &SnapshotError) -> &'static str {
+    match error {
+        SnapshotError::NotFound(_) | SnapshotError::NoVolume => "not_found",
+        SnapshotError::InUse { .. } => "mounted",
+        SnapshotError::Exists(_) => "exists",
+        SnapshotError::Unavailable | SnapshotError::Unresponsive(_) => "unavailable",
+        _ => "refused",
+    }
+}
+
+const fn volume_code(error: Option<&VolumeError>) -> &'static str {
+    match error {
+        Some(VolumeError::NotFound(_)) => "not_found",
+        Some(VolumeError::Mounted { .. }) => "mounted",
+        Some(VolumeError::Exists(_) | VolumeError::NameTaken(_)) => "exists",
+        Some(VolumeError::Unavailable) | None => "unavailable",
+        Some(_) => "refused",
+    }
+}
+
+/// A limit in the largest unit that divides it, so that it reads much as it was typed.
+fn exact_size(size: u64) -> String {
+    let mut best: (u64, String) = (1, String::new());
+    for (power, prefix) in (1_u32..).zip(["K", "M", "G", "T", "P"]) {
+        for (unit, infix) in [(1000_u64.pow(power), ""), (1024_u64.pow(power), "i")] {
+            if size.is_multiple_of(unit) {
+                best = (unit, format!("{prefix}{infix}"));
+            }
+        }
+    }
+    format!("{} {}B", size / best.0, best.1)
+}
+
+fn limits(quota: Quota) -> [String; 2] {
+    [
+        quota.bytes.map(exact_size),
+        quota.files.map(|count| count.to_string()),
+    ]
+    .map(|limit| limit.unwrap_or_else(|| "none".into()))
+}
+
+fn summary(volume: &VolumeInfo, settings: &Settings) -> String {
+    let (name, [size, files]) = (&volume.record.name, limits(volume.record.quota));
+    match volume.record.phase.purge_at() {
+        Some(at) => format!(
+            "volume {name} is removed; `polyfs volume restore {name}` brings it back until {}",
+            utc(at)
+        ),
+        None if volume.is_live() => {
+            let mode = if is_deferred(settings, volume.id) {
+                ", metadata: deferred"
+            } else {
+                ""
+            };
+            let erasure = settings
+                .erasure_text(volume.id)
+                .map(|after| format!(", erasure after: {after}"))
+                .unwrap_or_default();
+            format!(
+                "volume {name} is ready (size limit: {size}, file limit: {files}{mode}{erasure})"
+            )
+        }
+        None => format!("volume {name} is removed, and its data is being deleted"),
+    }
+}
+
+/// A warning for a volume that has used 90% of either limit.
+fn quota_warning(volume: &VolumeInfo) -> Option<String> {
+    let (name, quota, usage) = (&volume.record.name, volume.record.quota, volume.usage);
+    let percent =
+        |used: u64, limit: Option<u64>| (u128::from(used) * 100).checked_div(limit?.into());
+    let used = percent(usage.bytes, quota.bytes).max(percent(usage.files, quota.files))?;
+    (used >= 90 && volume.is_live()).then(|| {
+        format!("warning: volume {name} uses {used}% of its quota; delete files, or raise it with `polyfs volume set`")
+    })
+}
+
+pub(crate) fn to_json(
+    VolumeInfo {
+        id,
+        record,
+        usage,
+        mounts,
+    }: &VolumeInfo,
+    settings: &Settings,
+) -> Value {
+    json!({
+        "name": record.name,
+        "id": id.0,
+        "state": record.phase.word(),
+        "size": record.quota.bytes,
+        "files": record.quota.files,
+        "metadata": metadata_mode(settings, *id),
+        "erasure_after_seconds": settings.erasure.get(id).map(Duration::as_secs),
+        "used_bytes": usage.bytes,
+        "used_files": usage.files,
+        "mounts": mounts,
+        "created": record.created.map(utc),
+        "purge_at": record.phase.purge_at().map(utc),
+    })
+}
+
+fn to_table(Listing { volumes, settings }: &Listing) -> String {
+    let mut table = table(&[
+        "name",
+        "state",
+        "used",
+        "size limit",
+        "files",
+        "file limit",
+        "metadata",
+        "erasure after",
+        "mounted on",
+    ]);
+    for VolumeInfo {
+        id,
+        record,
+        usage,
+        mounts,
+    } in volumes
+    {
+        let state = match record.phase.purge_at() {
+            Some(at) => format!("removed, kept until {}", utc(at)),
+            None => record.phase.word().into(),
+        };
+        let [size, files] = limits(record.quota);
+        table.add_row([
+            record.label(*id),
+            state,
+            bytes(usage.bytes),
+            size,
+            usage.files.to_string(),
+            files,
+            metadata_mode(settings, *id).into(),
+            settings.erasure_text(*id).unwrap_or_else(|| "off".into()),
+            mounts.join(", "),
+        ]);
+    }
+    table.to_string()
+}
+
+/// The lines of `polyfs status`, each after a newline. Empty if there is only `default` and it has room.
+pub(crate) fn status_text(volumes: &[VolumeInfo]) -> String {
+    let (live, removed): (Vec<_>, Vec<_>) = volumes.iter().partition(|it| it.is_live());
+    let mut text = String::new();
+    if volumes.len() > 1 {
+        let mounted = live.iter().filter(|it| !it.mounts.is_empty()).count();
+        text += &format!("\nvolumes: {}, {mounted} mounted", live.len());
+    }
+    if !removed.is_empty() {
+        let held = removed
+            .iter()
+            .map(|it| it.usage.bytes)
+            .fold(0, u64::saturating_add);
+        text += &format!(
+            "; {} removed, still holding {} (see `polyfs volume list --all`)",
+            removed.len(),
+            bytes(held)
+        );
+    }
+    volumes
+        .iter()
+        .filter_map(quota_warning)
+        .fold(text, |text, line| text + "\n" + &line)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn limits_are_printed_exactly() {
+        for text in ["20 GB", "32 MiB", "1500 MB", "2 TiB", "9001 B"] {
+            assert_eq!(
+                super::exact_size(polyfs_args::units::size(text).unwrap()),
+                text
+            );
+        }
+    }
+}

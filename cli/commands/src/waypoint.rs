@@ -1,0 +1,183 @@
+//! `polyfs waypoint`: the discovery service, and the word that a lost cluster won't come back.
+
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context as _, ensure};
+use polyfs_args::values::WAYPOINT_PORT;
+use polyfs_args::{Forget, NodeOptions, WaypointCommand, WaypointOptions};
+use polyfs_cli_support::output::{self, usage};
+use polyfs_cli_support::signals;
+use polyfs_daemon::waypoint::{persist_tls_mode, serve};
+use polyfs_node::waypoint::ask;
+use polyfs_runtime_tokio::{Lock, TokioDir, TokioRuntime, lock_file};
+use polyfs_schema::ids::ClusterId;
+use polyfs_schema::waypoint::{Answer, Request};
+
+use crate::cluster;
+use crate::listen::warn_if_open;
+
+/// Serves until told to stop, or forgets.
+pub(crate) fn run(options: &WaypointOptions) -> anyhow::Result<()> {
+    match (&options.command, &options.listen) {
+        (Some(WaypointCommand::Forget(forget)), _) => cluster::block_on(forget_at(forget)),
+        (None, Some(listen)) => cluster::block_on(run_at(listen, options.state.as_deref())),
+        (None, None) => Err(usage("--listen HOST:PORT is required")),
+    }
+}
+
+async fn run_at(listen: &str, state: Option<&Path>) -> anyhow::Result<()> {
+    warn_if_open(listen);
+    let runtime = TokioRuntime::new();
+    let (state, _lock) = state.map(state_file).transpose()?.unzip();
+    let mut end = signals::listen()?;
+    let address = serve(&runtime, listen, state)
+        .await
+        .with_context(|| format!("the waypoint at {listen}"))?;
+    signals::announce("ready", &address)?;
+    end.wait().await;
+    Ok(())
+}
+
+/// Starts the waypoint of `polyfs node --serve-waypoint`, if there is one. Returns the waypoints that the node uses.
+///
+/// The caller holds the lock of the data directory, which covers the waypoint's state.
+pub(crate) async fn for_node(
+    runtime: &TokioRuntime,
+    options: &NodeOptions,
+    advertised: &str,
+) -> anyhow::Result<Vec<String>> {
+    let Some(listen) = options.serve_waypoint.clone() else {
+        return Ok(options.waypoint.clone());
+    };
+    let listen = listen.unwrap_or_else(|| at_port(&options.listen, WAYPOINT_PORT));
+    let (state, _lock) = state_file(&options.data.join("waypoint/clusters"))?;
+    // The new subdirectory must survive a power failure.
+    std::fs::File::open(&options.data)?.sync_all()?;
+    let bound: SocketAddr = serve(runtime, &listen, Some(state))
+        .await
+        .with_context(|| format!("cannot serve the waypoint at {listen}"))?
+        .parse()?;
+    let own = if bound.ip().is_unspecified() {
+        at_port(advertised, bound.port())
+    } else {
+        listen
+    };
+    if options.waypoint.is_empty() {
+        return Ok(vec![own]);
+    }
+    // It cannot be added: nodes that bootstrap together need identical lists.
+    if is_unlisted(&own, &options.waypoint) {
+        tracing::warn!(
+            "--waypoint does not include {own}, which this node serves; a waypoint knows only the nodes that list it"
+        );
+    }
+    Ok(options.waypoint.clone())
+}
+
+/// `HOST:PORT` with another port.
+fn at_port(address: &str, port: u16) -> String {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    format!("{host}:{port}")
+}
+
+/// Whether `own` differs from all of `listed`. A host name may stand for any address.
+fn is_unlisted(own: &str, listed: &[String]) -> bool {
+    let differs = |own: SocketAddr, other: &String| {
+        other.parse::<SocketAddr>().is_ok_and(|other| other != own)
+    };
+    own.parse::<SocketAddr>()
+        .is_ok_and(|own| listed.iter().all(|other| differs(own, other)))
+}
+
+/// Where a waypoint keeps what it knows, and the right to be the only one there: of two that write the same file, one would
+/// forget its cluster.
+fn state_file(path: &Path) -> anyhow::Result<((Arc<TokioDir>, String), Lock)> {
+    let name = path.file_name().and_then(|name| name.to_str());
+    let name = name.with_context(|| format!("{} is not a file path", path.display()))?;
+    if name.starts_with('.') {
+        return Err(usage(format!(
+            "--state {}: hidden files are not read; choose a name without a leading dot",
+            path.display()
+        )));
+    }
+    let parent = path
+        .parent()
+        .filter(|parent| !parent.as_os_str().is_empty());
+    let parent = parent.unwrap_or_else(|| Path::new("."));
+    std::fs::create_dir_all(parent)
+        .with_context(|| format!("cannot create {}", parent.display()))?;
+    let dir = TokioDir::open(parent).with_context(|| parent.display().to_string())?;
+    let lock = lock_file(path)?;
+    persist_tls_mode(path)?;
+    Ok(((Arc::new(dir), name.to_owned()), lock))
+}
+
+async fn forget_at(options: &Forget) -> anyhow::Result<()> {
+    let drawn = u128::from_str_radix(options.cluster.trim_start_matches("0x"), 16);
+    let cluster = drawn.map_err(|_| {
+        usage(format!(
+            "invalid cluster ID {}; expected the hexadecimal number from the node's log",
+            options.cluster
+        ))
+    })?;
+    if options.waypoint.is_empty() {
+        return Err(usage(
+            "no waypoint is configured; pass --waypoint HOST:PORT, or set POLYFS_WAYPOINT",
+        ));
+    }
+    let runtime = TokioRuntime::new();
+    let (mut forgot, mut unknown, mut failed) = (false, Vec::new(), Vec::new());
+    // One that is down must not keep the others from being told.
+    for waypoint in &options.waypoint {
+        match tell(&runtime, waypoint, ClusterId(cluster)).await {
+            Ok(()) => {
+                forgot = true;
+                output::print(&format!("forgotten by {waypoint}"))?;
+            }
+            Err(Untold::Unknown) => unknown.push(format!("{waypoint} {}", Untold::Unknown)),
+            Err(untold) => failed.push(format!("{waypoint} {untold}")),
+        }
+    }
+    // Those that know it not have perhaps been told before.
+    if !forgot {
+        failed.append(&mut unknown);
+    }
+    ensure!(failed.is_empty(), "{}", failed.join("; "));
+    Ok(())
+}
+
+/// Why a waypoint did not forget.
+#[derive(Debug)]
+enum Untold {
+    Unknown,
+    Heard(Vec<String>),
+    Failed(String),
+}
+
+impl Display for Untold {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Unknown => write!(f, "knows no such cluster"),
+            Self::Heard(addresses) => write!(
+                f,
+                "had contact with its nodes within the last minute, at {}; stop them, and try again a minute later",
+                addresses.join(", ")
+            ),
+            Self::Failed(why) => write!(f, "is unreachable: {why}"),
+        }
+    }
+}
+
+async fn tell(runtime: &TokioRuntime, waypoint: &str, cluster: ClusterId) -> Result<(), Untold> {
+    match ask(runtime, waypoint, Request::Forget(cluster)).await {
+        Ok(reply) => match reply.answer {
+            Answer::Done => Ok(()),
+            Answer::Members { addresses, .. } => Err(Untold::Heard(addresses)),
+            _ => Err(Untold::Unknown),
+        },
+        Err(error) => Err(Untold::Failed(error.to_string())),
+    }
+}

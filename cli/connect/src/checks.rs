@@ -1,0 +1,33 @@
+//! The cluster-wide checks of `polyfs fsck` and `polyfs scrub`, whose work grows with the size of the filesystem.
+
+use futures::future::LocalBoxFuture;
+use polyfs_node::fsck::{self, Coverage, FsckError, Progress, Report};
+use polyfs_node::scrub::{self, Comparison};
+use polyfs_schema::status::ClusterStatus;
+
+use crate::cluster::ClusterAccess;
+
+/// Checks the structure of all available regions.
+#[inline(never)]
+pub fn fsck(
+    access: ClusterAccess,
+    progress: &(dyn Fn(Progress) + Sync),
+) -> LocalBoxFuture<'_, Result<(Report, Coverage), FsckError>> {
+    Box::pin(fsck::run_available(access, progress))
+}
+
+/// Checks that the shards of all sealed blocks are present.
+#[inline(never)]
+pub fn probe_shards(access: ClusterAccess) -> LocalBoxFuture<'static, Result<Report, FsckError>> {
+    Box::pin(fsck::probe_shards(access))
+}
+
+/// Compares the replicas of each group.
+#[inline(never)]
+pub fn compare_replicas<'a>(
+    access: &'a ClusterAccess,
+    status: &'a ClusterStatus,
+    progress: &'a (dyn Fn(usize) + Sync),
+) -> LocalBoxFuture<'a, Comparison> {
+    Box::pin(scrub::compare_with_progress(access, status, progress))
+}

@@ -1,0 +1,270 @@
+//! Starts and stops a node: opens its data directory, listens, joins its cluster, and shuts down gracefully.
+
+use std::net::SocketAddr;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context as _, anyhow, bail};
+use futures::future::LocalBoxFuture;
+use polyfs_node::founding::{self, Founding};
+use polyfs_node::join::{Broken, Joined, join};
+pub use polyfs_node::join::{JoinConfig, JoinError};
+use polyfs_node::node::Node;
+use polyfs_node::runtime::{Listener as _, Net};
+use polyfs_node::store::{Store, StoreConfig};
+use polyfs_node::{Runtime as _, identity, machines};
+use polyfs_runtime_tokio::{Lock, TokioDir, TokioRuntime, lock_data_dir};
+use polyfs_schema::ids::{ClusterId, NodeId};
+use polyfs_schema::level::Level;
+use polyfs_store::disk::Dir as _;
+
+use crate::credentials;
+use crate::handle::{self, NodeHandle};
+
+/// The bytes that a new node writes immediately: the log's first files and the reserve.
+const FREE_BYTES_MIN: u64 = 768 << 20;
+
+type TokioListener = <<TokioRuntime as polyfs_node::Runtime>::Net as Net>::Listener;
+
+/// A node that has opened its data directory and listens, but has not contacted its cluster.
+pub trait OpenedNode {
+    /// The address that peers connect to.
+    fn address(&self) -> &str;
+
+    /// The node's zone: `given`, which is saved, or else that of the last start.
+    fn zone(&self, given: Option<&str>) -> anyhow::Result<String>;
+
+    /// Whether the node already belongs to a cluster.
+    fn is_member(&self) -> bool;
+
+    /// Disables the feature levels after `newest`.
+    fn limit_level(&mut self, newest: Level);
+
+    /// Makes an empty node the first member of a new cluster without consulting a waypoint. This is safe only if the same
+    /// process runs the only waypoint.
+    fn bootstrap_alone(&mut self) -> anyhow::Result<()>;
+
+    /// Joins or bootstraps a cluster, and starts serving.
+    fn serve(
+        self: Box<Self>,
+        config: JoinConfig,
+    ) -> LocalBoxFuture<'static, anyhow::Result<Box<dyn RunningNode>>>;
+}
+
+/// A node that is serving.
+pub trait RunningNode {
+    /// A shared handle for mounts and metrics in the same process.
+    fn handle(&self) -> Arc<dyn NodeHandle>;
+
+    /// Resolves to the reason once the node has failed or must stop.
+    fn ended(&mut self) -> LocalBoxFuture<'_, anyhow::Error>;
+
+    /// Shuts down gracefully: transfers leadership, and writes a checkpoint so that the next start is quick.
+    fn stop(self: Box<Self>) -> LocalBoxFuture<'static, ()>;
+}
+
+/// Opens the directory `data` and listens at `listen`. `advertise` is the `HOST:PORT` for peers, if that differs.
+#[inline(never)]
+pub fn open<'a>(
+    runtime: &'a TokioRuntime,
+    data: &'a Path,
+    listen: &'a str,
+    advertise: Option<&'a str>,
+) -> LocalBoxFuture<'a, anyhow::Result<Box<dyn OpenedNode>>> {
+    Box::pin(async move {
+        let opened = Opened::new(runtime, data, listen, advertise).await?;
+        Ok(Box::new(opened) as Box<dyn OpenedNode>)
+    })
+}
+
+struct Opened {
+    runtime: TokioRuntime,
+    data: PathBuf,
+    _lock: Lock,
+    dir: Arc<TokioDir>,
+    store: Store<TokioRuntime>,
+    listener: TokioListener,
+    address: String,
+    process: u128,
+}
+
+impl Opened {
+    async fn new(
+        runtime: &TokioRuntime,
+        data: &Path,
+        listen: &str,
+        advertise: Option<&str>,
+    ) -> anyhow::Result<Self> {
+        // Local users must not bypass the filesystem's permissions by reading the data files.
+        let mut builder = std::fs::DirBuilder::new();
+        builder.recursive(true).mode(0o700);
+        builder.create(data).with_context(|| {
+            format!(
+                "cannot create the data directory {}; choose another with --data DIR",
+                data.display()
+            )
+        })?;
+        let lock = lock_data_dir(data)?;
+        let listener = runtime.net().listen(listen).await.map_err(|error| {
+            anyhow!("{error}; check that the address belongs to this machine and the port is free")
+        })?;
+        let bound = listener.address();
+        let address = match advertise {
+            Some(address) => address.to_owned(),
+            None if bound
+                .parse::<SocketAddr>()
+                .is_ok_and(|it| it.ip().is_unspecified()) =>
+            {
+                bail!(
+                    "peers cannot connect to {bound}; add --advertise HOST:PORT with this machine's address"
+                )
+            }
+            None => bound,
+        };
+        let dir = TokioDir::open_data_dir(data)
+            .with_context(|| format!("the data directory {}", data.display()))?;
+        let dir = Arc::new(dir);
+        let store = Store::open(runtime, Arc::clone(&dir), StoreConfig::default())
+            .await
+            .with_context(|| describe(data))?;
+        credentials::persist_mode(|marker| data.join(marker))?;
+        Ok(Self {
+            runtime: runtime.clone(),
+            data: data.to_path_buf(),
+            _lock: lock,
+            dir,
+            store,
+            listener,
+            address,
+            process: u128::from(runtime.random()) << 64 | u128::from(runtime.random()),
+        })
+    }
+
+    async fn start(mut self, config: JoinConfig) -> anyhow::Result<Running> {
+        let zone = config.zone.clone();
+        let capacity = config.capacity;
+        let rejected = credentials::rejected_by(self.runtime.clone(), config.waypoints.clone());
+        let joined: Joined<TokioRuntime> = tokio::select! {
+            biased;
+            joined = join(&self.runtime, &mut self.store, config, self.process) => joined?,
+            denied = rejected => return Err(denied.into()),
+        };
+        let machines = Arc::new(machines::of_group);
+        let at = (self.listener, self.address);
+        let node = Node::start_on(self.runtime, self.store, at, machines).await?;
+        if capacity > 0 {
+            let total = node.room().total;
+            if capacity > total {
+                tracing::warn!(
+                    "--capacity is {capacity} bytes, but the disk of {} has only {total}; using that",
+                    self.data.display()
+                );
+            }
+            node.offer_at_most(capacity);
+        }
+        if joined.node == NodeId(1) {
+            // The root directory belongs to the user who bootstraps the cluster.
+            let owner = std::fs::metadata(&self.data)?;
+            let founding = Founding {
+                uid: owner.uid(),
+                gid: owner.gid(),
+                zone,
+                capacity,
+                process: self.process,
+            };
+            founding::found_once(&node, &founding).await?;
+        }
+        let broken = joined.stay(node.clone());
+        Ok(Running {
+            node,
+            broken,
+            _lock: self._lock,
+        })
+    }
+}
+
+impl OpenedNode for Opened {
+    fn address(&self) -> &str {
+        &self.address
+    }
+
+    fn zone(&self, given: Option<&str>) -> anyhow::Result<String> {
+        polyfs_node::zone::remember(&self.store, given).with_context(|| describe(&self.data))
+    }
+
+    fn is_member(&self) -> bool {
+        self.store.identity.member.is_some()
+    }
+
+    fn limit_level(&mut self, newest: Level) {
+        self.store.levels = self.store.levels.up_to(newest);
+    }
+
+    fn bootstrap_alone(&mut self) -> anyhow::Result<()> {
+        let (runtime, identity) = (&self.runtime, &mut self.store.identity);
+        let cluster = u128::from(runtime.random()) << 64 | u128::from(runtime.random());
+        identity.member = Some((ClusterId(cluster), NodeId(1)));
+        Ok(identity::write(&*self.dir, identity)?)
+    }
+
+    fn serve(
+        self: Box<Self>,
+        config: JoinConfig,
+    ) -> LocalBoxFuture<'static, anyhow::Result<Box<dyn RunningNode>>> {
+        Box::pin(async move { Ok(Box::new(self.start(config).await?) as Box<dyn RunningNode>) })
+    }
+}
+
+struct Running {
+    node: Node<TokioRuntime>,
+    broken: Broken,
+    _lock: Lock,
+}
+
+impl RunningNode for Running {
+    fn handle(&self) -> Arc<dyn NodeHandle> {
+        handle::new(self.node.clone())
+    }
+
+    fn ended(&mut self) -> LocalBoxFuture<'_, anyhow::Error> {
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                end = self.node.health().over() => end.into(),
+                broken = self.broken.wait() => broken.into(),
+            }
+        })
+    }
+
+    fn stop(self: Box<Self>) -> LocalBoxFuture<'static, ()> {
+        Box::pin(self.shut_down())
+    }
+}
+
+impl Running {
+    async fn shut_down(self) {
+        self.node.hand_over().await;
+        // The log has everything that is only in memory.
+        if self.node.health().ended().is_none()
+            && let Err(error) = self.node.checkpoint().await
+        {
+            tracing::warn!(%error, "final checkpoint failed; the next start replays the log");
+        }
+        self.node.stop().await;
+    }
+}
+
+/// The context for errors about a data directory. On a nearly full disk it includes the space that a node needs.
+fn describe(data: &Path) -> String {
+    let free = TokioDir::open(data).and_then(|dir| dir.space());
+    match free {
+        Ok(space) if space.free < FREE_BYTES_MIN => format!(
+            "the data in {}, on a disk with {} MiB free (a new node needs {} MiB)",
+            data.display(),
+            space.free >> 20,
+            FREE_BYTES_MIN >> 20
+        ),
+        _ => format!("the data in {}", data.display()),
+    }
+}

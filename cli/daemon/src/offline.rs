@@ -1,0 +1,94 @@
+//! Reads and rewrites the data directories of stopped nodes. The caller holds their locks.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use futures::future::LocalBoxFuture;
+pub use polyfs_node::offline::rebuild::plan_with_shards;
+use polyfs_node::offline::salvage::Salvage;
+pub use polyfs_node::offline::salvage::Sink;
+use polyfs_node::offline::{Image, OfflineError, held_shards, rebuild};
+use polyfs_node::store::{Store, StoreConfig};
+use polyfs_recovery::{HeldShards, Inventory, Plan};
+use polyfs_runtime_tokio::{ReadOnlyDir, ReadOnlyFile, TokioDir, TokioRuntime};
+use polyfs_schema::level::Level;
+
+/// The content of a stopped node's data directory.
+pub struct NodeImage(Image<ReadOnlyFile>);
+
+impl NodeImage {
+    /// Reads the directory at `path` without changing it.
+    #[inline(never)]
+    pub fn open(path: &Path) -> Result<Self, OfflineError> {
+        Image::open(&ReadOnlyDir::new(path), &StoreConfig::default()).map(Self)
+    }
+
+    /// Lists the node's replicas for a recovery, and adds its shards to `shards`.
+    #[inline(never)]
+    pub fn inventory(&self, shards: &mut HeldShards) -> anyhow::Result<Inventory> {
+        let inventory = self.0.inventory()?;
+        let held = held_shards(&self.0)?;
+        if inventory.level >= Level::ERASURE || !held.is_empty() {
+            shards.insert(inventory.node, held);
+        }
+        Ok(inventory)
+    }
+}
+
+/// The freshest replica of each region in some [`NodeImage`]s.
+pub trait SalvageSource {
+    /// Passes all files to `sink`.
+    fn copy_to(&self, sink: &mut dyn Sink) -> io::Result<()>;
+
+    /// Whether the images include a quorum of every group.
+    fn has_quorums(&self) -> bool;
+}
+
+impl SalvageSource for Salvage<'_, ReadOnlyFile> {
+    fn copy_to(&self, sink: &mut dyn Sink) -> io::Result<()> {
+        self.run(sink)
+    }
+
+    fn has_quorums(&self) -> bool {
+        Self::has_quorums(self)
+    }
+}
+
+/// Calls `copy` with the files in `images`. `set_aside` prefers the replicas that were set aside after a rollback.
+#[inline(never)]
+pub fn salvage(
+    images: Vec<NodeImage>,
+    set_aside: bool,
+    copy: &dyn Fn(&dyn SalvageSource) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let images: Vec<_> = images.into_iter().map(|image| image.0).collect();
+    copy(&Salvage::new(&images, set_aside)?)
+}
+
+/// The plan of a recovery that was interrupted in these directories.
+#[inline(never)]
+pub fn interrupted_recovery(paths: &BTreeSet<PathBuf>) -> Result<Option<Plan>, OfflineError> {
+    let dirs = paths.iter().map(|path| Arc::new(ReadOnlyDir::new(path)));
+    rebuild::interrupted(&dirs.collect::<Vec<_>>())
+}
+
+/// Rebuilds `dirs` according to `plan`. `progress` receives the completed and the total number of steps.
+#[inline(never)]
+pub fn apply_recovery(
+    dirs: &[Arc<TokioDir>],
+    plan: &Plan,
+    progress: &dyn Fn(u64, u64),
+) -> Result<(), OfflineError> {
+    rebuild::apply_with_progress(dirs, plan, &StoreConfig::default(), progress)
+}
+
+/// Lets the node in `data` start although the end of its log is lost. Resolves to whether any write was missing.
+#[inline(never)]
+pub fn accept_log_loss(data: &Path) -> LocalBoxFuture<'_, anyhow::Result<bool>> {
+    Box::pin(async move {
+        let (runtime, dir) = (TokioRuntime::new(), Arc::new(TokioDir::open(data)?));
+        Ok(Store::accept_log_loss(&runtime, dir, StoreConfig::default()).await?)
+    })
+}

@@ -1,0 +1,60 @@
+//! The settings of a mount.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use polyfs_connect::cluster::ClusterAddress;
+use polyfs_node::client::ClientHandle;
+
+/// What `polyfs mount` mounts, and how.
+#[derive(Debug)]
+pub struct MountConfig {
+    /// The local directory to mount on.
+    pub mountpoint: PathBuf,
+    /// Where to look for the cluster.
+    pub cluster: ClusterAddress,
+    /// The name of the volume.
+    pub volume: String,
+    /// A snapshot of the volume to mount instead of its current state.
+    pub snapshot: Option<String>,
+    /// A directory of the volume to mount instead of its root.
+    pub subdir: Option<PathBuf>,
+    /// The `ro` mount flag.
+    pub read_only: bool,
+    /// The `nosuid` mount flag.
+    pub nosuid: bool,
+    /// The `nodev` mount flag.
+    pub nodev: bool,
+    /// The `noexec` mount flag.
+    pub noexec: bool,
+    /// The source that the mount table shows.
+    pub source: Option<String>,
+    /// Whether to continue in the background once the filesystem is mounted.
+    pub daemon: bool,
+    /// The behaviour of system calls.
+    pub client: ClientSettings,
+    /// The directory of the disk cache, if there is one.
+    pub cache_dir: Option<PathBuf>,
+    /// The size of the disk cache in bytes, unless it is the default.
+    pub cache_size: Option<u64>,
+    /// How long to wait for the cluster at the start.
+    pub wait: Duration,
+    /// Environment variables that a worker needs to derive the same configuration from the keeper's arguments.
+    pub worker_environment: Vec<(&'static str, String)>,
+}
+
+/// The settings that all kinds of mount share.
+#[derive(Clone, Copy, Debug)]
+pub struct ClientSettings {
+    /// A system call fails after this long without progress. `None` waits forever.
+    pub timeout: Option<Duration>,
+    /// Whether `close()` waits until the file is durable.
+    pub sync_on_close: bool,
+}
+
+impl ClientSettings {
+    pub(crate) fn apply(self, client: &ClientHandle) {
+        client.set_timeout(self.timeout);
+        client.set_sync_on_close(self.sync_on_close);
+    }
+}

@@ -1,0 +1,186 @@
+//! A mount that runs in the same process as its node, for `polyfs up` and `polyfs node --mount`.
+
+use std::path::Path;
+use std::time::Duration;
+
+use futures::future::LocalBoxFuture;
+use polyfs_cli_support::signals::{self, ShutdownSignals};
+use polyfs_client::ClientConfig;
+use polyfs_connect::client;
+use polyfs_connect::cluster::ClusterAccess;
+use polyfs_fuse::Mounted;
+use polyfs_node::client::ClientHandle;
+use polyfs_schema::limits::WRITE_BACK_BYTES_MAX;
+use polyfs_schema::metrics::MountReport;
+use tokio::task::spawn_blocking;
+
+use crate::config::ClientSettings;
+use crate::shutdown::ShutdownSocket;
+use crate::{reporter, unmount};
+
+/// The volume that every cluster is founded with.
+const VOLUME: &str = "default";
+/// How often is looked whether somebody unmounted the filesystem from outside.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// ... and while somebody waits for that.
+const LOOK_SOON: Duration = Duration::from_millis(20);
+/// Who waits for a cluster says so this often.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// The node that a mount shares its process with.
+pub struct HostNode<'a> {
+    /// Access to the cluster through the node.
+    pub access: ClusterAccess,
+    /// Stores the mount's metrics in the node, and returns whether they were accepted.
+    pub store_report: Box<dyn Fn(MountReport) -> bool + Send + Sync>,
+    /// Resolves when the node has ended.
+    pub ended: LocalBoxFuture<'a, NodeExit>,
+}
+
+/// Why a node ended.
+pub struct NodeExit {
+    /// The error to report.
+    pub reason: anyhow::Error,
+    /// Whether an operator removed the node. After any other exit the mount stays attached.
+    pub is_planned: bool,
+}
+
+/// How a mount came to its end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ended {
+    /// This process was told to end.
+    Signalled,
+    /// Somebody unmounted it from outside.
+    Unmounted,
+}
+
+/// An unmount from outside could not save everything. A node in the same process keeps running.
+#[derive(Debug)]
+pub struct UnmountedWithLoss(anyhow::Error);
+
+impl std::fmt::Display for UnmountedWithLoss {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// Mounts a cluster by a node of this process, until the end of either.
+#[inline(never)]
+pub fn run<'a>(
+    node: HostNode<'a>,
+    mountpoint: &'a Path,
+    settings: ClientSettings,
+    end: &'a mut ShutdownSignals,
+) -> LocalBoxFuture<'a, anyhow::Result<Ended>> {
+    Box::pin(mount_and_serve(node, mountpoint, settings, end))
+}
+
+async fn mount_and_serve(
+    node: HostNode<'_>,
+    mountpoint: &Path,
+    settings: ClientSettings,
+    end: &mut ShutdownSignals,
+) -> anyhow::Result<Ended> {
+    let HostNode {
+        access,
+        store_report,
+        ended: mut over,
+    } = node;
+    let config = ClientConfig {
+        volume: VOLUME.into(),
+        read_only: false,
+        write_back_bytes_max: WRITE_BACK_BYTES_MAX,
+    };
+    let mut opening = std::pin::pin!(async {
+        let opened = client::open(access.clone(), config).await;
+        access.await_level().await;
+        opened
+    });
+    let (client, root) = loop {
+        tokio::select! {
+            biased;
+            () = end.wait() => return Ok(Ended::Signalled),
+            why = &mut over => return Err(why.reason),
+            opened = &mut opening => break opened?,
+            () = tokio::time::sleep(PATIENCE) => tracing::warn!(
+                "not mounted yet: the cluster has no quorum; start the nodes that polyfs status lists as unreachable"
+            ),
+        }
+    };
+    settings.apply(&client);
+    reporter::start_inside(&client, &access, store_report, VOLUME, mountpoint);
+    let mounted = mount(client, root, mountpoint).await?;
+    serve(mounted, over, end).await
+}
+
+async fn mount(
+    client: ClientHandle,
+    root: polyfs_schema::place::Ino,
+    mountpoint: &Path,
+) -> anyhow::Result<Mounted> {
+    let path = mountpoint.to_path_buf();
+    let options = polyfs_fuse::Options { read_only: false };
+    let made = spawn_blocking(move || {
+        let mounted = Mounted::new(client, root, &path, &options)?;
+        // It answers: only then it is called mounted.
+        std::fs::metadata(mounted.path())
+            .map(|_| mounted)
+            .map_err(anyhow::Error::from)
+    });
+    made.await?
+}
+
+/// Says that it is mounted and waits for the end: a signal, or an unmount from outside.
+///
+/// `over` completes with the reason when what it stands on has ended.
+async fn serve(
+    mut mounted: Mounted,
+    mut over: LocalBoxFuture<'_, NodeExit>,
+    told: &mut ShutdownSignals,
+) -> anyhow::Result<Ended> {
+    // Until this is dropped whoever unmounts waits.
+    let mut shutdown = mounted.device().and_then(ShutdownSocket::open);
+    signals::announce("mounted", &mounted.path().display().to_string())?;
+    let end = loop {
+        let awaited = shutdown.as_mut().is_some_and(ShutdownSocket::has_waiters);
+        let accept = async {
+            match &mut shutdown {
+                Some(shutdown) => shutdown.accept().await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            () = told.wait() => break Ok(Ended::Signalled),
+            why = &mut over => break Err(why),
+            () = accept => {}
+            () = tokio::time::sleep(if awaited { LOOK_SOON } else { LOOK_EVERY }) => {
+                if mounted.is_gone() {
+                    break Ok(Ended::Unmounted);
+                }
+                shutdown = shutdown.or_else(|| mounted.device().and_then(ShutdownSocket::open));
+            }
+        }
+    };
+    if end.as_ref().is_err_and(|exit| !exit.is_planned) {
+        mounted.stay_attached();
+        tracing::warn!(
+            "the node failed; {0} stays attached and returns errors, so that programs cannot write to the local disk instead. Start polyfs again, or run: polyfs umount {0}",
+            mounted.path().display()
+        );
+    }
+    if let Some(shutdown) = &mut shutdown {
+        if matches!(end, Ok(Ended::Unmounted)) {
+            shutdown.close();
+        }
+        shutdown.notify_saving().await;
+    }
+    let unmounted = unmount::unmount(mounted, told).await;
+    if let (Some(shutdown), Err(error)) = (&mut shutdown, &unmounted) {
+        shutdown.notify_failed(&error.to_string()).await;
+    }
+    match (end.map_err(|exit| exit.reason)?, unmounted) {
+        (Ended::Unmounted, Err(error)) => Err(anyhow::Error::msg(UnmountedWithLoss(error))),
+        (end, unmounted) => unmounted.map(|()| end),
+    }
+}

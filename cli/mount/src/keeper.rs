@@ -1,0 +1,377 @@
+//! The keeper: holds the FUSE connection and decides which worker serves it.
+//!
+//! It is the process that users see: it takes the signals, prints `mounted`, notifies systemd and sets the exit code. It never
+//! contacts the cluster.
+
+use std::future::pending;
+use std::time::Duration;
+
+use anyhow::{anyhow, bail, ensure};
+use polyfs_cli_support::output;
+use polyfs_cli_support::signals::{self, ShutdownSignals};
+use polyfs_fuse::worker::Connection;
+use polyfs_schema::escape::escaped;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::time::{Instant, sleep};
+
+use crate::channel::{Command, Failure, Inheritance, Report};
+use crate::config::MountConfig;
+use crate::process::{Binary, Launcher, WorkerProcess};
+use crate::shutdown::ShutdownSocket;
+use crate::{background, unmount};
+use crate::{reload, upgrade};
+
+/// Workers are restarted at most this often.
+const RESTART_INTERVAL: Duration = Duration::from_secs(1);
+/// A restarted worker that takes longer is replaced. It gives up sooner by itself, unless it hangs.
+const START_LIMIT: Duration = Duration::from_secs(60);
+/// How often a keeper checks on a mount that lacks a worker or a socket.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Runs until the mount has ended.
+pub(crate) fn run(options: &MountConfig) -> anyhow::Result<()> {
+    let executor = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    executor.block_on(keep(options))
+}
+
+async fn keep(options: &MountConfig) -> anyhow::Result<()> {
+    let (mut end, upgrade_signal) = (signals::listen()?, signal(SignalKind::user_defined2())?);
+    let launcher = Launcher::new(options.worker_environment.clone())?;
+    let mut worker = launcher.start(Binary::Current, None)?;
+    worker.send(&Command::Mount, &[]);
+    let mut is_stopping = false;
+    let (inheritance, attached) = loop {
+        tokio::select! {
+            () = end.wait() => {
+                is_stopping = true;
+                worker.send(&Command::Stop, &[]);
+            }
+            report = worker.receive() => match report {
+                Some((Report::Mounted(inheritance), attached)) => break (inheritance, attached),
+                Some((Report::Finished(failure), _)) => {
+                    worker.kill().await;
+                    return Failure::check(failure);
+                }
+                Some(_) => {}
+                None if is_stopping => return Ok(()),
+                None => bail!("the mount's worker ended before it had mounted ({})", worker.kill().await),
+            },
+        }
+    };
+    let connection = Connection::from_parts(inheritance.info.clone(), attached.pair()?);
+    connection.abort_on_exit();
+    let device = connection.info().device().map(str::to_owned);
+    let mut keeper = Keeper {
+        launcher,
+        connection,
+        inheritance,
+        inputs: Inputs {
+            end,
+            upgrade_signal,
+            device,
+            shutdown: None,
+            reloads: None,
+        },
+        call_timeout: options.client.timeout,
+        is_stopping,
+        upgrades: 0,
+        next_restart: Instant::now(),
+    };
+    let announced = keeper.announce().inspect_err(|_| keeper.stop(&worker));
+    let result = keeper.supervise(worker).await;
+    if let (Some(shutdown), Err(error)) = (&mut keeper.inputs.shutdown, &result) {
+        shutdown.notify_failed(&error.to_string()).await;
+    }
+    announced.and(result)
+}
+
+enum Input {
+    Stop,
+    /// Without a request if it came by signal.
+    Upgrade(Option<reload::Request>),
+}
+
+/// The keeper's signals and sockets.
+struct Inputs {
+    end: ShutdownSignals,
+    upgrade_signal: Signal,
+    /// Names the sockets. `None` once the next mount may have the same device.
+    device: Option<String>,
+    shutdown: Option<ShutdownSocket>,
+    reloads: Option<reload::Listener>,
+}
+
+impl Inputs {
+    /// Returns whether a socket is still missing.
+    fn listen(&mut self) -> bool {
+        let Some(device) = &self.device else {
+            return false;
+        };
+        self.shutdown = self
+            .shutdown
+            .take()
+            .or_else(|| ShutdownSocket::open(device));
+        self.reloads = self
+            .reloads
+            .take()
+            .or_else(|| reload::Listener::open(device).ok());
+        self.shutdown.is_none() || self.reloads.is_none()
+    }
+
+    /// Safe to cancel.
+    async fn next(&mut self) -> Input {
+        loop {
+            let must_retry = self.listen();
+            let accept = async {
+                let Some(shutdown) = &mut self.shutdown else {
+                    return pending().await;
+                };
+                // This closes the connections of callers that have gone.
+                shutdown.has_waiters();
+                shutdown.accept().await;
+            };
+            let requested = async {
+                let Some(reloads) = &self.reloads else {
+                    return pending().await;
+                };
+                reloads.accept().await
+            };
+            tokio::select! {
+                biased;
+                () = self.end.wait() => return Input::Stop,
+                () = accept => {}
+                request = requested => return Input::Upgrade(Some(request)),
+                _ = self.upgrade_signal.recv() => return Input::Upgrade(None),
+                () = sleep(CHECK_INTERVAL), if must_retry => {}
+            }
+        }
+    }
+
+    /// Tells `polyfs umount` that only write-back is left.
+    async fn announce_saving(&mut self, unmounted: bool) {
+        (self.device, self.reloads) = (None, None);
+        if let Some(shutdown) = &mut self.shutdown {
+            if unmounted {
+                shutdown.close();
+            }
+            shutdown.notify_saving().await;
+        }
+    }
+}
+
+struct Keeper {
+    launcher: Launcher,
+    connection: Connection,
+    inheritance: Inheritance,
+    inputs: Inputs,
+    /// How long calls wait for a worker.
+    call_timeout: Option<Duration>,
+    is_stopping: bool,
+    upgrades: u64,
+    next_restart: Instant,
+}
+
+impl Keeper {
+    fn announce(&mut self) -> anyhow::Result<()> {
+        self.inputs.listen();
+        if background::is_child() {
+            background::detach()?;
+        }
+        signals::announce(
+            "mounted",
+            &self.connection.info().path().display().to_string(),
+        )
+    }
+
+    fn stop(&mut self, worker: &WorkerProcess) {
+        self.is_stopping = true;
+        worker.send(&Command::Stop, &[]);
+    }
+
+    async fn supervise(&mut self, mut worker: WorkerProcess) -> anyhow::Result<()> {
+        let mut is_saving = false;
+        loop {
+            let report = tokio::select! {
+                biased;
+                input = self.inputs.next() => {
+                    match input {
+                        Input::Stop => self.stop(&worker),
+                        Input::Upgrade(request) => {
+                            let result = self.upgrade(&mut worker).await;
+                            report_upgrade(&self.connection, request, result).await;
+                        }
+                    }
+                    continue;
+                }
+                report = worker.receive() => report.map(|(report, _)| report),
+            };
+            match report {
+                Some(Report::Saving { unmounted }) => {
+                    (is_saving, self.is_stopping) = (true, true);
+                    self.inputs.announce_saving(unmounted).await;
+                }
+                Some(Report::StillSaving) => unmount::extend_stop_timeout(),
+                Some(Report::Finished(failure)) => match Failure::check(failure) {
+                    Err(error) if !is_saving => {
+                        tracing::error!(%error, "the mount's worker failed")
+                    }
+                    result => {
+                        worker.kill().await;
+                        return result;
+                    }
+                },
+                Some(_) => {}
+                None => {
+                    let status = worker.kill().await;
+                    tracing::error!(status, "the mount's worker crashed");
+                    let Some(next) = self.recover().await else {
+                        break;
+                    };
+                    worker = next;
+                }
+            }
+        }
+        if !is_saving {
+            self.inputs.announce_saving(true).await;
+        }
+        self.connection.detach()?;
+        let files = self.connection.unsaved_files()?;
+        ensure!(
+            files == 0,
+            "unmounted without saving all writes: the worker crashed; files affected: {files}"
+        );
+        Ok(())
+    }
+
+    /// Returns a serving worker, or `None` if the mount is to end.
+    async fn recover(&mut self) -> Option<WorkerProcess> {
+        if self.is_stopping {
+            return None;
+        }
+        self.inheritance.generation += 1;
+        let crashed = Instant::now();
+        let worker = {
+            let restart = restart(
+                &self.launcher,
+                &self.connection,
+                &self.inheritance,
+                &mut self.next_restart,
+            );
+            let mut restart = std::pin::pin!(restart);
+            loop {
+                tokio::select! {
+                    biased;
+                    input = self.inputs.next() => match input {
+                        Input::Stop => return None,
+                        Input::Upgrade(request) => {
+                            let busy = anyhow!("the worker is being restarted after a crash; try again later");
+                            report_upgrade(&self.connection, request, Err(busy)).await;
+                        }
+                    },
+                    worker = &mut restart => break worker,
+                    () = sleep(CHECK_INTERVAL) => {}
+                }
+                if self.connection.has_ended() {
+                    return None;
+                }
+                if self
+                    .call_timeout
+                    .is_some_and(|limit| crashed.elapsed() > limit)
+                    && let Err(error) = self.connection.fail_requests()
+                {
+                    tracing::warn!(%error, "cannot fail the calls that wait for a worker");
+                }
+            }
+        };
+        self.launcher.pin(&worker);
+        worker.send(&Command::Serve, &[]);
+        tracing::warn!("a new worker serves the mount");
+        Some(worker)
+    }
+
+    /// Whatever the result, `worker` is then the one that serves.
+    async fn upgrade(&mut self, worker: &mut WorkerProcess) -> anyhow::Result<()> {
+        ensure!(!self.is_stopping, "the mount is shutting down");
+        let mut other = self
+            .launcher
+            .start(Binary::Installed, Some(self.connection.info().path()))?;
+        other.send(
+            &Command::Upgrade(self.inheritance.clone()),
+            &self.connection.descriptors(),
+        );
+        self.upgrades += 1;
+        let result = tokio::select! {
+            result = upgrade::transfer(worker, &mut other, self.upgrades) => result,
+            () = self.inputs.end.wait() => {
+                self.is_stopping = true;
+                Err(anyhow!("the mount is shutting down"))
+            }
+        };
+        if result.is_ok() {
+            std::mem::swap(worker, &mut other);
+            self.launcher.pin(worker);
+        }
+        // Two workers must never use one session.
+        other.kill().await;
+        worker.send(&Command::Serve, &[]);
+        if self.is_stopping {
+            self.stop(worker);
+        }
+        result
+    }
+}
+
+/// Starts workers until one is ready. It alternates between the binaries, because a fix may have been installed.
+async fn restart(
+    launcher: &Launcher,
+    connection: &Connection,
+    inheritance: &Inheritance,
+    not_before: &mut Instant,
+) -> WorkerProcess {
+    let mut binaries = [Binary::Current, Binary::Installed];
+    loop {
+        tokio::time::sleep_until(*not_before).await;
+        *not_before = Instant::now() + RESTART_INTERVAL;
+        let attempt = async {
+            let mut worker = launcher.start(binaries[0], Some(connection.info().path()))?;
+            worker.send(
+                &Command::Recover(inheritance.clone()),
+                &connection.descriptors(),
+            );
+            let ready = tokio::time::timeout(START_LIMIT, upgrade::progress(&mut worker)).await;
+            ready
+                .unwrap_or_else(|_| Err(anyhow!("the new worker did not start in time")))
+                .map(|()| worker)
+        };
+        match attempt.await {
+            Ok(worker) => return worker,
+            Err(error) => tracing::warn!(
+                error = output::explain(&error),
+                "cannot restart the mount's worker; retrying"
+            ),
+        }
+        binaries.reverse();
+    }
+}
+
+async fn report_upgrade(
+    connection: &Connection,
+    request: Option<reload::Request>,
+    result: anyhow::Result<()>,
+) {
+    let error = result.err().map(|error| output::explain(&error));
+    let line = match &error {
+        None => format!("upgraded {}", connection.info().path().display()),
+        Some(error) => {
+            tracing::warn!(error, "the mount was not upgraded");
+            format!("upgrade-failed {error}")
+        }
+    };
+    // A closed stdout must not end the mount.
+    let _ = output::print(&escaped(&line).to_string());
+    if let Some(request) = request {
+        request.respond(error.as_deref()).await;
+    }
+}

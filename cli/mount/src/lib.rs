@@ -1,0 +1,48 @@
+//! Mounts a volume: the data path between the kernel and the client.
+//!
+//! `polyfs mount` is served by a keeper and a worker process (docs/design/mount-keeper.md), and [`run`] chooses the role
+//! of this one. [`in_process`] serves a mount beside a node. No entry point to the data path is generic or an `async fn`,
+//! so its code is compiled in this crate.
+
+pub mod background;
+mod channel;
+mod config;
+mod disk_cache;
+pub mod in_process;
+mod keeper;
+pub mod kept_secret;
+mod pause;
+mod process;
+pub mod reload;
+mod reporter;
+mod session;
+pub mod shutdown;
+mod token;
+mod unmount;
+mod upgrade;
+pub mod worker;
+
+pub use crate::config::{ClientSettings, MountConfig};
+
+/// Whether this process only starts the one that serves.
+pub fn goes_to_background(daemon: bool) -> bool {
+    daemon && !background::is_child() && !worker::is_worker()
+}
+
+/// Runs until told to stop, or until it is mounted when it goes on in the background.
+#[inline(never)]
+pub fn run(options: &MountConfig) -> anyhow::Result<()> {
+    if worker::is_worker() {
+        return worker::run(options);
+    }
+    if goes_to_background(options.daemon) {
+        return background::start();
+    }
+    if background::is_child() {
+        background::stay_with_parent()?;
+    }
+    // What is wrong with the mountpoint is said before anybody is looked for.
+    polyfs_fuse::check(&options.mountpoint)?;
+    disk_cache::check(options)?;
+    keeper::run(options)
+}

@@ -1,0 +1,140 @@
+//! Sends a mount's measurements to a node, over a connection that the mount already has.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use polyfs_connect::cluster::ClusterAccess;
+use polyfs_connect::metrics::{clock, request};
+use polyfs_node::Runtime as _;
+use polyfs_node::client::{ClientHandle, meter};
+use polyfs_node::metrics::{COMMAND_BYTES_MAX, label};
+use polyfs_node::wire::{Call, Reply};
+use polyfs_schema::metrics::{MountLabels, MountReport, MountSample};
+
+use crate::config::MountConfig;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// An unchanged sample is repeated this often.
+const IDLE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Stores a report in the node of this process, and returns whether it was accepted.
+type ReportSink = Box<dyn Fn(MountReport) -> bool + Send + Sync>;
+
+/// Reports a mount in a worker process until it ends.
+pub(crate) fn start(client: &ClientHandle, access: &ClusterAccess, options: &MountConfig) {
+    let labels = MountLabels {
+        snapshot: options.snapshot.clone(),
+        read_only: options.read_only || options.snapshot.is_some(),
+        ..labels(&options.volume, &options.mountpoint)
+    };
+    meter::start(client, clock);
+    access
+        .runtime()
+        .spawn(run(client.clone(), access.clone(), None, labels));
+}
+
+/// Reports a mount to the node in its own process.
+pub(crate) fn start_inside(
+    client: &ClientHandle,
+    access: &ClusterAccess,
+    store: ReportSink,
+    volume: &str,
+    mountpoint: &Path,
+) {
+    meter::start(client, clock);
+    access.runtime().spawn(run(
+        client.clone(),
+        access.clone(),
+        Some(store),
+        labels(volume, mountpoint),
+    ));
+}
+
+fn labels(volume: &str, mountpoint: &Path) -> MountLabels {
+    // Resolving links could call into this very mount.
+    let path = std::path::absolute(mountpoint).unwrap_or_else(|_| mountpoint.into());
+    let name = std::env::var_os("POLYFS_MOUNT_LABEL").unwrap_or_else(|| path.into());
+    MountLabels {
+        volume: volume.into(),
+        host: label(
+            nix::unistd::gethostname()
+                .unwrap_or_default()
+                .as_encoded_bytes(),
+        ),
+        mountpoint: label(name.as_encoded_bytes()),
+        ..MountLabels::default()
+    }
+}
+
+async fn run(
+    client: ClientHandle,
+    access: ClusterAccess,
+    local: Option<ReportSink>,
+    labels: MountLabels,
+) {
+    let id = access.runtime().random();
+    let mut choice = usize::from(id.to_le_bytes()[0]);
+    let (mut sampled, mut due, mut sent) = (Instant::now(), Instant::now(), MountSample::default());
+    for sequence in 0.. {
+        let Some((session, sample)) = meter::sample(&client) else {
+            return;
+        };
+        let window = std::mem::replace(&mut sampled, Instant::now()).elapsed();
+        if sample != sent || sampled >= due {
+            let report = MountReport {
+                id,
+                sequence,
+                session,
+                labels: labels.clone(),
+                window,
+                sample: with_commands(sample.clone()),
+            };
+            let is_accepted = match &local {
+                Some(store) => store(report),
+                None => send(&access, choice, report).await,
+            };
+            if is_accepted {
+                (sent, due) = (sample, sampled + IDLE_INTERVAL);
+            } else {
+                choice += 1;
+            }
+        }
+        tokio::time::sleep_until((sampled + INTERVAL).into()).await;
+    }
+}
+
+/// Chooses among the connected nodes that respond.
+async fn send(access: &ClusterAccess, choice: usize, report: MountReport) -> bool {
+    let mut nodes: Vec<_> = access.links().addresses().into_keys().collect();
+    nodes.retain(|node| {
+        access
+            .links()
+            .stats(*node)
+            .is_some_and(|link| link.is_responsive())
+    });
+    let Some(index) = choice.checked_rem(nodes.len()) else {
+        return false;
+    };
+    let reply = request(
+        access.clone(),
+        nodes[index],
+        Call::ReportMount(Box::new(report)),
+    );
+    matches!(reply.await, Some(Reply::Reported))
+}
+
+/// Reads `comm`, because reading `cmdline` can wait for a page fault on this mount.
+fn with_commands(mut sample: MountSample) -> MountSample {
+    for lock in sample
+        .held
+        .iter_mut()
+        .chain(sample.wanted.iter_mut().map(|(lock, _)| lock))
+    {
+        let name =
+            std::fs::read_to_string(format!("/proc/{}/comm", lock.range.pid)).unwrap_or_default();
+        lock.command = name[..name.floor_char_boundary(COMMAND_BYTES_MAX)]
+            .trim_end()
+            .into();
+    }
+    sample
+}

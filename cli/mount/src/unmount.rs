@@ -1,0 +1,99 @@
+//! Unmounts within the mount's `--timeout`, and names the files that could not be saved.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::bail;
+use polyfs_cli_support::signals::ShutdownSignals;
+use polyfs_fuse::Mounted;
+use polyfs_node::client::ClientHandle;
+use polyfs_schema::escape::escaped;
+use polyfs_schema::limits::CALL_DEADLINE;
+use tokio::task::spawn_blocking;
+
+/// An unmount that takes longer logs what it is waiting for.
+const QUIET_UNMOUNT: Duration = Duration::from_secs(2);
+/// One message lists this many files.
+const LISTED_MAX: usize = 100;
+
+/// Unmounts and saves all buffered writes. The error names the files that could not be saved.
+pub(crate) async fn unmount(mounted: Mounted, signals: &mut ShutdownSignals) -> anyhow::Result<()> {
+    unmount_with(mounted, async || signals.wait().await, extend_stop_timeout).await
+}
+
+/// As [`unmount`]. `signalled` waits for another signal to end; `needs_time` is called while write-back goes on.
+pub(crate) async fn unmount_with(
+    mounted: Mounted,
+    mut signalled: impl AsyncFnMut(),
+    needs_time: impl Fn(),
+) -> anyhow::Result<()> {
+    let (client, point) = (mounted.client().clone(), mounted.path().to_owned());
+    let mut unmounting = spawn_blocking(move || mounted.unmount());
+    let mut is_quiet = true;
+    let unmounted = loop {
+        tokio::select! {
+            biased;
+            unmounted = &mut unmounting => break unmounted?,
+            () = tokio::time::sleep(QUIET_UNMOUNT) => {
+                if std::mem::take(&mut is_quiet) {
+                    warn_waiting(&client, &point);
+                }
+                // With a long timeout this could block a shutdown, so systemd's limit applies.
+                if !waits_long(&client) && !client.unsaved_paths().is_empty() {
+                    needs_time();
+                }
+            }
+            () = signalled(), if waits_long(&client) => client.set_timeout(Some(CALL_DEADLINE)),
+        }
+    };
+    let lost = client.lost_at_unmount();
+    if !lost.is_empty() {
+        bail!(
+            "unmounted without saving all writes; write these files again: {}",
+            list(&point, &lost)
+        );
+    }
+    Ok(unmounted?)
+}
+
+/// Keeps systemd from killing a slow write-back.
+pub(crate) fn extend_stop_timeout() {
+    const EXTENSION_MICROS: u32 = 15_000_000;
+    let _ = sd_notify::notify(&[sd_notify::NotifyState::ExtendTimeoutUsec(EXTENSION_MICROS)]);
+}
+
+fn waits_long(client: &ClientHandle) -> bool {
+    client
+        .timeout()
+        .is_none_or(|timeout| timeout > CALL_DEADLINE)
+}
+
+fn warn_waiting(client: &ClientHandle, point: &Path) {
+    let unsaved = client.unsaved_paths();
+    if unsaved.is_empty() {
+        return tracing::warn!(
+            "all writes are saved; waiting for the cluster to close the session"
+        );
+    }
+    let files = list(point, &unsaved);
+    match client.timeout().filter(|_| !waits_long(client)) {
+        Some(timeout) => {
+            tracing::warn!(%files, "still writing back; giving up after {timeout:?} without progress")
+        }
+        None => {
+            tracing::warn!(%files, "still writing back; send SIGTERM to give up after {CALL_DEADLINE:?} without progress")
+        }
+    }
+}
+
+fn list(point: &Path, paths: &[Vec<u8>]) -> String {
+    let point = escaped(point.as_os_str().as_encoded_bytes());
+    let listed = paths.iter().take(LISTED_MAX);
+    let mut listed: Vec<_> = listed
+        .map(|path| format!("{point}/{}", escaped(path)))
+        .collect();
+    if paths.len() > LISTED_MAX {
+        listed.push(format!("and {} more", paths.len() - LISTED_MAX));
+    }
+    listed.join(", ")
+}

@@ -1,0 +1,187 @@
+//! Access to one volume from blocking code. The executor runs on its own thread, which also catches signals.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use polyfs_cli_support::{output, signals};
+use polyfs_client::ClientConfig;
+use polyfs_connect::client::{self, Opening};
+use polyfs_connect::cluster::{self, ClusterAccess, ClusterAddress};
+use polyfs_connect::open_files;
+use polyfs_mirror::{Remote, TreePath};
+use polyfs_node::runtime::Runtime as _;
+use polyfs_node::snapshot::admin as snapshots;
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::place::Ino;
+use polyfs_schema::time::Instant;
+use tokio::runtime::Handle;
+
+use crate::progress::Progress;
+use crate::session::Session;
+use crate::volume_tree::VolumeTree;
+
+/// Covers an election.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(12);
+/// After a signal, a stuck call may delay the exit this long. Exiting is safe at any point.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+const WRITE_BACK_BYTES_MAX: usize = 32 << 20;
+
+/// A session on a volume, which ends when this is dropped.
+pub struct Connection {
+    executor: Handle,
+    access: ClusterAccess,
+    config: ClientConfig,
+    volume: VolumeId,
+    tree: Arc<VolumeTree>,
+    stopping: Arc<AtomicBool>,
+}
+
+impl Connection {
+    /// Connects. From then on, Ctrl-C and SIGTERM cancel the rounds that [`Self::progress`] observes.
+    pub fn open(address: ClusterAddress, volume: &str, writable: bool) -> anyhow::Result<Self> {
+        open_files::raise_limit();
+        let runtime = polyfs_runtime_tokio::executor()?;
+        let executor = runtime.handle().clone();
+        std::thread::Builder::new()
+            .name("executor".into())
+            .spawn(move || runtime.block_on(std::future::pending::<()>()))?;
+        let config = ClientConfig {
+            volume: volume.into(),
+            read_only: !writable,
+            write_back_bytes_max: WRITE_BACK_BYTES_MAX,
+        };
+        let (access, session, end) = executor.block_on(async {
+            let access = cluster::reach(address).await?;
+            let session = open_session(client::open(access.clone(), config.clone())).await?;
+            access.await_level().await;
+            anyhow::Ok((access, session, signals::listen()?))
+        })?;
+        let stopping = Arc::default();
+        access
+            .runtime()
+            .spawn(stop_on_signal(end, Arc::clone(&stopping)));
+        let volume = session.attr(session.root)?.volume;
+        let tree = Arc::new(VolumeTree::new(session)?);
+        Ok(Self {
+            executor,
+            access,
+            config,
+            volume,
+            tree,
+            stopping,
+        })
+    }
+
+    /// The volume's files.
+    pub fn remote(&self) -> Arc<dyn Remote> {
+        self.tree.clone()
+    }
+
+    /// Identifies the volume's history. A restore, a clone and a recovered cluster each get a new value.
+    pub fn identity(&self) -> String {
+        identity(&self.access, self.volume)
+    }
+
+    /// An observer that cancels its round at a signal.
+    pub fn progress(&self, labels: [&'static str; 2], dry_run: bool) -> Progress {
+        let stopping = Arc::clone(&self.stopping);
+        Progress::new(labels, dry_run).cancelled_by(move || stopping.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn tree(&self) -> &VolumeTree {
+        &self.tree
+    }
+
+    pub(crate) const fn access(&self) -> &ClusterAccess {
+        &self.access
+    }
+
+    /// The boot-time clock, which keeps running while the machine sleeps.
+    pub(crate) fn now(&self) -> Instant {
+        self.access.runtime().now().mono
+    }
+
+    pub(crate) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+        self.executor.block_on(future)
+    }
+
+    /// Whether a local path, which need not exist, lies in a mount of this volume.
+    pub(crate) fn is_mounted_around(&self, path: &Path) -> bool {
+        let Some(point) = polyfs_fuse::polyfs_around(path) else {
+            return false;
+        };
+        let session = self.tree.session();
+        let inside = path.ancestors().take_while(|it| it.starts_with(&point));
+        inside.flat_map(Path::metadata).any(|local| {
+            // Inode numbers repeat between clusters, and a mount renumbers its root.
+            let candidates = [Ino(local.ino()), session.root];
+            candidates
+                .into_iter()
+                .flat_map(|ino| session.attr(ino))
+                .any(|attr| {
+                    attr.volume == self.volume
+                        && (attr.ctime.seconds, i64::from(attr.ctime.nanos))
+                            == (local.ctime(), local.ctime_nsec())
+                })
+        })
+    }
+
+    /// Runs `work` while `paths` are read from a temporary snapshot.
+    pub(crate) fn with_snapshot<T>(
+        &self,
+        paths: &BTreeSet<TreePath>,
+        work: impl FnOnce() -> T,
+    ) -> anyhow::Result<T> {
+        let snapshot = self.block_on(snapshots::create_temporary(&self.access, self.volume))?;
+        let config = ClientConfig {
+            read_only: true,
+            ..self.config.clone()
+        };
+        let session = self.block_on(open_session(client::open_snapshot(
+            self.access.clone(),
+            config,
+            snapshot.name.clone(),
+        )))?;
+        let result = self.tree.freeze(&session, paths).map(|()| work());
+        self.tree.thaw();
+        session.close();
+        // If this fails, the master removes the snapshot once it is unused.
+        let _ = self.block_on(snapshots::remove(&self.access, snapshot.id));
+        Ok(result?)
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.tree.session().close();
+    }
+}
+
+/// See [`Connection::identity`].
+pub(crate) fn identity(access: &ClusterAccess, volume: VolumeId) -> String {
+    format!("{:032x}-{}", access.cluster().0, volume.0)
+}
+
+async fn open_session(opening: Opening) -> anyhow::Result<Session> {
+    let opened = tokio::time::timeout(OPEN_TIMEOUT, opening).await.ok();
+    let (client, root) =
+        opened.context("cannot reach the master; run `polyfs status` for the cause")??;
+    Ok(Session { client, root })
+}
+
+async fn stop_on_signal(mut end: signals::ShutdownSignals, stopping: Arc<AtomicBool>) {
+    end.wait().await;
+    stopping.store(true, Ordering::Relaxed);
+    let _ = tokio::time::timeout(STOP_TIMEOUT, end.wait()).await;
+    output::notice("polyfs: interrupted; run the command again to resume");
+    std::process::exit(1);
+}
