@@ -9,7 +9,7 @@ use std::sync::Arc;
 use fuser::{FileHandle, FopenFlags, ReplyOpen};
 use parking_lot::Mutex;
 use polyfs_client::kernel_cache::listings::{Invalidation, KernelListings, Opening};
-use polyfs_node::client::ClientHandle;
+use polyfs_driver::ClientHandle;
 use polyfs_schema::place::{Cookie, Ino};
 use polyfs_schema::vfs::{Call, Handle, Outcome, Reply};
 

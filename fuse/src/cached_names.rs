@@ -11,7 +11,7 @@ use nix::unistd::Pid;
 use parking_lot::Mutex;
 use polyfs_client::kernel_cache::DirVersion;
 use polyfs_client::kernel_cache::names::{Check, Entry, GrantId, KernelNames, Thread};
-use polyfs_node::client::ClientHandle;
+use polyfs_driver::ClientHandle;
 use polyfs_schema::attr::{Attr, FileKind, Name};
 use polyfs_schema::place::Ino;
 use polyfs_schema::time::Instant;

@@ -14,7 +14,7 @@ use fuser::{
     ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyXattr, Request,
 };
 use polyfs_client::kernel_cache::names;
-use polyfs_node::client::ClientHandle;
+use polyfs_driver::ClientHandle;
 use polyfs_schema::acl::AclKind;
 use polyfs_schema::attr::{FileKind, NewInode};
 use polyfs_schema::error::FsError;

@@ -6,7 +6,7 @@ use fuser::ReplyAttr;
 use polyfs_client::kernel_cache::DirVersion;
 use polyfs_client::kernel_cache::listings::Invalidation;
 use polyfs_client::kernel_cache::names::Check;
-use polyfs_node::client::ClientHandle;
+use polyfs_driver::ClientHandle;
 use polyfs_schema::attr::Attr;
 
 use crate::activity::Activity;

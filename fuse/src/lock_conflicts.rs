@@ -9,7 +9,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use polyfs_node::client::ClientHandle;
+use polyfs_driver::ClientHandle;
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
 use polyfs_schema::time::Instant;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use fuser::{Errno, FileHandle, INodeNo, LockOwner, ReplyEmpty, ReplyLock};
 use parking_lot::Mutex;
 use polyfs_client::lock_layout::{LAST_BYTE, LockLayout};
-use polyfs_node::client::ClientHandle;
+use polyfs_driver::ClientHandle;
 use polyfs_schema::error::FsError;
 use polyfs_schema::vfs::{self, Call, Handle, LockRange, Outcome, Reply};
 

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use fuser::{Errno, ReplyAttr, ReplyEmpty};
-use polyfs_node::client::ClientHandle;
+use polyfs_driver::ClientHandle;
 use polyfs_schema::attr::{Attr, FileKind, MODE_SGID, SetAttr, without_set_id};
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;

@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use fuser::{Request, RequestId};
 use parking_lot::Mutex;
 use polyfs_client::port::{CallId, Signal};
-use polyfs_node::client::{ClientHandle, Done};
+use polyfs_driver::{ClientHandle, Done};
 use polyfs_schema::error::FsError;
 use polyfs_schema::limits::INTERRUPT_AFTER;
 use polyfs_schema::place::Ino;

@@ -10,7 +10,7 @@ use std::sync::{Arc, mpsc};
 
 use fuser::{BackgroundSession, Config, INodeNo, Session, SessionACL};
 use parking_lot::Mutex;
-use polyfs_node::client::ClientHandle;
+use polyfs_driver::ClientHandle;
 use polyfs_schema::place::Ino;
 
 use crate::abort_on_exit::AbortOnExit;

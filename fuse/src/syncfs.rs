@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use fuser::{ReplyIoctl, Request};
-use polyfs_node::client::ClientHandle;
+use polyfs_driver::ClientHandle;
 use polyfs_schema::error::FsError;
 use polyfs_schema::vfs::{Call, Outcome};
 use thiserror::Error;

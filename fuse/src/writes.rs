@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fuser::{FileHandle, INodeNo, ReplyWrite, WriteFlags};
-use polyfs_node::client::ClientHandle;
+use polyfs_driver::ClientHandle;
 use polyfs_schema::vfs::{Call, OpenFlags, Outcome, Reply};
 
 use crate::calls::{failure, handle};

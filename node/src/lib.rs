@@ -1,58 +1,82 @@
-//! The async glue of a PolyFS node: consensus groups, connections, the server and the client, generic over [`Runtime`].
+//! The async layer of PolyFS under its released paths.
 //!
-//! Deliberately knows neither tokio nor madsim, no clock and no randomness but the runtime's.
+//! This crate only re-exports the crates in its folder. Crates of this workspace import them directly.
 #![warn(missing_docs)]
 
-pub mod access;
-mod alarm;
-pub mod client;
-pub mod conn;
-mod controller;
-pub mod diagnosis;
-mod erasure;
-pub mod feed;
-pub mod find;
-pub mod founding;
-pub mod frame;
-pub mod fsck;
-pub mod full;
-pub mod group;
-pub mod health;
-pub mod heartbeat;
-pub mod identity;
-pub mod join;
-pub mod links;
-pub mod log_event;
-pub mod machines;
-pub mod master;
-pub mod metrics;
-pub mod mirrors;
-pub mod node;
-mod notify;
-pub mod offline;
-pub mod raft;
-pub mod retired;
-pub mod rollback;
-pub mod router;
-pub mod runtime;
-pub mod scrub;
-mod sealed_file;
-pub mod security;
-pub mod server;
-pub mod sessions;
-pub mod shard;
-pub mod shard_health;
-pub mod snapshot;
-mod standing;
-pub mod status;
-pub mod store;
+pub use polyfs_access::{diagnosis, feed, fsck, mirrors, status, volume};
+pub use polyfs_driver as client;
 #[cfg(feature = "testing")]
-pub mod testing;
+pub use polyfs_net::testing;
+pub use polyfs_net::{Runtime, conn, find, frame, links, log_event, runtime, sessions, wire};
+pub use polyfs_raft as raft;
+pub use polyfs_raft::{full, health, identity, machines, retired, store, zone};
+pub use polyfs_server::{founding, heartbeat, join, master, offline, router, server};
 
-mod uplink;
-pub mod volume;
-pub mod waypoint;
-pub mod wire;
-pub mod zone;
+/// How a mount or a tool reaches the cluster.
+pub mod access {
+    pub use polyfs_access::{Access, LocalNode};
+}
 
-pub use runtime::Runtime;
+/// A replica, and the duties of its leader.
+pub mod group {
+    pub use polyfs_net::conn::Answerer;
+    pub use polyfs_raft::leading::Leading;
+    pub use polyfs_server::group::*;
+}
+
+/// The measurements of nodes and mounts.
+pub mod metrics {
+    pub use polyfs_access::metrics::*;
+    pub use polyfs_server::metrics::*;
+}
+
+/// A running node.
+pub mod node {
+    pub use polyfs_raft::store::Room;
+    pub use polyfs_server::node::*;
+}
+
+/// The detection of data directories that went back in time.
+pub mod rollback {
+    pub use polyfs_access::rollback::*;
+    pub use polyfs_server::rollback::*;
+}
+
+/// Scrubs and comparisons of replicas.
+pub mod scrub {
+    pub use polyfs_access::scrub::*;
+
+    /// The messages of a comparison.
+    pub mod service {
+        pub use polyfs_net::wire::CompareResponse;
+        pub use polyfs_schema::scrub::{CompareRequest, Step};
+    }
+}
+
+/// Tokens and TLS.
+pub mod security {
+    pub use polyfs_access::security as admin;
+}
+
+/// The shards of sealed blocks.
+pub mod shard {
+    pub use polyfs_access::shard::ShardClient;
+    pub use polyfs_server::shard::ShardStore;
+}
+
+/// The state of sealed blocks.
+pub mod shard_health {
+    pub use polyfs_access::shard_health::*;
+    pub use polyfs_server::shard_health::*;
+}
+
+/// Volume snapshots.
+pub mod snapshot {
+    pub use polyfs_access::snapshot as admin;
+}
+
+/// The waypoint's client and server.
+pub mod waypoint {
+    pub use polyfs_net::waypoint::{AskError, Response, ask, probe};
+    pub use polyfs_server::waypoint::*;
+}

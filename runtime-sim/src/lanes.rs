@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use polyfs_node::runtime::Lane;
+use polyfs_net::runtime::Lane;
 
 use crate::disk::Drive;
 use crate::executor::Sleep;

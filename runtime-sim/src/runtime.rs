@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyfs_node::runtime::{Lane, Runtime};
+use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_schema::time::Now;
 use tokio::sync::oneshot;
 

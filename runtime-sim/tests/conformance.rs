@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use polyfs_node::runtime::{Lane, Runtime};
-use polyfs_node::testing;
+use polyfs_net::runtime::{Lane, Runtime};
+use polyfs_net::testing;
 use polyfs_runtime_sim::{LinkSettings, SimRuntime, World};
 
 /// Runs a program on one machine to its end.

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Watch, WatchReceiver, WatchSender};
-use polyfs_node::runtime::{
+use polyfs_net::runtime::{
     Frame, FrameReceiver, FrameSender, Lane, Listener, Net, NetError, Runtime,
 };
 use polyfs_runtime_sim::{LinkSettings, Machine, SimAsync, SimRuntime, Trace, World};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, Instant as _};
 use parking_lot::Mutex;
-use polyfs_node::runtime::{Lane, Runtime};
+use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_runtime_sim::{Machine, SimAsync, SimInstant, SimRuntime, World};
 use polyfs_schema::time::Now;
 use polyfs_store::disk::{Dir as _, Disk as _, OpenMode};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use polyfs_node::runtime::{Frame, FrameReceiver, FrameSender, Listener, Net, NetError, Runtime};
+use polyfs_net::runtime::{Frame, FrameReceiver, FrameSender, Listener, Net, NetError, Runtime};
 use polyfs_runtime_sim::{LinkSettings, Machine, SimRuntime, World};
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use polyfs_node::runtime::NetError;
+use polyfs_net::runtime::NetError;
 
 use crate::resolver::Host;
 

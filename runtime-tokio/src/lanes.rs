@@ -12,7 +12,7 @@ use std::thread;
 use std::time::Instant;
 
 use parking_lot::{Condvar, Mutex};
-use polyfs_node::runtime::Lane;
+use polyfs_net::runtime::Lane;
 
 use crate::pace::Pace;
 

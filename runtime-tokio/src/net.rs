@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures::future::BoxFuture;
-use polyfs_node::frame::{Decoder, FrameError, MAGIC, Prefix};
-use polyfs_node::runtime::{
+use polyfs_net::frame::{Decoder, FrameError, MAGIC, Prefix};
+use polyfs_net::runtime::{
     Frame, FrameReceiver, FrameSender, Listener, Net, NetError, Shortcut, Tried,
 };
 use polyfs_schema::limits::GREETING_BYTES_MAX;

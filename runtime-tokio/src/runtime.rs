@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime as _, Instant as _};
 use openraft_rt_tokio::{TokioInstant, TokioRuntime as Tokio};
-use polyfs_node::runtime::{Lane, Runtime};
+use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_schema::time::Now;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;

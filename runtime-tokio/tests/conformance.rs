@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::Bytes;
-use polyfs_node::runtime::{
+use polyfs_net::runtime::{
     Frame, FrameReceiver, FrameSender, Lane, Listener, Net, NetError, Runtime, Tried,
 };
-use polyfs_node::{frame, testing};
+use polyfs_net::{frame, testing};
 use polyfs_runtime_tokio::{
     LockError, SocketNet, TokioDir, TokioRuntime, lock_data_dir, lock_file,
 };

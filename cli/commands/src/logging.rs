@@ -31,7 +31,7 @@ fn or_default(filter: Option<&str>) -> &str {
 
 /// Starts logging. An empty filter is none: a variable of the environment may be set to nothing.
 pub(crate) fn start(filter: Option<&str>, file: Option<&Path>) -> anyhow::Result<()> {
-    let filter = EnvFilter::try_new(or_default(filter))?;
+    let filter = EnvFilter::try_new(polyfs_net::log_filter::expand(or_default(filter)))?;
     // What can't be written is not said: stderr may be a terminal that has gone, or a file on a full disk, and to say so there
     // would end the process.
     let lines = tracing_subscriber::fmt()

@@ -26,7 +26,6 @@ mod calls;
 mod content;
 mod deadlines;
 mod deferred;
-pub mod disk_cache;
 mod env;
 mod era;
 mod era_notices;
@@ -79,6 +78,7 @@ pub use self::notices::{LossCause, Notice};
 use self::parts::Parts;
 use self::port::{CallId, Input, Output, Signal};
 use crate::disk_cache::{CacheRequest, LookupId};
+pub use polyfs_schema::disk_cache;
 
 /// A mount's state machine. After each input the driver drains the outputs and rearms its timer.
 #[derive(Debug)]

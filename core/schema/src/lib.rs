@@ -20,6 +20,7 @@ pub mod command;
 pub mod data;
 pub mod deferred;
 pub mod diagnosis;
+pub mod disk_cache;
 pub mod erasure;
 pub mod error;
 pub mod escape;

@@ -9,7 +9,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use fuser::INodeNo;
-use polyfs_node::client::ClientHandle;
+use polyfs_driver::ClientHandle;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Handle};
 

@@ -14,7 +14,7 @@ use fuser::{Session, SessionACL};
 use nix::fcntl::OFlag;
 use polyfs_client::DEFERRED_QUEUE;
 use polyfs_client::kernel_cache::names;
-use polyfs_node::client::ClientHandle;
+use polyfs_driver::ClientHandle;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
 
@@ -142,7 +142,7 @@ impl Worker {
         self.handover.inherit_listings(&damage.listings);
         let mount = self.mounted.path().display();
         for ino in damage.lost.into_iter().filter(|ino| *ino != DEFERRED_QUEUE) {
-            tracing::error!(target: polyfs_node::client::LOSS_LOG_TARGET, %mount, ino = ino.0, "writes may have been lost in a worker crash; `find -inum` shows the file");
+            tracing::error!(target: polyfs_driver::LOSS_LOG_TARGET, %mount, ino = ino.0, "writes may have been lost in a worker crash; `find -inum` shows the file");
         }
         if !damage.locked.is_empty() {
             tracing::warn!(%mount, files = damage.locked.len(), "locks were lost in a worker crash; programs get EIO until they reopen the files");

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use polyfs_node::runtime::Lane;
+use polyfs_net::runtime::Lane;
 
 use super::media::Media;
 use super::moments::{Image, Moment};

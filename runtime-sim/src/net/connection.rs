@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::task::Waker;
 
 use bytes::Bytes;
-use polyfs_node::runtime::NetError;
+use polyfs_net::runtime::NetError;
 
 use super::topology::MachineId;
 use super::{PEER_TIMEOUT, WINDOW};

@@ -6,8 +6,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use polyfs_node::frame::{self, Decoder};
-use polyfs_node::runtime::{Frame, FrameReceiver, FrameSender, Listener, Net, NetError};
+use polyfs_net::frame::{self, Decoder};
+use polyfs_net::runtime::{Frame, FrameReceiver, FrameSender, Listener, Net, NetError};
 use polyfs_schema::security::Principal;
 
 use super::CONNECT_TIMEOUT;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::{Mutex, MutexGuard};
-use polyfs_node::runtime::NetError;
+use polyfs_net::runtime::NetError;
 use polyfs_schema::security::Principal;
 
 use super::LinkSettings;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use polyfs_node::runtime::NetError;
+use polyfs_net::runtime::NetError;
 use polyfs_schema::security::Principal;
 
 use super::LinkSettings;

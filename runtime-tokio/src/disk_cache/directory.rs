@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use nix::unistd::geteuid;
-use polyfs_client::disk_cache::{CacheRange, TABLE_BYTES};
+use polyfs_schema::disk_cache::{CacheRange, TABLE_BYTES};
 use polyfs_store::disk::Space;
 
 use super::usage::{EntryName, Usage, allocated_bytes, bucket_path};

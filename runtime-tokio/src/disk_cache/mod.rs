@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use polyfs_client::disk_cache::{CacheRange, CacheRequest, LookupId};
+use polyfs_schema::disk_cache::{CacheRange, CacheRequest, LookupId};
 
 pub use self::directory::CacheDirectory;
 use self::store_queue::StoreQueue;

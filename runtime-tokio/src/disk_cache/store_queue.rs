@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
-use polyfs_client::disk_cache::{CacheRange, TABLE_BYTES};
+use polyfs_schema::disk_cache::{CacheRange, TABLE_BYTES};
 
 const BYTES_MAX: usize = 64 << 20;
 /// Above the high watermark, misses wait for the low one, so that a single pass over a file caches all of it.

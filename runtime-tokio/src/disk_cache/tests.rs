@@ -5,7 +5,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use polyfs_client::disk_cache::EntryKey;
+use polyfs_schema::disk_cache::EntryKey;
 use polyfs_store::disk::Space;
 
 use super::directory::space_limit;

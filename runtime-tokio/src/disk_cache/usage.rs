@@ -10,7 +10,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use polyfs_client::disk_cache::{EntryKey, TABLE_BYTES};
+use polyfs_schema::disk_cache::{EntryKey, TABLE_BYTES};
 
 pub(super) const BUCKETS: usize = 64;
 /// Bounds the memory of a scan.

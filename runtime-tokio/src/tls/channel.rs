@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::{Buf as _, BytesMut};
 use parking_lot::{Mutex, MutexGuard};
-use polyfs_node::runtime::NetError;
+use polyfs_net::runtime::NetError;
 use polyfs_schema::security::{Principal, PublicKey, TlsMode};
 use rustls::{AlertDescription, Connection, Error};
 

@@ -21,7 +21,7 @@ static INSTALLED: RwLock<Option<Credentials>> = RwLock::new(None);
 
 type Parser = fn(&[u8]) -> Result<KeySet, &'static str>;
 
-/// A cluster secret or a token. As a [`Net`](polyfs_node::runtime::Net), it makes TLS connections. Cheap to clone.
+/// A cluster secret or a token. As a [`Net`](polyfs_net::runtime::Net), it makes TLS connections. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Credentials(Arc<Inner>);
 

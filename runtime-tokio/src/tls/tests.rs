@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use bytes::Bytes;
-use polyfs_node::runtime::{
+use polyfs_net::runtime::{
     Frame, FrameReceiver as _, FrameSender as _, Listener as _, Net, NetError, Tried,
 };
 use polyfs_schema::security::{Principal, TlsMode};
@@ -272,7 +272,7 @@ async fn an_oversized_handshake_is_refused() {
     record.resize(5 + 0x4000, 0);
     client.write_all(&record).await.unwrap();
     let (_sender, mut receiver, _) = listener.accept().await.unwrap();
-    let too_large = polyfs_node::frame::FrameError::TooLarge;
+    let too_large = polyfs_net::frame::FrameError::TooLarge;
     assert_eq!(receiver.receive().await, Err(too_large.into()));
 }
 

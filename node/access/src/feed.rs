@@ -1,0 +1,241 @@
+//! Drives a change feed's consumer: routes its requests, retries them, and follows the volume's name.
+//!
+//! It has no session, so it holds no lease and does not count as a mount.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use polyfs_net::runtime::Runtime;
+use polyfs_net::wire::Reply;
+use polyfs_region::change_feed::{Batch, Consumer, Cursor};
+use polyfs_schema::feed::{FeedQuery, FeedReply};
+use polyfs_schema::ids::{Renewal, SessionId};
+use polyfs_schema::level::Level;
+use polyfs_schema::limits::CLIENT_RETRY;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine};
+use polyfs_schema::request::{
+    Answer, Aside, Header, MetaQuery, MetaReply, Refusal, Request, RequestBody, Space,
+};
+use polyfs_schema::time::{Instant, Timestamp};
+use polyfs_schema::volume::{Phase, VolumeError};
+use thiserror::Error;
+
+use crate::Access;
+use crate::volume;
+
+/// The pause between two rounds, and before a retry.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How often the volume's name is resolved.
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(1);
+/// The timeout of a request. It grows while no request succeeds, since the link may be slow.
+const TIMEOUT_MIN: Duration = Duration::from_secs(2);
+const TIMEOUT_MAX: Duration = Duration::from_secs(20);
+/// A longer outage is logged.
+const OUTAGE: Duration = Duration::from_secs(10);
+
+/// Why a feed cannot be opened or continued.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum FeedError {
+    /// The cluster's feature level is too low.
+    #[error(
+        "the change feed needs feature level 6; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
+    )]
+    Unsupported,
+    /// The name could not be resolved.
+    #[error(transparent)]
+    Volume(#[from] VolumeError),
+    /// No volume has the name any more.
+    #[error("volume {0} was removed")]
+    Removed(String),
+}
+
+/// The changes of the volume that has a given name.
+pub struct Feed<R: Runtime> {
+    access: Access<R>,
+    name: String,
+    consumer: Consumer,
+    /// The metadata regions.
+    regions: Vec<RegionLine>,
+    poll_at: Instant,
+    resolve_at: Instant,
+    /// When a region last replied, or the current round began.
+    progress_at: Option<Instant>,
+}
+
+impl<R: Runtime> Feed<R> {
+    /// Resumes at `cursor`, or starts at the first call of [`Self::next`].
+    ///
+    /// # Errors
+    /// If there is no such volume, or the cluster is unavailable or below feature level 6.
+    pub async fn open(
+        access: Access<R>,
+        name: &str,
+        cursor: Option<Cursor>,
+    ) -> Result<Self, FeedError> {
+        let volume = loop {
+            match volume::find(&access, name).await {
+                Err(VolumeError::Unsupported) => return Err(FeedError::Unsupported),
+                Ok(volume) if volume.record.phase != Phase::Ready => {
+                    access.runtime().sleep(POLL_INTERVAL).await;
+                }
+                found => break found?.id,
+            }
+        };
+        if access.links().gate().level() < Some(Level::SNAPSHOTS) {
+            match access.ask_master(MasterRequest::Status).await {
+                Some(MasterReply::Status(status)) if status.level.current >= Level::SNAPSHOTS => {}
+                Some(_) => return Err(FeedError::Unsupported),
+                None => return Err(VolumeError::Unavailable.into()),
+            }
+        }
+        let mut feed = Self {
+            consumer: Consumer::new(access.cluster(), volume, cursor),
+            name: name.into(),
+            regions: Vec::new(),
+            poll_at: Instant::default(),
+            resolve_at: access.runtime().now().mono + RESOLVE_INTERVAL,
+            progress_at: None,
+            access,
+        };
+        feed.fetch_map().await;
+        Ok(feed)
+    }
+
+    /// The next batch, which may be empty. It waits through outages, and cancelling it loses nothing.
+    ///
+    /// # Errors
+    /// If the volume was removed.
+    pub async fn next(&mut self) -> Result<Batch, FeedError> {
+        loop {
+            self.access
+                .runtime()
+                .sleep(self.poll_at.since(self.now()))
+                .await;
+            self.resolve().await?;
+            let now = self.now();
+            let stalled = now.since(*self.progress_at.get_or_insert(now));
+            if stalled > OUTAGE {
+                tracing::warn!(volume = %self.name, "a metadata region is unavailable; changes are delayed");
+            }
+            let timeout = self
+                .access
+                .links()
+                .deadline(stalled.clamp(TIMEOUT_MIN, TIMEOUT_MAX));
+            let queries = self.consumer.requests();
+            let sent: Vec<_> = queries
+                .iter()
+                .map(|query| self.send(query, timeout))
+                .collect();
+            let answers = join_all(sent).await;
+            let mut has_failed = false;
+            for (query, answer) in queries.iter().zip(answers) {
+                let Some(reply) = self.accept(query, answer) else {
+                    has_failed = true;
+                    continue;
+                };
+                self.progress_at = None;
+                if let Some(batch) = self.consumer.on_reply(query, reply) {
+                    self.poll_at = self.now() + POLL_INTERVAL;
+                    return Ok(batch);
+                }
+            }
+            if has_failed {
+                self.poll_at = self.now() + POLL_INTERVAL;
+                self.fetch_map().await;
+            }
+        }
+    }
+
+    fn now(&self) -> Instant {
+        self.access.runtime().now().mono
+    }
+
+    /// A restore gives the name to another volume. While the master is unavailable, none can happen.
+    async fn resolve(&mut self) -> Result<(), FeedError> {
+        if self.now() < self.resolve_at {
+            return Ok(());
+        }
+        let timeout = self.access.links().deadline(CLIENT_RETRY) * 2;
+        let found = self
+            .access
+            .in_time(timeout, volume::find(&self.access, &self.name))
+            .await;
+        match found {
+            Some(Ok(volume)) if volume.record.phase == Phase::Ready => {
+                self.consumer.set_volume(volume.id);
+            }
+            Some(Err(VolumeError::NotFound(_))) => {
+                return Err(FeedError::Removed(self.name.clone()));
+            }
+            _ => {}
+        }
+        self.resolve_at = self.now() + RESOLVE_INTERVAL;
+        Ok(())
+    }
+
+    async fn fetch_map(&mut self) {
+        let Some(MasterReply::Map { mut lines, .. }) =
+            self.access.ask_master(MasterRequest::Map).await
+        else {
+            return;
+        };
+        lines.retain(|it| it.space == Space::Meta);
+        // The master learns of new leaders later than their replicas.
+        for known in &self.regions {
+            if let Some(region) = lines.iter_mut().find(|it| it.group == known.group) {
+                region.leader = known.leader;
+            }
+        }
+        self.regions = lines;
+    }
+
+    async fn send(&self, query: &FeedQuery, timeout: Duration) -> Option<Answer> {
+        let region = self
+            .regions
+            .iter()
+            .find(|it| it.places.contains(query.place))?;
+        let node = region.leader.or_else(|| {
+            let any = self
+                .access
+                .runtime()
+                .random()
+                .checked_rem(region.replicas.len() as u64)?;
+            Some(region.replicas[usize::try_from(any).ok()?].node)
+        })?;
+        let header = Header {
+            group: region.group,
+            epoch: region.epoch,
+            session: SessionId::CLUSTER,
+            renewal: Renewal(0),
+            slot: None,
+            seen: Timestamp::default(),
+            aside: Aside::default(),
+        };
+        let body = RequestBody::MetaQuery(MetaQuery::Feed(query.clone()));
+        let (reply, _) = self
+            .access
+            .request_once(node, Request { header, body }, timeout)
+            .await?;
+        let Reply::Answer(answer) = reply else {
+            return None;
+        };
+        Some(answer)
+    }
+
+    /// Returns a successful reply, or updates the route.
+    fn accept(&mut self, query: &FeedQuery, answer: Option<Answer>) -> Option<FeedReply> {
+        let region = self
+            .regions
+            .iter_mut()
+            .find(|it| it.places.contains(query.place))?;
+        match answer {
+            Some(Answer::Meta(Ok(MetaReply::Feed(reply)))) => return Some(reply),
+            Some(Answer::Refused(Refusal::NotLeader { leader })) => {
+                region.leader = leader.map(|(node, _)| node);
+            }
+            Some(Answer::Refused(Refusal::Busy | Refusal::Epoch { .. })) => {}
+            _ => region.leader = None,
+        }
+        None
+    }
+}

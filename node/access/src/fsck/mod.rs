@@ -1,0 +1,475 @@
+//! fsck: everything a cluster holds, read through its leaders and held against each other.
+//!
+//! Owns the order of reading that keeps a living cluster from looking damaged. What is damage, core's audit says.
+//!
+//! ```text
+//!  chunks' names ─▶ all meta records ─▶ census ─▶ suspects ─▶ read again, twice the same ─▶ findings
+//!                                          └─▶ chunks written ─▶ verified ─▶ suspects ──┘
+//! ```
+//! A suspect's own records are read before and after the names that concern it. When both readings agree and no
+//! transaction concerns it, all of them were true at one moment: every change of an inode raises its change number, every
+//! change of a directory's names its fragment's times. P9: a chunk is judged by a reading of the map that is *later*
+//! than the chunk's.
+
+mod reader;
+mod shards;
+mod snapshots;
+mod volumes;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use polyfs_net::runtime::Runtime;
+use polyfs_region::audit::{self, Census, Finding};
+use polyfs_region::offline::Paths;
+use polyfs_schema::attr::FileKind;
+use polyfs_schema::key::Kind;
+use polyfs_schema::master_rpc::RegionLine;
+use polyfs_schema::place::{Ino, Place};
+use polyfs_schema::request::{ChunkName, ChunkState, Space};
+use thiserror::Error;
+
+use crate::Access;
+use reader::{Reader, Record};
+
+/// A suspect is read again this often at most.
+const ROUNDS: u32 = 8;
+/// How often in a row it must look the same.
+const CONFIRMATIONS: u32 = 2;
+/// The pause before a round; what is under way ends meanwhile.
+const PAUSE: Duration = Duration::from_millis(300);
+
+/// Why an audit could not be made.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum FsckError {
+    /// Nobody knows the regions.
+    #[error("cannot reach the master to list the regions; see polyfs status")]
+    NoMaster,
+    /// A region is not served.
+    #[error("the {space:?} region that holds {place:?} is unavailable; see polyfs status")]
+    NoAnswer {
+        /// Of which kind.
+        space: Space,
+        /// What it holds.
+        place: Place,
+    },
+    /// A node of another version.
+    #[error("unexpected response from a node, possibly of another version: {0}")]
+    Unexpected(String),
+}
+
+/// How far an audit is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Progress {
+    /// What it does.
+    pub stage: &'static str,
+    /// How much of that is done.
+    pub done: u64,
+    /// Of how much, when that is known.
+    pub total: Option<u64>,
+}
+
+/// What an audit came to.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// Regions read.
+    pub regions: u64,
+    /// Inodes counted.
+    pub inodes: u64,
+    /// Chunks that the data regions hold.
+    pub chunks: u64,
+    /// Chunks that were read whole.
+    pub verified: u64,
+    /// What is wrong.
+    pub findings: Vec<Finding>,
+    /// What changed so fast that it could not be judged: run it again.
+    pub unsettled: u64,
+}
+
+/// Audits a cluster, living or at rest.
+///
+/// # Errors
+/// When a region can't be read.
+pub async fn run<R: Runtime>(
+    access: Access<R>,
+    told: &(dyn Fn(Progress) + Sync),
+) -> Result<Report, FsckError> {
+    Auditor::new(access, told, false).await?.run().await
+}
+
+/// Finds the shards that are missing, or that their holders know to be damaged. It reads no file data.
+///
+/// # Errors
+/// When the master or a data region is unavailable.
+pub async fn probe_shards<R: Runtime>(access: Access<R>) -> Result<Report, FsckError> {
+    let (mut reader, mut report) = (Reader::new(access, false).await?, Report::default());
+    shards::check(&mut reader, false, &|_| {}, &mut report).await?;
+    Ok(report)
+}
+
+/// What an audit could not check, and the paths of the inodes that it mentions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Coverage {
+    /// The regions that did not respond.
+    pub regions: Vec<RegionLine>,
+    /// The files and directories that are known to depend on them.
+    pub inodes: BTreeSet<Ino>,
+    /// The paths of those, and of the subjects of findings.
+    pub paths: Paths,
+}
+
+/// As [`run`], but it goes on past regions that do not respond, and looks up paths.
+///
+/// # Errors
+/// When the master is unavailable.
+pub async fn run_available<R: Runtime>(
+    access: Access<R>,
+    told: &(dyn Fn(Progress) + Sync),
+) -> Result<(Report, Coverage), FsckError> {
+    let mut auditor = Auditor::new(access, told, true).await?;
+    let report = auditor.run().await?;
+    let coverage = auditor.coverage(&report).await?;
+    Ok((report, coverage))
+}
+
+/// Whether one of these regions holds an inode, or entries of it.
+fn depends_on(regions: &[RegionLine], ino: Ino, kind: FileKind) -> bool {
+    let mut meta = regions.iter().filter(|line| line.space == Space::Meta);
+    meta.any(|line| match kind {
+        FileKind::Directory => line.places.overlap(ino.bucket().places()).is_some(),
+        _ => line.places.contains(ino.place()),
+    })
+}
+
+struct Auditor<'a, R: Runtime> {
+    reader: Reader<R>,
+    told: &'a (dyn Fn(Progress) + Sync),
+    /// Files with chunks in skipped regions.
+    unchecked: BTreeSet<Ino>,
+}
+
+impl<'a, R: Runtime> Auditor<'a, R> {
+    async fn new(
+        access: Access<R>,
+        told: &'a (dyn Fn(Progress) + Sync),
+        skips: bool,
+    ) -> Result<Self, FsckError> {
+        let (reader, unchecked) = (Reader::new(access, skips).await?, BTreeSet::new());
+        Ok(Self {
+            reader,
+            told,
+            unchecked,
+        })
+    }
+
+    /// Whether a finding holds whatever the skipped regions contain.
+    fn is_certain(&self, finding: &Finding) -> bool {
+        let skipped = self.reader.skipped();
+        let lacks_names = match finding {
+            Finding::LinkCount { names, nlink, .. } => *names < u64::from(*nlink),
+            Finding::DirectoryNames { names, .. } => *names == 0,
+            _ => false,
+        };
+        let is_unread = |ino| depends_on(skipped, ino, FileKind::Directory);
+        !(lacks_names && skipped.iter().any(|line| line.space == Space::Meta)
+            || finding.subjects().into_iter().any(is_unread))
+    }
+
+    async fn coverage(mut self, report: &Report) -> Result<Coverage, FsckError> {
+        let (root, skipped) = (
+            polyfs_schema::ids::VolumeId::DEFAULT.root(),
+            self.reader.skipped().to_vec(),
+        );
+        let (mut paths, mut inodes) = (Paths::new(vec![root]), self.unchecked.clone());
+        inodes.extend(depends_on(&skipped, root, FileKind::Directory).then_some(root));
+        let subjects: BTreeSet<Ino> = report.findings.iter().flat_map(Finding::subjects).collect();
+        if !(subjects.is_empty() && skipped.is_empty()) {
+            self.tell("looking up paths", 0, None);
+            for (root, label) in self.reader.volumes().await?.roots() {
+                paths.label_root(root, &label);
+                inodes.extend(depends_on(&skipped, root, FileKind::Directory).then_some(root));
+            }
+            let is_unchecked =
+                |ino, kind| self.unchecked.contains(&ino) || depends_on(&skipped, ino, kind);
+            let mut take = |(key, value): &Record| {
+                inodes.extend(paths.take(key, value, is_unchecked));
+                paths.take(key, value, |ino, _| subjects.contains(&ino));
+            };
+            self.reader.scan(Kind::Entry, &mut take).await?;
+        }
+        let regions = self.reader.skipped().to_vec();
+        Ok(Coverage {
+            regions,
+            inodes,
+            paths,
+        })
+    }
+
+    fn tell(&self, stage: &'static str, done: usize, total: Option<usize>) {
+        let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
+        (self.told)(Progress {
+            stage,
+            done: count(done),
+            total: total.map(count),
+        });
+    }
+
+    async fn run(&mut self) -> Result<Report, FsckError> {
+        self.tell("listing chunks", 0, None);
+        let chunks = self.reader.chunks().await?;
+        let mut census = Census::default();
+        for kind in audit::KINDS {
+            self.tell("reading metadata", census.inodes(), None);
+            let mut take = |record: &Record| census.take(&record.0, &record.1);
+            self.reader.scan(*kind, &mut take).await?;
+        }
+        let mut report = Report {
+            inodes: census.inodes() as u64,
+            chunks: chunks.len() as u64,
+            ..Report::default()
+        };
+        let mut suspects = self.judge(&census).await?;
+        suspects.retain(|found| self.is_certain(found));
+        let unclaimed = chunks.into_iter().filter(|chunk| !census.claims(chunk));
+        let mut unclaimed: Vec<ChunkName> = unclaimed.collect();
+        unclaimed.retain(|chunk| self.reader.gap(Space::Meta, chunk.ino.place()).is_none());
+        let mut written: Vec<ChunkName> = census.written().collect();
+        self.judge_borrowed(&census, &mut report).await?;
+        drop(census);
+        written.sort_by_key(|chunk| (chunk.place(), *chunk));
+        unclaimed.sort_by_key(|chunk| (chunk.place(), *chunk));
+        let broken = self.verify("verifying chunks", &written).await?;
+        report.verified = broken.len() as u64;
+        let broken = broken.into_iter();
+        let broken = broken.filter(|(_, state)| *state != ChunkState::Whole);
+        let broken: Vec<ChunkName> = broken.map(|(chunk, _)| chunk).collect();
+        self.settle(suspects, &mut report).await?;
+        self.judge_broken(&broken, &mut report).await?;
+        self.judge_unclaimed(&unclaimed, &mut report).await?;
+        shards::check(&mut self.reader, true, self.told, &mut report).await?;
+        let (told, stage) = (self.told, "verifying snapshot data");
+        let progress = |done: usize| {
+            told(Progress {
+                stage,
+                done: done as u64,
+                total: None,
+            })
+        };
+        for chunk in self.reader.verify_old_pages(progress).await? {
+            report.findings.push(Finding::SnapshotDataDamaged { chunk });
+        }
+        report
+            .findings
+            .extend(snapshots::check(&mut self.reader).await?);
+        report.regions = self
+            .reader
+            .regions()
+            .saturating_sub(self.reader.skipped().len()) as u64;
+        report.findings.retain(|found| self.is_certain(found));
+        report.findings.sort();
+        report.findings.dedup();
+        Ok(report)
+    }
+
+    /// The findings of a census, apart from those in volumes that are being purged.
+    async fn judge(&self, census: &Census) -> Result<Vec<Finding>, FsckError> {
+        let mut findings = census.judge();
+        if !findings.is_empty() {
+            let purging = self.reader.volumes().await?.purging();
+            let is_purging = |ino| {
+                census
+                    .volume_of(ino)
+                    .is_some_and(|it| purging.contains(&it))
+            };
+            findings.retain(|found| !found.subjects().into_iter().any(is_purging));
+        }
+        Ok(findings)
+    }
+
+    async fn verify(
+        &mut self,
+        stage: &'static str,
+        chunks: &[ChunkName],
+    ) -> Result<Vec<(ChunkName, ChunkState)>, FsckError> {
+        let mut found = Vec::with_capacity(chunks.len());
+        while found.len() < chunks.len() {
+            self.tell(stage, found.len(), Some(chunks.len()));
+            let rest = &chunks[found.len()..];
+            let states = self.reader.verify(rest).await?;
+            found.extend(rest.iter().copied().zip(states));
+        }
+        let skipped = found.iter().filter(|(_, state)| state.is_none());
+        self.unchecked.extend(skipped.map(|(chunk, _)| chunk.ino));
+        Ok(found
+            .into_iter()
+            .filter_map(|(chunk, state)| Some((chunk, state?)))
+            .collect())
+    }
+
+    /// Reads what looked wrong again until it is seen to be right, or wrong twice in readings of one moment.
+    async fn settle(
+        &mut self,
+        suspects: Vec<Finding>,
+        report: &mut Report,
+    ) -> Result<(), FsckError> {
+        let (racy, sure): (Vec<_>, Vec<_>) = suspects
+            .into_iter()
+            .partition(|found| !found.subjects().is_empty());
+        report.findings.extend(sure);
+        let mut pending: BTreeMap<Finding, u32> = racy.into_iter().map(|f| (f, 0)).collect();
+        for _ in 0..ROUNDS {
+            if pending.is_empty() {
+                return Ok(());
+            }
+            self.tell("rechecking findings", 0, Some(pending.len()));
+            self.reader.pause(PAUSE).await;
+            let subjects = pending.keys().flat_map(Finding::subjects).collect();
+            let (found, unsettled) = self.read_again(subjects).await?;
+            let is_settled = |found: &Finding| {
+                let mut subjects = found.subjects().into_iter();
+                subjects.all(|subject| !unsettled.contains(&subject))
+            };
+            let mut next: BTreeMap<Finding, u32> = BTreeMap::new();
+            for (suspect, _) in pending.iter().filter(|(suspect, _)| !is_settled(suspect)) {
+                next.insert(suspect.clone(), 0);
+            }
+            for suspect in found.into_iter().filter(is_settled) {
+                let times = pending.get(&suspect).map_or(0, |times| *times) + 1;
+                if times >= CONFIRMATIONS {
+                    report.findings.push(suspect);
+                } else {
+                    next.insert(suspect, times);
+                }
+            }
+            pending = next;
+        }
+        report.unsettled += pending.len() as u64;
+        Ok(())
+    }
+
+    /// What is wrong with these inodes now, and of which of them that can't be said.
+    async fn read_again(
+        &mut self,
+        subjects: BTreeSet<Ino>,
+    ) -> Result<(Vec<Finding>, BTreeSet<Ino>), FsckError> {
+        let mut census = Census::of(subjects.clone());
+        let mut before = BTreeMap::new();
+        for subject in &subjects {
+            let records = self.reader.records_of(*subject).await?;
+            for (key, value) in &records {
+                census.take(key, value);
+            }
+            before.insert(*subject, records);
+        }
+        // Intents around the names: one that ends before the first reading has left what the names show, one that
+        // begins after it changes the subject, or is seen by the second.
+        for kind in [Kind::Intent, Kind::Entry, Kind::Intent] {
+            let mut take = |record: &Record| census.take(&record.0, &record.1);
+            self.reader.scan(kind, &mut take).await?;
+        }
+        let mut unsettled = census.moving().clone();
+        for (subject, before) in before {
+            if self.reader.records_of(subject).await? != before {
+                unsettled.insert(subject);
+            }
+        }
+        Ok((self.judge(&census).await?, unsettled))
+    }
+
+    async fn map_of(&mut self, ino: Ino) -> Result<Census, FsckError> {
+        let mut census = Census::of(BTreeSet::from([ino]));
+        for (key, value) in self.reader.records_of(ino).await? {
+            census.take(&key, &value);
+        }
+        Ok(census)
+    }
+
+    /// A missing origin is damage if the file still borrows the chunk afterwards.
+    async fn judge_borrowed(
+        &mut self,
+        census: &Census,
+        report: &mut Report,
+    ) -> Result<(), FsckError> {
+        let borrowed: Vec<_> = census.borrowed().collect();
+        let (total, mut present) = (borrowed.len(), BTreeSet::new());
+        for (done, (chunk, origin)) in borrowed.into_iter().enumerate() {
+            self.tell("checking clones", done, Some(total));
+            let Some(origin) = origin else { continue };
+            let source = (origin.snapshot, origin.chunk(chunk.number));
+            if present.contains(&source) {
+                continue;
+            }
+            match self.reader.has_origin(chunk, origin).await? {
+                Some(true) => {
+                    present.insert(source);
+                }
+                None => {
+                    self.unchecked.insert(chunk.ino);
+                }
+                Some(false) => {
+                    if self
+                        .map_of(chunk.ino)
+                        .await?
+                        .borrowed()
+                        .any(|(it, _)| it == chunk)
+                    {
+                        report.findings.push(Finding::ChunkMissing { chunk });
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// A written chunk that is not whole: its name must be in the map before and after it is looked at.
+    async fn judge_broken(
+        &mut self,
+        suspects: &[ChunkName],
+        report: &mut Report,
+    ) -> Result<(), FsckError> {
+        for (done, chunk) in suspects.iter().enumerate() {
+            self.tell("rechecking findings", done, Some(suspects.len()));
+            if !self.map_of(chunk.ino).await?.is_written(chunk) {
+                continue;
+            }
+            let Some(state) = self.reader.verify(&[*chunk]).await?[0] else {
+                self.unchecked.insert(chunk.ino);
+                continue;
+            };
+            if state == ChunkState::Whole || !self.map_of(chunk.ino).await?.is_written(chunk) {
+                continue;
+            }
+            let chunk = *chunk;
+            report.findings.push(match state {
+                ChunkState::Absent => Finding::ChunkMissing { chunk },
+                ChunkState::Damaged | ChunkState::Whole => Finding::ChunkDamaged { chunk },
+            });
+        }
+        Ok(())
+    }
+
+    /// P9: a chunk that a later reading of the map does not name. One that is being freed is gone when its garbage
+    /// record is, so it is looked at once more after that.
+    async fn judge_unclaimed(
+        &mut self,
+        suspects: &[ChunkName],
+        report: &mut Report,
+    ) -> Result<(), FsckError> {
+        for (done, chunk) in suspects.iter().enumerate() {
+            self.tell("rechecking findings", done, Some(suspects.len()));
+            let here = self.reader.verify(&[*chunk]).await?[0]
+                .is_some_and(|state| state != ChunkState::Absent);
+            if !here || self.map_of(chunk.ino).await?.claims(chunk) {
+                continue;
+            }
+            if self.reader.verify(&[*chunk]).await?[0]
+                .is_some_and(|state| state != ChunkState::Absent)
+            {
+                report
+                    .findings
+                    .push(Finding::ChunkUnclaimed { chunk: *chunk });
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,141 @@
+//! Checks that the holders have the shards that the layouts name.
+//!
+//! A shard counts as missing only if its block has the same layout before and after the probe.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::join_all;
+use polyfs_net::runtime::Runtime;
+use polyfs_region::audit::Finding;
+use polyfs_schema::erasure::{Layout, ShardId};
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::place::Place;
+use polyfs_schema::request::{ChunkName, ChunkState};
+
+use super::reader::Reader;
+use super::{FsckError, Progress, ROUNDS, Report};
+use crate::Access;
+use crate::shard::ShardClient;
+use crate::volume::erasure;
+
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
+
+type Suspects = BTreeMap<ChunkName, (Layout, Vec<Finding>)>;
+
+/// With `verify`, the holders read each shard. Otherwise they report only damage that they already know.
+pub(super) async fn check<R: Runtime>(
+    reader: &mut Reader<R>,
+    verify: bool,
+    progress: &(dyn Fn(Progress) + Sync),
+    report: &mut Report,
+) -> Result<(), FsckError> {
+    let Some(status) = erasure::status(&reader.access)
+        .await
+        .map_err(|_| FsckError::NoMaster)?
+    else {
+        return Ok(());
+    };
+    let mut prober = Prober {
+        access: reader.access.clone(),
+        client: ShardClient::new(reader.access.clone()),
+        verify,
+        unreachable: BTreeSet::new(),
+    };
+    let (mut suspects, mut done) = (Suspects::new(), 0);
+    for round in 0..ROUNDS {
+        let (mut earlier, mut cursor) = (std::mem::take(&mut suspects), (Place(0), None));
+        while let Some(mut page) = reader.layouts(&mut cursor).await? {
+            page.retain(|(chunk, layout)| match earlier.remove(chunk) {
+                Some((before, findings)) if before == *layout => {
+                    report.findings.extend(findings);
+                    false
+                }
+                suspect => round == 0 || suspect.is_some(),
+            });
+            progress(Progress {
+                stage: "verifying shards",
+                done,
+                total: Some(status.blocks.max(done)),
+            });
+            done += page.len() as u64;
+            suspects.extend(prober.suspects(page).await);
+        }
+        if suspects.is_empty() {
+            break;
+        }
+    }
+    report.unsettled += suspects.len() as u64;
+    Ok(())
+}
+
+struct Prober<R: Runtime> {
+    access: Access<R>,
+    client: ShardClient<R>,
+    verify: bool,
+    /// These nodes are not asked again, since each attempt may wait for a timeout.
+    unreachable: BTreeSet<NodeId>,
+}
+
+impl<R: Runtime> Prober<R> {
+    async fn probe(&self, node: NodeId, ids: &[ShardId]) -> Option<Vec<ChunkState>> {
+        let timeout = self.access.links().deadline(CONTACT_TIMEOUT);
+        for _ in 0..2 {
+            // Verifying has a long timeout, which a paused node would use up.
+            let contact = self.client.probe(node, ids[..1].to_vec(), false);
+            if let Some(Ok(_)) = self.access.in_time(timeout, contact).await
+                && let Ok(states) = self.client.probe(node, ids.to_vec(), self.verify).await
+            {
+                return Some(states);
+            }
+        }
+        None
+    }
+
+    async fn suspects(&mut self, page: Vec<(ChunkName, Layout)>) -> Suspects {
+        let mut by_node: BTreeMap<NodeId, Vec<ShardId>> = BTreeMap::new();
+        for (id, node) in page
+            .iter()
+            .flat_map(|(chunk, layout)| layout.holders(*chunk))
+        {
+            by_node.entry(node).or_default().push(id);
+        }
+        by_node.retain(|node, _| !self.unreachable.contains(node));
+        let probes: Vec<_> = by_node
+            .iter()
+            .map(|(node, ids)| self.probe(*node, ids))
+            .collect();
+        let (responses, mut states) = (join_all(probes).await, BTreeMap::new());
+        for ((node, ids), response) in by_node.into_iter().zip(responses) {
+            self.unreachable.extend(response.is_none().then_some(node));
+            states.extend(ids.into_iter().zip(response.unwrap_or_default()));
+        }
+        let judged = page.into_iter().filter_map(|(chunk, layout)| {
+            let findings = judge(chunk, &layout, &states);
+            (!findings.is_empty()).then_some((chunk, (layout, findings)))
+        });
+        judged.collect()
+    }
+}
+
+/// An unreachable holder is no finding while the block can be read without it.
+fn judge(
+    chunk: ChunkName,
+    layout: &Layout,
+    states: &BTreeMap<ShardId, ChunkState>,
+) -> Vec<Finding> {
+    let (mut findings, mut intact, needed) = (Vec::new(), 0, layout.data_shards);
+    for (id, node) in layout.holders(chunk) {
+        match states.get(&id) {
+            Some(ChunkState::Whole) => intact += 1,
+            Some(_) => findings.push(Finding::ShardDamaged { chunk, node }),
+            None => {}
+        }
+    }
+    findings.extend((intact < needed).then_some(Finding::BlockLost {
+        chunk,
+        intact,
+        needed,
+    }));
+    findings
+}

@@ -1,0 +1,40 @@
+//! What fsck needs to know about volumes: their roots for paths, and which of them are half purged.
+
+use std::collections::BTreeSet;
+
+use polyfs_net::runtime::Runtime;
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::place::Ino;
+use polyfs_schema::volume::{Phase, VolumeError, VolumeInfo};
+
+use crate::Access;
+
+/// The master's catalog at one moment.
+pub(super) struct Volumes(Vec<VolumeInfo>);
+
+impl Volumes {
+    /// `None` if the master is unavailable.
+    pub(super) async fn fetch<R: Runtime>(access: &Access<R>) -> Option<Self> {
+        match crate::volume::list(access).await {
+            Err(VolumeError::Unsupported) => Some(Self(Vec::new())),
+            listed => listed.ok().map(Self),
+        }
+    }
+
+    /// A purge deletes names before inodes, and a clone gets its links one by one. Either looks like damage.
+    pub(super) fn purging(&self) -> BTreeSet<VolumeId> {
+        self.0
+            .iter()
+            .filter(|it| matches!(it.record.phase, Phase::Purging | Phase::Creating))
+            .map(|it| it.id)
+            .collect()
+    }
+
+    /// The root and the label of each volume but `default`.
+    pub(super) fn roots(&self) -> impl Iterator<Item = (Ino, String)> {
+        let others = self.0.iter().filter(|it| {
+            it.id != VolumeId::DEFAULT || it.record.name != polyfs_master::volume::DEFAULT_NAME
+        });
+        others.map(|it| (it.id.root(), it.record.label(it.id)))
+    }
+}

@@ -1,0 +1,23 @@
+//! The client side of a cluster: [`Access`] routes requests to nodes, and the modules build admin requests on it.
+//!
+//! Depends on neither the server nor the filesystem client.
+#![warn(missing_docs)]
+
+mod access;
+pub mod diagnosis;
+pub mod feed;
+pub mod fsck;
+mod local_node;
+pub mod metrics;
+pub mod mirrors;
+pub mod rollback;
+pub mod scrub;
+pub mod security;
+pub mod shard;
+pub mod shard_health;
+pub mod snapshot;
+pub mod status;
+pub mod volume;
+
+pub use access::Access;
+pub use local_node::LocalNode;

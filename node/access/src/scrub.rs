@@ -1,0 +1,70 @@
+//! A scrub of the whole cluster, asked for from outside: every node reads all that it holds.
+//!
+//! Owns the asking and the waiting. What a node reads, and what it does about damage, is the node's.
+
+mod compare;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::join_all;
+use polyfs_net::runtime::Runtime;
+use polyfs_net::wire::{Call, Reply};
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::limits::REQUEST_DEADLINE;
+use polyfs_schema::scrub::ScrubStatus;
+
+pub use self::compare::{Comparison, Divergence, compare, compare_with_progress};
+use crate::Access;
+
+/// Between two looks.
+const PAUSE: Duration = Duration::from_millis(250);
+/// A node that has not answered so often in a row is given up.
+const TRIES: u32 = 10;
+
+/// How far each node is; `None` of one that does not answer.
+pub type Scrubs = BTreeMap<NodeId, Option<ScrubStatus>>;
+
+/// Has these nodes scrub, and waits until they have; `told` hears how far they are.
+pub async fn run<R: Runtime>(
+    access: &Access<R>,
+    nodes: &[NodeId],
+    told: &(dyn Fn(&Scrubs) + Sync),
+) -> Scrubs {
+    let all = parking_lot::Mutex::new(nodes.iter().map(|node| (*node, None)).collect::<Scrubs>());
+    let note = |node, status| {
+        let mut all = all.lock();
+        all.insert(node, status);
+        told(&all);
+    };
+    join_all(
+        nodes
+            .iter()
+            .map(|node| follow(access, *node, |status| note(*node, status))),
+    )
+    .await;
+    all.into_inner()
+}
+
+async fn follow<R: Runtime>(access: &Access<R>, node: NodeId, note: impl Fn(Option<ScrubStatus>)) {
+    let (mut begin, mut silent) = (true, 0);
+    while silent < TRIES {
+        match access
+            .call(node, Call::Scrub { begin }, vec![], REQUEST_DEADLINE)
+            .await
+        {
+            Some((Reply::Scrub(status), _)) => {
+                let is_over = status.is_complete;
+                // A node that was started again meanwhile has forgotten it.
+                (begin, silent) = (!status.is_running && !is_over, 0);
+                note(Some(status));
+                if is_over {
+                    return;
+                }
+            }
+            _ => silent += 1,
+        }
+        access.runtime().sleep(PAUSE).await;
+    }
+    note(None);
+}

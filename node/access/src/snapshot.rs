@@ -1,0 +1,163 @@
+//! The snapshot commands. Each retries through a failover and is safe to cancel.
+
+use std::time::Duration;
+
+use polyfs_master::operator::{Answer, Request};
+use polyfs_master::snapshot::CUT_TIMEOUT;
+use polyfs_net::runtime::Runtime;
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::level::Level;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::snapshot::{
+    Holder, NewSnapshot, SnapshotError, SnapshotInfo, SnapshotReply, SnapshotRequest, VolumeEra,
+};
+use polyfs_schema::volume::check_name;
+
+use crate::Access;
+
+/// Covers an election.
+const TIMEOUT: Duration = Duration::from_secs(12);
+
+/// Takes a snapshot, which includes everything that programs wrote before this call.
+///
+/// # Errors
+/// As [`list`], and when the name is invalid or taken, or a mount does not respond.
+pub async fn create<R: Runtime>(
+    access: &Access<R>,
+    volume: VolumeId,
+    name: &str,
+) -> Result<SnapshotInfo, SnapshotError> {
+    check_name(name).map_err(|_| SnapshotError::InvalidName)?;
+    let (name, nonce) = (name.into(), access.runtime().random());
+    take(
+        access,
+        NewSnapshot {
+            volume,
+            name,
+            nonce,
+            is_temporary: false,
+        },
+    )
+    .await
+}
+
+/// Takes a snapshot under a random name. The master removes it after 20 s without a mount or a clone.
+///
+/// # Errors
+/// As [`create`].
+pub async fn create_temporary<R: Runtime>(
+    access: &Access<R>,
+    volume: VolumeId,
+) -> Result<SnapshotInfo, SnapshotError> {
+    let nonce = access.runtime().random();
+    let name = format!("temporary-{nonce:016x}");
+    take(
+        access,
+        NewSnapshot {
+            volume,
+            name,
+            nonce,
+            is_temporary: true,
+        },
+    )
+    .await
+}
+
+async fn take<R: Runtime>(
+    access: &Access<R>,
+    new: NewSnapshot,
+) -> Result<SnapshotInfo, SnapshotError> {
+    // It may have to wait for another snapshot of the volume.
+    let deadline = access.runtime().now().mono + CUT_TIMEOUT * 2 + TIMEOUT;
+    while access.runtime().now().mono < deadline {
+        match request(access, SnapshotRequest::Create(new.clone())).await? {
+            SnapshotReply::Snapshot(result) => return result,
+            SnapshotReply::Pending => {}
+            _ => break,
+        }
+    }
+    Err(SnapshotError::Unavailable)
+}
+
+/// Lists a volume's snapshots, temporary ones included, oldest first.
+///
+/// # Errors
+/// When the cluster is unavailable or below feature level 6.
+pub async fn list<R: Runtime>(
+    access: &Access<R>,
+    volume: VolumeId,
+) -> Result<Vec<SnapshotInfo>, SnapshotError> {
+    match request(access, SnapshotRequest::List(volume)).await? {
+        SnapshotReply::List(all) => Ok(all),
+        _ => Err(SnapshotError::Unavailable),
+    }
+}
+
+/// Looks up a snapshot by name.
+///
+/// # Errors
+/// As [`list`], and when there is none.
+pub async fn find<R: Runtime>(
+    access: &Access<R>,
+    volume: VolumeId,
+    name: &str,
+) -> Result<SnapshotInfo, SnapshotError> {
+    check_name(name).map_err(|_| SnapshotError::InvalidName)?;
+    let found = list(access, volume)
+        .await?
+        .into_iter()
+        .find(|it| it.name == name);
+    found.ok_or_else(|| SnapshotError::NotFound(name.into()))
+}
+
+/// Removes a snapshot, if it exists. Its space returns in the background.
+///
+/// # Errors
+/// As [`list`], and when it is in use.
+pub async fn remove<R: Runtime>(access: &Access<R>, id: VolumeEra) -> Result<(), SnapshotError> {
+    done(request(access, SnapshotRequest::Remove(id)).await?)
+}
+
+/// Keeps a snapshot for as long as `holder` exists.
+///
+/// # Errors
+/// As [`find`].
+pub async fn pin<R: Runtime>(
+    access: &Access<R>,
+    id: VolumeEra,
+    holder: Holder,
+) -> Result<(), SnapshotError> {
+    done(request(access, SnapshotRequest::Pin(id, holder)).await?)
+}
+
+fn done(reply: SnapshotReply) -> Result<(), SnapshotError> {
+    match reply {
+        SnapshotReply::Done(result) => result,
+        _ => Err(SnapshotError::Unavailable),
+    }
+}
+
+pub(crate) async fn request<R: Runtime>(
+    access: &Access<R>,
+    request: SnapshotRequest,
+) -> Result<SnapshotReply, SnapshotError> {
+    let deadline = access.runtime().now().mono + TIMEOUT;
+    // An older master cannot decode the request, and the level known here may be out of date.
+    let mut is_supported = access.links().gate().level() >= Some(Level::SNAPSHOTS);
+    while access.runtime().now().mono < deadline {
+        let next = match is_supported {
+            true => MasterRequest::Operator(Request::Snapshot(request.clone())),
+            false => MasterRequest::Status,
+        };
+        match access.ask_master(next).await {
+            Some(MasterReply::Operator(Answer::Snapshot(reply))) => return Ok(reply),
+            Some(MasterReply::Status(status)) if status.level.current < Level::SNAPSHOTS => {
+                return Err(SnapshotError::Unsupported);
+            }
+            Some(MasterReply::Status(_)) => is_supported = true,
+            Some(_) => break,
+            None => {}
+        }
+    }
+    Err(SnapshotError::Unavailable)
+}

@@ -1,0 +1,289 @@
+//! The volume commands, for the command line and the Docker plugin.
+//!
+//! Each retries through a failover and is safe to cancel. A change first resolves the name to an ID and a revision,
+//! so that a retry cannot hit a newer volume of the same name.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use polyfs_master::operator::{Answer, Request};
+use polyfs_net::runtime::Runtime;
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::level::Level;
+use polyfs_schema::limits::SESSION_RENEWAL;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::place::Salt;
+use polyfs_schema::volume::{
+    Phase, Quota, Setting, VolumeChange, VolumeEntry, VolumeError, VolumeInfo, VolumeOptions,
+    VolumeReply, VolumeRequest, VolumeSettings, check_name,
+};
+
+use super::{IDLE_REPORT_INTERVAL, REPORT_INTERVAL};
+use crate::Access;
+
+/// Covers an election, and the new master's wait for usage reports.
+const TIMEOUT: Duration = Duration::from_secs(12);
+
+/// Lists all volumes, removed ones included, oldest first.
+///
+/// # Errors
+/// When the cluster is unavailable or below feature level 4.
+pub async fn list<R: Runtime>(access: &Access<R>) -> Result<Vec<VolumeInfo>, VolumeError> {
+    volumes_in(request(access, VolumeRequest::List).await?)
+}
+
+/// Looks up the volume that holds a name.
+///
+/// # Errors
+/// As [`list`], and when there is none.
+pub async fn find<R: Runtime>(access: &Access<R>, name: &str) -> Result<VolumeInfo, VolumeError> {
+    let found = named(access, name)
+        .await?
+        .into_iter()
+        .find(VolumeInfo::is_live);
+    found.ok_or_else(|| VolumeError::NotFound(name.into()))
+}
+
+/// Creates a volume unless it exists, and waits until it can be mounted.
+///
+/// # Errors
+/// As [`list`], and when the name is invalid or an existing volume contradicts the options.
+pub async fn create<R: Runtime>(
+    access: &Access<R>,
+    name: &str,
+    options: &VolumeOptions,
+) -> Result<VolumeInfo, VolumeError> {
+    create_with(access, name, options, &[]).await
+}
+
+/// [`create`] with settings turned on or off.
+///
+/// # Errors
+/// As [`create`], and when a setting is turned on below feature level 5.
+pub async fn create_with<R: Runtime>(
+    access: &Access<R>,
+    name: &str,
+    options: &VolumeOptions,
+    choices: &[(Setting, bool)],
+) -> Result<VolumeInfo, VolumeError> {
+    check_name(name)?;
+    let (quota, root) = (
+        options.quota(),
+        options.root(Salt(access.runtime().random())),
+    );
+    let entry = match VolumeSettings::default().with_all(choices) {
+        none if none == VolumeSettings::default() => VolumeEntry::Create {
+            name: name.into(),
+            quota,
+            root,
+        },
+        settings => VolumeEntry::CreateWith {
+            name: name.into(),
+            quota,
+            root,
+            settings,
+        },
+    };
+    let volume = propose(access, entry).await?;
+    if !volume.is_live() {
+        return Err(VolumeError::Conflict(name.into()));
+    }
+    if !options.matches(&volume.record)
+        || changed_settings(access, volume.id, choices)
+            .await?
+            .is_some()
+    {
+        return Err(VolumeError::Exists(name.into()));
+    }
+    Ok(volume)
+}
+
+/// The settings of all volumes. A missing volume has the defaults, as all do below feature level 5.
+///
+/// # Errors
+/// When the cluster is unavailable.
+pub async fn settings<R: Runtime>(
+    access: &Access<R>,
+) -> Result<BTreeMap<VolumeId, VolumeSettings>, VolumeError> {
+    match request(access, VolumeRequest::Settings(None)).await {
+        Ok(VolumeReply::Settings(all)) => Ok(all),
+        Err(VolumeError::SettingsUnsupported) => Ok(BTreeMap::new()),
+        _ => Err(VolumeError::Unavailable),
+    }
+}
+
+/// A volume's settings after these choices, if they change anything.
+async fn changed_settings<R: Runtime>(
+    access: &Access<R>,
+    id: VolumeId,
+    choices: &[(Setting, bool)],
+) -> Result<Option<VolumeSettings>, VolumeError> {
+    if choices.is_empty() {
+        return Ok(None);
+    }
+    let old = settings(access).await?.remove(&id).unwrap_or_default();
+    Ok(Some(old.with_all(choices)).filter(|new| *new != old))
+}
+
+/// Turns settings on or off, and waits as long as healthy mounts need to follow.
+///
+/// # Errors
+/// As [`set_quota`], and when a setting is turned on below feature level 5.
+pub async fn configure<R: Runtime>(
+    access: &Access<R>,
+    volume: &VolumeInfo,
+    choices: &[(Setting, bool)],
+) -> Result<VolumeInfo, VolumeError> {
+    let Some(new) = changed_settings(access, volume.id, choices).await? else {
+        return Ok(volume.clone());
+    };
+    let changed = change(access, volume, VolumeChange::Configure(new)).await?;
+    if !changed.mounts.is_empty() {
+        access.runtime().sleep(SESSION_RENEWAL * 3 / 2).await;
+    }
+    Ok(changed)
+}
+
+/// Replaces a volume's quota, and waits as long as healthy nodes need to receive it.
+///
+/// # Errors
+/// As [`list`], and when the volume has changed since it was read.
+pub async fn set_quota<R: Runtime>(
+    access: &Access<R>,
+    volume: &VolumeInfo,
+    quota: Quota,
+) -> Result<VolumeInfo, VolumeError> {
+    let changed = change(access, volume, VolumeChange::SetQuota(quota)).await?;
+    let interval = match volume.record.quota.is_limited() {
+        true => REPORT_INTERVAL,
+        false => IDLE_REPORT_INTERVAL,
+    };
+    access.runtime().sleep(interval + REPORT_INTERVAL).await;
+    Ok(changed)
+}
+
+/// Removes a volume; `now` purges it without the retention period. If no volume holds the name, the command applies to
+/// the last one that held it. Older ones are named by their labels.
+///
+/// # Errors
+/// As [`find`], and when the volume is mounted or is `default`.
+pub async fn remove<R: Runtime>(
+    access: &Access<R>,
+    name: &str,
+    now: bool,
+) -> Result<VolumeInfo, VolumeError> {
+    let all = named(access, name).await?.into_iter();
+    let volume = all.max_by_key(|it| (!it.record.is_superseded, it.record.phase.purge_at()));
+    let mut volume = volume.ok_or_else(|| VolumeError::NotFound(name.into()))?;
+    // Repeating the purge of a newer volume must not destroy an older one.
+    if now
+        && volume.record.is_superseded
+        && volume.record.name == name
+        && volume.record.phase != Phase::Purging
+    {
+        return Err(VolumeError::Superseded(volume.record.label(volume.id)));
+    }
+    let wanted = if now {
+        VolumeChange::Purge
+    } else {
+        VolumeChange::Remove
+    };
+    match change(access, &volume, wanted).await {
+        // The purge finished before the retry arrived.
+        Err(VolumeError::NotFound(_)) => {
+            volume.record.phase = Phase::Purging;
+            Ok(volume)
+        }
+        result => result,
+    }
+}
+
+/// Restores the last volume removed under `name`, as `new_name`.
+///
+/// # Errors
+/// As [`find`], and when the new name is taken or the purge has begun.
+pub async fn restore<R: Runtime>(
+    access: &Access<R>,
+    name: &str,
+    new_name: &str,
+) -> Result<VolumeInfo, VolumeError> {
+    let all = named(access, name).await?.into_iter();
+    // A live volume counts, so that the command can be repeated, but it is never renamed.
+    let candidates = all.filter(|it| !it.is_live() || name == new_name);
+    let volume = candidates.max_by_key(|it| (it.record.phase.purge_at(), !it.is_live()));
+    let volume = volume.ok_or_else(|| VolumeError::NotFound(format!("{name} to restore")))?;
+    change(access, &volume, VolumeChange::Restore(new_name.into())).await
+}
+
+async fn named<R: Runtime>(access: &Access<R>, name: &str) -> Result<Vec<VolumeInfo>, VolumeError> {
+    if name.contains('+') {
+        let mut all = list(access).await?;
+        all.retain(|it| it.record.label(it.id) == name);
+        return Ok(all);
+    }
+    check_name(name)?;
+    volumes_in(request(access, VolumeRequest::Find(name.into())).await?)
+}
+
+fn volumes_in(reply: VolumeReply) -> Result<Vec<VolumeInfo>, VolumeError> {
+    match reply {
+        VolumeReply::Volumes(volumes) => Ok(volumes),
+        _ => Err(VolumeError::Unavailable),
+    }
+}
+
+pub(super) async fn change<R: Runtime>(
+    access: &Access<R>,
+    volume: &VolumeInfo,
+    change: VolumeChange,
+) -> Result<VolumeInfo, VolumeError> {
+    let (id, revision) = (volume.id, volume.record.revision);
+    propose(
+        access,
+        VolumeEntry::Change {
+            id,
+            revision,
+            change,
+        },
+    )
+    .await
+}
+
+async fn propose<R: Runtime>(
+    access: &Access<R>,
+    entry: VolumeEntry,
+) -> Result<VolumeInfo, VolumeError> {
+    match request(access, VolumeRequest::Propose(entry)).await? {
+        VolumeReply::Changed(result) => result,
+        _ => Err(VolumeError::Unavailable),
+    }
+}
+
+pub(super) async fn request<R: Runtime>(
+    access: &Access<R>,
+    request: VolumeRequest,
+) -> Result<VolumeReply, VolumeError> {
+    let now = || access.runtime().now().mono;
+    let deadline = now() + TIMEOUT;
+    // An older master cannot decode the request, and the level known here may be out of date.
+    let mut is_supported = access.links().gate().level() >= Some(request.level());
+    while now() < deadline {
+        let next = match is_supported {
+            true => MasterRequest::Operator(Request::Volume(request.clone())),
+            false => MasterRequest::Status,
+        };
+        match access.ask_master(next).await {
+            Some(MasterReply::Operator(Answer::Volume(reply))) => return Ok(reply),
+            Some(MasterReply::Status(status)) if status.level.current < request.level() => {
+                return Err(match request.level() == Level::VOLUMES {
+                    true => VolumeError::Unsupported,
+                    false => VolumeError::SettingsUnsupported,
+                });
+            }
+            Some(MasterReply::Status(_)) => is_supported = true,
+            Some(_) => break,
+            None => {}
+        }
+    }
+    Err(VolumeError::Unavailable)
+}

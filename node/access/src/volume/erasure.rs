@@ -1,0 +1,101 @@
+//! The commands that turn erasure coding on and off for a volume, and report on it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use polyfs_master::shards::NODES_MIN;
+use polyfs_master::status::NodeState;
+use polyfs_net::runtime::Runtime;
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::level::Level;
+use polyfs_schema::shard_health::ErasureStatus;
+use polyfs_schema::volume::{VolumeChange, VolumeError, VolumeInfo, VolumeReply, VolumeRequest};
+use thiserror::Error;
+
+use super::admin;
+use crate::Access;
+use crate::status::{Known, look};
+
+/// Why a volume's erasure policy cannot be set.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum ErasureError {
+    /// Holds the number of nodes that are neither dead nor draining.
+    #[error(
+        "erasure coding needs at least {min} nodes, and this cluster has {0} that are neither dead nor draining; add nodes first", min = NODES_MIN
+    )]
+    TooFewNodes(usize),
+    /// The cluster's feature level is too low.
+    #[error(
+        "erasure coding needs feature level 7; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
+    )]
+    Unsupported,
+    /// The volume is missing or has changed, or the cluster is unavailable.
+    #[error(transparent)]
+    Volume(#[from] VolumeError),
+}
+
+/// For each volume with erasure coding: how long a chunk must go without a write before it is sealed.
+///
+/// # Errors
+/// When the cluster is unavailable.
+pub async fn policies<R: Runtime>(
+    access: &Access<R>,
+) -> Result<BTreeMap<VolumeId, Duration>, VolumeError> {
+    match admin::request(access, VolumeRequest::ErasurePolicies).await {
+        Ok(VolumeReply::ErasurePolicies(all)) => Ok(all),
+        Err(VolumeError::SettingsUnsupported) => Ok(BTreeMap::new()),
+        _ => Err(VolumeError::Unavailable),
+    }
+}
+
+/// The summary of all sealed blocks; `None` if no volume has ever had erasure coding.
+///
+/// # Errors
+/// When the cluster is unavailable.
+pub async fn status<R: Runtime>(access: &Access<R>) -> Result<Option<ErasureStatus>, VolumeError> {
+    match admin::request(access, VolumeRequest::ErasureStatus).await {
+        Ok(VolumeReply::ErasureStatus(status)) => Ok(status),
+        Err(VolumeError::SettingsUnsupported) => Ok(None),
+        _ => Err(VolumeError::Unavailable),
+    }
+}
+
+/// Checks that the cluster can seal.
+///
+/// # Errors
+/// As [`ErasureError`].
+pub async fn check_cluster<R: Runtime>(access: &Access<R>) -> Result<(), ErasureError> {
+    let Known::Cluster(status) = look(access).await else {
+        return Err(VolumeError::Unavailable.into());
+    };
+    if status.level.current < Level::ERASURE {
+        return Err(ErasureError::Unsupported);
+    }
+    let usable = status
+        .nodes
+        .iter()
+        .filter(|it| !matches!(it.state, NodeState::Dead | NodeState::Draining));
+    match usable.count() {
+        count @ ..NODES_MIN => Err(ErasureError::TooFewNodes(count)),
+        _ => Ok(()),
+    }
+}
+
+/// Sets a volume's policy; `None` stops sealing.
+///
+/// # Errors
+/// As [`ErasureError`].
+pub async fn set<R: Runtime>(
+    access: &Access<R>,
+    name: &str,
+    after: Option<Duration>,
+) -> Result<VolumeInfo, ErasureError> {
+    let volume = admin::find(access, name).await?;
+    if policies(access).await?.remove(&volume.id) == after {
+        return Ok(volume);
+    }
+    if after.is_some() {
+        check_cluster(access).await?;
+    }
+    Ok(admin::change(access, &volume, VolumeChange::ErasureAfter(after)).await?)
+}

@@ -1,0 +1,19 @@
+//! The admin requests for volumes.
+//!
+//! The rules are in [`polyfs_schema::volume`].
+
+mod admin;
+pub mod clones;
+pub mod erasure;
+pub mod history;
+pub mod schedule;
+
+use std::time::Duration;
+
+pub use admin::{configure, create, create_with, find, list, remove, restore, set_quota, settings};
+
+/// The time between a node's usage reports.
+pub const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The same while nothing changes and no volume has a quota.
+pub const IDLE_REPORT_INTERVAL: Duration = Duration::from_secs(2);

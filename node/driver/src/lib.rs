@@ -1,0 +1,796 @@
+//! A mount's client at work: the machine, driven by whoever calls it and by what comes back.
+//!
+//! Owns the driving: calls go into [`polyfs_client::Client`] on the caller's own thread and often come back on it;
+//! what the machine wants sent leaves through [`Access`]: to the node of this process, or over connections. No lock is
+//! held while anything is answered or sent. Deliberately knows no rule of the protocol.
+
+#![warn(missing_docs)]
+
+pub mod disk_cache;
+mod error;
+mod link_samples;
+mod losses;
+pub mod meter;
+mod mount_settings;
+mod sealed_reads;
+mod snapshot;
+mod statfs;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::channel::oneshot;
+use openraft_rt::AsyncRuntime;
+use openraft_rt::Select2;
+use parking_lot::Mutex;
+use polyfs_access::{Access, LocalNode};
+use polyfs_client::port::{CallId, Input, MessageId, Output, Signal};
+use polyfs_client::{Client, ClientConfig, Notice};
+pub use polyfs_client::{ImportError, SuspendError};
+use polyfs_net::notify::Bell;
+use polyfs_net::runtime::Runtime;
+use polyfs_net::sessions::Way;
+use polyfs_net::wire::{Message, Reply};
+use polyfs_schema::attr::{Attr, Name};
+use polyfs_schema::ids::{NodeId, SessionId};
+use polyfs_schema::lease::LeaseFrame;
+use polyfs_schema::level::Level;
+use polyfs_schema::master_rpc::MasterRequest;
+use polyfs_schema::place::Ino;
+use polyfs_schema::request::Request;
+use polyfs_schema::time::{Instant, Now};
+use polyfs_schema::vfs::{Call, CallContext, Handle, Outcome};
+use polyfs_schema::volume::VolumeStats;
+
+pub use self::error::OpenClientError;
+use self::link_samples::link_samples;
+pub use self::losses::LOSS_LOG_TARGET;
+use self::losses::Losses;
+use self::sealed_reads::SealedReads;
+pub use self::snapshot::open_snapshot;
+use self::statfs::Statfs;
+
+/// A machine that wants nothing is asked again after this.
+const IDLE: Duration = Duration::from_secs(1);
+/// The client receives measurements of the connections at most this often.
+const LINK_SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Takes the outcome of a call.
+pub type Done = Box<dyn FnOnce(Outcome) + Send>;
+
+/// Takes the result of [`ClientHandle::suspend`].
+pub type Suspended = Box<dyn FnOnce(Result<Vec<u8>, SuspendError>) + Send>;
+
+/// See [`ClientHandle::on_unsaved`].
+pub type OnUnsaved = Box<dyn Fn(Ino, bool) + Send + Sync>;
+
+/// What a mount's users hold: calls go in, outcomes come out. Cheap to clone; no type parameter.
+#[derive(Clone)]
+pub struct ClientHandle(Arc<dyn Calls>);
+
+/// What a handle stands for.
+trait Calls: Send + Sync {
+    fn call(&self, context: CallContext, call: Call, done: Done) -> CallId;
+    fn feed(&self, input: Input);
+    /// Changes the client under its lock, then carries out its output.
+    fn update(&self, change: &mut dyn FnMut(&mut Inner, Now));
+    fn inner(&self) -> &Mutex<Inner>;
+    fn losses(&self) -> &Losses;
+    fn statfs(&self) -> &Statfs;
+    fn interrupt(&self, call: CallId, signal: Signal);
+    fn level(&self) -> Level;
+    fn now(&self) -> Instant;
+    fn keeps_pages(&self, handle: Handle) -> bool;
+    fn cached_size(&self, ino: Ino) -> Option<u64>;
+    fn write_losses(&self) -> u64;
+    fn set_sync_on_close(&self, enabled: bool);
+    fn keep_attr(&self, attr: &Attr) -> Duration;
+    fn on_drop_attr(&self, told: Box<dyn Fn(Ino) + Send + Sync>);
+    fn on_invalidate(&self, told: Box<dyn Fn(Ino) + Send + Sync>);
+    fn on_lost(&self, told: Box<dyn Fn(Ino) + Send + Sync>);
+    fn unmount(&self, done: Box<dyn FnOnce() + Send>);
+}
+
+impl ClientHandle {
+    /// Makes a call; `done` is called once, on any thread, possibly before this returns.
+    pub fn call(&self, call: Call, done: Done) -> CallId {
+        self.call_with(CallContext::default(), call, done)
+    }
+
+    /// [`Self::call`] for a process with this umask and privilege.
+    pub fn call_with(&self, context: CallContext, call: Call, done: Done) -> CallId {
+        self.0.call(context, call, done)
+    }
+
+    /// An inode's attributes as this mount last received them, if it still has them. They may be outdated.
+    #[must_use]
+    pub fn cached_attr(&self, ino: Ino) -> Option<Attr> {
+        self.0.inner().lock().client.cached_attr(ino)
+    }
+
+    /// See [`Client::spans_regions`].
+    #[must_use]
+    pub fn spans_regions(&self, dir: Ino) -> bool {
+        self.0.inner().lock().client.spans_regions(dir)
+    }
+
+    /// The caller of a waiting call has died or was interrupted.
+    pub fn cancel(&self, call: CallId) {
+        self.0.feed(Input::Cancel { id: call });
+    }
+
+    /// Reports that a waiting call's caller has a signal pending. Repeat it while the call waits: most calls end only
+    /// once they have been stuck for a while.
+    pub fn interrupt(&self, call: CallId, signal: Signal) {
+        self.0.interrupt(call, signal);
+    }
+
+    /// The quota and usage behind the latest [`Call::StatFs`]; `None` if that showed the whole cluster.
+    #[must_use]
+    pub fn volume_stats(&self) -> Option<VolumeStats> {
+        self.0.statfs().last()
+    }
+
+    /// The runtime's monotonic clock.
+    #[must_use]
+    pub fn now(&self) -> Instant {
+        self.0.now()
+    }
+
+    /// The feature level that the cluster is known to have reached.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        self.0.level()
+    }
+
+    /// Sets how long calls and the unmount may go without progress. `None` waits forever.
+    pub fn set_timeout(&self, timeout: Option<Duration>) {
+        self.0.inner().lock().client.set_timeout(timeout);
+    }
+
+    /// See [`Self::set_timeout`].
+    #[must_use]
+    pub fn timeout(&self) -> Option<Duration> {
+        self.0.inner().lock().client.timeout()
+    }
+
+    /// Sets the prefix of the paths in log messages.
+    pub fn set_mount_point(&self, path: &[u8]) {
+        *self.0.losses().mount_point.lock() = path.to_vec();
+    }
+
+    /// The paths of files with buffered writes, relative to the mount point.
+    #[must_use]
+    pub fn unsaved_paths(&self) -> Vec<Vec<u8>> {
+        self.0.inner().lock().client.unsaved_paths()
+    }
+
+    /// The paths of files that have lost writes since [`Self::unmount`] was called, relative to the mount point.
+    #[must_use]
+    pub fn lost_at_unmount(&self) -> Vec<Vec<u8>> {
+        self.0.losses().at_unmount()
+    }
+
+    /// Sets a callback for files whose buffered writes are saved after other mounts may have read them. It must not block.
+    pub fn on_late(&self, callback: Box<dyn Fn(Ino) + Send + Sync>) {
+        *self.0.losses().on_late.lock() = Some(Arc::from(callback));
+    }
+
+    /// Whether the kernel may keep what it caches of the file that was just opened by this handle.
+    #[must_use]
+    pub fn keeps_pages(&self, handle: Handle) -> bool {
+        self.0.keeps_pages(handle)
+    }
+
+    /// The size of a file in use as this mount last knew it, buffered writes included.
+    #[must_use]
+    pub fn cached_size(&self, ino: Ino) -> Option<u64> {
+        self.0.cached_size(ino)
+    }
+
+    /// Counts of the metadata changes that this mount has deferred.
+    #[must_use]
+    pub fn deferred_stats(&self) -> polyfs_client::DeferredStats {
+        self.0.inner().lock().client.deferred_stats()
+    }
+
+    /// How often this mount has had to discard buffered writes.
+    #[must_use]
+    pub fn write_losses(&self) -> u64 {
+        self.0.write_losses()
+    }
+
+    /// Makes close(2) of every descriptor that writes wait until its file is durable.
+    pub fn set_sync_on_close(&self, enabled: bool) {
+        self.0.set_sync_on_close(enabled);
+    }
+
+    /// How long the kernel may keep these attributes, if it is told them now.
+    #[must_use]
+    pub fn keep_attr(&self, attr: &Attr) -> Duration {
+        self.0.keep_attr(attr)
+    }
+
+    /// Who makes the kernel drop the attributes of an inode. It is told so under a lock, so it must wait for nothing;
+    /// without it the kernel must keep none.
+    pub fn on_drop_attr(&self, told: Box<dyn Fn(Ino) + Send + Sync>) {
+        self.0.on_drop_attr(told);
+    }
+
+    /// The kernel has dropped what it cached of an inode.
+    pub fn invalidated(&self, ino: Ino) {
+        self.0.feed(Input::Invalidated { ino });
+    }
+
+    /// Says who is told to make the kernel drop an inode; [`Self::invalidated`] must follow each. It must not wait.
+    pub fn on_invalidate(&self, told: Box<dyn Fn(Ino) + Send + Sync>) {
+        self.0.on_invalidate(told);
+    }
+
+    /// Says who is told of an inode whose uncommitted changes can't be saved any more (P8). It must not wait.
+    pub fn on_lost(&self, told: Box<dyn Fn(Ino) + Send + Sync>) {
+        self.0.on_lost(told);
+    }
+
+    /// Writes everything back and gives everything back; `done` is called when nothing is left to do.
+    pub fn unmount(&self, done: Box<dyn FnOnce() + Send>) {
+        self.0.unmount(done);
+    }
+
+    /// Prepares a handover ([`Client::suspend`]). `done` gets the record for [`import_through`], or an error within `limit`.
+    pub fn suspend(&self, limit: Duration, done: Suspended) {
+        let (mut done, mut started) = (Some(done), Ok(()));
+        self.0.update(&mut |inner, now| {
+            started = inner.client.suspend(now, limit);
+            if started.is_ok() {
+                inner.suspended = done.take();
+            }
+        });
+        if let (Err(error), Some(done)) = (started, done) {
+            done(Err(error));
+        }
+    }
+
+    /// Starts an imported client, or cancels a handover. Only one of the clients that share a record may ever resume.
+    pub fn resume(&self) {
+        self.0.update(&mut |inner, now| inner.client.resume(now));
+    }
+
+    /// Sets a callback for [`Client::poll_unsaved`]. It runs under a lock, before the write is acknowledged, and must not block.
+    pub fn on_unsaved(&self, callback: OnUnsaved) {
+        self.0.inner().lock().on_unsaved = Some(callback);
+        self.0.update(&mut |inner, _| inner.client.track_unsaved());
+    }
+
+    /// Records that a crashed predecessor lost writes to these files. The next fsync of each fails.
+    pub fn mark_lost(&self, files: &[Ino]) {
+        self.0.update(&mut |inner, _| {
+            for ino in files {
+                inner.client.mark_lost(*ino);
+            }
+        });
+    }
+
+    /// Numbers new handles above `floor`.
+    pub fn start_handles_at(&self, floor: u64) {
+        self.0.inner().lock().client.start_handles_at(floor);
+    }
+}
+
+/// Opens a client that reaches the cluster through `node`, in this process.
+///
+/// # Errors
+/// When there is no such volume, or the node stops.
+pub async fn open<R: Runtime>(
+    node: impl LocalNode<R>,
+    config: ClientConfig,
+) -> Result<(ClientHandle, Ino), OpenClientError> {
+    open_through(Access::inside(node), config).await
+}
+
+/// Opens a client that reaches the cluster as `access` does; completes once the master has given it a session.
+///
+/// # Errors
+/// When there is no such volume, or the process stops.
+pub async fn open_through<R: Runtime>(
+    access: Access<R>,
+    config: ClientConfig,
+) -> Result<(ClientHandle, Ino), OpenClientError> {
+    let volume = config.volume.clone();
+    let (mounted, wait) = oneshot::channel();
+    let (seed, now) = (access.runtime().random(), access.runtime().now());
+    let client = Client::new(config, seed, now);
+    let handle = start(&access, client, Some(mounted));
+    match wait.await {
+        Ok(Ok(root)) => Ok((handle, root)),
+        Ok(Err(_)) => Err(OpenClientError::NoVolume(volume)),
+        Err(oneshot::Canceled) => Err(OpenClientError::Stopped),
+    }
+}
+
+/// As [`import_through`], through `node` in this process.
+///
+/// # Errors
+/// If the record is unreadable or does not match `config`.
+pub fn import<R: Runtime>(
+    node: impl LocalNode<R>,
+    config: ClientConfig,
+    record: &[u8],
+) -> Result<(ClientHandle, Ino), ImportError> {
+    import_through(Access::inside(node), config, record)
+}
+
+/// Creates the successor of a suspended client. It sends nothing until [`ClientHandle::resume`].
+///
+/// # Errors
+/// If the record is unreadable or does not match `config`.
+pub fn import_through<R: Runtime>(
+    access: Access<R>,
+    config: ClientConfig,
+    record: &[u8],
+) -> Result<(ClientHandle, Ino), ImportError> {
+    let (seed, now) = (access.runtime().random(), access.runtime().now());
+    let (client, root) = Client::import(config, seed, now, record)?;
+    Ok((start(&access, client, None), root))
+}
+
+fn start<R: Runtime>(
+    access: &Access<R>,
+    mut client: Client,
+    mounted: Option<oneshot::Sender<Result<Ino, Name>>>,
+) -> ClientHandle {
+    client.use_reliable_transport();
+    // Only a handshake reveals a node on this machine.
+    for node in access.links().addresses().into_keys() {
+        drop(access.links().to(node));
+    }
+    let inner = Inner {
+        client,
+        waiting: BTreeMap::new(),
+        meter: meter::Meter::default(),
+        next_call: 0,
+        armed: None,
+        mounted,
+        suspended: None,
+        on_unsaved: None,
+        disk_cache: None,
+        gone: Vec::new(),
+        over: false,
+        drop_attr: None,
+    };
+    let driver = Arc::new(Driver {
+        access: access.clone(),
+        sealed: SealedReads::new(access),
+        inner: Mutex::new(inner),
+        invalidate: Mutex::new(None),
+        lost: Mutex::new(None),
+        losses: Losses::default(),
+        statfs: Statfs::default(),
+        bell: Bell::default(),
+        session: AtomicU64::new(SessionId::CLUSTER.0),
+    });
+    access.runtime().spawn(Arc::clone(&driver).keep_time());
+    driver.feed(Input::Tick);
+    ClientHandle(Arc::new(driver))
+}
+
+struct Inner {
+    client: Client,
+    waiting: BTreeMap<CallId, (Done, Option<meter::Started>)>,
+    meter: meter::Meter,
+    next_call: u64,
+    /// When the timer's task wakes.
+    armed: Option<Instant>,
+    mounted: Option<oneshot::Sender<Result<Ino, Name>>>,
+    gone: Vec<Box<dyn FnOnce() + Send>>,
+    over: bool,
+    suspended: Option<Suspended>,
+    on_unsaved: Option<OnUnsaved>,
+    disk_cache: Option<disk_cache::Submit>,
+    /// Makes the kernel drop attributes: in the order of what the machine wants.
+    drop_attr: Option<Told>,
+}
+
+type Told = Arc<dyn Fn(Ino) + Send + Sync>;
+
+struct Driver<R: Runtime> {
+    access: Access<R>,
+    sealed: Arc<SealedReads<R>>,
+    inner: Mutex<Inner>,
+    invalidate: Mutex<Option<Told>>,
+    lost: Mutex<Option<Told>>,
+    losses: Losses,
+    statfs: Statfs,
+    bell: Bell,
+    /// The session that nodes know this mount by.
+    session: AtomicU64,
+}
+
+/// What is to be done once the machine's lock is free.
+enum Deed {
+    Finish(Done, Outcome),
+    Mounted(oneshot::Sender<Result<Ino, Name>>, Result<Ino, Name>),
+    Gone(Vec<Box<dyn FnOnce() + Send>>),
+    Report(Notice),
+    Suspended(Suspended, Result<Vec<u8>, SuspendError>),
+    Do(Output),
+}
+
+impl<R: Runtime> Driver<R> {
+    /// Gives the machine an input and does what it wants.
+    fn drive(self: &Arc<Self>, give: impl FnOnce(&mut Inner) -> Input) {
+        let now = self.access.runtime().now();
+        let level = Calls::level(self);
+        let mut deeds = {
+            let mut inner = self.inner.lock();
+            inner.client.set_level(level);
+            let input = give(&mut inner);
+            tracing::trace!(?input, "client");
+            inner.client.handle_input(now, input);
+            let mut deeds = inner.drain();
+            // Notices go first: the process may exit as soon as it learns that the unmount is over.
+            let notices = std::iter::from_fn(|| inner.client.poll_notice());
+            let notices = notices.inspect(|notice| self.losses.record(notice));
+            deeds.splice(..0, notices.map(Deed::Report));
+            let wants = inner.client.poll_timeout().map(|(at, _)| at);
+            if wants.is_some_and(|at| inner.armed.is_none_or(|armed| at < armed)) {
+                inner.armed = wants;
+                self.bell.ring();
+            }
+            deeds
+        };
+        // Nodes have longer to work than callers: they hear first. What gives something back keeps its place: behind the reads
+        // that were made under it, and the lease frame that names it.
+        deeds.sort_by_key(|deed| {
+            !matches!(deed, Deed::Do(Output::Send { request, .. }) if !request.body.gives_back())
+        });
+        for deed in deeds {
+            self.act(deed);
+        }
+    }
+
+    fn act(self: &Arc<Self>, deed: Deed) {
+        match deed {
+            Deed::Finish(done, outcome) => done(outcome),
+            Deed::Mounted(mounted, result) => drop(mounted.send(result)),
+            Deed::Gone(gone) => {
+                let session = SessionId(self.session.load(Ordering::Acquire));
+                self.access.sessions().forget(session);
+                gone.into_iter().for_each(|gone| gone());
+            }
+            Deed::Suspended(done, result) => done(result),
+            Deed::Report(notice) => self.losses.report(&notice),
+            Deed::Do(output) => self.carry_out(output),
+        }
+    }
+
+    fn carry_out(self: &Arc<Self>, output: Output) {
+        tracing::trace!(?output, "client");
+        match output {
+            Output::Send {
+                message,
+                node,
+                request,
+                payload,
+            } => {
+                self.send(message, node, request, payload);
+            }
+            Output::SendMaster { message, request } => self.send_master(message, request),
+            Output::RenewLeases {
+                message,
+                node,
+                frame,
+            } => self.renew_leases(message, node, frame),
+            Output::Invalidate { ino } => {
+                let told = self.invalidate.lock().clone();
+                match told {
+                    Some(told) => told(ino),
+                    None => self.feed(Input::Invalidated { ino }),
+                }
+            }
+            Output::Lost { ino } => {
+                let told = self.lost.lock().clone();
+                if let Some(told) = told {
+                    told(ino);
+                }
+            }
+            Output::LocksLost { ino } => {
+                tracing::warn!(
+                    ?ino,
+                    "session expired and its file locks were lost; open descriptors of the file return errors until they are closed"
+                );
+            }
+            Output::Reply { .. }
+            | Output::Mounted { .. }
+            | Output::Refused { .. }
+            | Output::Gone
+            | Output::DropAttr { .. } => {
+                unreachable!("taken out when drained")
+            }
+        }
+    }
+
+    /// What nodes say to a session reaches this mount.
+    fn listen_as(self: &Arc<Self>, session: SessionId) {
+        let before = SessionId(self.session.swap(session.0, Ordering::AcqRel));
+        if before == session {
+            return;
+        }
+        self.access.sessions().forget(before);
+        let mount = Arc::downgrade(self);
+        let way = Way::Local(Arc::new(move |node, message| {
+            let Some(mount) = mount.upgrade() else { return };
+            match message {
+                Message::Recall { recall, .. } => mount.feed(Input::Recall { node, recall }),
+                Message::Era { session, notice } => mount.feed(Input::Era { session, notice }),
+                Message::AskOpen { inos, .. } => mount.feed(Input::AskOpen { inos }),
+                _ => {}
+            }
+        }));
+        self.access.sessions().heard(session, &way);
+    }
+
+    fn send(self: &Arc<Self>, message: MessageId, node: NodeId, request: Request, payload: Bytes) {
+        // Leader probes belong to no session.
+        if request.header.session != SessionId::CLUSTER {
+            self.listen_as(request.header.session);
+        }
+        let mount = Arc::clone(self);
+        let answer = move |reply, payload| mount.answered(message, reply, payload);
+        let timeout = || self.inner.lock().client.timeout();
+        self.sealed
+            .request(node, request, payload, timeout, Box::new(answer));
+    }
+
+    fn answered(self: &Arc<Self>, message: MessageId, reply: Reply, payload: Bytes) {
+        match reply {
+            Reply::Answer(answer) => self.feed(Input::Answer {
+                message,
+                answer,
+                payload,
+            }),
+            _ => self.feed(Input::Undelivered { message }),
+        }
+    }
+
+    fn send_master(self: &Arc<Self>, message: MessageId, request: MasterRequest) {
+        if let MasterRequest::Renew { session, .. } = request {
+            self.listen_as(session);
+        }
+        let mount = Arc::clone(self);
+        self.access.runtime().spawn(async move {
+            let request = mount.statfs.outgoing(request, mount.level());
+            let reply = mount.access.ask_master(request.clone()).await;
+            let next = reply
+                .as_ref()
+                .and_then(|reply| mount_settings::follow_up(&request, reply, mount.level()));
+            match reply.map(|reply| mount.statfs.incoming(reply)) {
+                Some(reply) => mount.feed(Input::MasterAnswer { message, reply }),
+                None => mount.feed(Input::MasterSilent { message }),
+            }
+            if let Some(next) = next {
+                let settings = mount_settings::received(mount.access.ask_master(next).await);
+                mount.drive(|inner| {
+                    inner.client.set_volume_settings(settings);
+                    Input::Tick
+                });
+            }
+        });
+    }
+
+    fn renew_leases(self: &Arc<Self>, message: MessageId, node: NodeId, frame: LeaseFrame) {
+        self.listen_as(frame.session);
+        let mount = Arc::clone(self);
+        let confirmed = move |reply, _: Bytes| match reply {
+            Reply::LeasesRenewed(by) => mount.feed(Input::LeasesRenewed { message, node, by }),
+            // Its leaders are perhaps gone: the others are asked at once.
+            _ => mount.feed(Input::Undelivered { message }),
+        };
+        self.access.renew_leases(node, frame, Box::new(confirmed));
+    }
+
+    fn sample_links(&self) {
+        let local = self.access.links().local_nodes();
+        self.inner.lock().client.set_local_nodes(local);
+        let now = self.access.runtime().now();
+        for sample in link_samples(&self.access) {
+            self.inner.lock().client.observe_link(now, sample);
+        }
+    }
+
+    /// Ticks the machine when it wants to be.
+    async fn keep_time(self: Arc<Self>) {
+        let mut sample_at = Instant::default();
+        loop {
+            let now = self.access.runtime().now().mono;
+            if now >= sample_at {
+                sample_at = now + LINK_SAMPLE_INTERVAL;
+                self.sample_links();
+            }
+            let pause = {
+                let mut inner = self.inner.lock();
+                if inner.over {
+                    return;
+                }
+                inner.armed = inner.client.poll_timeout().map(|(at, _)| at);
+                inner.armed.map_or(IDLE, |at| at.since(now).min(IDLE))
+            };
+            let slept =
+                R::Async::select2(self.bell.rung(), self.access.runtime().sleep(pause)).await;
+            if let Select2::Second(()) = slept {
+                self.feed(Input::Tick);
+            }
+        }
+    }
+}
+
+impl Inner {
+    /// Takes out what the machine wants.
+    fn drain(&mut self) -> Vec<Deed> {
+        if let Some(on_unsaved) = &self.on_unsaved {
+            while let Some((ino, unsaved)) = self.client.poll_unsaved() {
+                on_unsaved(ino, unsaved);
+            }
+        }
+        let mut deeds = Vec::new();
+        while let Some(output) = self.client.poll_output() {
+            match output {
+                Output::Reply { id, outcome } => {
+                    let (done, started) = self.waiting.remove(&id).expect("a call has one outcome");
+                    self.meter.end(started, &outcome);
+                    deeds.push(Deed::Finish(done, outcome));
+                }
+                Output::Mounted { root } => {
+                    deeds.extend(
+                        self.mounted
+                            .take()
+                            .map(|told| Deed::Mounted(told, Ok(root))),
+                    );
+                }
+                Output::Refused { volume } if self.mounted.is_none() => {
+                    let volume = String::from_utf8_lossy(&volume);
+                    tracing::warn!(%volume, "the volume was removed or the token was revoked; all calls fail until it is mounted again");
+                }
+                Output::Refused { volume } => {
+                    deeds.extend(
+                        self.mounted
+                            .take()
+                            .map(|told| Deed::Mounted(told, Err(volume))),
+                    );
+                }
+                Output::DropAttr { ino } => {
+                    if let Some(told) = &self.drop_attr {
+                        told(ino);
+                    }
+                }
+                Output::Gone => {
+                    self.over = true;
+                    deeds.push(Deed::Gone(std::mem::take(&mut self.gone)));
+                }
+                output => deeds.push(Deed::Do(output)),
+            }
+        }
+        if let Some(submit) = &self.disk_cache {
+            while let Some(request) = self.client.poll_cache_request() {
+                submit(request);
+            }
+        }
+        if let Some(result) = self.client.poll_suspended()
+            && let Some(done) = self.suspended.take()
+        {
+            deeds.push(Deed::Suspended(done, result));
+        }
+        deeds
+    }
+}
+
+impl<R: Runtime> Calls for Arc<Driver<R>> {
+    fn call(&self, context: CallContext, call: Call, done: Done) -> CallId {
+        let mut name = CallId(0);
+        self.drive(|inner| {
+            inner.next_call += 1;
+            name = CallId(inner.next_call);
+            inner.waiting.insert(name, (done, inner.meter.begin(&call)));
+            inner.client.set_context(name, context);
+            Input::Call { id: name, call }
+        });
+        name
+    }
+
+    fn feed(&self, input: Input) {
+        self.drive(|_| input);
+    }
+
+    fn update(&self, change: &mut dyn FnMut(&mut Inner, Now)) {
+        let now = self.access.runtime().now();
+        self.drive(|inner| {
+            change(inner, now);
+            Input::Tick
+        });
+    }
+
+    fn inner(&self) -> &Mutex<Inner> {
+        &self.inner
+    }
+
+    fn statfs(&self) -> &Statfs {
+        &self.statfs
+    }
+
+    fn losses(&self) -> &Losses {
+        &self.losses
+    }
+
+    fn interrupt(&self, call: CallId, signal: Signal) {
+        let now = self.access.runtime().now();
+        self.drive(|inner| {
+            inner.client.interrupt(now, call, signal);
+            Input::Tick
+        });
+    }
+
+    fn now(&self) -> Instant {
+        self.access.runtime().now().mono
+    }
+
+    fn level(&self) -> Level {
+        self.access.links().gate().level().unwrap_or(Level::FIRST)
+    }
+
+    fn keeps_pages(&self, handle: Handle) -> bool {
+        let now = self.access.runtime().now();
+        self.inner.lock().client.keeps_pages(now, handle)
+    }
+
+    fn cached_size(&self, ino: Ino) -> Option<u64> {
+        self.inner.lock().client.cached_size(ino)
+    }
+
+    fn write_losses(&self) -> u64 {
+        self.inner.lock().client.write_losses()
+    }
+
+    fn set_sync_on_close(&self, enabled: bool) {
+        self.inner.lock().client.set_sync_on_close(enabled);
+    }
+
+    fn keep_attr(&self, attr: &Attr) -> Duration {
+        let now = self.access.runtime().now();
+        let mut inner = self.inner.lock();
+        if inner.drop_attr.is_none() {
+            return Duration::ZERO;
+        }
+        inner.client.keep_attr(now, attr)
+    }
+
+    fn on_drop_attr(&self, told: Box<dyn Fn(Ino) + Send + Sync>) {
+        self.inner.lock().drop_attr = Some(Arc::from(told));
+    }
+
+    fn on_lost(&self, told: Box<dyn Fn(Ino) + Send + Sync>) {
+        *self.lost.lock() = Some(Arc::from(told));
+    }
+
+    fn on_invalidate(&self, told: Box<dyn Fn(Ino) + Send + Sync>) {
+        *self.invalidate.lock() = Some(Arc::from(told));
+    }
+
+    fn unmount(&self, done: Box<dyn FnOnce() + Send>) {
+        self.losses.begin_unmount();
+        let mut done = Some(done);
+        let over = {
+            let mut inner = self.inner.lock();
+            if !inner.over {
+                inner.gone.extend(done.take());
+            }
+            inner.over
+        };
+        match done {
+            Some(done) if over => done(),
+            _ => self.drive(|_| Input::Unmount),
+        }
+    }
+}

@@ -1,0 +1,776 @@
+//! One connection, shared by everything two machines say to each other.
+//!
+//! Matches responses to requests, runs the tasks that move frames, and detects a peer that has gone silent. Control frames
+//! overtake bulk data. A thread outside the executor writes to an idle socket itself: waking the task would cost more than
+//! the call. Addresses belong to [`crate::links`].
+
+mod fragment;
+mod large_map;
+mod outbox;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::channel::{mpsc, oneshot};
+use futures::future::{Either, select};
+use parking_lot::{Mutex, MutexGuard};
+use polyfs_master::controller::MountInfo;
+use polyfs_replication::congestion::Window;
+use polyfs_schema::batch::{self, BatchedRequest};
+use polyfs_schema::codec::DecodeError;
+use polyfs_schema::extensions::Extensions;
+use polyfs_schema::level::Level;
+use polyfs_schema::limits::{BULK_BYTES_MIN, CLIENT_RETRY, ROUND_TRIP_MAX, SILENCE_MAX};
+use polyfs_schema::request::Request;
+use polyfs_schema::security::Principal;
+use polyfs_schema::time::Instant;
+
+pub use self::fragment::Reassembler;
+use self::fragment::frame_bytes;
+pub use self::outbox::Channel;
+use self::outbox::Outbox;
+use crate::notify::Bell;
+use crate::replica::LogId;
+use crate::runtime::{Frame, FrameReceiver, FrameSender, NetError, Runtime, Shortcut, Tried};
+use crate::uplink::PeerPath;
+use crate::wire::{AppendStop, Call, Message, NodeIdentity, Refused, Reply};
+
+/// How often a connection that awaits a response checks on its peer.
+const CHECK_EVERY: Duration = Duration::from_millis(200);
+/// Frames handed to the network at once.
+const FRAMES_AT_ONCE: usize = 64;
+
+/// Who is at the other end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Peer {
+    /// A node.
+    Node(NodeIdentity),
+    /// A mount.
+    Mount,
+}
+
+/// What arrives and is no answer goes here; must not block.
+pub trait Incoming: Send + Sync + 'static {
+    /// A frame has arrived.
+    fn incoming(&self, from: &Arc<Conn>, message: Message, payload: Bytes);
+    /// The connection is over.
+    fn closed(&self, conn: &Arc<Conn>);
+}
+
+/// How one append of a stream ended.
+pub type Appended = Result<Option<LogId>, AppendStop>;
+
+type Waiting = BTreeMap<u64, Answerer>;
+
+/// What the handshake established.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Negotiated {
+    /// The newest level that both ends know; `None` below [`Level::RESILIENCE`], where it is not negotiated.
+    pub level: Option<Level>,
+    /// Measured by the side that dialled.
+    pub round_trip: Option<Duration>,
+}
+
+/// Measurements of a connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LinkStats {
+    /// The recent round trip without queueing, at most [`ROUND_TRIP_MAX`]; zero until measured.
+    pub round_trip: Duration,
+    /// How long the peer has sent nothing while it owed a response. Pings keep this short while the peer runs.
+    pub silence: Duration,
+    /// Bulk bytes that the peer has acknowledged, plus bulk bytes received.
+    pub transferred: u64,
+    /// Bytes that wait to be sent.
+    pub queued: usize,
+}
+
+impl LinkStats {
+    /// Whether the peer shows signs of life, however long its responses take.
+    #[must_use]
+    pub fn is_responsive(&self) -> bool {
+        self.silence < CLIENT_RETRY + self.round_trip * 2
+    }
+}
+
+/// The sending side of an open connection.
+struct Out {
+    outbox: Outbox,
+    shortcut: Option<Arc<dyn Shortcut>>,
+    /// The sending task has work or the socket is lent, so the shortcut must not be used.
+    is_writing: bool,
+    /// A thread is using the shortcut without the lock; nothing else may be written, even on close.
+    is_lent: bool,
+    /// The shortcut wrote part of a frame; the sending task must write the rest.
+    has_rest: bool,
+    /// When a frame last arrived, or when the peer began to owe one if that was later.
+    silent_since: Instant,
+    /// The watchdog is checking on the peer.
+    is_watched: bool,
+    /// Some call is unanswered.
+    has_calls: bool,
+}
+
+impl Out {
+    fn awaits_peer(&self) -> bool {
+        self.has_calls || self.outbox.awaits_ack()
+    }
+}
+
+/// A living or dead connection.
+pub struct Conn {
+    peer: Peer,
+    principal: Principal,
+    mount_info: OnceLock<MountInfo>,
+    path: OnceLock<PeerPath>,
+    number: u64,
+    out: Mutex<Option<Out>>,
+    /// What was queued when the connection closed; the sending task still tries to deliver it.
+    unsent: Mutex<Option<Outbox>>,
+    level: Option<Level>,
+    clock: Box<dyn Fn() -> Instant + Send + Sync>,
+    transferred: AtomicU64,
+    writer: Bell,
+    watchdog: Bell,
+    next: AtomicU64,
+    closing: Bell,
+    /// Whoever takes what arrives has heard that the connection is over.
+    told_closed: AtomicBool,
+    calls: Mutex<Option<Waiting>>,
+    streams: Mutex<Option<BTreeMap<u64, mpsc::UnboundedSender<Appended>>>>,
+}
+
+impl std::fmt::Debug for Conn {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Conn")
+            .field("peer", &self.peer)
+            .field("number", &self.number)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Conn {
+    /// Starts the tasks of a connection whose greetings are over. `number` is its name in this process.
+    pub fn start<R: Runtime>(
+        runtime: &R,
+        halves: (impl FrameSender, impl FrameReceiver),
+        peer: Peer,
+        number: u64,
+        incoming: Arc<dyn Incoming>,
+    ) -> Arc<Self> {
+        Self::start_with(
+            runtime,
+            halves,
+            peer,
+            number,
+            incoming,
+            Negotiated::default(),
+        )
+    }
+
+    pub(crate) fn start_with<R: Runtime>(
+        runtime: &R,
+        (sender, receiver): (impl FrameSender, impl FrameReceiver),
+        peer: Peer,
+        number: u64,
+        incoming: Arc<dyn Incoming>,
+        Negotiated { level, round_trip }: Negotiated,
+    ) -> Arc<Self> {
+        let (now, clock) = (runtime.now().mono, runtime.clone());
+        let out = Out {
+            outbox: Outbox::new(level.is_some(), Window::new(now, round_trip))
+                .with_whole_frames(sender.is_local_socket()),
+            shortcut: sender.shortcut().map(Arc::from),
+            is_lent: false,
+            is_writing: false,
+            has_rest: false,
+            silent_since: now,
+            is_watched: false,
+            has_calls: false,
+        };
+        let conn = Arc::new(Self {
+            peer,
+            principal: receiver.principal(),
+            mount_info: OnceLock::new(),
+            path: OnceLock::new(),
+            number,
+            out: Mutex::new(Some(out)),
+            unsent: Mutex::new(None),
+            level,
+            clock: Box::new(move || clock.now().mono),
+            transferred: AtomicU64::new(0),
+            writer: Bell::default(),
+            watchdog: Bell::default(),
+            next: AtomicU64::new(1),
+            closing: Bell::default(),
+            told_closed: AtomicBool::new(false),
+            calls: Mutex::new(Some(BTreeMap::new())),
+            streams: Mutex::new(Some(BTreeMap::new())),
+        });
+        runtime.spawn(Arc::clone(&conn).send_frames(sender, Arc::clone(&incoming)));
+        runtime.spawn(Arc::clone(&conn).receive_frames(receiver, incoming));
+        if level.is_some() {
+            runtime.spawn(Arc::clone(&conn).watch_peer(runtime.clone()));
+        }
+        conn
+    }
+
+    /// Who is at the other end.
+    #[must_use]
+    pub fn peer(&self) -> Peer {
+        self.peer
+    }
+
+    /// What the peer proved in the TLS handshake.
+    #[must_use]
+    pub fn principal(&self) -> Principal {
+        self.principal
+    }
+
+    /// The peer's feature level and address; set by the side that accepted the connection.
+    pub fn mount_info(&self) -> &OnceLock<MountInfo> {
+        &self.mount_info
+    }
+
+    /// Where the connection reports its measurements; set after the handshake.
+    pub fn path(&self) -> &OnceLock<PeerPath> {
+        &self.path
+    }
+
+    /// The connection's name in this process.
+    #[must_use]
+    pub fn number(&self) -> u64 {
+        self.number
+    }
+
+    /// Whether frames may still go out.
+    #[must_use]
+    pub fn is_open(&self) -> bool {
+        self.out.lock().is_some()
+    }
+
+    /// Whether the handshake showed that both ends know `level`. Always false for a peer below [`Level::RESILIENCE`].
+    #[must_use]
+    pub fn peer_knows(&self, level: Level) -> bool {
+        self.level >= Some(level)
+    }
+
+    /// Current measurements. A closed connection is not responsive.
+    #[must_use]
+    pub fn stats(&self) -> LinkStats {
+        let transferred = self.transferred.load(Ordering::Relaxed);
+        match &*self.out.lock() {
+            Some(out) => LinkStats {
+                round_trip: out.outbox.round_trip().min(ROUND_TRIP_MAX),
+                silence: match out.awaits_peer() {
+                    true => (self.clock)().since(out.silent_since),
+                    false => Duration::ZERO,
+                },
+                transferred,
+                queued: out.outbox.queued(),
+            },
+            None => LinkStats {
+                silence: SILENCE_MAX,
+                transferred,
+                ..LinkStats::default()
+            },
+        }
+    }
+
+    /// The bytes that a new frame of this channel would wait for.
+    pub fn queued_in(&self, channel: Channel) -> usize {
+        let out = self.out.lock();
+        out.as_ref().map_or(0, |out| out.outbox.queued_in(channel))
+    }
+
+    /// Waits for `work` while the peer is responsive, and for at most `limit`.
+    pub async fn while_responsive<R: Runtime, T>(
+        &self,
+        runtime: &R,
+        limit: Duration,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
+        let (end, mut work) = (runtime.now().mono + limit, std::pin::pin!(work));
+        loop {
+            let pause = end.since(runtime.now().mono).min(CHECK_EVERY / 2);
+            let pause = std::pin::pin!(runtime.sleep(pause));
+            if let Either::Left((done, _)) = select(&mut work, pause).await {
+                return Some(done);
+            }
+            if runtime.now().mono >= end || !self.stats().is_responsive() {
+                return None;
+            }
+        }
+    }
+
+    /// Queues a frame. That it was queued says nothing of its arrival.
+    ///
+    /// # Errors
+    /// `Stopping` on a dead connection, `Overloaded` when too much waits.
+    pub fn send(&self, message: &Message, payload: Vec<Bytes>) -> Result<(), Refused> {
+        let frame = message.frame(payload);
+        let mut guard = self.out.lock();
+        let out = guard.as_mut().ok_or(Refused::Stopping)?;
+        out.outbox.push(message, frame)?;
+        if matches!(message, Message::Call { .. } | Message::Batch(_)) {
+            if !out.awaits_peer() {
+                self.begin_waiting(out);
+            }
+            out.has_calls = true;
+        }
+        self.flush(guard);
+        Ok(())
+    }
+
+    /// Writes queued frames on this thread if the socket is idle, and leaves the rest to the sending task.
+    fn flush(&self, mut guard: MutexGuard<'_, Option<Out>>) -> Option<()> {
+        loop {
+            let out = guard.as_mut().filter(|out| !out.is_writing)?;
+            let Some(socket) = out.shortcut.clone() else {
+                break;
+            };
+            let frame = self.next_frame(out)?;
+            let tried = if frame_bytes(&frame) < BULK_BYTES_MIN {
+                socket.try_send(&frame)
+            } else {
+                // The executor must not wait for the lock while bulk data is checksummed and encrypted.
+                (out.is_writing, out.is_lent) = (true, true);
+                MutexGuard::unlocked(&mut guard, || socket.try_send(&frame))
+            };
+            let out = guard.as_mut()?;
+            (out.is_writing, out.is_lent) = (false, false);
+            match tried {
+                Tried::Sent => continue,
+                Tried::Begun => out.has_rest = true,
+                Tried::Refused => out.outbox.put_back(frame),
+            }
+            break;
+        }
+        self.wake_writer(guard.as_mut()?);
+        Some(())
+    }
+
+    fn wake_writer(&self, out: &mut Out) {
+        if !std::mem::replace(&mut out.is_writing, true) {
+            self.writer.ring();
+        }
+    }
+
+    /// The peer owes a response from now on.
+    fn begin_waiting(&self, out: &mut Out) {
+        out.silent_since = (self.clock)();
+        if !std::mem::replace(&mut out.is_watched, true) {
+            self.watchdog.ring();
+        }
+    }
+
+    fn next_frame(&self, out: &mut Out) -> Option<Frame> {
+        let awaited = out.awaits_peer();
+        let frame = out.outbox.pop((self.clock)())?;
+        if !awaited && out.awaits_peer() {
+            self.begin_waiting(out);
+        }
+        Some(frame)
+    }
+
+    /// Asks; `answer` is called once, with a refusal when the connection ends first. It is called before anything that
+    /// arrives after the answer is looked at: a recall must not overtake its grant. It must not wait.
+    pub fn ask(&self, body: Call, payload: Vec<Bytes>, answer: Answerer) {
+        if let Some(id) = self.register(answer)
+            && let Err(refused) = self.send(&Message::Call { id, body }, payload)
+        {
+            self.fail(id, refused);
+        }
+    }
+
+    /// Sends requests in one frame, whose size limits the caller must respect. Each is answered as in [`Self::ask`]. A peer
+    /// below [`Level::VOLUMES`] gets single calls without extensions, and no request that has a critical one.
+    pub fn ask_batch(&self, requests: Vec<OutgoingRequest>) {
+        let (mut batch, mut payloads) = (Vec::new(), Vec::new());
+        for OutgoingRequest {
+            request,
+            extensions,
+            payload,
+            answer,
+        } in requests
+        {
+            if !self.peer_knows(Level::VOLUMES) {
+                match extensions.unknown_critical(&[]) {
+                    Some(_) => answer(Reply::Refused(Refused::UnknownExtension), Bytes::new()),
+                    None => self.ask(Call::Request(request), vec![payload], answer),
+                }
+            } else if let Some(id) = self.register(answer) {
+                batch.push(BatchedRequest {
+                    id,
+                    extensions,
+                    request,
+                    payload_bytes: payload.len(),
+                });
+                payloads.push(payload);
+            }
+        }
+        let ids: Vec<u64> = batch.iter().map(|it| it.id).collect();
+        if !ids.is_empty()
+            && let Err(refused) = self.send(&Message::Batch(batch), payloads)
+        {
+            for id in ids {
+                self.fail(id, refused);
+            }
+        }
+    }
+
+    /// Allocates a call ID for `answer`, or refuses the call if the connection has ended.
+    fn register(&self, answer: Answerer) -> Option<u64> {
+        let id = self.next.fetch_add(1, Ordering::Relaxed);
+        if let Some(calls) = self.calls.lock().as_mut() {
+            calls.insert(id, answer);
+            return Some(id);
+        }
+        answer(Reply::Refused(Refused::Stopping), Bytes::new());
+        None
+    }
+
+    /// Refuses a call that could not be sent.
+    fn fail(&self, id: u64, refused: Refused) {
+        let answer = self
+            .calls
+            .lock()
+            .as_mut()
+            .and_then(|calls| calls.remove(&id));
+        if let Some(answer) = answer {
+            answer(Reply::Refused(refused), Bytes::new());
+        }
+    }
+
+    /// Asks; the answer, or nothing when the connection ends first. Drop it to stop waiting.
+    ///
+    /// # Errors
+    /// As [`Self::send`].
+    pub async fn call(&self, body: Call, payload: Vec<Bytes>) -> Result<(Reply, Bytes), Refused> {
+        let id = self.next.fetch_add(1, Ordering::Relaxed);
+        let (sender, answer) = oneshot::channel();
+        // Whoever asked may have given up.
+        let tell = move |reply, payload| drop(sender.send((reply, payload)));
+        self.calls
+            .lock()
+            .as_mut()
+            .ok_or(Refused::Stopping)?
+            .insert(id, Box::new(tell));
+        let _forget = Forget { conn: self, id };
+        self.send(&Message::Call { id, body }, payload)?;
+        match answer.await {
+            Ok((Reply::Refused(Refused::Stopping), _)) | Err(_) => Err(Refused::Stopping),
+            Ok(answer) => Ok(answer),
+        }
+    }
+
+    /// Answers a question.
+    pub fn reply(&self, id: u64, body: Reply, payload: Bytes) {
+        let (body, payload) = large_map::pack(body, payload, || self.peer_knows(Level::ERASURE));
+        let payload = if payload.is_empty() {
+            vec![]
+        } else {
+            vec![payload]
+        };
+        if let Err(refused) = self.send(&Message::Reply { id, body }, payload) {
+            // The caller does not resend on a live connection unless it is refused.
+            let body = Reply::Refused(refused);
+            let _ = self.send(&Message::Reply { id, body }, vec![]);
+            tracing::info!(%refused, "cannot send a response");
+        }
+    }
+
+    /// Opens a stream of appends: its name, and what becomes of each.
+    pub fn open_stream(&self) -> Result<(u64, mpsc::UnboundedReceiver<Appended>), Refused> {
+        let stream = self.next.fetch_add(1, Ordering::Relaxed);
+        let (sender, results) = mpsc::unbounded();
+        self.streams
+            .lock()
+            .as_mut()
+            .ok_or(Refused::Stopping)?
+            .insert(stream, sender);
+        Ok((stream, results))
+    }
+
+    /// Closes it.
+    pub fn close_stream(&self, stream: u64) {
+        if let Some(streams) = self.streams.lock().as_mut() {
+            streams.remove(&stream);
+        }
+        if let Some(out) = self.out.lock().as_mut() {
+            out.outbox.cancel(Channel::Stream(stream));
+        }
+        // A dead connection has no streams to end.
+        let _ = self.send(&Message::AppendEnd { stream }, vec![]);
+    }
+
+    /// Ends the connection: everything that waits for it learns so.
+    pub fn close(&self) {
+        if let Some(out) = self.out.lock().take().filter(|out| !out.is_lent) {
+            *self.unsent.lock() = Some(out.outbox);
+        }
+        self.writer.ring();
+        self.watchdog.ring();
+        let unanswered = self.calls.lock().take();
+        drop(self.streams.lock().take());
+        self.closing.ring();
+        for (_, answer) in unanswered.into_iter().flatten() {
+            answer(Reply::Refused(Refused::Stopping), Bytes::new());
+        }
+    }
+
+    /// The frames to write next; `None` when the sending task has no work.
+    fn next_batch(&self) -> Option<Vec<Frame>> {
+        let mut out = self.out.lock();
+        let out = out.as_mut()?;
+        let frames = std::iter::from_fn(|| self.next_frame(out));
+        let frames: Vec<_> = frames.take(FRAMES_AT_ONCE).collect();
+        out.is_writing = std::mem::take(&mut out.has_rest) || !frames.is_empty();
+        out.is_writing.then_some(frames)
+    }
+
+    async fn send_frames(self: Arc<Self>, sender: impl FrameSender, incoming: Arc<dyn Incoming>) {
+        if let Err(error) = self.write_until_closed(sender).await {
+            tracing::info!(%error, "connection failed");
+        }
+        self.end(&*incoming);
+        *self.unsent.lock() = None;
+    }
+
+    async fn write_until_closed(&self, mut sender: impl FrameSender) -> Result<(), NetError> {
+        while self.is_open() {
+            self.writer.rung().await;
+            while let Some(frames) = self.next_batch() {
+                let whole = frames
+                    .iter()
+                    .map(|frame| self.unfragmented_bulk(frame))
+                    .sum();
+                sender.send(frames).await?;
+                self.count(whole);
+            }
+        }
+        let mut unsent = self.unsent.lock().take();
+        let frames = std::iter::from_fn(|| unsent.as_mut()?.pop((self.clock)())).collect();
+        sender.send(frames).await
+    }
+
+    /// With a peer that knows no fragments, progress is counted in whole frames.
+    fn unfragmented_bulk(&self, frame: &Frame) -> usize {
+        let bytes = self.level.is_none().then(|| frame_bytes(frame));
+        bytes.filter(|bytes| *bytes >= BULK_BYTES_MIN).unwrap_or(0)
+    }
+
+    fn count(&self, bytes: usize) {
+        self.transferred.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// Pings a quiet peer that owes a response, and closes the connection if it stays silent. TCP cannot detect that
+    /// behind a proxy.
+    async fn watch_peer<R: Runtime>(self: Arc<Self>, runtime: R) {
+        while self.is_open() {
+            self.watchdog.rung().await;
+            // Counted in checks, so that a pause of this process is not blamed on the peer.
+            let mut observed = Duration::ZERO;
+            loop {
+                runtime.rest(CHECK_EVERY).await;
+                let Some(silence) = self.check_peer() else {
+                    break;
+                };
+                observed = silence.min(observed + CHECK_EVERY);
+                if observed >= SILENCE_MAX {
+                    tracing::info!(peer = ?self.peer, "peer is unresponsive; closing the connection");
+                    return self.close();
+                }
+            }
+        }
+    }
+
+    /// How long the peer has been silent; `None` if it owes nothing.
+    fn check_peer(&self) -> Option<Duration> {
+        let mut out = self.out.lock();
+        let out = out.as_mut()?;
+        out.is_watched = out.awaits_peer();
+        let silence = (self.clock)().since(out.silent_since);
+        if out.is_watched && silence >= CHECK_EVERY / 2 {
+            out.outbox.ping();
+            self.wake_writer(out);
+        }
+        out.is_watched.then_some(silence)
+    }
+
+    async fn receive_frames(
+        self: Arc<Self>,
+        mut receiver: impl FrameReceiver,
+        incoming: Arc<dyn Incoming>,
+    ) {
+        let mut fragments = Reassembler::default();
+        while self.is_open() {
+            let received = {
+                let closing = std::pin::pin!(self.closing.rung());
+                match select(closing, std::pin::pin!(receiver.receive())).await {
+                    Either::Left(_) => break,
+                    Either::Right((received, _)) => received,
+                }
+            };
+            let message = match received {
+                Ok(frame) => self.decode(frame, &mut fragments),
+                Err(error) => {
+                    tracing::info!(%error, "connection closed");
+                    break;
+                }
+            };
+            match message {
+                Ok(Some((message, payload))) => self.arrived(message, payload, &*incoming),
+                Ok(None) => self.heard(),
+                Err(error) => {
+                    tracing::warn!(%error, "invalid message from a peer; closing the connection");
+                    break;
+                }
+            }
+        }
+        self.end(&*incoming);
+    }
+
+    /// Handles fragments, pings and acknowledgements; returns any other message once it is complete.
+    fn decode(
+        &self,
+        frame: Frame,
+        fragments: &mut Reassembler,
+    ) -> Result<Option<(Message, Bytes)>, DecodeError> {
+        self.count(self.unfragmented_bulk(&frame));
+        let whole = match Message::of(frame)? {
+            (Message::Ack { arrived }, _) => return self.acknowledged(arrived).map(|()| None),
+            (Message::Ping, _) => None,
+            (Message::Fragment(fragment), bytes) => {
+                self.count(bytes.len());
+                fragments.push(fragment, bytes)?
+            }
+            other => return Ok(Some(other)),
+        };
+        let arrived = (self.clock)().0;
+        if self.send(&Message::Ack { arrived }, vec![]).is_err() {
+            // Later acknowledgements would be matched to the wrong fragments.
+            self.close();
+        }
+        match whole.map(Message::of).transpose()? {
+            Some((Message::Fragment(_) | Message::Ping | Message::Ack { .. }, _)) => {
+                Err(DecodeError::Invalid("fragmented message"))
+            }
+            whole => Ok(whole),
+        }
+    }
+
+    fn acknowledged(&self, arrived: u64) -> Result<(), DecodeError> {
+        if let Some(out) = self.out.lock().as_mut() {
+            let now = (self.clock)();
+            let bytes = out.outbox.acknowledged(now, Instant(arrived));
+            let bytes = bytes.ok_or(DecodeError::Invalid("acknowledgement"))?;
+            self.count(bytes);
+            if bytes > 0
+                && let Some((path, is_congested)) = self.path.get().zip(out.outbox.is_congested())
+            {
+                path.acknowledged(now, bytes, is_congested);
+            }
+            if out.outbox.queued() > 0 {
+                self.wake_writer(out);
+            }
+        }
+        Ok(())
+    }
+
+    /// Records a sign of life.
+    fn heard(&self) {
+        if let Some(out) = self.out.lock().as_mut() {
+            out.silent_since = (self.clock)();
+            out.has_calls &= self
+                .calls
+                .lock()
+                .as_ref()
+                .is_some_and(|calls| !calls.is_empty());
+        }
+    }
+
+    fn end(self: &Arc<Self>, incoming: &dyn Incoming) {
+        self.close();
+        // Also after somebody else has closed it: what was kept for it goes now.
+        if !self.told_closed.swap(true, Ordering::AcqRel) {
+            incoming.closed(self);
+        }
+    }
+
+    fn arrived(self: &Arc<Self>, message: Message, payload: Bytes, incoming: &dyn Incoming) {
+        match message {
+            Message::Reply { id, body } => {
+                let waiting = self
+                    .calls
+                    .lock()
+                    .as_mut()
+                    .and_then(|calls| calls.remove(&id));
+                self.heard();
+                if let Some(answer) = waiting {
+                    let (body, payload) = large_map::unpack(body, payload);
+                    answer(body, payload);
+                }
+            }
+            // Each request takes the path of a single call, including its authorisation.
+            Message::Batch(requests) => {
+                self.heard();
+                let Ok(requests) = batch::unpack(requests, payload) else {
+                    tracing::warn!("received an invalid request batch; closing the connection");
+                    return self.close();
+                };
+                for (batched, payload) in requests {
+                    let (id, body) = (batched.id, Call::Request(batched.request));
+                    match batched.extensions.unknown_critical(&[]) {
+                        Some(_) => {
+                            self.reply(id, Reply::Refused(Refused::UnknownExtension), Bytes::new())
+                        }
+                        None => self.arrived(Message::Call { id, body }, payload, incoming),
+                    }
+                }
+            }
+            Message::Appended { stream, result } => {
+                self.heard();
+                let streams = self.streams.lock();
+                if let Some(results) = streams.as_ref().and_then(|all| all.get(&stream)) {
+                    let _ = results.unbounded_send(result);
+                }
+            }
+            other => {
+                self.heard();
+                incoming.incoming(self, other, payload);
+            }
+        }
+    }
+}
+
+/// One request for [`Conn::ask_batch`].
+pub struct OutgoingRequest {
+    /// The fixed header and the body.
+    pub request: Request,
+    /// Optional header fields.
+    pub extensions: Extensions,
+    /// Bulk data.
+    pub payload: Bytes,
+    /// Receives the reply.
+    pub answer: Answerer,
+}
+
+/// Stops waiting for an answer.
+struct Forget<'a> {
+    conn: &'a Conn,
+    id: u64,
+}
+
+impl Drop for Forget<'_> {
+    fn drop(&mut self) {
+        if let Some(calls) = self.conn.calls.lock().as_mut() {
+            calls.remove(&self.id);
+        }
+    }
+}
+
+/// Takes an answer to whoever asked.
+pub type Answerer = Box<dyn FnOnce(Reply, Bytes) + Send>;

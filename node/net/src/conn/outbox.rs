@@ -1,0 +1,289 @@
+//! The frames that wait to leave a connection, and their order.
+//!
+//! Control frames go first, in order. Bulk frames wait in channels, which take turns one fragment at a time as the
+//! congestion window allows. Knows no socket and reads no clock.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use polyfs_replication::congestion::Window;
+use polyfs_schema::limits::{BULK_BYTES_MIN, ENTRY_BYTES_MAX, SEND_QUEUE_BYTES_MAX};
+use polyfs_schema::time::Instant;
+
+use super::fragment::{Fragmenter, frame_bytes};
+use crate::runtime::Frame;
+use crate::wire::{Call, Message, RaftCall, Refused};
+
+/// A sequence of bulk frames that stay in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Channel {
+    /// Requests with a large payload.
+    Calls,
+    /// Responses with a large payload.
+    Replies,
+    /// The pieces of Raft snapshots.
+    Snapshots,
+    /// One stream of appends.
+    Stream(u64),
+}
+
+/// The frames of one channel; never empty.
+struct Queue {
+    channel: Channel,
+    frames: VecDeque<Fragmenter>,
+}
+
+pub(super) struct Outbox {
+    /// False for a peer that knows no fragments or pings: all frames then leave whole and in order.
+    multiplexes: bool,
+    /// Fragments may have this size however small the window is.
+    fragment_bytes_min: usize,
+    control: VecDeque<Frame>,
+    control_bytes: usize,
+    bulk: VecDeque<Queue>,
+    /// A frame counts in full until its last fragment leaves, so this also bounds the peer's reassembly buffers.
+    bulk_bytes: usize,
+    next_frame: u64,
+    window: Window,
+    ping_requested: bool,
+}
+
+impl Outbox {
+    pub(super) fn new(multiplexes: bool, window: Window) -> Self {
+        Self {
+            multiplexes,
+            fragment_bytes_min: 0,
+            control: VecDeque::new(),
+            control_bytes: 0,
+            bulk: VecDeque::new(),
+            bulk_bytes: 0,
+            next_frame: 0,
+            window,
+            ping_requested: false,
+        }
+    }
+
+    /// On a local socket a whole frame delays control traffic less than reassembling it would.
+    pub(super) fn with_whole_frames(mut self, is_local: bool) -> Self {
+        self.fragment_bytes_min = if is_local { ENTRY_BYTES_MAX } else { 0 };
+        self
+    }
+
+    pub(super) fn round_trip(&self) -> Duration {
+        self.window.round_trip()
+    }
+
+    /// Whether the network holds back bulk data; `None` on a local socket.
+    pub(super) fn is_congested(&self) -> Option<bool> {
+        (self.fragment_bytes_min == 0).then(|| self.bulk_bytes > 0 && self.window.met_queue())
+    }
+
+    pub(super) fn awaits_ack(&self) -> bool {
+        !self.window.is_idle()
+    }
+
+    pub(super) fn queued(&self) -> usize {
+        self.control_bytes + self.bulk_bytes
+    }
+
+    /// The bytes that a new frame of this channel would wait for.
+    pub(super) fn queued_in(&self, channel: Channel) -> usize {
+        if !self.multiplexes {
+            return self.control_bytes;
+        }
+        let frames = self.position(channel).map(|at| &self.bulk[at].frames);
+        frames.into_iter().flatten().map(Fragmenter::bytes).sum()
+    }
+
+    fn position(&self, channel: Channel) -> Option<usize> {
+        self.bulk.iter().position(|queue| queue.channel == channel)
+    }
+
+    /// `None` for a control frame. Only its payload makes a reply bulk: a recall must not overtake a grant, however long
+    /// the listing that carries the grant.
+    fn channel_of(&self, message: &Message, frame: &Frame) -> Option<Channel> {
+        let payload: usize = frame.payload.iter().map(Bytes::len).sum();
+        match message {
+            _ if !self.multiplexes => None,
+            Message::Append { stream, .. }
+            | Message::ForwardedAppend { stream, .. }
+            | Message::AppendEnd { stream } => {
+                let channel = Channel::Stream(*stream);
+                let is_large = frame_bytes(frame) >= BULK_BYTES_MIN;
+                (is_large || self.position(channel).is_some()).then_some(channel)
+            }
+            Message::Call {
+                body:
+                    Call::Raft {
+                        body: RaftCall::SnapshotPiece(_),
+                        ..
+                    },
+                ..
+            } => Some(Channel::Snapshots),
+            Message::Call { .. } | Message::Batch(_) if payload >= BULK_BYTES_MIN => {
+                Some(Channel::Calls)
+            }
+            Message::Reply { .. } if payload >= BULK_BYTES_MIN => Some(Channel::Replies),
+            _ => None,
+        }
+    }
+
+    /// Queues the frame of `message`.
+    pub(super) fn push(&mut self, message: &Message, frame: Frame) -> Result<(), Refused> {
+        let (bytes, channel) = (frame_bytes(&frame), self.channel_of(message, &frame));
+        let queued = match channel {
+            Some(_) => &mut self.bulk_bytes,
+            None => &mut self.control_bytes,
+        };
+        if *queued + bytes > SEND_QUEUE_BYTES_MAX && !matches!(message, Message::AppendEnd { .. }) {
+            return Err(Refused::Overloaded);
+        }
+        *queued += bytes;
+        let Some(channel) = channel else {
+            self.control.push_back(frame);
+            return Ok(());
+        };
+        self.next_frame += 1;
+        let frame = Fragmenter::new(self.next_frame, frame);
+        match self.position(channel) {
+            Some(at) => self.bulk[at].frames.push_back(frame),
+            None => self.bulk.push_back(Queue {
+                channel,
+                frames: [frame].into(),
+            }),
+        }
+        Ok(())
+    }
+
+    /// Returns a frame from [`Self::pop`] that could not be sent; it leaves next.
+    pub(super) fn put_back(&mut self, frame: Frame) {
+        self.control_bytes += frame_bytes(&frame);
+        self.control.push_front(frame);
+    }
+
+    /// Drops a channel's frames, except the first, which may be partly sent.
+    pub(super) fn cancel(&mut self, channel: Channel) {
+        if let Some(at) = self.position(channel) {
+            let dropped = self.bulk[at].frames.drain(1..);
+            self.bulk_bytes -= dropped.map(|frame| frame.bytes()).sum::<usize>();
+        }
+    }
+
+    /// Requests a sign of life from the peer, unless one is due anyway.
+    pub(super) fn ping(&mut self) {
+        self.ping_requested |= self.multiplexes && self.window.is_idle();
+    }
+
+    /// The next frame that may leave now.
+    pub(super) fn pop(&mut self, now: Instant) -> Option<Frame> {
+        let measures = self.multiplexes && self.queued() > 0 && self.window.wants_ping(now);
+        if std::mem::take(&mut self.ping_requested) || measures {
+            self.window.sent(now, 0);
+            return Some(Message::Ping.frame(vec![]));
+        }
+        if let Some(frame) = self.control.pop_front() {
+            self.control_bytes -= frame_bytes(&frame);
+            return Some(frame);
+        }
+        let frames = &mut self.bulk.front_mut()?.frames;
+        let allowed = self.window.allowance(now)?.max(self.fragment_bytes_min);
+        let (fragment, bytes) = frames.front_mut()?.next(allowed);
+        self.window.sent(now, bytes);
+        if let Some(sent) = frames.pop_front_if(|frame| frame.is_done()) {
+            self.bulk_bytes -= sent.bytes();
+        }
+        if frames.is_empty() {
+            self.bulk.pop_front();
+        } else {
+            self.bulk.rotate_left(1);
+        }
+        Some(fragment)
+    }
+
+    /// See [`Window::acknowledged`].
+    pub(super) fn acknowledged(&mut self, now: Instant, arrived: Instant) -> Option<usize> {
+        self.window.acknowledged(now, arrived)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::conn::Reassembler;
+    use crate::replica::Vote;
+    use crate::wire::{AppendHead, Ends};
+    use polyfs_schema::ids::{GroupId, ReplicaId};
+
+    const NOW: Instant = Instant(0);
+    const MIB: usize = 1 << 20;
+
+    fn append(outbox: &mut Outbox, stream: u64, bytes: usize) -> Result<(), Refused> {
+        let message = Message::Append {
+            ends: Ends {
+                group: GroupId::MASTER,
+                from: ReplicaId(1),
+                to: ReplicaId(2),
+            },
+            stream,
+            head: AppendHead {
+                vote: Vote::new(1, 1),
+                prev: None,
+                commit: None,
+                acknowledged: None,
+                entries: Vec::new(),
+            },
+        };
+        outbox.push(&message, message.frame(vec![vec![7; bytes].into()]))
+    }
+
+    /// The payload sizes of the frames in the order of their arrival.
+    fn deliver(outbox: &mut Outbox) -> Vec<usize> {
+        let (mut peer, mut sizes) = (Reassembler::default(), Vec::new());
+        while let Some(mut frame) = outbox.pop(NOW) {
+            frame.payload = vec![frame.payload.concat().into()];
+            match Message::of(frame).unwrap() {
+                (Message::Fragment(fragment), bytes) => {
+                    let whole = peer.push(fragment, bytes).unwrap();
+                    sizes.extend(whole.map(|frame| Message::of(frame).unwrap().1.len()));
+                }
+                (Message::Ping, _) => assert!(outbox.multiplexes),
+                (_, payload) => sizes.push(payload.len()),
+            }
+            outbox.acknowledged(NOW, NOW);
+        }
+        assert_eq!(outbox.queued(), 0);
+        sizes
+    }
+
+    #[test]
+    fn small_frames_overtake_other_streams_only() {
+        for (multiplexes, order) in [(true, [2, 50_000, MIB, 1]), (false, [MIB, 1, 50_000, 2])] {
+            let mut outbox = Outbox::new(multiplexes, Window::new(NOW, None));
+            for (stream, bytes) in [(1, MIB), (1, 1), (2, 50_000), (3, 2)] {
+                append(&mut outbox, stream, bytes).unwrap();
+            }
+            assert_eq!(deliver(&mut outbox), order);
+        }
+    }
+
+    #[test]
+    fn a_local_socket_carries_whole_frames_within_the_window() {
+        let mut outbox = Outbox::new(true, Window::new(NOW, None)).with_whole_frames(true);
+        append(&mut outbox, 1, MIB).unwrap();
+        append(&mut outbox, 1, MIB).unwrap();
+        let sent = std::iter::from_fn(|| outbox.pop(NOW));
+        assert_eq!(sent.filter(|frame| frame_bytes(frame) > MIB).count(), 1);
+    }
+
+    #[test]
+    fn a_full_bulk_queue_admits_control_frames_and_can_be_cancelled() {
+        let mut outbox = Outbox::new(true, Window::new(NOW, None));
+        for bytes in [MIB, BULK_BYTES_MIN, 1] {
+            while append(&mut outbox, 1, bytes).is_ok() {}
+        }
+        append(&mut outbox, 2, 100).unwrap();
+        outbox.cancel(Channel::Stream(1));
+        assert_eq!(deliver(&mut outbox), [100, MIB]);
+    }
+}

@@ -1,0 +1,748 @@
+//! Connections to nodes: one for each pair, whoever dialled it. Whose they are is a node, or a process that is none.
+//!
+//! Owns greetings, addresses, dialling with backoff, and which node holds which replica. Deliberately knows nothing of
+//! what is said over a connection.
+
+mod gate;
+mod plaintext;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures::channel::oneshot;
+use openraft_rt::AsyncRuntime;
+use parking_lot::Mutex;
+use polyfs_master::controller::MountInfo;
+use polyfs_schema::codec;
+use polyfs_schema::ids::{ClusterId, GroupId, NodeId, ReplicaId};
+use polyfs_schema::level::{Level, Levels, UnknownLevel};
+use polyfs_schema::limits::{GREETING_BYTES_MAX, GREETINGS_MAX, REQUEST_DEADLINE};
+use polyfs_schema::planted;
+use polyfs_schema::security::{Principal, SecurityReport, TlsMode};
+use polyfs_schema::time::Instant;
+
+pub use self::gate::Gate;
+use self::plaintext::PlaintextPeers;
+use crate::conn::{Conn, Incoming, LinkStats, Negotiated, Peer};
+use crate::handshake::{self, PeerInfo};
+use crate::runtime::{
+    Frame, FrameReceiver, FrameSender, Listener, Net, NetError, Runtime, with_handshake,
+};
+use crate::uplink::Uplink;
+use crate::wire::{Dialler, Hello, HelloRefusal, Message, NodeIdentity, WIRE_VERSION};
+
+/// The pause after the first failed dial; it doubles up to [`BACKOFF_MAX`].
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// The greetings of a connection take no longer.
+const GREETING: Duration = Duration::from_secs(2);
+
+/// All links of a node, or of a process that is none: such a one dials and is never dialled. Cheap to clone.
+pub struct Links<R: Runtime> {
+    inner: Arc<Inner<R>>,
+}
+
+impl<R: Runtime> Clone for Links<R> {
+    fn clone(&self) -> Self {
+        Self {
+            inner: Arc::clone(&self.inner),
+        }
+    }
+}
+
+struct Inner<R: Runtime> {
+    runtime: R,
+    cluster: ClusterId,
+    me: Option<NodeIdentity>,
+    gate: Gate,
+    plaintext: PlaintextPeers,
+    uplink: Arc<Uplink>,
+    peers: Mutex<BTreeMap<NodeId, PeerLink>>,
+    replicas: Mutex<BTreeMap<(GroupId, ReplicaId), NodeId>>,
+    incoming: Mutex<Option<Arc<dyn Incoming>>>,
+    next_number: AtomicU64,
+    stopped: AtomicBool,
+    /// The highest node id that anybody of the cluster has come with, or has refused this node with.
+    highest_met: AtomicU64,
+    /// The cluster that `polyfs recover` made of this one, once it is known.
+    successor: std::sync::OnceLock<ClusterId>,
+}
+
+#[derive(Default)]
+struct PeerLink {
+    address: Option<String>,
+    identity: Option<NodeIdentity>,
+    /// The machine ID in its last handshake.
+    machine: Option<u128>,
+    /// When both dialled at once both stay, and this side speaks over the one it had first.
+    conns: Vec<Arc<Conn>>,
+    dialling: bool,
+    failures: u32,
+    /// A dial has failed since the last connection was made.
+    redial_failed: bool,
+    not_before: Instant,
+    waiting: Vec<oneshot::Sender<()>>,
+}
+
+impl PeerLink {
+    fn live(&self) -> Option<Arc<Conn>> {
+        self.conns.iter().find(|conn| conn.is_open()).cloned()
+    }
+
+    /// Takes a connection in, and gives up all that are not with the latest start (P1): that may be even this one.
+    fn take_in(&mut self, conn: Arc<Conn>) -> Vec<Arc<Conn>> {
+        self.conns.retain(|conn| conn.is_open());
+        self.conns.push(conn);
+        self.redial_failed = false;
+        let latest = self.identity.map(Peer::Node);
+        let is_stale = |conn: &mut Arc<Conn>| Some(conn.peer()) != latest;
+        self.conns.extract_if(.., is_stale).collect()
+    }
+}
+
+impl<R: Runtime> Links<R> {
+    /// The links of the node `me`, which knows these feature levels.
+    #[must_use]
+    pub fn new(runtime: R, me: NodeIdentity, known: Levels) -> Self {
+        Self::with(runtime, me.cluster, Some(me), known)
+    }
+
+    /// The links of a process that is no node of `cluster`: a mount, or a tool.
+    #[must_use]
+    pub fn outside(runtime: R, cluster: ClusterId, known: Levels) -> Self {
+        Self::with(runtime, cluster, None, known)
+    }
+
+    fn with(runtime: R, cluster: ClusterId, me: Option<NodeIdentity>, known: Levels) -> Self {
+        let inner = Inner {
+            runtime,
+            cluster,
+            me,
+            gate: Gate::new(known),
+            plaintext: PlaintextPeers::default(),
+            uplink: Arc::default(),
+            peers: Mutex::default(),
+            replicas: Mutex::default(),
+            incoming: Mutex::new(None),
+            next_number: AtomicU64::new(1),
+            stopped: AtomicBool::new(false),
+            highest_met: AtomicU64::new(0),
+            successor: std::sync::OnceLock::new(),
+        };
+        Self {
+            inner: Arc::new(inner),
+        }
+    }
+
+    /// Says who takes what arrives. Before that, nothing is dialled or accepted.
+    pub fn set_incoming(&self, incoming: Arc<dyn Incoming>) {
+        *self.inner.incoming.lock() = Some(incoming);
+    }
+
+    /// This node.
+    ///
+    /// # Panics
+    /// On the links of a process that is none.
+    #[must_use]
+    pub fn me(&self) -> NodeIdentity {
+        self.inner.me.expect("a node's links know their node")
+    }
+
+    /// The cluster they belong to.
+    #[must_use]
+    pub fn cluster(&self) -> ClusterId {
+        self.inner.cluster
+    }
+
+    /// Who may be talked to, by feature levels.
+    #[must_use]
+    pub fn gate(&self) -> &Gate {
+        &self.inner.gate
+    }
+
+    /// The recovered cluster that has fenced this process out, if any.
+    #[must_use]
+    pub fn successor(&self) -> Option<ClusterId> {
+        self.inner.successor.get().copied()
+    }
+
+    /// Closes all connections for good if `other` was recovered from this cluster; returns whether it was.
+    pub fn fence_if_superseded(&self, other: ClusterId) -> bool {
+        let is_superseded = polyfs_schema::recovery::supersedes(other, self.cluster())
+            && !planted!("old_members_unfenced");
+        if is_superseded && self.inner.successor.set(other).is_ok() {
+            tracing::warn!(successor = %other, "cluster was rebuilt by `polyfs recover`; disconnecting. Mounts must be unmounted and mounted again");
+            self.stop();
+        }
+        is_superseded
+    }
+
+    /// This process's TLS state, after ending plaintext if `enforce` is set.
+    pub async fn security(&self, enforce: bool) -> SecurityReport {
+        if enforce {
+            handshake::enforce_tls(&self.inner.runtime).await;
+            self.inner.plaintext.close();
+        }
+        let net = self.inner.runtime.net();
+        SecurityReport {
+            mode: net.tls_mode(),
+            cluster_keys: net.cluster_keys(),
+            plaintext_peers: self.inner.plaintext.descriptions(),
+        }
+    }
+
+    fn handshake_timeout(&self) -> Duration {
+        with_handshake(self.inner.runtime.net(), GREETING)
+    }
+
+    /// Records a new connection's machine, and whether `polyfs secure` would close it.
+    fn track(&self, conn: &Arc<Conn>, address: &str, info: Option<PeerInfo>) {
+        let machine = info.as_ref().and_then(|info| info.machine);
+        let path = || self.inner.uplink.path_to(conn.peer(), address, machine);
+        conn.path().get_or_init(path);
+        if let Peer::Node(peer) = conn.peer() {
+            self.inner
+                .peers
+                .lock()
+                .entry(peer.node)
+                .or_default()
+                .machine = machine;
+        }
+        let is_migrating = self.inner.runtime.net().tls_mode() == TlsMode::Optional;
+        if is_migrating && conn.principal() == Principal::Plaintext {
+            let host = info.and_then(|info| info.host);
+            self.inner.plaintext.add(conn, address, host.as_deref());
+        }
+    }
+
+    /// The nodes on this machine: that of this process, and those whose handshake showed it.
+    #[must_use]
+    pub fn local_nodes(&self) -> Vec<NodeId> {
+        let here = self.inner.runtime.net().machine_id();
+        let peers = self.inner.peers.lock();
+        let local = peers
+            .iter()
+            .filter(|(_, peer)| here.is_some() && peer.machine == here);
+        local
+            .map(|(node, _)| *node)
+            .chain(self.inner.me.map(|me| me.node))
+            .collect()
+    }
+
+    fn is_me(&self, node: NodeId) -> bool {
+        self.inner.me.is_some_and(|me| me.node == node)
+    }
+
+    /// Where a node can be dialled.
+    pub fn set_address(&self, node: NodeId, address: &str) {
+        let mut peers = self.inner.peers.lock();
+        let peer = peers.entry(node).or_default();
+        if peer.address.as_deref() != Some(address) {
+            peer.address = Some(address.to_owned());
+            peer.not_before = Instant::default();
+        }
+    }
+
+    /// The highest node id that anybody of the cluster has come with, or has refused this node with; 0 for nobody.
+    #[must_use]
+    pub fn highest_met(&self) -> NodeId {
+        NodeId(self.inner.highest_met.load(Ordering::Acquire))
+    }
+
+    /// Where nodes can be dialled, as far as known.
+    #[must_use]
+    pub fn addresses(&self) -> BTreeMap<NodeId, String> {
+        let peers = self.inner.peers.lock();
+        let known = |(node, peer): (&NodeId, &PeerLink)| Some((*node, peer.address.clone()?));
+        peers.iter().filter_map(known).collect()
+    }
+
+    /// The addresses of nodes that a connection leads to.
+    #[must_use]
+    pub fn reached(&self) -> BTreeSet<String> {
+        let peers = self.inner.peers.lock();
+        let reached = peers.values().filter(|peer| peer.live().is_some());
+        reached.filter_map(|peer| peer.address.clone()).collect()
+    }
+
+    /// Whether a connection leads to a node.
+    #[must_use]
+    pub fn reaches(&self, node: NodeId) -> bool {
+        let peers = self.inner.peers.lock();
+        peers.get(&node).is_some_and(|peer| peer.live().is_some())
+    }
+
+    /// Whether that process was restarted, or is disconnected and could not be redialled. Dials it if it is disconnected.
+    pub fn seems_exited(&self, process: NodeIdentity) -> bool {
+        drop(self.to(process.node));
+        let peers = self.inner.peers.lock();
+        peers
+            .get(&process.node)
+            .is_some_and(|peer| peer.redial_failed || peer.identity != Some(process))
+    }
+
+    /// Measurements of the connection to a node, if there is one. Never dials.
+    #[must_use]
+    pub fn stats(&self, node: NodeId) -> Option<LinkStats> {
+        Some(self.inner.peers.lock().get(&node)?.live()?.stats())
+    }
+
+    /// The measurements of this process's uplink.
+    pub fn uplink(&self) -> &Uplink {
+        &self.inner.uplink
+    }
+
+    /// This process's uplink in bytes per second: see [`polyfs_replication::uplink::UplinkMeter::rate`].
+    #[must_use]
+    pub fn uplink_rate(&self) -> Option<u64> {
+        self.uplink().rate(self.inner.runtime.now().mono)
+    }
+
+    fn all_stats(&self) -> Vec<LinkStats> {
+        let peers = self.inner.peers.lock();
+        let conns = peers.values().flat_map(|peer| &peer.conns);
+        conns.map(|conn| conn.stats()).collect()
+    }
+
+    /// Bulk bytes moved over the current connections to nodes. Any change means progress.
+    #[must_use]
+    pub fn transferred(&self) -> u64 {
+        self.all_stats().iter().map(|link| link.transferred).sum()
+    }
+
+    /// The longest round trip to a connected node.
+    #[must_use]
+    pub fn round_trip(&self) -> Duration {
+        let all = self.all_stats().into_iter().map(|link| link.round_trip);
+        all.max().unwrap_or_default()
+    }
+
+    /// The longest round trip to another replica of a group.
+    pub fn round_trip_in(&self, group: GroupId) -> Duration {
+        let replicas = self.replicas_of(group).into_iter();
+        let all = replicas.filter_map(|(_, node)| Some(self.stats(node)?.round_trip));
+        all.max().unwrap_or_default()
+    }
+
+    /// A timeout that suits a LAN, extended by four round trips: enough to connect, send a request and commit it.
+    #[must_use]
+    pub fn deadline(&self, base: Duration) -> Duration {
+        base + self.round_trip() * 4
+    }
+
+    /// On which node a replica is.
+    pub fn set_replica(&self, group: GroupId, replica: ReplicaId, node: NodeId) {
+        self.inner.replicas.lock().insert((group, replica), node);
+    }
+
+    /// The node of a replica, if known.
+    #[must_use]
+    pub fn node_of(&self, group: GroupId, replica: ReplicaId) -> Option<NodeId> {
+        self.inner.replicas.lock().get(&(group, replica)).copied()
+    }
+
+    /// The replicas of a group, as far as known.
+    #[must_use]
+    pub fn replicas_of(&self, group: GroupId) -> Vec<(ReplicaId, NodeId)> {
+        let replicas = self.inner.replicas.lock();
+        let all = replicas.range((group, ReplicaId(0))..=(group, ReplicaId(u64::MAX)));
+        all.map(|((_, replica), node)| (*replica, *node)).collect()
+    }
+
+    /// The living connection to a node; when there is none one is dialled, for the next to ask.
+    #[must_use]
+    pub fn to(&self, node: NodeId) -> Option<Arc<Conn>> {
+        let mut peers = self.inner.peers.lock();
+        let peer = peers.entry(node).or_default();
+        let live = peer.live();
+        if live.is_none() {
+            self.begin_dial(node, peer);
+        }
+        live
+    }
+
+    /// Says something to every node that a connection leads to; nobody is dialled.
+    pub fn tell_all(&self, message: &Message) {
+        let peers = self.inner.peers.lock();
+        let live: Vec<_> = peers.values().filter_map(PeerLink::live).collect();
+        drop(peers);
+        for conn in live {
+            // Who does not hear it now hears the next.
+            let _ = conn.send(message, vec![]);
+        }
+    }
+
+    /// A living connection to a node, waiting up to [`REQUEST_DEADLINE`] for one.
+    pub async fn reach(&self, node: NodeId) -> Option<Arc<Conn>> {
+        let waiting = {
+            let mut peers = self.inner.peers.lock();
+            let peer = peers.entry(node).or_default();
+            if let Some(live) = peer.live() {
+                return Some(live);
+            }
+            let (sender, waiting) = oneshot::channel();
+            peer.waiting.push(sender);
+            self.begin_dial(node, peer);
+            if !peer.dialling {
+                return None;
+            }
+            waiting
+        };
+        // Whoever dials tells how it ended; then there is a connection, or there is none.
+        let _ = R::Async::timeout(self.deadline(REQUEST_DEADLINE), waiting).await;
+        self.inner.peers.lock().get(&node).and_then(PeerLink::live)
+    }
+
+    fn begin_dial(&self, node: NodeId, peer: &mut PeerLink) {
+        let now = self.inner.runtime.now().mono;
+        let Some(address) = peer.address.clone() else {
+            return;
+        };
+        let stopped = self.inner.stopped.load(Ordering::Acquire);
+        if peer.dialling || now < peer.not_before || stopped || self.is_me(node) {
+            return;
+        }
+        peer.dialling = true;
+        let links = self.clone();
+        self.inner.runtime.spawn(async move {
+            let dialled = R::Async::timeout(
+                links.deadline(links.handshake_timeout()),
+                links.dial(node, &address),
+            )
+            .await;
+            let dialled = dialled.unwrap_or(Err(NetError::Failed("handshake timed out".into())));
+            links.dialled(node, &address, dialled.err());
+        });
+    }
+
+    fn dialled(&self, node: NodeId, address: &str, error: Option<NetError>) {
+        let mut peers = self.inner.peers.lock();
+        let peer = peers.entry(node).or_default();
+        peer.dialling = false;
+        match error {
+            None => peer.failures = 0,
+            Some(error) => {
+                handshake::warn_if_denied(address, &error);
+                tracing::info!(%node, address, %error, "could not connect");
+                let pause = BACKOFF_MIN * 2_u32.pow(peer.failures.min(10));
+                peer.failures += 1;
+                peer.redial_failed = peer.live().is_none();
+                peer.not_before = self.inner.runtime.now().mono + pause.min(BACKOFF_MAX);
+            }
+        }
+        // Those that wait look for themselves.
+        peer.waiting.drain(..).for_each(|waiting| {
+            let _ = waiting.send(());
+        });
+    }
+
+    async fn dial(&self, node: NodeId, address: &str) -> Result<(), NetError> {
+        self.greet_at(address, Some(node)).await.map(|_| ())
+    }
+
+    /// Dials an address of which is not known whose it is; the node that answers there can be reached from then on.
+    ///
+    /// # Errors
+    /// When nobody answers there in time, or somebody of another cluster.
+    pub async fn introduce(&self, address: &str) -> Result<NodeId, NetError> {
+        let greeted =
+            R::Async::timeout(self.handshake_timeout(), self.greet_at(address, None)).await;
+        let node = greeted.unwrap_or(Err(NetError::Failed("handshake timed out".into())))?;
+        self.set_address(node, address);
+        Ok(node)
+    }
+
+    async fn greet_at(&self, address: &str, expects: Option<NodeId>) -> Result<NodeId, NetError> {
+        let (mut sender, mut receiver) = self.inner.runtime.net().dial(address).await?;
+        let hello = Hello {
+            version: WIRE_VERSION,
+            cluster: self.inner.cluster,
+            expects,
+            from: self.inner.me.map_or(Dialler::Mount, Dialler::Node),
+            levels: self.gate().known(),
+            level: self.gate().level(),
+        };
+        let sent = self.inner.runtime.now().mono;
+        let (identity, level, info) =
+            exchange(self.inner.runtime.net(), &mut sender, &mut receiver, hello).await?;
+        let negotiated = Negotiated {
+            level: level.and_then(|level| self.common_level(level)),
+            round_trip: Some(self.inner.runtime.now().mono.since(sent)),
+        };
+        if let Err(HelloRefusal::Cluster(other)) = identity {
+            self.fence_if_superseded(other);
+        }
+        if let Err(HelloRefusal::Copy(by)) = identity {
+            tracing::warn!(node = %by, "peer refused this node: its ID is in use by a later start of the same store; if the data directory was copied, stop one of the two");
+            self.inner.highest_met.fetch_max(by.0, Ordering::AcqRel);
+        }
+        if let Err(HelloRefusal::Level(
+            UnknownLevel::Newer(level, _) | UnknownLevel::Older(level, _),
+        )) = identity
+        {
+            self.gate()
+                .check(level)
+                .map_err(|unknown| refused(unknown.into()))?;
+        }
+        let identity = identity.map_err(refused)?;
+        if expects.is_some_and(|node| identity.node != node)
+            || identity.cluster != self.inner.cluster
+        {
+            return Err(refused(HelloRefusal::OtherNode(identity.node)));
+        }
+        self.admit(identity).map_err(refused)?;
+        handshake::adopt(&self.inner.runtime, receiver.principal(), info.as_ref()).await;
+        if let Some(conn) = self.begin((sender, receiver), Peer::Node(identity), negotiated) {
+            self.track(&conn, address, info);
+        }
+        Ok(identity.node)
+    }
+
+    fn common_level(&self, theirs: Level) -> Option<Level> {
+        Some(theirs.min(self.gate().known().newest)).filter(|level| *level >= Level::RESILIENCE)
+    }
+
+    /// Accepts connections until the listener fails or the links are stopped.
+    pub fn serve(&self, mut listener: <R::Net as Net>::Listener) {
+        let links = self.clone();
+        self.inner.runtime.spawn(async move {
+            let waiting = Arc::new(());
+            while !links.inner.stopped.load(Ordering::Acquire) {
+                match listener.accept().await {
+                    Ok(_) if Arc::strong_count(&waiting) > GREETINGS_MAX => {
+                        tracing::warn!("too many pending handshakes; closing a connection");
+                    }
+                    Ok((sender, receiver, from)) => {
+                        let (links, waiting) = (links.clone(), Arc::clone(&waiting));
+                        let runtime = links.inner.runtime.clone();
+                        runtime.spawn(async move {
+                            let greeted = links.greet(sender, receiver, &from);
+                            match R::Async::timeout(links.handshake_timeout(), greeted).await {
+                                Ok(Ok(())) => {}
+                                Ok(Err(error)) => {
+                                    handshake::warn_if_denied(&from, &error);
+                                    tracing::info!(from, %error, "handshake failed");
+                                }
+                                Err(_) => tracing::info!(from, "handshake timed out"),
+                            }
+                            drop(waiting);
+                        });
+                    }
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot accept connections");
+                        links.inner.runtime.sleep(BACKOFF_MAX).await;
+                    }
+                }
+            }
+        });
+    }
+
+    async fn greet(
+        &self,
+        mut sender: impl FrameSender,
+        mut receiver: impl FrameReceiver,
+        from: &str,
+    ) -> Result<(), NetError> {
+        receiver.expect_small(GREETING_BYTES_MAX);
+        let (hello, info) = match Message::of(receiver.receive().await?) {
+            Ok((Message::Hello(hello), payload)) => (hello, PeerInfo::decode(&payload)?),
+            Ok((Message::Ask { .. }, _)) => {
+                let told = Message::Told(Err(HelloRefusal::IsNode));
+                return sender.send(vec![told.frame(vec![])]).await;
+            }
+            Ok(_) | Err(_) => return Err(NetError::Garbage("expected a handshake")),
+        };
+        let principal = receiver.principal();
+        if matches!(principal, Principal::Token(_)) && hello.from != Dialler::Mount {
+            return Err(NetError::Denied("a token cannot act as a node"));
+        }
+        let judged = self.judge(&hello);
+        let welcome = Message::Welcome(judged.clone().map(|_| self.me()));
+        let negotiated = Negotiated {
+            level: self.common_level(hello.levels.newest),
+            round_trip: None,
+        };
+        let level = negotiated.level.filter(|_| judged.is_ok());
+        let mut payload = Vec::from_iter(level.map(|level| codec::encode(&level).into()));
+        if level.is_some() && info.is_some() {
+            handshake::adopt(&self.inner.runtime, principal, info.as_ref()).await;
+            payload.push(PeerInfo::own(self.inner.runtime.net()).encode());
+        }
+        sender.send(vec![welcome.frame(payload)]).await?;
+        match judged {
+            Ok(peer) => {
+                if let Some(conn) = self.begin((sender, receiver), peer, negotiated) {
+                    let (newest, address) = (hello.levels.newest, from.to_owned());
+                    conn.mount_info()
+                        .get_or_init(|| MountInfo { newest, address });
+                    self.gate().watch(&conn, hello.levels);
+                    self.track(&conn, from, info);
+                }
+            }
+            // They are told ours; what is logged here is theirs.
+            Err(HelloRefusal::Version(_)) => {
+                let theirs = HelloRefusal::Version(hello.version);
+                return Err(NetError::Failed(theirs.to_string()));
+            }
+            Err(refusal) => return Err(NetError::Failed(refusal.to_string())),
+        }
+        Ok(())
+    }
+
+    fn judge(&self, hello: &Hello) -> Result<Peer, HelloRefusal> {
+        let me = self.me();
+        HelloRefusal::check(self.gate().known(), hello.version, hello.levels)?;
+        if hello.cluster != me.cluster {
+            return Err(HelloRefusal::Cluster(me.cluster));
+        }
+        if hello.expects.is_some_and(|expected| expected != me.node) {
+            return Err(HelloRefusal::OtherNode(me.node));
+        }
+        self.gate().admit(hello.levels)?;
+        match hello.from {
+            Dialler::Mount => Ok(Peer::Mount),
+            Dialler::Node(identity) if identity.node == me.node => Err(HelloRefusal::Myself),
+            Dialler::Node(identity) => {
+                self.admit(identity)?;
+                // Its word may be old: only a level beyond those known here is sure to stay unknown.
+                if let Some(level) = hello
+                    .level
+                    .filter(|level| *level > self.gate().known().newest)
+                {
+                    self.gate().check(level)?;
+                }
+                Ok(Peer::Node(identity))
+            }
+        }
+    }
+
+    /// P1: one store goes by a node id, and its boot number never goes back.
+    fn admit(&self, identity: NodeIdentity) -> Result<(), HelloRefusal> {
+        let mut peers = self.inner.peers.lock();
+        let peer = peers.entry(identity.node).or_default();
+        let copy = peer
+            .identity
+            .is_some_and(|known| known.store != identity.store || known.boot.0 > identity.boot.0);
+        if copy && !planted!("copies_welcome") {
+            return Err(HelloRefusal::Copy(self.me().node));
+        }
+        peer.identity = Some(identity);
+        let met = identity.node.0;
+        self.inner.highest_met.fetch_max(met, Ordering::AcqRel);
+        Ok(())
+    }
+
+    fn begin(
+        &self,
+        halves: (impl FrameSender, impl FrameReceiver),
+        peer: Peer,
+        negotiated: Negotiated,
+    ) -> Option<Arc<Conn>> {
+        let incoming = self.inner.incoming.lock().clone()?;
+        if self.inner.stopped.load(Ordering::Acquire) {
+            return None;
+        }
+        let number = self.inner.next_number.fetch_add(1, Ordering::Relaxed);
+        let conn = Conn::start_with(
+            &self.inner.runtime,
+            halves,
+            peer,
+            number,
+            incoming,
+            negotiated,
+        );
+        let Peer::Node(identity) = peer else {
+            return Some(conn);
+        };
+        // Closed only when nothing is locked: whoever waits for an answer over it hears at once, and asks for another way.
+
+        let mut peers = self.inner.peers.lock();
+        let link = peers.entry(identity.node).or_default();
+        let stale = link.take_in(Arc::clone(&conn));
+        link.waiting.drain(..).for_each(|waiting| {
+            let _ = waiting.send(());
+        });
+        drop(peers);
+        for stale in stale {
+            stale.close();
+        }
+        Some(conn)
+    }
+
+    /// Ends all connections and makes no more.
+    pub fn stop(&self) {
+        self.inner.stopped.store(true, Ordering::Release);
+        let mut peers = self.inner.peers.lock();
+        let conns: Vec<_> = peers
+            .values_mut()
+            .flat_map(|peer| std::mem::take(&mut peer.conns))
+            .collect();
+        drop(peers);
+        for conn in conns {
+            conn.close();
+        }
+        *self.inner.incoming.lock() = None;
+    }
+}
+
+/// Asks whose cluster the node at `address` belongs to.
+///
+/// # Errors
+/// When no node answers there in time.
+pub async fn cluster_at<R: Runtime>(runtime: &R, address: &str) -> Result<ClusterId, NetError> {
+    let asked = async {
+        let (mut sender, mut receiver) = runtime.net().dial(address).await?;
+        let hello = Hello {
+            version: WIRE_VERSION,
+            // Nobody's: the refusal names the node's own.
+            cluster: ClusterId::default(),
+            expects: None,
+            from: Dialler::Mount,
+            levels: Levels::BUILD,
+            level: None,
+        };
+        match exchange(runtime.net(), &mut sender, &mut receiver, hello)
+            .await?
+            .0
+        {
+            Ok(NodeIdentity { cluster, .. }) | Err(HelloRefusal::Cluster(cluster)) => Ok(cluster),
+            Err(refusal) => Err(refused(refusal)),
+        }
+    };
+    let asked = R::Async::timeout(with_handshake(runtime.net(), GREETING), asked).await;
+    asked.unwrap_or(Err(NetError::Failed("handshake timed out".into())))
+}
+
+fn refused(refusal: HelloRefusal) -> NetError {
+    NetError::Failed(refusal.to_string())
+}
+
+/// The response to a `Hello`, the negotiated level, and the extensions.
+type Welcome = (
+    Result<NodeIdentity, HelloRefusal>,
+    Option<Level>,
+    Option<PeerInfo>,
+);
+
+async fn exchange(
+    net: &impl Net,
+    sender: &mut impl FrameSender,
+    receiver: &mut impl FrameReceiver,
+    hello: Hello,
+) -> Result<Welcome, NetError> {
+    sender
+        .send(vec![
+            Message::Hello(hello).frame(vec![PeerInfo::own(net).encode()]),
+        ])
+        .await?;
+    let frame: Frame = receiver.receive().await?;
+    match Message::of(frame) {
+        Ok((Message::Welcome(welcome), payload)) => {
+            let (level, info) = PeerInfo::decode_welcome(&payload)?;
+            Ok((welcome, level, info))
+        }
+        _ => Err(NetError::Garbage("expected a handshake")),
+    }
+}

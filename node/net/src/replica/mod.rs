@@ -1,0 +1,35 @@
+//! The descriptions of a replica that messages carry: log IDs, votes, memberships, its record and its history.
+//!
+//! These are plain data. Nothing here instantiates openraft's engine.
+
+pub mod history;
+pub mod holding;
+mod record;
+
+use openraft::impls::leader_id_std::LeaderId;
+
+pub use self::record::ReplicaRecord;
+
+/// The id of a committed leadership: its term.
+pub type LeaderTerm = <LeaderId<u64, u64> as openraft::vote::RaftLeaderId>::Committed;
+
+/// Term and index of a log entry.
+pub type LogId = openraft::LogId<LeaderTerm>;
+
+/// Whom a replica has voted for.
+pub type Vote = openraft::impls::Vote<LeaderId<u64, u64>>;
+
+/// Voters and learners, by replica id.
+pub type Membership = openraft::Membership<u64, ()>;
+
+/// A membership and the entry it came from.
+pub type StoredMembership = openraft::StoredMembership<LeaderTerm, u64, ()>;
+
+/// What a snapshot contains.
+pub type SnapshotMeta = openraft::storage::SnapshotMeta<LeaderTerm, u64, ()>;
+
+/// The log id of a term and an index.
+#[must_use]
+pub fn log_id(term: u64, index: u64) -> LogId {
+    LogId::new(LeaderTerm::new(term), index)
+}

@@ -1,0 +1,153 @@
+//! What the connections of a process show about its uplink, and about the peers whose uplinks carry writes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use polyfs_replication::forwarding::{LOG_RETENTION, WriterMatch};
+use polyfs_replication::uplink::UplinkMeter;
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::time::Instant;
+
+use crate::conn::Peer;
+
+/// A peer counts as a writer for this long after its last large write.
+const WRITER_FOR: Duration = Duration::from_secs(30);
+
+/// Where a peer runs.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Location {
+    node: Option<NodeId>,
+    host: String,
+    machine: Option<u128>,
+}
+
+impl Location {
+    fn compare(&self, writer: &Self) -> WriterMatch {
+        if self.host == writer.host || (self.node.is_some() && self.node == writer.node) {
+            WriterMatch::Address
+        } else if self.machine.is_some() && self.machine == writer.machine {
+            WriterMatch::Machine
+        } else {
+            WriterMatch::None
+        }
+    }
+}
+
+/// The measurements that all connections of a process share.
+#[derive(Debug, Default)]
+pub struct Uplink {
+    meter: Mutex<UplinkMeter>,
+    writers: Mutex<BTreeMap<Arc<Location>, Instant>>,
+    forwarded: Mutex<Option<Instant>>,
+}
+
+impl Uplink {
+    /// The handle for a new connection with the peer at `address`.
+    pub(crate) fn path_to(
+        self: &Arc<Self>,
+        peer: Peer,
+        address: &str,
+        machine: Option<u128>,
+    ) -> PeerPath {
+        let node = match peer {
+            Peer::Node(identity) => Some(identity.node),
+            Peer::Mount => None,
+        };
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        // A dual-stack listener reports IPv4 peers in this form.
+        let host = host
+            .trim_matches(['[', ']'])
+            .trim_start_matches("::ffff:")
+            .to_owned();
+        PeerPath {
+            uplink: Arc::clone(self),
+            peer: Arc::new(Location {
+                node,
+                host,
+                machine,
+            }),
+        }
+    }
+
+    /// See [`UplinkMeter::rate`].
+    pub fn rate(&self, now: Instant) -> Option<u64> {
+        self.meter.lock().rate(now)
+    }
+
+    /// See [`UplinkMeter::is_busy`].
+    pub fn is_busy(&self, now: Instant) -> bool {
+        self.meter.lock().is_busy(now)
+    }
+
+    /// Records that a peer has asked this node for payloads.
+    pub fn note_forwarding(&self, now: Instant) {
+        *self.forwarded.lock() = Some(now);
+    }
+
+    /// Whether peers may still need this node's recent log entries.
+    pub fn is_forwarding(&self, now: Instant) -> bool {
+        self.forwarded
+            .lock()
+            .is_some_and(|at| now.since(at) < LOG_RETENTION)
+    }
+}
+
+/// One connection's access to the [`Uplink`].
+#[derive(Debug)]
+pub struct PeerPath {
+    uplink: Arc<Uplink>,
+    peer: Arc<Location>,
+}
+
+impl PeerPath {
+    /// See [`UplinkMeter::acknowledged`].
+    pub fn acknowledged(&self, now: Instant, bytes: usize, is_congested: bool) {
+        let mut meter = self.uplink.meter.lock();
+        let before = meter.rate(now);
+        meter.acknowledged(now, self.peer.node, bytes as u64, is_congested);
+        if meter.rate(now) != before {
+            tracing::debug!(bytes_per_second = ?meter.rate(now), "uplink estimate changed");
+        }
+    }
+
+    /// Records a large write from the peer.
+    pub fn note_write(&self, now: Instant) {
+        let mut writers = self.uplink.writers.lock();
+        if writers.insert(Arc::clone(&self.peer), now).is_none() {
+            writers.retain(|_, at| now.since(*at) < WRITER_FOR);
+        }
+    }
+
+    /// Whether the peer shares its uplink with a writer.
+    pub fn writer_match(&self, now: Instant) -> WriterMatch {
+        let writers = self.uplink.writers.lock();
+        let recent = writers
+            .iter()
+            .filter(|(_, at)| now.since(**at) < WRITER_FOR);
+        let matches = recent.map(|(writer, _)| self.peer.compare(writer));
+        matches.max().unwrap_or(WriterMatch::None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_writer_is_recognised_by_address_or_machine() {
+        let (uplink, now) = (Arc::new(Uplink::default()), Instant(0));
+        let path = |address, machine| uplink.path_to(Peer::Mount, address, machine);
+        path("[::ffff:10.8.0.2]:40000", Some(7)).note_write(now);
+        for (address, machine, expected) in [
+            ("10.8.0.2:7791", None, WriterMatch::Address),
+            ("anna:7791", Some(7), WriterMatch::Machine),
+            ("10.8.0.3:7791", Some(8), WriterMatch::None),
+        ] {
+            let path = path(address, machine);
+            assert_eq!(path.writer_match(now), expected);
+            assert_eq!(path.writer_match(now + WRITER_FOR), WriterMatch::None);
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Who a store is: the one file that is written before a node says anything (P1).
+//!
+//! Owns the store id, the boot number and, once joined, the cluster and node id. Each start raises the boot number and
+//! syncs it. Deliberately knows nothing of what else a data directory holds.
+
+use polyfs_schema::codec::DecodeError;
+use polyfs_schema::ids::{BootNumber, ClusterId, StoreId};
+pub use polyfs_schema::node::StoreIdentity;
+use polyfs_schema::stored::Stored;
+use polyfs_store::disk::{Dir, DiskError};
+use thiserror::Error;
+
+use crate::sealed_file;
+
+/// Written before any other file of a data directory.
+pub(crate) const FILE: &str = "identity";
+/// There when the cluster has refused this store as one of before.
+const DISOWNED: &str = "disowned";
+/// Present when the cluster was recovered without this node.
+const FENCED: &str = "fenced";
+/// Present while `polyfs recover` changes the directory.
+pub const RECOVERY_PLAN: &str = "recovery-plan";
+
+/// Why a store does not say who it is.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum IdentityError {
+    /// The disk failed.
+    #[error("the identity file: {0}")]
+    Disk(#[from] DiskError),
+    /// The file is damaged.
+    #[error(
+        "the file identity is damaged ({0}); keep the directory, and restart with an empty one to rebuild from the other nodes, or restore a backup if there are none"
+    )]
+    Damaged(DecodeError),
+    /// The file is sound, and not for this version.
+    #[error("the data directory was written by a newer polyfs ({0})")]
+    Newer(DecodeError),
+    /// An earlier start was refused for what this store has lost. Each start counts, so a later one would look new (P1).
+    #[error(
+        "an earlier start found that this data directory is a copy or a restored backup; move it away and start with an empty one"
+    )]
+    Disowned,
+    /// The cluster was recovered without this node.
+    #[error(
+        "this node is fenced out: `polyfs recover` rebuilt its cluster without it. Copy any files you need with `polyfs salvage`, then start it with an empty data directory"
+    )]
+    Fenced,
+    /// A recovery was interrupted.
+    #[error("`polyfs recover` was interrupted on this data directory; run the same command again")]
+    Recovering,
+}
+
+impl From<DecodeError> for IdentityError {
+    fn from(error: DecodeError) -> Self {
+        match error {
+            DecodeError::Newer { .. } => Self::Newer(error),
+            DecodeError::Invalid(_) | DecodeError::Trailing(..) => Self::Damaged(error),
+        }
+    }
+}
+
+/// Reads the identity, or draws one for an empty directory; raises the boot number, synced.
+///
+/// # Errors
+/// When the file is damaged, the disk fails, or the cluster has refused this store before.
+pub fn start(
+    dir: &impl Dir,
+    draw: impl FnOnce() -> StoreId,
+) -> Result<StoreIdentity, IdentityError> {
+    let names = dir.list()?;
+    if names.iter().any(|name| name == RECOVERY_PLAN) {
+        return Err(IdentityError::Recovering);
+    }
+    if names.iter().any(|name| name == FENCED) {
+        return Err(IdentityError::Fenced);
+    }
+    if is_disowned(dir)? {
+        return Err(IdentityError::Disowned);
+    }
+    let mut identity = match read(dir)? {
+        Some(identity) => identity,
+        None => StoreIdentity {
+            store: draw(),
+            boot: BootNumber(0),
+            member: None,
+        },
+    };
+    identity.boot = BootNumber(identity.boot.0 + 1);
+    write(dir, &identity)?;
+    Ok(identity)
+}
+
+pub fn is_disowned(dir: &impl Dir) -> Result<bool, DiskError> {
+    Ok(dir.list()?.iter().any(|name| name.starts_with(DISOWNED)))
+}
+
+/// Records that `successor` has replaced this store's cluster, so that it does not start again.
+pub fn fence(dir: &impl Dir, successor: ClusterId) -> Result<(), DiskError> {
+    sealed_file::write(dir, FENCED, successor.to_string().as_bytes())
+}
+
+/// Lets a store start again after it took part in a recovery.
+pub fn reinstate(dir: &impl Dir) -> Result<(), DiskError> {
+    let mut marks = dir.list()?;
+    marks.retain(|name| name.starts_with(DISOWNED) || name == FENCED);
+    marks
+        .iter()
+        .try_for_each(|name| sealed_file::remove(dir, name))
+}
+
+pub fn read(dir: &impl Dir) -> Result<Option<StoreIdentity>, IdentityError> {
+    let Some(bytes) = sealed_file::read(dir, FILE)? else {
+        return Ok(None);
+    };
+    Ok(Some(Stored::from_stored(&bytes?)?))
+}
+
+/// Writes the identity; durable when this returns.
+///
+/// # Errors
+/// When the disk fails: the old one then still stands.
+pub fn write(dir: &impl Dir, identity: &StoreIdentity) -> Result<(), IdentityError> {
+    sealed_file::write(dir, FILE, &identity.to_stored())?;
+    Ok(())
+}
+
+/// This store never speaks again, however often it is started; durable when this returns.
+///
+/// # Errors
+/// When the disk fails.
+pub fn disown(dir: &impl Dir) -> Result<(), DiskError> {
+    sealed_file::write(dir, DISOWNED, b"")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use polyfs_store::memory::MemoryDir;
+
+    /// P1: each start has a higher number, so that after some of them a store of before would be taken for the true one.
+    #[test]
+    fn a_store_that_was_refused_never_starts_again() {
+        let dir = MemoryDir::new(1);
+        start(&dir, || StoreId(77)).expect("the disk works");
+        disown(&dir).expect("the disk works");
+        let dir = dir.restart(2);
+        let started = start(&dir, || StoreId(78));
+        assert_eq!(started, Err(IdentityError::Disowned));
+    }
+
+    #[test]
+    fn each_start_counts_even_across_power_cuts() {
+        let mut dir = MemoryDir::new(1);
+        for boot in 1..20 {
+            let identity = start(&dir, || StoreId(77)).expect("the disk works");
+            assert_eq!(
+                (identity.store, identity.boot),
+                (StoreId(77), BootNumber(boot))
+            );
+            dir = dir.restart(boot);
+        }
+    }
+}

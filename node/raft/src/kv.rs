@@ -1,0 +1,344 @@
+//! Region state as core sees it, over the store.
+//!
+//! Owns the two adapters: a batch that an entry is applied in, and a view that queries are answered from. Both show a
+//! replica what it holds, and nothing else. Deliberately knows no record.
+
+use std::cell::{RefCell, RefMut};
+
+use bytes::Bytes;
+use polyfs_region::inode_usage;
+use polyfs_region::old_pages::{OldChunk, PageMask};
+use polyfs_schema::key::{self, Kind};
+use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};
+use polyfs_schema::place::Places;
+use polyfs_schema::request::ChunkName;
+use polyfs_schema::volume::Tally;
+use polyfs_store::disk::Dir;
+use polyfs_store::extent_ref::ExtentRef;
+use polyfs_store::state::{LineageState, RegionKv, StateView, StoreError};
+
+use super::holding::Holding;
+use super::state::{Part, Waiting};
+
+pub(super) fn failed(error: StoreError) -> KvError {
+    match error {
+        StoreError::Corrupt { .. }
+        | StoreError::CorruptRecord(_)
+        | StoreError::CorruptDatabase(_)
+        | StoreError::CorruptExtent(_)
+        | StoreError::Decode(_) => KvError::Corrupt(error.to_string()),
+        other => KvError::Failed(other.to_string()),
+    }
+}
+
+fn length(len: u32) -> usize {
+    usize::try_from(len).expect("usize has at least 32 bits")
+}
+
+pub(super) fn chunk_key(chunk: &ChunkName) -> Vec<u8> {
+    key::chunk(Kind::Chunk, chunk)
+}
+
+fn is_inode(key: &[u8]) -> bool {
+    key.first() == Some(&(Kind::Inode as u8))
+}
+
+/// The first failure that the store told of: what failed in it is not the entry's or query's fault.
+#[derive(Default)]
+struct Told(RefCell<Option<StoreError>>);
+
+impl Told {
+    fn note(&self, error: StoreError) -> KvError {
+        let mut told = self.0.borrow_mut();
+        if told.is_none() {
+            *told = Some(error.clone());
+        }
+        failed(error)
+    }
+}
+
+/// The state of one replica inside a batch.
+pub struct BatchKv<'b, D: Dir> {
+    told: Told,
+    state: RefCell<LineageState<'b, D>>,
+    holding: Holding,
+    /// Where the log keeps the payload of the entry being applied, if in an extent.
+    extent: Option<ExtentRef>,
+    /// The batch's change to each volume's usage.
+    inodes: Tally,
+}
+
+impl<'b, D: Dir> BatchKv<'b, D> {
+    pub fn new(state: LineageState<'b, D>, holding: Holding) -> Self {
+        Self {
+            holding,
+            told: Told::default(),
+            state: RefCell::new(state),
+            extent: None,
+            inodes: Tally::default(),
+        }
+    }
+
+    /// Its region is cut down to these places; what it holds then.
+    pub(super) fn cut_to(&mut self, places: Places) -> Holding {
+        self.holding = self.holding.cut_to(places);
+        self.holding
+    }
+
+    /// Where a key is kept; `None` when it is another region's.
+    fn at(&self, key: &[u8]) -> Option<RefMut<'_, LineageState<'b, D>>> {
+        let mut state = self.state.borrow_mut();
+        state.turn_to(self.holding.lineage_of(key)?);
+        Some(state)
+    }
+
+    /// Changes a key, or its chunk. Another region's would be changed on some of its replicas only.
+    fn change<T>(
+        &self,
+        key: &[u8],
+        change: impl FnOnce(&mut LineageState<'b, D>) -> Result<T, StoreError>,
+    ) -> Result<T, KvError> {
+        let mut state = self.at(key).expect("a region changes its own keys only");
+        change(&mut state).map_err(|error| self.told.note(error))
+    }
+
+    /// Takes the batch's change to each volume's usage.
+    pub(super) fn inodes(&mut self) -> Tally {
+        std::mem::take(&mut self.inodes)
+    }
+
+    /// Counts a coming change to a key, if it is an inode's.
+    fn count(&mut self, key: &[u8], after: Option<&[u8]>) -> Result<(), KvError> {
+        if is_inode(key) {
+            let before = self.get(key)?;
+            self.inodes
+                .replace(before.as_deref().map(inode_usage), after.map(inode_usage));
+        }
+        Ok(())
+    }
+
+    /// What the store failed with, if it did.
+    pub(super) fn failure(&self) -> Option<StoreError> {
+        self.told.0.borrow().clone()
+    }
+
+    /// Says where the payload of the entry that is applied next lies.
+    pub(super) fn next_entry(&mut self, extent: Option<ExtentRef>) {
+        self.extent = extent;
+    }
+}
+
+impl<D: Dir> KvRead for BatchKv<'_, D> {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
+        let found = self.at(key).map_or(Ok(None), |state| state.get(key));
+        found.map_err(|error| self.told.note(error))
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Pair>, KvError> {
+        let mut state = self.state.borrow_mut();
+        let found = self
+            .holding
+            .gather((from, Some(to)), limit, |lineage, from, end, limit| {
+                state.turn_to(lineage);
+                state.scan(from, end.unwrap_or(to), limit)
+            });
+        found.map_err(|error| self.told.note(error))
+    }
+
+    fn read_chunk(
+        &self,
+        chunk: &ChunkName,
+        offset: u32,
+        len: u32,
+    ) -> Result<Option<Bytes>, KvError> {
+        let key = chunk_key(chunk);
+        if self.get(&key)?.is_none() {
+            return Ok(None);
+        }
+        let read = self.change(&key, |state| {
+            state.read_chunk(&key, u64::from(offset), length(len))
+        });
+        read.map(Some)
+    }
+}
+
+impl<D: Dir> Kv for BatchKv<'_, D> {
+    fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), KvError> {
+        self.count(key, Some(value))?;
+        self.change(key, |state| state.put(key, value))
+    }
+
+    fn delete(&mut self, key: &[u8]) -> Result<(), KvError> {
+        // Another region's is absent here.
+        if self.holding.lineage_of(key).is_none() {
+            return Ok(());
+        }
+        self.count(key, None)?;
+        self.change(key, |state| state.delete(key))
+    }
+
+    fn write_chunk(
+        &mut self,
+        chunk: &ChunkName,
+        offset: u32,
+        payload: &Bytes,
+    ) -> Result<(), KvError> {
+        let (key, offset) = (chunk_key(chunk), u64::from(offset));
+        self.change(&key, |state| match self.extent {
+            Some(extent) => {
+                state.write_extent(&key, offset, extent, 0..extent.bytes, Some(payload))
+            }
+            None => state.write_small(&key, offset, payload),
+        })
+    }
+
+    fn zero_chunk(&mut self, chunk: &ChunkName, offset: u32, len: u32) -> Result<(), KvError> {
+        let key = chunk_key(chunk);
+        self.change(&key, |state| {
+            state.zero(&key, u64::from(offset), length(len))
+        })
+    }
+
+    fn delete_chunk(&mut self, chunk: &ChunkName) -> Result<(), KvError> {
+        let key = chunk_key(chunk);
+        self.change(&key, |state| state.delete_chunk(&key))
+    }
+
+    fn save_pages(
+        &mut self,
+        old: &OldChunk,
+        pages: PageMask,
+        kept: PageMask,
+    ) -> Result<(), KvError> {
+        let (from, to) = (chunk_key(&old.chunk), key::old_chunk(old));
+        self.change(&from, |state| state.move_pages(&from, &to, pages, kept))
+    }
+
+    fn move_old_pages(
+        &mut self,
+        from: &OldChunk,
+        to: &OldChunk,
+        pages: PageMask,
+    ) -> Result<(), KvError> {
+        let [from, to] = [from, to].map(key::old_chunk);
+        self.change(&from, |state| {
+            state.move_pages(&from, &to, pages, PageMask::NONE)
+        })
+    }
+
+    fn delete_old_pages(&mut self, old: &OldChunk) -> Result<(), KvError> {
+        let key = key::old_chunk(old);
+        self.change(&key, |state| state.delete_chunk(&key))
+    }
+}
+
+/// The applied state of one replica, held still.
+pub struct ViewKv<'v, D: Dir> {
+    view: &'v StateView<D>,
+    holding: Holding,
+    waiting: &'v Waiting,
+    told: Told,
+}
+
+impl<'v, D: Dir> ViewKv<'v, D> {
+    pub fn new(view: &'v StateView<D>, holding: Holding, waiting: &'v Waiting) -> Self {
+        Self {
+            view,
+            holding,
+            waiting,
+            told: Told::default(),
+        }
+    }
+
+    /// What the store failed with, if it did.
+    pub(super) fn failure(&self) -> Option<StoreError> {
+        self.told.0.borrow().clone()
+    }
+
+    fn read(&self, key: Vec<u8>, offset: u32, len: u32) -> Result<Option<Bytes>, KvError> {
+        let Some(lineage) = self.holding.lineage_of(&key) else {
+            return Ok(None);
+        };
+        let part = Part {
+            lineage,
+            key,
+            offset: u64::from(offset),
+            len: length(len),
+        };
+        let map = self.view.chunk_map(part.lineage, &part.key);
+        let Some(map) = map.map_err(|error| self.told.note(error))? else {
+            return Ok(None);
+        };
+        if let Some(bytes) = self.waiting.take(&part, &map) {
+            return Ok(Some(bytes));
+        }
+        let read = self
+            .view
+            .read_chunk(part.lineage, &part.key, part.offset, part.len);
+        read.map(Some).map_err(|error| self.told.note(error))
+    }
+
+    fn verify(&self, key: &[u8]) -> Result<bool, KvError> {
+        let lineage = self.holding.lineage_of(key);
+        let there = lineage.map_or(Ok(false), |lineage| self.view.verify_chunk(lineage, key));
+        there.map_err(|error| self.told.note(error))
+    }
+}
+
+impl<D: Dir> KvRead for ViewKv<'_, D> {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
+        let lineage = self.holding.lineage_of(key);
+        lineage
+            .map_or(Ok(None), |lineage| self.view.get(lineage, key))
+            .map_err(|error| self.told.note(error))
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Pair>, KvError> {
+        self.holding
+            .scan(self.view, (from, Some(to)), limit)
+            .map_err(|error| self.told.note(error))
+    }
+
+    fn read_chunk(
+        &self,
+        chunk: &ChunkName,
+        offset: u32,
+        len: u32,
+    ) -> Result<Option<Bytes>, KvError> {
+        self.read(chunk_key(chunk), offset, len)
+    }
+
+    fn verify_chunk(&self, chunk: &ChunkName) -> Result<bool, KvError> {
+        self.verify(&chunk_key(chunk))
+    }
+
+    fn stored_pages(&self, chunk: &ChunkName) -> Result<Option<PageMask>, KvError> {
+        let key = chunk_key(chunk);
+        let Some(lineage) = self.holding.lineage_of(&key) else {
+            return Ok(None);
+        };
+        let map = self
+            .view
+            .chunk_map(lineage, &key)
+            .map_err(|error| self.told.note(error))?;
+        Ok(map.map(|map| {
+            map.pieces().iter().fold(PageMask::NONE, |all, piece| {
+                let pages = piece.pages();
+                all.with(PageMask::of(pages.start.into()..pages.end.into()))
+            })
+        }))
+    }
+
+    fn read_old_pages(
+        &self,
+        old: &OldChunk,
+        offset: u32,
+        len: u32,
+    ) -> Result<Option<Bytes>, KvError> {
+        self.read(key::old_chunk(old), offset, len)
+    }
+
+    fn verify_old_pages(&self, old: &OldChunk) -> Result<bool, KvError> {
+        self.verify(&key::old_chunk(old))
+    }
+}

@@ -1,0 +1,51 @@
+//! The interface between a group and the state machine of its leader.
+
+use std::sync::Arc;
+
+use polyfs_region::leader::port::{Input, Output, Token};
+use polyfs_schema::kv::{KvError, KvRead};
+use polyfs_schema::level::Level;
+use polyfs_schema::request::DataQuery;
+use polyfs_schema::snapshot::VolumeEra;
+use polyfs_schema::time::{Instant, Now};
+
+/// What a leader does besides ordering entries, as [`polyfs_region::leader`] defines it.
+pub trait Leading: Send {
+    /// Takes one input, with the replica's applied state.
+    ///
+    /// # Errors
+    /// When the state can't be read: the replica stops.
+    fn handle_input(&mut self, now: Now, state: &dyn KvRead, input: Input) -> Result<(), KvError>;
+    /// Sets the longest round trip to another replica.
+    fn set_round_trip(&mut self, _round_trip: core::time::Duration) {}
+    /// Reports the term and index of the last applied entry.
+    fn set_applied(&mut self, _term: u64, _index: u64) {}
+    /// Reports the cluster's feature level; returns the level that proposed commands carry.
+    fn update_level(&mut self, _level: Level) -> Level {
+        Level::FIRST
+    }
+    /// Reports whether this node's disk is down to its reserve.
+    fn set_disk_full(&mut self, _is_full: bool) {}
+    /// Sets where quotas are looked up.
+    fn set_quotas(&mut self, _source: Arc<dyn polyfs_schema::volume::QuotaSource>) {}
+    /// Whether the group's state is no longer one that it may be given: another takes its place then.
+    ///
+    /// # Errors
+    /// When the state can't be read.
+    fn is_outlived(&self, state: &dyn KvRead) -> Result<bool, KvError> {
+        let _ = state;
+        Ok(false)
+    }
+    /// The next thing to do, until none is left.
+    fn poll_output(&mut self) -> Option<Output>;
+    /// The next read for a server-side copy.
+    fn poll_source_read(&mut self) -> Option<(Token, DataQuery)> {
+        None
+    }
+    /// The eras of the latest [`Output::DeleteChunks`].
+    fn deletion_eras(&self) -> &[VolumeEra] {
+        &[]
+    }
+    /// When to tick, and why.
+    fn poll_timeout(&self) -> Option<(Instant, &'static str)>;
+}

@@ -1,0 +1,187 @@
+//! Payloads on their way to disk: large ones to data files, others into the log.
+//!
+//! Owns rule 1 of P10 for appends: an extent is synced before the record that points to it.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use polyfs_net::runtime::Runtime;
+use polyfs_schema::command::{CommandBody, LoggedCommand};
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::limits::{EXTENT_PAYLOAD_BYTES_MIN, PAGE_BYTES};
+use polyfs_schema::planted;
+use polyfs_schema::request::DataOp;
+use polyfs_schema::stored::Stored as _;
+use polyfs_store::disk::DiskError;
+use polyfs_store::extents::DataFiles;
+use polyfs_store::state::StoreError;
+use polyfs_store::wal::{LogError, PayloadRef};
+
+use super::{BULK_BYTES_MAX, Books, Bulk, Pins, SharedLog, Staged};
+
+/// So many bytes of payloads share a sync, if there are as many.
+const ROUND_BYTES_MIN: usize = 4 << 20;
+
+impl<R: Runtime> SharedLog<R> {
+    /// Forgets the copies in memory of a group's durable entries.
+    pub(in super::super) fn uncache(&self, group: GroupId) {
+        let mut books = self.books();
+        books.index.uncache(group);
+        let own = books
+            .bulk
+            .extract_if((group, 0)..=(group, u64::MAX), |_, _| true);
+        let bytes: usize = own.map(|(_, bulk)| bulk.payload.len()).sum();
+        books.bulk_bytes -= bytes;
+        books.bulk_order.retain(|(of, _)| *of != group);
+    }
+
+    /// Waits for the appends of a group whose payloads are still on their way to extents: what is queued next would
+    /// overtake them. Not for those that wait for room: that may take this group's own next purge.
+    ///
+    /// # Errors
+    /// When the log has failed.
+    pub(in super::super) async fn staged_first(&self, group: GroupId) -> Result<(), LogError> {
+        let told = {
+            let mut books = self.books();
+            let staged = books.staged_entries.contains_key(&group);
+            if !staged || books.no_room || planted!("vote_overtakes_append") {
+                return Ok(());
+            }
+            books.barrier()?
+        };
+        self.inner.bulk_work.ring();
+        match told.await.unwrap_or(Err(LogError::Poisoned)) {
+            Ok(()) | Err(LogError::Full) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Writes the large payloads of some appends and syncs them; the pins of each, or none of one that has to wait: because the
+/// disk has no room for it, or for what came before it and must stay before it.
+pub(super) fn write_extents<R: Runtime, D: polyfs_store::disk::Dir>(
+    data: &DataFiles<D>,
+    staged: &VecDeque<Staged<R>>,
+) -> Result<Vec<Option<Pins>>, LogError> {
+    let failed = |error: StoreError| {
+        tracing::warn!(%error, "a data file failed");
+        LogError::Poisoned
+    };
+    let mut written = Vec::new();
+    let mut waiting = BTreeSet::new();
+    for append in staged {
+        let is_barrier = append.entries.is_empty();
+        if waiting.contains(&append.group) || (is_barrier && !waiting.is_empty()) {
+            written.push(None);
+            continue;
+        }
+        let large = |payload: &Bytes| payload.len() >= EXTENT_PAYLOAD_BYTES_MIN;
+        let extents = append.entries.iter().map(|entry| {
+            let extent =
+                large(&entry.payload).then(|| data.write_extent(&entry.payload, lead(&entry.head)));
+            extent.transpose()
+        });
+        match extents.collect::<Result<Vec<_>, _>>() {
+            Err(StoreError::Disk(DiskError::Full)) if !planted!("full_disk_ends_node") => {
+                waiting.insert(append.group);
+                written.push(None);
+            }
+            extents => written.push(Some(extents.map_err(failed)?)),
+        }
+    }
+    let synced = data.sync().map_err(failed)?;
+    let pin = |extent: Option<polyfs_store::extents::Written>| {
+        extent.map(|extent| {
+            assert!(
+                synced.covers(&extent),
+                "an extent is synced before its record (rule 1)"
+            );
+            extent.pin
+        })
+    };
+    let pins = |extents: Vec<_>| extents.into_iter().map(pin).collect();
+    Ok(written.into_iter().map(|one| one.map(pins)).collect())
+}
+
+/// Where in its page a write begins. An extent with that lead is mapped at apply; any other would be copied.
+fn lead(head: &[u8]) -> usize {
+    match LoggedCommand::from_stored(head).map(|logged| logged.command.body) {
+        Ok(CommandBody::Data(DataOp::Write { offset, .. })) => offset as usize % PAGE_BYTES,
+        _ => 0,
+    }
+}
+
+/// A payload as it goes into the log itself.
+pub(super) fn in_log(payload: Bytes) -> PayloadRef {
+    if payload.is_empty() {
+        PayloadRef::None
+    } else {
+        PayloadRef::InLog(payload)
+    }
+}
+
+impl<R: Runtime> Books<R> {
+    /// The next of what waits for its payloads' place. What was truncated or purged meanwhile needs none: it must not keep others
+    /// waiting for room.
+    pub(super) fn take_staged(&mut self) -> VecDeque<Staged<R>> {
+        let count = self.next_round();
+        let mut staged: VecDeque<_> = self.staged.drain(..count).collect();
+        for append in &mut staged {
+            let here = self.staged_entries.get(&append.group);
+            let stage = |index| Some(here?.get(&index)?.stage);
+            for entry in &mut append.entries {
+                let wanted = stage(entry.index) == Some(entry.stage);
+                if !wanted && !planted!("unwanted_payload_waits") {
+                    entry.payload = Bytes::new();
+                }
+            }
+        }
+        staged
+    }
+
+    /// How many appends share the next sync: half of what waits, so that the disk has the other half while the first is
+    /// acknowledged and its writers send more. All when some find no room: those behind them may make it.
+    fn next_round(&self) -> usize {
+        if self.no_room {
+            return self.staged.len();
+        }
+        let bytes = |append: &Staged<R>| {
+            append
+                .entries
+                .iter()
+                .map(|entry| entry.payload.len())
+                .sum::<usize>()
+        };
+        let half = self.staged.iter().map(bytes).sum::<usize>() / 2;
+        let (most, mut taken) = (half.max(ROUND_BYTES_MIN), 0);
+        let round = self.staged.iter().take_while(|append| {
+            let fits = taken < most;
+            taken += bytes(append);
+            fits
+        });
+        round.count()
+    }
+
+    /// The payload of an extent, if it is still in memory.
+    pub(crate) fn bulk(&self, group: GroupId, index: u64, term: u64) -> Option<Bytes> {
+        let bulk = self.bulk.get(&(group, index))?;
+        (bulk.term == term).then(|| bulk.payload.clone())
+    }
+
+    pub(super) fn keep_bulk(&mut self, group: GroupId, index: u64, term: u64, payload: Bytes) {
+        self.bulk_bytes += payload.len();
+        if let Some(old) = self.bulk.insert((group, index), Bulk { term, payload }) {
+            self.bulk_bytes -= old.payload.len();
+        } else {
+            self.bulk_order.push_back((group, index));
+        }
+        while self.bulk_bytes > BULK_BYTES_MAX {
+            let Some(oldest) = self.bulk_order.pop_front() else {
+                break;
+            };
+            if let Some(old) = self.bulk.remove(&oldest) {
+                self.bulk_bytes -= old.payload.len();
+            }
+        }
+    }
+}

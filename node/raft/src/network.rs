@@ -1,0 +1,645 @@
+//! What a leader or candidate says to another replica, over the connection of their nodes.
+//!
+//! Owns the translation of openraft's calls and their deadlines. Deliberately knows no address:
+//! [`Links`] finds the node. Nothing here retries: openraft does, with its own backoff.
+
+mod backlog;
+mod chain;
+pub mod fetch;
+mod pipe;
+
+use std::future::Future;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt};
+use openraft::OptionalSend;
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::v2::RaftNetworkV2;
+use openraft::network::{RPCOption, RaftNetworkFactory};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
+    StreamAppendResult, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
+};
+use openraft_rt::{AsyncRuntime, BoxFuture, BoxStream};
+use parking_lot::Mutex;
+use polyfs_net::conn::{Appended, Channel, Conn};
+use polyfs_net::links::Links;
+use polyfs_net::runtime::Runtime;
+use polyfs_net::wire::{
+    AppendHead, AppendStop, Call, Ends, EntryHead, RaftCall, RaftReply, Reply, TransferRefusal,
+    VoteAsk,
+};
+use polyfs_schema::codec::DecodeError;
+use polyfs_schema::ids::{GroupId, ReplicaId};
+use polyfs_schema::limits::{DISTANT, RAFT_ELECTION_MIN, RAFT_HEARTBEAT, REQUEST_DEADLINE};
+use polyfs_schema::planted;
+
+pub use self::backlog::Backlogs;
+use self::chain::Chain;
+use self::pipe::Pipe;
+use super::ballot::Ballot;
+use super::confirmations::Confirmations;
+use super::followers::{Followers, PipeId};
+use super::fork_guard::ForkGuard;
+use super::hold::Hold;
+use super::log_driver::SharedLog;
+use super::pace::Pace;
+use super::replica::Ground;
+use super::snapshot::{Snapshot, SnapshotOf};
+use super::state::GroupState;
+use super::turn::Turn;
+use super::types::{Entry, LogId, TypeConfig, Vote, entry_bytes, join_entry, log_id, split_entry};
+use super::vacancy::Vacancy;
+
+type Config<R> = TypeConfig<R>;
+type Request<R> = AppendEntriesRequest<Config<R>>;
+type AppendItem<R> = Result<StreamAppendResult<Config<R>>, RPCError<Config<R>>>;
+
+/// An append this large may cost more than asking whether the follower needs it.
+const WORTH_ASKING_BYTES: usize = 256 << 10;
+
+/// Makes a [`Network`] for each other replica of a group.
+pub struct Networks<R: Runtime> {
+    links: Links<R>,
+    log: SharedLog<R>,
+    state: GroupState<R>,
+    group: GroupId,
+    me: ReplicaId,
+    followers: Arc<Mutex<Followers>>,
+    chain: Arc<Mutex<Chain>>,
+    backlogs: Backlogs,
+    pace: Pace,
+    ballot: Arc<Ballot>,
+    hold: Arc<Hold>,
+    fork_guard: Arc<ForkGuard<R>>,
+    turn: Arc<Turn<R>>,
+    vacancy: Arc<Vacancy>,
+    confirmations: Arc<Confirmations>,
+}
+
+impl<R: Runtime> Networks<R> {
+    /// For the replica `me`, which stands on `ground` and whose state is `state`. `hold` says whether it is held
+    /// back, `turn` whether it is to leave campaigns to another; `vacancy` is told of votes and of what it says as a leader.
+    #[must_use]
+    pub(super) fn new(
+        ground: &Ground<R>,
+        state: &GroupState<R>,
+        fork_guard: &Arc<ForkGuard<R>>,
+        me: ReplicaId,
+        hold: &Arc<Hold>,
+        turn: &Arc<Turn<R>>,
+        vacancy: &Arc<Vacancy>,
+        confirmations: &Arc<Confirmations>,
+    ) -> Self {
+        Self {
+            links: ground.links.clone(),
+            log: ground.log.clone(),
+            backlogs: ground.backlogs.clone(),
+            pace: ground.pace.clone(),
+            state: state.clone(),
+            group: state.group,
+            fork_guard: Arc::clone(fork_guard),
+            me,
+            followers: Arc::default(),
+            chain: Arc::default(),
+            ballot: Arc::default(),
+            hold: Arc::clone(hold),
+            turn: Arc::clone(turn),
+            vacancy: Arc::clone(vacancy),
+            confirmations: Arc::clone(confirmations),
+        }
+    }
+
+    fn network(&self, target: u64, heartbeat: bool) -> Network<R> {
+        let ends = Ends {
+            group: self.group,
+            from: self.me,
+            to: ReplicaId(target),
+        };
+        Network {
+            links: self.links.clone(),
+            log: self.log.clone(),
+            state: self.state.clone(),
+            followers: Arc::clone(&self.followers),
+            chain: Arc::clone(&self.chain),
+            backlogs: self.backlogs.clone(),
+            pace: self.pace.clone(),
+            ballot: Arc::clone(&self.ballot),
+            hold: Arc::clone(&self.hold),
+            fork_guard: Arc::clone(&self.fork_guard),
+            turn: Arc::clone(&self.turn),
+            vacancy: Arc::clone(&self.vacancy),
+            confirmations: Arc::clone(&self.confirmations),
+            ends,
+            heartbeat,
+            applied_at_start: self.state.record().applied,
+        }
+    }
+}
+
+impl<R: Runtime> RaftNetworkFactory<Config<R>> for Networks<R> {
+    type Network = Network<R>;
+
+    async fn new_client(&mut self, target: u64, _: &()) -> Network<R> {
+        self.network(target, false)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, _: &()) -> Network<R> {
+        self.network(target, true)
+    }
+}
+
+/// The way from one replica to another.
+#[derive(Clone)]
+pub struct Network<R: Runtime> {
+    pub(super) links: Links<R>,
+    pub(super) log: SharedLog<R>,
+    pub(super) state: GroupState<R>,
+    followers: Arc<Mutex<Followers>>,
+    chain: Arc<Mutex<Chain>>,
+    backlogs: Backlogs,
+    pub(super) pace: Pace,
+    pub(super) ballot: Arc<Ballot>,
+    pub(super) hold: Arc<Hold>,
+    fork_guard: Arc<ForkGuard<R>>,
+    turn: Arc<Turn<R>>,
+    vacancy: Arc<Vacancy>,
+    confirmations: Arc<Confirmations>,
+    pub(super) ends: Ends,
+    heartbeat: bool,
+    /// The last applied entry when replication began, so part of this leader's log. `None` once the follower was asked for it.
+    applied_at_start: Option<LogId>,
+}
+
+/// Why a node whose disk stands still says nothing.
+const DISK_STANDS_STILL: &str = "disk stalled; giving up leadership";
+
+/// P2: whatever a leader says renews its followers' leases, an append as much as a heartbeat, and its group commits
+/// without its disk. So one whose disk keeps its group from going on falls silent altogether.
+fn falls_silent<R: Runtime>(log: &SharedLog<R>, group: GroupId) -> bool {
+    log.stands_still(group) && !planted!("heartbeats_without_disk")
+}
+
+pub(super) fn unreachable_because<R: Runtime>(why: &str) -> Unreachable<Config<R>> {
+    Unreachable::new(&io::Error::other(why.to_owned()))
+}
+
+fn unreachable_rpc<R: Runtime>(why: &str) -> RPCError<Config<R>> {
+    RPCError::Unreachable(unreachable_because(why))
+}
+
+impl<R: Runtime> Network<R> {
+    /// The connection, if there is one; otherwise one is on its way.
+    ///
+    /// # Errors
+    /// What keeps it from being there.
+    pub(super) fn conn(&self) -> Result<Arc<Conn>, &'static str> {
+        if falls_silent(&self.log, self.ends.group) {
+            return Err(DISK_STANDS_STILL);
+        }
+        let node = self.links.node_of(self.ends.group, self.ends.to);
+        let node = node.ok_or("the replica's node is unknown")?;
+        self.links
+            .to(node)
+            .ok_or("no connection to the replica's node")
+    }
+
+    /// Counts the other replica among the followers.
+    fn followed(&self) -> PipeId {
+        let Ends { group, to, .. } = self.ends;
+        let node = self.links.node_of(group, to).unwrap_or_default();
+        let distance = node.0.wrapping_sub(self.links.me().node.0);
+        self.followers.lock().follows(to, distance)
+    }
+
+    /// Sends a request and waits for `deadline` plus two round trips. A snapshot piece's deadline starts once it is sent.
+    pub(super) async fn ask(
+        &self,
+        body: RaftCall,
+        payload: Vec<Bytes>,
+        deadline: Duration,
+    ) -> Result<RaftReply, String> {
+        let conn = self.conn()?;
+        self.fork_guard.before_call(&conn, self.ends, &body);
+        if let Some(vote) = body.confirms() {
+            let now = self.log.runtime().now().mono;
+            self.vacancy.speaks(vote.leader_id.term, now);
+        }
+        let deadline = deadline + conn.stats().round_trip * 2;
+        let is_bulk = matches!(body, RaftCall::SnapshotPiece(_));
+        let asked = conn.call(
+            Call::Raft {
+                ends: self.ends,
+                body,
+            },
+            payload,
+        );
+        let (mut asked, mut was_queued) = (std::pin::pin!(asked), is_bulk);
+        let answer = loop {
+            let answer = R::Async::timeout(deadline, &mut asked).await;
+            if answer.is_ok() || !was_queued {
+                break answer;
+            }
+            was_queued = conn.queued_in(Channel::Snapshots) > 0;
+        };
+        match answer {
+            Ok(Ok((Reply::Raft(reply), _))) => Ok(reply),
+            Ok(Ok((Reply::Refused(refused), _)) | Err(refused)) => Err(refused.to_string()),
+            Ok(Ok(_)) => Err("unexpected response type".into()),
+            Err(_) => Err("timed out".into()),
+        }
+    }
+
+    /// The round trip to the other replica; zero without a connection.
+    pub(super) fn round_trip(&self) -> Duration {
+        self.conn()
+            .map_or(Duration::ZERO, |conn| conn.stats().round_trip)
+    }
+
+    /// Sends a heartbeat. One to a distant follower that keeps answering is acknowledged provisionally.
+    async fn send_heartbeat(&self, request: Request<R>) -> AppendItem<R> {
+        let (now, round_trip) = (self.log.runtime().now().mono, self.round_trip());
+        let (term, lately) = (
+            request.vote.leader_id.term,
+            now - (RAFT_ELECTION_MIN + round_trip * 2),
+        );
+        if round_trip < DISTANT || !self.confirmations.is_following(self.ends.to, term, lately) {
+            return self.await_heartbeat(&request, RAFT_HEARTBEAT * 2).await;
+        }
+        self.confirmations.note_provisional(now);
+        let (network, matching) = (self.clone(), request.prev_log_id);
+        self.log
+            .runtime()
+            .spawn(async move { drop(network.await_heartbeat(&request, RAFT_ELECTION_MIN).await) });
+        Ok(Ok(matching))
+    }
+
+    async fn await_heartbeat(&self, request: &Request<R>, deadline: Duration) -> AppendItem<R> {
+        let sent = self.confirmations.stamp(self.log.runtime().now().mono);
+        let item = self.append_alone(request, deadline).await;
+        match item {
+            Ok(Ok(_)) => {
+                self.confirmations
+                    .accepted(self.ends.to, request.vote.leader_id.term, sent)
+            }
+            Ok(Err(_)) | Err(_) => self.confirmations.failed(self.ends.to),
+        }
+        item
+    }
+
+    /// Whether the leader's silence may be a TCP retransmission, which takes a few round trips.
+    fn leader_may_be_late(&self) -> bool {
+        let (now, round_trip) = (self.log.runtime().now().mono, self.round_trip());
+        round_trip >= DISTANT
+            && self
+                .vacancy
+                .had_contact_since(now - (RAFT_ELECTION_MIN + round_trip * 3))
+    }
+
+    /// The last entry of `request`, if the follower has it durably and need not be sent it.
+    ///
+    /// A new leader's openraft finds the end of a follower's log by sending real entries, one request at a time, and commits
+    /// nothing meanwhile. An empty append shows as much, and usually covers the whole search.
+    async fn already_replicated(
+        &mut self,
+        request: &Request<R>,
+    ) -> Result<Option<LogId>, RPCError<Config<R>>> {
+        let Some(last) = request.entries.last().map(|entry| entry.log_id) else {
+            return Ok(None);
+        };
+        let is_inherited = last.committed_leader_id().term < request.vote.leader_id.term;
+        let is_large = request.entries.iter().map(entry_bytes).sum::<usize>() >= WORTH_ASKING_BYTES;
+        if !is_inherited || (!is_large && self.round_trip() < DISTANT) {
+            return Ok(None);
+        }
+        if self.applied_at_start.is_some() {
+            self.probe(request, self.applied_at_start).await?;
+            self.applied_at_start = None;
+        }
+        if is_large {
+            self.probe(request, Some(last)).await?;
+        }
+        Ok((self.acknowledged(request.vote) >= Some(last)).then_some(last))
+    }
+
+    fn acknowledged(&self, vote: Vote) -> Option<LogId> {
+        self.followers.lock().acknowledged.by(self.ends.to, vote)
+    }
+
+    /// Asks the follower to acknowledge the log up to `end`, unless it has done so.
+    async fn probe(
+        &self,
+        request: &Request<R>,
+        end: Option<LogId>,
+    ) -> Result<(), RPCError<Config<R>>> {
+        if self.acknowledged(request.vote) < end {
+            let empty = Request::<R> {
+                vote: request.vote,
+                prev_log_id: end,
+                entries: Vec::new(),
+                leader_commit: request.leader_commit,
+            };
+            // After a conflict or a higher vote the real request is sent, and openraft gets its response.
+            let _ = self.append_alone(&empty, REQUEST_DEADLINE).await?;
+        }
+        Ok(())
+    }
+
+    /// One question and one answer.
+    async fn append_alone(&self, request: &Request<R>, deadline: Duration) -> AppendItem<R> {
+        let (to, vote) = (self.ends.to, request.vote);
+        let acknowledged = self.followers.lock().acknowledged.by(to, vote);
+        let (head, payload) = append_head(request, acknowledged);
+        let asked = self.ask(RaftCall::Append(head), payload, deadline).await;
+        match asked {
+            Ok(RaftReply::Append(result)) => {
+                if let Ok(Some(matching)) = result {
+                    let mut followers = self.followers.lock();
+                    followers.acknowledged.note(to, vote, matching);
+                }
+                stream_result(result)
+            }
+            Ok(_) => Err(unreachable_rpc("unexpected response type")),
+            Err(why) => Err(unreachable_rpc(&why)),
+        }
+    }
+
+    async fn ask_vote(
+        &self,
+        ask: VoteAsk,
+        binds: bool,
+        deadline: Duration,
+    ) -> Result<VoteResponse<Config<R>>, RPCError<Config<R>>> {
+        let body = if binds {
+            tracing::info!(group = %self.ends.group, term = ask.vote.leader_id.term, "requesting a vote");
+            RaftCall::Vote(ask)
+        } else {
+            RaftCall::PreVote(ask)
+        };
+        match self.ask(body, vec![], deadline).await {
+            Ok(RaftReply::Vote {
+                vote,
+                granted,
+                last,
+                in_doubt,
+                silence,
+            }) => {
+                if binds && (granted || vote == ask.vote) {
+                    let now = self.log.runtime().now().mono;
+                    self.vacancy.granted(ask.vote.leader_id.term, silence, now);
+                }
+                let patience = deadline + self.links.round_trip_in(self.ends.group) * 2;
+                let counts = self.counts(&ask, binds, in_doubt);
+                if granted && !R::Async::timeout(patience, counts).await.unwrap_or(false) {
+                    return Err(unreachable_rpc(
+                        "this vote counts only in a unanimous election",
+                    ));
+                }
+                if !ask.transfer && self.vacancy.lease_resumed(self.log.runtime().now().mono) {
+                    return Err(unreachable_rpc("the leader is reachable again"));
+                }
+                Ok(VoteResponse::new(
+                    vote,
+                    longest_told(last, ask.last),
+                    granted,
+                ))
+            }
+            Ok(_) => Err(unreachable_rpc("unexpected response type")),
+            Err(why) => Err(unreachable_rpc(&why)),
+        }
+    }
+}
+
+/// What a candidate hears of a voter's log. After it has heard of a longer one than its own, openraft waits 1.6 s more
+/// before it asks again, for that one to be elected. It need not: its pre-votes disturb nobody, and the longer log may be that
+/// of the leader that has just failed.
+fn longest_told(voter: Option<LogId>, candidate: Option<LogId>) -> Option<LogId> {
+    if planted!("longer_log_awaited") {
+        return voter;
+    }
+    voter.min(candidate)
+}
+
+fn vote_ask<R: Runtime>(request: &VoteRequest<Config<R>>) -> VoteAsk {
+    VoteAsk {
+        vote: request.vote,
+        last: request.last_log_id,
+        transfer: request.leadership_transfer,
+    }
+}
+
+/// The header of a request, and its entries' payloads, to a follower that has acknowledged so far.
+fn append_head<R: Runtime>(
+    request: &Request<R>,
+    acknowledged: Option<LogId>,
+) -> (AppendHead, Vec<Bytes>) {
+    let mut payloads = Vec::new();
+    let entries = request.entries.iter().map(|entry| {
+        let (head, payload) = split_entry(entry);
+        let payload_bytes = u32::try_from(payload.len()).expect("an entry is bounded");
+        if !payload.is_empty() {
+            payloads.push(payload);
+        }
+        let (term, index) = (
+            entry.log_id.committed_leader_id().term,
+            entry.log_id.index(),
+        );
+        EntryHead {
+            term,
+            index,
+            head,
+            payload_bytes,
+        }
+    });
+    let entries = entries.collect();
+    let head = AppendHead {
+        vote: request.vote,
+        prev: request.prev_log_id,
+        commit: request.leader_commit,
+        acknowledged,
+        entries,
+    };
+    (head, payloads)
+}
+
+/// The request of a header and a frame's payload.
+///
+/// # Errors
+/// When they do not fit each other.
+pub fn append_request<R: Runtime>(
+    head: AppendHead,
+    payload: Bytes,
+) -> Result<Request<R>, DecodeError> {
+    Ok(AppendEntriesRequest {
+        vote: head.vote,
+        prev_log_id: head.prev,
+        leader_commit: head.commit,
+        entries: join_entries(head.entries, payload)?,
+    })
+}
+
+/// The entries of their heads and a frame's payload, which holds one's after the other's.
+///
+/// # Errors
+/// When they do not fit each other.
+pub fn join_entries(heads: Vec<EntryHead>, mut payload: Bytes) -> Result<Vec<Entry>, DecodeError> {
+    let mut entries = Vec::with_capacity(heads.len());
+    for entry in heads {
+        let bytes = usize::try_from(entry.payload_bytes).expect("usize has at least 32 bits");
+        if bytes > payload.len() {
+            return Err(DecodeError::Invalid("append"));
+        }
+        let own = payload.split_to(bytes);
+        entries.push(join_entry(
+            log_id(entry.term, entry.index),
+            entry.head,
+            own,
+        )?);
+    }
+    if !payload.is_empty() {
+        return Err(DecodeError::Trailing("append", payload.len()));
+    }
+    Ok(entries)
+}
+
+fn stream_result<R: Runtime>(result: Appended) -> AppendItem<R> {
+    match result {
+        Ok(matching) => Ok(Ok(matching)),
+        Err(AppendStop::Conflict(id)) => Ok(Err(StreamAppendError::Conflict(id))),
+        Err(AppendStop::HigherVote(vote)) => Ok(Err(StreamAppendError::HigherVote(vote))),
+        Err(AppendStop::Refused(refused)) => Err(unreachable_rpc(&refused.to_string())),
+    }
+}
+
+impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
+    type SnapshotData = Snapshot<R>;
+
+    async fn append_entries(
+        &mut self,
+        request: Request<R>,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<Config<R>>, RPCError<Config<R>>> {
+        let item = self.append_alone(&request, option.hard_ttl()).await;
+        item.map(Into::into)
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        mut input: S,
+        _: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendItem<R>>, RPCError<Config<R>>>>
+    where
+        S: Stream<Item = Request<R>> + OptionalSend + Unpin + 'static,
+    {
+        Box::pin(async move {
+            // openraft waits out its backoff inside the input: it must be asked even when nothing can be sent.
+            let Some(request) = input.next().await else {
+                return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, _>);
+            };
+            if self.heartbeat {
+                // A stream would be set up and torn down for it.
+                let item = self.send_heartbeat(request).await;
+                return Ok(Box::pin(futures::stream::iter([item])) as BoxStream<'s, _>);
+            }
+            if let Some(last) = self.already_replicated(&request).await? {
+                self.confirmations
+                    .note_provisional(self.log.runtime().now().mono);
+                let item: AppendItem<R> = Ok(Ok(Some(last)));
+                return Ok(Box::pin(futures::stream::iter([item])) as BoxStream<'s, _>);
+            }
+            let pipe = Pipe::open(self, &request, input)?;
+            let items = futures::stream::unfold(pipe, |mut pipe| async move {
+                pipe.next().await.map(|item| (item, pipe))
+            });
+            Ok(Box::pin(items) as BoxStream<'s, _>)
+        })
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<Config<R>>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Config<R>>, RPCError<Config<R>>> {
+        self.ask_vote(vote_ask(&request), true, option.hard_ttl())
+            .await
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<Config<R>>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Config<R>>, RPCError<Config<R>>> {
+        if self.turn.is_anothers() {
+            return Err(unreachable_rpc("yielding to another candidate"));
+        }
+        if self.leader_may_be_late() {
+            return Err(unreachable_rpc(
+                "the election timeout is longer at this round trip",
+            ));
+        }
+        let answer = self.ask_vote(vote_ask(&request), false, option.hard_ttl());
+        let answer = answer.await?;
+        if answer.vote_granted && self.turn.is_overtaken(self.ends.from) {
+            return Err(unreachable_rpc(
+                "another candidate started at the same time",
+            ));
+        }
+        Ok(answer)
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: SnapshotOf<R>,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<Config<R>>, StreamingError<Config<R>>> {
+        super::snapshot::send(self, vote, snapshot, cancel).await
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<Config<R>>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<Config<R>>, RPCError<Config<R>>> {
+        self.vacancy
+            .hands_over(request.from_leader().leader_id.term);
+        if !planted!("heir_kept_waiting") {
+            self.followers.lock().handed_over = Some(*request.from_leader());
+        }
+        let body = RaftCall::Transfer {
+            from: *request.from_leader(),
+            to: *request.to_node_id(),
+            last: request.last_log_id().copied(),
+        };
+        match self.ask(body, vec![], option.hard_ttl()).await {
+            Ok(RaftReply::Transfer(Ok(()))) => Ok(Ok(())),
+            Ok(RaftReply::Transfer(Err(refusal))) => Ok(Err(match refusal {
+                TransferRefusal::VoteChanged { expected, actual } => {
+                    TransferLeaderError::VoteChanged { expected, actual }
+                }
+                TransferRefusal::LogNotFlushed { expected, actual } => {
+                    TransferLeaderError::LogNotFlushed { expected, actual }
+                }
+            })),
+            Ok(_) => Err(unreachable_rpc("unexpected response type")),
+            Err(why) => Err(unreachable_rpc(&why)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_candidate_hears_of_no_longer_log_than_its_own() {
+        let (short, long) = (Some(log_id(1, 5)), Some(log_id(2, 3)));
+        assert_eq!(longest_told(long, short), short);
+        assert_eq!(longest_told(short, long), short);
+    }
+}

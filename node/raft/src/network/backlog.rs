@@ -1,0 +1,239 @@
+//! Bulk data that is held back from a follower while its group commits without it.
+//!
+//! Owns for how long, and how much. All copies leave through the leader's one link: a burst that goes to a majority first is
+//! committed in half the time, and the others get it in the pause behind it
+//! (docs/design/replication.md). Deliberately sends nothing, and does not know who is spare.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use polyfs_schema::limits::{BACKLOG_BYTES_MAX, BACKLOG_WAIT_MAX, CHUNK_BYTES, RAFT_HEARTBEAT};
+use polyfs_schema::planted;
+use polyfs_schema::time::Instant;
+
+use crate::full::FullNodes;
+use crate::types::{Entry, LogId, entry_bytes};
+
+/// A backlog waits so long for each chunk's worth of bytes in it: a trickle is no burst.
+const WAIT_PER_CHUNK: Duration = Duration::from_millis(128);
+/// ... and so long for an entry that is not committed, [`RAFT_HEARTBEAT`] at most: the more a follower lacks, the later it would
+/// be of help.
+const PATIENCE_PER_CHUNK: Duration = Duration::from_millis(16);
+/// No more entries than this are taken: where many small ones come, the follower is wanted to step in for a slow one.
+const ENTRIES_MAX: u64 = 256;
+/// Appends are joined up to so many bytes.
+const JOINED_BYTES_MAX: usize = 256 << 10;
+
+/// What the backlogs of a node share. Clones are the same.
+#[derive(Clone, Debug, Default)]
+pub struct Backlogs {
+    bytes: Arc<AtomicUsize>,
+    /// None waits while there are any: a node without room keeps no log for others, and it may be the next leader.
+    full_nodes: Arc<FullNodes>,
+}
+
+impl Backlogs {
+    pub fn new(full_nodes: Arc<FullNodes>) -> Self {
+        Self {
+            bytes: Arc::default(),
+            full_nodes,
+        }
+    }
+}
+
+/// What an AppendEntries says, but for who leads.
+pub(super) struct Append {
+    pub(super) prev: Option<LogId>,
+    pub(super) entries: Vec<Entry>,
+    pub(super) commit: Option<LogId>,
+}
+
+impl Append {
+    fn end(&self) -> Option<LogId> {
+        self.entries.last().map(|entry| entry.log_id).or(self.prev)
+    }
+
+    fn bytes(&self) -> usize {
+        self.entries.iter().map(entry_bytes).sum()
+    }
+}
+
+/// The appends that one follower has not been sent, in order. It waits from its first one on, and once that is over not again
+/// before it is empty.
+pub(super) struct Backlog {
+    /// With when each came.
+    appends: VecDeque<(Instant, Append)>,
+    bytes: usize,
+    entries: usize,
+    waits: bool,
+    all: Backlogs,
+}
+
+impl Backlog {
+    pub(super) fn new(all: Backlogs) -> Self {
+        Self {
+            appends: VecDeque::new(),
+            bytes: 0,
+            entries: 0,
+            waits: false,
+            all,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.appends.is_empty()
+    }
+
+    /// Whether it gives nothing until a [`Self::review`] has said otherwise.
+    pub(super) fn waits(&self) -> bool {
+        self.waits
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        (self.entries as u64) < ENTRIES_MAX
+            && self.all.bytes.load(Ordering::Relaxed) < BACKLOG_BYTES_MAX
+    }
+
+    pub(super) fn push(&mut self, now: Instant, mut append: Append) {
+        let bytes = append.bytes();
+        self.waits |= self.is_empty();
+        self.bytes += bytes;
+        self.entries += append.entries.len();
+        self.all.bytes.fetch_add(bytes, Ordering::Relaxed);
+        let is_small = |last: &Append| bytes == 0 || last.bytes() + bytes <= JOINED_BYTES_MAX;
+        match self.appends.back_mut() {
+            Some((_, last)) if last.end() == append.prev && is_small(last) => {
+                last.entries.append(&mut append.entries);
+                last.commit = append.commit;
+            }
+            _ => self.appends.push_back((now, append)),
+        }
+    }
+
+    /// Ends the wait when its time or its room is used up, or the follower is needed: because it is not spare any more, or
+    /// an entry beyond `committed` is late.
+    pub(super) fn review(&mut self, now: Instant, committed: u64, is_spare: bool) {
+        let chunks = self.bytes as f64 / CHUNK_BYTES as f64;
+        let wait = WAIT_PER_CHUNK.mul_f64(chunks).min(BACKLOG_WAIT_MAX);
+        let patience = PATIENCE_PER_CHUNK.mul_f64(chunks).min(RAFT_HEARTBEAT);
+        let is_due = self.appends.iter().any(|(came, append)| {
+            let is_open = append.end().is_some_and(|end| end.index() > committed);
+            let is_awaited = is_open && !planted!("backlog_waits_though_needed");
+            now.since(*came) >= if is_awaited { patience } else { wait }
+        });
+        self.waits &=
+            is_spare && !is_due && self.has_room() && self.all.full_nodes.all(now).is_empty();
+    }
+
+    /// The next one to be sent, unless it waits.
+    pub(super) fn pop(&mut self) -> Option<Append> {
+        let (_, append) = self.appends.pop_front_if(|_| !self.waits)?;
+        let bytes = append.bytes();
+        self.bytes -= bytes;
+        self.entries -= append.entries.len();
+        self.all.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        Some(append)
+    }
+}
+
+impl Drop for Backlog {
+    fn drop(&mut self) {
+        self.all.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use openraft::EntryPayload;
+
+    use super::*;
+    use crate::types::{GroupCommand, log_id};
+
+    const MIB: usize = 1 << 20;
+
+    fn at(ms: u64) -> Instant {
+        Instant(ms * 1_000_000)
+    }
+
+    fn append(index: u64, bytes: usize) -> Append {
+        let command = GroupCommand::new(&index, Bytes::from(vec![0; bytes]));
+        let entry = Entry {
+            log_id: log_id(1, index),
+            payload: EntryPayload::Normal(command),
+        };
+        Append {
+            prev: Some(log_id(1, index - 1)),
+            entries: vec![entry],
+            commit: None,
+        }
+    }
+
+    fn burst(all: &Backlogs, count: u64, bytes: usize) -> Backlog {
+        let mut backlog = Backlog::new(all.clone());
+        (1..=count).for_each(|index| backlog.push(at(0), append(index, bytes)));
+        backlog
+    }
+
+    /// After how many milliseconds it gives something.
+    fn wait_of(mut backlog: Backlog, committed: u64, is_spare: bool) -> u64 {
+        let gives = |ms: &u64| {
+            backlog.review(at(*ms), committed, is_spare);
+            backlog.pop().is_some()
+        };
+        (0..10_000).find(gives).unwrap()
+    }
+
+    #[test]
+    fn it_waits_the_longer_the_more_it_has_and_less_for_what_is_not_committed() {
+        let wait = |chunks, committed, is_spare| {
+            wait_of(
+                burst(&Backlogs::default(), chunks, MIB),
+                committed,
+                is_spare,
+            )
+        };
+        assert_eq!([wait(2, 2, true), wait(40, 40, true)], [257, 750]);
+        assert_eq!([wait(2, 1, true), wait(40, 39, true)], [33, 200]);
+        assert_eq!(wait(40, 40, false), 0);
+    }
+
+    #[test]
+    fn the_backlogs_of_a_node_share_their_room_and_give_it_back() {
+        let all = Backlogs::default();
+        let first = burst(&all, 100, MIB);
+        assert_eq!(wait_of(burst(&all, 28, MIB), u64::MAX, true), 0);
+        assert_eq!(wait_of(first, u64::MAX, true), 750);
+        assert_eq!(wait_of(burst(&all, ENTRIES_MAX, 4096), u64::MAX, true), 0);
+        all.full_nodes.note(polyfs_schema::ids::NodeId(2), at(0));
+        assert_eq!(wait_of(burst(&all, 8, MIB), u64::MAX, true), 0);
+        assert_eq!(all.bytes.load(Ordering::Relaxed), 0);
+    }
+
+    #[test]
+    fn what_comes_while_it_is_sent_follows_in_order_and_small_ones_together() {
+        let mut backlog = burst(&Backlogs::default(), 1, MIB);
+        backlog.review(at(0), 0, false);
+        let first = Some(log_id(1, 1));
+        backlog.push(
+            at(0),
+            Append {
+                prev: first,
+                entries: Vec::new(),
+                commit: first,
+            },
+        );
+        for (index, bytes) in [(2, 10), (3, 10), (4, MIB)] {
+            backlog.push(at(0), append(index, bytes));
+        }
+        backlog.review(at(0), 0, true);
+        let sent = std::iter::from_fn(|| backlog.pop());
+        let sent = sent.map(|one| (one.prev.unwrap().index(), one.entries.len(), one.commit));
+        assert_eq!(
+            sent.collect::<Vec<_>>(),
+            [(0, 1, first), (1, 2, None), (3, 1, None)]
+        );
+    }
+}

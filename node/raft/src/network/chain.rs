@@ -1,0 +1,296 @@
+//! The leader's side of payload forwarding: tracks a group's append streams and applies [`polyfs_replication::forwarding`] to them.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use polyfs_net::conn::{Appended, Channel, Conn};
+use polyfs_net::runtime::Runtime;
+use polyfs_net::wire::{AppendStop, Refused};
+use polyfs_replication::forwarding::{
+    self, Follower, PAYLOAD_BYTES_MIN, Route, SUSPENSION, SlowLink, TIMEOUT, WriterMatch,
+};
+use polyfs_schema::ids::{NodeId, ReplicaId};
+use polyfs_schema::level::Level;
+use polyfs_schema::planted;
+use polyfs_schema::raft::PayloadSource;
+use polyfs_schema::time::Instant;
+use polyfs_store::wal::Pressure;
+
+use super::Network;
+use super::fetch::checksum;
+use crate::types::Vote;
+
+/// A queued append cannot be rerouted, so a stream queues only this much on a link that is or may be slow.
+const QUEUED_BYTES_MAX: usize = 512 << 10;
+/// An unmeasured link with a shorter round trip is assumed to be fast.
+const LAN_ROUND_TRIP: Duration = Duration::from_millis(5);
+
+/// The followers of one group that have an open stream.
+#[derive(Default)]
+pub(super) struct Chain {
+    members: BTreeMap<ReplicaId, Member>,
+    /// When each suspension ends.
+    suspended: BTreeMap<ReplicaId, Instant>,
+    /// Each follower's recent failed fetches, and when they are forgotten.
+    failed_fetches: BTreeMap<ReplicaId, (u32, Instant)>,
+}
+
+impl Chain {
+    fn note_failed_fetch(&mut self, now: Instant, follower: ReplicaId) {
+        self.failed_fetches.retain(|_, (_, end)| *end > now);
+        let count = self.failed_fetches.get(&follower).map_or(0, |it| it.0);
+        let was_suspect = self.is_suspended(now, follower);
+        self.failed_fetches.insert(
+            follower,
+            (count + 1 + u32::from(was_suspect), now + SUSPENSION),
+        );
+    }
+
+    fn is_suspended(&self, now: Instant, follower: ReplicaId) -> bool {
+        self.suspended.get(&follower).is_some_and(|end| *end > now)
+    }
+
+    /// A follower that took part in two failures probably reaches only its leader.
+    fn is_isolated(&self, now: Instant, follower: ReplicaId) -> bool {
+        let failures = self.failed_fetches.get(&follower);
+        failures.is_some_and(|(count, end)| *count > 1 && *end > now)
+    }
+}
+
+struct Member {
+    node: NodeId,
+    conn: Arc<Conn>,
+    progress: Arc<Mutex<Progress>>,
+}
+
+#[derive(Default)]
+struct Progress {
+    /// The last log index sent.
+    sent: u64,
+    /// For each unacknowledged append, its source and payload bytes if it is forwarded.
+    in_flight: VecDeque<Option<(ReplicaId, u64)>>,
+    /// When the oldest of them became the oldest.
+    since: Instant,
+}
+
+/// What to do with an append.
+pub(super) enum Delivery {
+    Direct,
+    Forwarded(PayloadSource),
+    Deferred,
+}
+
+/// One stream's membership in the chain, which ends when it is dropped.
+pub(super) struct ChainLink<R: Runtime> {
+    network: Network<R>,
+    conn: Arc<Conn>,
+    channel: Channel,
+    vote: Vote,
+    progress: Arc<Mutex<Progress>>,
+    deferred_since: Option<Instant>,
+}
+
+impl<R: Runtime> ChainLink<R> {
+    pub(super) fn join(network: &Network<R>, conn: &Arc<Conn>, stream: u64, vote: Vote) -> Self {
+        let (ends, progress) = (network.ends, Arc::default());
+        let member = Member {
+            node: network
+                .links
+                .node_of(ends.group, ends.to)
+                .unwrap_or_default(),
+            conn: Arc::clone(conn),
+            progress: Arc::clone(&progress),
+        };
+        network.chain.lock().members.insert(ends.to, member);
+        Self {
+            network: network.clone(),
+            conn: Arc::clone(conn),
+            channel: Channel::Stream(stream),
+            vote,
+            progress,
+            deferred_since: None,
+        }
+    }
+
+    fn now(&self) -> Instant {
+        self.network.log.runtime().now().mono
+    }
+
+    /// Routes the append that ends at index `last`. Unless it is deferred, the caller must send it.
+    pub(super) fn dispatch(&mut self, now: Instant, last: u64, payloads: &[Bytes]) -> Delivery {
+        let bytes: usize = payloads.iter().map(Bytes::len).sum();
+        let is_overdue = self
+            .deferred_since
+            .is_some_and(|at| now.since(at) >= TIMEOUT);
+        let delivery = match bytes >= PAYLOAD_BYTES_MIN && !is_overdue {
+            true => self.choose(now, last, payloads, bytes),
+            false => Delivery::Direct,
+        };
+        let source = match &delivery {
+            Delivery::Direct => None,
+            Delivery::Forwarded(source) => Some(source.replica),
+            Delivery::Deferred => {
+                self.deferred_since.get_or_insert(now);
+                return delivery;
+            }
+        };
+        if bytes >= PAYLOAD_BYTES_MIN {
+            tracing::debug!(ends = ?self.network.ends, last, bytes, ?source, "routed an append");
+        }
+        self.deferred_since = None;
+        let mut progress = self.progress.lock();
+        if progress.in_flight.is_empty() {
+            progress.since = now;
+        }
+        progress.sent = progress.sent.max(last);
+        progress
+            .in_flight
+            .push_back(source.map(|id| (id, bytes as u64)));
+        delivery
+    }
+
+    /// A chain makes followers lag, which neither a leadership transfer nor a full log or disk can afford.
+    fn may_forward(&self) -> bool {
+        let network = &self.network;
+        let is_transferring = network.followers.lock().handed_over == Some(self.vote);
+        !is_transferring
+            && network.links.gate().level() >= Some(Level::ERASURE)
+            && self.conn.peer_knows(Level::ERASURE)
+            && network.log.pressure() == Pressure::None
+            && !network.state.shared.reserve_only()
+    }
+
+    fn choose(&self, now: Instant, last: u64, payloads: &[Bytes], bytes: usize) -> Delivery {
+        let (uplink, round_trip) = (self.network.links.uplink(), self.conn.stats().round_trip);
+        let rate = uplink.rate(now);
+        let link = rate.and_then(SlowLink::new);
+        let may_be_slow = link.is_some() || (rate.is_none() && round_trip >= LAN_ROUND_TRIP);
+        if !may_be_slow || !self.may_forward() {
+            return Delivery::Direct;
+        }
+        let direct = match self.conn.queued_in(self.channel) < QUEUED_BYTES_MAX {
+            true => Delivery::Direct,
+            false => Delivery::Deferred,
+        };
+        let is_isolated = self
+            .network
+            .chain
+            .lock()
+            .is_isolated(now, self.network.ends.to);
+        let Some(link) = link.filter(|_| !is_isolated) else {
+            return direct;
+        };
+        let (followers, ends) = (self.followers(now, link), self.network.ends);
+        let pays = uplink.is_busy(now) || link.is_worth_a_hop(bytes * followers.len(), round_trip);
+        let target = followers.iter().find(|it| pays && it.id == ends.to);
+        match target.map(|target| forwarding::route(&followers, target, last)) {
+            None | Some(Route::Direct) => direct,
+            Some(Route::Peer(replica)) if self.fetching_bytes() < link.window_bytes() => {
+                Delivery::Forwarded(PayloadSource {
+                    replica,
+                    node: self
+                        .network
+                        .links
+                        .node_of(ends.group, replica)
+                        .unwrap_or_default(),
+                    checksum: checksum(payloads),
+                    required_rate: link.required_rate(followers.len()),
+                })
+            }
+            Some(Route::Peer(_) | Route::Wait) => Delivery::Deferred,
+        }
+    }
+
+    fn followers(&self, now: Instant, link: SlowLink) -> Vec<Follower> {
+        let (voters, leader) = (self.network.state.voters(), self.network.links.me().node);
+        let chain = self.network.chain.lock();
+        let describe = |(id, member): (&ReplicaId, &Member)| {
+            let acknowledged = self
+                .network
+                .followers
+                .lock()
+                .acknowledged
+                .by(*id, self.vote);
+            let acknowledged = acknowledged.map_or(0, |it| it.index());
+            let (conn, progress) = (&member.conn, member.progress.lock());
+            let is_stalled =
+                !progress.in_flight.is_empty() && now.since(progress.since) >= link.stall_timeout();
+            Follower {
+                id: *id,
+                can_forward: !is_stalled
+                    && conn.stats().is_responsive()
+                    && conn.peer_knows(Level::ERASURE)
+                    && !chain.is_suspended(now, *id),
+                writer: conn
+                    .path()
+                    .get()
+                    .map_or(WriterMatch::None, |it| it.writer_match(now)),
+                is_voter: voters.contains(id),
+                distance: member.node.0.wrapping_sub(leader.0),
+                sent: progress.sent.max(acknowledged),
+                acknowledged,
+            }
+        };
+        chain.members.iter().map(describe).collect()
+    }
+
+    fn fetching_bytes(&self) -> u64 {
+        let progress = self.progress.lock();
+        progress
+            .in_flight
+            .iter()
+            .flatten()
+            .map(|(_, bytes)| bytes)
+            .sum()
+    }
+
+    /// Whether the follower may still be fetching its oldest append. It reports a failure itself.
+    pub(super) fn is_fetching(&self) -> bool {
+        let progress = self.progress.lock();
+        matches!(progress.in_flight.front(), Some(Some(_)))
+            && self.now().since(progress.since) < TIMEOUT
+    }
+
+    /// Records the stream's next result.
+    pub(super) fn answered(&self, result: &Appended) {
+        if matches!(
+            result,
+            Err(AppendStop::Refused(Refused::PayloadUnavailable))
+        ) {
+            // The refusal can overtake the results of earlier appends.
+            let oldest = self.progress.lock().in_flight.iter().find_map(|it| *it);
+            if let Some((source, _)) = oldest
+                && !planted!("failed_forwarder_kept")
+            {
+                let (now, target) = (self.now(), self.network.ends.to);
+                self.network.chain.lock().note_failed_fetch(now, target);
+                let is_isolated = self.network.chain.lock().is_isolated(now, target);
+                self.suspend(if is_isolated { target } else { source });
+            }
+        }
+        let mut progress = self.progress.lock();
+        progress.in_flight.pop_front();
+        progress.since = self.now();
+    }
+
+    /// Stops using a follower as a forwarder for a while.
+    pub(super) fn suspend(&self, replica: ReplicaId) {
+        tracing::debug!(group = %self.network.ends.group, %replica, "suspending a forwarder");
+        let (now, mut chain) = (self.now(), self.network.chain.lock());
+        chain.suspended.retain(|_, end| *end > now);
+        chain.suspended.insert(replica, now + SUSPENSION);
+    }
+}
+
+impl<R: Runtime> Drop for ChainLink<R> {
+    fn drop(&mut self) {
+        // A newer stream may have replaced this one.
+        let mut chain = self.network.chain.lock();
+        chain
+            .members
+            .retain(|_, it| !Arc::ptr_eq(&it.progress, &self.progress));
+    }
+}

@@ -1,0 +1,567 @@
+//! A leader's appends on their way to one follower.
+//!
+//! Owns when each goes out, and what an answer may be taken for. Deliberately does not decide who can wait: that is for
+//! [`Followers`] and [`Backlog`] to say.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::channel::mpsc;
+use futures::{Stream, StreamExt};
+use openraft::OptionalSend;
+use openraft::errors::RPCError;
+use openraft_rt::{AsyncRuntime, Instant as _, Select3};
+use parking_lot::Mutex;
+use polyfs_net::conn::{Appended, Channel, Conn};
+use polyfs_net::runtime::Runtime;
+use polyfs_net::wire::{AppendHead, Ends, Message, Refused};
+use polyfs_schema::limits::{
+    ANSWER_REACH, CONFIRMED_FOR, DISTANT, EXTENT_PAYLOAD_BYTES_MIN, REQUEST_DEADLINE,
+    SEND_QUEUE_BYTES_MAX,
+};
+use polyfs_schema::planted;
+use polyfs_schema::raft::PayloadSource;
+use polyfs_store::wal::Pressure;
+
+use super::backlog::{Append, Backlog};
+use super::chain::{ChainLink, Delivery};
+use super::{
+    AppendItem, Config, DISK_STANDS_STILL, Network, Request, append_head, falls_silent,
+    stream_result, unreachable_rpc,
+};
+use crate::alarm::Alarm;
+use crate::confirmations::Confirmations;
+use crate::followers::{Electorate, Followers, PipeId, REST};
+use crate::log_driver::SharedLog;
+use crate::state::GroupState;
+use crate::types::{LogId, Vote, entry_bytes};
+use crate::vacancy::Vacancy;
+
+/// An append without entries waits this long for one with, to go along with it: openraft sends one for each commit.
+const HOLD: Duration = Duration::from_millis(5);
+
+/// While entries go out a follower is told no more often than this how far the group has committed: it applies several
+/// at once then. Nobody waits for that but whoever becomes leader.
+const TELL_COMMIT: Duration = Duration::from_millis(5);
+
+/// How long nothing at all may happen before a pipe looks around.
+const IDLE: Duration = Duration::from_secs(3600);
+
+/// After a request with so many bytes, or entries, the next goes out at once: there may be much to catch up with.
+const LARGE_BYTES: usize = 256 << 10;
+const MANY_ENTRIES: usize = 64;
+
+/// Requests on their way at a time.
+pub(super) const WINDOW: usize = 32;
+/// A stream with this much unsent waits for a response before it queues more.
+const QUEUED_BYTES_MAX: usize = 4 << 20;
+/// A stream fails after so many checks without progress, one per [`REQUEST_DEADLINE`].
+const STALLED_CHECKS_MAX: u32 = 5;
+
+/// The sending end of a stream on its connection; closes it when dropped.
+struct Line {
+    conn: Arc<Conn>,
+    ends: Ends,
+    stream: u64,
+}
+
+impl Line {
+    fn queued(&self) -> usize {
+        self.conn.queued_in(Channel::Stream(self.stream))
+    }
+
+    /// Leaves room in the connection's queue for the streams of other groups.
+    fn is_full(&self) -> bool {
+        let own = self.queued();
+        own >= QUEUED_BYTES_MAX || (own > 0 && self.conn.stats().queued >= SEND_QUEUE_BYTES_MAX / 4)
+    }
+
+    fn send(
+        &self,
+        head: AppendHead,
+        payload: Vec<Bytes>,
+        source: Option<PayloadSource>,
+    ) -> Result<(), Refused> {
+        let (ends, stream) = (self.ends, self.stream);
+        match source {
+            None => self
+                .conn
+                .send(&Message::Append { ends, stream, head }, payload),
+            Some(source) => {
+                let message = Message::ForwardedAppend {
+                    ends,
+                    stream,
+                    head,
+                    source,
+                };
+                self.conn.send(&message, vec![])
+            }
+        }
+    }
+}
+
+impl<R: Runtime, S> Drop for Pipe<R, S> {
+    fn drop(&mut self) {
+        self.followers.lock().left_alone(self.id);
+    }
+}
+
+impl Drop for Line {
+    fn drop(&mut self) {
+        self.conn.close_stream(self.stream);
+    }
+}
+
+/// Appends under way: requests go out as they come, results come back in the same order.
+pub(super) struct Pipe<R: Runtime, S> {
+    line: Line,
+    /// The leadership that sends: openraft begins another stream for another.
+    vote: Vote,
+    log: SharedLog<R>,
+    state: GroupState<R>,
+    id: PipeId,
+    followers: Arc<Mutex<Followers>>,
+    vacancy: Arc<Vacancy>,
+    confirmations: Arc<Confirmations>,
+    /// When the stream was last checked for progress.
+    checked: <R::Async as AsyncRuntime>::Instant,
+    /// Consecutive checks that found none.
+    stalled_checks: u32,
+    input: Option<S>,
+    /// While requests wait for company, unasked for.
+    resting: Option<Rest<<R::Async as AsyncRuntime>::Instant>>,
+    backlog: Backlog,
+    chain: ChainLink<R>,
+    /// A request that waits for its route. Nothing may overtake it.
+    deferred: Option<Request<R>>,
+    results: mpsc::UnboundedReceiver<Appended>,
+    /// An entry-less request that waits for company, and until when.
+    held: Option<(Request<R>, <R::Async as AsyncRuntime>::Instant)>,
+    /// How far the group has committed, as the other end was told last, and when.
+    told: Option<(Option<LogId>, <R::Async as AsyncRuntime>::Instant)>,
+    /// For each request on its way: when it was sent.
+    sent: VecDeque<<R::Async as AsyncRuntime>::Instant>,
+    asks: Asks<<R::Async as AsyncRuntime>::Instant>,
+    alarm: Alarm<R::Async>,
+    ready: VecDeque<AppendItem<R>>,
+    ended: bool,
+}
+
+/// Requests without entries that openraft waits to see answered, sent as such or not: the ends of their logs, and when each
+/// was made.
+struct Asks<I>(VecDeque<(Option<LogId>, I)>);
+
+impl<I: PartialOrd> Asks<I> {
+    fn asked(&mut self, end: Option<LogId>, now: I) {
+        match self.0.back_mut() {
+            Some(last) if last.0 == end => last.1 = now,
+            _ => self.0.push_back((end, now)),
+        }
+    }
+
+    /// An answer matches this far, and confirms the leader up to `reach`: whether openraft may hear it. That takes it for one to
+    /// everything of the same end, also to what was asked since, and lets reads and leases go by that. If it may not, the answer to
+    /// the later request will say as much.
+    fn answered(&mut self, matching: Option<LogId>, reach: I) -> bool {
+        let covered = self
+            .0
+            .iter()
+            .take_while(|(end, _)| *end <= matching)
+            .count();
+        let is_old = self.0.range(..covered).any(|(_, made)| *made > reach);
+        if is_old && !planted!("late_answers_count") {
+            return false;
+        }
+        self.0.drain(..covered);
+        true
+    }
+}
+
+/// When a pipe that rests looks whether it is needed, and when it ends in any case.
+#[derive(Clone, Copy)]
+struct Rest<I> {
+    look: I,
+    end: I,
+}
+
+impl<R: Runtime, S> Pipe<R, S>
+where
+    S: Stream<Item = Request<R>> + OptionalSend + Unpin + 'static,
+{
+    /// Opens a stream and sends its first request.
+    pub(super) fn open(
+        network: &Network<R>,
+        first: &Request<R>,
+        input: S,
+    ) -> Result<Self, RPCError<Config<R>>> {
+        let conn = network.conn().map_err(unreachable_rpc)?;
+        network
+            .fork_guard
+            .before_append(&conn, network.ends, first.vote);
+        let opened = conn.open_stream();
+        let (stream, results) = opened.map_err(|why| unreachable_rpc(&why.to_string()))?;
+        let mut pipe = Self {
+            chain: ChainLink::join(network, &conn, stream, first.vote),
+            deferred: None,
+            line: Line {
+                conn,
+                ends: network.ends,
+                stream,
+            },
+            vote: first.vote,
+            log: network.log.clone(),
+            state: network.state.clone(),
+            id: network.followed(),
+            followers: Arc::clone(&network.followers),
+            vacancy: Arc::clone(&network.vacancy),
+            confirmations: Arc::clone(&network.confirmations),
+            checked: <R::Async as AsyncRuntime>::Instant::now(),
+            stalled_checks: 0,
+            input: Some(input),
+            resting: None,
+            backlog: Backlog::new(network.backlogs.clone()),
+            results,
+            held: None,
+            told: None,
+            sent: VecDeque::new(),
+            asks: Asks(VecDeque::new()),
+            alarm: Alarm::default(),
+            ready: VecDeque::new(),
+            ended: false,
+        };
+        pipe.send(first).map_err(unreachable_rpc)?;
+        Ok(pipe)
+    }
+
+    /// The next result; none when there will be no more.
+    pub(super) async fn next(&mut self) -> Option<AppendItem<R>> {
+        loop {
+            if let Some(item) = self.ready.pop_front() {
+                return Some(item);
+            }
+            // The output ends when the input has: else the group has a leader and never commits.
+            let all_sent = self.input.is_none() && self.held.is_none() && self.backlog.is_empty();
+            if self.ended || (all_sent && self.deferred.is_none() && self.sent.is_empty()) {
+                return None;
+            }
+            if let Err(why) = self.step().await {
+                self.ended = true;
+                return Some(Err(unreachable_rpc(why)));
+            }
+        }
+    }
+
+    /// Waits for whatever comes first: a result, a request, or a time.
+    async fn step(&mut self) -> Result<(), &'static str> {
+        if let Some(request) = self.deferred.take() {
+            self.send(&request)?;
+        }
+        self.send_backlog()?;
+        let answer_by = self
+            .sent
+            .front()
+            .map(|sent| self.checked.max(*sent) + REQUEST_DEADLINE);
+        let held = self.held.as_ref().filter(|_| self.deferred.is_none());
+        let held_until = held.map(|(_, until)| *until);
+        let look = self.resting.map(|rest| rest.look);
+        let waits = self.backlog.waits() || self.deferred.is_some();
+        let review = waits.then(|| NowPlus::now_plus(REST));
+        let times = [answer_by, held_until, look, review].into_iter().flatten();
+        let wake = times.min().unwrap_or_else(|| NowPlus::now_plus(IDLE));
+        let asks = match self.backlog.is_empty() {
+            true => self.has_room() && self.resting.is_none(),
+            false => self.backlog.has_room(),
+        };
+        let input = self.input.as_mut().filter(|_| asks);
+        let next_request = async {
+            match input {
+                Some(input) => input.next().await,
+                None => std::future::pending().await,
+            }
+        };
+        let came = R::Async::select3(self.results.next(), next_request, self.alarm.until(wake));
+        match came.await {
+            Select3::First(Some(result)) => self.answered(result),
+            Select3::First(None) => Err("the connection failed"),
+            Select3::Second(Some(request)) => self.requested(request),
+            Select3::Second(None) => {
+                self.input = None;
+                self.send_held()
+            }
+            Select3::Third(()) if answer_by.is_some_and(|by| by <= wake) => self.check_progress(),
+            Select3::Third(()) if look.is_some_and(|look| look <= wake) => {
+                let rest = self.resting.expect("it has a time to look");
+                self.rest_until(rest.end, <R::Async as AsyncRuntime>::Instant::now());
+                Ok(())
+            }
+            Select3::Third(()) => self.send_held(),
+        }
+    }
+
+    fn has_room(&self) -> bool {
+        self.deferred.is_none()
+            && (self.sent.is_empty() || (self.sent.len() < WINDOW && !self.line.is_full()))
+    }
+
+    /// A response is late. Failing the stream makes openraft resend, so it stays while bytes or responses flow.
+    fn check_progress(&mut self) -> Result<(), &'static str> {
+        self.checked = <R::Async as AsyncRuntime>::Instant::now();
+        let is_sending = (self.line.queued() > 0 || self.chain.is_fetching())
+            && self.line.conn.stats().is_responsive();
+        self.stalled_checks = if is_sending {
+            0
+        } else {
+            self.stalled_checks + 1
+        };
+        if self.stalled_checks >= STALLED_CHECKS_MAX || planted!("appends_time_out_while_sent") {
+            self.chain.suspend(self.line.ends.to);
+            return Err("the follower makes no progress");
+        }
+        // openraft purges nothing that a stream still needs: one slow follower must not stop the quorum.
+        let acknowledged = self
+            .followers
+            .lock()
+            .acknowledged
+            .by(self.line.ends.to, self.vote);
+        let lags = acknowledged.is_none_or(|id| id.index() < self.state.applied_index());
+        if lags && (self.log.pressure() > Pressure::None || self.state.shared.reserve_only()) {
+            return Err("the log cannot wait for this follower");
+        }
+        Ok(())
+    }
+
+    /// Sends what the backlog has, once it can wait no longer.
+    fn send_backlog(&mut self) -> Result<(), &'static str> {
+        if self.backlog.waits() {
+            let is_spare = self.input.is_some() && self.is_spare();
+            let now = self.log.runtime().now().mono;
+            self.backlog
+                .review(now, self.state.applied_index(), is_spare);
+        }
+        while !self.backlog.is_empty()
+            && self.has_room()
+            && let Some(append) = self.backlog.pop()
+        {
+            self.held = None;
+            self.send(&Request::<R> {
+                vote: self.vote,
+                prev_log_id: append.prev,
+                entries: append.entries,
+                leader_commit: append.commit,
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Whether others make a majority that has all that is committed.
+    fn is_spare(&self) -> bool {
+        let (electorate, committed) = (self.electorate(), self.state.applied_index());
+        self.followers
+            .lock()
+            .is_spare(self.id, &electorate, self.vote, committed)
+    }
+
+    /// Bulk data on its way to a majority of others; what is committed already this follower is catching up with.
+    fn begins_backlog(&self, request: &Request<R>) -> bool {
+        let mut bulk = request
+            .entries
+            .iter()
+            .filter(|entry| entry_bytes(entry) >= EXTENT_PAYLOAD_BYTES_MIN);
+        bulk.any(|entry| entry.log_id.index() > self.state.applied_index()) && self.is_spare()
+    }
+
+    fn answered(&mut self, result: Appended) -> Result<(), &'static str> {
+        let sent = self.sent.pop_front().ok_or("unsolicited response")?;
+        self.stalled_checks = 0;
+        self.chain.answered(&result);
+        if result.is_ok() {
+            let took = <R::Async as AsyncRuntime>::Instant::now() - sent;
+            let now = self.log.runtime().now().mono;
+            let mut followers = self.followers.lock();
+            followers.answered(self.id, now, took);
+            if let Ok(Some(matching)) = result {
+                let to = self.line.ends.to;
+                followers.acknowledged.note(to, self.vote, matching);
+            }
+            // What openraft takes it for an answer to lets later queries pass as well.
+            let mut reach = sent + (ANSWER_REACH - CONFIRMED_FOR);
+            if took >= DISTANT && self.line.conn.stats().round_trip >= DISTANT {
+                // Withholding it would cost most commits a second round trip.
+                self.confirmations.note_provisional(now);
+                reach = sent + took;
+            }
+            if !self.asks.answered(result.ok().flatten(), reach) {
+                return Ok(());
+            }
+        }
+        self.ended = result.is_err();
+        self.ready.push_back(stream_result::<R>(result));
+        Ok(())
+    }
+
+    fn requested(&mut self, request: Request<R>) -> Result<(), &'static str> {
+        if request.entries.is_empty() {
+            let now = <R::Async as AsyncRuntime>::Instant::now();
+            self.asks.asked(request.prev_log_id, now);
+        }
+        if !self.backlog.is_empty() || self.begins_backlog(&request) {
+            assert_eq!(request.vote, self.vote, "a stream is of one leadership");
+            let append = Append {
+                prev: request.prev_log_id,
+                entries: request.entries,
+                commit: request.leader_commit,
+            };
+            self.backlog.push(self.log.runtime().now().mono, append);
+            return Ok(());
+        }
+        if request.entries.is_empty() {
+            let until = <R::Async as AsyncRuntime>::Instant::now_plus(HOLD);
+            // A second one says all that the first did, and must not wait longer.
+            let until = self.held.take().map_or(until, |(_, until)| until);
+            self.held = Some((request, until));
+            return Ok(());
+        }
+        // What was held is answered together with what follows it: an answer says how far the log matches.
+        self.held = None;
+        let now = <R::Async as AsyncRuntime>::Instant::now();
+        self.rest(&request, now);
+        match self.told {
+            Some((committed, at))
+                if now < at + TELL_COMMIT && committed < request.leader_commit =>
+            {
+                let told_later = Request::<R> {
+                    vote: request.vote,
+                    prev_log_id: request.entries.last().map(|entry| entry.log_id),
+                    entries: Vec::new(),
+                    leader_commit: request.leader_commit,
+                };
+                let mut request = request;
+                request.leader_commit = committed;
+                // Along with the next entries, if such come soon after its time.
+                self.held = Some((told_later, at + TELL_COMMIT + HOLD));
+                self.send(&request)
+            }
+            _ => self.send(&request),
+        }
+    }
+
+    /// What comes next may wait for company, if the group commits without this follower.
+    fn rest(&mut self, request: &Request<R>, now: <R::Async as AsyncRuntime>::Instant) {
+        let many = request.entries.len() >= MANY_ENTRIES;
+        if !many && request.entries.iter().map(entry_bytes).sum::<usize>() < LARGE_BYTES {
+            self.rest_until(now + REST, now);
+        }
+    }
+
+    /// It waits until `end` at the latest, if the group commits without this follower until it looks again.
+    fn rest_until(
+        &mut self,
+        end: <R::Async as AsyncRuntime>::Instant,
+        now: <R::Async as AsyncRuntime>::Instant,
+    ) {
+        let mono = self.log.runtime().now().mono;
+        let mut followers = self.followers.lock();
+        let waits = now < end && followers.may_wait(self.id, &self.electorate(), mono);
+        let unless_late = followers.may_rest_for(self.state.applied_index(), mono);
+        self.resting = unless_late.filter(|_| waits).map(|span| Rest {
+            look: end.min(now + span),
+            end,
+        });
+    }
+
+    fn electorate(&self) -> Electorate {
+        Electorate {
+            leader: self.line.ends.from,
+            voters: self.state.voters(),
+        }
+    }
+
+    fn send_held(&mut self) -> Result<(), &'static str> {
+        match self.held.take_if(|_| self.deferred.is_none()) {
+            Some((held, _)) => self.send(&held),
+            None => Ok(()),
+        }
+    }
+
+    fn send(&mut self, request: &Request<R>) -> Result<(), &'static str> {
+        if falls_silent(&self.log, self.line.ends.group) {
+            return Err(DISK_STANDS_STILL);
+        }
+        let acknowledged = {
+            let followers = self.followers.lock();
+            followers.acknowledged.by(self.line.ends.to, request.vote)
+        };
+        let (head, payload) = append_head(request, acknowledged);
+        let mono = self.log.runtime().now().mono;
+        let last = head.entries.last().map_or(0, |entry| entry.index);
+        let source = match self.chain.dispatch(mono, last, &payload) {
+            Delivery::Direct => None,
+            Delivery::Forwarded(source) => Some(source),
+            Delivery::Deferred => {
+                self.deferred = Some(Request::<R> {
+                    vote: request.vote,
+                    prev_log_id: request.prev_log_id,
+                    entries: request.entries.clone(),
+                    leader_commit: request.leader_commit,
+                });
+                return Ok(());
+            }
+        };
+        let now = <R::Async as AsyncRuntime>::Instant::now();
+        if self
+            .told
+            .is_none_or(|(committed, _)| committed < request.leader_commit)
+        {
+            self.told = Some((request.leader_commit, now));
+        }
+        self.vacancy.speaks(self.vote.leader_id.term, mono);
+        self.line
+            .send(head, payload, source)
+            .map_err(|_| "the send queue is full")?;
+        if let Some(last) = request.entries.last() {
+            let applied = self.state.applied_index();
+            let mut followers = self.followers.lock();
+            followers.sent(last.log_id.index(), applied, mono);
+        }
+        self.sent.push_back(now);
+        Ok(())
+    }
+}
+
+/// Instants of openraft's runtime, by distance.
+trait NowPlus: Sized {
+    fn now_plus(span: Duration) -> Self;
+}
+
+impl<I: openraft_rt::Instant> NowPlus for I {
+    fn now_plus(span: Duration) -> Self {
+        I::now() + span
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Asks;
+    use crate::types::log_id;
+    use std::collections::VecDeque;
+
+    /// openraft credits an answer to all requests whose end it reaches.
+    #[test]
+    fn an_answer_is_taken_for_one_to_what_was_asked_since() {
+        let end = |index| Some(log_id(1, index));
+        let mut asks = Asks(VecDeque::new());
+        assert!(asks.answered(end(3), 1), "nothing was asked");
+        asks.asked(end(4), 10);
+        assert!(asks.answered(end(3), 20), "it does not reach so far");
+        assert!(asks.answered(end(4), 20), "it was sent after that");
+        asks.asked(end(5), 30);
+        asks.asked(end(5), 40);
+        asks.asked(end(6), 50);
+        assert!(!asks.answered(end(5), 35), "the second came since");
+        assert!(!asks.answered(end(5), 36), "and still waits");
+        assert!(asks.answered(end(5), 40), "its own answer");
+        assert!(!asks.answered(end(9), 35), "so did the third");
+    }
+}

@@ -1,0 +1,725 @@
+//! One replica: a group's log, state and consensus on this node.
+//!
+//! Owns the opening of a replica and what other replicas ask of it. Deliberately knows neither clients nor leaders'
+//! duties: those are the server's.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::channel::mpsc;
+use futures::future::{Either, select};
+use openraft::errors::Fatal;
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderError,
+    TransferLeaderRequest, VoteRequest, VoteResponse,
+};
+use openraft_rt::watch::WatchReceiver as _;
+use openraft_rt::{AsyncRuntime as _, Instant as _};
+use parking_lot::Mutex;
+use polyfs_net::conn::Conn;
+use polyfs_net::links::Links;
+use polyfs_net::runtime::Runtime;
+use polyfs_net::wire::{
+    AppendStop, Message, RaftCall, RaftReply, Refused, Reply, TransferRefusal, VoteAsk,
+};
+use polyfs_schema::ids::{GroupId, ReplicaId};
+use polyfs_schema::limits::{RAFT_ELECTION_MAX, RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
+use polyfs_schema::planted;
+use polyfs_schema::time::Instant;
+use thiserror::Error;
+
+use super::confirmations::Confirmations;
+use super::consensus::{Consensus, Metrics, Parts, Raft};
+use super::fork_guard::ForkGuard;
+use super::hold::Hold;
+use super::log::GroupLog;
+use super::log_driver::SharedLog;
+use super::network::{Backlogs, Networks, append_request};
+use super::pace::Pace;
+use super::promises::breaks_promise;
+use super::quiet::{Lull, Quiet};
+use super::snapshot::{ALL_PIECES, Snapshot, SnapshotOf, Stage};
+use super::state::{GroupState, Machine, ReplicaRecord, SharedState};
+use super::turn::Turn;
+use super::types::{LogId, SnapshotMeta, TypeConfig, Vote};
+use super::vacancy::Vacancy;
+use super::witness::{Granted, Witness};
+
+/// An append, and what the leader knows acknowledged.
+type Append<R> = (AppendEntriesRequest<TypeConfig<R>>, Option<LogId>);
+/// The way into a stream of appends.
+pub type AppendSender<R> = mpsc::UnboundedSender<Append<R>>;
+
+/// What every replica of a node stands on. Cheap to clone.
+pub struct Ground<R: Runtime> {
+    /// The world.
+    pub runtime: R,
+    /// The node's log.
+    pub log: SharedLog<R>,
+    /// The node's state.
+    pub state: SharedState<R>,
+    /// The other nodes.
+    pub links: Links<R>,
+    /// What its leaders have not sent them yet.
+    pub backlogs: Backlogs,
+    /// How fast they send snapshots.
+    pub pace: Pace,
+    /// Which of its groups are quiet.
+    pub lull: Lull,
+    /// Who is told of votes.
+    pub witness: Witness,
+    /// By then the process before this one had ended.
+    pub started: Instant,
+}
+
+impl<R: Runtime> Clone for Ground<R> {
+    fn clone(&self) -> Self {
+        Self {
+            runtime: self.runtime.clone(),
+            log: self.log.clone(),
+            state: self.state.clone(),
+            links: self.links.clone(),
+            backlogs: self.backlogs.clone(),
+            pace: self.pace.clone(),
+            lull: self.lull.clone(),
+            started: self.started,
+            witness: self.witness.clone(),
+        }
+    }
+}
+
+/// One replica. Cheap to clone.
+pub struct Replica<R: Runtime> {
+    group: GroupId,
+    id: ReplicaId,
+    pub(super) consensus: Arc<Consensus<R>>,
+    state: GroupState<R>,
+    stage: Arc<Stage<R>>,
+    runtime: R,
+    /// Before this no vote is granted (P2).
+    no_votes_before: Instant,
+    hold: Arc<Hold>,
+    fork_guard: Arc<ForkGuard<R>>,
+    pub(super) turn: Arc<Turn<R>>,
+    pub(super) quiet: Arc<Quiet>,
+    pub(super) vacancy: Arc<Vacancy>,
+    pub(super) confirmations: Arc<Confirmations>,
+    links: Links<R>,
+    /// It has lost what it acknowledged, or is damaged: it says nothing any more (P1).
+    broken: Arc<AtomicBool>,
+    alone: bool,
+    witness: Witness,
+}
+
+impl<R: Runtime> Clone for Replica<R> {
+    fn clone(&self) -> Self {
+        Self {
+            group: self.group,
+            id: self.id,
+            consensus: Arc::clone(&self.consensus),
+            state: self.state.clone(),
+            stage: Arc::clone(&self.stage),
+            runtime: self.runtime.clone(),
+            no_votes_before: self.no_votes_before,
+            hold: Arc::clone(&self.hold),
+            fork_guard: Arc::clone(&self.fork_guard),
+            turn: Arc::clone(&self.turn),
+            quiet: Arc::clone(&self.quiet),
+            vacancy: Arc::clone(&self.vacancy),
+            confirmations: Arc::clone(&self.confirmations),
+            links: self.links.clone(),
+            broken: Arc::clone(&self.broken),
+            alone: self.alone,
+            witness: self.witness.clone(),
+        }
+    }
+}
+
+/// Why a replica does not open.
+#[derive(Clone, Debug, Error)]
+pub enum OpenError {
+    /// openraft refuses what log and state say.
+    #[error("cannot open replica {replica} of {group}: {why}")]
+    Refused {
+        /// The group.
+        group: GroupId,
+        /// The replica.
+        replica: ReplicaId,
+        /// In openraft's words.
+        why: String,
+    },
+}
+
+impl<R: Runtime> Replica<R> {
+    /// Opens a replica whose state is on this node. `newborn` says that it was made by this very process, so that it
+    /// can't have promised anything before.
+    ///
+    /// # Errors
+    /// When log and state contradict each other.
+    pub async fn open(
+        ground: &Ground<R>,
+        group: GroupId,
+        record: ReplicaRecord,
+        machine: Arc<dyn Machine>,
+        newborn: bool,
+    ) -> Result<Self, OpenError> {
+        let id = record.replica;
+        let state = GroupState::new(
+            ground.state.clone(),
+            ground.log.clone(),
+            group,
+            machine,
+            record,
+        );
+        let refused = |why| OpenError::Refused {
+            group,
+            replica: id,
+            why,
+        };
+        let mut log = GroupLog::new(ground.log.clone(), group);
+        let restored = log.restore_term(id, state.record().applied).await;
+        restored.map_err(|error| refused(error.to_string()))?;
+        let fork_guard = ForkGuard::open(&ground.links, &state, id);
+        let hold = Arc::new(Hold::default());
+        let turn = Arc::new(Turn::default());
+        // What the process before has promised runs out while the store is read.
+        let settled = ground.started + RAFT_ELECTION_MAX;
+        if !newborn && !planted!("campaigns_at_start") {
+            // It would be quicker than followers that stand by it yet, and a node that fails at each start would always lead.
+            turn.give_for(settled.since(ground.runtime.now().mono));
+        }
+        let vacancy = Arc::new(Vacancy::new(ground.runtime.now().mono));
+        let confirmations = Arc::default();
+        let networks = {
+            let acks = Arc::clone(&confirmations);
+            let (ground, state) = (ground.clone(), state.clone());
+            let (hold, turn, vacancy) =
+                (Arc::clone(&hold), Arc::clone(&turn), Arc::clone(&vacancy));
+            let guard = Arc::clone(&fork_guard);
+            move || Networks::new(&ground, &state, &guard, id, &hold, &turn, &vacancy, &acks)
+        };
+        let parts = Parts {
+            id,
+            log,
+            state: state.clone(),
+            networks: Box::new(networks),
+        };
+        let consensus = Consensus::open(parts)
+            .await
+            .map_err(|error| refused(error.to_string()))?;
+        state.begin();
+        // From the log: the state may be as old as its last checkpoint.
+        let raft = consensus.raft();
+        let voters = raft.with_raft_state(|state| {
+            let voters = state.membership_state.effective().voter_ids();
+            voters.collect::<Vec<_>>()
+        });
+        let alone = voters.await.is_ok_and(|voters| voters == [id.0]);
+        let now = ground.runtime.now().mono;
+        let guarded = !(newborn || alone || planted!("votes_after_restart"));
+        let no_votes_before = if guarded { settled } else { now };
+        let runtime = ground.runtime.clone();
+        let stage = Arc::new(Stage::new(ground.state.clone(), runtime.clone()));
+        Ok(Self {
+            group,
+            id,
+            consensus: Arc::new(consensus),
+            state,
+            stage,
+            runtime,
+            no_votes_before,
+            hold,
+            fork_guard,
+            turn,
+            vacancy,
+            confirmations,
+            links: ground.links.clone(),
+            quiet: Arc::new(Quiet::new(ground.lull.clone())),
+            broken: Arc::default(),
+            alone,
+            witness: ground.witness.clone(),
+        })
+    }
+
+    /// Its group.
+    #[must_use]
+    pub fn group(&self) -> GroupId {
+        self.group
+    }
+
+    /// Who it is there.
+    #[must_use]
+    pub fn id(&self) -> ReplicaId {
+        self.id
+    }
+
+    /// Whether it was its group's only voter when it was opened.
+    #[must_use]
+    pub fn was_alone(&self) -> bool {
+        self.alone
+    }
+
+    /// Its consensus. That of a quiet replica may be shelved, and then refuses everything: who has work for it rouses it first.
+    #[must_use]
+    pub fn raft(&self) -> Arc<Raft<R>> {
+        self.consensus.raft()
+    }
+
+    /// What consensus tells of it, also while that is shelved. Changes end when it is shelved, or made anew.
+    #[must_use]
+    pub fn metrics(&self) -> Metrics<R> {
+        self.consensus.metrics()
+    }
+
+    /// Whether it leads, as far as it knows.
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        self.metrics().borrow_watched().state.is_leader()
+    }
+
+    /// The longest round trip to another replica of its group.
+    pub fn round_trip(&self) -> Duration {
+        self.links.round_trip_in(self.group)
+    }
+
+    /// Whether it is to send heartbeats when it leads.
+    pub fn beat(&self, beats: bool) {
+        self.consensus.beat(beats);
+    }
+
+    /// Whether a majority has answered this leader of late, if it needs any other. One that nobody has answered for so long is
+    /// cut off: others have begun to elect. Consensus does not end its leadership for that.
+    #[must_use]
+    pub fn hears_majority(&self) -> bool {
+        self.was_answered_within(RAFT_ELECTION_MAX)
+    }
+
+    pub(super) fn was_answered_within(&self, span: Duration) -> bool {
+        let metrics = self.metrics();
+        let metrics = metrics.borrow_watched();
+        let mut voters = metrics.membership_config.voter_ids();
+        let alone = voters.all(|voter| voter == self.id().0);
+        let answered = metrics.last_quorum_acked;
+        alone || answered.is_some_and(|at| at.into_inner().elapsed() < span)
+    }
+
+    /// Whether a member is a voter, and the voters are not being changed.
+    pub fn is_settled_voter(&self, member: ReplicaId) -> bool {
+        let metrics = self.metrics();
+        let metrics = metrics.borrow_watched();
+        let configs = metrics.membership_config.membership().get_joint_config();
+        matches!(&configs[..], [voters] if voters.contains(&member.0))
+    }
+
+    /// This leader, and the members that have answered it of late.
+    pub fn answering(&self) -> BTreeSet<u64> {
+        self.answering_within(RAFT_ELECTION_MIN)
+    }
+
+    fn answering_within(&self, span: Duration) -> BTreeSet<u64> {
+        let metrics = self.metrics();
+        let metrics = metrics.borrow_watched();
+        let all = metrics.heartbeat.iter().flatten();
+        let fresh = all.filter(|(_, at)| at.is_some_and(|at| at.elapsed() < span));
+        fresh.map(|(id, _)| *id).chain([self.id.0]).collect()
+    }
+
+    /// Whether a member has left this leader's last heartbeats unanswered, which a majority has answered. It has one more
+    /// heartbeat's time for that: a leader that was roused has waited for its majority only.
+    pub async fn misses(&self, member: ReplicaId) -> bool {
+        let patience = RAFT_HEARTBEAT + self.round_trip();
+        let lately = RAFT_HEARTBEAT + patience;
+        let is_missed = || {
+            self.was_answered_within(lately) && !self.answering_within(lately).contains(&member.0)
+        };
+        let mut metrics = self.metrics();
+        let answered = async { while is_missed() && metrics.changed().await.is_ok() {} };
+        is_missed() && R::Async::timeout(patience, answered).await.is_err()
+    }
+
+    /// For so long at least no leader has been confirmed before this one, which leads in `term`.
+    pub fn vacancy_before(&self, term: u64, now: Instant) -> Duration {
+        self.vacancy.before(term, now)
+    }
+
+    pub fn fork_guard(&self) -> &Arc<ForkGuard<R>> {
+        &self.fork_guard
+    }
+
+    /// Its applied state.
+    #[must_use]
+    pub fn state(&self) -> &GroupState<R> {
+        &self.state
+    }
+
+    /// P10: it may have lost what it acknowledged, so neither its vote nor its candidacy counts without the votes of all,
+    /// until a leader has brought it level, or it has become one, or [`Self::let_go`].
+    pub fn hold_back(&self) {
+        self.hold.begin();
+    }
+
+    /// Ends what [`Self::hold_back`] began.
+    pub fn let_go(&self) {
+        self.hold.end();
+    }
+
+    /// It says nothing any more.
+    pub fn fall_silent(&self) {
+        self.broken.store(true, Ordering::Release);
+        self.raft().runtime_config().elect(false);
+    }
+
+    pub(super) fn is_broken(&self) -> bool {
+        self.broken.load(Ordering::Acquire)
+    }
+
+    /// The answer when an entry is not here. Who has acknowledged it has lost it, and speaks no more (P10).
+    fn conflict(&self, missing: LogId, acknowledged: Option<LogId>) -> AppendStop {
+        if !breaks_promise(missing, acknowledged) {
+            return AppendStop::Conflict(missing);
+        }
+        if !self.broken.swap(true, Ordering::AcqRel) {
+            self.raft().runtime_config().elect(false);
+            let health = self.state.log.health();
+            health.promise_broken(self.group, self.id, missing.index());
+        }
+        AppendStop::Refused(Refused::Stopping)
+    }
+
+    /// Whether its state may serve reads: nothing suggests that it was rolled back or has diverged.
+    pub fn is_trusted(&self) -> bool {
+        let agrees = self.fork_guard().is_verified() || self.is_leader();
+        (agrees && !self.is_broken() && !self.is_held_back())
+            || polyfs_schema::planted!("suspect_replica_reads")
+    }
+
+    /// Whether it is held back.
+    #[must_use]
+    pub fn is_held_back(&self) -> bool {
+        self.hold.is_on()
+    }
+
+    /// Answers another replica.
+    pub async fn answer(&self, call: RaftCall, payload: Bytes) -> Reply {
+        let is_election =
+            matches!(&call, RaftCall::Vote(ask) | RaftCall::PreVote(ask) if !ask.transfer);
+        let is_led = || is_election && self.vacancy.lease_resumed(self.runtime.now().mono);
+        if is_led() {
+            return Reply::Refused(Refused::Led);
+        }
+        let reply = self.handle(call, payload).await;
+        // An append may have overtaken the request.
+        if is_led() {
+            Reply::Refused(Refused::Led)
+        } else {
+            reply
+        }
+    }
+
+    async fn handle(&self, call: RaftCall, payload: Bytes) -> Reply {
+        if self.is_broken() || !self.fork_guard.admits_call(self, &call) {
+            return Reply::Refused(Refused::Stopping);
+        }
+        if !matches!(call, RaftCall::PreVote(_)) {
+            self.wake(RAFT_ELECTION_MIN);
+        } else if self.stands_by_leader(self.runtime.now().mono) {
+            return Reply::Refused(Refused::Led);
+        }
+        if let Some(vote) = call.confirms() {
+            self.vacancy
+                .heard_in(vote.leader_id.term, self.runtime.now().mono);
+        }
+        let raft = self.unshelved().await;
+        let asked = self.witness.told();
+        let in_doubt = self.hold.is_on() && !planted!("torn_replica_votes");
+        let answered = match call {
+            RaftCall::Vote(ask) | RaftCall::PreVote(ask)
+                if self.runtime.now().mono < self.no_votes_before && !ask.transfer =>
+            {
+                Err(Refused::JustStarted)
+            }
+            RaftCall::Vote(ask) => raft.vote(vote_request(&ask)).await.map_or_else(
+                |_| Err(Refused::Stopping),
+                |response| {
+                    if response.vote_granted {
+                        self.witness.tell(&Granted {
+                            group: self.group,
+                            replica: self.id,
+                            vote: ask.vote,
+                            is_transfer: ask.transfer,
+                            asked,
+                        });
+                    }
+                    Ok(self.vote_reply(response, in_doubt))
+                },
+            ),
+            RaftCall::PreVote(ask) => raft.pre_vote(vote_request(&ask)).await.map_or_else(
+                |_| Err(Refused::Stopping),
+                |response| {
+                    if response.vote_granted {
+                        self.turn
+                            .give(ReplicaId(ask.vote.leader_id.voted_for), self.round_trip());
+                    }
+                    Ok(self.vote_reply(response, in_doubt))
+                },
+            ),
+            RaftCall::Append(head) => {
+                let acknowledged = head.acknowledged;
+                match append_request(head, payload) {
+                    Ok(request) => self.append(request, acknowledged).await,
+                    Err(error) => {
+                        tracing::warn!(%error, "a peer's append is damaged");
+                        Err(Refused::NotYours)
+                    }
+                }
+            }
+            RaftCall::Transfer { from, to, last } => {
+                let request = TransferLeaderRequest::new(from, to, last);
+                raft.handle_transfer_leader(request).await.map_or_else(
+                    |_| Err(Refused::Stopping),
+                    |taken| Ok(RaftReply::Transfer(taken.map_err(transfer_refusal))),
+                )
+            }
+            RaftCall::SnapshotBegin { meta, .. } if self.has_applied(&meta) => {
+                Ok(RaftReply::SnapshotAt(ALL_PIECES))
+            }
+            RaftCall::SnapshotBegin { from_leader, meta } => {
+                let there = self.stage.begin(from_leader, &meta).await;
+                there.map(RaftReply::SnapshotAt).ok_or(Refused::NoReplica)
+            }
+            RaftCall::SnapshotPiece(piece) => match self.stage.piece(piece, payload).await {
+                Ok(pieces) => Ok(RaftReply::SnapshotAt(pieces)),
+                Err(error) => {
+                    tracing::warn!(%error, "snapshot piece rejected");
+                    Err(Refused::Stopping)
+                }
+            },
+            RaftCall::SnapshotEnd {
+                from_leader,
+                meta,
+                pieces,
+            } => self.install(from_leader, meta, pieces).await,
+        };
+        if self.is_broken() {
+            return Reply::Refused(Refused::Stopping);
+        }
+        answered.map_or_else(Reply::Refused, Reply::Raft)
+    }
+
+    fn vote_reply(&self, response: VoteResponse<TypeConfig<R>>, in_doubt: bool) -> RaftReply {
+        RaftReply::Vote {
+            vote: response.vote,
+            granted: response.vote_granted,
+            last: response.last_log_id,
+            in_doubt,
+            silence: self.vacancy.silence(self.runtime.now().mono),
+        }
+    }
+
+    /// Bytes that have come of a snapshot on its way here.
+    pub fn received_bytes(&self) -> u64 {
+        self.stage.received()
+    }
+
+    /// What came of a snapshot so far goes: the replica is given up.
+    pub async fn drop_staged(&self) {
+        self.stage.close().await;
+    }
+
+    /// Whether a snapshot has nothing for it. A shelved leader that goes on knows nothing of its followers, and if its log is empty
+    /// openraft has no entry to find out with: it offers each a snapshot, and commits nothing meanwhile.
+    fn has_applied(&self, meta: &SnapshotMeta) -> bool {
+        self.state.record().applied >= meta.last_log_id && !planted!("snapshot_for_who_has_it")
+    }
+
+    /// A snapshot of less than the log has only tells how far that is committed (Raft, section 7). Installed, it would set back
+    /// how far openraft takes the log to be written.
+    async fn commit_if_logged(&self, vote: Vote, last: Option<LogId>) -> Result<(), Refused> {
+        let logged = self.metrics().borrow_watched().last_log_index;
+        if logged > last.map(|id| id.index()) && !planted!("snapshot_behind_log_installed") {
+            let commit = AppendEntriesRequest {
+                vote,
+                prev_log_id: last,
+                entries: Vec::new(),
+                leader_commit: last,
+            };
+            // Another entry there, or a later leader: installing finds out as well.
+            self.raft()
+                .append_entries(commit)
+                .await
+                .map_err(|_| Refused::Stopping)?;
+        }
+        Ok(())
+    }
+
+    async fn install(
+        &self,
+        from: Vote,
+        meta: SnapshotMeta,
+        pieces: u64,
+    ) -> Result<RaftReply, Refused> {
+        let last = meta.last_log_id;
+        self.commit_if_logged(from, last).await?;
+        let staged = match self.stage.end(meta.clone(), pieces).await {
+            Some(staged) => staged,
+            // openraft hears its leader, and leaves it.
+            None if self.has_applied(&meta) => SnapshotOf::<R> {
+                meta,
+                snapshot: Snapshot::Known,
+            },
+            None => return Err(Refused::NoReplica),
+        };
+        let lineage = staged.snapshot.staged();
+        let installed = self.raft().install_full_snapshot(from, staged).await;
+        let response = installed.map_err(|_| Refused::Stopping)?;
+        // openraft answers when it is current, or when it never will be: what is not newer than what is here is left.
+        if let Some(lineage) = lineage.filter(|lineage| *lineage != self.state.record().lineage) {
+            self.stage.forget(lineage);
+        }
+        // That another copy of it is already being installed is no reason to say that it is.
+        if response.vote == from && !may_acknowledge(&self.state, last).await {
+            return Err(Refused::Stopping);
+        }
+        Ok(RaftReply::SnapshotDone(response.vote))
+    }
+
+    async fn append(
+        &self,
+        mut request: AppendEntriesRequest<TypeConfig<R>>,
+        acknowledged: Option<LogId>,
+    ) -> Result<RaftReply, Refused> {
+        let prev = request.prev_log_id;
+        self.hold
+            .leader_says(request.vote.leader_id.term, request.leader_commit);
+        request.leader_commit = self.state.log.to_apply(self.group, request.leader_commit);
+        let last = request.entries.last().map(|entry| entry.log_id).or(prev);
+        let raft = self.raft();
+        let appending = std::pin::pin!(raft.append_entries(request));
+        let Either::Right((Ok(response), _)) = select(self.consensus.closing(), appending).await
+        else {
+            return Err(Refused::Stopping);
+        };
+        let matching = match &response {
+            AppendEntriesResponse::Success => last,
+            AppendEntriesResponse::PartialSuccess(matching) => *matching,
+            AppendEntriesResponse::HigherVote(_) | AppendEntriesResponse::Conflict => None,
+        };
+        if !may_acknowledge(&self.state, matching).await {
+            return Err(Refused::Stopping);
+        }
+        if self.hold.is_level(matching) {
+            self.let_go();
+        }
+        Ok(RaftReply::Append(match response {
+            AppendEntriesResponse::Success => Ok(last),
+            AppendEntriesResponse::PartialSuccess(matching) => Ok(matching),
+            AppendEntriesResponse::HigherVote(vote) => Err(AppendStop::HigherVote(vote)),
+            AppendEntriesResponse::Conflict => match prev {
+                Some(prev) => Err(self.conflict(prev, acknowledged)),
+                None => Err(AppendStop::Refused(Refused::Stopping)),
+            },
+        }))
+    }
+
+    /// Opens a stream of appends whose results go back over `conn` until it ends.
+    #[must_use]
+    pub fn open_stream(&self, conn: Arc<Conn>, stream: u64) -> AppendSender<R> {
+        let (sender, requests) = mpsc::unbounded();
+        let (hold, vacancy) = (Arc::clone(&self.hold), Arc::clone(&self.vacancy));
+        let promised = Arc::new(Mutex::new(None));
+        let told = Arc::clone(&promised);
+        let (log, group, follower) = (self.state.log.clone(), self.group, self.clone());
+        let requests = requests.map(move |(mut request, acknowledged): Append<R>| {
+            follower.wake(RAFT_ELECTION_MIN);
+            vacancy.heard_in(request.vote.leader_id.term, log.runtime().now().mono);
+            hold.leader_says(request.vote.leader_id.term, request.leader_commit);
+            request.leader_commit = log.to_apply(group, request.leader_commit);
+            let mut promised = told.lock();
+            *promised = acknowledged.max(*promised);
+            request
+        });
+        let broken = Arc::clone(&self.broken);
+        let speaks = move |_: &_| std::future::ready(!broken.load(Ordering::Acquire));
+
+        let replica = self.clone();
+        self.runtime.spawn(async move {
+            replica.wake(RAFT_ELECTION_MIN);
+            // Held for as long as the stream lasts.
+            let raft = replica.unshelved().await;
+            let mut results = std::pin::pin!(raft.stream_append(requests.take_while(speaks)));
+            let mut closing = replica.consensus.closing();
+            loop {
+                let result = match select(&mut closing, results.next()).await {
+                    Either::Left(_) => Err(Fatal::Stopped),
+                    Either::Right((Some(result), _)) => result,
+                    Either::Right((None, _)) => break,
+                };
+                let mut result = match result {
+                    Ok(Ok(matching)) if may_acknowledge(&replica.state, matching).await => {
+                        Ok(matching)
+                    }
+                    Ok(Ok(_)) => Err(AppendStop::Refused(Refused::Stopping)),
+                    Ok(Err(StreamAppendError::Conflict(id))) => {
+                        let promised = *promised.lock();
+                        Err(replica.conflict(id, promised))
+                    }
+                    Ok(Err(StreamAppendError::HigherVote(vote))) => {
+                        Err(AppendStop::HigherVote(vote))
+                    }
+                    Err(_) => Err(AppendStop::Refused(Refused::Stopping)),
+                };
+                if replica.is_broken() {
+                    result = Err(AppendStop::Refused(Refused::Stopping));
+                }
+                if result.is_ok_and(|matching| replica.hold.is_level(matching)) {
+                    replica.let_go();
+                }
+                let ends = result.is_err();
+                if conn
+                    .send(&Message::Appended { stream, result }, vec![])
+                    .is_err()
+                    || ends
+                {
+                    break;
+                }
+            }
+        });
+        sender
+    }
+
+    /// Ends it. Its log and state stay.
+    pub async fn close(&self) {
+        // No pulse speaks for it any more.
+        self.wake(Duration::ZERO);
+        self.consensus.close().await;
+    }
+}
+
+/// P1: what is acknowledged is durable.
+async fn may_acknowledge<R: Runtime>(state: &GroupState<R>, matching: Option<LogId>) -> bool {
+    match matching {
+        Some(id) => state.is_durable(id).await.unwrap_or(false),
+        None => true,
+    }
+}
+
+fn vote_request<R: Runtime>(ask: &VoteAsk) -> VoteRequest<TypeConfig<R>> {
+    let mut request = VoteRequest::new(ask.vote, ask.last);
+    request.leadership_transfer = ask.transfer;
+    request
+}
+
+fn transfer_refusal<R: Runtime>(error: TransferLeaderError<TypeConfig<R>>) -> TransferRefusal {
+    match error {
+        TransferLeaderError::VoteChanged { expected, actual } => {
+            TransferRefusal::VoteChanged { expected, actual }
+        }
+        TransferLeaderError::LogNotFlushed { expected, actual } => {
+            TransferRefusal::LogNotFlushed { expected, actual }
+        }
+    }
+}

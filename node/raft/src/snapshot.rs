@@ -1,0 +1,586 @@
+//! Snapshots: the state of one replica, held still while it is carried to another.
+//!
+//! Owns what openraft takes for a snapshot. Its metadata always belongs to exactly the state it pins: openraft credits
+//! a follower with the metadata it was handed. Deliberately not a file: a view of the state is enough.
+
+use std::collections::VecDeque;
+use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::{Either, select};
+use openraft::OptionalSend;
+use openraft::errors::{ReplicationClosed, StreamingError};
+use openraft::raft::SnapshotResponse;
+use openraft_rt::{AsyncRuntime, Select2};
+use polyfs_net::log_event::LogEvent;
+use polyfs_net::runtime::{Lane, Runtime};
+use polyfs_net::wire::{RaftCall, RaftReply, SnapshotPiece};
+use polyfs_schema::codec::DecodeError;
+use polyfs_schema::ids::{GroupId, Lineage};
+use polyfs_schema::key::Kind;
+use polyfs_schema::level::Level;
+use polyfs_schema::limits::{CHUNK_BYTES, FRAME_HEADER_BYTES_MAX, PAGE_BYTES};
+use polyfs_schema::planted;
+use polyfs_store::disk::Dir;
+use polyfs_store::state::{LineageState, RegionKv, StateView, StoreError};
+
+use super::holding::Holding;
+use super::network::{Network, unreachable_because};
+use super::state::{ReplicaRecord, SharedState};
+use super::types::{LeaderTerm, LogId, SnapshotMeta, TypeConfig, Vote};
+use crate::health::Health;
+
+/// A snapshot, as openraft passes it around.
+pub type SnapshotOf<R> = openraft::storage::Snapshot<LeaderTerm, u64, (), Snapshot<R>>;
+
+/// Where a snapshot's content is.
+pub enum Snapshot<R: Runtime> {
+    /// Nowhere: only its metadata counts.
+    Known,
+    /// In a view of this node's state; damage to it is reported there.
+    Pinned(Arc<StateView<R::Dir>>, Holding, Health),
+    /// Received, under a lineage of its own, not yet current (P5).
+    Staged(Lineage),
+}
+
+impl<R: Runtime> Snapshot<R> {
+    /// The lineage it was received under.
+    #[must_use]
+    pub fn staged(&self) -> Option<Lineage> {
+        match self {
+            Self::Staged(lineage) => Some(*lineage),
+            Self::Known | Self::Pinned(..) => None,
+        }
+    }
+}
+
+/// The state of a group as of now, with the metadata that belongs to exactly it; `None` while it has applied nothing.
+///
+/// # Errors
+/// When the state can't be read.
+pub(super) fn pin<R: Runtime>(
+    state: &SharedState<R>,
+    group: GroupId,
+    health: &Health,
+) -> Result<Option<SnapshotOf<R>>, StoreError> {
+    let view = state.db().view()?;
+    let Some(record) = view.get_group(group)? else {
+        return Ok(None);
+    };
+    let record = ReplicaRecord::decode(&record)?;
+    if record.applied.is_none() {
+        return Ok(None);
+    }
+    let snapshot = Snapshot::Pinned(Arc::new(view), record.holding(), health.clone());
+    Ok(Some(SnapshotOf::<R> {
+        meta: record.meta(),
+        snapshot,
+    }))
+}
+
+/// So many pieces has who needs none.
+pub(super) const ALL_PIECES: u64 = u64::MAX;
+/// How often a broken transfer is taken up again.
+const RETRY: Duration = Duration::from_millis(200);
+/// One that was taken up so often at the same piece is given up, and openraft begins with a newer view. A view keeps all space
+/// that is freed after it: a receiver whose disk is full would fill the sender's too.
+const TRIES_IN_VAIN_MAX: u32 = 10;
+/// One piece is answered within this, or asked about again.
+const PIECE_DEADLINE: Duration = Duration::from_secs(5);
+/// One more piece is in flight for each such part of the round trip, up to [`PIECES_AHEAD_MAX`].
+const ROUND_TRIP_PER_PIECE: Duration = Duration::from_millis(20);
+const PIECES_AHEAD_MAX: u64 = 5;
+/// A piece that has overtaken its predecessor at the receiver checks for it this often.
+const REORDER_PAUSE: Duration = Duration::from_millis(5);
+/// Pairs in one piece at most ...
+const PAIRS_MAX: usize = 256;
+/// ... their bytes, since they travel in a frame's header (one pair is far smaller) ...
+const PAIR_BYTES_MAX: usize = FRAME_HEADER_BYTES_MAX / 4;
+/// ... and chunk bytes.
+const PIECE_BYTES_MAX: usize = 1 << 20;
+
+/// Carries a snapshot to another replica, piece by piece, going on where a break left off, until it is there or openraft
+/// gives it up.
+pub(super) async fn send<R: Runtime>(
+    network: &mut Network<R>,
+    vote: Vote,
+    snapshot: SnapshotOf<R>,
+    cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+) -> Result<SnapshotResponse<TypeConfig<R>>, StreamingError<TypeConfig<R>>> {
+    let unreachable = |why: &str| StreamingError::Unreachable(unreachable_because::<R>(why));
+    let Snapshot::Pinned(view, holding, health) = &snapshot.snapshot else {
+        return Err(unreachable("there is nothing to send"));
+    };
+    let carried = carry(network, vote, &snapshot.meta, view, *holding, health);
+    match R::Async::select2(cancel, carried).await {
+        Select2::First(closed) => Err(StreamingError::Closed(closed)),
+        Select2::Second(Ok(vote)) => Ok(SnapshotResponse::new(vote)),
+        Select2::Second(Err(why)) => Err(unreachable(&why)),
+    }
+}
+
+async fn carry<R: Runtime>(
+    network: &Network<R>,
+    vote: Vote,
+    meta: &SnapshotMeta,
+    view: &Arc<StateView<R::Dir>>,
+    holding: Holding,
+    health: &Health,
+) -> Result<Vote, String> {
+    let (mut reached, mut in_vain) = (0, 0);
+    loop {
+        let begin = RaftCall::SnapshotBegin {
+            from_leader: vote,
+            meta: meta.clone(),
+        };
+        let RaftReply::SnapshotAt(there) = network.ask(begin, vec![], PIECE_DEADLINE).await? else {
+            return Err("unexpected response type".into());
+        };
+        in_vain = if there > reached { 0 } else { in_vain + 1 };
+        reached = reached.max(there);
+        if in_vain > TRIES_IN_VAIN_MAX && !planted!("snapshot_pinned_for_ever") {
+            return Err("snapshot transfer stalled".into());
+        }
+        match send_pieces(network, vote, meta, view, holding, there).await {
+            Ok(vote) => return Ok(vote),
+            Err(Broken::Way(why)) => {
+                tracing::info!(name: LogEvent::SnapshotResumed.name(), why, "snapshot transfer interrupted; resuming");
+            }
+            Err(Broken::Source(error)) => {
+                // Trying again would read the same bytes: another has to lead, and be the source.
+                health.source_failed(network.ends.group, &error);
+                return Err(error.to_string());
+            }
+        }
+        R::Async::sleep(RETRY).await;
+    }
+}
+
+/// Why a snapshot did not arrive.
+enum Broken {
+    /// The connection or the receiver.
+    Way(String),
+    /// What is to be sent can't be read.
+    Source(StoreError),
+}
+
+impl From<String> for Broken {
+    fn from(why: String) -> Self {
+        Self::Way(why)
+    }
+}
+
+async fn send_pieces<R: Runtime>(
+    network: &Network<R>,
+    vote: Vote,
+    meta: &SnapshotMeta,
+    view: &Arc<StateView<R::Dir>>,
+    holding: Holding,
+    there: u64,
+) -> Result<Vote, Broken> {
+    let mut cursor = Cursor {
+        skip: there,
+        ..Cursor::default()
+    };
+    let mut in_flight = VecDeque::new();
+    let pieces = loop {
+        if there == ALL_PIECES {
+            break there;
+        }
+        // Beside the executor, which has heartbeats to send: a piece is a megabyte, and there may be many to pass over.
+        let view = Arc::clone(view);
+        let read = move || cursor.read(&view, holding);
+        let read = network.log.runtime().blocking(Lane::Read, read).await;
+        let (read_to, next) = read.map_err(Broken::Source)?;
+        cursor = read_to;
+        let Some((pairs, chunks, payload)) = next else {
+            break cursor.pieces;
+        };
+        let piece = SnapshotPiece {
+            last: meta.last_log_id,
+            number: cursor.pieces - 1,
+            pairs,
+            chunks,
+        };
+        let runtime = network.log.runtime();
+        let mut turn = network.pace.book(piece.bytes(), runtime.now().mono);
+        while let Some(pause) = network.pace.pause(&mut turn, runtime.now().mono) {
+            runtime.sleep(pause).await;
+        }
+        // The first poll sends it.
+        let sending = Box::pin(send_piece(network, piece, payload));
+        match select(sending, std::future::ready(())).await {
+            Either::Left((sent, _)) => sent?,
+            Either::Right(((), sending)) => in_flight.push_back(sending),
+        }
+        while in_flight.len() as u64 > pieces_ahead(network)
+            && let Some(oldest) = in_flight.pop_front()
+        {
+            oldest.await?;
+        }
+    };
+    for sending in in_flight {
+        sending.await?;
+    }
+    let end = RaftCall::SnapshotEnd {
+        from_leader: vote,
+        meta: meta.clone(),
+        pieces,
+    };
+    match network.ask(end, vec![], PIECE_DEADLINE * 4).await? {
+        RaftReply::SnapshotDone(vote) => Ok(vote),
+        _ => Err(Broken::Way("the receiver expects a different piece".into())),
+    }
+}
+
+/// How many pieces may be unanswered when the next is sent. An older receiver rejects pieces that get out of order.
+fn pieces_ahead<R: Runtime>(network: &Network<R>) -> u64 {
+    if !network
+        .conn()
+        .is_ok_and(|conn| conn.peer_knows(Level::RESILIENCE))
+    {
+        return 0;
+    }
+    let parts = network.round_trip().as_millis() / ROUND_TRIP_PER_PIECE.as_millis();
+    PIECES_AHEAD_MAX.min(parts.try_into().unwrap_or(u64::MAX))
+}
+
+async fn send_piece<R: Runtime>(
+    network: &Network<R>,
+    piece: SnapshotPiece,
+    payload: Vec<Bytes>,
+) -> Result<(), Broken> {
+    let next = piece.number + 1;
+    match network
+        .ask(RaftCall::SnapshotPiece(piece), payload, PIECE_DEADLINE)
+        .await?
+    {
+        RaftReply::SnapshotAt(at) if at == next => Ok(()),
+        _ => Err(Broken::Way("the receiver expects a different piece".into())),
+    }
+}
+
+type Piece = (Vec<(Bytes, Bytes)>, Vec<(Bytes, u64, u32)>, Vec<Bytes>);
+
+/// How far a view has been read: all keys, then all chunks. The same state always falls into the same pieces.
+#[derive(Default)]
+struct Cursor {
+    from: Vec<u8>,
+    in_chunks: bool,
+    done: bool,
+    /// How many pieces that was.
+    pieces: u64,
+    /// The receiver has so many: their content is not read.
+    skip: u64,
+}
+
+fn after(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
+
+/// Drops pairs that are too many for one piece; the first always stays.
+fn fit(pairs: &mut Vec<(Vec<u8>, Vec<u8>)>) {
+    let mut bytes = 0;
+    let mut fits = |(key, value): &(Vec<u8>, Vec<u8>)| {
+        bytes += key.len() + value.len();
+        bytes <= PAIR_BYTES_MAX || planted!("snapshot_piece_too_big")
+    };
+    let count = pairs.iter().take_while(|pair| fits(pair)).count();
+    pairs.truncate(count.max(1));
+}
+
+impl Cursor {
+    /// The next piece that the receiver lacks, and how far that is.
+    fn read<D: Dir>(
+        mut self,
+        view: &StateView<D>,
+        holding: Holding,
+    ) -> Result<(Self, Option<Piece>), StoreError> {
+        loop {
+            let next = self.next(view, holding)?;
+            self.pieces += u64::from(next.is_some());
+            if next.is_none() || self.pieces > self.skip {
+                return Ok((self, next));
+            }
+        }
+    }
+
+    fn next<D: Dir>(
+        &mut self,
+        view: &StateView<D>,
+        holding: Holding,
+    ) -> Result<Option<Piece>, StoreError> {
+        if !self.in_chunks {
+            let mut pairs = holding.scan(view, (&self.from, None), PAIRS_MAX)?;
+            fit(&mut pairs);
+            if let Some((last, _)) = pairs.last() {
+                self.from = after(last);
+                let pairs = pairs
+                    .into_iter()
+                    .map(|(key, value)| (key.into(), value.into()));
+                return Ok(Some((pairs.collect(), vec![], vec![])));
+            }
+            self.in_chunks = true;
+            self.from.clear();
+        }
+        if self.done {
+            return Ok(None);
+        }
+        let (mut chunks, mut payload, mut bytes) = (vec![], vec![], 0);
+        while bytes < PIECE_BYTES_MAX {
+            let keys = holding.chunk_keys(view, &self.from, 1)?;
+            let Some(key) = keys.into_iter().next() else {
+                self.done = true;
+                break;
+            };
+            self.from = after(&key);
+            if planted!("old_pages_not_sent") && key[0] == Kind::OldChunk as u8 {
+                continue;
+            }
+            let map = view.chunk_map(holding.lineage, &key)?;
+            let before = chunks.len();
+            for piece in map.iter().flat_map(|map| map.pieces()) {
+                let pages = piece.pages();
+                let offset = u64::from(pages.start) * PAGE_BYTES as u64;
+                let len = usize::from(pages.end - pages.start) * PAGE_BYTES;
+                let own = u32::try_from(len).expect("a chunk is 1 MiB");
+                chunks.push((Bytes::copy_from_slice(&key), offset, own));
+                if self.pieces >= self.skip {
+                    payload.push(view.read_chunk(holding.lineage, &key, offset, len)?);
+                }
+                bytes += len;
+            }
+            // Written, and all zeros: without a word of it there the reading of a hole would be a loss of data.
+            if chunks.len() == before && !planted!("empty_chunks_not_sent") {
+                chunks.push((key.into(), 0, 0));
+                bytes += PAGE_BYTES;
+            }
+        }
+        Ok((!chunks.is_empty()).then_some((vec![], chunks, payload)))
+    }
+}
+
+/// Puts what a piece and its payload carry into the state; after an error that is of no use.
+///
+/// # Errors
+/// When they do not fit each other, and failures of the disk.
+pub fn take_in<D: Dir>(
+    state: &mut LineageState<'_, D>,
+    piece: &SnapshotPiece,
+    mut payload: Bytes,
+) -> Result<(), StoreError> {
+    for (key, value) in &piece.pairs {
+        state.put(key, value)?;
+    }
+    for (key, offset, bytes) in &piece.chunks {
+        let bytes = usize::try_from(*bytes).expect("usize has at least 32 bits");
+        let end = offset.checked_add(bytes as u64);
+        if bytes > payload.len() || end.is_none_or(|end| end > CHUNK_BYTES) {
+            return Err(DecodeError::Invalid("snapshot piece").into());
+        }
+        state.write_small(key, *offset, &payload.split_to(bytes))?;
+    }
+    Ok(())
+}
+
+/// A snapshot on its way in.
+#[derive(Debug)]
+pub(super) struct Staging {
+    /// The leader that began it.
+    from: Vote,
+    last: Option<LogId>,
+    lineage: Lineage,
+    pieces: u64,
+}
+
+/// Receives snapshots for one replica.
+pub(super) struct Stage<R: Runtime> {
+    state: SharedState<R>,
+    runtime: R,
+    staging: futures::lock::Mutex<Option<Staging>>,
+    /// The replica is given up. Changes while the staging is locked.
+    closed: AtomicBool,
+    /// Bytes that have come of what is being staged.
+    received: AtomicU64,
+}
+
+impl<R: Runtime> Stage<R> {
+    pub(super) fn new(state: SharedState<R>, runtime: R) -> Self {
+        Self {
+            state,
+            runtime,
+            staging: futures::lock::Mutex::new(None),
+            closed: AtomicBool::new(false),
+            received: AtomicU64::new(0),
+        }
+    }
+
+    /// Bytes that have come of a snapshot that is not complete.
+    pub(super) fn received(&self) -> u64 {
+        self.received.load(Ordering::Relaxed)
+    }
+
+    /// What came goes, and nothing more is taken.
+    pub(super) async fn close(&self) {
+        let mut staging = self.staging.lock().await;
+        self.closed.store(true, Ordering::Relaxed);
+        if let Some(staged) = staging.take() {
+            self.forget(staged.lineage);
+        }
+    }
+
+    /// How many pieces of a snapshot are there; another one's are dropped. None when nothing is taken any more.
+    pub(super) async fn begin(&self, from: Vote, meta: &SnapshotMeta) -> Option<u64> {
+        let mut staging = self.staging.lock().await;
+        if self.closed.load(Ordering::Relaxed) {
+            return None;
+        }
+        if staging.as_ref().is_some_and(|staging| staging.from != from) {
+            tracing::info!(name: LogEvent::SnapshotSenderChanged.name(), "leader changed during a snapshot transfer");
+        }
+        if let Some(old) = staging.take_if(|staging| staging.last != meta.last_log_id) {
+            self.received.store(0, Ordering::Relaxed);
+            self.forget(old.lineage);
+        }
+        let last = meta.last_log_id;
+        let fresh = || Staging {
+            from,
+            last,
+            lineage: Lineage(self.runtime.random()),
+            pieces: 0,
+        };
+        Some(staging.get_or_insert_with(fresh).pieces)
+    }
+
+    /// Takes the next piece; how many are there now.
+    pub(super) async fn piece(
+        &self,
+        piece: SnapshotPiece,
+        payload: Bytes,
+    ) -> Result<u64, StoreError> {
+        // Pieces arrive in order, but each is handled by its own task.
+        let give_up = self.runtime.now().mono + PIECE_DEADLINE;
+        let is_early = |staged: &Staging| {
+            let ahead = piece.number.saturating_sub(staged.pieces);
+            staged.last == piece.last && (1..=PIECES_AHEAD_MAX).contains(&ahead)
+        };
+        while self.staging.lock().await.as_ref().is_some_and(is_early)
+            && self.runtime.now().mono < give_up
+        {
+            self.runtime.sleep(REORDER_PAUSE).await;
+        }
+        let mut staging = self.staging.lock().await;
+        let Some(staging) = staging
+            .as_mut()
+            .filter(|staging| staging.last == piece.last)
+        else {
+            return Ok(0);
+        };
+        if staging.pieces != piece.number {
+            return Ok(staging.pieces);
+        }
+        let _turn = self.state.turn().await;
+        let mut batch = self.state.db().begin()?;
+        take_in(&mut batch.lineage(staging.lineage)?, &piece, payload)?;
+        batch.commit()?;
+        self.state.mark_changed();
+        staging.pieces += 1;
+        self.received
+            .fetch_add(piece.bytes() as u64, Ordering::Relaxed);
+        Ok(staging.pieces)
+    }
+
+    /// What was handed over, and is not wanted, goes.
+    pub(super) fn forget(&self, lineage: Lineage) {
+        self.state.sweep_later(lineage);
+    }
+
+    /// Hands the snapshot over, if it is complete.
+    pub(super) async fn end(&self, meta: SnapshotMeta, pieces: u64) -> Option<SnapshotOf<R>> {
+        let mut staging = self.staging.lock().await;
+        let staged = staging.take_if(|staging| {
+            let whole = staging.pieces == pieces || planted!("part_of_a_snapshot_installed");
+            staging.last == meta.last_log_id && whole
+        })?;
+        self.received.store(0, Ordering::Relaxed);
+        Some(SnapshotOf::<R> {
+            meta,
+            snapshot: Snapshot::Staged(staged.lineage),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use polyfs_store::memory::MemoryDir;
+    use polyfs_store::state::{StateConfig, StateDb};
+
+    use super::*;
+
+    /// What a receiver has is passed over, not read; what follows must be what it would have been.
+    #[test]
+    fn after_a_break_the_next_piece_is_the_same() {
+        let mut config = StateConfig::default();
+        config.data.file_bytes = 64 << 20;
+        config.data.step_bytes = 4 << 20;
+        config.reserve.bytes_min = 1 << 20;
+        config.reserve.part = 1 << 40;
+        let opened = StateDb::open(Arc::new(MemoryDir::new(1)), config, &[]);
+        let (db, lineage) = (opened.expect("it is empty").db, Lineage(5));
+        let mut batch = db.begin().expect("it works");
+        {
+            let mut state = batch.lineage(lineage).expect("it works");
+            for number in 0..600_u32 {
+                let key = number.to_be_bytes();
+                state.put(&key, b"value").expect("it fits");
+            }
+            for number in 0..6 {
+                let content = Bytes::from(vec![number + 1; 600_000]);
+                let written = state.write_small(&[9, number], 0, &content);
+                written.expect("it fits");
+            }
+        }
+        batch.commit().expect("it works");
+        let view = db.view().expect("it works");
+        let holding = Holding {
+            lineage,
+            share: None,
+        };
+        let mut cursor = Cursor::default();
+        let mut whole = Vec::new();
+        loop {
+            let (read_to, piece) = cursor.read(&view, holding).expect("it is readable");
+            cursor = read_to;
+            let Some(piece) = piece else { break };
+            whole.push(piece);
+        }
+        assert!(whole.len() > 5, "keys and chunks: {}", whole.len());
+        for (skip, piece) in (0..).zip(&whole) {
+            let cursor = Cursor {
+                skip,
+                ..Cursor::default()
+            };
+            let (_, next) = cursor.read(&view, holding).expect("it is readable");
+            assert!(next.as_ref() == Some(piece), "piece {skip}");
+        }
+    }
+
+    /// Many large attributes lie side by side: a piece of them must fit a frame, or no replica could ever be added.
+    #[test]
+    fn a_piece_of_large_values_fits_a_frame() {
+        let pair = |bytes: usize| (vec![1; 40], vec![2; bytes]);
+        let mut pairs: Vec<_> = (0..PAIRS_MAX).map(|_| pair(64 << 10)).collect();
+        fit(&mut pairs);
+        let bytes = pairs.iter().map(|(key, value)| key.len() + value.len());
+        assert!(bytes.sum::<usize>() <= FRAME_HEADER_BYTES_MAX / 2 && !pairs.is_empty());
+        let mut small: Vec<_> = (0..PAIRS_MAX).map(|_| pair(100)).collect();
+        fit(&mut small);
+        assert_eq!(small.len(), PAIRS_MAX);
+        let mut huge = vec![pair(PAIR_BYTES_MAX), pair(1)];
+        fit(&mut huge);
+        assert_eq!(huge.len(), 1, "it goes on");
+    }
+}

@@ -1,0 +1,165 @@
+//! What a split leaves on this node: the records of new replicas, in the commit that applies it (P5).
+//!
+//! Owns their first state, and the list of those that wait to be opened. Until a checkpoint has them nothing else knows of
+//! them: after a crash the split is applied again. Deliberately opens none: the node does.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use parking_lot::Mutex;
+use polyfs_net::notify::Bell;
+use polyfs_net::runtime::Runtime;
+use polyfs_region::split::Newborn;
+use polyfs_schema::ids::{GroupId, Lineage, ReplicaId};
+use polyfs_schema::planted;
+use polyfs_schema::split::{Birth, Split};
+use polyfs_store::state::{RegionKv as _, StateBatch, StoreError};
+
+use super::{Gone, GroupState, ReplicaRecord, SharedState};
+use crate::holding::Share;
+use crate::state::gone;
+use crate::types::{Membership, StoredMembership, log_id};
+
+/// A new group's log begins behind this entry of term 0, which stands for all that it inherits: whoever lacks it gets a
+/// snapshot.
+const INHERITED: u64 = 1;
+
+/// A replica that has its state, and is not open yet.
+#[derive(Clone, Debug)]
+pub struct Born {
+    /// The group that was cut.
+    pub parent: GroupId,
+    /// Its own group, and where the others of it are.
+    pub birth: Birth,
+}
+
+/// All of them.
+#[derive(Debug, Default)]
+pub struct Nursery {
+    waiting: Mutex<BTreeMap<GroupId, Born>>,
+    bell: Bell,
+}
+
+impl Nursery {
+    /// Waits until there may be more; for one task.
+    pub async fn news(&self) {
+        self.bell.rung().await;
+    }
+
+    pub fn waiting(&self) -> Vec<Born> {
+        self.waiting.lock().values().cloned().collect()
+    }
+
+    pub fn has(&self, group: GroupId) -> bool {
+        self.waiting.lock().contains_key(&group)
+    }
+
+    /// It is open, or never will be.
+    pub fn dismiss(&self, group: GroupId) {
+        self.waiting.lock().remove(&group);
+    }
+}
+
+/// Whether a split names exactly the members, which are not being changed.
+pub(super) fn fits(split: &Split, membership: &Membership) -> bool {
+    let members: BTreeSet<u64> = membership.nodes().map(|(id, ())| *id).collect();
+    let seats_all = |birth: &Birth| {
+        let old: BTreeSet<u64> = birth.seats.iter().map(|seat| seat.old.0).collect();
+        let new: BTreeSet<u64> = birth.seats.iter().map(|seat| seat.new.0).collect();
+        old == members && new.len() == members.len() && birth.seats.len() == members.len()
+    };
+    membership.get_joint_config().len() == 1 && split.cuts.iter().all(|(_, birth)| seats_all(birth))
+}
+
+/// A new region, and the members of its parent at the split.
+pub(super) struct Due {
+    pub(super) newborn: Newborn,
+    pub(super) members: Membership,
+}
+
+impl Due {
+    /// Writes the first state of the child replica; see [`GroupState::give_birth`].
+    pub(super) fn create<D: polyfs_store::disk::Dir>(
+        &self,
+        batch: &mut StateBatch<'_, D>,
+        parent: &ReplicaRecord,
+        draw_lineage: impl FnOnce() -> Lineage,
+    ) -> Result<bool, StoreError> {
+        let (group, places) = (self.newborn.birth.group, self.newborn.places);
+        let Some(replica) = self.seat_of(parent.replica.0) else {
+            return Ok(false);
+        };
+        let is_late = batch.get_group(group)?.is_some()
+            || gone::decode(batch.get_node(Gone::NAME)?)?.has(group, replica);
+        if is_late && !planted!("late_birth_overwrites") {
+            return Ok(false);
+        }
+        let own = draw_lineage();
+        let mut state = batch.lineage(own)?;
+        for (key, value) in &self.newborn.records {
+            state.put(key, value)?;
+        }
+        let record = ReplicaRecord {
+            replica,
+            lineage: parent.lineage,
+            applied: Some(log_id(0, INHERITED)),
+            membership: self.membership(),
+            share: Some(Share { places, own }),
+        };
+        batch.set_group(group, INHERITED, &record.encode())?;
+        Ok(true)
+    }
+
+    fn seat_of(&self, old: u64) -> Option<ReplicaId> {
+        let mut seats = self.newborn.birth.seats.iter();
+        seats.find(|seat| seat.old.0 == old).map(|seat| seat.new)
+    }
+
+    /// Those who voted in the parent vote here.
+    fn membership(&self) -> StoredMembership {
+        let new = |old| self.seat_of(old).map(|id| id.0);
+        let voters = self.members.voter_ids().filter_map(new).collect();
+        let all = self.members.nodes().filter_map(|(old, ())| new(*old));
+        let members = Membership::new_with_defaults(vec![voters], all);
+        StoredMembership::new(Some(log_id(0, INHERITED)), members)
+    }
+}
+
+impl<R: Runtime> GroupState<R> {
+    /// Writes the first state of a new replica; false when its group has, or had, another one here: that one came by a
+    /// snapshot while `parent` lagged, and is ahead.
+    pub(super) fn give_birth(
+        &self,
+        batch: &mut StateBatch<'_, R::Dir>,
+        parent: &ReplicaRecord,
+        due: &Due,
+    ) -> Result<bool, StoreError> {
+        due.create(batch, parent, || Lineage(self.log.runtime().random()))
+    }
+
+    /// The commit of a split is made, by who has the turn: with a new replica, or without.
+    pub(super) fn announce_birth(&self, parent: &ReplicaRecord, due: Due, is_born: bool) {
+        let (shared, birth) = (&self.shared, due.newborn.birth);
+        self.inodes.forget();
+        self.scale.forget();
+        if is_born {
+            shared
+                .inner
+                .by_snapshot
+                .lock()
+                .insert(birth.group, INHERITED);
+            let (group, parent) = (birth.group, self.group);
+            let mut waiting = shared.nursery().waiting.lock();
+            waiting.insert(group, Born { parent, birth });
+        } else {
+            shared.sweep_later(parent.lineage);
+        }
+        shared.nursery().bell.ring();
+    }
+}
+
+impl<R: Runtime> SharedState<R> {
+    /// Replicas that splits have given birth to, and that are not open yet.
+    pub fn nursery(&self) -> &Nursery {
+        &self.inner.nursery
+    }
+}

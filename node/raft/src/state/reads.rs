@@ -1,0 +1,151 @@
+//! Reading the applied state of a group.
+//!
+//! Owns what a failed read makes of the replica, and the question whether a read would wait for the disk: whoever serves
+//! others meanwhile has it fetched first. Deliberately knows nothing of who asks.
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use polyfs_net::runtime::Runtime;
+use polyfs_region as region;
+use polyfs_region::split;
+use polyfs_schema::command::Descriptor;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::kv::{KvError, KvRead};
+use polyfs_schema::request::{ChunkName, DataReply, Request};
+use polyfs_schema::security::Rights;
+use polyfs_schema::split::Split;
+
+use super::GroupState;
+use super::fetched::{Fetched, Part};
+use crate::history::term_of;
+use crate::holding::Holding;
+use crate::kv::{ViewKv, chunk_key, failed};
+
+/// What a region is, and how it came to be that.
+type Shape = (Descriptor, Option<Split>);
+/// That changes only together with what a replica holds, and is asked for with every heartbeat.
+pub(super) type KnownShape = Mutex<Option<(Holding, Shape)>>;
+
+/// A part of a chunk.
+#[derive(Clone, Copy, Debug)]
+pub struct ChunkPart {
+    chunk: ChunkName,
+    offset: u64,
+    bytes: usize,
+}
+
+impl ChunkPart {
+    /// None when it would leave the chunk.
+    pub fn new(chunk: ChunkName, offset: u32, bytes: u32) -> Option<Self> {
+        ChunkName::has_room_for(offset, bytes).then_some(Self {
+            chunk,
+            offset: u64::from(offset),
+            bytes: usize::try_from(bytes).expect("usize has at least 32 bits"),
+        })
+    }
+}
+
+impl<R: Runtime> GroupState<R> {
+    /// Reads the applied state.
+    ///
+    /// # Errors
+    /// When the store fails, or `read` does.
+    pub fn read<T>(
+        &self,
+        read: impl FnOnce(&dyn KvRead) -> Result<T, KvError>,
+    ) -> Result<T, KvError> {
+        let holding = self.holding();
+        let view = self.shared.db().view();
+        let view = view.map_err(|error| KvError::Failed(error.to_string()))?;
+        let kv = ViewKv::new(&view, holding, &self.waiting);
+        let read = read(&kv);
+        if let Some(failure) = kv.failure() {
+            self.log.health().store_failed(self.group, &failure);
+            return Err(failed(failure));
+        }
+        read
+    }
+
+    /// The term and index of the last applied entry.
+    pub fn applied_entry(&self) -> (u64, u64) {
+        let applied = self.record.lock().applied;
+        applied.map_or((0, 0), |id| (term_of(id), id.index()))
+    }
+
+    /// The data for a read with a log position, if this replica has it intact. May run on any thread.
+    pub fn serve_read(
+        &self,
+        rights: Option<Rights>,
+        request: &Request,
+    ) -> Option<(DataReply, Bytes)> {
+        // The record changes after the state, so the view includes this entry.
+        let (holding, applied) = (self.holding(), self.applied_entry());
+        let read =
+            self.read(|state| region::replica_read::respond(state, applied, rights, request));
+        read.ok()?.filter(|_| self.still_holds(holding))
+    }
+
+    /// [`Self::read`] for any thread. `None` if it fails, or the replica's state was replaced meanwhile.
+    pub fn read_intact<T>(
+        &self,
+        read: impl FnOnce(&dyn KvRead) -> Result<T, KvError>,
+    ) -> Option<T> {
+        let holding = self.holding();
+        self.read(read).ok().filter(|_| self.still_holds(holding))
+    }
+
+    /// After a snapshot, a split or the replica's removal, the keys that a read saw may have been partly deleted.
+    fn still_holds(&self, holding: Holding) -> bool {
+        self.holding() == holding && self.not_ended().is_ok() && self.shared.poisoned().is_none()
+    }
+
+    /// What its region is; `None` of the master's group, and of a replica that has nothing yet.
+    #[must_use]
+    pub fn descriptor(&self) -> Option<Descriptor> {
+        self.shape(|(descriptor, _)| descriptor.clone())
+    }
+
+    /// The split that gave its region its epoch, if it is the one that was cut.
+    pub fn last_split(&self) -> Option<Split> {
+        self.shape(|(_, split)| split.clone())?
+    }
+
+    fn shape<T>(&self, take: impl FnOnce(&Shape) -> T) -> Option<T> {
+        let (holding, mut known) = (self.holding(), self.shape.lock());
+        if self.group != GroupId::MASTER && known.as_ref().is_none_or(|(of, _)| *of != holding) {
+            let read = self.read(|state| Ok((region::descriptor(state)?, split::last(state)?)));
+            *known = read.ok().map(|shape| (holding, shape));
+        }
+        known.as_ref().map(|(_, shape)| take(shape))
+    }
+
+    /// Whether reading a part of a chunk would wait for the disk, as far as one can say.
+    pub fn read_waits(&self, part: &ChunkPart) -> bool {
+        let lineage = self.record.lock().lineage;
+        let view = self.shared.db().view();
+        let waits = view.and_then(|view| {
+            view.chunk_read_waits(lineage, &chunk_key(&part.chunk), part.offset, part.bytes)
+        });
+        waits.unwrap_or(false)
+    }
+
+    /// Reads a part of a chunk for a request that comes next; None when there is nothing to keep. What fails here fails
+    /// again then.
+    pub fn fetch(&self, part: &ChunkPart) -> Option<Fetched> {
+        let part = Part {
+            lineage: self.record.lock().lineage,
+            key: chunk_key(&part.chunk),
+            offset: part.offset,
+            len: part.bytes,
+        };
+        let view = self.shared.db().view().ok()?;
+        let map = view.chunk_map(part.lineage, &part.key).ok()??;
+        let bytes = view.read_chunk(part.lineage, &part.key, part.offset, part.len);
+        self.waiting.hold(part, map, bytes.ok()?)
+    }
+
+    /// What was fetched for the requests that are handled next; nothing once they are.
+    pub fn offer(&self, fetched: Vec<Fetched>) {
+        self.waiting.offer(fetched);
+    }
+}

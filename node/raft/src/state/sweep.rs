@@ -1,0 +1,139 @@
+//! Deleting what no replica holds any more, at leisure (P5).
+//!
+//! Owns the pace. What is held is asked anew at each step, and what is not held once never is again: so a sweep may be broken
+//! off, repeated, or run twice at a time.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use polyfs_net::runtime::Runtime;
+use polyfs_schema::ids::Lineage;
+use polyfs_schema::planted;
+use polyfs_store::state::StoreError;
+
+use super::{SetAside, SharedState};
+use crate::holding::{Holding, Span, run_from};
+
+/// Keys deleted in one commit, and the pause between two.
+const AT_ONCE: usize = 512;
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// The two tables of a lineage.
+#[derive(Clone, Copy)]
+enum Table {
+    Records,
+    Chunks,
+}
+
+impl<R: Runtime> SharedState<R> {
+    /// Sweeps a lineage beside everything else.
+    pub fn sweep_later(&self, lineage: Lineage) {
+        let state = self.clone();
+        self.inner.runtime.spawn(async move {
+            state.sweep(lineage).await;
+        });
+    }
+
+    /// Lineages that no replica stands on: what a crash left of a snapshot on its way in, of one that was replaced, or of
+    /// a replica that another came for. Only before anything is received.
+    ///
+    /// # Errors
+    /// When the state can't be read.
+    pub fn unused_lineages(&self) -> Result<BTreeSet<Lineage>, StoreError> {
+        let mut unused = self.inner.db.view()?.lineages()?;
+        for lineage in self.holdings()?.into_iter().flat_map(Holding::lineages) {
+            unused.remove(&lineage);
+        }
+        if !planted!("shards_swept") {
+            unused.remove(&crate::store::SHARD_LINEAGE);
+        }
+        Ok(unused)
+    }
+
+    /// Lineages that replicas stand on parts of: there may be others that nobody does.
+    pub fn shared_lineages(&self) -> Result<BTreeSet<Lineage>, StoreError> {
+        let shared = self
+            .holdings()?
+            .into_iter()
+            .filter(|one| one.share.is_some());
+        Ok(shared.map(|one| one.lineage).collect())
+    }
+
+    fn holdings(&self) -> Result<Vec<Holding>, StoreError> {
+        let records = self.records()?.into_iter();
+        let kept = SetAside::all(self)?
+            .into_iter()
+            .filter(|_| !planted!("set_aside_swept"));
+        let records = records
+            .map(|(_, record)| record)
+            .chain(kept.map(|it| it.record));
+        Ok(records.map(|record| record.holding()).collect())
+    }
+
+    /// Deletes what no replica holds of a lineage, a little at a time; false when that failed.
+    pub async fn sweep(&self, lineage: Lineage) -> bool {
+        for table in [Table::Chunks, Table::Records] {
+            let mut next = Some(Vec::new());
+            while let Some(from) = next {
+                let turn = self.turn().await;
+                next = match self.sweep_some(lineage, table, from) {
+                    Ok(next) => next,
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot delete a lineage");
+                        return false;
+                    }
+                };
+                drop(turn);
+                if next.is_some() {
+                    self.inner.runtime.sleep(PAUSE).await;
+                }
+            }
+        }
+        true
+    }
+
+    /// One commit; where to go on, if anything is left.
+    fn sweep_some(
+        &self,
+        lineage: Lineage,
+        table: Table,
+        from: Vec<u8>,
+    ) -> Result<Option<Vec<u8>>, StoreError> {
+        let Some(Span { from, to, .. }) = self.next_unheld(lineage, table, from)? else {
+            return Ok(None);
+        };
+        let mut batch = self.inner.db.begin()?;
+        let mut state = batch.lineage(lineage)?;
+        let deleted = match table {
+            Table::Records => state.delete_range(&from, to.as_deref(), AT_ONCE)?,
+            Table::Chunks => state.delete_chunks(&from, to.as_deref(), AT_ONCE)?,
+        };
+        batch.commit()?;
+        self.mark_changed();
+        Ok(if deleted < AT_ONCE { to } else { Some(from) })
+    }
+
+    fn next_unheld(
+        &self,
+        lineage: Lineage,
+        table: Table,
+        mut from: Vec<u8>,
+    ) -> Result<Option<Span>, StoreError> {
+        let mut all = self.holdings()?;
+        if planted!("sweep_takes_siblings") {
+            all.clear();
+        }
+        let view = self.inner.db.view()?;
+        loop {
+            let mut first = match table {
+                Table::Records => view.keys(lineage, &from, None, 1)?,
+                Table::Chunks => view.chunk_keys(lineage, &from, None, 1)?,
+            };
+            match first.pop().map(|key| run_from(&all, lineage, &key)) {
+                Some((false, span)) => return Ok(Some(span)),
+                Some((true, Span { to: Some(to), .. })) => from = to,
+                Some((true, _)) | None => return Ok(None),
+            }
+        }
+    }
+}

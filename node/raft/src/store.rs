@@ -1,0 +1,416 @@
+//! Opening what a node keeps on disk.
+//!
+//! Owns the order of a start: identity, log, state, and what recovery found. Deliberately starts no group: the
+//! node does, once it knows who it is.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use polyfs_net::runtime::{Lane, Runtime};
+use polyfs_schema::ids::{GroupId, Lineage, StoreId};
+use polyfs_schema::level::Levels;
+use polyfs_schema::planted;
+use polyfs_schema::time::Instant;
+use polyfs_store::disk::{Dir, Disk as _, DiskError, OpenMode};
+use polyfs_store::extents::Pin;
+use polyfs_store::state::{
+    Reserve, StateConfig, StateDb, StateView, StoreError, cache_is_true, check_database,
+};
+use polyfs_store::wal::{
+    self, Affected, Log, LogConfig, LogError, Recovered, SyncedBatch, Verdict, Watermark,
+};
+use thiserror::Error;
+
+use crate::identity::{self, IdentityError, StoreIdentity};
+use crate::retired::{self, MarkError, Marked};
+use crate::sealed_file::with_reserve;
+use crate::state::ReplicaRecord;
+
+/// What the state database is called.
+pub const STATE_FILE: &str = "state.redb";
+/// What one of them is called in errors.
+const LOG_FILE: &str = "a file of the log (log-*)";
+const DATA_FILE: &str = "a data file (data-*), or the end of one,";
+/// The name, among the node's records, of the number of the log's files.
+pub(crate) const LOG_SEGMENTS: &str = "log segments";
+
+/// The node record with a copy of the log's watermark. Unlike the file, it is synced, by each checkpoint.
+pub const WATERMARK: &str = "watermark";
+/// The lineage that holds the shards of sealed blocks. No replica owns it.
+pub const SHARD_LINEAGE: Lineage = Lineage(u64::from_be_bytes(*b"shards\0\0"));
+
+/// Sizes of what is on disk.
+#[derive(Clone, Debug, Default)]
+pub struct StoreConfig {
+    /// The log.
+    pub log: LogConfig,
+    /// State and file data.
+    pub state: StateConfig,
+}
+
+/// An open store, not yet in use.
+pub struct Store<R: Runtime> {
+    /// Who it is; this start's boot number is synced.
+    pub identity: StoreIdentity,
+    /// The feature levels that its node will know: those of this build, unless they are lowered before it joins or starts.
+    pub levels: Levels,
+    pub dir: Arc<R::Dir>,
+    pub log: Log<R::Dir>,
+    pub db: StateDb<R::Dir>,
+    pub pins: Vec<Pin>,
+    /// The last batch was cut, now or shortly before an earlier end: what it held may have been acknowledged (P10).
+    pub torn: bool,
+    pub found: Found,
+    pub watermark: Arc<Watermark<R::Dir>>,
+    /// The last batch that recovery found in the log.
+    pub recovered: u64,
+    /// When opening began: the directory was this process's alone by then.
+    pub taken: Instant,
+}
+
+/// What a start finds of the disk's failures.
+#[derive(Clone, Debug, Default)]
+pub struct Found {
+    /// Replicas that never speak again.
+    pub retired: Marked,
+    /// Replicas under which a sync failed, before an earlier start.
+    pub suspect: Marked,
+    /// Groups whose log is damaged, and how.
+    pub logs: BTreeMap<GroupId, String>,
+    /// Lineages whose state or file data is damaged, and how.
+    pub lineages: BTreeMap<Lineage, String>,
+    /// A sync failed before this start. What is here was verified all the same, past the page cache.
+    pub poisoned: Option<String>,
+    /// The log ends before a batch that was synced.
+    pub lost_tail: bool,
+}
+
+/// Why a store does not open.
+#[derive(Clone, Debug, Error)]
+pub enum StoreOpenError {
+    /// Its identity.
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    /// Its log.
+    #[error(transparent)]
+    Log(#[from] LogError),
+    /// Its state.
+    #[error(transparent)]
+    State(#[from] StoreError),
+    /// The marks of earlier failures.
+    #[error(transparent)]
+    Mark(#[from] MarkError),
+    /// The disk.
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    /// The log has lost what it promised, and nobody can say whose.
+    #[error(
+        "the log (log-*) is damaged: acknowledged records are lost from batch {0} on; keep the directory, and restart with an empty one to rebuild from the other nodes, or restore a backup if there are none"
+    )]
+    LogBroken(u64),
+    /// A member's file is not there: what it held was promised to others.
+    #[error(
+        "{file} is missing from a data directory that was in use; put the file back, or keep the directory, and restart with an empty one to rebuild from the other nodes, or restore a backup if there are none"
+    )]
+    Missing {
+        /// Which file or files.
+        file: &'static str,
+    },
+    /// After a failed sync the page cache says what the disk does not hold.
+    #[error(
+        "a sync failed before this start, and {file} reads differently from memory and from the disk: restart the machine, then start this node again"
+    )]
+    CacheLies {
+        /// Which file.
+        file: String,
+    },
+    /// The end of the log is gone, and this node is the only voter of a group.
+    #[error(
+        "the log (log-*) is damaged: it ends at batch {found}, but batch {synced} was synced. Acknowledged writes may be lost, and no other voter has them. Check the disk and restore the directory from a backup; or, to continue without those writes, copy the directory and run `polyfs node accept-log-loss --data DIR`"
+    )]
+    LogTailLost {
+        /// The last batch in the log.
+        found: u64,
+        /// The last batch known to have been synced.
+        synced: u64,
+    },
+    /// A file of the log is too short.
+    #[error(
+        "the log (log-*) is damaged: {file} is truncated, and acknowledged writes may be lost. Keep the directory, and start this node with an empty one to be filled by the others. If there are none, restore a backup; or, to continue without those writes, copy the directory and run `polyfs node accept-log-loss --data DIR`"
+    )]
+    LogTruncated {
+        /// The file's name.
+        file: String,
+    },
+}
+
+impl<R: Runtime> Store<R> {
+    /// Opens the store in a directory, or makes one in an empty directory.
+    ///
+    /// # Errors
+    /// When anything is damaged, or the disk fails.
+    pub async fn open(
+        runtime: &R,
+        dir: Arc<R::Dir>,
+        config: StoreConfig,
+    ) -> Result<Self, StoreOpenError> {
+        Self::open_with(runtime, dir, config, false).await
+    }
+
+    /// Makes a store that fails with [`StoreOpenError::LogTailLost`] or [`StoreOpenError::LogTruncated`] open again; returns
+    /// whether synced batches were lost.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub async fn accept_log_loss(
+        runtime: &R,
+        dir: Arc<R::Dir>,
+        config: StoreConfig,
+    ) -> Result<bool, StoreOpenError> {
+        Ok(Self::open_with(runtime, dir, config, true)
+            .await?
+            .found
+            .lost_tail)
+    }
+
+    async fn open_with(
+        runtime: &R,
+        dir: Arc<R::Dir>,
+        config: StoreConfig,
+        accept_loss: bool,
+    ) -> Result<Self, StoreOpenError> {
+        let draw = u128::from(runtime.random()) << 64 | u128::from(runtime.random());
+        let taken = runtime.now().mono;
+        let life = runtime.random().max(1);
+        runtime
+            .blocking(Lane::Checkpoint, move || {
+                Self::open_now(dir, &config, StoreId(draw), life, taken, accept_loss)
+            })
+            .await
+    }
+
+    fn open_now(
+        dir: Arc<R::Dir>,
+        config: &StoreConfig,
+        draw: StoreId,
+        life: u64,
+        taken: Instant,
+        accept_loss: bool,
+    ) -> Result<Self, StoreOpenError> {
+        let names = dir.list()?;
+        let holds = |name: &String| name == STATE_FILE || name.starts_with("log-");
+        if names.iter().any(holds) && !names.iter().any(|name| name == identity::FILE) {
+            return Err(StoreOpenError::Missing {
+                file: identity::FILE,
+            });
+        }
+        let identity = match identity::start(&*dir, || draw) {
+            Err(IdentityError::Disk(DiskError::Full)) => {
+                let reserve = Reserve::open(Arc::clone(&dir), config.state.reserve)?;
+                with_reserve(&reserve, || identity::start(&*dir, || draw))?
+            }
+            started => started?,
+        };
+        let (suspect, poisoned) = retired::doubts(&*dir)?;
+        let mut found = Found {
+            retired: retired::retired(&*dir)?,
+            suspect,
+            poisoned,
+            ..Found::default()
+        };
+        if found.poisoned.is_some() {
+            look_past_the_cache(&*dir)?;
+        }
+        // Both are there before a node becomes a member: without them it would take itself for empty.
+        let member = identity.member.is_some();
+        if member && !dir.list()?.iter().any(|name| name == STATE_FILE) {
+            return Err(StoreOpenError::Missing { file: STATE_FILE });
+        }
+        let sums = check_database(&*dir, config.state.cache_bytes)?;
+        check_segment_lengths(&*dir, accept_loss)?;
+        let recovery = match wal::recover(&*dir, &config.log)? {
+            Some(recovery) => recovery,
+            None if member => {
+                return Err(StoreOpenError::Missing {
+                    file: "the log (log-*)",
+                });
+            }
+            None => wal::begin(&*dir, &config.log, life)?,
+        };
+        // The first start of all has left its mark in the log, and only then a node becomes a member.
+        if member && recovery.report.boot == 0 {
+            return Err(StoreOpenError::Missing {
+                file: "what the log (log-*) held",
+            });
+        }
+        let torn = is_torn(&*dir, &recovery.report, &mut found)?;
+        let extents = &recovery.report.extents;
+        let opened = StateDb::open_checked(Arc::clone(&dir), config.state, extents, sums);
+        let opened = opened.map_err(|error| match error {
+            StoreError::Disk(error) => tell_next_start(&*dir, error).into(),
+            StoreError::DataShort => StoreOpenError::Missing { file: DATA_FILE },
+            error => error.into(),
+        })?;
+        if recovery.report.segments < log_segments(&opened.db)? {
+            return Err(StoreOpenError::Missing { file: LOG_FILE });
+        }
+        let what = |lineage| (lineage, "a page map in state.redb".to_owned());
+        found.lineages = opened.damaged.into_iter().map(what).collect();
+        if found.poisoned.is_some() {
+            found.lineages.extend(opened.db.view()?.verify()?);
+        }
+        found.lost_tail =
+            member && has_lost_tail(&*dir, &opened.db, &recovery.report, accept_loss)?;
+        let (torn, recovered) = (torn || found.lost_tail, recovery.report.next_sequence - 1);
+        if torn {
+            // Nothing else tells the next start, once the tail is cut.
+            with_reserve(opened.db.reserve(), || retired::write_torn(&*dir))
+                .map_err(|error| tell_next_start(&*dir, error))?;
+        }
+        let log = recovery.start(&*dir, identity.boot.0);
+        let mut log = log.map_err(|error| match error {
+            LogError::Disk(error) => tell_next_start(&*dir, error).into(),
+            error => StoreOpenError::from(error),
+        })?;
+        Ok(Self {
+            identity,
+            levels: Levels::BUILD,
+            watermark: log.writer.keep_watermark(&*dir),
+            recovered,
+            dir,
+            log,
+            db: opened.db,
+            pins: opened.pins,
+            torn,
+            found,
+            taken,
+        })
+    }
+}
+
+/// Refuses a truncated log or, if the loss is accepted, extends it with zeros.
+/// Recovery still refuses a log with batches after the gap.
+fn check_segment_lengths(dir: &impl Dir, accept_loss: bool) -> Result<(), StoreOpenError> {
+    for (name, bytes) in wal::truncated_segments(dir)? {
+        if !accept_loss {
+            return Err(StoreOpenError::LogTruncated { file: name });
+        }
+        let mode = OpenMode {
+            create: false,
+            direct: false,
+        };
+        let file = dir.open(&name, mode)?;
+        file.allocate(0, bytes)?;
+        file.sync_data()?;
+    }
+    Ok(())
+}
+
+/// The last batch known to have been synced, if the log ends before it.
+pub fn lost_batch<D: Dir>(
+    dir: &D,
+    view: &StateView<D>,
+    log: &Recovered,
+) -> Result<Option<SyncedBatch>, StoreError> {
+    let checkpointed = view
+        .get_node(WATERMARK)?
+        .and_then(|bytes| SyncedBatch::decode(&bytes));
+    let watermark = SyncedBatch::read(dir).max(checkpointed);
+    Ok(watermark.filter(|it| it.is_missing_from(log) && !planted!("watermark_ignored")))
+}
+
+/// Whether the log ends before its watermark. That is an error if no other voter can supply what is lost.
+fn has_lost_tail<D: Dir>(
+    dir: &D,
+    db: &StateDb<D>,
+    log: &Recovered,
+    accept_loss: bool,
+) -> Result<bool, StoreOpenError> {
+    let view = db.view()?;
+    let Some(lost) = lost_batch(dir, &view, log)? else {
+        return Ok(false);
+    };
+    let (found, synced) = (log.next_sequence - 1, lost.sequence);
+    for (group, record) in view.groups()? {
+        let record = ReplicaRecord::decode(&record)?;
+        // Only the node that bootstraps a cluster has master state before it has applied an entry.
+        let is_bootstrap = group == GroupId::MASTER
+            && record.applied.is_none()
+            && !view.keys(record.lineage, &[], None, 1)?.is_empty();
+        if !accept_loss && (is_bootstrap || record.membership.voter_ids().eq([record.replica.0])) {
+            return Err(StoreOpenError::LogTailLost { found, synced });
+        }
+    }
+    tracing::warn!(
+        found,
+        synced,
+        "the log ends before the last batch that was synced; check the disk"
+    );
+    Ok(true)
+}
+
+/// Whether the log may have lost its tail, now or shortly before an earlier end. Notes which groups lost records before it.
+fn is_torn(dir: &impl Dir, report: &Recovered, found: &mut Found) -> Result<bool, StoreOpenError> {
+    let before = !planted!("torn_tail_forgotten") && retired::is_torn(dir)?;
+    let Verdict::Corrupt { sequence, affected } = &report.verdict else {
+        return Ok(before || report.verdict == Verdict::TornTail);
+    };
+    let Affected::Groups(groups) = affected else {
+        if misses_a_file(&dir.list()?) {
+            return Err(StoreOpenError::Missing { file: LOG_FILE });
+        }
+        return Err(StoreOpenError::LogBroken(*sequence));
+    };
+    let what = format!("its records in the log (log-*), batch {sequence}");
+    found.logs = groups.iter().map(|group| (*group, what.clone())).collect();
+    // Whether the tail is torn as well can't be told: it may be.
+    Ok(true)
+}
+
+/// P10: a start makes durable what it found, and what fails then may be a sync. The next start would find the same bytes in
+/// a cache, and its own sync would succeed.
+fn tell_next_start(dir: &impl Dir, error: DiskError) -> DiskError {
+    if let DiskError::Failed(why) = &error
+        && let Err(error) = retired::write_poison(dir, why)
+    {
+        tracing::warn!(%error, "cannot write the POISON file");
+    }
+    error
+}
+
+/// Whether a number is left out below the highest of the log's files.
+fn misses_a_file(names: &[String]) -> bool {
+    let numbers = names.iter().filter_map(|name| name.strip_prefix("log-"));
+    let numbers: Vec<u32> = numbers.filter_map(|number| number.parse().ok()).collect();
+    let highest = numbers.iter().max().copied().unwrap_or(0);
+    usize::try_from(highest).is_ok_and(|highest| highest > numbers.len())
+}
+
+/// How many files the log had, as far as the state remembers: the last one is missed by nothing in the others.
+fn log_segments<D: Dir>(db: &StateDb<D>) -> Result<usize, StoreError> {
+    let noted = db.view()?.get_node(LOG_SEGMENTS)?;
+    let bytes = noted.and_then(|bytes| <[u8; 8]>::try_from(bytes).ok());
+    let count = bytes.map_or(0, u64::from_le_bytes);
+    Ok(usize::try_from(count).unwrap_or(usize::MAX))
+}
+
+/// P10: nothing trusts the page cache after a failed sync. The log is read past it anyway, where the filesystem can; and
+/// what the cache says of a data file is believed only where it agrees with a checksum of what was to be stored: blocks
+/// that were not are nobody's, for nothing durable came to refer to them.
+fn look_past_the_cache<D: Dir>(dir: &D) -> Result<(), StoreOpenError> {
+    for file in dir.list()? {
+        if file.starts_with("state.") && !cache_is_true(dir, &file)? {
+            return Err(StoreOpenError::CacheLies { file });
+        }
+    }
+    Ok(())
+}
+
+/// Room for file data, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Room {
+    /// In all.
+    pub total: u64,
+    /// Free.
+    pub free: u64,
+}

@@ -1,0 +1,304 @@
+//! What openraft is instantiated with.
+//!
+//! Owns [`TypeConfig`] and the payload of log entries. An entry is a *head* (encoded once, where it is proposed, and
+//! from then on carried as bytes through wire and log) and a *payload* of bulk bytes beside it that never passes through
+//! a codec. Deliberately knows nothing of what a head says beyond its first byte.
+
+use std::cmp::Ordering;
+use std::fmt;
+use std::marker::PhantomData;
+
+use bytes::Bytes;
+use openraft::impls::leader_id_std::LeaderId;
+use openraft::impls::{BoxedErrorSource, InlineBatch, ProgressResponder};
+use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
+pub use polyfs_net::replica::{
+    LeaderTerm, LogId, Membership, SnapshotMeta, StoredMembership, Vote, log_id,
+};
+use polyfs_net::runtime::Runtime;
+use polyfs_schema::codec::{self, DecodeError};
+pub use polyfs_schema::command::GroupApplied;
+use polyfs_schema::command::{Command, LoggedCommand};
+use polyfs_schema::level::Level;
+use polyfs_schema::node::MembershipRecord;
+use polyfs_schema::split::Split;
+use polyfs_schema::stored::Stored;
+use polyfs_store::extent_ref::ExtentRef;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+/// openraft's types for a runtime.
+pub struct TypeConfig<R>(PhantomData<fn() -> R>);
+
+/// One log entry in memory.
+pub type Entry = openraft::Entry<LeaderTerm, EntryPayload<GroupCommand, u64, ()>>;
+
+/// What a group's log orders: opaque to consensus.
+#[derive(Clone, PartialEq, Eq)]
+pub struct GroupCommand {
+    /// The encoded command; its first byte is the version of the encoding, below those of consensus' own entries.
+    pub head: Bytes,
+    /// The bytes beside it.
+    pub payload: Bytes,
+    /// Where this node's log keeps the payload, if in an extent. Of this node alone: never sent.
+    pub extent: Option<ExtentRef>,
+}
+
+/// Heads beginning with this or more are consensus' own entries.
+const HEAD_BLANK: u8 = 0x80;
+const HEAD_MEMBERSHIP: u8 = 0x81;
+/// A head beginning with this is a region's split, which changes what a replica holds and not only what is in it.
+const HEAD_SPLIT: u8 = 0x40;
+/// The version of the encoding of commands.
+const COMMAND_VERSION: u8 = 1;
+
+impl GroupCommand {
+    /// Encodes a log entry in its own version.
+    #[must_use]
+    pub fn of<T: Stored>(entry: &T, payload: Bytes) -> Self {
+        Self {
+            head: entry.to_stored().into(),
+            payload,
+            extent: None,
+        }
+    }
+
+    /// Encodes a region command with its feature level.
+    #[must_use]
+    pub fn at_level(level: Level, command: Command, payload: Bytes) -> Self {
+        Self::of(&LoggedCommand { level, command }, payload)
+    }
+
+    /// Encodes any value as version 1.
+    #[must_use]
+    pub fn new<T: Serialize>(command: &T, payload: Bytes) -> Self {
+        let head = codec::encode_versioned(COMMAND_VERSION, command).into();
+        Self {
+            head,
+            payload,
+            extent: None,
+        }
+    }
+
+    /// Decodes the command, without its feature level.
+    ///
+    /// # Errors
+    /// When the head is no such command, or a newer one.
+    pub fn decode<T: serde::de::DeserializeOwned>(
+        &self,
+        what: &'static str,
+    ) -> Result<T, DecodeError> {
+        if self.head.first() > Some(&COMMAND_VERSION) {
+            let (_, command): (Level, T) =
+                codec::decode_versioned(what, LoggedCommand::VERSION, &self.head)?;
+            return Ok(command);
+        }
+        codec::decode_versioned(what, COMMAND_VERSION, &self.head)
+    }
+
+    /// The entry that splits a region.
+    #[must_use]
+    pub fn of_split(split: &Split) -> Self {
+        let head = [vec![HEAD_SPLIT], split.to_stored()];
+        Self {
+            head: head.concat().into(),
+            payload: Bytes::new(),
+            extent: None,
+        }
+    }
+
+    /// The split that it is, if it is one.
+    ///
+    /// # Errors
+    /// When it says so and is none, or a newer one.
+    pub fn split(&self) -> Result<Option<Split>, DecodeError> {
+        let bytes = self.head.strip_prefix(&[HEAD_SPLIT]);
+        bytes.map(Split::from_stored).transpose()
+    }
+
+    /// Its size in bytes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.head.len() + self.payload.len()
+    }
+}
+
+/// The head of an entry, as wire and log carry it, and its payload.
+#[must_use]
+pub fn split_entry(entry: &Entry) -> (Bytes, Bytes) {
+    match &entry.payload {
+        EntryPayload::Blank => (Bytes::from_static(&[HEAD_BLANK]), Bytes::new()),
+        EntryPayload::Normal(command) => (command.head.clone(), command.payload.clone()),
+        EntryPayload::Membership(membership) => {
+            let mut head = vec![HEAD_MEMBERSHIP];
+            head.append(&mut MembershipRecord(membership.clone()).to_stored());
+            (head.into(), Bytes::new())
+        }
+    }
+}
+
+/// The entry of a head and a payload.
+///
+/// # Errors
+/// When the head is none of ours, or carries a payload that does not belong to it.
+pub fn join_entry(id: LogId, head: Bytes, payload: Bytes) -> Result<Entry, DecodeError> {
+    let invalid = || DecodeError::Invalid("log entry");
+    let payload = match head.first() {
+        None => return Err(invalid()),
+        Some(&HEAD_BLANK) if head.len() == 1 && payload.is_empty() => EntryPayload::Blank,
+        Some(&HEAD_MEMBERSHIP) if payload.is_empty() => {
+            let MembershipRecord(membership) = Stored::from_stored(&head[1..])?;
+            EntryPayload::Membership(membership)
+        }
+        Some(first) if *first >= HEAD_BLANK => return Err(invalid()),
+        Some(_) => EntryPayload::Normal(GroupCommand {
+            head,
+            payload,
+            extent: None,
+        }),
+    };
+    Ok(Entry {
+        log_id: id,
+        payload,
+    })
+}
+
+/// Bytes an entry carries.
+#[must_use]
+pub fn entry_bytes(entry: &Entry) -> usize {
+    match &entry.payload {
+        EntryPayload::Blank => 1,
+        EntryPayload::Normal(command) => command.bytes(),
+        EntryPayload::Membership(_) => 64,
+    }
+}
+
+impl fmt::Debug for GroupCommand {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "command of {} + {} bytes",
+            self.head.len(),
+            self.payload.len()
+        )
+    }
+}
+
+impl fmt::Display for GroupCommand {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(self, f)
+    }
+}
+
+// openraft asks for serde of every payload, but whatever leaves the process goes through `split_entry`.
+impl Serialize for GroupCommand {
+    fn serialize<S: Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
+        Err(serde::ser::Error::custom(
+            "bulk bytes never pass through a codec",
+        ))
+    }
+}
+
+impl<'de> Deserialize<'de> for GroupCommand {
+    fn deserialize<D: Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
+        Err(serde::de::Error::custom(
+            "bulk bytes never pass through a codec",
+        ))
+    }
+}
+
+impl<R: Runtime> RaftTypeConfig for TypeConfig<R> {
+    type D = GroupCommand;
+    type R = GroupApplied;
+    type NodeId = u64;
+    type Node = ();
+    type Term = u64;
+    type LeaderId = LeaderId<u64, u64>;
+    type Vote = Vote;
+    type Payload = EntryPayload<GroupCommand, u64, ()>;
+    type Entry = Entry;
+    type AsyncRuntime = super::executor::RaftExecutor<R::Async>;
+    type Responder<T>
+        = ProgressResponder<Self, T>
+    where
+        T: OptionalSend + 'static;
+    type Batch<T>
+        = InlineBatch<T>
+    where
+        T: OptionalSend + 'static;
+    type ErrorSource = BoxedErrorSource;
+}
+
+impl<R> Clone for TypeConfig<R> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+impl<R> Copy for TypeConfig<R> {}
+impl<R> Default for TypeConfig<R> {
+    fn default() -> Self {
+        Self(PhantomData)
+    }
+}
+impl<R> fmt::Debug for TypeConfig<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TypeConfig")
+    }
+}
+impl<R> PartialEq for TypeConfig<R> {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+impl<R> Eq for TypeConfig<R> {}
+impl<R> PartialOrd for TypeConfig<R> {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+impl<R> Ord for TypeConfig<R> {
+    fn cmp(&self, _: &Self) -> Ordering {
+        Ordering::Equal
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_come_back_from_head_and_payload() {
+        let id = log_id(3, 7);
+        let membership = Membership::new_with_defaults(vec![[1, 2].into()], [1, 2, 3]);
+        let command = GroupCommand::new(&5_u64, Bytes::from_static(b"bulk"));
+        for payload in [
+            EntryPayload::Blank,
+            EntryPayload::Membership(membership),
+            EntryPayload::Normal(command),
+        ] {
+            let entry = Entry {
+                log_id: id,
+                payload,
+            };
+            let (head, payload) = split_entry(&entry);
+            assert_eq!(join_entry(id, head, payload), Ok(entry));
+        }
+    }
+
+    #[test]
+    fn a_command_decodes_at_every_level() {
+        let command: Command = codec::decode("command", &[1, 2, 3, 0, 4, 5, 0, 7, 9]).unwrap();
+        for level in [Level::SPLITS, Level::VOLUMES] {
+            let entry = GroupCommand::at_level(level, command.clone(), Bytes::new());
+            assert_eq!(entry.decode("command"), Ok(command.clone()));
+        }
+    }
+
+    #[test]
+    fn nonsense_is_no_entry() {
+        for head in [&b""[..], &[HEAD_BLANK, 1], &[HEAD_MEMBERSHIP, 9], &[0xff]] {
+            assert!(join_entry(log_id(1, 1), Bytes::from_static(head), Bytes::new()).is_err());
+        }
+        let blank = Bytes::from_static(&[HEAD_BLANK]);
+        assert!(join_entry(log_id(1, 1), blank, Bytes::from_static(b"x")).is_err());
+    }
+}

@@ -1,0 +1,751 @@
+//! One group at work: its replica, and a leader's duties while this replica leads.
+//!
+//! Owns the life of the leader's machine and the driving of it: made when this leadership has committed its own first
+//! entry, dropped when it ends; proposals in batches, one read round for all that wait. Deliberately knows no rule of
+//! regions: those are core's.
+//!
+//! ```text
+//!  request ─▶ inbox ─▶ leader machine ─Propose─▶ client_write_many ─▶ Applied ─▶ inbox
+//!                          │   └──ReadIndex─▶ one round at a time ─▶ ReadReady ─▶ inbox
+//!                          └─Answer─▶ whoever asked
+//! ```
+
+mod chunk_reads;
+mod load;
+mod reads;
+mod room;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::channel::mpsc;
+use openraft::ServerState;
+use openraft_rt::watch::WatchReceiver;
+use openraft_rt::{AsyncRuntime, Select3};
+use parking_lot::{Mutex, MutexGuard};
+use polyfs_net::conn::Answerer;
+use polyfs_net::links::Links;
+use polyfs_net::runtime::Runtime;
+use polyfs_net::sessions::Sessions;
+use polyfs_net::wire::{Message, Refused, Reply};
+use polyfs_raft::consensus::{Metrics, Roles};
+use polyfs_raft::full::FullNodes;
+use polyfs_raft::leading::Leading;
+use polyfs_raft::quiet::SHELVE_AFTER;
+use polyfs_raft::replica::Replica;
+use polyfs_raft::state::{Fetched, Machine};
+use polyfs_raft::types::{GroupApplied, GroupCommand};
+use polyfs_region::leader::port::{Asker, Input, Output, Token};
+use polyfs_schema::ids::{GroupId, NodeId, Renewal, ReplicaId, SessionId};
+use polyfs_schema::kv::KvError;
+use polyfs_schema::level::Level;
+use polyfs_schema::limits::{LEASE_TERM, RAFT_ELECTION_MIN};
+use polyfs_schema::request::{Answer, Assertion, Leadership, Refusal, Request};
+use polyfs_schema::security::Rights;
+use polyfs_schema::time::Instant;
+
+use self::load::Load;
+use self::reads::Reads;
+use crate::metrics::NodeMetrics;
+use crate::router::Router;
+use crate::volume::quotas::Quotas;
+
+/// Requests of one group that wait for answers at a time; more are refused.
+const ASKERS_MAX: usize = 4096;
+/// Inputs handled on one view of the state.
+const TURN_INPUTS_MAX: usize = 64;
+/// A machine that wants nothing is asked again after this.
+const IDLE: core::time::Duration = core::time::Duration::from_secs(1);
+/// A leader that was asked nothing and wanted nothing for so long goes quiet: longer than any pause of its machine in what
+/// it has begun.
+const QUIET_AFTER: core::time::Duration = core::time::Duration::from_secs(5);
+
+/// A request, and who asks.
+struct Asked {
+    rights: Option<Rights>,
+    request: Request,
+    payload: Bytes,
+    answer: Answerer,
+    /// What it reads.
+    fetched: Option<Fetched>,
+}
+
+/// What reaches a group's task.
+enum Event {
+    Request(Asked),
+    Renew {
+        session: SessionId,
+        renewal: Renewal,
+        assertion: Option<Assertion>,
+        answer: Answerer,
+    },
+    SessionOver {
+        session: SessionId,
+    },
+    /// What the leadership of this number asked for has come about.
+    Input {
+        leadership: u64,
+        input: Input,
+    },
+    ReadRound {
+        leadership: u64,
+        tokens: Vec<Token>,
+        good: bool,
+    },
+    /// The state has changed by something that the leader did not propose.
+    Look,
+    Stop,
+}
+
+/// A group on this node. Cheap to clone.
+pub struct Group<R: Runtime> {
+    runtime: R,
+    replica: Arc<Replica<R>>,
+    inbox: mpsc::UnboundedSender<Event>,
+    /// Requests that wait for the disk to read what they are about.
+    fetching: Arc<AtomicUsize>,
+    load: Arc<Mutex<Load>>,
+    metrics: Arc<NodeMetrics>,
+    /// When a request came, or a leader's machine was made, last.
+    stirred: Arc<Mutex<Option<Instant>>>,
+}
+
+impl<R: Runtime> Clone for Group<R> {
+    fn clone(&self) -> Self {
+        Self {
+            runtime: self.runtime.clone(),
+            replica: Arc::clone(&self.replica),
+            inbox: self.inbox.clone(),
+            fetching: Arc::clone(&self.fetching),
+            load: Arc::clone(&self.load),
+            metrics: Arc::clone(&self.metrics),
+            stirred: Arc::clone(&self.stirred),
+        }
+    }
+}
+
+impl<R: Runtime> Group<R> {
+    /// Starts the task of a replica's group.
+    #[must_use]
+    pub(crate) fn start(
+        runtime: &R,
+        replica: Replica<R>,
+        machine: Arc<dyn Machine>,
+        links: Links<R>,
+        sessions: Arc<Sessions>,
+        full_nodes: Arc<FullNodes>,
+        quotas: Arc<Quotas>,
+        router: Router<R>,
+        metrics: Arc<NodeMetrics>,
+    ) -> Self {
+        let (inbox, events) = mpsc::unbounded();
+        let stirred = Arc::default();
+        let driver = Driver {
+            runtime: runtime.clone(),
+            replica: replica.clone(),
+            machine,
+            links,
+            sessions,
+            full_nodes,
+            quotas,
+            router,
+            metrics: Arc::clone(&metrics),
+            inbox: inbox.clone(),
+            leading: None,
+            term: 0,
+            led_since: Instant::default(),
+            stirred: Arc::clone(&stirred),
+            active_at: Instant::default(),
+            leadership: 0,
+            askers: BTreeMap::new(),
+            next_asker: 0,
+            proposals: Vec::new(),
+            reads: Reads::default(),
+        };
+        runtime.spawn(driver.run(events));
+        Self {
+            runtime: runtime.clone(),
+            replica: Arc::new(replica),
+            inbox,
+            fetching: Arc::default(),
+            load: Arc::default(),
+            metrics,
+            stirred,
+        }
+    }
+
+    /// Its replica here.
+    #[must_use]
+    pub fn replica(&self) -> &Replica<R> {
+        &self.replica
+    }
+
+    /// Puts a request to the group; `answer` is called once.
+    pub fn request(&self, request: Request, payload: Bytes, answer: Answerer) {
+        self.request_as(None, request, payload, answer);
+    }
+
+    /// As [`Self::request`], limited to the rights of a token.
+    pub(crate) fn request_as(
+        &self,
+        rights: Option<Rights>,
+        request: Request,
+        payload: Bytes,
+        answer: Answerer,
+    ) {
+        self.load().note(&request.body);
+        let answer = self.metrics.timed(&request.body, &payload, answer);
+        *self.stirred.lock() = Some(self.runtime.now().mono);
+        let asked = Asked {
+            rights,
+            request,
+            payload,
+            answer,
+            fetched: None,
+        };
+        chunk_reads::dispatch(self, asked);
+    }
+
+    /// A mount's lease frame; `answer` is called once.
+    pub fn renew(
+        &self,
+        session: SessionId,
+        renewal: Renewal,
+        assertion: Option<Assertion>,
+        answer: Answerer,
+    ) {
+        self.send(Event::Renew {
+            session,
+            renewal,
+            assertion,
+            answer,
+        });
+    }
+
+    /// Whether it needs lease frames that do not name it. A new leader waits for mounts to say what they hold; one that is asked
+    /// may wait for a silent holder, and counts that time only while it is confirmed itself (P8).
+    pub(crate) fn hears_all_frames(&self, now: Instant) -> bool {
+        let stirred = *self.stirred.lock();
+        stirred.is_some_and(|at| now.since(at) <= LEASE_TERM)
+    }
+
+    /// The master says that a session is over.
+    pub fn session_over(&self, session: SessionId) {
+        self.send(Event::SessionOver { session });
+    }
+
+    /// How busy it is, and where.
+    pub(crate) fn load(&self) -> MutexGuard<'_, Load> {
+        self.load.lock()
+    }
+
+    /// Its region has been cut: its leader begins anew.
+    pub(crate) fn was_split(&self) {
+        *self.load() = Load::default();
+        self.send(Event::Look);
+    }
+
+    /// Ends the task; whoever waits is refused.
+    pub fn stop(&self) {
+        self.send(Event::Stop);
+    }
+
+    fn send(&self, event: Event) {
+        if let Err(unsent) = self.inbox.unbounded_send(event) {
+            refuse(unsent.into_inner(), Refused::Stopping);
+        }
+    }
+}
+
+/// Answers an event that nobody will handle.
+fn refuse(event: Event, why: Refused) {
+    match event {
+        Event::Request(Asked { answer, .. }) | Event::Renew { answer, .. } => {
+            answer(Reply::Refused(why), Bytes::new());
+        }
+        Event::SessionOver { .. }
+        | Event::Input { .. }
+        | Event::ReadRound { .. }
+        | Event::Look
+        | Event::Stop => {}
+    }
+}
+
+struct Driver<R: Runtime> {
+    runtime: R,
+    replica: Replica<R>,
+    machine: Arc<dyn Machine>,
+    links: Links<R>,
+    sessions: Arc<Sessions>,
+    full_nodes: Arc<FullNodes>,
+    quotas: Arc<Quotas>,
+    router: Router<R>,
+    metrics: Arc<NodeMetrics>,
+    inbox: mpsc::UnboundedSender<Event>,
+    leading: Option<Box<dyn Leading>>,
+    /// Of which term `leading` is, and since when it is awake.
+    term: u64,
+    led_since: Instant,
+    stirred: Arc<Mutex<Option<Instant>>>,
+    /// When it was asked anything, or wanted anything, last.
+    active_at: Instant,
+    /// Which leadership of this process `leading` is; results of earlier ones are dropped.
+    leadership: u64,
+    askers: BTreeMap<Asker, Answerer>,
+    next_asker: u64,
+    proposals: Vec<(Token, GroupCommand)>,
+    reads: Reads,
+}
+
+/// What a group's task does when nothing else has happened.
+enum Due {
+    Tick,
+    Shelving,
+}
+
+/// Waits for the next tick, which a quiet replica gets when it is woken.
+async fn due<R: Runtime>(
+    replica: &Replica<R>,
+    runtime: &R,
+    is_quiet: bool,
+    pause: core::time::Duration,
+) -> Due {
+    if !is_quiet {
+        runtime.sleep(pause).await;
+    } else if replica.is_shelved() {
+        replica.woken().await;
+    } else if R::Async::timeout(SHELVE_AFTER, replica.woken())
+        .await
+        .is_err()
+    {
+        return Due::Shelving;
+    }
+    Due::Tick
+}
+
+impl<R: Runtime> Driver<R> {
+    async fn run(mut self, events: mpsc::UnboundedReceiver<Event>) {
+        let mut events = events.ready_chunks(TURN_INPUTS_MAX);
+        let mut news = Some(self.news());
+        let mut looks = true;
+        loop {
+            let now = self.runtime.now().mono;
+            self.lull_if_idle(now);
+            let wants = self
+                .leading
+                .as_ref()
+                .and_then(|leading| leading.poll_timeout());
+            let pause = wants.map_or(IDLE, |(at, _)| at.since(now).min(IDLE));
+            // All metrics change several times with each entry, and only who begins to lead has to see it. A change of
+            // roles is told before the metrics have it.
+            let changed = async {
+                match &mut news {
+                    Some((all, _)) if looks => all.changed().await,
+                    Some((_, roles)) => roles.changed().await,
+                    None => std::future::pending().await,
+                }
+            };
+            let was_quiet = self.replica.is_quiet();
+            let due = due(&self.replica, &self.runtime, was_quiet, pause);
+            let came = R::Async::select3(events.next(), changed, due).await;
+            if matches!(came, Select3::Third(Due::Shelving)) {
+                if self.replica.shelve().await {
+                    news = None;
+                }
+                continue;
+            }
+            if matches!(came, Select3::First(_)) && self.leading.is_some() {
+                self.replica.rouse().await;
+                self.active_at = self.runtime.now().mono;
+            }
+            if news.is_none() && !(self.replica.is_quiet() && self.replica.is_shelved()) {
+                self.replica.unshelved().await;
+                (news, looks) = (Some(self.news()), true);
+            }
+            if was_quiet && !self.replica.is_quiet() {
+                self.led_since = self.runtime.now().mono;
+                self.active_at = self.led_since;
+            }
+            let began = self.follow_leadership();
+            looks = match came {
+                Select3::Second(_) if looks => !began,
+                Select3::Second(_) => true,
+                Select3::First(_) | Select3::Third(_) => looks,
+            };
+            let handled = match came {
+                Select3::First(None) | Select3::Second(Err(_)) => break,
+                Select3::First(Some(events)) => self.take(events),
+                Select3::Second(Ok(())) => Ok(true),
+                Select3::Third(_) => self.feed(vec![Input::Tick]).map(|()| true),
+            };
+            match handled {
+                Ok(true) => {}
+                Ok(false) => break,
+                Err(error) => {
+                    tracing::warn!(group = %self.replica.group(), %error, "replica stopped");
+                    self.lose_leadership();
+                    self.replica.close().await;
+                    break;
+                }
+            }
+        }
+        self.lose_leadership();
+    }
+
+    /// All metrics, and roles alone, of the present consensus.
+    fn news(&self) -> (Metrics<R>, Roles<R>) {
+        let raft = self.replica.raft();
+        (raft.metrics(), raft.server_metrics())
+    }
+
+    fn lull_if_idle(&self, now: Instant) {
+        let is_idle =
+            self.askers.is_empty() && now.since(self.active_at.max(self.led_since)) >= QUIET_AFTER;
+        if is_idle && self.leading.is_some() {
+            let group = self.replica.group();
+            self.replica
+                .lull_leader(|member| self.links.node_of(group, ReplicaId(member)));
+        }
+    }
+
+    /// Who leads, as far as this replica knows.
+    fn not_leader(&self) -> Refusal {
+        let leader = self.replica.metrics().borrow_watched().current_leader;
+        let leader = leader
+            .filter(|leader| *leader != self.replica.id().0)
+            .map(ReplicaId);
+        let group: GroupId = self.replica.group();
+        let is_up = |node: &NodeId| self.links.reaches(*node);
+        let node = |replica| self.links.node_of(group, replica).filter(is_up);
+        Refusal::NotLeader {
+            leader: leader.and_then(|id| Some((node(id)?, id))),
+        }
+    }
+
+    /// Makes or drops the leader's machine; false when it has yet to be made. A leadership counts once its own first entry
+    /// is applied here: then everything committed before it is, too.
+    fn follow_leadership(&mut self) -> bool {
+        let (leads, settled, term) = {
+            let metrics = self.replica.metrics();
+            let metrics = metrics.borrow_watched();
+            let applied = metrics.last_applied.map(|id| id.committed_leader_id().term);
+            let leads = metrics.state == ServerState::Leader;
+            let term = metrics.current_term;
+            (leads, leads && applied == Some(term), term)
+        };
+        // Between two terms of one leader another may have led.
+        if (!leads || term != self.term) && self.leading.is_some() {
+            self.lose_leadership();
+        }
+        if settled && self.leading.is_none() {
+            let (now, seed) = (self.runtime.now(), self.runtime.random());
+            let group = self.replica.group();
+            let leadership = Leadership { group, term };
+            // After a split it follows itself.
+            let vacancy = match term == self.term {
+                true => core::time::Duration::ZERO,
+                false => self.replica.vacancy_before(term, now.mono),
+            };
+            let made = self
+                .replica
+                .state()
+                .read(|state| self.machine.lead(leadership, vacancy, seed, now, state));
+            match made {
+                Ok(mut leading) => {
+                    if let Some(leading) = &mut leading {
+                        leading.set_quotas(self.quotas.clone());
+                    }
+                    self.leadership += 1;
+                    self.leading = leading;
+                    if term != self.term {
+                        self.metrics.count_election();
+                    }
+                    self.term = term;
+                    self.led_since = now.mono;
+                    *self.stirred.lock() = Some(now.mono);
+                }
+                Err(error) => tracing::warn!(%group, %error, "cannot start the region leader"),
+            }
+        }
+        !leads || self.leading.is_some()
+    }
+
+    fn lose_leadership(&mut self) {
+        // A late answer may depose one that has just gone quiet: no pulse must speak for it.
+        self.replica.wake(RAFT_ELECTION_MIN);
+        self.end_leadership(&self.not_leader());
+    }
+
+    fn end_leadership(&mut self, refusal: &Refusal) {
+        self.leading = None;
+        self.leadership += 1;
+        self.proposals.clear();
+        self.reads = Reads::default();
+        for (_, answer) in std::mem::take(&mut self.askers) {
+            // What was proposed may still happen: the client asks again under the same slot and sequence (P6).
+            answer(
+                Reply::Answer(Answer::Refused(refusal.clone())),
+                Bytes::new(),
+            );
+        }
+    }
+
+    /// Turns events into inputs; false when told to stop.
+    fn take(&mut self, events: Vec<Event>) -> Result<bool, KvError> {
+        let mut inputs = Vec::with_capacity(events.len());
+        let mut fetched = Vec::new();
+        let mut goes_on = true;
+        for event in events {
+            match event {
+                Event::Request(asked) => {
+                    let (request, payload) = (asked.request, asked.payload);
+                    let answer = asked.answer;
+                    if let Some(refusal) = self.no_room_for(&request) {
+                        let refusal = Answer::Refused(refusal);
+                        answer(Reply::Answer(refusal), Bytes::new());
+                    } else if let Some(asker) = self.admit(answer) {
+                        fetched.extend(asked.fetched);
+                        inputs.push(Input::request(asker, asked.rights, request, payload));
+                    }
+                }
+                Event::Renew {
+                    session,
+                    renewal,
+                    assertion,
+                    answer,
+                } => {
+                    if let Some(asker) = self.admit(answer) {
+                        inputs.push(Input::Renew {
+                            asker,
+                            session,
+                            renewal,
+                            assertion,
+                        });
+                    }
+                }
+                Event::SessionOver { session } => inputs.push(Input::SessionOver { session }),
+                Event::Input { leadership, input } if leadership == self.leadership => {
+                    inputs.push(input);
+                }
+                Event::ReadRound {
+                    leadership,
+                    tokens,
+                    good,
+                } if leadership == self.leadership => {
+                    inputs.extend(self.reads.end(tokens, good));
+                }
+                Event::Input { .. } | Event::ReadRound { .. } | Event::Look => {}
+                Event::Stop => goes_on = false,
+            }
+        }
+        self.replica.state().offer(fetched);
+        let fed = self.feed(inputs);
+        self.replica.state().offer(Vec::new());
+        fed.map(|()| goes_on)
+    }
+
+    /// Gives whoever asks a name, or refuses.
+    fn admit(&mut self, answer: Answerer) -> Option<Asker> {
+        let refusal = if self.leading.is_none() {
+            self.not_leader()
+        } else if self.askers.len() >= ASKERS_MAX {
+            Refusal::Unavailable("request queue is full".into())
+        } else {
+            self.next_asker += 1;
+            let asker = Asker(self.next_asker);
+            self.askers.insert(asker, answer);
+            return Some(asker);
+        };
+        answer(Reply::Answer(Answer::Refused(refusal)), Bytes::new());
+        None
+    }
+
+    /// Gives the machine its inputs on one view of the state, and does what it wants.
+    fn feed(&mut self, inputs: Vec<Input>) -> Result<(), KvError> {
+        let Some(mut leading) = self.leading.take() else {
+            return Ok(());
+        };
+        let now = self.runtime.now();
+        leading.set_disk_full(self.replica.state().reserve_only());
+        leading.set_round_trip(self.replica.round_trip());
+        let level = leading.update_level(self.links.gate().level().unwrap_or(Level::FIRST));
+        let mut outputs = Vec::new();
+        let goes_on = self.replica.state().read(|state| {
+            if leading.is_outlived(state)? {
+                return Ok(false);
+            }
+            let (term, index) = self.replica.state().applied_entry();
+            leading.set_applied(term, index);
+            for input in inputs {
+                leading.handle_input(now, state, input)?;
+                outputs.extend(std::iter::from_fn(|| leading.poll_output()));
+            }
+            Ok(true)
+        })?;
+        if !goes_on {
+            // Who asks again hears of the split, from the next leader of this very term.
+            self.end_leadership(&Refusal::Busy);
+            self.follow_leadership();
+            return Ok(());
+        }
+        while let Some((token, query)) = leading.poll_source_read() {
+            self.in_time(self.router.clone().read_source(token, query));
+        }
+        self.leading = Some(leading);
+        for output in outputs {
+            self.active_at = now.mono;
+            self.carry_out(output, level);
+        }
+        self.propose();
+        self.read_round(now.mono);
+        Ok(())
+    }
+
+    fn carry_out(&mut self, output: Output, level: Level) {
+        match output {
+            Output::Propose {
+                token,
+                command,
+                payload,
+            } => {
+                self.proposals
+                    .push((token, GroupCommand::at_level(level, command, payload)));
+            }
+            Output::ReadIndex { token } => self.reads.waiting.push(token),
+            Output::Answer {
+                asker,
+                answer,
+                payload,
+            } => {
+                self.answer(asker, Reply::Answer(answer), payload);
+            }
+            Output::Renewed { asker, renewed } => {
+                let renewed = renewed.into_iter().collect();
+                self.answer(asker, Reply::LeasesRenewed(renewed), Bytes::new());
+            }
+            Output::Recall { session, recall } => {
+                let message = Message::Recall { session, recall };
+                self.sessions.tell(session, self.links.me().node, message);
+            }
+            Output::AskOpen { session, inos } => {
+                let message = Message::AskOpen { session, inos };
+                self.sessions.tell(session, self.links.me().node, message);
+            }
+            Output::AskTxn {
+                token,
+                places,
+                request,
+            } => {
+                let router = self.router.clone();
+                self.in_time(async move {
+                    let answer = router.txn(places, request).await;
+                    Input::TxnAnswer { token, answer }
+                });
+            }
+            Output::AskQuery {
+                token,
+                place,
+                query,
+            } => {
+                let router = self.router.clone();
+                self.in_time(async move {
+                    let answer = router.query(place, query).await;
+                    Input::QueryAnswer { token, answer }
+                });
+            }
+            Output::DeleteChunks { token, chunks } => {
+                let leading = self.leading.as_ref().expect("only a leader has outputs");
+                let eras = leading.deletion_eras().to_vec();
+                let router = self.router.clone();
+                self.in_time(async move {
+                    let answer = router.delete_in_eras(chunks, &eras).await;
+                    Input::TxnAnswer { token, answer }
+                });
+            }
+        }
+    }
+
+    /// What `work` yields reaches the machine of this leadership.
+    fn in_time(&self, work: impl Future<Output = Input> + Send + 'static) {
+        let (inbox, leadership) = (self.inbox.clone(), self.leadership);
+        self.runtime.spawn(async move {
+            let input = work.await;
+            let _ = inbox.unbounded_send(Event::Input { leadership, input });
+        });
+    }
+
+    fn answer(&mut self, asker: Asker, reply: Reply, payload: Bytes) {
+        let answer = self.askers.remove(&asker);
+        answer.expect("a leader answers each asker once")(reply, payload);
+    }
+
+    /// Orders everything that waits, at once.
+    fn propose(&mut self) {
+        if self.proposals.is_empty() {
+            return;
+        }
+        let (tokens, commands): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut self.proposals).into_iter().unzip();
+        let (raft, inbox) = (self.replica.raft(), self.inbox.clone());
+        let leadership = self.leadership;
+        self.runtime.spawn(async move {
+            let mut tokens = tokens.into_iter();
+            if let Ok(mut results) = raft.client_write_many(commands).await {
+                while let Some(Ok(result)) = results.next().await {
+                    let Some(token) = tokens.next() else { break };
+                    let input = match result.map(|written| written.response) {
+                        Ok(GroupApplied::Region(applied)) => Input::Applied { token, applied },
+                        Ok(GroupApplied::Nothing | GroupApplied::Master(_)) | Err(_) => {
+                            Input::Unknown { token }
+                        }
+                    };
+                    let _ = inbox.unbounded_send(Event::Input { leadership, input });
+                }
+            }
+            for token in tokens {
+                let input = Input::Unknown { token };
+                let _ = inbox.unbounded_send(Event::Input { leadership, input });
+            }
+        });
+    }
+}
+
+/// Calls `done` once all parts have answered; true when all said yes.
+pub(crate) struct AllOf {
+    left: usize,
+    good: bool,
+    done: Option<Box<dyn FnOnce(bool) + Send>>,
+}
+
+impl AllOf {
+    /// Waits for `parts` answers; with none, `done` is called at once.
+    pub(crate) fn new(parts: usize, done: Box<dyn FnOnce(bool) + Send>) -> Arc<Mutex<Self>> {
+        let mut all = Self {
+            left: parts,
+            good: true,
+            done: Some(done),
+        };
+        if parts == 0 {
+            all.finish();
+        }
+        Arc::new(Mutex::new(all))
+    }
+
+    /// One part has answered.
+    pub(crate) fn part(&mut self, good: bool) {
+        self.good &= good;
+        self.left = self.left.saturating_sub(1);
+        if self.left == 0 {
+            self.finish();
+        }
+    }
+
+    fn finish(&mut self) {
+        if let Some(done) = self.done.take() {
+            done(self.good);
+        }
+    }
+}

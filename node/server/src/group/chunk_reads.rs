@@ -1,0 +1,64 @@
+//! Keeps reads of file data off a group's task, which serves everybody and must not wait for a disk.
+//!
+//! A read with a log position or a snapshot bypasses that task if this replica can serve it (P8). Other reads are fetched first.
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use polyfs_net::log_event::LogEvent;
+use polyfs_net::runtime::{Lane, Runtime};
+use polyfs_net::wire::{Refused, Reply};
+use polyfs_raft::replica::Replica;
+use polyfs_raft::state::ChunkPart;
+use polyfs_schema::request::{Answer, DataReply};
+
+use super::{Asked, Event, Group, refuse};
+
+/// Reads of one group that wait for the disk at a time; more are refused.
+const FETCHING_MAX: usize = 1024;
+/// From this size, copying and checksumming cached data costs more than a change of threads.
+const LANE_BYTES_MIN: u32 = 64 << 10;
+
+/// Serves a request, or passes it to the group's task. Reads may overtake each other.
+pub(super) fn dispatch<R: Runtime>(group: &Group<R>, asked: Asked) {
+    let slow_part = asked.request.body.chunk_read().and_then(|read| {
+        let part = ChunkPart::new(read.chunk, read.offset, read.len)?;
+        // `read_waits` does not look at old pages.
+        let is_slow = read.len >= LANE_BYTES_MIN || asked.request.body.snapshot().is_some();
+        (is_slow || group.replica.state().read_waits(&part)).then_some(part)
+    });
+    if slow_part.is_none() {
+        return respond(group, asked, None);
+    }
+    if group.fetching.fetch_add(1, Ordering::AcqRel) >= FETCHING_MAX {
+        group.fetching.fetch_sub(1, Ordering::AcqRel);
+        return refuse(Event::Request(asked), Refused::Overloaded);
+    }
+    let on_lane = group.clone();
+    drop(group.runtime.blocking(Lane::Read, move || {
+        respond(&on_lane, asked, slow_part);
+        on_lane.fetching.fetch_sub(1, Ordering::AcqRel);
+    }));
+}
+
+fn respond<R: Runtime>(group: &Group<R>, mut asked: Asked, slow_part: Option<ChunkPart>) {
+    let replica = group.replica();
+    if let Some((reply, bytes)) = read_directly(replica, &asked) {
+        return (asked.answer)(Reply::Answer(Answer::Data(Ok(reply))), bytes);
+    }
+    // A follower is about to refuse it.
+    let slow_part = slow_part.filter(|_| replica.is_leader());
+    asked.fetched = slow_part.and_then(|part| replica.state().fetch(&part));
+    group.send(Event::Request(asked));
+}
+
+fn read_directly<R: Runtime>(replica: &Replica<R>, asked: &Asked) -> Option<(DataReply, Bytes)> {
+    if !asked.request.body.is_replica_read() || !replica.is_trusted() {
+        return None;
+    }
+    let found = replica.state().serve_read(asked.rights, &asked.request)?;
+    if !replica.is_leader() {
+        tracing::debug!(name: LogEvent::FollowerRead.name(), group = %replica.group(), "follower served a read");
+    }
+    Some(found)
+}

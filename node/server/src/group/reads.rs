@@ -1,0 +1,112 @@
+//! How a leader makes sure that it leads before it answers a query (P2).
+//!
+//! Owns the queries that wait for that, and when a majority's recent answers will do instead of a round of heartbeats: a
+//! leader that commits all the time has them anyway. Deliberately knows no query.
+
+use core::time::Duration;
+
+use futures::channel::oneshot;
+use polyfs_net::runtime::Runtime;
+use polyfs_raft::read_index::read_index;
+use polyfs_region::leader::port::{Input, Token};
+use polyfs_schema::limits::{CONFIRMED_FOR, DISTANT, RAFT_HEARTBEAT};
+use polyfs_schema::planted;
+use polyfs_schema::time::Instant;
+
+use super::{Driver, Event};
+
+/// Rounds in flight in a group with distant replicas.
+const ROUNDS_MAX: u32 = 64;
+
+/// The queries of one leadership that have yet to be confirmed.
+#[derive(Debug, Default)]
+pub(super) struct Reads {
+    pub(super) waiting: Vec<Token>,
+    /// Rounds in flight.
+    rounds: u32,
+    /// Completes when the latest round has reported, so that rounds end in order.
+    latest: Option<oneshot::Receiver<()>>,
+    /// When the last round began that took no earlier answer, unless one has failed since.
+    thorough: Option<Instant>,
+}
+
+impl Reads {
+    /// How old an answer may be for the round that begins now. openraft's clock stands still while the machine is suspended,
+    /// and `now` does not: by that a thorough round must be recent too.
+    fn begin(&mut self, now: Instant) -> Duration {
+        self.rounds += 1;
+        if planted!("old_answers_confirm") {
+            return Duration::MAX;
+        }
+        if self.rounds == 1 && self.thorough.is_some_and(|at| now < at + RAFT_HEARTBEAT) {
+            return CONFIRMED_FOR;
+        }
+        self.thorough = Some(now);
+        Duration::ZERO
+    }
+
+    /// The round of these has ended: what the leader's machine is told.
+    pub(super) fn end(&mut self, tokens: Vec<Token>, good: bool) -> impl Iterator<Item = Input> {
+        self.rounds = self.rounds.saturating_sub(1);
+        self.thorough = self.thorough.filter(|_| good);
+        tokens.into_iter().map(move |token| match good {
+            true => Input::ReadReady { token },
+            false => Input::ReadFailed { token },
+        })
+    }
+}
+
+impl<R: Runtime> Driver<R> {
+    /// One round serves every read that waits; those that come meanwhile share the next. At a distance rounds overlap:
+    /// a grant and its first renewal must both fit into one lease term.
+    pub(super) fn read_round(&mut self, now: Instant) {
+        let overlaps = || self.reads.rounds < ROUNDS_MAX && self.replica.round_trip() >= DISTANT;
+        if self.reads.waiting.is_empty() || (self.reads.rounds > 0 && !overlaps()) {
+            return;
+        }
+        // Who is left as the only voter stands by nobody: it elects itself as soon as it knows that.
+        if !self.replica.is_settled_voter(self.replica.id()) && !planted!("outgoing_leader_trusts")
+        {
+            self.reads.thorough = None;
+        }
+        let max_age = self.reads.begin(now);
+        let tokens = std::mem::take(&mut self.reads.waiting);
+        let (replica, inbox) = (self.replica.clone(), self.inbox.clone());
+        let leadership = self.leadership;
+        let (reported, latest) = oneshot::channel();
+        let previous = self.reads.latest.replace(latest);
+        self.runtime.spawn(async move {
+            let good = read_index(&replica, max_age).await.is_some();
+            if let Some(previous) = previous {
+                let _ = previous.await;
+            }
+            let _ = inbox.unbounded_send(Event::ReadRound {
+                leadership,
+                tokens,
+                good,
+            });
+            drop(reported);
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn earlier_answers_do_only_soon_after_a_round_that_took_none() {
+        let mut reads = Reads::default();
+        let mut round = |ms: u64, good| {
+            let age = reads.begin(Instant(ms * 1_000_000));
+            assert_eq!(reads.end(vec![Token(1)], good).count(), 1);
+            age
+        };
+        assert_eq!(round(0, true), Duration::ZERO);
+        assert_eq!(round(199, true), CONFIRMED_FOR);
+        let suspended = round(200, false);
+        assert_eq!(suspended, Duration::ZERO);
+        assert_eq!(round(201, true), Duration::ZERO, "the last one failed");
+        assert_eq!(round(202, true), CONFIRMED_FOR);
+    }
+}

@@ -1,0 +1,116 @@
+//! What a leader takes on when disks are full (P10).
+//!
+//! Owns the count of voters with room, and the handing over to one of them. Which requests need room is [`polyfs_raft::full`]'s.
+
+use std::collections::BTreeMap;
+
+use openraft_rt::Instant as _;
+use openraft_rt::watch::WatchReceiver as _;
+use polyfs_master::controller::CATCH_UP_ENTRIES;
+use polyfs_net::runtime::Runtime;
+use polyfs_raft::full;
+use polyfs_region::{old_pages, sealed};
+use polyfs_schema::ids::ReplicaId;
+use polyfs_schema::planted;
+use polyfs_schema::request::{DataOp, Refusal, Request, RequestBody};
+
+use super::Driver;
+
+/// A voter that its leader has not heard of for longer counts as gone when disks are full.
+const HEARD: core::time::Duration = core::time::Duration::from_secs(2);
+
+impl<R: Runtime> Driver<R> {
+    /// P10: what a leader does not take whose disk or log is full, or the disks of too many voters.
+    pub(super) fn no_room_for(&self, request: &Request) -> Option<Refusal> {
+        if self.leading.is_none()
+            || full::is_taken(&request.body) && !self.zeroing_allocates(request)
+        {
+            return None;
+        }
+        let (state, now) = (self.replica.state(), self.runtime.now().mono);
+        let full = state.reserve_only();
+        if full || !self.full_nodes.all(now).is_empty() {
+            let with_room = self.voters_with_room();
+            if 2 * with_room.len() <= state.voters().len() {
+                return Some(match now.since(self.led_since) < HEARD {
+                    // Not everybody has been heard by this leader yet.
+                    true => Refusal::Busy,
+                    false => Refusal::ReserveOnly,
+                });
+            }
+            if full {
+                return Some(self.hand_over(&with_room));
+            }
+        }
+        // New work would only wait in memory: whoever asks waits instead, and asks again.
+        state.log_is_full().then_some(Refusal::Busy)
+    }
+
+    /// Such requests could use up the reserve, and stall the log ahead of the sweep that would free space.
+    fn zeroing_allocates(&self, request: &Request) -> bool {
+        let RequestBody::DataOp(
+            op @ DataOp::Zero {
+                chunk, offset, len, ..
+            },
+        ) = request.body.plain()
+        else {
+            return false;
+        };
+        self.replica.state().read(|state| {
+            Ok(old_pages::zeroing_allocates(state, chunk, *offset, *len)?
+                || sealed::must_unseal(state, op, 0)?.is_some())
+        }) == Ok(true)
+    }
+
+    /// Who can take payloads: voters that are heard and whose disks have room, each with how much of the log it has.
+    ///
+    /// Without a majority of them payloads would wait for room on the voters' disks, and behind them, in the same log, whatever
+    /// frees space: nobody could ever make room. One full disk of three stops nothing: the others are the majority.
+    fn voters_with_room(&self) -> BTreeMap<ReplicaId, u64> {
+        let full = self.full_nodes.all(self.runtime.now().mono);
+        let (group, own) = (self.replica.group(), self.replica.id());
+        let metrics = self.replica.metrics();
+        let metrics = metrics.borrow_watched();
+        let heard = |voter: ReplicaId| {
+            let acked = metrics.heartbeat.as_ref()?.get(&voter.0)?.as_ref()?;
+            Some(acked.elapsed() < HEARD)
+        };
+        let matched = |voter: ReplicaId| {
+            let matched = metrics.replication.as_ref()?.get(&voter.0)?.as_ref()?;
+            Some(matched.index())
+        };
+        let has_room = |voter: &ReplicaId| match *voter == own {
+            true => !self.replica.state().reserve_only(),
+            false => {
+                let there = self.links.node_of(group, *voter);
+                let told = there.is_some_and(|node| full.contains(&node));
+                heard(*voter) == Some(true) && !told || planted!("full_voter_ignored")
+            }
+        };
+        let voters = self.replica.state().voters().into_iter();
+        let with_room = voters.filter(has_room);
+        with_room
+            .map(|voter| (voter, matched(voter).unwrap_or_default()))
+            .collect()
+    }
+
+    /// Somebody whose disk has room is to lead, if anybody has all of the log but for its last entries: until the next
+    /// leadership begins this one answers nothing. Whoever asks waits meanwhile.
+    fn hand_over(&self, to: &BTreeMap<ReplicaId, u64>) -> Refusal {
+        // What is applied may name as voters who are learners by now, and would never campaign.
+        if !to.keys().all(|heir| self.replica.is_settled_voter(*heir)) {
+            return Refusal::Busy;
+        }
+        let raft = self.replica.raft();
+        let last = raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
+        let heir = to.iter().max_by_key(|(_, matched)| **matched);
+        let heir = heir.filter(|(_, matched)| **matched + CATCH_UP_ENTRIES >= last);
+        let Some(heir) = heir.map(|(heir, _)| heir.0) else {
+            return Refusal::ReserveOnly;
+        };
+        self.runtime.spawn(async move {
+            drop(raft.trigger().transfer_leader(heir).await);
+        });
+        Refusal::Busy
+    }
+}

@@ -1,0 +1,483 @@
+//! How a process becomes a node of a cluster, and stays findable (P1, P3).
+//!
+//! Owns the driving of core's join machine: questions to waypoints, the record on disk, the join request, and after that
+//! the registrations for as long as the node runs. Who may found, and when, is core's business.
+//!
+//! ```text
+//!  store ─▶ join() ─▶ Joined ─▶ Node::start_on ─▶ found_once ─▶ Joined::stay(node)
+//! ```
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::channel::{mpsc, oneshot};
+use openraft_rt::{AsyncRuntime, Select2};
+use polyfs_access::Access;
+use polyfs_master::join::{Config, Input, Join, JoinAnswer, Output, Record, Waiting};
+use polyfs_net::find::{FindError, Finder};
+use polyfs_net::handshake::warn_if_denied;
+use polyfs_net::log_event::LogEvent;
+use polyfs_net::runtime::{Lane, Runtime};
+use polyfs_net::waypoint::{AskError, Client};
+use polyfs_raft::identity::{self, IdentityError, StoreIdentity};
+use polyfs_raft::sealed_file;
+use polyfs_raft::store::Store;
+use polyfs_schema::codec::DecodeError;
+use polyfs_schema::ids::{ClusterId, GroupId, NodeId};
+use polyfs_schema::level::{Levels, UnknownLevel};
+use polyfs_schema::master_rpc::{Joiner, MasterReply, MasterRequest};
+use polyfs_schema::stored::Stored;
+use polyfs_schema::waypoint::Claim;
+use polyfs_store::disk::{Dir, DiskError};
+use thiserror::Error;
+
+use crate::heartbeat::leader_report;
+use crate::node::Node;
+use crate::standing::Standing;
+
+/// A founder's claim lies here until the founding is through.
+const FOUNDING: &str = "founding";
+/// A member looks at its own standing this often.
+pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+/// How a node gets into its cluster.
+#[derive(Clone, Debug)]
+pub struct JoinConfig {
+    /// The waypoints, `host:port` each; names are resolved anew at each question.
+    pub waypoints: Vec<String>,
+    /// Where others reach this node.
+    pub address: String,
+    /// Its failure domain; empty for none.
+    pub zone: String,
+    /// Bytes it offers; 0: what its disk has.
+    pub capacity: u64,
+    /// Founding waits for so many fresh nodes.
+    pub expect: u32,
+    /// It never founds.
+    pub join_only: bool,
+}
+
+/// Why a process is no node.
+#[derive(Clone, Debug, Error)]
+pub enum JoinError {
+    /// The identity.
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    /// The founding record.
+    #[error("the bootstrap record: {0}")]
+    Disk(#[from] DiskError),
+    /// The founding record is damaged.
+    #[error("the bootstrap record is damaged ({0}); start with an empty data directory")]
+    Damaged(DecodeError),
+    /// The founding record is sound, and not for this version.
+    #[error("the bootstrap record was written by a newer polyfs ({0})")]
+    Newer(DecodeError),
+    /// Nobody to ask, and no cluster known.
+    #[error("this data directory belongs to no cluster yet; pass --waypoint HOST:PORT")]
+    NoWaypoint,
+    /// P1.
+    #[error(
+        "this data directory is a copy or a restored backup; move it away and start with an empty one"
+    )]
+    ComeBackEmpty,
+    /// An operator has removed the node.
+    #[error(
+        "this node was removed from its cluster: to let the machine join again, start it with an empty data directory"
+    )]
+    Removed,
+    /// The cluster is at a feature level that this node does not know.
+    #[error(transparent)]
+    Level(UnknownLevel),
+}
+
+impl From<DecodeError> for JoinError {
+    fn from(error: DecodeError) -> Self {
+        match error {
+            DecodeError::Newer { .. } => Self::Newer(error),
+            DecodeError::Invalid(_) | DecodeError::Trailing(..) => Self::Damaged(error),
+        }
+    }
+}
+
+/// A store that has found its cluster.
+pub struct Joined<R: Runtime> {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// Its node id there.
+    pub node: NodeId,
+    driver: Driver<R>,
+    peers: Vec<String>,
+}
+
+struct Driver<R: Runtime> {
+    runtime: R,
+    dir: Arc<R::Dir>,
+    identity: StoreIdentity,
+    levels: Levels,
+    config: JoinConfig,
+    process: u128,
+    machine: Join,
+    waypoints: Vec<Arc<Client<R>>>,
+    inbox: mpsc::UnboundedSender<Input>,
+    inputs: mpsc::UnboundedReceiver<Input>,
+}
+
+/// Finds or founds a cluster for a store; says in the log what it waits for. For a store that is a member already it
+/// returns at once.
+///
+/// # Errors
+/// Failures of the disk, and a fresh store without a waypoint.
+pub async fn join<R: Runtime>(
+    runtime: &R,
+    store: &mut Store<R>,
+    config: JoinConfig,
+    process: u128,
+) -> Result<Joined<R>, JoinError> {
+    let identity = store.identity;
+    let dir = Arc::clone(&store.dir);
+    let record = match identity.member {
+        Some((cluster, node)) => Record::Member {
+            cluster,
+            node,
+            peers: Vec::new(),
+        },
+        None => read(&*dir)?.map_or(Record::Fresh, Record::Founding),
+    };
+    if identity.member.is_none() && config.waypoints.is_empty() {
+        return Err(JoinError::NoWaypoint);
+    }
+    let machine = Config {
+        waypoints: config.waypoints.clone(),
+        address: config.address.clone(),
+        store: identity.store,
+        boot: identity.boot,
+        expect: config.expect,
+        join_only: config.join_only,
+        record,
+    };
+    let (inbox, inputs) = mpsc::unbounded();
+    let client = |address: &String| Arc::new(Client::new(runtime.clone(), address));
+    let mut driver = Driver {
+        waypoints: config.waypoints.iter().map(client).collect(),
+        machine: Join::new(machine, runtime.random(), runtime.now()),
+        runtime: runtime.clone(),
+        dir,
+        identity,
+        levels: store.levels,
+        config,
+        process,
+        inbox,
+        inputs,
+    };
+    let (cluster, node, peers) = driver.until_served().await?;
+    store.identity = driver.identity;
+    Ok(Joined {
+        cluster,
+        node,
+        driver,
+        peers,
+    })
+}
+
+impl<R: Runtime> Joined<R> {
+    /// Keeps the node findable for as long as it runs, and tells the master of this start. What comes back tells why
+    /// the node must not go on, if it must not.
+    #[must_use]
+    pub fn stay(self, node: Node<R>) -> Broken {
+        let (tell, told) = oneshot::channel();
+        let standing = Standing {
+            node: node.clone(),
+            joiner: self.driver.joiner(),
+        };
+        let runtime = self.driver.runtime.clone();
+        runtime.spawn(standing.watch(tell));
+        runtime.spawn(self.driver.stay(node, self.peers));
+        Broken(told)
+    }
+}
+
+/// Tells when a node must not go on.
+pub struct Broken(oneshot::Receiver<JoinError>);
+
+impl Broken {
+    /// Completes with the reason, if there ever is one.
+    pub async fn wait(&mut self) -> JoinError {
+        match (&mut self.0).await {
+            Ok(error) => error,
+            // All is well.
+            Err(oneshot::Canceled) => std::future::pending().await,
+        }
+    }
+}
+
+impl<R: Runtime> Driver<R> {
+    fn joiner(&self) -> Joiner {
+        Joiner {
+            store: self.identity.store,
+            boot: self.identity.boot,
+            process: self.process,
+            address: self.config.address.clone(),
+            zone: self.config.zone.clone(),
+            capacity: self.config.capacity,
+        }
+    }
+
+    /// The next thing to do, once there is one.
+    async fn next(&mut self) -> Output {
+        loop {
+            if let Some(output) = self.machine.poll_output() {
+                return output;
+            }
+            let now = self.runtime.now();
+            let wake = self.machine.poll_timeout();
+            let pause = wake.map_or(LOOK_EVERY, |(at, _)| at.since(now.mono));
+            let came = R::Async::select2(self.inputs.next(), self.runtime.sleep(pause)).await;
+            let input = match came {
+                Select2::First(Some(input)) => input,
+                Select2::First(None) | Select2::Second(()) => Input::Tick,
+            };
+            self.machine.handle_input(self.runtime.now(), input);
+        }
+    }
+
+    fn ask(&self, waypoint: usize, number: u64, request: polyfs_schema::waypoint::Request) {
+        let (client, inbox) = (Arc::clone(&self.waypoints[waypoint]), self.inbox.clone());
+        let address = self.config.waypoints[waypoint].clone();
+        self.runtime.spawn(async move {
+            let reply = match client.ask(request).await {
+                Ok(response) => Some(response.reply),
+                Err(error) => {
+                    if let AskError::Net(error) = &error {
+                        warn_if_denied(&address, error);
+                    }
+                    tracing::info!(waypoint = address, %error, "waypoint is unreachable");
+                    None
+                }
+            };
+            // The node may be gone.
+            let _ = inbox.unbounded_send(Input::Answered { ask: number, reply });
+        });
+    }
+
+    async fn until_served(&mut self) -> Result<(ClusterId, NodeId, Vec<String>), JoinError> {
+        loop {
+            match self.next().await {
+                Output::Ask {
+                    waypoint,
+                    ask,
+                    request,
+                } => self.ask(waypoint, ask, request),
+                Output::Persist { op, record } => {
+                    self.persist(record).await?;
+                    self.feed(Input::Persisted { op });
+                }
+                // Every claim is a registration by now; the groups are made when the node starts, and found made
+                // when it starts again.
+                Output::Prepare(cluster) => self.feed(Input::Prepared(cluster)),
+                Output::JoinVia { address, cluster } => self.join_via(address, cluster),
+                Output::Serve {
+                    cluster,
+                    node,
+                    founded,
+                    peers,
+                } => {
+                    if founded {
+                        tracing::info!(%cluster, "bootstrapped a cluster");
+                    }
+                    return Ok((cluster, node, peers));
+                }
+                Output::Waiting(why) => log_waiting(&why),
+                Output::Peers(_) => {}
+                Output::OtherCluster(cluster, address) => other_cluster(cluster, &address),
+            }
+        }
+    }
+
+    fn feed(&mut self, input: Input) {
+        self.machine.handle_input(self.runtime.now(), input);
+    }
+
+    fn join_via(&self, address: String, cluster: ClusterId) {
+        let (runtime, inbox, joiner) = (self.runtime.clone(), self.inbox.clone(), self.joiner());
+        let levels = self.levels;
+        self.runtime.spawn(async move {
+            let answer = join_at(&runtime, &address, cluster, joiner, levels).await;
+            let _ = inbox.unbounded_send(Input::Joined(answer));
+        });
+    }
+
+    async fn persist(&mut self, record: Record) -> Result<(), JoinError> {
+        if let Record::Member { cluster, node, .. } = record {
+            self.identity.member = Some((cluster, node));
+        }
+        let (dir, identity) = (Arc::clone(&self.dir), self.identity);
+        let write = move || match record {
+            Record::Fresh => remove(&*dir),
+            Record::Founding(claim) => Ok(write(&*dir, &claim)?),
+            Record::Member { .. } => {
+                identity::write(&*dir, &identity)?;
+                remove(&*dir)
+            }
+        };
+        self.runtime.blocking(Lane::Checkpoint, write).await
+    }
+
+    /// Registrations, and what comes back with them.
+    async fn stay(mut self, node: Node<R>, peers: Vec<String>) {
+        let mut said = BTreeSet::new();
+        introduce(&node, peers);
+        let (runtime, inbox, watched) = (self.runtime.clone(), self.inbox.clone(), node.clone());
+        self.runtime.spawn(async move {
+            while !watched.is_stopped() {
+                let led = watched
+                    .replica(GroupId::MASTER)
+                    .as_ref()
+                    .and_then(leader_report);
+                let _ = inbox.unbounded_send(Input::Master(led.map(|report| report.term)));
+                runtime.rest(LOOK_EVERY).await;
+            }
+        });
+        while !node.is_stopped() {
+            match self.next().await {
+                Output::Ask {
+                    waypoint,
+                    ask,
+                    request,
+                } => self.ask(waypoint, ask, request),
+                Output::Peers(addresses) => introduce(&node, addresses),
+                Output::OtherCluster(cluster, address) => {
+                    if !node.links().fence_if_superseded(cluster) && said.insert(cluster) {
+                        other_cluster(cluster, &address);
+                    }
+                }
+                Output::Waiting(why) => tracing::info!("{why}"),
+                // Where others are is kept with the node's own state.
+                Output::Persist { op, .. } => self.feed(Input::Persisted { op }),
+                Output::Prepare(_) | Output::JoinVia { .. } | Output::Serve { .. } => {}
+            }
+        }
+    }
+}
+
+fn other_cluster(cluster: ClusterId, address: &str) {
+    tracing::error!(
+        "another cluster, {cluster}, is registered at the same waypoints (one of its nodes is at {address}), so new nodes cannot join; stop its nodes, or give them their own waypoints"
+    );
+}
+
+fn log_waiting(why: &Waiting) {
+    if matches!(why, Waiting::Refused(_)) {
+        tracing::warn!(name: LogEvent::BootstrapRefused.name(), "waiting: {why}");
+    } else {
+        tracing::warn!(name: LogEvent::JoinWaiting.name(), "waiting: {why}");
+    }
+}
+
+/// Who listens where is not known until they say so: members are dialled. What is known may be old: they may have exchanged
+/// their addresses.
+fn introduce<R: Runtime>(node: &Node<R>, addresses: Vec<String>) {
+    let reached = node.links().reached();
+    let own = node.address();
+    for address in addresses {
+        if address == own || reached.contains(&address) {
+            continue;
+        }
+        let links = node.links().clone();
+        node.runtime().spawn(async move {
+            if let Err(error) = links.introduce(&address).await {
+                tracing::info!(address, %error, "member is unreachable at its new address");
+            }
+        });
+    }
+}
+
+async fn join_at<R: Runtime>(
+    runtime: &R,
+    address: &str,
+    cluster: ClusterId,
+    joiner: Joiner,
+    levels: Levels,
+) -> JoinAnswer {
+    let finder = Finder::nodes(runtime.clone(), vec![address.to_owned()]).knowing(levels);
+    let access = match Access::outside(runtime.clone(), finder).await {
+        Ok(access) => access,
+        Err(FindError::Level(unknown)) => return JoinAnswer::Refused(unknown.to_string()),
+        Err(error) => {
+            tracing::warn!(
+                name: LogEvent::JoinWaiting.name(),
+                "waiting: cannot reach the cluster member at {address} ({error}); check the firewall and its --advertise address"
+            );
+            return JoinAnswer::Failed;
+        }
+    };
+    if access.cluster() != cluster {
+        return JoinAnswer::Failed;
+    }
+    match access.ask_master(MasterRequest::Join(joiner)).await {
+        Some(MasterReply::Joined(node)) => JoinAnswer::Accepted { cluster, node },
+        Some(MasterReply::Removed) => JoinAnswer::Refused(JoinError::Removed.to_string()),
+        Some(MasterReply::ComeBackEmpty) => {
+            JoinAnswer::Refused(JoinError::ComeBackEmpty.to_string())
+        }
+        _ => {
+            tracing::warn!(
+                name: LogEvent::JoinWaiting.name(),
+                "waiting: the member at {address} cannot reach a master; check that a quorum of nodes is running"
+            );
+            JoinAnswer::Failed
+        }
+    }
+}
+
+fn read(dir: &impl Dir) -> Result<Option<Claim>, JoinError> {
+    let Some(bytes) = sealed_file::read(dir, FOUNDING)? else {
+        return Ok(None);
+    };
+    let claim = Stored::from_stored(&bytes?)?;
+    Ok(Some(claim))
+}
+
+fn write(dir: &impl Dir, claim: &Claim) -> Result<(), DiskError> {
+    sealed_file::write(dir, FOUNDING, &claim.to_stored())
+}
+
+fn remove(dir: &impl Dir) -> Result<(), JoinError> {
+    Ok(sealed_file::remove(dir, FOUNDING)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use polyfs_schema::ids::ClusterId;
+    use polyfs_store::memory::MemoryDir;
+
+    use super::*;
+
+    #[test]
+    fn a_founding_record_is_read_back_or_said_to_be_damaged() {
+        let claim = Claim {
+            cluster: ClusterId(5),
+            nonce: 77,
+            waypoints: vec!["w1:7000".into(), "w2:7000".into()],
+        };
+        let dir = MemoryDir::new(1);
+        assert!(read(&dir).unwrap().is_none());
+        write(&dir, &claim).unwrap();
+        let bytes = dir.image(FOUNDING).len();
+        for at in 0..bytes {
+            dir.flip(FOUNDING, at, 1 << (at % 8));
+            let read = read(&dir);
+            assert!(
+                matches!(read, Err(JoinError::Damaged(_))),
+                "byte {at}: a flipped bit is noticed"
+            );
+            dir.flip(FOUNDING, at, 1 << (at % 8));
+        }
+        let dir = dir.restart(2);
+        assert_eq!(read(&dir).unwrap(), Some(claim));
+        remove(&dir).unwrap();
+        remove(&dir).unwrap();
+        assert!(read(&dir.restart(3)).unwrap().is_none());
+    }
+}

@@ -1,0 +1,372 @@
+//! Questions of one region to others: which regions hold the places, who leads them, and asking until answered.
+//!
+//! Owns the node's copy of the region map, read from the master's group, and the retries. What is asked, and what
+//! follows from an answer or from none, is the asking leader's business.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::channel::oneshot;
+use futures::future::{join_all, select_all};
+use openraft_rt::AsyncRuntime as _;
+use parking_lot::Mutex;
+use polyfs_access::Access;
+use polyfs_access::shard::ShardClient;
+use polyfs_net::runtime::Runtime;
+use polyfs_net::wire::{Call, Reply};
+use polyfs_region::leader::port::{Input, Token};
+use polyfs_schema::ids::{GroupId, NodeId, Renewal, SessionId};
+use polyfs_schema::limits::REQUEST_DEADLINE;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine};
+use polyfs_schema::place::{Place, Places};
+use polyfs_schema::request::{
+    Answer, Aside, ChunkName, DataOp, DataQuery, Header, MetaOp, MetaQuery, MetaReply, Refusal,
+    Request, RequestBody, Space,
+};
+use polyfs_schema::snapshot::VolumeEra;
+use polyfs_schema::time::Timestamp;
+use polyfs_schema::txn::{Decision, TxnReply, TxnRequest};
+use polyfs_schema::volume::VolumeOp;
+
+use crate::node::Node;
+
+/// How often a region is asked before the question is given up.
+const TRIES: u32 = 4;
+/// The pause before another try.
+const PAUSE: core::time::Duration = core::time::Duration::from_millis(100);
+
+/// The deadline of one try to read a chunk, which may share a slow link with others.
+const READ_DEADLINE: core::time::Duration = core::time::Duration::from_secs(4);
+
+/// What a node knows of where regions are. Cheap to clone.
+pub struct Router<R: Runtime> {
+    node: Node<R>,
+    shards: ShardClient<R>,
+    lines: Arc<Mutex<Vec<RegionLine>>>,
+}
+
+impl<R: Runtime> Clone for Router<R> {
+    fn clone(&self) -> Self {
+        Self {
+            node: self.node.clone(),
+            shards: self.shards.clone(),
+            lines: Arc::clone(&self.lines),
+        }
+    }
+}
+
+impl<R: Runtime> Router<R> {
+    /// A router that knows nothing yet.
+    #[must_use]
+    pub fn new(node: Node<R>) -> Self {
+        Self {
+            shards: ShardClient::new(Access::inside(node.clone())),
+            node,
+            lines: Arc::default(),
+        }
+    }
+
+    /// The node's client for shards.
+    pub(crate) fn shards(&self) -> &ShardClient<R> {
+        &self.shards
+    }
+
+    /// Puts a transaction request to every meta region that holds some of `places`; the worst answer, or none when one
+    /// of them can't be had.
+    pub async fn txn(&self, places: Places, request: TxnRequest) -> Option<TxnReply> {
+        let (mut parts, mut start) = (Vec::new(), places.start);
+        while start < places.end {
+            let held = self.line(Space::Meta, Place(start)).await?.places;
+            let end = held.end.min(places.end);
+            parts.push(self.txn_of_part(Places { start, end }, &request));
+            start = end;
+        }
+        // Side by side: intents wait meanwhile, and others' transactions for them.
+        let replies: Option<Vec<_>> = join_all(parts).await.into_iter().collect();
+        replies?.into_iter().flatten().max_by_key(badness)
+    }
+
+    /// ... which were one region's when they were looked up.
+    async fn txn_of_part(&self, places: Places, request: &TxnRequest) -> Option<Vec<TxnReply>> {
+        let (mut replies, mut at) = (Vec::new(), places.start);
+        while at < places.end {
+            let body = |_| RequestBody::Txn(request.clone());
+            let (Answer::Txn(reply), held) = self.ask(Space::Meta, Place(at), body).await? else {
+                return None;
+            };
+            replies.push(reply);
+            // By the epoch that has answered: the region may have been cut meanwhile.
+            at = held.end;
+        }
+        Some(replies)
+    }
+
+    /// Puts a query to the meta region that holds a place.
+    pub async fn query(&self, place: Place, query: MetaQuery) -> Option<Answer> {
+        let body = |_| RequestBody::MetaQuery(query.clone());
+        Some(self.ask(Space::Meta, place, body).await?.0)
+    }
+
+    /// Reads the source of a copy for the leader that asked under `token`.
+    pub(crate) async fn read_source(self, token: Token, query: DataQuery) -> Input {
+        let mut bytes = None;
+        if let Some(chunk) = query.chunk_read().map(|read| read.chunk) {
+            let body = |_| RequestBody::from(query.clone());
+            if let Some((Answer::Data(Ok(reply)), payload, _)) = self
+                .ask_within(READ_DEADLINE, Space::Data, chunk.place(), body)
+                .await
+            {
+                bytes = self.shards.data_of(reply, payload).await;
+            }
+        }
+        Input::SourceRead { token, bytes }
+    }
+
+    /// Sends a request that moves many records to a metadata region. Also returns that region's places.
+    pub(crate) async fn bulk_meta(
+        &self,
+        place: Place,
+        body: RequestBody,
+    ) -> Option<(Result<MetaReply, polyfs_schema::error::FsError>, Places)> {
+        match self
+            .ask_within(READ_DEADLINE, Space::Meta, place, |_| body.clone())
+            .await?
+        {
+            (Answer::Meta(result), _, held) => Some((result, held)),
+            _ => None,
+        }
+    }
+
+    /// Runs a volume operation. On success, returns the reply and the places of the region that applied it.
+    pub(crate) async fn volume_op(&self, op: VolumeOp) -> Option<(MetaReply, Places)> {
+        self.volume_op_in(Space::Meta, op).await
+    }
+
+    /// [`Self::volume_op`] in a region of either space.
+    pub(crate) async fn volume_op_in(
+        &self,
+        space: Space,
+        op: VolumeOp,
+    ) -> Option<(MetaReply, Places)> {
+        let body = |_| RequestBody::MetaOp(MetaOp::Volume(op.clone()));
+        match self.ask(space, op.place, body).await? {
+            (Answer::Meta(Ok(reply)), held) => Some((reply, held)),
+            _ => None,
+        }
+    }
+
+    /// Deletes chunks of volumes without snapshots in the data regions that hold them.
+    pub async fn delete(&self, chunks: Vec<ChunkName>) -> Option<TxnReply> {
+        self.delete_in_eras(chunks, &[]).await
+    }
+
+    /// Deletes chunks, keeping their pages for the snapshots before these eras.
+    pub(crate) async fn delete_in_eras(
+        &self,
+        chunks: Vec<ChunkName>,
+        eras: &[VolumeEra],
+    ) -> Option<TxnReply> {
+        let mut by_region: BTreeMap<GroupId, Vec<ChunkName>> = BTreeMap::new();
+        for chunk in chunks {
+            let line = self.line(Space::Data, chunk.place()).await?;
+            by_region.entry(line.group).or_default().push(chunk);
+        }
+        let deleted = join_all(
+            by_region
+                .into_values()
+                .map(|chunks| self.delete_together(chunks, eras)),
+        );
+        deleted
+            .await
+            .iter()
+            .all(Option::is_some)
+            .then_some(TxnReply::Finished)
+    }
+
+    /// ... which were one region's when they were looked up.
+    async fn delete_together(&self, mut left: Vec<ChunkName>, eras: &[VolumeEra]) -> Option<()> {
+        while let Some(first) = left.first() {
+            let body = |held: Places| {
+                let here = left.iter().filter(|chunk| held.contains(chunk.place()));
+                RequestBody::DataOp(DataOp::delete(here.copied().collect(), eras))
+            };
+            let (Answer::Data(Ok(_)), held) = self.ask(Space::Data, first.place(), body).await?
+            else {
+                return None;
+            };
+            left.retain(|chunk| !held.contains(chunk.place()));
+        }
+        Some(())
+    }
+
+    /// Asks the leader of a region until it answers with more than a refusal; with what it held then, on which what
+    /// it is asked may depend.
+    pub(crate) async fn ask(
+        &self,
+        space: Space,
+        place: Place,
+        body: impl Fn(Places) -> RequestBody,
+    ) -> Option<(Answer, Places)> {
+        let (answer, _, held) = self
+            .ask_within(REQUEST_DEADLINE, space, place, body)
+            .await?;
+        Some((answer, held))
+    }
+
+    /// [`Self::ask`] with a deadline for each try. Also returns the payload.
+    async fn ask_within(
+        &self,
+        deadline: core::time::Duration,
+        space: Space,
+        place: Place,
+        body: impl Fn(Places) -> RequestBody,
+    ) -> Option<(Answer, Bytes, Places)> {
+        for _ in 0..TRIES {
+            let line = self.line(space, place).await?;
+            let target = line
+                .leader
+                .or_else(|| line.replicas.first().map(|held| held.node))?;
+            let body = body(line.places);
+            let asked = self.put_to_leader(target, &line, &body);
+            let (answer, payload) = R::Async::timeout(self.node.links().deadline(deadline), asked)
+                .await
+                .ok()
+                .unzip();
+            match answer {
+                Some(Answer::Refused(Refusal::NotLeader {
+                    leader: Some((node, _)),
+                })) => {
+                    self.note_leader(&line, node);
+                }
+                Some(Answer::Refused(Refusal::Busy)) => self.node.runtime().sleep(PAUSE).await,
+                Some(Answer::Refused(_)) | None => {
+                    // Meanwhile: the master may be gone with that leader.
+                    let router = self.clone();
+                    self.node
+                        .runtime()
+                        .spawn(async move { router.fetch().await });
+                    self.node.runtime().sleep(PAUSE).await;
+                }
+                Some(answer) => return Some((answer, payload?, line.places)),
+            }
+        }
+        None
+    }
+
+    /// The answer of who was the leader, or of its successor if that comes first. Whatever is asked here may be asked twice.
+    async fn put_to_leader(
+        &self,
+        last: NodeId,
+        line: &RegionLine,
+        body: &RequestBody,
+    ) -> (Answer, Bytes) {
+        let ask = |node: NodeId| async move {
+            if node != last {
+                self.node.runtime().sleep(PAUSE).await;
+            }
+            loop {
+                let (answer, payload) = self.put(node, line, body.clone()).await.unzip();
+                match answer {
+                    Some(answer @ Answer::Refused(Refusal::NotLeader { leader: Some(_) }))
+                        if node == last =>
+                    {
+                        return (answer, payload.unwrap_or_default());
+                    }
+                    Some(Answer::Refused(
+                        Refusal::NotLeader { .. } | Refusal::NoRegion | Refusal::Unavailable(_),
+                    ))
+                    | None => {
+                        self.node.runtime().sleep(PAUSE).await;
+                    }
+                    Some(answer) => {
+                        self.note_leader(line, node);
+                        return (answer, payload.unwrap_or_default());
+                    }
+                }
+            }
+        };
+        let others = line.replicas.iter().map(|held| held.node);
+        let nodes: Vec<NodeId> = others.filter(|node| *node != last).chain([last]).collect();
+        let asked: Vec<_> = nodes.into_iter().map(|node| Box::pin(ask(node))).collect();
+        select_all(asked).await.0
+    }
+
+    /// One request to a node; `None` when there is no way to it.
+    async fn put(
+        &self,
+        target: NodeId,
+        line: &RegionLine,
+        body: RequestBody,
+    ) -> Option<(Answer, Bytes)> {
+        let header = Header {
+            group: line.group,
+            epoch: line.epoch,
+            session: SessionId::CLUSTER,
+            renewal: Renewal(0),
+            slot: None,
+            seen: Timestamp::default(),
+            aside: Aside::default(),
+        };
+        let request = Request { header, body };
+        let node = self.node.clone();
+        let reply = async move {
+            if target == node.identity().node {
+                let (answered, wait) = oneshot::channel();
+                let answer = move |reply, payload: Bytes| drop(answered.send((reply, payload)));
+                node.request(request, Bytes::new(), Box::new(answer));
+                wait.await.ok()
+            } else {
+                let conn = node.links().reach(target).await?;
+                conn.call(Call::Request(request), vec![]).await.ok()
+            }
+        };
+        match reply.await? {
+            (Reply::Answer(answer), payload) => Some((answer, payload)),
+            _ => None,
+        }
+    }
+
+    /// The line of the region that holds a place; the map is fetched when it is not known.
+    pub(crate) async fn line(&self, space: Space, place: Place) -> Option<RegionLine> {
+        if let Some(line) = self.known(space, place) {
+            return Some(line);
+        }
+        self.fetch().await;
+        self.known(space, place)
+    }
+
+    fn known(&self, space: Space, place: Place) -> Option<RegionLine> {
+        let lines = self.lines.lock();
+        let holds = |line: &&RegionLine| line.space == space && line.places.contains(place);
+        lines.iter().find(holds).cloned()
+    }
+
+    fn note_leader(&self, of: &RegionLine, node: NodeId) {
+        for line in &mut *self.lines.lock() {
+            if line.group == of.group {
+                line.leader = Some(node);
+            }
+        }
+    }
+
+    /// Asks the master for the map; without an answer the old one stays.
+    pub(crate) async fn fetch(&self) {
+        if let Some(MasterReply::Map { lines, .. }) = self.node.ask_master(MasterRequest::Map).await
+        {
+            *self.lines.lock() = lines;
+        }
+    }
+}
+
+/// Which of several regions' answers decides.
+fn badness(reply: &TxnReply) -> u8 {
+    match reply {
+        TxnReply::Prepared | TxnReply::Finished | TxnReply::Decided(Decision::Commit(_)) => 0,
+        TxnReply::Decided(Decision::Abort) | TxnReply::Undecided => 1,
+        // An error counts only when nobody else is unsure of what it was asked.
+        TxnReply::Failed(_) => 2,
+        TxnReply::Conflict(_) | TxnReply::LaterEra(_) => 3,
+        TxnReply::Changed => 4,
+    }
+}

@@ -1,0 +1,417 @@
+//! What arrives over connections, and who answers it.
+//!
+//! Owns the dispatch of frames and the checks at receipt: both ends of every Raft frame are exactly who they say (P1).
+//! Deliberately decides nothing else.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use polyfs_net::conn::{Conn, Incoming, Peer};
+use polyfs_net::log_event::LogEvent;
+use polyfs_net::replica::LogId;
+use polyfs_net::runtime::Runtime;
+use polyfs_net::sessions::Way;
+use polyfs_net::wire::{AppendHead, AppendStop, Call, Ends, Message, Refused, Reply};
+use polyfs_raft::failover;
+use polyfs_raft::network::append_request;
+use polyfs_raft::network::fetch::{Fetcher, Payloads, read_payloads};
+use polyfs_raft::replica::{AppendSender, Replica};
+use polyfs_replication::forwarding::PAYLOAD_BYTES_MIN;
+use polyfs_schema::master_rpc::{Joiner, MasterRequest};
+use polyfs_schema::planted;
+use polyfs_schema::security::Principal;
+
+use crate::compare;
+use crate::diagnosis;
+use crate::metrics;
+use crate::node::Node;
+use crate::rollback::quarantine;
+use crate::security::gateway::{Gateway, TokenCall};
+use crate::shard;
+
+/// From its first forwarded append on, a stream passes through a fetcher.
+type AppendStream<R> = (AppendSender<R>, Replica<R>, Option<Fetcher<R>>);
+
+/// Takes what arrives at a node.
+pub struct Server<R: Runtime> {
+    node: Node<R>,
+    gateway: Arc<Gateway<R>>,
+    /// Open append streams, by connection and stream.
+    streams: Mutex<BTreeMap<(u64, u64), AppendStream<R>>>,
+}
+
+impl<R: Runtime> Server<R> {
+    /// The server of `node`.
+    #[must_use]
+    pub fn new(node: Node<R>) -> Self {
+        Self {
+            gateway: Gateway::new(node.clone()),
+            node,
+            streams: Mutex::default(),
+        }
+    }
+
+    /// The replica a Raft frame is meant for, if both ends are who they say.
+    fn replica(&self, from: &Conn, ends: &Ends) -> Result<Replica<R>, Refused> {
+        let Peer::Node(peer) = from.peer() else {
+            return Err(Refused::NotYours);
+        };
+        let holder = self.node.links().node_of(ends.group, ends.from);
+        if holder.is_some_and(|holder| holder != peer.node) {
+            return Err(Refused::NotYours);
+        }
+        let replica = self.node.replica(ends.group);
+        let is_meant =
+            |replica: &Replica<R>| replica.id() == ends.to || planted!("any_replica_answers");
+        replica.filter(is_meant).ok_or_else(|| {
+            tracing::debug!(name: LogEvent::UnknownReplica.name(), ?ends, "refused a message for an unknown replica");
+            Refused::NoReplica
+        })
+    }
+
+    fn append(
+        &self,
+        from: &Arc<Conn>,
+        ends: Ends,
+        stream: u64,
+        head: AppendHead,
+        payloads: Payloads,
+    ) {
+        if let Err(refused) = self.try_append(from, ends, stream, head, payloads) {
+            self.streams.lock().remove(&(from.number(), stream));
+            let result = Err(AppendStop::Refused(refused));
+            // The sender's deadline covers a connection that is gone.
+            let _ = from.send(&Message::Appended { stream, result }, vec![]);
+        }
+    }
+
+    fn try_append(
+        &self,
+        from: &Arc<Conn>,
+        ends: Ends,
+        stream: u64,
+        head: AppendHead,
+        payloads: Payloads,
+    ) -> Result<(), Refused> {
+        let mut streams = self.streams.lock();
+        let (sender, replica, fetcher) = match streams.entry((from.number(), stream)) {
+            std::collections::btree_map::Entry::Occupied(open) => open.into_mut(),
+            std::collections::btree_map::Entry::Vacant(free) => {
+                let replica = self.replica(from, &ends)?;
+                free.insert((replica.open_stream(Arc::clone(from), stream), replica, None))
+            }
+        };
+        if !replica.fork_guard().admits_append(replica, &head) {
+            return Err(Refused::Stopping);
+        }
+        let payload = match payloads {
+            Payloads::Attached(payload) if fetcher.is_none() => payload,
+            payloads => {
+                let (runtime, links) = (self.node.runtime(), self.node.links().clone());
+                let start =
+                    || Fetcher::start(runtime, links, Arc::clone(from), stream, sender.clone());
+                fetcher.get_or_insert_with(start).push(ends, head, payloads);
+                return Ok(());
+            }
+        };
+        let acknowledged = head.acknowledged;
+        let request = append_request(head, payload).map_err(|error| {
+            tracing::warn!(%error, "a peer's append is damaged");
+            Refused::NotYours
+        })?;
+        sender
+            .unbounded_send((request, acknowledged))
+            .map_err(|_| Refused::Stopping)
+    }
+
+    /// Serves [`Call::Payloads`].
+    fn forward(&self, to: &Arc<Conn>, id: u64, ends: Ends, first: u64, last: LogId) {
+        let replica = match self.replica(to, &ends) {
+            Ok(replica) => replica,
+            Err(refused) => return to.reply(id, Reply::Refused(refused), Bytes::new()),
+        };
+        let (to, runtime) = (Arc::clone(to), self.node.runtime());
+        self.node
+            .links()
+            .uplink()
+            .note_forwarding(runtime.now().mono);
+        runtime.spawn(async move {
+            match read_payloads(&replica, first, last).await {
+                Some(payloads) => to.reply(id, Reply::Payloads, payloads),
+                None => to.reply(
+                    id,
+                    Reply::Refused(Refused::PayloadUnavailable),
+                    Bytes::new(),
+                ),
+            }
+        });
+    }
+
+    /// Sends the reply when it is ready.
+    fn reply_later(
+        &self,
+        to: &Arc<Conn>,
+        id: u64,
+        reply: impl Future<Output = Reply> + Send + 'static,
+    ) {
+        let to = Arc::clone(to);
+        self.node
+            .runtime()
+            .spawn(async move { to.reply(id, reply.await, Bytes::new()) });
+    }
+
+    fn call(&self, from: &Arc<Conn>, id: u64, body: Call, payload: Bytes) {
+        if let Principal::Token(token) = from.principal() {
+            let (from, conn) = (Arc::clone(from), Arc::clone(from));
+            let answer = Box::new(move |reply, payload| conn.reply(id, reply, payload));
+            return self.gateway.call(
+                token,
+                TokenCall {
+                    from,
+                    body,
+                    payload,
+                    answer,
+                },
+            );
+        }
+        match body {
+            Call::Raft { ends, body } => match self.replica(from, &ends) {
+                Ok(replica) => {
+                    self.reply_later(from, id, async move { replica.answer(body, payload).await })
+                }
+                Err(refused) => from.reply(id, Reply::Refused(refused), Bytes::new()),
+            },
+            Call::Request(request) => {
+                let session = request.header.session;
+                self.node
+                    .sessions()
+                    .heard(session, &Way::Conn(Arc::clone(from)));
+                let from = Arc::clone(from);
+                let answer = move |reply, payload| from.reply(id, reply, payload);
+                self.node.request(request, payload, Box::new(answer));
+            }
+            Call::RenewLeases(frame) => {
+                self.node
+                    .sessions()
+                    .heard(frame.session, &Way::Conn(Arc::clone(from)));
+                let from = Arc::clone(from);
+                let answer = move |reply, payload| from.reply(id, reply, payload);
+                self.node.renew_leases(&frame, Box::new(answer));
+            }
+            Call::Master(MasterRequest::Join(joiner)) if self.goes_by_masters_id(from, &joiner) => {
+                let (node, from) = (self.node.clone(), Arc::clone(from));
+                self.node.runtime().spawn(async move {
+                    let reply = node.ask_master(MasterRequest::Join(joiner)).await;
+                    let reply = reply.map_or(Reply::NotMaster { leader: None }, Reply::Master);
+                    from.reply(id, reply, Bytes::new());
+                });
+            }
+            Call::Master(request) => self.master_call(from, id, request),
+            Call::ReportMount(_) | Call::MountReports => {
+                from.reply(id, metrics::respond(&self.node, from, body), Bytes::new())
+            }
+            Call::Scrub { begin } => {
+                from.reply(id, Reply::Scrub(self.node.scrub(begin)), Bytes::new())
+            }
+            Call::Diagnose { probe } => {
+                self.reply_later(from, id, diagnosis::respond(self.node.clone(), probe))
+            }
+            Call::Fork { ends, request } => match self.replica(from, &ends) {
+                Ok(replica) => self.reply_later(from, id, async move {
+                    Reply::Fork(replica.fork_guard().respond(&replica, request).await)
+                }),
+                Err(refused) => from.reply(id, Reply::Refused(refused), Bytes::new()),
+            },
+            Call::Payloads { ends, first, last } => self.forward(from, id, ends, first, last),
+            Call::Compare(request) => {
+                let node = self.node.clone();
+                self.reply_later(from, id, async move {
+                    Reply::Compare(compare::respond(&node, request).await)
+                });
+            }
+            Call::ReleaseSetAside => {
+                let node = self.node.clone();
+                self.reply_later(from, id, async move {
+                    let released = quarantine::release_here(&node).await;
+                    Reply::Released(released.map_err(|error| error.to_string()))
+                });
+            }
+            Call::Security { enforce } => {
+                let enforce = enforce && from.principal() == Principal::Cluster;
+                let links = self.node.links().clone();
+                self.reply_later(from, id, async move {
+                    Reply::Security(links.security(enforce).await)
+                });
+            }
+            Call::Shard(it) => shard::service::serve_peer(&self.node, from, id, it, payload),
+            Call::CheckPosition(_) => self.cluster_call(from, id, body),
+            Call::Members => {
+                let level = self.node.links().gate().announcement(from);
+                from.reply(id, Reply::Members(self.node.members()), level);
+            }
+            Call::Heartbeat(_)
+            | Call::HeartbeatWithTerms(..)
+            | Call::HeartbeatWithUplink(..)
+            | Call::Direct(_)
+            | Call::SealPlan(_)
+            | Call::EndSessions { .. } => {
+                self.cluster_call(from, id, body);
+            }
+        }
+    }
+}
+
+impl<R: Runtime> Server<R> {
+    /// Whether a node tells of its own start, and the master is said to be that very node. It may be a second process on a
+    /// copy of the same store, which the master has to refuse (P1); and no node dials its own id. So we ask in its place.
+    fn goes_by_masters_id(&self, from: &Conn, joiner: &Joiner) -> bool {
+        matches!(from.peer(), Peer::Node(peer) if peer.store == joiner.store && self.node.master_node() == Some(peer.node))
+            && !planted!("copy_asks_itself")
+    }
+
+    /// Passes a request to the master, with the feature level of the mount that sent it.
+    fn master_call(&self, from: &Arc<Conn>, id: u64, request: MasterRequest) {
+        // The master needs a route for its notices.
+        if let MasterRequest::Renew { session, .. } = request {
+            self.node
+                .sessions()
+                .heard(session, &Way::Conn(Arc::clone(from)));
+        }
+        let conn = Arc::clone(from);
+        let answer = Box::new(move |reply, payload| conn.reply(id, reply, payload));
+        if from.peer() != Peer::Mount {
+            return self.node.master(request, answer);
+        }
+        match self.node.master_service().zip(from.mount_info().get()) {
+            Some((master, mount)) => master.request_as(None, mount.clone(), request, answer),
+            None => answer(Reply::NotMaster { leader: None }, Bytes::new()),
+        }
+    }
+
+    /// What only nodes say to each other.
+    fn cluster_call(&self, from: &Arc<Conn>, id: u64, body: Call) {
+        let Peer::Node(peer) = from.peer() else {
+            return from.reply(id, Reply::Refused(Refused::NotYours), Bytes::new());
+        };
+        let reply = match body {
+            Call::Heartbeat(heartbeat) if heartbeat.report.node == peer.node => {
+                Reply::Heard(self.node.hear(heartbeat, None, None))
+            }
+            Call::HeartbeatWithTerms(heartbeat, terms) if heartbeat.report.node == peer.node => {
+                Reply::Heard(self.node.hear(heartbeat, Some(terms), None))
+            }
+            Call::HeartbeatWithUplink(heartbeat, terms, rate)
+                if heartbeat.report.node == peer.node =>
+            {
+                Reply::Heard(self.node.hear(heartbeat, Some(terms), Some(rate)))
+            }
+            Call::CheckPosition(seen) => {
+                Reply::Position(self.node.rollback().check(&self.node, peer.node, seen))
+            }
+            Call::SealPlan(plan) => {
+                Reply::ShardReport(crate::shard_health::exchange::respond(&self.node, plan))
+            }
+            Call::Direct(directives) => {
+                self.node.told_by_master(directives);
+                Reply::Directed
+            }
+            Call::EndSessions {
+                group,
+                epoch,
+                sessions,
+            } => Reply::SessionsOver(self.node.end_sessions(group, epoch, &sessions)),
+            _ => Reply::Refused(Refused::NotYours),
+        };
+        from.reply(id, reply, Bytes::new());
+    }
+}
+
+impl<R: Runtime> Incoming for Server<R> {
+    fn incoming(&self, from: &Arc<Conn>, message: Message, payload: Bytes) {
+        match message {
+            Message::Call { id, body } => {
+                if payload.len() >= PAYLOAD_BYTES_MIN
+                    && matches!(body, Call::Request(_))
+                    && let Some(path) = from.path().get()
+                {
+                    path.note_write(self.node.runtime().now().mono);
+                }
+                self.call(from, id, body, payload);
+            }
+            // All other messages are between nodes.
+            _ if matches!(from.principal(), Principal::Token(_)) => from.close(),
+            Message::Append { ends, stream, head } => {
+                self.append(from, ends, stream, head, Payloads::Attached(payload));
+            }
+            Message::ForwardedAppend {
+                ends,
+                stream,
+                head,
+                source,
+            } => {
+                self.append(from, ends, stream, head, Payloads::At(source));
+            }
+            Message::AppendEnd { stream } => {
+                self.streams.lock().remove(&(from.number(), stream));
+            }
+            Message::Hello(_) | Message::Welcome(_) | Message::Ask { .. } | Message::Told(_) => {
+                tracing::warn!("duplicate handshake; closing the connection");
+                from.close();
+            }
+            Message::Recall { session, .. }
+            | Message::AskOpen { session, .. }
+            | Message::Era { session, .. } => {
+                if let Peer::Node(peer) = from.peer() {
+                    self.node.sessions().deliver(session, peer.node, message);
+                }
+            }
+            Message::Pulse(pulse) => {
+                if let Peer::Node(peer) = from.peer() {
+                    self.node.hear_pulse(peer.node, pulse);
+                }
+            }
+            Message::History { ends, announcement } => {
+                if let Ok(replica) = self.replica(from, &ends) {
+                    replica
+                        .fork_guard()
+                        .receive(&replica, ends.from, &announcement);
+                }
+            }
+            Message::Alerts(alerts) => {
+                if let Peer::Node(peer) = from.peer() {
+                    let now = self.node.runtime().now().mono;
+                    self.node.rollback().receive_alerts(peer.node, alerts, now);
+                }
+            }
+            Message::Full => {
+                if let Peer::Node(peer) = from.peer() {
+                    let now = self.node.runtime().now().mono;
+                    self.node.full_nodes().note(peer.node, now);
+                }
+            }
+            Message::Reply { .. }
+            | Message::Appended { .. }
+            | Message::Fragment(_)
+            | Message::Batch(_)
+            | Message::Ping
+            | Message::Ack { .. } => {
+                unreachable!("a connection keeps answers to itself")
+            }
+        }
+    }
+
+    fn closed(&self, conn: &Arc<Conn>) {
+        let number = conn.number();
+        self.streams.lock().retain(|(of, _), _| *of != number);
+        self.node.sessions().closed(conn);
+        if let Peer::Node(peer) = conn.peer()
+            && !self.node.is_stopped()
+        {
+            for group in self.node.groups() {
+                failover::on_disconnect(group.replica(), self.node.links(), peer);
+            }
+        }
+    }
+}

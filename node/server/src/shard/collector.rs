@@ -1,0 +1,168 @@
+//! Deletes the shards that their regions have released.
+//!
+//! Only a linearizable read that began after a shard was stored can delete it. Between such reads, the collector polls the
+//! regions' release counters, which wakes no Raft group.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::join_all;
+use polyfs_net::runtime::Runtime;
+use polyfs_region::erasure::CheckedRegions;
+use polyfs_schema::erasure::{ErasureQuery, ErasureReply, Ownership, ShardId};
+use polyfs_schema::ids::{GroupId, NodeId};
+use polyfs_schema::master_rpc::RegionLine;
+use polyfs_schema::place::{Place, Places};
+use polyfs_schema::planted;
+use polyfs_schema::request::{Answer, DataQuery, DataReply, RequestBody, Space};
+use polyfs_schema::shard::ReleaseCount;
+use polyfs_store::state::StoreError;
+
+use super::table;
+use crate::node::Node;
+
+/// The pause between two rounds.
+const ROUND_PAUSE: Duration = Duration::from_secs(5);
+/// All regions are checked about daily, because a counter goes back if its region is restored from a backup.
+const FULL_CHECK_ROUNDS: usize = 17_280;
+/// While replicas do not respond, the region map is refreshed once in this many rounds.
+const MAP_ROUNDS: usize = 4;
+/// The shards in one query, and the pause after it.
+const BATCH: usize = 512;
+const BATCH_PAUSE: Duration = Duration::from_millis(20);
+
+/// Collects garbage until the node stops. A node without shards sends nothing.
+pub(crate) async fn run<R: Runtime>(node: Node<R>) {
+    let mut checked = CheckedRegions::default();
+    for round in (0..FULL_CHECK_ROUNDS).cycle() {
+        node.runtime().rest(ROUND_PAUSE).await;
+        if node.is_stopped() || planted!("shard_gc_skipped") {
+            return;
+        }
+        if round == 0 {
+            checked = CheckedRegions::default();
+        }
+        if let Err(error) = run_round(&node, &mut checked, round).await {
+            tracing::info!(%error, "cannot collect shards");
+        }
+    }
+}
+
+async fn run_round<R: Runtime>(
+    node: &Node<R>,
+    checked: &mut CheckedRegions,
+    round: usize,
+) -> Result<(), StoreError> {
+    let stored = node.shards().begin_round().await;
+    for place in BTreeSet::from_iter(stored.iter().map(|id| id.chunk.place())) {
+        checked.stored(place);
+    }
+    let regions = owning_regions(node).await?;
+    let counts = poll(node, &regions, round).await;
+    let mut is_map_stale = false;
+    for region in regions {
+        match counts.get(&region.group).copied() {
+            None => is_map_stale |= round.is_multiple_of(MAP_ROUNDS),
+            Some(count) if count.epoch > region.epoch => is_map_stale = true,
+            Some(count) => {
+                if checked.is_due(region.group, count) && check(node, region.places).await? {
+                    checked.checked(region.group, region.places, count);
+                }
+            }
+        }
+    }
+    if is_map_stale {
+        node.router().fetch().await;
+    }
+    Ok(())
+}
+
+/// The regions that have shards here, according to the node's map.
+async fn owning_regions<R: Runtime>(node: &Node<R>) -> Result<Vec<RegionLine>, StoreError> {
+    let (mut regions, mut from) = (Vec::new(), Vec::new());
+    while let Some(id) = node.shards().list_from(&from, 1)?.pop() {
+        let Some(region) = node.router().line(Space::Data, id.chunk.place()).await else {
+            break;
+        };
+        from = table::first_key(Place(region.places.end));
+        regions.push(region);
+    }
+    Ok(regions)
+}
+
+/// Reads the counters with one request per node. Replicas take turns, so a lagging one delays collection by one round.
+async fn poll<R: Runtime>(
+    node: &Node<R>,
+    regions: &[RegionLine],
+    round: usize,
+) -> BTreeMap<GroupId, ReleaseCount> {
+    let mut by_node: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
+    for region in regions {
+        if let Some(turn) = round.checked_rem(region.replicas.len()) {
+            by_node
+                .entry(region.replicas[turn].node)
+                .or_default()
+                .push(region.group);
+        }
+    }
+    let router = node.router();
+    let polls: Vec<_> = by_node
+        .into_iter()
+        .map(|(peer, groups)| router.shards().releases(peer, groups))
+        .collect();
+    join_all(polls).await.into_iter().flatten().collect()
+}
+
+/// Deletes the released shards of one region. Returns whether it has decided on all of them.
+async fn check<R: Runtime>(node: &Node<R>, places: Places) -> Result<bool, StoreError> {
+    let mut from = table::first_key(Place(places.start));
+    while !node.is_stopped() {
+        let mut ids = node.shards().list_from(&from, BATCH)?;
+        ids.retain(|id| places.contains(id.chunk.place()));
+        let Some(&last) = ids.last() else {
+            return Ok(true);
+        };
+        let Some(states) = owners(node, &ids).await else {
+            break;
+        };
+        let released: Vec<ShardId> = ids
+            .iter()
+            .zip(&states)
+            .filter(|(_, state)| {
+                **state == Ownership::Released || planted!("shard_gc_ignores_owner")
+            })
+            .map(|(id, _)| *id)
+            .collect();
+        tracing::debug!(
+            ?places,
+            checked = ids.len(),
+            released = released.len(),
+            "checked the owners of shards"
+        );
+        if !released.is_empty() {
+            node.shards().collect(&released).await?;
+        }
+        if states.contains(&Ownership::Elsewhere) {
+            break;
+        }
+        from = table::key_after(last);
+        node.runtime().sleep(BATCH_PAUSE).await;
+    }
+    Ok(false)
+}
+
+/// Asks the first shard's region about all of them, in a linearizable read.
+pub(super) async fn owners<R: Runtime>(node: &Node<R>, ids: &[ShardId]) -> Option<Vec<Ownership>> {
+    let query = ErasureQuery::Owners {
+        shards: ids.to_vec(),
+    };
+    let body = |_| RequestBody::DataQuery(DataQuery::Erasure(query.clone()));
+    match node.router().ask(Space::Data, query.place(), body).await?.0 {
+        Answer::Data(Ok(DataReply::Erasure(ErasureReply::Owners { shards, .. })))
+            if shards.len() == ids.len() =>
+        {
+            Some(shards)
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,9 @@
+//! Stores, serves, reads and collects the shards of sealed blocks. See docs/design/erasure.md.
+
+pub(crate) mod collector;
+
+pub(crate) mod service;
+mod store;
+pub(crate) mod table;
+
+pub use store::ShardStore;
