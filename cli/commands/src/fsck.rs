@@ -70,7 +70,7 @@ fn to_json(report: &Report, coverage: &Coverage) -> Value {
     let finding = |found: &Finding| {
         let inodes: Vec<u64> = found.subjects().iter().map(|ino| ino.0).collect();
         let paths: Vec<String> = found.subjects().iter().map(path).collect();
-        json!({ "kind": found.kind(), "what": found.to_string(), "inodes": inodes, "paths": paths })
+        json!({ "kind": found.kind(), "what": found.released_text(), "inodes": inodes, "paths": paths })
     };
     json!({
         "clean": report.findings.is_empty() && is_complete(report, coverage),

@@ -30,7 +30,7 @@ mod uplinks;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -39,6 +39,7 @@ pub use polyfs_schema::heartbeat::{
 };
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId, SessionId};
 use polyfs_schema::limits::DEAD_AFTER;
+use polyfs_schema::messages::{HealthReason, List};
 use polyfs_schema::planted;
 use polyfs_schema::request::Space;
 pub use polyfs_schema::split::Measure;
@@ -345,8 +346,8 @@ impl Controller {
         since.map_or(Duration::ZERO, |since| now.since(*since))
     }
 
-    /// Sentences for status about the nodes that leaders or new replicas avoid. They do not degrade the cluster.
-    pub(super) fn avoided_nodes(&self, state: &MasterState) -> Vec<String> {
+    /// Status notes about the nodes that leaders or new replicas avoid. They do not degrade the cluster.
+    pub(super) fn avoided_nodes(&self, state: &MasterState) -> Vec<HealthReason> {
         let slow = self
             .uplinks
             .confirmed()
@@ -362,16 +363,12 @@ impl Controller {
             .collect();
         let mut notes = Vec::new();
         if !slow.is_empty() {
-            notes.push(format!(
-                "slow uplink on {}: leaders prefer faster nodes",
-                abridged(&slow)
-            ));
+            let nodes = abridged(slow).to_string();
+            notes.push(HealthReason::SlowUplinks { nodes });
         }
         if !away.is_empty() {
-            notes.push(format!(
-                "often away in the last week: {}; new replicas prefer other nodes",
-                abridged(&away)
-            ));
+            let nodes = abridged(away);
+            notes.push(HealthReason::OftenAway { nodes });
         }
         notes
     }
@@ -417,16 +414,8 @@ impl Controller {
 }
 
 /// The first few of `items` for a message, and the number of the rest.
-fn abridged(items: &[impl ToString]) -> String {
-    let named: Vec<String> = items
-        .iter()
-        .take(NAMED_MAX)
-        .map(ToString::to_string)
-        .collect();
-    match items.len() - named.len() {
-        0 => named.join(", "),
-        more => format!("{} and {more} more", named.join(", ")),
-    }
+fn abridged<T>(items: Vec<T>) -> List<T> {
+    List::abridged(items, NAMED_MAX)
 }
 
 /// The groups that are led by these.

@@ -12,6 +12,7 @@ use core::time::Duration;
 
 pub use polyfs_schema::admin::SettingLine;
 use polyfs_schema::limits::{DEAD_AFTER, MRG_REPLICAS_GOAL, REGION_REPLICAS_GOAL};
+use polyfs_schema::messages::SettingHelp;
 
 /// Bytes a second that a node sends as snapshots, unless it is set otherwise.
 pub const MOVE_RATE_DEFAULT: u64 = 200_000_000;
@@ -55,7 +56,7 @@ struct Setting {
     unit: Unit,
     default: u64,
     bounds: RangeInclusive<u64>,
-    help: &'static str,
+    help: SettingHelp,
 }
 
 const ALL: [Setting; 7] = [
@@ -64,49 +65,49 @@ const ALL: [Setting; 7] = [
         unit: Unit::OddCount,
         default: REGION_REPLICAS_GOAL as u64,
         bounds: 1..=7,
-        help: "copies of every name and byte, as far as there are nodes",
+        help: SettingHelp::Replicas,
     },
     Setting {
         name: "master_replicas",
         unit: Unit::OddCount,
         default: MRG_REPLICAS_GOAL as u64,
         bounds: 1..=7,
-        help: "members of the master's group, as far as there are nodes",
+        help: SettingHelp::MasterReplicas,
     },
     Setting {
         name: "dead_after",
         unit: Unit::Seconds,
         default: DEAD_AFTER.as_secs(),
         bounds: 5..=30 * 86_400,
-        help: "a node unheard for so long loses its replicas to others",
+        help: SettingHelp::DeadAfter,
     },
     Setting {
         name: "region_size",
         unit: Unit::Bytes,
         default: 1 << 30,
         bounds: 1 << 10..=1 << 40,
-        help: "a region of content is split at this size at the latest, one of names at a 32nd of it",
+        help: SettingHelp::RegionSize,
     },
     Setting {
         name: "split_load",
         unit: Unit::Count,
         default: 10_000,
         bounds: 1..=1_000_000_000,
-        help: "a region is split at so many requests a second",
+        help: SettingHelp::SplitLoad,
     },
     Setting {
         name: "moves_per_node",
         unit: Unit::Count,
         default: 4,
         bounds: 1..=1024,
-        help: "replicas that a node receives at a time, and as many that it sends",
+        help: SettingHelp::MovesPerNode,
     },
     Setting {
         name: "move_rate",
         unit: Unit::BytesPerSecond,
         default: MOVE_RATE_DEFAULT,
         bounds: 1 << 10..=1 << 40,
-        help: "how fast a node sends replicas to others",
+        help: SettingHelp::MoveRate,
     },
 ];
 
@@ -202,7 +203,7 @@ pub fn lines(stored: &BTreeMap<String, String>) -> Vec<SettingLine> {
         name: setting.name.into(),
         value: setting.unit.write(setting.value(stored)),
         default: setting.unit.write(setting.default),
-        help: setting.help.into(),
+        help: setting.help.released_text(),
     };
     ALL.map(line).into()
 }

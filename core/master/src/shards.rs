@@ -7,13 +7,13 @@ mod plan;
 mod tests;
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use polyfs_schema::diagnosis::Quorum;
 use polyfs_schema::ids::{GroupId, NodeId};
+use polyfs_schema::messages::{HealthReason, RefusalReason};
 use polyfs_schema::planted;
 use polyfs_schema::request::Space;
 use polyfs_schema::shard_health::{
@@ -223,38 +223,38 @@ impl ShardLedger {
         let status = self.status(now, state, holders, &BTreeSet::new());
         let mut problems = Vec::new();
         if let count @ 1.. = status.lost_blocks {
-            let why = format!(
-                "{count} sealed blocks have too few reachable shards to be read; `polyfs fsck` names their files"
-            );
-            problems.push((Verdict::Unavailable, why));
+            problems.push((Verdict::Unavailable, HealthReason::BlocksLost { count }));
         }
         if let count @ 1.. = status.degraded_blocks {
-            let why = format!("{count} sealed blocks have missing or unreachable shards");
-            problems.push((Verdict::Degraded, why));
+            problems.push((Verdict::Degraded, HealthReason::BlocksDegraded { count }));
         }
         if self.is_health_unknown(now, state) {
+            let regions = status.unreported_regions;
             problems.push((
                 Verdict::Degraded,
-                unreported_text(status.unreported_regions),
+                HealthReason::BlocksUnreported { regions },
             ));
         }
-        for node in self.draining.keys() {
-            problems.extend(
-                self.drain_warning(state, holders, *node)
-                    .map(|why| (Verdict::Ok, why)),
-            );
+        for node in self.draining.keys().copied() {
+            if let Some((count, others)) = self.too_wide_without(state, holders, node) {
+                let reason = HealthReason::DrainRewritesBlocks {
+                    count,
+                    node,
+                    others,
+                };
+                problems.push((Verdict::Ok, reason));
+            }
         }
         let usable = holders
             .values()
             .filter(|it| it.0.state == HolderState::Up)
             .count();
         if usable < NODES_MIN && !plan::policies(state).is_empty() {
-            let why = format!(
-                "sealing is paused: erasure coding needs at least {NODES_MIN} nodes that accept data, and the cluster has {usable}"
-            );
-            problems.push((Verdict::Ok, why));
+            let needed = NODES_MIN;
+            problems.push((Verdict::Ok, HealthReason::SealingPaused { needed, usable }));
         }
-        problems
+        let released = |(verdict, reason): (_, HealthReason)| (verdict, reason.released_text());
+        problems.into_iter().map(released).collect()
     }
 
     /// What removing a member would put at risk. Only `--force` accepts any of it.
@@ -266,23 +266,19 @@ impl ShardLedger {
         holders: &Holders,
         node: NodeId,
     ) -> Vec<String> {
-        let mut losses = Vec::new();
         if !state.nodes.contains_key(&node) || self.is_drained(node, state, holders) {
-            return losses;
+            return Vec::new();
         }
+        let mut losses = Vec::new();
         let status = self.status(now, state, holders, &BTreeSet::new());
-        if status.unreported_regions > 0 {
-            let cause = unreported_text(status.unreported_regions);
-            losses.push(format!("{node} may hold shards: {cause}; retry shortly"));
+        if let regions @ 1.. = status.unreported_regions {
+            losses.push(RefusalReason::MayHoldShards { node, regions });
         }
         if is_reachable(holders, node) {
-            let held = match status.shards.get(&node) {
-                Some(count @ 1..) => format!("holds {count} shards"),
-                _ => "may still receive shards".into(),
-            };
-            losses.push(format!(
-                "{node} {held}: run `polyfs node drain {node} --wait` first"
-            ));
+            losses.push(match status.shards_on(node) {
+                0 => RefusalReason::MayReceiveShards { node },
+                count => RefusalReason::HoldsShards { node, count },
+            });
         }
         let dependent = self.stripes(state).filter(|(stripe, _)| {
             let mut others = quorum(stripe, holders);
@@ -290,9 +286,9 @@ impl ShardLedger {
             stripe.holders.contains(&node) && others.voters.len() < others.needed
         });
         if let count @ 1.. = dependent.map(|(_, blocks)| blocks).sum::<u64>() {
-            losses.push(format!("without {node}, {count} sealed blocks have too few reachable shards: they are lost unless other holders return"));
+            losses.push(RefusalReason::LosesBlocks { node, count });
         }
-        losses
+        losses.iter().map(RefusalReason::released_text).collect()
     }
 
     /// A warning if a node holds shards of blocks that are wider than the remaining nodes.
@@ -303,6 +299,24 @@ impl ShardLedger {
         holders: &Holders,
         node: NodeId,
     ) -> Option<String> {
+        let (count, others) = self.too_wide_without(state, holders, node)?;
+        Some(
+            RefusalReason::DrainRewritesBlocks {
+                count,
+                node,
+                others,
+            }
+            .released_text(),
+        )
+    }
+
+    /// The number of blocks on `node` with more shards than there are other nodes, if any, and the number of those nodes.
+    fn too_wide_without(
+        &self,
+        state: &MasterState,
+        holders: &Holders,
+        node: NodeId,
+    ) -> Option<(u64, usize)> {
         let others = holders.iter().filter(|(id, it)| {
             **id != node && !matches!(it.0.state, HolderState::Draining | HolderState::Gone)
         });
@@ -311,12 +325,8 @@ impl ShardLedger {
             .stripes(state)
             .filter(|(it, _)| it.holders.contains(&node) && usize::from(it.total) > left);
         let count: u64 = wide.map(|(_, blocks)| blocks).sum();
-        (count > 0).then(|| format!("{count} sealed blocks on {node} have more shards than the {left} other nodes can hold, so the drain rewrites them into more space"))
+        (count > 0).then_some((count, left))
     }
-}
-
-fn unreported_text(count: u64) -> String {
-    format!("{count} data regions have not reported their sealed blocks yet")
 }
 
 fn data_regions(state: &MasterState) -> impl Iterator<Item = (&GroupId, &super::state::Group)> {

@@ -13,7 +13,6 @@ mod tests;
 pub mod tokens;
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -24,6 +23,7 @@ use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::limits::FIRST_REGIONS_PER_KIND;
 use polyfs_schema::master_rpc::{RegionLine, ReplicaPlace};
 pub use polyfs_schema::master_state::{Group, Header, Move, Node, Piece, Replica, Session, Volume};
+use polyfs_schema::messages::{Action, Cause, Name};
 use polyfs_schema::place::{Ino, PLACES, Places};
 use polyfs_schema::planted;
 use polyfs_schema::request::Space;
@@ -240,13 +240,22 @@ impl MasterState {
         reply
     }
 
-    fn tell(&mut self, topic: Topic, what: String, why: &str) {
+    fn record_event(&mut self, topic: Topic, action: &Action, cause: &Cause) {
+        self.record_event_text(topic, action.released_text(), cause.released_text());
+    }
+
+    fn record_admin_event(&mut self, action: &Action) {
+        self.record_event(Topic::Operator, action, &Cause::AdminCommand);
+    }
+
+    /// Does nothing for an entry without a time.
+    fn record_event_text(&mut self, topic: Topic, what: String, why: String) {
         let Some(at) = self.applying_at else { return };
         let event = Event {
             at,
             topic,
             what,
-            why: why.into(),
+            why,
             more: 0,
         };
         events::record(&mut self.events, event);
@@ -340,7 +349,7 @@ impl MasterState {
             Entry::Dissolve { in_favour_of } => self.dissolve(in_favour_of),
             Entry::Mirror(entry) => mirrors::apply(&mut self.mirrors, entry),
             Entry::Tell { topic, what, why } => {
-                self.tell(topic, what, &why);
+                self.record_event_text(topic, what, why);
                 Reply::Done
             }
             Entry::Raise { to, known_by } => self.raise(to, &known_by),
@@ -381,8 +390,12 @@ impl MasterState {
             }
             self.header.last_node.0 += 1;
             self.header.map_version += 1;
-            let what = format!("{} at {} has joined", self.header.last_node, new.address);
-            self.tell(Topic::Node, what, "it asked to");
+            let (node, address) = (self.header.last_node, new.address.clone());
+            self.record_event(
+                Topic::Node,
+                &Action::NodeJoined { node, address },
+                &Cause::JoinRequest,
+            );
             self.nodes.insert(self.header.last_node, new);
             return Reply::Joined(self.header.last_node);
         };
@@ -431,8 +444,8 @@ impl MasterState {
                     );
                 }
             }
-            if let Some(event) = outcome.event {
-                self.tell(Topic::Operator, event, nodes::ORDERED);
+            if let Some(action) = outcome.event {
+                self.record_admin_event(&action);
             }
             (id, record)
         }))
@@ -515,8 +528,8 @@ impl MasterState {
             return Reply::TooLarge;
         }
         if self.settings.get(&name).map_or("", String::as_str) != value {
-            let what = format!("{name} is set to {value}");
-            self.tell(Topic::Operator, what, nodes::ORDERED);
+            let (name, value) = (Name(name.clone()), value.clone());
+            self.record_admin_event(&Action::SettingChanged { name, value });
         }
         if value.is_empty() {
             self.settings.remove(&name);

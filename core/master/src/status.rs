@@ -3,10 +3,10 @@
 //! Owns the answer's shape and its making from state and reports. Deliberately decides nothing: the verdict is
 //! [`health`](super::controller::health)'s.
 
-use alloc::format;
 use alloc::vec::Vec;
 
 use polyfs_schema::ids::{GroupId, NodeId};
+use polyfs_schema::messages::HealthReason;
 use polyfs_schema::request::Space;
 pub use polyfs_schema::status::{
     ClusterStatus, LevelStatus, MoveLine, MrgStatus, NodeLine, NodeState, RegionCounts, Vitals,
@@ -21,13 +21,18 @@ use super::state::MasterState;
 /// A status lists so many moves at most.
 pub const MOVES_SHOWN_MAX: usize = 4096;
 
-/// What is wrong with its disk, and what to do about it.
-fn disk_faults(vitals: &Vitals) -> impl Iterator<Item = &'static str> + use<> {
-    let full = vitals.free_bytes() < vitals.headroom_bytes();
-    let stalled = vitals.log_stalled;
-    let stalled = stalled.then_some("keeps its log waiting: look at that disk");
-    let full = full.then_some("is full, or nearly so: delete files or add nodes");
-    stalled.into_iter().chain(full)
+/// The problems of a node's disk.
+fn disk_faults(node: NodeId, address: &str, vitals: &Vitals) -> Vec<HealthReason> {
+    let mut faults = Vec::new();
+    if vitals.log_stalled {
+        let address = address.into();
+        faults.push(HealthReason::DiskStalled { node, address });
+    }
+    if vitals.free_bytes() < vitals.headroom_bytes() {
+        let address = address.into();
+        faults.push(HealthReason::DiskFull { node, address });
+    }
+    faults
 }
 
 impl StatusSource for Controller {
@@ -42,28 +47,28 @@ impl StatusSource for Controller {
     ) -> ClusterStatus {
         let controller = self;
         let (vitals, overview) = (controller.vitals(), controller.overview(now, state));
-        let mut health = overview.health;
+        let (mut health, mut reasons) = (overview.health, Vec::new());
         for (id, node) in &state.nodes {
-            let heard = vitals.get(id);
-            let heard = heard.filter(|_| controller.liveness(now, *id) == Liveness::Alive);
-            for ails in heard.into_iter().flat_map(disk_faults) {
-                health.verdict = health.verdict.max(Verdict::Degraded);
-                health
-                    .why
-                    .push(format!("the disk of node {id} at {} {ails}", node.address));
+            if let Some(vitals) = vitals.get(id)
+                && controller.liveness(now, *id) == Liveness::Alive
+            {
+                reasons.extend(disk_faults(*id, &node.address, vitals));
             }
+        }
+        if !reasons.is_empty() {
+            health.verdict = health.verdict.max(Verdict::Degraded);
         }
         if !commits {
             health.verdict = Verdict::Unavailable;
             health.unavailable = health.unavailable.max(1);
-            health.why.push(
-                "the master can't commit: no majority of its group writes its log; look at the disks and the network of its members"
-                    .into(),
-            );
+            reasons.push(HealthReason::MasterCannotCommit);
         }
         let level = controller.level_status(now, state);
-        health.why.extend(controller.old_mounts(state, &level));
-        health.why.extend(controller.avoided_nodes(state));
+        reasons.extend(controller.old_mounts(state, &level));
+        reasons.extend(controller.avoided_nodes(state));
+        health
+            .why
+            .extend(reasons.iter().map(HealthReason::released_text));
         let mut regions = RegionCounts {
             under_replicated: health.under_replicated,
             unavailable: health.unavailable,

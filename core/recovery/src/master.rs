@@ -1,6 +1,5 @@
 //! The master's state of a recovered cluster, apart from its groups: nodes, sessions and ID counters.
 
-use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -10,6 +9,7 @@ use polyfs_master::state::{Founder, MasterState, Node, Session};
 use polyfs_region::offline;
 use polyfs_schema::codec;
 use polyfs_schema::ids::{ClusterId, VolumeId};
+use polyfs_schema::messages::{Action, Cause};
 use polyfs_schema::place::Ino;
 use polyfs_schema::recovery::{is_related, successor, supersedes};
 use polyfs_schema::time::Timestamp;
@@ -122,10 +122,7 @@ fn node(old: &MasterState, survivor: &Inventory) -> Node {
 pub(super) fn record_event(state: &mut MasterState, old: ClusterId, last_change: Timestamp) {
     let times = state.events.values().map(|event| event.at);
     let at = times.fold(last_change, Ord::max);
-    let event = Entry::Tell {
-        topic: Topic::Operator,
-        what: format!("the surviving history of cluster {old} ends here"),
-        why: "an operator ran polyfs recover".into(),
-    };
+    let action = Action::ClusterRecovered { previous: old };
+    let event = Entry::event(Topic::Operator, &action, &Cause::Recovery);
     state.apply_all(at, alloc::vec![event]);
 }

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use super::ids::NodeId;
+use super::messages::{Action, Cause};
 use super::time::Timestamp;
 
 /// An admin query or command.
@@ -67,7 +68,7 @@ pub enum Answer {
     Events(Vec<Event>),
     /// The command took effect.
     Done {
-        /// Warnings, and descriptions of any loss caused by forcing the command.
+        /// Warnings, and any loss caused by forcing the command: released texts of [`RefusalReason`](super::messages::RefusalReason).
         losses: Vec<String>,
     },
     /// Nothing was changed, for this reason.
@@ -106,12 +107,26 @@ pub struct Event {
     pub at: Timestamp,
     /// The category of an event.
     pub topic: Topic,
-    /// A description of the action.
+    /// The released text of an [`Action`].
     pub what: String,
-    /// The reason for the action.
+    /// The released text of a [`Cause`].
     pub why: String,
     /// The number of similar events in the following minute.
     pub more: u32,
+}
+
+impl Event {
+    /// What happened.
+    #[must_use]
+    pub fn action(&self) -> Action {
+        Action::decode(&self.what)
+    }
+
+    /// Why it happened.
+    #[must_use]
+    pub fn cause(&self) -> Cause {
+        Cause::decode(&self.why)
+    }
 }
 
 /// A setting, formatted for display.

@@ -1,5 +1,6 @@
 //! The inconsistencies that fsck can report.
 
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
@@ -9,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::attr::FileKind;
 use super::data::ChunkName;
 use super::ids::NodeId;
+use super::messages::FindingText;
 use super::place::Ino;
 
 /// A violated filesystem invariant.
@@ -137,101 +139,108 @@ impl Finding {
             Self::SnapshotDamaged { .. } | Self::Undecodable { .. } => Vec::new(),
         }
     }
-}
 
-impl fmt::Display for Finding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
+    /// The text for JSON. It is the same in every release, unlike that of `Display`.
+    #[must_use]
+    pub fn released_text(&self) -> String {
+        self.text().released_text()
+    }
+
+    fn text(&self) -> FindingText {
+        let debug = |value: &dyn fmt::Debug| format!("{value:?}");
+        FindingText::Other(match self {
             Self::EntryWithoutInode { dir, child } => {
-                write!(f, "{child:?} is named in {dir:?} but has no inode")
+                format!("{child:?} is named in {dir:?} but has no inode")
             }
             Self::KindDiffers {
                 dir,
                 child,
                 entry,
                 inode,
-            } => write!(
-                f,
-                "{child:?} is named in {dir:?} as {entry:?} but is {inode:?}"
-            ),
+            } => format!("{child:?} is named in {dir:?} as {entry:?} but is {inode:?}"),
             Self::LinkCount { ino, names, nlink } => {
-                write!(f, "{ino:?} has {names} names but nlink {nlink}")
+                format!("{ino:?} has {names} names but nlink {nlink}")
             }
             Self::DirectoryNames { ino, names } => {
-                write!(f, "directory {ino:?} has {names} names")
+                format!("directory {ino:?} has {names} names")
             }
             Self::SubdirectoryCount {
                 ino,
                 subdirs,
                 nlink,
-            } => write!(
-                f,
-                "directory {ino:?} has {subdirs} subdirectories but nlink {nlink}"
-            ),
-            Self::WrongParent { ino, parent } => write!(
-                f,
-                "directory {ino:?} says it is in {parent:?}, which does not name it"
-            ),
+            } => format!("directory {ino:?} has {subdirs} subdirectories but nlink {nlink}"),
+            Self::WrongParent { ino, parent } => {
+                format!("directory {ino:?} says it is in {parent:?}, which does not name it")
+            }
             Self::EntryCount {
                 dir,
                 entries,
                 counted,
-            } => write!(
-                f,
-                "directory {dir:?} has {entries} entries but counts {counted}"
-            ),
-            Self::Cycle { dirs } => write!(
-                f,
-                "directories {dirs:?} are inside each other: no path leads to them"
-            ),
-            Self::WrongVolume { dir, child } => write!(
-                f,
-                "{child:?} is named in {dir:?}, which is in another volume"
-            ),
+            } => format!("directory {dir:?} has {entries} entries but counts {counted}"),
+            Self::Cycle { dirs } => {
+                format!("directories {dirs:?} are inside each other: no path leads to them")
+            }
+            Self::WrongVolume { dir, child } => {
+                format!("{child:?} is named in {dir:?}, which is in another volume")
+            }
             Self::SnapshotDamaged { volume, name, what } => {
-                write!(f, "snapshot {name} of volume {volume}: {what}")
+                format!("snapshot {name} of volume {volume}: {what}")
             }
             Self::ShardDamaged { chunk, node } => {
-                write!(f, "the shard of {chunk:?} on {node} is missing or damaged")
+                format!("the shard of {chunk:?} on {node} is missing or damaged")
             }
             Self::BlockLost {
                 chunk,
                 intact,
                 needed,
-            } => write!(
-                f,
+            } => format!(
                 "{chunk:?} needs {needed} shards, but reachable nodes have only {intact} intact"
             ),
-            Self::NoFragment { dir } => write!(f, "directory {dir:?} has entries but no fragment"),
-            Self::Forgotten { ino } => {
-                write!(f, "{ino:?} has no name and nobody waits for its end")
+            Self::NoFragment { dir } => format!("directory {dir:?} has entries but no fragment"),
+            Self::Forgotten { ino } => return FindingText::Forgotten { inode: debug(ino) },
+            Self::Stray { ino, what } => {
+                return FindingText::Stray {
+                    record: what.clone(),
+                    inode: debug(ino),
+                };
             }
-            Self::Stray { ino, what } => write!(f, "{what} of {ino:?}, which is not there"),
             Self::RunsOverlap { ino, number } => {
-                write!(f, "two runs of {ino:?} hold chunk {number}")
+                format!("two runs of {ino:?} hold chunk {number}")
             }
             Self::ChunkCount {
                 ino,
                 named,
                 counted,
-            } => write!(
-                f,
-                "the map of {ino:?} names {named} chunks but counts {counted}"
-            ),
+            } => format!("the map of {ino:?} names {named} chunks but counts {counted}"),
             Self::Undecodable { key, what } => {
-                write!(f, "the record {key:02x?} is damaged: {what}")
+                format!("the record {key:02x?} is damaged: {what}")
             }
-            Self::ChunkMissing { chunk } => write!(f, "{chunk:?} was written and is not there"),
+            Self::ChunkMissing { chunk } => {
+                return FindingText::ChunkMissing {
+                    chunk: debug(chunk),
+                };
+            }
             Self::ChunkDamaged { chunk } => {
-                write!(f, "{chunk:?} can't be read: its checksums do not match")
+                format!("{chunk:?} can't be read: its checksums do not match")
             }
             Self::SnapshotDataDamaged { chunk } => {
-                write!(f, "{chunk:?} is unreadable in a snapshot or clone")
+                format!("{chunk:?} is unreadable in a snapshot or clone")
             }
-            Self::ChunkUnclaimed { chunk } => write!(
-                f,
-                "{chunk:?} takes space, no map names it and nothing will free it"
-            ),
+            Self::ChunkUnclaimed { chunk } => {
+                return FindingText::ChunkUnclaimed {
+                    chunk: debug(chunk),
+                };
+            }
+        })
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Self::SnapshotDamaged { volume, name, what } = self {
+            let what = FindingText::decode(what);
+            return write!(f, "snapshot {name} of volume {volume}: {what}");
         }
+        self.text().fmt(f)
     }
 }

@@ -44,6 +44,7 @@ pub mod locks;
 pub mod master_log;
 pub mod master_rpc;
 pub mod master_state;
+pub mod messages;
 pub mod meta;
 pub mod metrics;
 pub mod mirror;

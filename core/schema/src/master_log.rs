@@ -11,6 +11,7 @@ use super::ids::{
     BootNumber, ClusterId, Epoch, GroupId, NodeId, ReplicaId, SessionId, StoreId, VolumeId,
 };
 use super::level::Level;
+use super::messages::{Action, Cause};
 use super::place::Ino;
 use super::split::{Birth, Measure, Split};
 use super::time::Timestamp;
@@ -47,17 +48,23 @@ pub enum Why {
 }
 
 impl Why {
-    /// The text for the event log. It becomes replicated state, so changing it requires a feature level.
+    /// The cause in the event log.
+    #[must_use]
+    pub const fn cause(self) -> &'static Cause {
+        match self {
+            Self::Growth => &Cause::Growth,
+            Self::Repair => &Cause::Repair,
+            Self::Drain => &Cause::Drain,
+            Self::Zone => &Cause::Zone,
+            Self::Full => &Cause::Full,
+            Self::Balance => &Cause::Balance,
+        }
+    }
+
+    /// The released text of [`Self::cause`].
     #[must_use]
     pub const fn in_words(self) -> &'static str {
-        match self {
-            Self::Growth => "there are nodes for more copies",
-            Self::Repair => "a copy is lost, or on a dead node",
-            Self::Drain => "a node is being drained",
-            Self::Zone => "two copies are in one zone",
-            Self::Full => "a node is full",
-            Self::Balance => "the nodes are unevenly filled",
-        }
+        self.cause().template()
     }
 }
 
@@ -266,6 +273,13 @@ pub enum Entry {
 }
 
 impl Entry {
+    /// An entry that only records an event.
+    #[must_use]
+    pub fn event(topic: Topic, action: &Action, cause: &Cause) -> Self {
+        let (what, why) = (action.released_text(), cause.released_text());
+        Self::Tell { topic, what, why }
+    }
+
     /// These entries in as few [`Entry::All`] as their size allows.
     #[must_use]
     pub fn pack(at: Timestamp, entries: &[Self]) -> Vec<Self> {

@@ -125,5 +125,4 @@ pub struct Extract(pub Vec<(Vec<u8>, Vec<u8>)>);
 pub type HeldShards = BTreeMap<NodeId, Vec<(ShardId, ContentHash)>>;
 
 /// What status adds when a group has no quorum.
-pub const HINT: &str =
-    "if the missing nodes or their disks are lost for good, see `polyfs recover --help`";
+pub const HINT: &str = super::messages::HealthReason::RecoveryHint.template();

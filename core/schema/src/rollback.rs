@@ -4,12 +4,12 @@
 //! batches written by one process, and the node remembers where each of its runs ended.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
-use alloc::format;
 use alloc::string::String;
 
 use serde::{Deserialize, Serialize};
 
 use super::ids::{GroupId, NodeId, ReplicaId};
+use super::messages::HealthReason;
 use super::stored::Stored;
 use crate::codec::DecodeError;
 use crate::planted;
@@ -110,23 +110,22 @@ pub struct Alerts {
 
 impl Alerts {
     /// The warnings that `polyfs status` prints for `node`.
+    pub fn reasons(self, node: NodeId) -> impl Iterator<Item = HealthReason> {
+        let held = (self.held > 0).then_some(HealthReason::RolledBack {
+            node,
+            count: self.held,
+        });
+        let diverged = self
+            .refuses_leader
+            .then_some(HealthReason::ReplicasDiverged { node });
+        let count = self.set_aside;
+        let set_aside = (count > 0).then_some(HealthReason::ReplicasSetAside { node, count });
+        [held, diverged, set_aside].into_iter().flatten()
+    }
+
+    /// The released texts of [`Self::reasons`].
     pub fn sentences(self, node: NodeId) -> impl Iterator<Item = String> {
-        let Self {
-            held,
-            set_aside,
-            refuses_leader,
-        } = self;
-        let held = (held > 0).then(|| format!(
-            "node {node} was rolled back and has lost writes that it acknowledged: {held} of its replicas wait to catch up; start all other nodes"
-        ));
-        let refuses = refuses_leader.then(|| format!(
-            "node {node} has replicas that diverged from their leaders after a rollback: if this lasts, stop the node that was restored from a snapshot"
-        ));
-        let set_aside = (set_aside > 0).then(|| format!(
-            "node {node} has set aside {set_aside} diverged replicas, which may hold acknowledged writes that the cluster lost in a rollback; they are replaced automatically. \
-             To copy their files, stop the node and run `polyfs salvage --set-aside --data DIR --to OUT`. To delete them and free the space, run `polyfs node release {node}`"
-        ));
-        [held, refuses, set_aside].into_iter().flatten()
+        self.reasons(node).map(|reason| reason.released_text())
     }
 }
 

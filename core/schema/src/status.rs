@@ -12,6 +12,7 @@ pub use self::space::is_low_on_space;
 use super::ids::{BootNumber, ClusterId, GroupId, NodeId};
 use super::level::{Level, Levels};
 use super::master_log::Why;
+use super::messages::HealthReason;
 use super::time::Instant;
 
 /// The overall health of the cluster.
@@ -194,5 +195,20 @@ impl ClusterStatus {
         now: Instant,
     ) -> Self {
         controller.status(me, state.borrow(), commits, now)
+    }
+
+    /// The typed form of [`Self::why`].
+    #[must_use]
+    pub fn reasons(&self) -> Vec<HealthReason> {
+        self.why
+            .iter()
+            .map(|text| HealthReason::decode(text))
+            .collect()
+    }
+
+    /// Adds a reason, and lowers the health to `verdict` unless it is worse already.
+    pub fn add_reason(&mut self, verdict: Verdict, reason: &HealthReason) {
+        self.health = self.health.max(verdict);
+        self.why.push(reason.released_text());
     }
 }

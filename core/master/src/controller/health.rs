@@ -7,11 +7,10 @@
 //! disk failed a sync (suspect) serves, and is no copy to rely on.
 
 use alloc::collections::BTreeMap;
-use alloc::format;
-use alloc::string::String;
 use alloc::vec::Vec;
 
-use polyfs_schema::ids::NodeId;
+use polyfs_schema::ids::{GroupId, NodeId};
+use polyfs_schema::messages::{HealthReason, List};
 use polyfs_schema::status::MoveLine;
 pub use polyfs_schema::status::{Health, Verdict};
 use polyfs_schema::time::Instant;
@@ -50,7 +49,7 @@ impl Controller {
 
 impl Survey<'_> {
     /// Names each node that holds the only voter of some group, unless it is the only node.
-    fn single_voter_disks(&self) -> Vec<String> {
+    fn single_voter_disks(&self) -> Vec<HealthReason> {
         let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
         for seen in self.groups.iter().filter(|_| self.state.nodes.len() > 1) {
             let mut voters = seen.held.iter().filter(|held| match seen.leader {
@@ -62,19 +61,20 @@ impl Survey<'_> {
             }
         }
         let named = counts.iter().take(NAMED_MAX).filter_map(|(id, count)| {
-            let (address, all) = (&self.state.nodes.get(id)?.address, self.groups.len());
-            Some(format!(
-                "{count} of {all} groups depend on the disk of node {id} at {address}, their only voter"
-            ))
+            Some(HealthReason::SoleVoter {
+                count: *count,
+                total: self.groups.len(),
+                node: *id,
+                address: self.state.nodes.get(id)?.address.clone(),
+            })
         });
         let more = counts.len().saturating_sub(NAMED_MAX);
-        let more =
-            (more > 0).then(|| format!("{more} more nodes each hold the only voter of a group"));
+        let more = (more > 0).then_some(HealthReason::MoreSoleVoters { count: more });
         named.chain(more).collect()
     }
 
-    /// Explains why voters stay on dead or draining nodes, if groups have more voters than there are usable nodes.
-    pub(super) fn awaited_replacements(&self) -> Option<String> {
+    /// The groups with more voters than there are usable nodes, and the dead nodes that they wait for.
+    pub(super) fn awaited_replacements(&self) -> Option<(List<GroupId>, List<NodeId>)> {
         let waiting = self.groups.iter().filter(|seen| seen.seats > self.usable);
         let waiting: Vec<_> = waiting.map(|seen| seen.id).collect();
         let dead = self
@@ -82,12 +82,7 @@ impl Survey<'_> {
             .iter()
             .filter(|node| node.is_enrolled && !node.is_usable);
         let dead: Vec<_> = dead.map(|node| node.id).collect();
-        (!waiting.is_empty() && !dead.is_empty()).then(|| {
-            let (waiting, dead) = (abridged(&waiting), abridged(&dead));
-            format!(
-                "no node is free to replace the dead or draining voters of {waiting}: add a node, restart {dead}, or accept fewer voters with `polyfs node remove`"
-            )
-        })
+        (!waiting.is_empty() && !dead.is_empty()).then(|| (abridged(waiting), abridged(dead)))
     }
 
     pub(super) fn health(&self) -> Health {
@@ -114,31 +109,27 @@ impl Survey<'_> {
             under_replicated += usize::from(living - unsound < should);
             single_vote += usize::from(all == 1 && should > 1 && state.nodes.len() > 1);
         }
-        let mut why = Vec::new();
+        let mut reasons = Vec::new();
         if unavailable > 0 {
-            why.push(format!(
-                "{unavailable} groups have no leader or no living majority"
-            ));
+            reasons.push(HealthReason::NoQuorum { count: unavailable });
         }
         if under_replicated > 0 && state.nodes.len() == 1 {
-            why.push("one copy: add two nodes to survive the loss of one".into());
+            reasons.push(HealthReason::SingleNode);
         } else if under_replicated > 0 {
-            why.push(format!(
-                "{under_replicated} groups have fewer living copies than they should"
-            ));
+            reasons.push(HealthReason::UnderReplicated {
+                count: under_replicated,
+            });
         }
         if suspect > 0 {
-            why.push(format!(
-                "{suspect} replicas are damaged, or on a disk that failed a sync (the logs of the nodes say which): they serve, and are replaced once others can do without them"
-            ));
+            reasons.push(HealthReason::SuspectReplicas { count: suspect });
         }
         if single_vote > 0 {
-            why.push(format!(
-                "one disk holds the only vote of {single_vote} groups"
-            ));
+            reasons.push(HealthReason::SingleVoterGroups { count: single_vote });
         }
-        why.extend(self.single_voter_disks());
-        why.extend(self.awaited_replacements());
+        reasons.extend(self.single_voter_disks());
+        if let Some((groups, nodes)) = self.awaited_replacements() {
+            reasons.push(HealthReason::NoReplacement { groups, nodes });
+        }
         let mut all_heard = true;
         for seen in &self.nodes {
             let is_past = seen.liveness == Liveness::Dead && seen.placed == 0;
@@ -146,11 +137,12 @@ impl Survey<'_> {
             let Some(node) = node.filter(|_| seen.liveness != Liveness::Alive && !is_past) else {
                 continue;
             };
-            why.push(format!("node {} at {} is not heard", seen.id, node.address));
+            let (node, address) = (seen.id, node.address.clone());
+            reasons.push(HealthReason::NodeUnreachable { node, address });
             all_heard = false;
         }
         let verdict = if unavailable > 0 {
-            why.push(polyfs_schema::recovery::HINT.into());
+            reasons.push(HealthReason::RecoveryHint);
             Verdict::Unavailable
         } else if under_replicated > 0 || !all_heard {
             Verdict::Degraded
@@ -159,7 +151,7 @@ impl Survey<'_> {
         };
         Health {
             verdict,
-            why,
+            why: reasons.iter().map(HealthReason::released_text).collect(),
             under_replicated,
             unavailable,
         }

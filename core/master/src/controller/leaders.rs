@@ -3,13 +3,13 @@
 //! Owns that leaders leave suspect replicas and draining, stalled and slow nodes, and that they are spread: a region is handed over when the node of
 //! one of its voters leads two fewer. Deliberately leaves the first regions together, which is faster while they are all.
 
-use alloc::format;
 use alloc::vec;
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::limits::{CLIENT_RETRY, LEASE_TERM, SESSION_TERM};
+use polyfs_schema::messages::{Action, Cause};
 use polyfs_schema::request::Space;
 use polyfs_schema::time::Instant;
 
@@ -29,13 +29,6 @@ const MOURNED_FOR: Duration = SESSION_TERM.saturating_add(LEASE_TERM);
 const MOURNING_MAX: Duration = Duration::from_secs(60);
 /// A handing over shows in the reports within this, or has failed.
 const SHOWS_WITHIN: Duration = Duration::from_secs(3);
-
-const DRAINING: &str = "its node is being drained";
-const SUSPECT: &str = "its copy is suspect, and others are filled from the leader";
-const STALLED: &str = "the disk of its node keeps the log waiting";
-const SLOW: &str = "the disk of its node is much slower than that of another copy";
-const SLOW_UPLINK: &str = "the uplink of its node is much slower than that of another replica";
-const UNEVEN: &str = "its node leads more regions than others";
 
 /// From when to when some mount was overdue last, without a break.
 pub(super) struct Mourning(Option<(Instant, Instant)>);
@@ -131,17 +124,17 @@ impl Plan<'_, '_> {
             let is_worth_it = !survey.controller.handed.contains_key(&seen.id)
                 && !survey.may_wait_for_mounts(seen)
                 && !self.layout.is_full(to);
-            let why = if !survey.nodes[from].is_usable {
-                DRAINING
+            let cause = if !survey.nodes[from].is_usable {
+                Cause::LeaderDraining
             } else if seen
                 .find(leader.replica)
                 .is_some_and(|own| own.ailment.is_some())
             {
-                SUSPECT
+                Cause::LeaderSuspect
             } else if survey.nodes[from].is_stalled() {
-                STALLED
+                Cause::LeaderStalled
             } else if is_slower(from, to) && is_worth_it {
-                SLOW
+                Cause::LeaderSlowDisk
             } else if is_region
                 && uplinks.should_leave(leader.node, fastest)
                 && !is_avoided(heir)
@@ -151,7 +144,7 @@ impl Plan<'_, '_> {
             {
                 turns[from] += 1;
                 turns[to] += 1;
-                SLOW_UPLINK
+                Cause::LeaderSlowUplink
             } else if spreads
                 && !is_avoided(heir)
                 && is_region
@@ -165,13 +158,13 @@ impl Plan<'_, '_> {
             {
                 turns[from] += 1;
                 turns[to] += 1;
-                UNEVEN
+                Cause::LeaderBalance
             } else {
                 continue;
             };
             leads[from] -= usize::from(is_region);
             leads[to] += usize::from(is_region);
-            self.transfer(seen, leader, heir, why);
+            self.transfer(seen, leader, heir, &cause);
         }
     }
 
@@ -221,13 +214,10 @@ impl Plan<'_, '_> {
         }
     }
 
-    fn transfer(&mut self, seen: &Seen<'_>, leader: Leader<'_>, heir: &Held<'_>, why: &str) {
-        let group = seen.id;
+    fn transfer(&mut self, seen: &Seen<'_>, leader: Leader<'_>, heir: &Held<'_>, cause: &Cause) {
+        let (group, from, to) = (seen.id, leader.node, heir.node);
         self.direct_transfer(seen, leader, heir);
-        self.propose(Entry::Tell {
-            topic: Topic::Leader,
-            what: format!("{group} is handed from {} to {}", leader.node, heir.node),
-            why: why.into(),
-        });
+        let action = Action::LeaderTransfer { group, from, to };
+        self.propose(Entry::event(Topic::Leader, &action, cause));
     }
 }

@@ -3,11 +3,11 @@
 //! Owns what holds it back. An unreachable node does, also a dead one: it may return with the release it had.
 
 use alloc::collections::BTreeMap;
-use alloc::format;
-use alloc::string::String;
+use alloc::string::ToString as _;
 
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::{Level, Levels};
+use polyfs_schema::messages::HealthReason;
 use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
@@ -53,18 +53,19 @@ impl Controller {
             .is_none_or(|ceiling| ceiling >= level)
     }
 
-    /// A sentence for status, when only mounts hold the level back.
-    pub(crate) fn old_mounts(&self, state: &MasterState, level: &LevelStatus) -> Option<String> {
+    /// The reason for status, when only mounts hold the level back.
+    pub(crate) fn old_mounts(
+        &self,
+        state: &MasterState,
+        level: &LevelStatus,
+    ) -> Option<HealthReason> {
         if level.newest <= level.current || !level.held_back_by.is_empty() {
             return None;
         }
         let mounts = self.mounts.holding_back(state);
-        (!mounts.is_empty()).then(|| {
-            format!(
-                "feature level {} is held back until these mounts are upgraded or unmounted: {}",
-                level.newest,
-                abridged(&mounts)
-            )
+        (!mounts.is_empty()).then(|| HealthReason::OldMounts {
+            level: level.newest,
+            mounts: abridged(mounts).to_string(),
         })
     }
 

@@ -3,11 +3,11 @@
 //! Owns the checks that need heartbeats, and the words for what would be lost. Deliberately proposes nothing: it says
 //! which entry it takes.
 
-use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use polyfs_schema::ids::{GroupId, NodeId};
+use polyfs_schema::messages::{AdminRefusal, RefusalReason};
 use polyfs_schema::time::Instant;
 
 use super::survey::{Held, Seen, Survey, copies, seats};
@@ -18,24 +18,44 @@ use crate::settings;
 use crate::state::MasterState;
 
 impl Controller {
-    /// The entry for an order, what is lost by it if it is forced, and warnings.
+    /// [`Self::check_command`] with released texts, as they are sent.
     ///
     /// # Errors
-    /// Why it is refused, in words.
+    /// The released text of an [`AdminRefusal`].
     pub fn judge(
         &self,
         now: Instant,
         state: &MasterState,
         order: &Order,
     ) -> Result<(Entry, Vec<String>), String> {
+        match self.check_command(now, state, order) {
+            Ok((entry, warnings)) => Ok((
+                entry,
+                warnings.iter().map(RefusalReason::released_text).collect(),
+            )),
+            Err(refusal) => Err(refusal.released_text()),
+        }
+    }
+
+    /// The entry that carries out an admin command, and its warnings. Those of a forced command include what it loses.
+    ///
+    /// # Errors
+    /// All reasons for refusing the command.
+    pub fn check_command(
+        &self,
+        now: Instant,
+        state: &MasterState,
+        order: &Order,
+    ) -> Result<(Entry, Vec<RefusalReason>), AdminRefusal> {
         let known = |node: &NodeId| {
             let known = state.nodes.get(node);
-            known.ok_or_else(|| format!("there is no node {node}; polyfs status lists them"))
+            known.ok_or(RefusalReason::UnknownNode { node: *node })
         };
         let mut warning = None;
         let (entry, mut losses, force) = match order {
             Order::Set { name, value } => {
-                let (name, value) = (name.clone(), settings::check(name, value)?);
+                let value = settings::check(name, value).map_err(RefusalReason::Other)?;
+                let name = name.clone();
                 (Entry::Set { name, value }, Vec::new(), false)
             }
             Order::Undrain { node } => {
@@ -48,7 +68,9 @@ impl Controller {
             }
             Order::Drain { node, force } => {
                 let survey = Survey::new(self, now, state, Some(*node));
-                warning = survey.awaited_replacements();
+                let awaited = survey.awaited_replacements();
+                warning =
+                    awaited.map(|(groups, nodes)| RefusalReason::NoReplacement { groups, nodes });
                 let others_min = if *force { 1 } else { survey.settings.replicas };
                 let (node, others_min) = (*node, u8::try_from(others_min).expect("a few"));
                 (
@@ -72,10 +94,8 @@ impl Controller {
             losses.extend(warning);
             return Ok((entry, losses));
         }
-        Err(format!(
-            "{}; --force does it all the same",
-            losses.join("; ")
-        ))
+        losses.push(RefusalReason::ForceRequired);
+        Err(AdminRefusal(losses))
     }
 
     /// Whether this master knows enough of the nodes to judge an order: it has heard them all, or had time to.
@@ -93,9 +113,9 @@ impl Controller {
 
 impl Survey<'_> {
     /// Of a survey that has the node as draining: every replica on it is given a place, on trial.
-    fn lost_by_drain(&self, node: NodeId) -> Result<Vec<String>, String> {
+    fn lost_by_drain(&self, node: NodeId) -> Result<Vec<RefusalReason>, RefusalReason> {
         if self.usable == 0 {
-            return Err(format!("no node but {node} is left to hold anything"));
+            return Err(RefusalReason::LastUsableNode { node });
         }
         let mut losses = Vec::from_iter(self.too_few_without(node));
         let mut layout = self.layout();
@@ -113,48 +133,49 @@ impl Survey<'_> {
             }
         }
         if !homeless.is_empty() {
-            losses.push(format!(
-                "no living node in a fitting zone has room for {}: {node} can't be emptied until one has",
-                abridged(&homeless)
-            ));
+            let groups = abridged(homeless);
+            losses.push(RefusalReason::NoSpace { groups, node });
         }
         Ok(losses)
     }
 
     /// What follows if the other nodes are fewer than the copies.
-    fn too_few_without(&self, node: NodeId) -> Option<String> {
+    fn too_few_without(&self, node: NodeId) -> Option<RefusalReason> {
         let others = self.nodes.iter().filter(|seen| seen.id != node);
-        let left = others.filter(|seen| seen.is_usable).count();
+        let others = others.filter(|seen| seen.is_usable).count();
         let replicas = self.settings.replicas;
-        let then = match left {
-            ..3 => "the loss of one disk can then lose data",
-            3.. => "fewer are kept until another node joins",
-        };
-        (left < replicas).then(|| {
-            format!("without {node} only {left} usable nodes remain for {replicas} copies: {then}")
+        (others < replicas).then_some(match others {
+            ..3 => RefusalReason::NoRedundancy {
+                node,
+                others,
+                replicas,
+            },
+            3.. => RefusalReason::FewerReplicas {
+                node,
+                others,
+                replicas,
+            },
         })
     }
 
     /// A warning if removing a dead node leaves groups with fewer voters than the setting `replicas`.
-    fn shrinks_without_dead(&self, node: NodeId) -> Option<String> {
+    fn shrinks_without_dead(&self, node: NodeId) -> Option<RefusalReason> {
         let removed = &self.nodes[self.site(node)?];
         let shrinks = |seen: &Seen<'_>| seen.seats > seats(self.goal(seen.id), self.enrolled - 1);
         let warns = removed.is_enrolled && !removed.is_usable && self.groups.iter().any(shrinks);
         self.too_few_without(node).filter(|_| warns)
     }
 
-    fn lost_by_removal(&self, node: NodeId) -> Result<Vec<String>, String> {
+    fn lost_by_removal(&self, node: NodeId) -> Result<Vec<RefusalReason>, RefusalReason> {
         if self.state.nodes.len() == 1 {
-            return Err(format!("{node} is the only node"));
+            return Err(RefusalReason::OnlyNode { node });
         }
         let is_there = |seen: &&Seen<'_>| seen.held.iter().any(|held| held.node == node);
         let there: Vec<&Seen<'_>> = self.groups.iter().filter(is_there).collect();
         let mut losses = Vec::new();
         if !there.is_empty() && self.controller.liveness(self.now, node) == Liveness::Alive {
-            losses.push(format!(
-                "{node} is alive and holds {} replicas, whose groups are a copy short without it: drain it first, and wait until it holds none",
-                there.len()
-            ));
+            let count = there.len();
+            losses.push(RefusalReason::HoldsReplicas { node, count });
         }
         // One that is dead or draining is done without already.
         let is_counted = self
@@ -163,15 +184,12 @@ impl Survey<'_> {
         losses.extend(self.too_few_without(node).filter(|_| is_counted));
         let needy = there.iter().filter(|seen| seen.needs(node));
         let needy: Vec<GroupId> = needy.map(|seen| seen.id).collect();
-        if !needy.is_empty() {
-            let what = match needy[0] == GroupId::MASTER {
-                true => "the master's group and with it the whole cluster is",
-                false => "their files are",
-            };
-            losses.push(format!(
-                "without {node} there is no living majority of {}: {what} lost unless other nodes that hold them return, for a removed node never does",
-                abridged(&needy)
-            ));
+        if let Some(first) = needy.first().copied() {
+            let groups = abridged(needy);
+            losses.push(match first == GroupId::MASTER {
+                true => RefusalReason::LosesMasterQuorum { node, groups },
+                false => RefusalReason::LosesQuorum { node, groups },
+            });
         }
         Ok(losses)
     }

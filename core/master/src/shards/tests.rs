@@ -1,5 +1,6 @@
 //! The ledger's verdicts on handmade reports.
 
+use alloc::format;
 use polyfs_schema::ids::{BootNumber, ClusterId, StoreId, VolumeId};
 use polyfs_schema::place::Ino;
 use polyfs_schema::shard_health::Holder;

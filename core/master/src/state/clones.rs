@@ -4,6 +4,7 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 
 use polyfs_schema::ids::VolumeId;
+use polyfs_schema::messages::{Action, Name};
 use polyfs_schema::planted;
 use polyfs_schema::schedule::Schedule;
 use polyfs_schema::snapshot::{Holder, VolumeEra};
@@ -14,7 +15,6 @@ use polyfs_schema::volume::{
 
 use super::{MasterState, Volume};
 use crate::entry::Reply;
-use crate::events::Topic;
 use crate::volume::replaced_name;
 
 pub(super) fn apply(state: &mut MasterState, entry: CloneEntry) -> Reply {
@@ -158,8 +158,10 @@ fn replace(
             hosts: alloc::vec::Vec::new(),
         });
     }
-    let what =
-        format!("volume {name} was restored from a snapshot; its previous state is volume {aside}");
+    let action = Action::SnapshotRestored {
+        volume: Name(name.clone()),
+        previous: Name(aside.clone()),
+    };
     let tree = state.volumes.insert(
         name,
         Volume {
@@ -202,7 +204,7 @@ fn replace(
     {
         token.rights.volume = new;
     }
-    state.tell(Topic::Operator, what, super::nodes::ORDERED);
+    state.record_admin_event(&action);
     Ok(new)
 }
 

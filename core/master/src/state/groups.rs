@@ -3,10 +3,10 @@
 //! Owns that a decision counts only on the version of the group it was made on: two masters' decisions, or a master's
 //! own late ones, never mix.
 
-use alloc::format;
 use alloc::vec::Vec;
 
 use polyfs_schema::ids::{Epoch, GroupId, NodeId, ReplicaId};
+use polyfs_schema::messages::{Action, Cause};
 use polyfs_schema::planted;
 use polyfs_schema::split::Measure;
 use polyfs_schema::split::{Birth, Seat, Split};
@@ -89,18 +89,22 @@ impl MasterState {
         let Reply::Placed(to) = self.place(group, node) else {
             return Reply::NotFound;
         };
-        let what = match leaves {
+        let action = match leaves {
             Some((from, left)) => {
                 self.moves.insert(group, Move { from, to, why });
-                format!("a replica of {group} moves from {left} to {node}")
+                Action::MoveStarted {
+                    group,
+                    from: left,
+                    to: node,
+                }
             }
-            None => format!("{group} gets a replica on {node}"),
+            None => Action::ReplicaAdded { group, node },
         };
         let topic = match why {
             Why::Growth | Why::Repair => Topic::Repair,
             Why::Drain | Why::Zone | Why::Full | Why::Balance => Topic::Move,
         };
-        self.tell(topic, what, why.in_words());
+        self.record_event(topic, &action, why.cause());
         Reply::Placed(to)
     }
 
@@ -119,8 +123,8 @@ impl MasterState {
         let (replicas, role) = (&mut self.touch(id).replicas, Role::Voter);
         replicas.retain(|_, placed| placed.node != node);
         replicas.insert(replica, Replica { node, role });
-        let what = format!("{id} keeps its replica on {node}");
-        self.tell(Topic::Repair, what, "it was missed, and is there after all");
+        let action = Action::ReplicaKept { group: id, node };
+        self.record_event(Topic::Repair, &action, &Cause::ReplicaReappeared);
         Reply::Done
     }
 
@@ -130,11 +134,10 @@ impl MasterState {
             return Reply::NotFound;
         }
         self.touch(group);
-        let why = "the new node is silent, full or draining, or the old replica is needed";
-        self.tell(
+        self.record_event(
             Topic::Move,
-            format!("the move of {group} is called off"),
-            why,
+            &Action::MoveCancelled { group },
+            &Cause::MoveBlocked,
         );
         Reply::Done
     }
@@ -169,11 +172,11 @@ impl MasterState {
         }
         let known = self.groups.get_mut(&id).expect("it was looked up");
         known.split.clone_from(&births);
-        let why = match by {
-            Measure::Size => "it has grown too large",
-            Measure::Load => "it gets too many requests",
+        let cause = match by {
+            Measure::Size => Cause::RegionSize,
+            Measure::Load => Cause::RegionLoad,
         };
-        self.tell(Topic::Split, format!("{id} is asked to split"), why);
+        self.record_event(Topic::Split, &Action::SplitRequested { group: id }, &cause);
         Reply::SplitDrawn(births)
     }
 
@@ -215,8 +218,11 @@ impl MasterState {
             };
             self.groups.insert(birth.group, child);
         }
-        let what = format!("{id} is split in {}", born.len() + 1);
-        self.tell(Topic::Split, what, "it was asked to");
+        let action = Action::RegionSplit {
+            group: id,
+            count: born.len() + 1,
+        };
+        self.record_event(Topic::Split, &action, &Cause::MasterRequest);
         Reply::Done
     }
 }

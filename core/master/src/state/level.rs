@@ -4,10 +4,10 @@
 //! start is an entry: it comes before the raise and undoes it, or after it and is refused.
 
 use alloc::collections::BTreeMap;
-use alloc::format;
 
 use polyfs_schema::ids::{BootNumber, NodeId};
 use polyfs_schema::level::Level;
+use polyfs_schema::messages::{Action, Cause};
 use polyfs_schema::planted;
 
 use super::{MasterState, Node};
@@ -23,8 +23,12 @@ impl MasterState {
         if !self.nodes.iter().all(knows) && !planted!("level_raised_on_old_reports") {
             return Reply::NotFound;
         }
-        let what = format!("the feature level is raised from {} to {to}", self.level);
-        self.tell(Topic::Node, what, "all nodes know it");
+        let from = self.level;
+        self.record_event(
+            Topic::Node,
+            &Action::LevelRaised { from, to },
+            &Cause::LevelSupported,
+        );
         self.level = to;
         Reply::Done
     }

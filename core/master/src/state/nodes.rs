@@ -2,19 +2,16 @@
 //!
 //! Owns the checks that need no heartbeat, made here because two orders may have been judged on the same state.
 
-use alloc::format;
 use alloc::vec::Vec;
 
 use polyfs_schema::ids::NodeId;
+use polyfs_schema::messages::{Action, Cause, Name};
 use polyfs_schema::time::Timestamp;
 
 use super::{MasterState, OFTEN_AWAY_ABSENCES};
 use crate::entry::Reply;
 use crate::events::Topic;
 use crate::settings::span;
-
-/// Why an operator's order was carried out.
-pub(super) const ORDERED: &str = "an operator ordered it";
 
 impl MasterState {
     /// Whether a node has had several long absences in the last week. Placement prefers other nodes.
@@ -39,10 +36,18 @@ impl MasterState {
             return Reply::NotFound;
         }
         if dead && self.dead.insert(node) {
-            let why = format!("it was not heard for {}", span(self.chosen().dead_after));
-            self.tell(Topic::Node, format!("{node} is given up for dead"), &why);
+            let duration = Name(span(self.chosen().dead_after));
+            self.record_event(
+                Topic::Node,
+                &Action::NodeDead { node },
+                &Cause::NoHeartbeat { duration },
+            );
         } else if !dead && self.dead.remove(&node) {
-            self.tell(Topic::Node, format!("{node} is back"), "it is heard again");
+            self.record_event(
+                Topic::Node,
+                &Action::NodeReturned { node },
+                &Cause::HeartbeatsResumed,
+            );
         }
         Reply::Done
     }
@@ -52,8 +57,10 @@ impl MasterState {
             return Reply::NotFound;
         };
         if core::mem::replace(&mut node.draining, draining) != draining {
-            let now = if draining { "is being" } else { "is no longer" };
-            self.tell(Topic::Operator, format!("{id} {now} drained"), ORDERED);
+            self.record_admin_event(&match draining {
+                true => Action::DrainStarted { node: id },
+                false => Action::DrainCancelled { node: id },
+            });
         }
         Reply::Done
     }
@@ -83,8 +90,10 @@ impl MasterState {
         self.dead.remove(&id);
         self.absences.remove(&id);
         self.header.map_version += 1;
-        let what = format!("{id} at {} is removed", node.address);
-        self.tell(Topic::Operator, what, ORDERED);
+        self.record_admin_event(&Action::NodeRemoved {
+            node: id,
+            address: node.address,
+        });
         Reply::Done
     }
 }

@@ -1,13 +1,11 @@
 //! Ties the catalog of snapshots to the master's volumes and sessions.
 
-use alloc::format;
-
+use polyfs_schema::messages::{Action, Name};
 use polyfs_schema::snapshot::{Holder, SnapshotEntry, SnapshotError};
 use polyfs_schema::volume::Phase;
 
 use super::MasterState;
 use crate::entry::Reply;
-use crate::events::Topic;
 
 pub(super) fn apply(state: &mut MasterState, entry: SnapshotEntry) -> Reply {
     let mut removed = None;
@@ -26,15 +24,19 @@ pub(super) fn apply(state: &mut MasterState, entry: SnapshotEntry) -> Reply {
             .snapshots
             .get(id)
             .filter(|it| !it.is_temporary && it.interval().is_none());
-        removed = named.zip(state.catalog.get(id.volume)).map(|(it, volume)| {
-            format!("snapshot {} of volume {} was removed", it.name, volume.name)
-        });
+        removed =
+            named
+                .zip(state.catalog.get(id.volume))
+                .map(|(it, volume)| Action::SnapshotRemoved {
+                    snapshot: Name(it.name.clone()),
+                    volume: Name(volume.name.clone()),
+                });
     }
     let result = state
         .snapshots
         .apply(entry, state.applying_at.unwrap_or_default());
-    if let (Some(what), Ok(())) = (removed, &result) {
-        state.tell(Topic::Operator, what, super::nodes::ORDERED);
+    if let (Some(action), Ok(())) = (removed, &result) {
+        state.record_admin_event(&action);
     }
     Reply::Snapshot(result)
 }

@@ -1,19 +1,19 @@
 //! The master's token table: which key may mount which volume, and the sessions that it has opened.
 
 use alloc::collections::BTreeSet;
-use alloc::format;
+use alloc::string::ToString as _;
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::level::Level;
+use polyfs_schema::messages::{Action, Name};
 use polyfs_schema::planted;
 use polyfs_schema::security::{NewToken, PublicKey, Rights, TokenEntry, TokenLine, TokenRecord};
 use polyfs_schema::time::Timestamp;
 
 use super::MasterState;
 use crate::entry::{Entry, Reply};
-use crate::events::Topic;
 
 /// The most tokens in a cluster, including recently revoked ones. Their list must fit into one frame.
 pub const TOKENS_MAX: usize = 2048;
@@ -59,8 +59,8 @@ fn create(state: &mut MasterState, new: &NewToken, at: Timestamp) -> Reply {
         sessions: BTreeSet::new(),
     };
     state.tokens.insert(new.key, record);
-    let what = format!("token {} created for volume {}", new.key, new.volume);
-    state.tell(Topic::Operator, what, super::nodes::ORDERED);
+    let (token, volume) = (Name(new.key.to_string()), Name(new.volume.clone()));
+    state.record_admin_event(&Action::TokenCreated { token, volume });
     Reply::Done
 }
 
@@ -73,11 +73,8 @@ fn revoke(state: &mut MasterState, key: PublicKey, at: Timestamp) -> Reply {
         for session in token.sessions.clone() {
             state.apply_entry(Entry::EndSession { session });
         }
-        state.tell(
-            Topic::Operator,
-            format!("token {key} revoked"),
-            super::nodes::ORDERED,
-        );
+        let token = Name(key.to_string());
+        state.record_admin_event(&Action::TokenRevoked { token });
     }
     Reply::Done
 }

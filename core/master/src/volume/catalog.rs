@@ -12,6 +12,7 @@ use core::time::Duration;
 
 use polyfs_schema::clone::{CloneRecord, ImportSeal};
 use polyfs_schema::ids::VolumeId;
+use polyfs_schema::messages::{Action, Name};
 use polyfs_schema::planted;
 use polyfs_schema::schedule::Schedule;
 use polyfs_schema::time::Timestamp;
@@ -38,7 +39,7 @@ pub(crate) struct Outcome {
     pub(crate) id: VolumeId,
     pub(crate) record: VolumeRecord,
     /// For `polyfs events`; `None` if there is nothing to report.
-    pub(crate) event: Option<String>,
+    pub(crate) event: Option<Action>,
 }
 
 /// All volumes that have not been purged completely.
@@ -273,7 +274,7 @@ impl Catalog {
         let old = self
             .get(id)
             .ok_or_else(|| VolumeError::NotFound(format!("with ID {}", id.0)))?;
-        let (mut record, verb) = transition(old, change, now)?;
+        let mut record = transition(old, change, now)?;
         let (name, forgets) = (record.name.clone(), *change == VolumeChange::Forget);
         let mut settings = self.settings(id);
         if let VolumeChange::Configure(new) = change {
@@ -328,56 +329,62 @@ impl Catalog {
             true => self.records.remove(&id),
             false => self.records.insert(id, record.clone()),
         };
-        Ok(Outcome {
-            id,
-            record,
-            event: Some(format!("volume {name} {verb}")),
-        })
+        let event = Some(action(change, &record));
+        Ok(Outcome { id, record, event })
     }
 }
 
-/// The record after a change, and the words for its event.
+/// The event of a change that has resulted in `record`.
+fn action(change: &VolumeChange, record: &VolumeRecord) -> Action {
+    let volume = Name(record.name.clone());
+    match change {
+        VolumeChange::Activate => Action::VolumeCreated { volume },
+        VolumeChange::SetQuota(_) => Action::QuotaChanged { volume },
+        VolumeChange::Configure(_) => Action::VolumeConfigured { volume },
+        VolumeChange::Schedule(_) => Action::ScheduleChanged { volume },
+        VolumeChange::ErasureAfter(_) => Action::ErasurePolicyChanged { volume },
+        VolumeChange::Remove if record.phase != Phase::Purging => Action::VolumeRemoved { volume },
+        VolumeChange::Remove | VolumeChange::Purge => Action::VolumePurging { volume },
+        VolumeChange::Restore(_) => Action::VolumeRestored { volume },
+        VolumeChange::Forget => Action::VolumePurged { volume },
+    }
+}
+
+/// The record after a change.
 fn transition(
     old: &VolumeRecord,
     change: &VolumeChange,
     now: Timestamp,
-) -> Result<(VolumeRecord, &'static str), VolumeError> {
+) -> Result<VolumeRecord, VolumeError> {
     let mut new = old.clone();
-    let (phase, verb) = match (change, old.phase) {
-        (VolumeChange::Activate, Phase::Creating | Phase::Ready) => (Phase::Ready, "was created"),
+    let phase = match (change, old.phase) {
+        (VolumeChange::Activate, Phase::Creating | Phase::Ready) => Phase::Ready,
         (VolumeChange::SetQuota(quota), Phase::Creating | Phase::Ready) => {
             new.quota = *quota;
-            (old.phase, "has a new quota")
+            old.phase
         }
-        (VolumeChange::Configure(_), Phase::Creating | Phase::Ready) => {
-            (old.phase, "has new settings")
-        }
+        (VolumeChange::Configure(_), Phase::Creating | Phase::Ready) => old.phase,
         (VolumeChange::Schedule(new), Phase::Creating | Phase::Ready) if new.check().is_ok() => {
-            (old.phase, "has a new schedule of snapshots")
+            old.phase
         }
-        (VolumeChange::ErasureAfter(_), Phase::Creating | Phase::Ready) => {
-            (old.phase, "has a new erasure policy")
-        }
-        (VolumeChange::Remove, Phase::Ready) => (
-            Phase::Removed {
-                purge_at: now + RETENTION,
-            },
-            "was removed",
-        ),
-        (VolumeChange::Remove, Phase::Removed { .. }) => (old.phase, "was removed"),
+        (VolumeChange::ErasureAfter(_), Phase::Creating | Phase::Ready) => old.phase,
+        (VolumeChange::Remove, Phase::Ready) => Phase::Removed {
+            purge_at: now + RETENTION,
+        },
+        (VolumeChange::Remove, Phase::Removed { .. }) => old.phase,
         // A volume that was never ready has nothing to restore.
-        (VolumeChange::Remove | VolumeChange::Purge, _) => (Phase::Purging, "is being purged"),
+        (VolumeChange::Remove | VolumeChange::Purge, _) => Phase::Purging,
         (VolumeChange::Restore(name), Phase::Removed { .. } | Phase::Ready) => {
             check_name(name)?;
             new.name.clone_from(name);
             new.is_superseded = false;
-            (Phase::Ready, "was restored")
+            Phase::Ready
         }
         (VolumeChange::Restore(_), Phase::Purging) => return Err(VolumeError::Purging(new.name)),
-        (VolumeChange::Forget, Phase::Purging) => (old.phase, "was purged"),
+        (VolumeChange::Forget, Phase::Purging) => old.phase,
         _ => return Err(VolumeError::Conflict(new.name)),
     };
-    Ok((VolumeRecord { phase, ..new }, verb))
+    Ok(VolumeRecord { phase, ..new })
 }
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ pub(super) async fn check<R: Runtime>(reader: &mut Reader<R>) -> Result<Vec<Find
             Finding::SnapshotDamaged {
                 volume: snapshot.id.volume,
                 name: snapshot.name.clone(),
-                what: found.to_string(),
+                what: found.released_text(),
             }
         }));
     }

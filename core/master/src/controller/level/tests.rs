@@ -1,5 +1,6 @@
 //! A cluster of three nodes at the first level, and what they report.
 
+use alloc::format;
 use std::string::{String, ToString};
 use std::vec::Vec;
 
@@ -192,7 +193,8 @@ fn an_old_mount_limits_the_level_and_is_named_until_it_unmounts() {
     let text = mixed.controller.old_mounts(&mixed.state, &level);
     let text = text.expect("status names it");
     assert!(
-        text.ends_with(&format!(": session {session} from host-2")),
+        text.released_text()
+            .ends_with(&format!(": session {session} from host-2")),
         "{text}"
     );
     mixed.state.apply(Entry::EndSession { session });

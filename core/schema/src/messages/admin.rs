@@ -1,0 +1,137 @@
+//! The refusals and warnings of admin commands, and the descriptions of settings.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+
+use super::fields::List;
+use super::template::messages;
+use crate::ids::{GroupId, NodeId};
+
+messages! {
+    /// Why an admin command is refused. For a command that takes effect, it is a warning.
+    pub enum RefusalReason {
+        UnknownNode { node: NodeId } = "unknown_node", "there is no node {node}; polyfs status lists them";
+        OnlyNode { node: NodeId } = "only_node", "{node} is the only node";
+        LastUsableNode { node: NodeId } = "last_usable_node", "no node but {node} is left to hold anything";
+        NoSpace { groups: List<GroupId>, node: NodeId } = "no_space",
+            "no living node in a fitting zone has room for {groups}: {node} can't be emptied until one has"
+            => "no reachable node in a suitable zone has space for {groups}: {node} can't be emptied until one has";
+        NoRedundancy { node: NodeId, others: usize, replicas: usize } = "no_redundancy",
+            "without {node} only {others} usable nodes remain for {replicas} copies: the loss of one disk can then lose data"
+            => "without {node} only {others} usable nodes remain for {replicas} replicas: the loss of one disk can then lose data";
+        FewerReplicas { node: NodeId, others: usize, replicas: usize } = "fewer_replicas",
+            "without {node} only {others} usable nodes remain for {replicas} copies: fewer are kept until another node joins"
+            => "without {node} only {others} usable nodes remain for {replicas} replicas: fewer are kept until another node joins";
+        HoldsReplicas { node: NodeId, count: usize } = "holds_replicas",
+            "{node} is alive and holds {count} replicas, whose groups are a copy short without it: drain it first, and wait until it holds none"
+            => "{node} is alive and holds {count} replicas, whose groups are under-replicated without it: drain it first, and wait until it holds none";
+        LosesMasterQuorum { node: NodeId, groups: List<GroupId> } = "loses_master_quorum",
+            "without {node} there is no living majority of {groups}: the master's group and with it the whole cluster is lost unless other nodes that hold them return, for a removed node never does"
+            => "without {node} there is no quorum of {groups}: the master's group and with it the whole cluster is lost unless other nodes that hold them return; a removed node cannot rejoin";
+        LosesQuorum { node: NodeId, groups: List<GroupId> } = "loses_quorum",
+            "without {node} there is no living majority of {groups}: their files are lost unless other nodes that hold them return, for a removed node never does"
+            => "without {node} there is no quorum of {groups}: their files are lost unless other nodes that hold them return; a removed node cannot rejoin";
+        NoReplacement { groups: List<GroupId>, nodes: List<NodeId> } = "no_replacement",
+            "no node is free to replace the dead or draining voters of {groups}: add a node, restart {nodes}, or accept fewer voters with `polyfs node remove`";
+        MayHoldShards { node: NodeId, regions: u64 } = "may_hold_shards",
+            "{node} may hold shards: {regions} data regions have not reported their sealed blocks yet; retry shortly";
+        HoldsShards { node: NodeId, count: u64 } = "holds_shards",
+            "{node} holds {count} shards: run `polyfs node drain {node} --wait` first";
+        MayReceiveShards { node: NodeId } = "may_receive_shards",
+            "{node} may still receive shards: run `polyfs node drain {node} --wait` first";
+        LosesBlocks { node: NodeId, count: u64 } = "loses_blocks",
+            "without {node}, {count} sealed blocks have too few reachable shards: they are lost unless other holders return";
+        DrainRewritesBlocks { count: u64, node: NodeId, others: usize } = "drain_rewrites_blocks",
+            "{count} sealed blocks on {node} have more shards than the {others} other nodes can hold, so the drain rewrites them into more space";
+        ForceRequired = "force_required",
+            "--force does it all the same"
+            => "use --force to proceed anyway";
+        ClusterChanged = "cluster_changed", "the cluster changed during the command; check polyfs status and retry";
+        // Sent by masters of the first release.
+        LegacyClusterChanged = "cluster_changed",
+            "the cluster has changed meanwhile: look at it again"
+            => "the cluster changed during the command; check polyfs status and retry";
+    }
+}
+
+/// All reasons for refusing one admin command, which are sent as one text.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AdminRefusal(pub Vec<RefusalReason>);
+
+impl AdminRefusal {
+    /// Separates the reasons in both texts. A reason may contain it once.
+    pub const SEPARATOR: &str = "; ";
+
+    /// The text for JSON and for peers.
+    #[must_use]
+    pub fn released_text(&self) -> String {
+        let reasons: Vec<_> = self.0.iter().map(RefusalReason::released_text).collect();
+        reasons.join(Self::SEPARATOR)
+    }
+
+    /// The inverse of [`Self::released_text`]. The result has at least one reason.
+    #[must_use]
+    pub fn decode(text: &str) -> Self {
+        let mut clauses = text.split(Self::SEPARATOR).peekable();
+        let mut reasons = Vec::new();
+        while let Some(clause) = clauses.next() {
+            let pair = clauses
+                .peek()
+                .map(|next| [clause, next].join(Self::SEPARATOR));
+            let reason = match pair.as_deref().map(RefusalReason::decode) {
+                None | Some(RefusalReason::Other(_)) => RefusalReason::decode(clause),
+                Some(reason) => {
+                    clauses.next();
+                    reason
+                }
+            };
+            match (reasons.last_mut(), reason) {
+                (Some(RefusalReason::Other(unknown)), RefusalReason::Other(more)) => {
+                    unknown.extend([Self::SEPARATOR, &more]);
+                }
+                (_, reason) => reasons.push(reason),
+            }
+        }
+        Self(reasons)
+    }
+}
+
+impl From<RefusalReason> for AdminRefusal {
+    fn from(reason: RefusalReason) -> Self {
+        Self(alloc::vec![reason])
+    }
+}
+
+impl fmt::Display for AdminRefusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (index, reason) in self.0.iter().enumerate() {
+            let separator = if index == 0 { "" } else { Self::SEPARATOR };
+            write!(f, "{separator}{reason}")?;
+        }
+        Ok(())
+    }
+}
+
+messages! {
+    /// The description of a cluster setting.
+    pub enum SettingHelp {
+        Replicas = "replicas",
+            "copies of every name and byte, as far as there are nodes"
+            => "replicas of each region, up to the number of nodes";
+        MasterReplicas = "master_replicas",
+            "members of the master's group, as far as there are nodes"
+            => "members of the master's group, up to the number of nodes";
+        DeadAfter = "dead_after",
+            "a node unheard for so long loses its replicas to others"
+            => "time before an unreachable node's replicas are rebuilt elsewhere";
+        RegionSize = "region_size",
+            "a region of content is split at this size at the latest, one of names at a 32nd of it"
+            => "data regions split at this size at the latest, metadata regions at a 32nd of it";
+        SplitLoad = "split_load",
+            "a region is split at so many requests a second"
+            => "a region is split at this many requests per second";
+        MovesPerNode = "moves_per_node", "replicas that a node receives at a time, and as many that it sends";
+        MoveRate = "move_rate", "how fast a node sends replicas to others";
+    }
+}

@@ -1,0 +1,69 @@
+//! The reasons that `polyfs status` gives for the health of the cluster.
+
+use alloc::string::String;
+
+use super::fields::List;
+use super::template::messages;
+use crate::ids::{GroupId, NodeId};
+use crate::level::Level;
+
+messages! {
+    /// A reason that `polyfs status` gives for the health of the cluster.
+    pub enum HealthReason {
+        NoQuorum { count: usize } = "no_quorum",
+            "{count} groups have no leader or no living majority"
+            => "{count} groups have no leader or no quorum";
+        SingleNode = "single_node",
+            "one copy: add two nodes to survive the loss of one"
+            => "only one replica: add two nodes to survive the loss of one";
+        UnderReplicated { count: usize } = "under_replicated",
+            "{count} groups have fewer living copies than they should"
+            => "{count} groups are under-replicated";
+        SuspectReplicas { count: usize } = "suspect_replicas",
+            "{count} replicas are damaged, or on a disk that failed a sync (the logs of the nodes say which): they serve, and are replaced once others can do without them"
+            => "{count} replicas are damaged, or on a disk that failed a sync (the logs of the nodes say which): they serve, and are replaced once their groups have a quorum without them";
+        SingleVoterGroups { count: usize } = "single_voter_groups", "one disk holds the only vote of {count} groups";
+        SoleVoter { count: usize, total: usize, node: NodeId, address: String } = "sole_voter",
+            "{count} of {total} groups depend on the disk of node {node} at {address}, their only voter";
+        MoreSoleVoters { count: usize } = "more_sole_voters", "{count} more nodes each hold the only voter of a group";
+        NoReplacement { groups: List<GroupId>, nodes: List<NodeId> } = "no_replacement",
+            "no node is free to replace the dead or draining voters of {groups}: add a node, restart {nodes}, or accept fewer voters with `polyfs node remove`";
+        NodeUnreachable { node: NodeId, address: String } = "node_unreachable",
+            "node {node} at {address} is not heard"
+            => "node {node} at {address} is unreachable";
+        RecoveryHint = "recovery_hint", "if the missing nodes or their disks are lost for good, see `polyfs recover --help`";
+        DiskStalled { node: NodeId, address: String } = "disk_stalled",
+            "the disk of node {node} at {address} keeps its log waiting: look at that disk"
+            => "the disk of node {node} at {address} is stalled: check that disk";
+        DiskFull { node: NodeId, address: String } = "disk_full",
+            "the disk of node {node} at {address} is full, or nearly so: delete files or add nodes";
+        MasterCannotCommit = "master_cannot_commit",
+            "the master can't commit: no majority of its group writes its log; look at the disks and the network of its members"
+            => "the master cannot commit: its group has no quorum for writes; check the disks and the network of its members";
+        OldMounts { level: Level, mounts: String } = "old_mounts",
+            "feature level {level} is held back until these mounts are upgraded or unmounted: {mounts}";
+        SlowUplinks { nodes: String } = "slow_uplinks", "slow uplink on {nodes}: leaders prefer faster nodes";
+        OftenAway { nodes: List<NodeId> } = "often_away", "often away in the last week: {nodes}; new replicas prefer other nodes";
+        RolledBack { node: NodeId, count: usize } = "rolled_back",
+            "node {node} was rolled back and has lost writes that it acknowledged: {count} of its replicas wait to catch up; start all other nodes";
+        ReplicasDiverged { node: NodeId } = "replicas_diverged",
+            "node {node} has replicas that diverged from their leaders after a rollback: if this lasts, stop the node that was restored from a snapshot";
+        ReplicasSetAside { node: NodeId, count: usize } = "replicas_set_aside",
+            "node {node} has set aside {count} diverged replicas, which may hold acknowledged writes that the cluster lost in a rollback; they are replaced automatically. To copy their files, stop the node and run `polyfs salvage --set-aside --data DIR --to OUT`. To delete them and free the space, run `polyfs node release {node}`";
+        BlocksLost { count: u64 } = "blocks_lost",
+            "{count} sealed blocks have too few reachable shards to be read; `polyfs fsck` names their files";
+        BlocksDegraded { count: u64 } = "blocks_degraded", "{count} sealed blocks have missing or unreachable shards";
+        BlocksUnreported { regions: u64 } = "blocks_unreported", "{regions} data regions have not reported their sealed blocks yet";
+        DrainRewritesBlocks { count: u64, node: NodeId, others: usize } = "drain_rewrites_blocks",
+            "{count} sealed blocks on {node} have more shards than the {others} other nodes can hold, so the drain rewrites them into more space";
+        SealingPaused { needed: usize, usable: usize } = "sealing_paused",
+            "sealing is paused: erasure coding needs at least {needed} nodes that accept data, and the cluster has {usable}";
+        MasterUnreachable { reachable: usize, total: usize } = "master_unreachable",
+            "no master answers: {reachable} of {total} nodes can be reached, and no majority of the master's group is among them"
+            => "the master is unreachable: {reachable} of {total} nodes can be reached, and they are not a quorum of the master group";
+        NodesUnreachable { nodes: String } = "nodes_unreachable",
+            "not reached: {nodes}; start them again, but for those that were removed"
+            => "unreachable: {nodes}; restart those that were not removed";
+        LeaderlessRegions { regions: List<GroupId> } = "leaderless_regions", "regions without a leader: {regions}";
+    }
+}

@@ -1,0 +1,27 @@
+//! Health reasons, events and refusals as enums.
+//!
+//! Each value has three forms:
+//!
+//! | form | used for | may change |
+//! |---|---|---|
+//! | `code()` | scripts, through JSON | no |
+//! | `released_text()` | JSON, stored events and peers | no |
+//! | `Display` | people | yes |
+//!
+//! Peers and stored events carry only the released text. `decode` turns it back into a value, and no other code may inspect it.
+//! `testdata/messages.txt` pins all three forms.
+
+mod admin;
+mod event;
+mod fields;
+mod finding;
+mod health;
+mod template;
+#[cfg(test)]
+mod tests;
+
+pub use self::admin::{AdminRefusal, RefusalReason, SettingHelp};
+pub use self::event::{Action, Cause};
+pub use self::fields::{List, Name};
+pub(crate) use self::finding::FindingText;
+pub use self::health::HealthReason;
