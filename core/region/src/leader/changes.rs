@@ -1,130 +1,128 @@
-//! Changes wait until nobody else can show what was (P8): then they are proposed.
+//! Holds back a proposal until no other client has a view of the inodes that it changes (P8).
 //!
-//! Owns the proposals that wait, for views that are recalled and for what an earlier leader may have granted. Who holds
-//! which view is the table's business (`views`), what an entry changes `region::touch`'s.
+//! A proposal waits for recalled views, and for those that an earlier leader may have granted. `views` records the holders,
+//! and `touch` determines which inodes an entry changes.
 
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 use polyfs_schema::command::Command;
-use polyfs_schema::ids::SessionId;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{Aside, LeaseKind, LeaseSerial, Recall, RecallKind};
-use polyfs_schema::time::{Instant, Now};
 
-use super::pending::Change;
+use super::env::Env;
+use super::pending::Job;
 use super::port::{Output, Token};
-use super::views::{Held, Party};
-use super::{Job, Leader};
+use super::views::{Requester, ViewKey, ViewTable};
 
-impl Leader {
-    /// Proposes a change of these inodes as soon as nobody but its maker, who says so, can show what they were. Until it
-    /// is applied no view of them is granted.
-    pub(super) fn propose_change(
+/// A proposal, and the views that it invalidates.
+#[derive(Debug)]
+pub(super) struct Change<'a> {
+    pub(super) job: Job,
+    pub(super) command: Command,
+    pub(super) payload: Bytes,
+    /// The inodes that it changes, in any order.
+    pub(super) inos: Vec<Ino>,
+    /// The views that its sender invalidates by itself.
+    pub(super) aside: &'a Aside,
+}
+
+#[derive(Debug)]
+struct Held {
+    command: Command,
+    payload: Bytes,
+    /// The recalled views that it still waits for.
+    recalled: BTreeSet<ViewKey>,
+    /// Whether it also waits for views that earlier leaders may have granted.
+    awaits_inherited: bool,
+}
+
+/// The proposals that wait for view recalls.
+///
+/// In its methods, `inherited` tells whether views granted by an earlier leader may still be in use.
+#[derive(Debug, Default)]
+pub(super) struct Changes(BTreeMap<Token, Held>);
+
+impl Changes {
+    /// Recalls the conflicting views, and proposes the change once they are gone. Until it is applied, other clients get no
+    /// view of its inodes.
+    pub(super) fn propose(
         &mut self,
-        now: Now,
-        job: Job,
-        (mut command, payload): (Command, Bytes),
-        mut inos: Vec<Ino>,
-        aside: &Aside,
+        env: &mut Env,
+        views: &mut ViewTable,
+        inherited: bool,
+        change: Change<'_>,
     ) {
+        let Change {
+            job,
+            mut command,
+            payload,
+            mut inos,
+            aside,
+        } = change;
         if inos.is_empty() {
-            return self.propose(job, command, payload);
+            return env.propose(job, command, payload);
         }
         inos.sort_unstable();
         inos.dedup();
-        let token = self.begin(job);
-        let by = Party {
+        let token = env.start_job(job);
+        let by = Requester {
             session: command.session,
             aside,
         };
-        let (recalled, recalls) = self.views.bar(now.mono, token, &inos, by);
-        self.send_view_recalls(recalls);
-        let inherits = self.leases.views_inherited();
+        let (recalled, recalls) = views.begin_change(env.now.mono, token, &inos, by);
+        send_view_recalls(env, recalls);
         command.unseen = inos;
-        let change = Change {
+        let held = Held {
             command,
             payload,
             recalled,
-            inherits,
+            awaits_inherited: inherited,
         };
-        self.changes.0.insert(token, change);
-        self.go_ahead(now);
+        self.0.insert(token, held);
+        self.propose_ready(env, inherited);
     }
 
-    /// Proposes what need not wait any more.
-    pub(super) fn go_ahead(&mut self, now: Now) {
-        let inherited = self.leases.views_inherited();
-        let ready = |(token, change): (&Token, &Change)| {
-            let waits = !change.recalled.is_empty() || (change.inherits && inherited);
-            (!waits).then_some(*token)
+    /// Proposes the changes that have nothing left to wait for.
+    pub(super) fn propose_ready(&mut self, env: &mut Env, inherited: bool) {
+        let is_ready = |_: &Token, held: &mut Held| {
+            held.recalled.is_empty() && !(held.awaits_inherited && inherited)
         };
-        let ready: Vec<Token> = self.changes.0.iter().filter_map(ready).collect();
-        for token in ready {
-            let Some(mut change) = self.changes.0.remove(&token) else {
-                continue;
-            };
-            change.command.time = change.command.time.max(now.wall);
-            self.outputs.push_back(Output::Propose {
+        for (token, mut held) in self.0.extract_if(.., is_ready) {
+            held.command.time = held.command.time.max(env.now.wall);
+            env.emit(Output::Propose {
                 token,
-                command: change.command,
-                payload: change.payload,
+                command: held.command,
+                payload: held.payload,
             });
         }
     }
 
-    /// A mount has forgotten a view.
-    pub(super) fn forgot(&mut self, now: Now, held: Held, serial: LeaseSerial) {
-        if serial.term == self.config.term && self.views.forgot(held, serial) {
-            self.view_gone(now, held);
+    /// A recalled view was invalidated or has expired.
+    pub(super) fn on_view_gone(&mut self, env: &mut Env, inherited: bool, view: ViewKey) {
+        for held in self.0.values_mut() {
+            held.recalled.remove(&view);
         }
+        self.propose_ready(env, inherited);
     }
 
-    /// A mount has forgotten all that it was shown up to this generation.
-    pub(super) fn forgot_all(&mut self, now: Now, session: SessionId, generation: u64) {
-        for held in self.views.forgot_all(session, generation) {
-            self.view_gone(now, held);
-        }
+    pub(super) fn awaits_inherited(&self) -> bool {
+        self.0.values().any(|held| held.awaits_inherited)
     }
+}
 
-    /// Recalled views whose holder is not heard of are gone at the end of its term.
-    pub(super) fn expire_views(&mut self, now: Now) {
-        for held in self.views.expire(now.mono) {
-            self.view_gone(now, held);
-        }
-        self.views.age(now.mono);
-    }
-
-    /// Whoever waited for it goes on: changes, and who wants the exclusive content lease.
-    fn view_gone(&mut self, now: Now, held: Held) {
-        for change in self.changes.0.values_mut() {
-            change.recalled.remove(&held);
-        }
-        self.go_ahead(now);
-        self.next_turns(now, held.0);
-    }
-
-    pub(super) fn changes_timeout(&self) -> Option<Instant> {
-        let inherits = self.changes.0.values().any(|change| change.inherits);
-        let inherited = self.leases.inherited_until().filter(|_| inherits);
-        [inherited, self.views.timeout()]
-            .into_iter()
-            .flatten()
-            .min()
-    }
-
-    pub(super) fn send_view_recalls(&mut self, recalls: Vec<(Held, LeaseSerial)>) {
-        let group = self.config.group;
-        for ((ino, session), serial) in recalls {
-            let recall = Recall {
-                group,
-                ino,
-                serial,
-                round: 0,
-                want: RecallKind::View,
-                counted: LeaseKind::Shared,
-            };
-            self.outputs.push_back(Output::Recall { session, recall });
-        }
+pub(super) fn send_view_recalls(env: &mut Env, recalls: Vec<(ViewKey, LeaseSerial)>) {
+    let group = env.config.group;
+    for ((ino, session), serial) in recalls {
+        let recall = Recall {
+            group,
+            ino,
+            serial,
+            round: 0,
+            want: RecallKind::View,
+            counted: LeaseKind::Shared,
+        };
+        env.emit(Output::Recall { session, recall });
     }
 }

@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use polyfs_schema::clone::Borrower;
+use polyfs_schema::error::FsError;
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::EXTENT_PAYLOAD_BYTES_MIN;
@@ -11,21 +12,30 @@ use polyfs_schema::planted;
 use polyfs_schema::request::{
     Answer, ChunkRange, DataOp, DataQuery, Refusal, Request, RequestBody,
 };
-use polyfs_schema::time::Now;
 
-use super::port::{Asker, Token};
-use super::{Job, Leader};
+use super::env::Env;
+use super::pending::{Incoming, Job};
+use super::port::Asker;
 use crate::{data, slot};
 
 /// Copies wait while a leader holds this many payloads, because a small request costs it up to a chunk of memory.
 const PAYLOADS_MAX: usize = 48;
 
+/// How a copy continues after its source was read.
+pub(super) enum Next {
+    /// It has its bytes and must be admitted again: by now it may be older than the tombstone of its chunk.
+    Admit(Incoming),
+    /// The read failed, and the request is proposed without bytes.
+    LogFailure(Incoming),
+    /// It has got its response.
+    Done,
+}
+
 /// Starts to read the source of an admitted copy.
 pub(super) fn start(
-    leader: &mut Leader,
+    env: &mut Env,
     state: &dyn KvRead,
-    asker: Asker,
-    request: Request,
+    Incoming { asker, request, .. }: Incoming,
     source: DataQuery,
 ) -> Result<(), KvError> {
     let holds_payload = |job: &&Job| {
@@ -33,14 +43,12 @@ pub(super) fn start(
             || matches!(job, Job::Operation(it) if it.payload.len() >= EXTENT_PAYLOAD_BYTES_MIN)
     };
     if let Some(answer) = slot::earlier(state, request.header.session, request.header.slot)? {
-        leader.answer(asker, answer);
-    } else if leader.level < Level::BATCHES
-        || leader.jobs.values().filter(holds_payload).count() >= PAYLOADS_MAX
+        env.respond(asker, answer);
+    } else if env.level < Level::BATCHES || env.jobs().filter(holds_payload).count() >= PAYLOADS_MAX
     {
-        leader.refuse(asker, Refusal::Busy);
+        env.refuse(asker, Refusal::Busy);
     } else {
-        let token = leader.begin(Job::Copy(asker, request));
-        leader.source_reads.push_back((token, source));
+        env.read_source(Job::Copy(asker, request), source);
     }
     Ok(())
 }
@@ -63,61 +71,55 @@ pub(super) const fn read_of(source: ChunkRange) -> DataQuery {
     }
 }
 
-/// Starts to read the origin of an admitted [`DataOp::Unshare`], or proposes it once it has those bytes.
+/// Starts to read the origin of an admitted [`DataOp::Unshare`], or returns the request if it is ready to be proposed.
 pub(super) fn unshare(
-    leader: &mut Leader,
-    now: Now,
+    env: &mut Env,
     state: &dyn KvRead,
-    asker: Asker,
-    request: Request,
-    payload: Bytes,
-) -> Result<(), KvError> {
-    if leader.level < Level::SNAPSHOTS {
-        leader.refuse(asker, Refusal::Busy);
-        return Ok(());
+    incoming: Incoming,
+) -> Result<Option<Incoming>, KvError> {
+    if env.level < Level::SNAPSHOTS {
+        env.refuse(incoming.asker, Refusal::Busy);
+        return Ok(None);
     }
     if let RequestBody::DataOp(DataOp::Unshare {
         chunk,
         origin,
         len: len @ 1..,
         ..
-    }) = request.body
-        && payload.is_empty()
+    }) = incoming.request.body
+        && incoming.payload.is_empty()
         && !data::chunk(state, &chunk)?.is_some_and(|it| it.written)
     {
         let borrower = Borrower {
             ino: chunk.ino,
             at: None,
         };
-        return start(
-            leader,
-            state,
-            asker,
-            request,
-            origin.read(borrower, chunk.number, 0, len),
-        );
+        let read = origin.read(borrower, chunk.number, 0, len);
+        start(env, state, incoming, read)?;
+        return Ok(None);
     }
-    leader.start_operation(now, state, asker, request, payload)
+    Ok(Some(incoming))
 }
 
-/// Logs the source's bytes, or that they could not be read.
+/// Takes the source's bytes, or `None` if they could not be read.
 pub(super) fn on_source_read(
-    leader: &mut Leader,
-    now: Now,
-    state: &dyn KvRead,
-    token: Token,
+    env: &mut Env,
+    asker: Asker,
+    mut request: Request,
     bytes: Option<Bytes>,
-) -> Result<(), KvError> {
-    let Some(Job::Copy(asker, mut request)) = leader.jobs.remove(&token) else {
-        return Ok(());
+) -> Next {
+    let incoming = |request, payload| Incoming {
+        asker,
+        request,
+        payload,
     };
     if let RequestBody::DataOp(DataOp::Unshare { len, .. }) = request.body {
         // It is idempotent, so a failure needs no entry. The client keeps its writes and retries.
         let Some(bytes) = bytes.filter(|bytes| bytes.len() == len as usize) else {
-            leader.refuse(asker, Refusal::Busy);
-            return Ok(());
+            env.refuse(asker, Refusal::Busy);
+            return Next::Done;
         };
-        return leader.admit(now, state, asker, request, bytes);
+        return Next::Admit(incoming(request, bytes));
     }
     if let RequestBody::DataOp(DataOp::Copy {
         chunk,
@@ -127,20 +129,16 @@ pub(super) fn on_source_read(
     }) = request.body
         && let Some(bytes) = bytes.filter(|bytes| bytes.len() == source.len as usize)
     {
-        // Admitted again: by now the request may be older than the tombstone of its chunk.
         request.body = RequestBody::DataOp(DataOp::Write {
             chunk,
             fence,
             offset,
         });
-        return leader.admit(now, state, asker, request, bytes);
+        return Next::Admit(incoming(request, bytes));
     }
     if planted!("failed_copy_unlogged") {
-        leader.answer(
-            asker,
-            Answer::Data(Err(polyfs_schema::error::FsError::Stale)),
-        );
-        return Ok(());
+        env.respond(asker, Answer::Data(Err(FsError::Stale)));
+        return Next::Done;
     }
-    leader.start_operation(now, state, asker, request, Bytes::new())
+    Next::LogFailure(incoming(request, Bytes::new()))
 }

@@ -8,17 +8,20 @@ use polyfs_schema::command::{Applied, CommandBody};
 use polyfs_schema::deferred::{DeferredOp, DeferredReply};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{SessionId, VolumeId};
-use polyfs_schema::kv::{KvError, KvRead};
+use polyfs_schema::kv::KvError;
 use polyfs_schema::locks::Delegation;
 use polyfs_schema::place::{Bucket, Ino};
 use polyfs_schema::planted;
 use polyfs_schema::request::{Answer, MetaOp, MetaReply, RecallKind, Refusal};
 use polyfs_schema::security::policy::{Target, requirement};
-use polyfs_schema::time::{Instant, Now};
+use polyfs_schema::time::Instant;
 use polyfs_schema::volume::{Allowance, Usage};
 
-use super::pending::{Operation, Query};
-use super::{Job, Leader};
+use super::delegations::{self, Delegations};
+use super::env::Env;
+use super::leases::context::LeaseContext;
+use super::pending::{Job, Operation, Query};
+use super::quota::QuotaGate;
 use crate::dir_lease::{self, Record};
 use crate::query::Miss;
 use crate::{slot, volume_of};
@@ -37,7 +40,6 @@ const HEADROOM: Usage = Usage {
 #[derive(Debug, Default)]
 pub(super) struct Directories {
     withheld_until: BTreeMap<Bucket, Instant>,
-    pub(super) is_disk_full: bool,
 }
 
 impl Directories {
@@ -51,186 +53,194 @@ impl Directories {
             .get(&dir.bucket())
             .is_some_and(|until| now < *until)
     }
-}
 
-/// Recalls a lease for another client, which will retry.
-pub(super) fn recall(leader: &mut Leader, now: Now, dir: Ino, by: Delegation) {
-    leader.directories.withhold(dir, now.mono + CONTENDED);
-    leader.recall_delegation((dir, RecallKind::Directory), by);
-}
-
-/// Recalls a lease, and continues the job once it is returned.
-pub(super) fn wait(leader: &mut Leader, now: Now, dir: Ino, by: Delegation, job: Job) {
-    leader.directories.withhold(dir, now.mono + CONTENDED);
-    leader.await_delegation(now, (dir, RecallKind::Directory), by, job);
-}
-
-/// Returns the query, unless it waits for a lease on an inode that it names or that its reply shows.
-pub(super) fn admit_query(
-    leader: &mut Leader,
-    now: Now,
-    state: &dyn KvRead,
-    query: Query,
-    reply: &Result<MetaReply, Miss>,
-) -> Result<Option<Query>, KvError> {
-    let (_, Target::Inodes(mut inos)) = requirement(&query.request.body) else {
-        return Ok(Some(query));
-    };
-    if let Ok(MetaReply::Inode { attr, .. }) = reply {
-        inos.push(attr.ino);
-    } else if let Ok(MetaReply::Entries { entries, .. }) = reply {
-        inos.extend(
-            entries
-                .iter()
-                .filter(|it| it.attr.is_some())
-                .map(|it| it.ino),
-        );
+    /// Recalls a lease for another client, which will retry.
+    pub(super) fn recall(&mut self, env: &mut Env, dir: Ino, holder: Delegation) {
+        self.withhold(dir, env.now.mono + CONTENDED);
+        delegations::recall(env, (dir, RecallKind::Directory), holder);
     }
-    let session = query.request.header.session;
-    if let Some(lease) = dir_lease::foreign(state, session, inos.iter().copied())?
-        && !planted!("query_ignores_dir_lease")
-    {
-        wait(leader, now, lease.dir, lease.holder, Job::Query(query));
-        return Ok(None);
+
+    /// Recalls a lease, and continues the job once it is returned.
+    pub(super) fn wait(
+        &mut self,
+        env: &mut Env,
+        delegations: &mut Delegations,
+        lease: &Record,
+        job: Job,
+    ) {
+        let Record { dir, holder, .. } = *lease;
+        self.withhold(dir, env.now.mono + CONTENDED);
+        delegations.wait(env, (dir, RecallKind::Directory), holder, job);
     }
-    trust_new_files(leader, state, session, inos)?;
-    Ok(Some(query))
+
+    /// Returns the query, unless it waits for a lease on an inode that it names or that its reply shows.
+    pub(super) fn admit_query(
+        &mut self,
+        cx: &mut LeaseContext<'_>,
+        delegations: &mut Delegations,
+        query: Query,
+        reply: &Result<MetaReply, Miss>,
+    ) -> Result<Option<Query>, KvError> {
+        let (_, Target::Inodes(mut inos)) = requirement(&query.request.body) else {
+            return Ok(Some(query));
+        };
+        if let Ok(MetaReply::Inode { attr, .. }) = reply {
+            inos.push(attr.ino);
+        } else if let Ok(MetaReply::Entries { entries, .. }) = reply {
+            inos.extend(
+                entries
+                    .iter()
+                    .filter(|it| it.attr.is_some())
+                    .map(|it| it.ino),
+            );
+        }
+        let session = query.request.header.session;
+        if let Some(lease) = dir_lease::foreign(cx.state, session, inos.iter().copied())?
+            && !planted!("query_ignores_dir_lease")
+        {
+            self.wait(cx.env, delegations, &lease, Job::Query(query));
+            return Ok(None);
+        }
+        trust_new_files(cx, session, inos)?;
+        Ok(Some(query))
+    }
+
+    /// The response to a request for leases that is not proposed. If a delayed duplicate succeeds, the client returns that
+    /// lease when it is recalled.
+    pub(super) fn refusal(
+        &self,
+        cx: &mut LeaseContext<'_>,
+        quota: &QuotaGate,
+        operation: &Operation,
+    ) -> Result<Option<Answer>, KvError> {
+        let CommandBody::Meta(MetaOp::Deferred(
+            op @ (DeferredOp::Acquire { dir, grant } | DeferredOp::Reserve { dir, grant, .. }),
+        )) = &operation.body
+        else {
+            return Ok(None);
+        };
+        let session = operation.header.session;
+        if slot::earlier(cx.state, session, operation.header.slot)?.is_some() {
+            return Ok(None);
+        }
+        let held = dir_lease::covering(cx.state, *dir)?;
+        let Some(volume) = volume_of(cx.state, *dir)?.or(held.map(|it| it.volume)) else {
+            return Ok(None);
+        };
+        let Some(mut is_available) = has_space(cx.env, quota, volume) else {
+            return Ok(Some(Answer::Refused(Refusal::Busy)));
+        };
+        if matches!(op, DeferredOp::Acquire { .. }) {
+            is_available &= held.is_none() && !self.is_withheld(cx.env.now.mono, *dir);
+            // The sender never learned of this lease.
+            if let Some(lost) = held.filter(|it| {
+                it.dir == *dir && it.holder.session == session && it.holder.grant < *grant
+            }) {
+                delegations::recall(cx.env, (*dir, RecallKind::Directory), lost.holder);
+            }
+        }
+        Ok((!is_available).then_some(Answer::Meta(Err(FsError::WouldBlock))))
+    }
+
+    /// Follows up an applied operation. A new lease stops further views, but its response must wait for those that other
+    /// clients still have: the operation is repeated once they are recalled, and its slot gives the same response.
+    pub(super) fn on_applied(
+        &mut self,
+        cx: &mut LeaseContext<'_>,
+        quota: &QuotaGate,
+        session: SessionId,
+        applied: Applied,
+    ) -> Result<Applied, KvError> {
+        let Applied::Answer(Answer::Meta(Ok(MetaReply::Deferred(reply)))) = &applied else {
+            return Ok(applied);
+        };
+        match reply {
+            DeferredReply::Acquired { lease, .. } => {
+                let mut viewed = Vec::new();
+                for ino in cx
+                    .views
+                    .cached_in_bucket(cx.env.now.mono, lease.dir.bucket(), session)
+                {
+                    if dir_lease::covering(cx.state, ino)?
+                        .is_some_and(|it| it.holder.session == session)
+                    {
+                        viewed.push(ino);
+                    }
+                }
+                if !viewed.is_empty()
+                    && !planted!("dir_lease_beside_views")
+                    && !planted!("view_not_recalled")
+                {
+                    return Ok(Applied::Seen(viewed));
+                }
+            }
+            DeferredReply::Applied { results, .. } => {
+                let attrs = || results.iter().filter_map(|it| it.attr.as_ref());
+                trust_new_files(cx, session, attrs().map(|it| it.ino))?;
+                if attrs()
+                    .next()
+                    .is_some_and(|it| has_space(cx.env, quota, it.volume) == Some(false))
+                {
+                    self.review(cx, quota)?;
+                }
+            }
+            DeferredReply::Reserved(_) | DeferredReply::Released { .. } => {}
+        }
+        Ok(applied)
+    }
+
+    /// Recalls the leases that delay a split or lack space.
+    pub(super) fn review(
+        &mut self,
+        cx: &mut LeaseContext<'_>,
+        quota: &QuotaGate,
+    ) -> Result<(), KvError> {
+        self.withheld_until
+            .retain(|_, until| cx.env.now.mono < *until);
+        for Record {
+            dir,
+            holder,
+            volume,
+            blocks_split,
+            ..
+        } in dir_lease::list(cx.state, usize::MAX)?
+        {
+            if blocks_split {
+                self.withhold(dir, cx.env.now.mono + SPLITTING);
+            }
+            if blocks_split || has_space(cx.env, quota, volume) == Some(false) {
+                delegations::recall(cx.env, (dir, RecallKind::Directory), holder);
+            }
+        }
+        Ok(())
+    }
 }
 
 /// No other client has used a file that was created under a current lease. Fencing it after a failover would only discard
 /// the holder's writes.
 fn trust_new_files(
-    leader: &mut Leader,
-    state: &dyn KvRead,
+    cx: &mut LeaseContext<'_>,
     session: SessionId,
     inos: impl IntoIterator<Item = Ino>,
 ) -> Result<(), KvError> {
-    let leases = &mut leader.leases;
     for ino in inos {
-        if (leases.unsettled(ino, session) || leases.in_doubt(state, ino)?)
-            && dir_lease::created_by(state, session, ino)?
+        if cx.inheritance.needs_fence(cx.state, ino, session)?
+            && dir_lease::created_by(cx.state, session, ino)?
         {
-            leases.settled.insert(ino);
+            cx.inheritance.mark_settled(ino);
         }
     }
     Ok(())
 }
 
-/// The response to a request for leases that is not proposed. If a delayed duplicate succeeds, the client returns that
-/// lease when it is recalled.
-pub(super) fn refusal(
-    leader: &mut Leader,
-    now: Now,
-    state: &dyn KvRead,
-    operation: &Operation,
-) -> Result<Option<Answer>, KvError> {
-    let CommandBody::Meta(MetaOp::Deferred(
-        op @ (DeferredOp::Acquire { dir, grant } | DeferredOp::Reserve { dir, grant, .. }),
-    )) = &operation.body
-    else {
-        return Ok(None);
-    };
-    let session = operation.header.session;
-    if slot::earlier(state, session, operation.header.slot)?.is_some() {
-        return Ok(None);
-    }
-    let held = dir_lease::covering(state, *dir)?;
-    let Some(volume) = volume_of(state, *dir)?.or(held.map(|it| it.volume)) else {
-        return Ok(None);
-    };
-    let Some(mut is_available) = has_space(leader, volume) else {
-        return Ok(Some(Answer::Refused(Refusal::Busy)));
-    };
-    if matches!(op, DeferredOp::Acquire { .. }) {
-        is_available &= held.is_none() && !leader.directories.is_withheld(now.mono, *dir);
-        // The sender never learned of this lease.
-        if let Some(lost) = held
-            .filter(|it| it.dir == *dir && it.holder.session == session && it.holder.grant < *grant)
-        {
-            leader.recall_delegation((*dir, RecallKind::Directory), lost.holder);
-        }
-    }
-    Ok((!is_available).then_some(Answer::Meta(Err(FsError::WouldBlock))))
-}
-
 /// `None` while the volume's quota is unknown.
-fn has_space(leader: &Leader, volume: VolumeId) -> Option<bool> {
-    let source = leader.quota.source.as_ref();
-    match source.map_or(Allowance::Unlimited, |it| it.allowance(volume)) {
-        _ if leader.directories.is_disk_full => Some(false),
+fn has_space(env: &Env, quota: &QuotaGate, volume: VolumeId) -> Option<bool> {
+    match quota.allowance(volume) {
+        _ if env.is_disk_full => Some(false),
         Allowance::Unlimited => Some(true),
         Allowance::Left(left) => Some(HEADROOM.minus(left) == Usage::default()),
         Allowance::Unknown => None,
     }
-}
-
-/// Follows up an applied operation. A new lease stops further views, but its response must wait for those that other
-/// clients still have: the operation is repeated once they are recalled, and its slot gives the same response.
-pub(super) fn applied(
-    leader: &mut Leader,
-    now: Now,
-    state: &dyn KvRead,
-    session: SessionId,
-    applied: Applied,
-) -> Result<Applied, KvError> {
-    let Applied::Answer(Answer::Meta(Ok(MetaReply::Deferred(reply)))) = &applied else {
-        return Ok(applied);
-    };
-    match reply {
-        DeferredReply::Acquired { lease, .. } => {
-            let mut viewed = Vec::new();
-            for ino in leader
-                .views
-                .seen_in_bucket(now.mono, lease.dir.bucket(), session)
-            {
-                if dir_lease::covering(state, ino)?.is_some_and(|it| it.holder.session == session) {
-                    viewed.push(ino);
-                }
-            }
-            if !viewed.is_empty()
-                && !planted!("dir_lease_beside_views")
-                && !planted!("view_not_recalled")
-            {
-                return Ok(Applied::Seen(viewed));
-            }
-        }
-        DeferredReply::Applied { results, .. } => {
-            let attrs = || results.iter().filter_map(|it| it.attr.as_ref());
-            trust_new_files(leader, state, session, attrs().map(|it| it.ino))?;
-            if attrs()
-                .next()
-                .is_some_and(|it| has_space(leader, it.volume) == Some(false))
-            {
-                review(leader, now, state)?;
-            }
-        }
-        DeferredReply::Reserved(_) | DeferredReply::Released { .. } => {}
-    }
-    Ok(applied)
-}
-
-/// Recalls the leases that delay a split or lack space.
-pub(super) fn review(leader: &mut Leader, now: Now, state: &dyn KvRead) -> Result<(), KvError> {
-    leader
-        .directories
-        .withheld_until
-        .retain(|_, until| now.mono < *until);
-    for Record {
-        dir,
-        holder,
-        volume,
-        blocks_split,
-        ..
-    } in dir_lease::list(state, usize::MAX)?
-    {
-        if blocks_split {
-            leader.directories.withhold(dir, now.mono + SPLITTING);
-        }
-        if blocks_split || has_space(leader, volume) == Some(false) {
-            leader.recall_delegation((dir, RecallKind::Directory), holder);
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

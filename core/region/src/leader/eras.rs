@@ -4,7 +4,6 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use bytes::Bytes;
 use polyfs_schema::command::{Applied, CommandBody};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::kv::{KvError, KvRead};
@@ -12,14 +11,15 @@ use polyfs_schema::level::Level;
 use polyfs_schema::limits::CLIENT_RETRY;
 use polyfs_schema::place::Place;
 use polyfs_schema::planted;
-use polyfs_schema::request::{Answer, MetaOp, Refusal, Request, RequestBody};
-use polyfs_schema::snapshot::{Era, VolumeEra};
-use polyfs_schema::time::{Instant, Now};
-use polyfs_schema::txn::{TxnReply, TxnRequest};
+use polyfs_schema::request::{Answer, MetaOp, Refusal, RequestBody};
+use polyfs_schema::snapshot::VolumeEra;
+use polyfs_schema::time::Instant;
+use polyfs_schema::txn::{TxnId, TxnReply, TxnRequest};
 use polyfs_schema::volume::{VolumeAction, VolumeOp};
 
+use super::env::Env;
+use super::pending::{Incoming, Job};
 use super::port::Asker;
-use super::{Job, Leader};
 use crate::era;
 
 /// The time between checks while transactions block a raise.
@@ -33,15 +33,22 @@ struct Raise {
     since: Instant,
     /// `None` while it is proposed.
     check_at: Option<Instant>,
-    waiting: Vec<(Asker, Request, Bytes)>,
+    waiting: Vec<Incoming>,
+}
+
+/// What became of a request at the gate.
+pub(super) enum EraCheck {
+    /// The region has reached the request's era. Its stamp is removed.
+    Passed(Incoming),
+    /// It waits for a raise, which the caller drives with [`EraGate::drive`].
+    Queued,
+    Refused,
 }
 
 /// One leader's raises in progress.
 #[derive(Debug, Default)]
 pub(super) struct EraGate {
     raises: BTreeMap<VolumeId, Raise>,
-    /// The coordinator's era for each unanswered prepare, unless it is the first.
-    pub(super) prepares: BTreeMap<Asker, Era>,
 }
 
 impl EraGate {
@@ -67,107 +74,95 @@ impl EraGate {
     pub(super) fn timeout(&self) -> Option<Instant> {
         self.raises.values().filter_map(|it| it.check_at).min()
     }
-}
 
-/// Returns the request, without its stamp, if the region has reached the era that it needs.
-pub(super) fn admit(
-    leader: &mut Leader,
-    now: Now,
-    state: &dyn KvRead,
-    asker: Asker,
-    mut request: Request,
-    payload: &Bytes,
-) -> Result<Option<Request>, KvError> {
-    let snapshot = request
-        .body
-        .snapshot()
-        .filter(|_| !planted!("snapshot_read_raises_no_era"));
-    let Some(needed) = request.body.stamp().or(snapshot.map(VolumeEra::next)) else {
-        return Ok(Some(request));
-    };
-    if era::of(state, needed.volume)?.era >= needed.era {
-        if let RequestBody::InEra(_, body) = request.body {
-            request.body = *body;
-        } else if let RequestBody::Txn(TxnRequest::PrepareInEra { .. }) = request.body {
-            leader.eras.prepares.insert(asker, needed.era);
-        }
-        return Ok(Some(request));
-    }
-    if leader.level < Level::SNAPSHOTS
-        || leader.eras.raise(now.mono, needed).waiting.len() >= WAITING_MAX
-    {
-        leader.refuse(asker, Refusal::Busy);
-    } else {
-        leader
-            .eras
-            .raise(now.mono, needed)
-            .waiting
-            .push((asker, request, payload.clone()));
-        drive(leader, now, state)?;
-    }
-    Ok(None)
-}
-
-/// Proposes the raises that no transaction blocks.
-pub(super) fn drive(leader: &mut Leader, now: Now, state: &dyn KvRead) -> Result<(), KvError> {
-    let is_due = |it: &&mut Raise| it.check_at.is_some_and(|at| at <= now.mono);
-    while let Some(raise) = leader.eras.raises.values_mut().find(is_due) {
-        let to = raise.to;
-        let blocking = era::blocking(state, to)?;
-        raise.check_at = blocking.map(|_| now.mono + RECHECK);
-        if now.mono.since(raise.since) >= CLIENT_RETRY || leader.level < Level::SNAPSHOTS {
-            fail(leader, to.volume, &Refusal::Busy);
-        } else if let Some(txn) = blocking {
-            if !leader.is_resolving(txn) {
-                leader.resolve(now, state, txn)?;
+    pub(super) fn check(
+        &mut self,
+        env: &mut Env,
+        state: &dyn KvRead,
+        mut incoming: Incoming,
+    ) -> Result<EraCheck, KvError> {
+        let body = &incoming.request.body;
+        let snapshot = body
+            .snapshot()
+            .filter(|_| !planted!("snapshot_read_raises_no_era"));
+        let Some(needed) = body.stamp().or(snapshot.map(VolumeEra::next)) else {
+            return Ok(EraCheck::Passed(incoming));
+        };
+        if era::of(state, needed.volume)?.era >= needed.era {
+            if let RequestBody::InEra(_, body) = incoming.request.body {
+                incoming.request.body = *body;
+            } else if let RequestBody::Txn(TxnRequest::PrepareInEra { .. }) = incoming.request.body
+            {
+                env.set_prepare_era(incoming.asker, needed.era);
             }
-        } else {
-            let op = VolumeOp {
-                place: Place(leader.descriptor.places.start),
-                action: VolumeAction::RaiseEra(to),
-            };
-            let command = leader.own_command(now, None, CommandBody::Meta(MetaOp::Volume(op)));
-            leader.propose(Job::RaiseEra(to.volume), command, Bytes::new());
+            return Ok(EraCheck::Passed(incoming));
+        }
+        let now = env.now.mono;
+        if env.level < Level::SNAPSHOTS || self.raise(now, needed).waiting.len() >= WAITING_MAX {
+            env.refuse(incoming.asker, Refusal::Busy);
+            return Ok(EraCheck::Refused);
+        }
+        self.raise(now, needed).waiting.push(incoming);
+        Ok(EraCheck::Queued)
+    }
+
+    /// Proposes the raises that are due, up to the first that a transaction blocks. The caller resolves that transaction and
+    /// calls again.
+    pub(super) fn drive(
+        &mut self,
+        env: &mut Env,
+        state: &dyn KvRead,
+    ) -> Result<Option<TxnId>, KvError> {
+        let now = env.now.mono;
+        let is_due = |it: &&mut Raise| it.check_at.is_some_and(|at| at <= now);
+        while let Some(raise) = self.raises.values_mut().find(is_due) {
+            let to = raise.to;
+            let blocking = era::blocking(state, to)?;
+            raise.check_at = blocking.map(|_| now + RECHECK);
+            if now.since(raise.since) >= CLIENT_RETRY || env.level < Level::SNAPSHOTS {
+                self.fail(env, to.volume, &Refusal::Busy);
+            } else if blocking.is_some() {
+                return Ok(blocking);
+            } else {
+                let op = VolumeOp {
+                    place: Place(env.descriptor.places.start),
+                    action: VolumeAction::RaiseEra(to),
+                };
+                let body = CommandBody::Meta(MetaOp::Volume(op));
+                env.propose_own(Job::RaiseEra(to.volume), body);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the waiting requests, to be admitted again. If an intent came first, they start another raise.
+    pub(super) fn on_applied(
+        &mut self,
+        env: &mut Env,
+        volume: VolumeId,
+        applied: &Applied,
+    ) -> Vec<Incoming> {
+        if let Applied::Answer(Answer::Refused(refusal)) = applied {
+            self.fail(env, volume, refusal);
+        }
+        self.take(volume)
+    }
+
+    pub(super) fn fail(&mut self, env: &mut Env, volume: VolumeId, refusal: &Refusal) {
+        for incoming in self.take(volume) {
+            env.refuse(incoming.asker, refusal.clone());
         }
     }
-    Ok(())
-}
 
-/// Admits the waiting requests again. If an intent came first, they start another raise.
-pub(super) fn applied(
-    leader: &mut Leader,
-    now: Now,
-    state: &dyn KvRead,
-    volume: VolumeId,
-    applied: &Applied,
-) -> Result<(), KvError> {
-    if let Applied::Answer(Answer::Refused(refusal)) = applied {
-        fail(leader, volume, refusal);
+    fn take(&mut self, volume: VolumeId) -> Vec<Incoming> {
+        let raise = self.raises.remove(&volume);
+        raise.map(|it| it.waiting).unwrap_or_default()
     }
-    for (asker, request, payload) in take_waiting(leader, volume) {
-        leader.admit(now, state, asker, request, payload)?;
-    }
-    Ok(())
-}
-
-pub(super) fn fail(leader: &mut Leader, volume: VolumeId, refusal: &Refusal) {
-    for (asker, ..) in take_waiting(leader, volume) {
-        leader.refuse(asker, refusal.clone());
-    }
-}
-
-fn take_waiting(leader: &mut Leader, volume: VolumeId) -> Vec<(Asker, Request, Bytes)> {
-    leader
-        .eras
-        .raises
-        .remove(&volume)
-        .map(|it| it.waiting)
-        .unwrap_or_default()
 }
 
 /// A participant's vote. Its intents now keep its era from rising, so this check cannot race with a raise.
 pub(super) fn vote(
-    gate: &EraGate,
+    env: &Env,
     state: &dyn KvRead,
     asker: Asker,
     body: &CommandBody,
@@ -175,7 +170,7 @@ pub(super) fn vote(
 ) -> Result<TxnReply, KvError> {
     if let (CommandBody::Prepare { steps, .. }, TxnReply::Prepared) = (body, &reply)
         && let Some(here) = era::of_steps(state, steps)?
-        && gate.prepares.get(&asker) != Some(&here.era)
+        && env.prepare_era(asker) != Some(here.era)
         && !planted!("prepare_ignores_era")
     {
         return Ok(TxnReply::LaterEra(here));

@@ -1,21 +1,82 @@
-//! The state of requests that a leader has admitted and not yet completed.
+//! The work that a leader has started and not yet completed.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 use polyfs_schema::attr::Attr;
-use polyfs_schema::command::{Command, CommandBody};
-use polyfs_schema::locks::Delegation;
+use polyfs_schema::command::CommandBody;
+use polyfs_schema::erasure::AttemptId;
+use polyfs_schema::ids::{Fence, SessionId, VolumeId};
 use polyfs_schema::place::Ino;
-use polyfs_schema::request::{Header, MetaReply, RecallKind, Request};
+use polyfs_schema::request::{Assertion, ChunkName, Header, MetaReply, Request};
 use polyfs_schema::security::Rights;
 use polyfs_schema::time::Instant;
 use polyfs_schema::txn::TxnId;
 
-use super::port::{Asker, Token};
-use super::views::Held;
+use super::port::Asker;
+use super::transaction::Stage;
 use crate::query::Miss;
+
+/// The work behind an outstanding token.
+#[derive(Debug)]
+pub(super) enum Job {
+    /// A query waits for its read index, an intent or a delegation.
+    Query(Query),
+    /// An operation waits to be proposed or applied.
+    Operation(Operation),
+    /// An operation lacks its lease. The leader confirms its leadership before it reports that.
+    Unleased(Operation),
+    /// A token's request for a missing inode waits for a read index.
+    Authorize(Restricted),
+    /// A token's request waits for confirmation of its fence, or that its file borrows a chunk.
+    VerifyFence(Restricted, Fence),
+    /// A copy waits for the bytes of its source.
+    Copy(Asker, Request),
+    /// A sealed block is being read, and then logged as pages.
+    Unseal(ChunkName, AttemptId),
+    /// A lease renewal waits for its read index.
+    Renew {
+        asker: Asker,
+        session: SessionId,
+        assertion: Option<Assertion>,
+    },
+    /// Another region is being asked for the outcome of a transaction.
+    Resolve { txn: TxnId },
+    /// The intents of a decided transaction are being resolved in this region.
+    FinishHere { txn: TxnId },
+    /// A stage of a transaction that this region coordinates.
+    Coordinate { txn: TxnId, stage: Stage },
+    /// A session is being recorded as a possible holder of leases and views.
+    Admit { session: SessionId },
+    /// An expired or abandoned lease is being fenced.
+    Takeover { ino: Ino, dead: SessionId },
+    /// Any lease that an earlier leader granted on the inode is being fenced.
+    Settle { ino: Ino },
+    /// Garbage chunks are being deleted in the data regions.
+    Reclaim { chunks: Vec<ChunkName> },
+    /// The end of a session is being recorded.
+    End { session: SessionId },
+    /// A volume's era is being raised.
+    RaiseEra(VolumeId),
+    /// A proposal whose result is not needed.
+    Unawaited,
+}
+
+/// A request that waits to be admitted again, with its payload.
+#[derive(Debug)]
+pub(super) struct Incoming {
+    pub(super) asker: Asker,
+    pub(super) request: Request,
+    pub(super) payload: Bytes,
+}
+
+/// A token's request that is not authorised yet.
+#[derive(Debug)]
+pub(super) struct Restricted {
+    pub(super) rights: Rights,
+    pub(super) incoming: Incoming,
+}
 
 /// A query in progress.
 #[derive(Debug)]
@@ -23,7 +84,7 @@ pub(super) struct Query {
     pub(super) asker: Asker,
     pub(super) request: Request,
     /// A result that was read past intents, held until their transactions are known to be undecided.
-    pub(super) unsure: Option<Unsure>,
+    pub(super) tentative: Option<Tentative>,
     /// The inodes whose exclusive holder was asked to flush for this query, with their attributes at that time.
     pub(super) flushed: BTreeMap<Ino, Attr>,
     /// When it last began to wait for a flush.
@@ -33,9 +94,10 @@ pub(super) struct Query {
 /// A result that was read past intents. It is valid if their transactions were undecided at that time, so the leader asks
 /// each coordinator afterwards and mixes in nothing newer (P7).
 #[derive(Debug)]
-pub(super) struct Unsure {
+pub(super) struct Tentative {
     pub(super) reply: Result<MetaReply, Miss>,
-    pub(super) ask: Vec<TxnId>,
+    /// The transactions that are not yet known to be undecided.
+    pub(super) unchecked: Vec<TxnId>,
 }
 
 impl Query {
@@ -43,17 +105,21 @@ impl Query {
         Self {
             asker,
             request,
-            unsure: None,
+            tentative: None,
             flushed: BTreeMap::new(),
             flush_since: None,
         }
+    }
+
+    pub(super) const fn session(&self) -> SessionId {
+        self.request.header.session
     }
 }
 
 /// An operation in progress.
 #[derive(Debug)]
 pub(super) struct Operation {
-    pub(super) waiting: Waiting,
+    pub(super) recipient: Recipient,
     pub(super) header: Header,
     pub(super) body: CommandBody,
     pub(super) payload: Bytes,
@@ -64,46 +130,58 @@ pub(super) struct Operation {
 
 /// The recipient of an operation's result.
 #[derive(Debug)]
-pub(super) enum Waiting {
-    /// A client; the last to ask under this slot and sequence.
+pub(super) enum Recipient {
+    /// The latest request with this slot and sequence number.
     Client(Asker),
-    /// A data query that needed a fence raised first.
+    /// A query that runs again once the operation is applied.
     Query(Query),
 }
 
-/// A proposal that waits for view recalls.
-#[derive(Debug)]
-pub(super) struct Change {
-    pub(super) command: Command,
-    pub(super) payload: Bytes,
-    /// Views that are recalled for it.
-    pub(super) recalled: BTreeSet<Held>,
-    /// Whether it also waits for views that earlier leaders may have granted.
-    pub(super) inherits: bool,
+impl Operation {
+    /// An operation that must be applied before `query` can get its response.
+    pub(super) fn for_query(query: Query, body: CommandBody) -> Self {
+        Self {
+            header: query.request.header.clone(),
+            recipient: Recipient::Query(query),
+            body,
+            payload: Bytes::new(),
+            joined: false,
+        }
+    }
+
+    /// The request that waits for it, directly or through a query.
+    pub(super) const fn asker(&self) -> Asker {
+        match &self.recipient {
+            Recipient::Client(asker) => *asker,
+            Recipient::Query(query) => query.asker,
+        }
+    }
 }
 
-/// All proposals that wait for view recalls.
-#[derive(Debug, Default)]
-pub(super) struct Changes(pub(super) BTreeMap<Token, Change>);
-
-/// The requests that wait for one inode's lock delegation or directory lease to be returned.
+/// A request that was set aside until an intent or a delegation is gone.
 #[derive(Debug)]
-pub(super) struct Awaited {
-    /// The recalled delegation.
-    pub(super) by: Delegation,
-    /// Each with when it began to wait.
-    pub(super) waiting: Vec<(Token, Instant)>,
+pub(super) enum Parked {
+    Query(Query),
+    Operation(Operation),
 }
 
-/// All requests that wait for lock delegations or directory leases.
-#[derive(Debug, Default)]
-pub(super) struct AwaitedLocks(pub(super) BTreeMap<(Ino, RecallKind), Awaited>);
+impl Parked {
+    /// # Panics
+    /// If the job is not a request.
+    pub(super) fn from_job(job: Job) -> Self {
+        if let Job::Query(query) = job {
+            Self::Query(query)
+        } else if let Job::Operation(operation) = job {
+            Self::Operation(operation)
+        } else {
+            panic!("only requests wait for intents and delegations, not {job:?}")
+        }
+    }
 
-/// A token's request that is not authorised yet.
-#[derive(Debug)]
-pub(super) struct Restricted {
-    pub(super) asker: Asker,
-    pub(super) rights: Rights,
-    pub(super) request: Request,
-    pub(super) payload: Bytes,
+    pub(super) const fn asker(&self) -> Asker {
+        match self {
+            Self::Query(query) => query.asker,
+            Self::Operation(operation) => operation.asker(),
+        }
+    }
 }

@@ -10,10 +10,11 @@ use polyfs_schema::limits::{CHUNK_BYTES, PREFETCH_ENTRIES_MAX, PREFETCH_FILES_MA
 use polyfs_schema::place::{Cookie, Ino};
 use polyfs_schema::planted;
 use polyfs_schema::request::{Answer, Grant, Header, LeaseKind, MetaQuery, MetaReply};
-use polyfs_schema::time::Now;
 
-use super::Leader;
+use super::leases::context::LeaseContext;
+use super::leases::grants::try_grant;
 use super::pending::Query;
+use super::view_grants;
 use crate::volume::boundary::volume_of;
 use crate::{dir_lease, query};
 
@@ -22,27 +23,25 @@ pub(super) const FILE_BYTES_MAX: u64 = 16 * CHUNK_BYTES;
 
 /// Responds to `prefetch`, which is the body of `query`. A read index has been confirmed.
 pub(super) fn respond(
-    leader: &mut Leader,
-    now: Now,
-    state: &dyn KvRead,
+    cx: &mut LeaseContext<'_>,
     query: Query,
     prefetch: &MetaQuery,
 ) -> Result<(), KvError> {
     let header = &query.request.header;
-    if !leader.leases.admitted.contains(&header.session) {
-        leader.ask_admission(now, header.session, query);
+    if !cx.holders.is_admitted(header.session) {
+        cx.holders.admit_for(cx.env, query);
         return Ok(());
     }
     let answer = if let MetaQuery::PrefetchFiles { first, others } = prefetch {
-        let reply = MetaReply::Grants(grants(leader, now, state, header.session, *first, others)?);
-        let views = leader.views_of(now, state, header, prefetch, &reply);
+        let reply = MetaReply::Grants(grants(cx, header.session, *first, others)?);
+        let views = view_grants::of_reply(cx, header, prefetch, &reply);
         Answer::Meta(Ok(reply)).with_views(views)
     } else if let MetaQuery::PrefetchDir { dir } = prefetch {
-        listing(leader, now, state, header, *dir)?
+        listing(cx, header, *dir)?
     } else {
         unreachable!("the caller passes only prefetch queries")
     };
-    leader.answer(query.asker, answer);
+    cx.env.respond(query.asker, answer);
     Ok(())
 }
 
@@ -52,13 +51,12 @@ fn is_deferred(state: &dyn KvRead, ino: Ino) -> Result<bool, KvError> {
 }
 
 fn grants(
-    leader: &mut Leader,
-    now: Now,
-    state: &dyn KvRead,
+    cx: &mut LeaseContext<'_>,
     session: SessionId,
     first: Ino,
     others: &[Ino],
 ) -> Result<Vec<Grant>, KvError> {
+    let state = cx.state;
     // A token's rights were checked for the first file only.
     let volume = volume_of(state, first)?;
     let mut grants = Vec::new();
@@ -71,21 +69,16 @@ fn grants(
             && attr.nlink > 0
             && !is_deferred(state, ino)?
             // A second grant would make the client repeat its running reads.
-            && !leader.leases.table.holds(ino, session, LeaseKind::Shared)
+            && !cx.leases.holds(ino, session, LeaseKind::Shared)
         {
-            grants.extend(leader.grant_if_free(now, state, ino, session, LeaseKind::Shared)?);
+            grants.extend(try_grant(cx, ino, session, LeaseKind::Shared)?);
         }
     }
     Ok(grants)
 }
 
-fn listing(
-    leader: &mut Leader,
-    now: Now,
-    state: &dyn KvRead,
-    header: &Header,
-    dir: Ino,
-) -> Result<Answer, KvError> {
+fn listing(cx: &mut LeaseContext<'_>, header: &Header, dir: Ino) -> Result<Answer, KvError> {
+    let state = cx.state;
     let stat = MetaQuery::GetAttr { ino: dir };
     let list = MetaQuery::ReadDir {
         dir,
@@ -105,9 +98,9 @@ fn listing(
         }
     }
     let entries = MetaReply::Entries { entries, end };
-    let mut views = leader.views_of(now, state, header, &stat, &inode);
+    let mut views = view_grants::of_reply(cx, header, &stat, &inode);
     if let Some(views) = &mut views
-        && let Some(listed) = leader.views_of(now, state, header, &list, &entries)
+        && let Some(listed) = view_grants::of_reply(cx, header, &list, &entries)
     {
         views.names = listed.names;
         views.attrs.extend(listed.attrs);

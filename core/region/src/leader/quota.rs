@@ -39,7 +39,7 @@ pub(super) enum Verdict {
 #[derive(Debug, Default)]
 pub(super) struct QuotaGate {
     /// Without one, nothing is limited.
-    pub(super) source: Option<Arc<dyn QuotaSource>>,
+    source: Option<Arc<dyn QuotaSource>>,
     /// The growth of proposals that are not applied yet.
     reserved: BTreeMap<Token, (VolumeId, Usage)>,
     /// When each operation first failed to fit.
@@ -47,11 +47,20 @@ pub(super) struct QuotaGate {
     /// The last refusal in each volume.
     refused: BTreeMap<VolumeId, Instant>,
     /// The bytes left when a write into holes was last refused. Its chunks stay stored but uncharged, so no more holes are
-    /// allocated in that volume until it has more room.
+    /// allocated in that volume until it has more free space.
     stranded: BTreeMap<VolumeId, u64>,
 }
 
 impl QuotaGate {
+    pub(super) fn set_source(&mut self, source: Arc<dyn QuotaSource>) {
+        self.source = Some(source);
+    }
+
+    pub(super) fn allowance(&self, volume: VolumeId) -> Allowance {
+        let source = self.source.as_ref();
+        source.map_or(Allowance::Unlimited, |it| it.allowance(volume))
+    }
+
     pub(super) fn check(
         &mut self,
         now: Instant,

@@ -1,13 +1,12 @@
-//! What a meta region's leader does at leisure: deletes data whose names were freed, and finds out who still holds open
-//! what has no name (P9).
+//! The background work of a metadata region's leader: deletes garbage chunks, and asks clients whether they still have
+//! unlinked files open (P9). It also starts the periodic reviews of the other components.
 //!
-//! Owns the pace. Which names are garbage and which inodes are orphans is region state.
+//! This module sets the pace. The lists of garbage and orphans are replicated.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use bytes::Bytes;
 use polyfs_schema::command::CommandBody;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::{KvError, KvRead};
@@ -15,140 +14,148 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
 use polyfs_schema::request::{ChunkName, MetaOp, Space};
 use polyfs_schema::snapshot::VolumeEra;
-use polyfs_schema::time::{Instant, Now};
+use polyfs_schema::time::Instant;
 use polyfs_schema::txn::TxnReply;
 
+use super::env::Env;
+use super::leases::context::LeaseContext;
+use super::parts::Parts;
+use super::pending::Job;
 use super::port::Output;
-use super::{Job, Leader, directories, transaction};
+use super::{feed, intents, transaction};
 use crate::{garbage, intent, orphan};
 
-/// How often garbage and orphans are looked at.
-const PACE: Duration = Duration::from_millis(500);
-/// Chunks deleted by one step.
+/// The time between steps.
+const INTERVAL: Duration = Duration::from_millis(500);
 const CHUNKS_PER_STEP: usize = 256;
-/// Orphans asked about by one step.
 const ORPHANS_PER_STEP: usize = 1024;
-
-/// Intents looked at by one step.
 const INTENTS_PER_STEP: usize = 256;
 
 #[derive(Debug)]
 pub(super) struct Reclaim {
-    next: Instant,
-    /// Whether a step's deletions are on the way.
-    busy: bool,
-    /// The eras that those deletions carry.
+    next_step: Instant,
+    is_deleting: bool,
+    /// The eras that the latest deletions carry.
     eras: Vec<VolumeEra>,
-    /// The last name of the last step that failed: a data region that is not served keeps no other from deleting.
-    passed: Option<ChunkName>,
-    /// The orphan asked about last: those that stay open for long do not keep others from being asked about.
-    asked: Option<Ino>,
+    /// The last chunk of the latest failed step. Deletion continues after it, so that an unavailable data region does not hold
+    /// up the others.
+    garbage_cursor: Option<ChunkName>,
+    /// The last orphan that was checked. Files that stay open for long must not hold up the others.
+    orphan_cursor: Option<Ino>,
 }
 
 impl Reclaim {
     pub(super) fn new(now: Instant) -> Self {
         Self {
-            next: now + PACE,
-            busy: false,
+            next_step: now + INTERVAL,
+            is_deleting: false,
             eras: Vec::new(),
-            passed: None,
-            asked: None,
+            garbage_cursor: None,
+            orphan_cursor: None,
         }
     }
 
-    pub(super) fn timeout(&self) -> Instant {
-        self.next
-    }
-}
-
-impl Leader {
-    /// The eras that the latest [`Output::DeleteChunks`] must carry to the data regions. Only one is outstanding at a time.
-    #[must_use]
-    pub fn deletion_eras(&self) -> &[VolumeEra] {
-        &self.reclaim.eras
+    pub(super) const fn timeout(&self) -> Instant {
+        self.next_step
     }
 
-    pub(super) fn reclaim_step(&mut self, now: Now, state: &dyn KvRead) -> Result<(), KvError> {
-        if now.mono < self.reclaim.next {
+    pub(super) fn deletion_eras(&self) -> &[VolumeEra] {
+        &self.eras
+    }
+
+    /// Runs a step if one is due.
+    pub(super) fn tick(
+        &mut self,
+        parts: &mut Parts,
+        cx: &mut LeaseContext<'_>,
+    ) -> Result<(), KvError> {
+        if cx.env.now.mono < self.next_step {
             return Ok(());
         }
-        self.reclaim.next = now.mono + PACE;
-        if self.descriptor.space != Space::Meta {
+        self.next_step = cx.env.now.mono + INTERVAL;
+        if cx.env.descriptor.space != Space::Meta {
             return Ok(());
         }
-        if !self.reclaim.busy {
-            self.delete_garbage(state)?;
+        if !self.is_deleting {
+            self.delete_garbage(cx.env, cx.state)?;
         }
-        directories::review(self, now, state)?;
-        super::feed::review(self, now, state)?;
-        self.resume_transactions(now, state)?;
-        self.resolve_old_intents(now, state)?;
-        self.ask_about_orphans(state)
+        parts.directories.review(cx, &parts.quota)?;
+        feed::review(cx)?;
+        parts.coordinator.recover(cx.env, cx.state)?;
+        resolve_old_intents(parts, cx)?;
+        self.check_orphans(cx.env, cx.state)
     }
 
-    /// A prepare that came after its transaction was over left intents that nobody may ever meet (P7).
-    fn resolve_old_intents(&mut self, now: Now, state: &dyn KvRead) -> Result<(), KvError> {
-        for txn in intent::older_than(state, now.wall, INTENTS_PER_STEP)? {
-            let is_known = self.txns.contains_key(&txn) || self.is_resolving(txn);
-            if transaction::is_old(now, &txn) && !is_known {
-                self.resolve(now, state, txn)?;
-            }
-        }
-        Ok(())
-    }
-
-    fn delete_garbage(&mut self, state: &dyn KvRead) -> Result<(), KvError> {
-        let mut chunks = garbage::list_after(state, self.reclaim.passed, CHUNKS_PER_STEP)?;
-        if chunks.is_empty() && self.reclaim.passed.take().is_some() {
+    fn delete_garbage(&mut self, env: &mut Env, state: &dyn KvRead) -> Result<(), KvError> {
+        let mut chunks = garbage::list_after(state, self.garbage_cursor, CHUNKS_PER_STEP)?;
+        if chunks.is_empty() && self.garbage_cursor.take().is_some() {
             chunks = garbage::list(state, CHUNKS_PER_STEP)?;
         }
         if chunks.is_empty() {
             return Ok(());
         }
-        self.reclaim.eras = garbage::eras(state, &chunks)?;
-        self.reclaim.busy = true;
-        let token = self.begin(Job::Reclaim {
+        self.eras = garbage::eras(state, &chunks)?;
+        self.is_deleting = true;
+        let token = env.start_job(Job::Reclaim {
             chunks: chunks.clone(),
         });
-        self.outputs
-            .push_back(Output::DeleteChunks { token, chunks });
+        env.emit(Output::DeleteChunks { token, chunks });
         Ok(())
     }
 
-    /// The data regions have answered: what is deleted is struck off, and the next step need not wait.
-    pub(super) fn deleted(&mut self, now: Now, chunks: Vec<ChunkName>, answer: Option<TxnReply>) {
-        self.reclaim.busy = false;
+    /// The data regions have responded. Deleted chunks leave the garbage list, and a full step is followed by the next at once.
+    pub(super) fn on_deleted(
+        &mut self,
+        env: &mut Env,
+        chunks: Vec<ChunkName>,
+        answer: Option<TxnReply>,
+    ) {
+        self.is_deleting = false;
         let has_failed = answer != Some(TxnReply::Finished);
-        // A short step was at the end: what was passed has its turn again, however much keeps coming.
+        // A short step reached the end of the list, so skipped chunks are retried however much new garbage arrives.
         if chunks.len() < CHUNKS_PER_STEP {
-            self.reclaim.passed = None;
+            self.garbage_cursor = None;
         } else if has_failed && !planted!("reclaim_stuck_at_the_first") {
-            self.reclaim.passed = chunks.last().copied();
+            self.garbage_cursor = chunks.last().copied();
         }
         if has_failed {
             return;
         }
         if chunks.len() == CHUNKS_PER_STEP {
-            self.reclaim.next = now.mono;
+            self.next_step = env.now.mono;
         }
-        let body = CommandBody::Meta(MetaOp::Reclaimed { chunks });
-        let command = self.own_command(now, None, body);
-        self.propose(Job::Unawaited, command, Bytes::new());
+        env.propose_own(
+            Job::Unawaited,
+            CommandBody::Meta(MetaOp::Reclaimed { chunks }),
+        );
     }
 
-    fn ask_about_orphans(&mut self, state: &dyn KvRead) -> Result<(), KvError> {
-        let mut asks: BTreeMap<SessionId, Vec<Ino>> = BTreeMap::new();
-        let orphans = orphan::list_after(state, self.reclaim.asked, ORPHANS_PER_STEP)?;
-        let all = orphans.len() < ORPHANS_PER_STEP;
-        self.reclaim.asked = orphans.last().map(|(ino, _)| *ino).filter(|_| !all);
+    fn check_orphans(&mut self, env: &mut Env, state: &dyn KvRead) -> Result<(), KvError> {
+        let mut by_session: BTreeMap<SessionId, Vec<Ino>> = BTreeMap::new();
+        let orphans = orphan::list_after(state, self.orphan_cursor, ORPHANS_PER_STEP)?;
+        let is_last_page = orphans.len() < ORPHANS_PER_STEP;
+        self.orphan_cursor = orphans
+            .last()
+            .map(|(ino, _)| *ino)
+            .filter(|_| !is_last_page);
         for (ino, sessions) in orphans {
             for session in sessions {
-                asks.entry(session).or_default().push(ino);
+                by_session.entry(session).or_default().push(ino);
             }
         }
-        for (session, inos) in asks {
-            self.ask_open(session, inos);
+        for (session, inos) in by_session {
+            env.emit(Output::AskOpen { session, inos });
         }
         Ok(())
     }
+}
+
+/// A prepare that arrives after the end of its transaction leaves intents that no request may ever meet (P7).
+fn resolve_old_intents(parts: &mut Parts, cx: &mut LeaseContext<'_>) -> Result<(), KvError> {
+    for txn in intent::older_than(cx.state, cx.env.now.wall, INTENTS_PER_STEP)? {
+        if transaction::is_old(cx.env.now, &txn) && !parts.coordinator.is_running(txn) {
+            intents::ensure_resolving(parts, cx, txn)?;
+        }
+    }
+    Ok(())
 }

@@ -17,8 +17,9 @@ use polyfs_schema::request::{
 use polyfs_schema::security::policy::{Target, requirement};
 use polyfs_schema::snapshot::VolumeEra;
 
-use super::port::{Asker, Output};
-use super::{Leader, prefetch, show};
+use super::leases::context::LeaseContext;
+use super::port::Asker;
+use super::{prefetch, view_grants};
 use crate::old::SnapshotView;
 use crate::query::{self, DataFound, Miss};
 use crate::volume::boundary::volume_of;
@@ -26,13 +27,13 @@ use crate::{era, old_pages, xattr};
 
 /// Responds to `body`. The region's era is later than the snapshot's.
 pub(super) fn respond(
-    leader: &mut Leader,
-    state: &dyn KvRead,
+    cx: &mut LeaseContext<'_>,
     asker: Asker,
     header: &Header,
     id: VolumeEra,
     body: &RequestBody,
 ) -> Result<(), KvError> {
+    let state = cx.state;
     let is_removed = era::of(state, id.volume)?.is_removed(id.era);
     let RequestBody::MetaQuery(query) = body else {
         let found = match body
@@ -41,7 +42,7 @@ pub(super) fn respond(
         {
             None => DataFound::Error(FsError::Invalid),
             Some(_) if is_removed => DataFound::Error(FsError::Stale),
-            Some(read) if !leader.descriptor.places.contains(read.chunk.place()) => {
+            Some(read) if !cx.env.descriptor.places.contains(read.chunk.place()) => {
                 DataFound::Refused(Refusal::NoRegion)
             }
             Some(read) => old_pages::read(state, id.era, &read)?,
@@ -52,11 +53,7 @@ pub(super) fn respond(
             DataFound::Refused(refusal) => (Answer::Refused(refusal), Bytes::new()),
             DataFound::RaiseFence { .. } => unreachable!("a snapshot has no fences"),
         };
-        leader.outputs.push_back(Output::Answer {
-            asker,
-            answer,
-            payload,
-        });
+        cx.env.respond_with_payload(asker, answer, payload);
         return Ok(());
     };
     let view = SnapshotView::new(state, id);
@@ -65,11 +62,11 @@ pub(super) fn respond(
     } else if is_foreign(&view, id, body)? {
         Answer::Meta(Err(FsError::Access))
     } else {
-        let serial = leader.views.next_serial();
+        let serial = cx.views.next_serial();
         let (answer, views) = read(&view, id, query, serial)?;
         answer.with_views(Some(views).filter(|_| header.aside.generation > 0))
     };
-    leader.answer(asker, answer);
+    cx.env.respond(asker, answer);
     Ok(())
 }
 
@@ -103,10 +100,10 @@ fn read(
         views.attrs.splice(..0, own.attrs);
         return Ok((answer, views));
     }
-    let mut found = show::Found::default();
+    let mut found = view_grants::Found::default();
     let answer = match reply(view, id, query, serial)? {
         Ok(reply) => {
-            found = show::found_in(query, &reply);
+            found = view_grants::found_in(query, &reply);
             Answer::Meta(Ok(reply))
         }
         Err(Miss::Error(error)) => {
@@ -124,7 +121,7 @@ fn read(
             unreachable!("a snapshot has no intents or locks")
         }
     };
-    let show::Found {
+    let view_grants::Found {
         names,
         mut attrs,
         parts,

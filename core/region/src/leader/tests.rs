@@ -261,15 +261,21 @@ fn what_a_later_leader_has_ended_already_is_left_to_it() {
         panic!("a request")
     };
     let running = Txn::new(Some(Asker(1)), request.header, None);
-    leader.txns.insert(txn, running);
+    let parts = &mut leader.parts;
+    parts.coordinator.insert(txn, running);
     let begun = Applied::Txn(TxnReply::Prepared);
-    let applied = leader.stage_applied(now(1), &state, txn, Stage::Begin, begun);
-    applied.expect("memory");
+    let mut cx = leader.leases.context(&mut leader.env, &state);
+    let obstacle = parts
+        .coordinator
+        .on_applied(&mut cx, &parts.eras, txn, Stage::Begin, begun);
+    assert!(obstacle.expect("memory").is_none());
     let elsewhere = Answer::Refused(Refusal::NotLeader { leader: None });
     assert!(
         matches!(leader.poll_output(), Some(Output::Answer { answer, .. }) if answer == elsewhere)
     );
-    assert!(leader.txns.is_empty());
+    assert!(
+        !leader.parts.coordinator.is_running(txn) && leader.parts.coordinator.timeout().is_none()
+    );
 }
 
 /// P9: however many orphans a session holds open, it is asked about all of them in turn.
@@ -374,7 +380,8 @@ fn a_session_that_is_over_is_not_admitted_to_leases() {
         header,
         body: RequestBody::MetaQuery(query),
     };
-    leader.ask_admission(now(0), dead, Query::new(Asker(1), request));
+    let cx = leader.leases.context(&mut leader.env, &state);
+    cx.holders.admit_for(cx.env, Query::new(Asker(1), request));
     let Some(Output::Propose { token, .. }) = leader.poll_output() else {
         panic!("it is admitted first");
     };

@@ -31,7 +31,7 @@ pub(super) struct Txn {
     /// Participants that have not answered yet.
     pub(super) pending: usize,
     /// Some participant could not be told of the decision.
-    pub(super) untold: bool,
+    pub(super) is_unacknowledged: bool,
     pub(super) failure: Option<TxnFailure>,
     /// What was decided; participants that have not confirmed are told again.
     pub(super) decision: Option<Decision>,
@@ -67,7 +67,7 @@ impl Txn {
             remote: Vec::new(),
             walks: Vec::new(),
             pending: 0,
-            untold: false,
+            is_unacknowledged: false,
             failure: None,
             decision: None,
             attempts: 0,
@@ -105,7 +105,7 @@ impl Txn {
 
 /// Of two failures the one that tells more about the others: an error that one participant found counts only when no
 /// other says that what it was asked about is not so, or may not be.
-pub(super) fn likelier(one: Option<TxnFailure>, other: Option<TxnFailure>) -> Option<TxnFailure> {
+pub(super) fn prevailing(one: Option<TxnFailure>, other: Option<TxnFailure>) -> Option<TxnFailure> {
     let rank = |failure: &Option<TxnFailure>| match failure {
         None => 0,
         Some(TxnFailure::Error(_)) => 1,

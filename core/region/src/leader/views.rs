@@ -25,21 +25,21 @@ use polyfs_schema::time::Instant;
 use super::port::Token;
 
 /// A waiting mount resends its request or renews its leases well within this time.
-const SILENT_AFTER: Duration = LEASE_RENEWAL.saturating_mul(2);
+const UNRESPONSIVE_AFTER: Duration = LEASE_RENEWAL.saturating_mul(2);
 
 /// A view and its holder.
-pub(super) type Held = (Ino, SessionId);
+pub(super) type ViewKey = (Ino, SessionId);
 
 /// Who makes a change, or asks to be shown something.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Party<'a> {
+pub(super) struct Requester<'a> {
     pub(super) session: SessionId,
     pub(super) aside: &'a Aside,
 }
 
-impl Party<'_> {
+impl Requester<'_> {
     /// Whether a view that it was granted in this generation need not be recalled for its change.
-    fn sees_to(&self, ino: Ino, holder: SessionId, generation: u64) -> bool {
+    fn invalidates_itself(&self, ino: Ino, holder: SessionId, generation: u64) -> bool {
         self.session == holder
             && generation <= self.aside.generation
             && self.aside.inos.contains(&ino)
@@ -48,13 +48,13 @@ impl Party<'_> {
 
 /// Whose change bars an inode.
 #[derive(Clone, Copy, Debug)]
-struct Bar {
+struct PendingChange {
     /// Who sees to its own views itself, and up to which generation of them.
     by: Option<(SessionId, u64)>,
 }
 
 /// Flat, for most inodes have one holder: a map for each would take five times the memory.
-type Holders = BTreeMap<Held, u64>;
+type Holders = BTreeMap<ViewKey, u64>;
 
 /// All views of one region.
 #[derive(Debug, Default)]
@@ -71,13 +71,13 @@ pub(super) struct ViewTable {
     /// When each session's latest request arrived.
     last_request: BTreeMap<SessionId, Instant>,
     /// Recalls that are not answered: each names the last grant of its time.
-    recalls: BTreeMap<Held, LeaseSerial>,
-    bars: BTreeMap<Ino, BTreeMap<Token, Bar>>,
+    recalls: BTreeMap<ViewKey, LeaseSerial>,
+    changing: BTreeMap<Ino, BTreeMap<Token, PendingChange>>,
     /// What each proposal bars.
-    barred: BTreeMap<Token, Vec<Ino>>,
+    changed_by: BTreeMap<Token, Vec<Ino>>,
     /// Proposals whose fate is unknown, each with the newest one of that moment: what is applied of later ones shows
     /// that it did not happen and never will.
-    doubtful: BTreeMap<Token, Token>,
+    unresolved: BTreeMap<Token, Token>,
     last: LeaseSerial,
 }
 
@@ -92,7 +92,7 @@ impl ViewTable {
     }
 
     /// A session was heard of: its views are good until `until`.
-    pub(super) fn alive(&mut self, session: SessionId, until: Instant) {
+    pub(super) fn extend_term(&mut self, session: SessionId, until: Instant) {
         let term = self.terms.entry(session).or_insert(until);
         *term = (*term).max(until);
     }
@@ -103,10 +103,10 @@ impl ViewTable {
     }
 
     /// Whether a session has lately neither sent a request nor had its term extended.
-    pub(super) fn is_silent(&self, session: SessionId, now: Instant) -> bool {
+    pub(super) fn is_unresponsive(&self, session: SessionId, now: Instant) -> bool {
         let (request, term) = (self.last_request.get(&session), self.terms.get(&session));
-        request.is_none_or(|at| *at + SILENT_AFTER < now)
-            && term.is_none_or(|until| *until + SILENT_AFTER < now + LEASE_TERM)
+        request.is_none_or(|at| *at + UNRESPONSIVE_AFTER < now)
+            && term.is_none_or(|until| *until + UNRESPONSIVE_AFTER < now + LEASE_TERM)
     }
 
     /// A session is over: it uses no view any more.
@@ -116,29 +116,30 @@ impl ViewTable {
 
     /// Whether a session may still show what it was granted.
     pub(super) fn is_used_by(&self, session: SessionId, now: Instant) -> bool {
-        let mut shown = self.young.keys().chain(self.old.keys());
-        !self.is_over(session, now) && shown.any(|(_, holder)| *holder == session)
+        let mut cached = self.young.keys().chain(self.old.keys());
+        !self.is_expired(session, now) && cached.any(|(_, holder)| *holder == session)
     }
 
-    fn is_over(&self, session: SessionId, now: Instant) -> bool {
+    fn is_expired(&self, session: SessionId, now: Instant) -> bool {
         self.terms.get(&session).is_none_or(|until| *until <= now)
     }
 
     /// Whether a view of the inode may be granted: nobody is about to change it but the asker itself, who knows.
-    pub(super) fn may_show(&self, ino: Ino, to: Party<'_>) -> bool {
-        let own = |bar: &Bar| {
-            bar.by
+    pub(super) fn may_grant(&self, ino: Ino, to: Requester<'_>) -> bool {
+        let own = |change: &PendingChange| {
+            change
+                .by
                 .is_some_and(|(of, upto)| of == to.session && to.aside.generation <= upto)
         };
-        let barred = self
-            .bars
+        let is_changing = self
+            .changing
             .get(&ino)
-            .is_some_and(|bars| !bars.values().all(own));
+            .is_some_and(|changing| !changing.values().all(own));
         let granted = self.granted.get(&to.session).copied().unwrap_or_default();
         // One that it has already takes no more room: who fills a directory goes on seeing it.
         let has = || self.young.contains_key(&(ino, to.session));
         to.aside.generation > 0
-            && (!barred || planted!("view_granted_while_barred"))
+            && (!is_changing || planted!("view_granted_while_barred"))
             && !self.recalls.contains_key(&(ino, to.session))
             && (granted < VIEWS_PER_SESSION || has())
     }
@@ -150,7 +151,7 @@ impl ViewTable {
     }
 
     /// Grants a view.
-    pub(super) fn show(&mut self, ino: Ino, to: Party<'_>) {
+    pub(super) fn grant(&mut self, ino: Ino, to: Requester<'_>) {
         let (session, generation) = (to.session, to.aside.generation);
         let latest = self.young.entry((ino, session)).or_insert_with(|| {
             *self.granted.entry(session).or_default() += 1;
@@ -161,7 +162,7 @@ impl ViewTable {
     }
 
     /// The views of an inode; a holder may come twice.
-    fn of(&self, ino: Ino) -> impl Iterator<Item = (&Held, &u64)> {
+    fn of(&self, ino: Ino) -> impl Iterator<Item = (&ViewKey, &u64)> {
         let all = (ino, SessionId(0))..=(ino, SessionId(u64::MAX));
         self.old.range(all.clone()).chain(self.young.range(all))
     }
@@ -175,28 +176,28 @@ impl ViewTable {
         holders
     }
 
-    fn remove(&mut self, held: Held) {
-        self.recalls.remove(&held);
-        self.young.remove(&held);
-        self.old.remove(&held);
+    fn remove(&mut self, view: ViewKey) {
+        self.recalls.remove(&view);
+        self.young.remove(&view);
+        self.old.remove(&view);
     }
 
-    /// Who must forget the inode before it changes, but for whom `spared` says otherwise; with the recalls to send.
+    /// Who must forget the inode before it changes, but for whom `is_exempt` says otherwise; with the recalls to send.
     fn recall(
         &mut self,
         now: Instant,
         ino: Ino,
-        spared: impl Fn(SessionId, u64) -> bool,
-    ) -> (BTreeSet<Held>, Vec<(Held, LeaseSerial)>) {
+        is_exempt: impl Fn(SessionId, u64) -> bool,
+    ) -> (BTreeSet<ViewKey>, Vec<(ViewKey, LeaseSerial)>) {
         let (mut waits, mut out) = (BTreeSet::new(), Vec::new());
         if planted!("view_not_recalled") {
             return (waits, out);
         }
         for (session, generation) in self.holders(ino) {
-            if spared(session, generation) {
+            if is_exempt(session, generation) {
                 continue;
             }
-            if self.is_over(session, now) {
+            if self.is_expired(session, now) {
                 // Those who wait for it already are told when it expires.
                 if !self.recalls.contains_key(&(ino, session)) {
                     self.remove((ino, session));
@@ -213,73 +214,74 @@ impl ViewTable {
     }
 
     /// Bars inodes for a proposal; who must forget them before it is made, and the recalls to send.
-    pub(super) fn bar(
+    pub(super) fn begin_change(
         &mut self,
         now: Instant,
         token: Token,
         inos: &[Ino],
-        by: Party<'_>,
-    ) -> (BTreeSet<Held>, Vec<(Held, LeaseSerial)>) {
+        by: Requester<'_>,
+    ) -> (BTreeSet<ViewKey>, Vec<(ViewKey, LeaseSerial)>) {
         let (mut waits, mut out) = (BTreeSet::new(), Vec::new());
         for ino in inos {
-            let (those, recalls) = self.recall(now, *ino, |session, generation| {
-                by.sees_to(*ino, session, generation)
+            let (waited, recalls) = self.recall(now, *ino, |session, generation| {
+                by.invalidates_itself(*ino, session, generation)
             });
-            waits.extend(those);
+            waits.extend(waited);
             out.extend(recalls);
             let own = by
                 .aside
                 .inos
                 .contains(ino)
                 .then_some((by.session, by.aside.generation));
-            let bars = self.bars.entry(*ino).or_default();
-            bars.insert(token, Bar { by: own });
+            let changing = self.changing.entry(*ino).or_default();
+            changing.insert(token, PendingChange { by: own });
         }
         if !inos.is_empty() {
-            self.barred.insert(token, inos.to_vec());
+            self.changed_by.insert(token, inos.to_vec());
         }
         (waits, out)
     }
 
     /// A proposal was applied: it has happened, or never will.
     pub(super) fn applied(&mut self, token: Token) {
-        self.lift(token);
-        let over = |(doubtful, newest): (&Token, &Token)| (*newest < token).then_some(*doubtful);
-        let over: Vec<Token> = self.doubtful.iter().filter_map(over).collect();
-        for doubtful in over {
-            self.doubtful.remove(&doubtful);
-            self.lift(doubtful);
+        self.end_change(token);
+        let over =
+            |(unresolved, newest): (&Token, &Token)| (*newest < token).then_some(*unresolved);
+        let over: Vec<Token> = self.unresolved.iter().filter_map(over).collect();
+        for unresolved in over {
+            self.unresolved.remove(&unresolved);
+            self.end_change(unresolved);
         }
     }
 
     /// What became of a proposal is not known; `newest` is the latest made by now. It may be in the log, before any that is
     /// made later.
     pub(super) fn unknown(&mut self, token: Token, newest: Token) {
-        if self.barred.contains_key(&token) {
-            self.doubtful.insert(token, newest);
+        if self.changed_by.contains_key(&token) {
+            self.unresolved.insert(token, newest);
         }
     }
 
-    fn lift(&mut self, token: Token) {
-        for ino in self.barred.remove(&token).unwrap_or_default() {
-            if let Some(bars) = self.bars.get_mut(&ino) {
-                bars.remove(&token);
-                if bars.is_empty() {
-                    self.bars.remove(&ino);
+    fn end_change(&mut self, token: Token) {
+        for ino in self.changed_by.remove(&token).unwrap_or_default() {
+            if let Some(changing) = self.changing.get_mut(&ino) {
+                changing.remove(&token);
+                if changing.is_empty() {
+                    self.changing.remove(&ino);
                 }
             }
         }
     }
 
     /// Whether somebody else may show what the inode looked like.
-    pub(super) fn seen_elsewhere(&self, now: Instant, ino: Ino, session: SessionId) -> bool {
+    pub(super) fn is_cached_elsewhere(&self, now: Instant, ino: Ino, session: SessionId) -> bool {
         let mut holders = self.of(ino).map(|((_, holder), _)| *holder);
-        holders.any(|holder| holder != session && !self.is_over(holder, now))
+        holders.any(|holder| holder != session && !self.is_expired(holder, now))
             && !planted!("view_beside_exclusive")
     }
 
     /// The inodes of a bucket that other sessions have views of. May repeat.
-    pub(super) fn seen_in_bucket(
+    pub(super) fn cached_in_bucket(
         &self,
         now: Instant,
         bucket: Bucket,
@@ -289,7 +291,7 @@ impl ViewTable {
         let all = bound(bucket.places().start)..bound(bucket.places().end);
         let views = self.old.range(all.clone()).chain(self.young.range(all));
         views
-            .filter(|((_, holder), _)| *holder != session && !self.is_over(*holder, now))
+            .filter(|((_, holder), _)| *holder != session && !self.is_expired(*holder, now))
             .map(|((ino, _), _)| *ino)
             .collect()
     }
@@ -300,25 +302,29 @@ impl ViewTable {
         now: Instant,
         ino: Ino,
         session: SessionId,
-    ) -> Vec<(Held, LeaseSerial)> {
+    ) -> Vec<(ViewKey, LeaseSerial)> {
         self.recall(now, ino, |holder, _| holder == session).1
     }
 
     /// A session says that it has forgotten a view; false when that is about an earlier recall.
-    pub(super) fn forgot(&mut self, held: Held, serial: LeaseSerial) -> bool {
+    pub(super) fn on_invalidated(&mut self, view: ViewKey, serial: LeaseSerial) -> bool {
         let current = self
             .recalls
-            .get(&held)
+            .get(&view)
             .is_some_and(|recalled| *recalled <= serial);
         if current {
-            self.remove(held);
+            self.remove(view);
         }
         current
     }
 
     /// A session has forgotten all that it was granted up to this generation; which recalls that answers. What it was granted
     /// since it keeps: this may come late.
-    pub(super) fn forgot_all(&mut self, session: SessionId, generation: u64) -> Vec<Held> {
+    pub(super) fn on_all_invalidated(
+        &mut self,
+        session: SessionId,
+        generation: u64,
+    ) -> Vec<ViewKey> {
         let upto = match planted!("later_views_forgotten") {
             true => u64::MAX,
             false => generation,
@@ -327,39 +333,39 @@ impl ViewTable {
             table.retain(|(_, holder), of| *holder != session || *of > upto);
         }
         let kept = |ino: &Ino| self.holders(*ino).contains_key(&session);
-        let answered = |(ino, holder): &&Held| *holder == session && !kept(ino);
-        let answered: Vec<Held> = self.recalls.keys().filter(answered).copied().collect();
-        for held in &answered {
-            self.recalls.remove(held);
+        let answered = |(ino, holder): &&ViewKey| *holder == session && !kept(ino);
+        let answered: Vec<ViewKey> = self.recalls.keys().filter(answered).copied().collect();
+        for view in &answered {
+            self.recalls.remove(view);
         }
         answered
     }
 
     /// What is recalled from a session and not forgotten.
     pub(super) fn recalled_from(&self, session: SessionId) -> Vec<(Ino, LeaseSerial)> {
-        let of = |((ino, holder), serial): (&Held, &LeaseSerial)| {
+        let of = |((ino, holder), serial): (&ViewKey, &LeaseSerial)| {
             (*holder == session).then_some((*ino, *serial))
         };
         self.recalls.iter().filter_map(of).collect()
     }
 
     /// Recalled views whose holder's term is over: nobody has them any more.
-    pub(super) fn expire(&mut self, now: Instant) -> Vec<Held> {
-        let over: Vec<Held> = self
+    pub(super) fn expire(&mut self, now: Instant) -> Vec<ViewKey> {
+        let over: Vec<ViewKey> = self
             .recalls
             .keys()
-            .filter(|(_, session)| self.is_over(*session, now))
+            .filter(|(_, session)| self.is_expired(*session, now))
             .copied()
             .collect();
-        for held in &over {
-            self.remove(*held);
+        for view in &over {
+            self.remove(*view);
         }
         over
     }
 
     /// When the next recalled view runs out.
     pub(super) fn timeout(&self) -> Option<Instant> {
-        let until = |(_, session): &Held| self.terms.get(session).copied().unwrap_or_default();
+        let until = |(_, session): &ViewKey| self.terms.get(session).copied().unwrap_or_default();
         self.recalls.keys().map(until).min()
     }
 
@@ -377,7 +383,8 @@ impl ViewTable {
         self.old = core::mem::take(&mut self.young);
         self.granted.clear();
         self.terms.retain(|_, until| now < *until);
-        self.last_request.retain(|_, at| now <= *at + SILENT_AFTER);
+        self.last_request
+            .retain(|_, at| now <= *at + UNRESPONSIVE_AFTER);
     }
 }
 
@@ -405,128 +412,131 @@ mod tests {
     }
 
     /// Both sessions have a view of the directory and live until 2 s.
-    fn shown() -> ViewTable {
+    fn table_with_views() -> ViewTable {
         let mut table = ViewTable::new(at(0), 7);
         for session in [A, B] {
-            table.alive(session, at(2000));
+            table.extend_term(session, at(2000));
             table.next_serial();
             let aside = aside(1, &[]);
-            let to = Party {
+            let to = Requester {
                 session,
                 aside: &aside,
             };
-            assert!(table.may_show(dir(), to));
-            table.show(dir(), to);
+            assert!(table.may_grant(dir(), to));
+            table.grant(dir(), to);
         }
         table
     }
 
     #[test]
     fn a_session_is_silent_without_requests_and_renewals() {
-        let mut table = shown();
-        assert!(!table.is_silent(A, at(1000)) && table.is_silent(A, at(1001)));
+        let mut table = table_with_views();
+        assert!(!table.is_unresponsive(A, at(1000)) && table.is_unresponsive(A, at(1001)));
         table.note_request(A, at(900));
-        table.alive(B, at(2900));
+        table.extend_term(B, at(2900));
         for session in [A, B] {
-            assert!(!table.is_silent(session, at(1900)) && table.is_silent(session, at(1901)));
+            assert!(
+                !table.is_unresponsive(session, at(1900))
+                    && table.is_unresponsive(session, at(1901))
+            );
         }
     }
 
     #[test]
     fn a_change_waits_for_all_but_who_makes_it_and_bars_others_meanwhile() {
-        let mut table = shown();
+        let mut table = table_with_views();
         let own = aside(1, &[dir()]);
         let (a, b) = (
-            Party {
+            Requester {
                 session: A,
                 aside: &own,
             },
-            Party {
+            Requester {
                 session: B,
                 aside: &own,
             },
         );
-        let (waits, recalls) = table.bar(at(1), Token(1), &[dir()], a);
+        let (waits, recalls) = table.begin_change(at(1), Token(1), &[dir()], a);
         assert_eq!(waits, BTreeSet::from([(dir(), B)]));
         let serial = LeaseSerial { term: 7, number: 2 };
         assert_eq!(recalls, [((dir(), B), serial)]);
         // Another change of the same mount needs no other recall.
-        let (waits, recalls) = table.bar(at(1), Token(2), &[dir()], a);
+        let (waits, recalls) = table.begin_change(at(1), Token(2), &[dir()], a);
         assert_eq!((waits.len(), recalls.len()), (1, 0));
         assert!(
-            table.may_show(dir(), a),
+            table.may_grant(dir(), a),
             "its own changes are its own to see to"
         );
-        assert!(!table.may_show(dir(), b));
+        assert!(!table.may_grant(dir(), b));
         let earlier = LeaseSerial { term: 7, number: 1 };
-        assert!(!table.forgot((dir(), B), earlier));
-        assert!(table.forgot((dir(), B), serial));
+        assert!(!table.on_invalidated((dir(), B), earlier));
+        assert!(table.on_invalidated((dir(), B), serial));
         table.applied(Token(1));
-        assert!(!table.may_show(dir(), b), "the second is under way");
+        assert!(!table.may_grant(dir(), b), "the second is under way");
         table.applied(Token(2));
-        assert!(table.may_show(dir(), b));
+        assert!(table.may_grant(dir(), b));
         // B changes something: now A is asked, since what it holds was never recalled.
-        let (waits, _) = table.bar(at(2), Token(3), &[dir()], b);
+        let (waits, _) = table.begin_change(at(2), Token(3), &[dir()], b);
         assert_eq!(waits, BTreeSet::from([(dir(), A)]));
     }
 
     #[test]
     fn who_gave_up_a_change_is_asked_to_forget_what_it_was_shown_since() {
-        let mut table = shown();
+        let mut table = table_with_views();
         let later = aside(2, &[]);
-        table.show(
+        table.grant(
             dir(),
-            Party {
+            Requester {
                 session: A,
                 aside: &later,
             },
         );
         let given_up = aside(1, &[dir()]);
-        let late = Party {
+        let late = Requester {
             session: A,
             aside: &given_up,
         };
-        let (waits, _) = table.bar(at(1), Token(1), &[dir()], late);
+        let (waits, _) = table.begin_change(at(1), Token(1), &[dir()], late);
         assert_eq!(waits, BTreeSet::from([(dir(), A), (dir(), B)]));
-        let now = Party {
+        let now = Requester {
             session: A,
             aside: &later,
         };
         assert!(
-            !table.may_show(dir(), now),
+            !table.may_grant(dir(), now),
             "it does not know of it any more"
         );
     }
 
     #[test]
     fn who_forgets_all_is_waited_for_no_more_but_for_what_it_was_shown_since() {
-        let mut table = shown();
+        let mut table = table_with_views();
         let later = Ino::new(Place(5), 2);
         let since = aside(2, &[]);
-        let b = Party {
+        let b = Requester {
             session: B,
             aside: &since,
         };
-        table.show(later, b);
+        table.grant(later, b);
         let own = aside(1, &[dir(), later]);
-        let a = Party {
+        let a = Requester {
             session: A,
             aside: &own,
         };
-        let (waits, _) = table.bar(at(1), Token(1), &[dir(), later], a);
+        let (waits, _) = table.begin_change(at(1), Token(1), &[dir(), later], a);
         assert_eq!(waits, BTreeSet::from([(dir(), B), (later, B)]));
-        assert_eq!(table.forgot_all(B, 1), [(dir(), B)]);
+        assert_eq!(table.on_all_invalidated(B, 1), [(dir(), B)]);
         assert!(table.is_used_by(B, at(2)));
-        assert_eq!(table.forgot_all(B, 2), [(later, B)]);
+        assert_eq!(table.on_all_invalidated(B, 2), [(later, B)]);
         assert!(!table.is_used_by(B, at(2)) && table.is_used_by(A, at(2)));
     }
 
     /// A session that is over is waited for as long as it may use any.
     #[test]
     fn what_was_granted_long_ago_is_used_until_it_is_dropped() {
-        let mut table = shown();
+        let mut table = table_with_views();
         let aged = at(0) + VIEW_LIFE;
-        table.alive(A, aged + VIEW_LIFE);
+        table.extend_term(A, aged + VIEW_LIFE);
         table.age(aged);
         assert!(table.is_used_by(A, aged));
         table.age(aged + VIEW_LIFE);
@@ -535,7 +545,7 @@ mod tests {
 
     #[test]
     fn nothing_is_kept_when_all_terms_are_over() {
-        let mut table = shown();
+        let mut table = table_with_views();
         table.age(at(1999));
         assert_eq!(table.holders(dir()).len(), 2);
         table.age(at(2000));
@@ -544,36 +554,36 @@ mod tests {
 
     #[test]
     fn a_view_out_of_term_is_waited_for_no_more() {
-        let mut table = shown();
-        table.alive(B, at(2500));
+        let mut table = table_with_views();
+        table.extend_term(B, at(2500));
         let nobody = aside(0, &[]);
-        let cluster = Party {
+        let cluster = Requester {
             session: SessionId::CLUSTER,
             aside: &nobody,
         };
-        let (waits, _) = table.bar(at(1), Token(1), &[dir()], cluster);
+        let (waits, _) = table.begin_change(at(1), Token(1), &[dir()], cluster);
         assert_eq!(waits.len(), 2);
         assert_eq!(table.timeout(), Some(at(2000)));
         assert_eq!(table.expire(at(2000)), [(dir(), A)]);
         assert_eq!(table.recalled_from(B).len(), 1);
-        let (waits, _) = table.bar(at(2500), Token(2), &[dir()], cluster);
+        let (waits, _) = table.begin_change(at(2500), Token(2), &[dir()], cluster);
         assert_eq!(waits.len(), 0);
     }
 
     #[test]
     fn what_may_still_happen_stays_barred_until_something_later_was_applied() {
-        let mut table = shown();
+        let mut table = table_with_views();
         let nobody = aside(1, &[]);
-        let a = Party {
+        let a = Requester {
             session: A,
             aside: &nobody,
         };
         let other = Ino::new(Place(5), 2);
-        table.bar(at(1), Token(1), &[other], a);
+        table.begin_change(at(1), Token(1), &[other], a);
         table.unknown(Token(1), Token(4));
         table.applied(Token(3));
-        assert!(!table.may_show(other, a));
+        assert!(!table.may_grant(other, a));
         table.applied(Token(5));
-        assert!(table.may_show(other, a));
+        assert!(table.may_grant(other, a));
     }
 }

@@ -15,13 +15,13 @@ use polyfs_schema::request::{
     RequestBody, Seen, SlotUse, Space,
 };
 use polyfs_schema::split::{Birth, Split};
-use polyfs_schema::time::Timestamp;
+use polyfs_schema::time::{Now, Timestamp};
 use polyfs_schema::txn::{Step, TxnId, TxnRequest};
 use polyfs_schema::volume::QuotaSource;
 
 use super::*;
-use crate::leader::Config;
 use crate::leader::port::{Asker, Input, Output};
+use crate::leader::{Config, Leader};
 use crate::mem::MemKv;
 use crate::split;
 use crate::{self as region, Root, inode};
@@ -131,7 +131,7 @@ impl Region {
         let sequence = self.sequence;
         let header = Header {
             group: GroupId(1),
-            epoch: self.leader.descriptor.epoch,
+            epoch: self.leader.env.descriptor.epoch,
             session,
             renewal: Renewal(1),
             slot: Some(SlotUse { slot: 0, sequence }),
@@ -468,7 +468,7 @@ fn an_operation_that_was_proposed_before_the_lease_has_no_effect() {
     let command = Command {
         session: OTHER,
         unseen: vec![DIR, ino],
-        ..region.leader.own_command(region.now, None, body)
+        ..region.leader.env.own_command(body)
     };
     let applied = region::apply(&mut region.state, &command, &Bytes::new());
     assert!(matches!(applied, Ok(Applied::Leased(DIR, _))));

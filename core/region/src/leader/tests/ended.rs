@@ -137,7 +137,7 @@ fn after_an_election_a_silent_holder_is_shut_out_sooner_than_a_slow_one() {
         let config = Config {
             term: 2,
             vacancy: Duration::from_millis(1400),
-            ..first.config
+            ..first.env.config
         };
         let mut next = Leader::new(config, 1, now(0), &state).expect("memory");
         let mut grants = |at, input| {

@@ -13,19 +13,19 @@ use polyfs_schema::request::{LeaseKind, LeaseSerial, RecallKind};
 use polyfs_schema::time::Instant;
 
 /// Someone who waits for a lease or a flush; the leader's own name for the request.
-pub(super) type Ticket = u64;
+pub(crate) type Ticket = u64;
 
 /// A recall to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct RecallOut {
-    pub(super) session: SessionId,
-    pub(super) ino: Ino,
-    pub(super) serial: LeaseSerial,
+pub(crate) struct LeaseRecall {
+    pub(crate) session: SessionId,
+    pub(crate) ino: Ino,
+    pub(crate) serial: LeaseSerial,
     /// Of a flush: which.
-    pub(super) round: u64,
-    pub(super) want: RecallKind,
+    pub(crate) round: u64,
+    pub(crate) want: RecallKind,
     /// What that session holds.
-    pub(super) counted: LeaseKind,
+    pub(crate) counted: LeaseKind,
 }
 
 #[derive(Debug)]
@@ -36,7 +36,7 @@ struct Holder {
     /// The strongest recall that is out.
     recalled: Option<RecallKind>,
     /// It was told of the grant: before that it would give back what it does not have yet.
-    told: bool,
+    is_notified: bool,
 }
 
 #[derive(Debug)]
@@ -59,7 +59,7 @@ struct File {
 
 /// All leases of one region.
 #[derive(Debug, Default)]
-pub(super) struct LeaseTable {
+pub(crate) struct LeaseTable {
     files: BTreeMap<Ino, File>,
     /// Every file of which a recall is out, and perhaps some more: few beside all, and looked at after each input.
     recalled: BTreeSet<Ino>,
@@ -76,7 +76,7 @@ impl File {
         })
     }
 
-    fn others_first(&self, session: SessionId) -> bool {
+    fn has_earlier_waiter(&self, session: SessionId) -> bool {
         self.queue
             .front()
             .is_some_and(|first| first.session != session)
@@ -87,40 +87,44 @@ impl File {
             kind,
             serial,
             recalled: None,
-            told: true,
+            is_notified: true,
         };
         let held = self.holders.entry(session).or_insert(fresh);
         held.kind = held.kind.max(kind);
         held.serial = serial;
         // A recall that is out names an earlier grant, so its answer will be history: it is sent anew.
         held.recalled = None;
-        held.told = true;
+        held.is_notified = true;
         held.kind
     }
 
     /// Who waits asks again: a recall may be lost with its connection, and a holder that goes on renewing its lease would
     /// never be overdue.
-    fn recall_anew(&mut self) {
+    fn reset_recalls(&mut self) {
         for held in self.holders.values_mut() {
             held.recalled = held.recalled.filter(|want| *want == RecallKind::Flush);
             // It had the time to hear of it, or is dead.
-            held.told = true;
+            held.is_notified = true;
         }
     }
 
     /// The recalls that `kind` for `session` needs and that are not out yet.
-    fn recalls(&mut self, ino: Ino, session: SessionId, kind: LeaseKind) -> Vec<RecallOut> {
+    fn recalls(&mut self, ino: Ino, session: SessionId, kind: LeaseKind) -> Vec<LeaseRecall> {
         let want = match kind {
             LeaseKind::Shared => RecallKind::Share,
             LeaseKind::Exclusive => RecallKind::Release,
         };
-        let in_the_way =
+        let is_conflicting =
             |held: &Holder| kind == LeaseKind::Exclusive || held.kind == LeaseKind::Exclusive;
         let mut out = Vec::new();
         for (holder, held) in &mut self.holders {
-            if *holder != session && held.told && in_the_way(held) && held.recalled < Some(want) {
+            if *holder != session
+                && held.is_notified
+                && is_conflicting(held)
+                && held.recalled < Some(want)
+            {
                 held.recalled = Some(want);
-                out.push(RecallOut {
+                out.push(LeaseRecall {
                     session: *holder,
                     ino,
                     serial: held.serial,
@@ -136,7 +140,7 @@ impl File {
 
 impl LeaseTable {
     /// The table of a leader in this term; nobody holds anything yet.
-    pub(super) fn new(term: u64) -> Self {
+    pub(crate) fn new(term: u64) -> Self {
         Self {
             last_serial: LeaseSerial { term, number: 0 },
             ..Self::default()
@@ -144,46 +148,46 @@ impl LeaseTable {
     }
 
     /// A session was heard of: its leases are good until `until`.
-    pub(super) fn alive(&mut self, session: SessionId, until: Instant) {
+    pub(crate) fn extend_term(&mut self, session: SessionId, until: Instant) {
         let term = self.terms.entry(session).or_insert(until);
         *term = (*term).max(until);
     }
 
     /// Nobody's leases run out before `until`.
-    pub(super) fn all_alive(&mut self, until: Instant) {
+    pub(crate) fn extend_all_terms(&mut self, until: Instant) {
         for term in self.terms.values_mut() {
             *term = (*term).max(until);
         }
     }
 
     /// Takes the lease if nobody holds or awaits one in conflict; what is then held.
-    pub(super) fn try_take(
+    pub(crate) fn try_take(
         &mut self,
         ino: Ino,
         session: SessionId,
         kind: LeaseKind,
-    ) -> Option<(LeaseKind, LeaseSerial, Vec<RecallOut>)> {
+    ) -> Option<(LeaseKind, LeaseSerial, Vec<LeaseRecall>)> {
         let file = self.files.entry(ino).or_default();
         let holds = file
             .holders
             .get(&session)
             .is_some_and(|held| held.kind >= kind);
-        if !holds && (file.conflicts(session, kind) || file.others_first(session)) {
+        if !holds && (file.conflicts(session, kind) || file.has_earlier_waiter(session)) {
             return None;
         }
         let serial = self.last_serial.advance();
         let held = file.hold(session, kind, serial);
         let mut recalls = self.recall_for_first(ino);
-        recalls.extend(self.flush_anew(ino));
+        recalls.extend(self.repeat_flush_recall(ino));
         Some((held, serial, recalls))
     }
 
     /// Takes up a lease that an earlier leader granted (P8); false when somebody stands against it.
-    pub(super) fn take_up(&mut self, ino: Ino, session: SessionId, kind: LeaseKind) -> bool {
+    pub(crate) fn adopt(&mut self, ino: Ino, session: SessionId, kind: LeaseKind) -> bool {
         let serial = LeaseSerial::taken_up(self.last_serial.term);
         let file = self.files.entry(ino).or_default();
         if file.conflicts(session, kind) {
-            self.tidy(ino);
+            self.prune(ino);
             return false;
         }
         match file.holders.get_mut(&session) {
@@ -197,7 +201,7 @@ impl LeaseTable {
     }
 
     /// Those who wait for a flush wait for the exclusive holder's latest grant.
-    fn flush_anew(&mut self, ino: Ino) -> Option<RecallOut> {
+    fn repeat_flush_recall(&mut self, ino: Ino) -> Option<LeaseRecall> {
         let file = self.files.get_mut(&ino)?;
         let exclusive = |(_, held): &(&SessionId, &mut Holder)| held.kind == LeaseKind::Exclusive;
         let (session, held) = file.holders.iter_mut().find(exclusive)?;
@@ -207,7 +211,7 @@ impl LeaseTable {
         let want = RecallKind::Flush;
         held.recalled = Some(want);
         self.recalled.insert(ino);
-        Some(RecallOut {
+        Some(LeaseRecall {
             session: *session,
             ino,
             serial: held.serial,
@@ -219,13 +223,13 @@ impl LeaseTable {
 
     /// Waits for the lease behind those who came earlier. A session that waits already keeps its turn and waits under
     /// the new ticket; the old one is returned.
-    pub(super) fn wait(
+    pub(crate) fn wait(
         &mut self,
         ino: Ino,
         session: SessionId,
         kind: LeaseKind,
         ticket: Ticket,
-    ) -> (Vec<RecallOut>, Option<Ticket>) {
+    ) -> (Vec<LeaseRecall>, Option<Ticket>) {
         let file = self.files.entry(ino).or_default();
         let again = file
             .queue
@@ -239,13 +243,13 @@ impl LeaseTable {
                 ticket,
             });
         } else if !planted!("lost_recall_not_repeated") {
-            file.recall_anew();
+            file.reset_recalls();
         }
         (self.recall_for_first(ino), again)
     }
 
     /// The recalls that the first in the queue needs.
-    fn recall_for_first(&mut self, ino: Ino) -> Vec<RecallOut> {
+    fn recall_for_first(&mut self, ino: Ino) -> Vec<LeaseRecall> {
         let Some(file) = self.files.get_mut(&ino) else {
             return Vec::new();
         };
@@ -258,25 +262,27 @@ impl LeaseTable {
     }
 
     /// Whose turn has come: the tickets of those at the head of the queue that conflict with nobody any more. They are
-    /// taken from the queue and hold their lease from now on, until `until` if nothing is heard of them. What is `held_up`
+    /// taken from the queue and hold their lease from now on, until `until` if nothing is heard of them. What is `is_blocked`
     /// for another reason waits on.
-    pub(super) fn turns(
+    pub(crate) fn grant_waiters(
         &mut self,
         ino: Ino,
         until: Instant,
-        held_up: impl Fn(SessionId, LeaseKind) -> bool,
-    ) -> (Vec<Ticket>, Vec<RecallOut>) {
+        is_blocked: impl Fn(SessionId, LeaseKind) -> bool,
+    ) -> (Vec<Ticket>, Vec<LeaseRecall>) {
         let mut tickets = Vec::new();
         if let Some(file) = self.files.get_mut(&ino) {
             while let Some(first) = file.queue.front() {
-                if file.conflicts(first.session, first.kind) || held_up(first.session, first.kind) {
+                if file.conflicts(first.session, first.kind)
+                    || is_blocked(first.session, first.kind)
+                {
                     break;
                 }
                 let first = file.queue.pop_front().expect("the queue has a front");
                 let serial = self.last_serial.advance();
                 file.hold(first.session, first.kind, serial);
                 if let Some(held) = file.holders.get_mut(&first.session) {
-                    held.told = planted!("recalled_before_granted");
+                    held.is_notified = planted!("recalled_before_granted");
                 }
                 let term = self.terms.entry(first.session).or_insert(until);
                 *term = (*term).max(until);
@@ -287,14 +293,14 @@ impl LeaseTable {
     }
 
     /// Whether `serial` is the last grant made to `session`: what concerns an older one is history.
-    pub(super) fn is_current(&self, ino: Ino, session: SessionId, serial: LeaseSerial) -> bool {
+    pub(crate) fn is_current(&self, ino: Ino, session: SessionId, serial: LeaseSerial) -> bool {
         let file = self.files.get(&ino);
         file.and_then(|file| file.holders.get(&session))
             .is_some_and(|held| held.serial == serial)
     }
 
     /// A session gave its lease back, or keeps only a shared one.
-    pub(super) fn released(&mut self, ino: Ino, session: SessionId, keeps: Option<LeaseKind>) {
+    pub(crate) fn released(&mut self, ino: Ino, session: SessionId, keeps: Option<LeaseKind>) {
         let Some(file) = self.files.get_mut(&ino) else {
             return;
         };
@@ -307,18 +313,18 @@ impl LeaseTable {
                 }
             }
         }
-        self.tidy(ino);
+        self.prune(ino);
     }
 
     /// Whether `session` holds at least `kind`.
-    pub(super) fn holds(&self, ino: Ino, session: SessionId, kind: LeaseKind) -> bool {
+    pub(crate) fn holds(&self, ino: Ino, session: SessionId, kind: LeaseKind) -> bool {
         let file = self.files.get(&ino);
         file.and_then(|file| file.holders.get(&session))
             .is_some_and(|held| held.kind >= kind)
     }
 
     /// All exclusive leases.
-    pub(super) fn exclusive_holders(&self) -> impl Iterator<Item = (Ino, SessionId)> {
+    pub(crate) fn exclusive_holders(&self) -> impl Iterator<Item = (Ino, SessionId)> {
         self.files.iter().flat_map(|(ino, file)| {
             let exclusive = file
                 .holders
@@ -329,13 +335,13 @@ impl LeaseTable {
     }
 
     /// Who waits first, and for what.
-    pub(super) fn first_waiting(&self, ino: Ino) -> Option<(SessionId, LeaseKind)> {
+    pub(crate) fn first_waiting(&self, ino: Ino) -> Option<(SessionId, LeaseKind)> {
         let first = self.files.get(&ino)?.queue.front()?;
         Some((first.session, first.kind))
     }
 
     /// Whether somebody else than `session` holds the exclusive lease or waits for it.
-    pub(super) fn written_elsewhere(&self, ino: Ino, session: SessionId) -> bool {
+    pub(crate) fn written_elsewhere(&self, ino: Ino, session: SessionId) -> bool {
         self.files.get(&ino).is_some_and(|file| {
             let waits =
                 |waiter: &Waiter| waiter.session != session && waiter.kind == LeaseKind::Exclusive;
@@ -344,14 +350,14 @@ impl LeaseTable {
     }
 
     /// Whether somebody else than `session` may have changes of the inode that are not committed.
-    pub(super) fn dirty_elsewhere(&self, ino: Ino, session: SessionId) -> bool {
+    pub(crate) fn dirty_elsewhere(&self, ino: Ino, session: SessionId) -> bool {
         self.files
             .get(&ino)
             .is_some_and(|file| file.conflicts(session, LeaseKind::Shared))
     }
 
     /// Waits until the exclusive holder has committed what it has.
-    pub(super) fn wait_flush(&mut self, ino: Ino, ticket: Ticket) -> Option<RecallOut> {
+    pub(crate) fn wait_flush(&mut self, ino: Ino, ticket: Ticket) -> Option<LeaseRecall> {
         let file = self.files.get_mut(&ino)?;
         let (session, held) = file
             .holders
@@ -363,7 +369,7 @@ impl LeaseTable {
         file.flushes.push((file.round, ticket));
         held.recalled = held.recalled.max(Some(RecallKind::Flush));
         self.recalled.insert(ino);
-        Some(RecallOut {
+        Some(LeaseRecall {
             session: *session,
             ino,
             serial: held.serial,
@@ -375,7 +381,7 @@ impl LeaseTable {
 
     /// The flush recall of a round was answered, or its holder is gone (any round): those who waited for it. Who asked
     /// later waits on: what was written between its holder's flush and the later question is not committed.
-    pub(super) fn flushed(&mut self, ino: Ino, session: SessionId, round: u64) -> Vec<Ticket> {
+    pub(crate) fn flushed(&mut self, ino: Ino, session: SessionId, round: u64) -> Vec<Ticket> {
         let Some(file) = self.files.get_mut(&ino) else {
             return Vec::new();
         };
@@ -393,18 +399,18 @@ impl LeaseTable {
     }
 
     /// A recalled holder is making progress.
-    pub(super) fn note_progress(&mut self, ino: Ino) {
+    pub(crate) fn note_progress(&mut self, ino: Ino) {
         if let Some(file) = self.files.get_mut(&ino) {
             file.progress_reports += 1;
         }
     }
 
-    pub(super) fn progress_reports(&self, ino: Ino) -> u64 {
+    pub(crate) fn progress_reports(&self, ino: Ino) -> u64 {
         self.files.get(&ino).map_or(0, |file| file.progress_reports)
     }
 
     /// Holders that are recalled and whose term is over `by` the time that counts for them: to be shut out by a takeover.
-    pub(super) fn overdue(&self, by: impl Fn(SessionId) -> Instant) -> Vec<(Ino, SessionId)> {
+    pub(crate) fn overdue(&self, by: impl Fn(SessionId) -> Instant) -> Vec<(Ino, SessionId)> {
         let dead = |session: &SessionId| {
             let until = self.terms.get(session);
             until.is_none_or(|until| *until <= by(*session))
@@ -427,23 +433,23 @@ impl LeaseTable {
         })
     }
 
-    /// When the next recalled holder's term is over; those in `under_way` are being shut out already.
-    pub(super) fn next_overdue(&self, under_way: &BTreeSet<(Ino, SessionId)>) -> Option<Instant> {
-        let waited_for = self.recalled().filter(|held| !under_way.contains(held));
+    /// When the next recalled holder's term is over; those in `running` are being shut out already.
+    pub(crate) fn next_overdue(&self, running: &BTreeSet<(Ino, SessionId)>) -> Option<Instant> {
+        let waited_for = self.recalled().filter(|held| !running.contains(held));
         waited_for
             .map(|(_, session)| self.terms.get(&session).copied().unwrap_or_default())
             .min()
     }
 
     /// Whether a session has any lease here.
-    pub(super) fn has_holds(&self, session: SessionId) -> bool {
+    pub(crate) fn has_leases(&self, session: SessionId) -> bool {
         let mut files = self.files.values();
         files.any(|file| file.holders.contains_key(&session))
     }
 
     /// A session is over: what it held is to be taken over when its term is. Until then it may show what it knows: who
     /// can't reach the master has not heard of its end.
-    pub(super) fn condemn(&mut self, session: SessionId) {
+    pub(crate) fn revoke_all(&mut self, session: SessionId) {
         for (ino, file) in &mut self.files {
             if let Some(held) = file.holders.get_mut(&session) {
                 held.recalled = Some(RecallKind::Release);
@@ -453,7 +459,7 @@ impl LeaseTable {
     }
 
     /// The inodes a session holds or awaits.
-    pub(super) fn of_session(&self, session: SessionId) -> Vec<Ino> {
+    pub(crate) fn of_session(&self, session: SessionId) -> Vec<Ino> {
         let concerns = |file: &File| {
             file.holders.contains_key(&session)
                 || file.queue.iter().any(|waiter| waiter.session == session)
@@ -466,7 +472,7 @@ impl LeaseTable {
     }
 
     /// A session is over: nothing of it is left. Returns the tickets it waited with.
-    pub(super) fn drop_waits(&mut self, ino: Ino, session: SessionId) -> Vec<Ticket> {
+    pub(crate) fn cancel_waits(&mut self, ino: Ino, session: SessionId) -> Vec<Ticket> {
         let Some(file) = self.files.get_mut(&ino) else {
             return Vec::new();
         };
@@ -476,7 +482,7 @@ impl LeaseTable {
         tickets
     }
 
-    fn tidy(&mut self, ino: Ino) {
+    fn prune(&mut self, ino: Ino) {
         let idle = |file: &File| {
             file.holders.is_empty() && file.queue.is_empty() && file.flushes.is_empty()
         };
@@ -510,11 +516,11 @@ mod tests {
     #[test]
     fn what_is_taken_up_is_held_under_a_serial_before_all_grants() {
         let mut table = LeaseTable::new(7);
-        assert!(table.take_up(file(), A, LeaseKind::Exclusive));
+        assert!(table.adopt(file(), A, LeaseKind::Exclusive));
         let serial = LeaseSerial::taken_up(7);
         assert!(table.is_current(file(), A, serial));
         assert!(
-            !table.take_up(file(), B, LeaseKind::Shared),
+            !table.adopt(file(), B, LeaseKind::Shared),
             "A is alone with it"
         );
         assert_eq!(take(&mut table, B, LeaseKind::Shared), None);
@@ -531,7 +537,7 @@ mod tests {
                     }
         );
         // A grant of this leader's own stands.
-        assert!(table.take_up(file(), A, LeaseKind::Exclusive));
+        assert!(table.adopt(file(), A, LeaseKind::Exclusive));
         assert!(table.is_current(file(), A, granted));
     }
 
@@ -540,7 +546,7 @@ mod tests {
     fn who_was_granted_less_than_it_holds_is_alone_once_it_says_so() {
         let mut table = LeaseTable::new(7);
         take(&mut table, A, LeaseKind::Shared);
-        assert!(table.take_up(file(), A, LeaseKind::Exclusive));
+        assert!(table.adopt(file(), A, LeaseKind::Exclusive));
         assert_eq!(take(&mut table, B, LeaseKind::Shared), None);
     }
 
@@ -559,9 +565,15 @@ mod tests {
         let (recalls, _) = table.wait(file(), C, LeaseKind::Exclusive, 7);
         assert_eq!(recalls.len(), 2, "both readers are asked");
         table.released(file(), A, None);
-        assert_eq!(table.turns(file(), Instant(100), |_, _| false).0, []);
+        assert_eq!(
+            table.grant_waiters(file(), Instant(100), |_, _| false).0,
+            []
+        );
         table.released(file(), B, None);
-        assert_eq!(table.turns(file(), Instant(100), |_, _| false).0, [7]);
+        assert_eq!(
+            table.grant_waiters(file(), Instant(100), |_, _| false).0,
+            [7]
+        );
         assert!(table.holds(file(), C, LeaseKind::Exclusive));
     }
 
@@ -577,8 +589,8 @@ mod tests {
         );
         table.wait(file(), C, LeaseKind::Shared, 2);
         table.released(file(), A, None);
-        let (turns, recalls) = table.turns(file(), Instant(100), |_, _| false);
-        assert_eq!((turns, recalls.len()), (alloc::vec![1], 0));
+        let (granted, recalls) = table.grant_waiters(file(), Instant(100), |_, _| false);
+        assert_eq!((granted, recalls.len()), (alloc::vec![1], 0));
         let granted = table.try_take(file(), B, LeaseKind::Exclusive);
         let (.., recalls) = granted.expect("it is B's turn");
         assert_eq!(
@@ -586,7 +598,10 @@ mod tests {
             (B, RecallKind::Share)
         );
         table.released(file(), B, Some(LeaseKind::Shared));
-        assert_eq!(table.turns(file(), Instant(100), |_, _| false).0, [2]);
+        assert_eq!(
+            table.grant_waiters(file(), Instant(100), |_, _| false).0,
+            [2]
+        );
     }
 
     #[test]
@@ -606,7 +621,7 @@ mod tests {
     #[test]
     fn only_a_recalled_holder_whose_term_is_over_is_overdue() {
         let mut table = LeaseTable::new(1);
-        table.alive(A, Instant(100));
+        table.extend_term(A, Instant(100));
         table.try_take(file(), A, LeaseKind::Exclusive);
         assert_eq!(table.overdue(|_| Instant(200)), []);
         table.wait(file(), B, LeaseKind::Shared, 1);
@@ -663,8 +678,8 @@ mod tests {
         table.wait(file(), B, LeaseKind::Exclusive, 1);
         table.wait(file(), C, LeaseKind::Exclusive, 2);
         table.released(file(), A, None);
-        let (turns, recalls) = table.turns(file(), Instant(100), |_, _| false);
-        assert_eq!((turns, recalls.len()), (alloc::vec![1], 0));
+        let (granted, recalls) = table.grant_waiters(file(), Instant(100), |_, _| false);
+        assert_eq!((granted, recalls.len()), (alloc::vec![1], 0));
         // Who waits asks again, and B may have died before it heard of its turn.
         let (recalls, _) = table.wait(file(), C, LeaseKind::Exclusive, 3);
         assert_eq!(recalls.len(), 1);
@@ -680,6 +695,9 @@ mod tests {
         table.wait(file(), C, LeaseKind::Shared, 2);
         assert_eq!(table.wait(file(), B, LeaseKind::Shared, 3).1, Some(1));
         table.released(file(), A, None);
-        assert_eq!(table.turns(file(), Instant(100), |_, _| false).0, [3, 2]);
+        assert_eq!(
+            table.grant_waiters(file(), Instant(100), |_, _| false).0,
+            [3, 2]
+        );
     }
 }

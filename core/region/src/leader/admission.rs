@@ -1,0 +1,132 @@
+//! Checks an arriving request, and routes it by its kind. Apply repeats the checks on which safety depends (P5).
+
+use polyfs_schema::command::Descriptor;
+use polyfs_schema::ids::SessionId;
+use polyfs_schema::kv::KvError;
+use polyfs_schema::level::Level;
+use polyfs_schema::planted;
+use polyfs_schema::request::{
+    Answer, DataOp, DataQuery, Header, MetaReply, Refusal, Request, RequestBody,
+};
+use polyfs_schema::split::Split;
+
+use super::env::NOT_LEADER;
+use super::eras::EraCheck;
+use super::leases::context::LeaseContext;
+use super::leases::returns;
+use super::parts::Parts;
+use super::pending::{Incoming, Query};
+use super::{copy, intents, operations, participant, queries, snapshot_reads};
+use crate::split;
+
+/// Starts a request, makes it wait, or refuses it.
+pub(super) fn admit(
+    parts: &mut Parts,
+    cx: &mut LeaseContext<'_>,
+    incoming: Incoming,
+) -> Result<(), KvError> {
+    if let Some(refusal) = check(cx, &incoming.request)? {
+        cx.env.refuse(incoming.asker, refusal);
+        return Ok(());
+    }
+    match parts.eras.check(cx.env, cx.state, incoming)? {
+        EraCheck::Passed(incoming) => route(parts, cx, incoming),
+        EraCheck::Queued => drive_eras(parts, cx),
+        EraCheck::Refused => Ok(()),
+    }
+}
+
+/// Proposes the era raises that are due, and resolves the transactions that block the others.
+pub(super) fn drive_eras(parts: &mut Parts, cx: &mut LeaseContext<'_>) -> Result<(), KvError> {
+    while let Some(txn) = parts.eras.drive(cx.env, cx.state)? {
+        intents::ensure_resolving(parts, cx, txn)?;
+    }
+    Ok(())
+}
+
+/// Records the request's arrival, and returns the reason to refuse it, if any.
+fn check(cx: &mut LeaseContext<'_>, request: &Request) -> Result<Option<Refusal>, KvError> {
+    let header = &request.header;
+    cx.views.note_request(header.session, cx.env.now.mono);
+    if header.group != cx.env.config.group {
+        return Ok(Some(Refusal::NoRegion));
+    }
+    if header.epoch != cx.env.descriptor.epoch && !planted!("epoch_unchecked") {
+        return epoch_refusal(cx, header).map(Some);
+    }
+    if cx.sessions.is_ending(header.session) {
+        return Ok(Some(Refusal::SessionEnded));
+    }
+    cx.note_message(header.session, header.renewal);
+    if cx.sessions.is_outdated(header.session, header.renewal) {
+        return Ok(Some(Refusal::Renewal));
+    }
+    let is_excess = cx.env.is_overloaded() && !request.body.gives_back();
+    Ok(is_excess.then(|| Refusal::Unavailable("too many requests at once".into())))
+}
+
+/// The refusal of a request from another epoch. A client that is one split behind can repair its map without the master.
+pub(super) fn epoch_refusal(cx: &LeaseContext<'_>, header: &Header) -> Result<Refusal, KvError> {
+    let Descriptor { epoch, places, .. } = cx.env.descriptor;
+    let repairs_map =
+        |split: &Split| split.epoch == header.epoch && header.session != SessionId::CLUSTER;
+    Ok(match split::last(cx.state)?.filter(repairs_map) {
+        Some(split) => Refusal::Split(split.into()),
+        None => Refusal::Epoch { epoch, places },
+    })
+}
+
+fn route(parts: &mut Parts, cx: &mut LeaseContext<'_>, incoming: Incoming) -> Result<(), KvError> {
+    let asker = incoming.asker;
+    match incoming.request.body {
+        RequestBody::InEra(..) => unreachable!("the era gate removes the stamp"),
+        // It needs a read index: a client ignores a deposed leader's leases, and would ask that leader again forever.
+        RequestBody::AtSnapshot(_, ref body) if matches!(**body, RequestBody::MetaQuery(_)) => {
+            cx.env.schedule_query(Query::new(asker, incoming.request));
+        }
+        RequestBody::AtSnapshot(id, ref body) => {
+            snapshot_reads::respond(cx, asker, &incoming.request.header, id, body)?;
+        }
+        // Some replicas might not decode it. If the client merely learned of a raise first, its retry succeeds.
+        RequestBody::MetaOp(ref op) if op.footprint().level > cx.env.level => {
+            cx.env.refuse(asker, Refusal::Busy);
+        }
+        // A local read. Even if this leader was deposed unawares, its state has everything that was committed at its last
+        // read index, and the reader's lease has kept others from changing the file since.
+        RequestBody::DataQuery(DataQuery::Read { led: Some(led), .. })
+            if led == cx.env.leadership() || planted!("led_by_anyone") =>
+        {
+            queries::run(parts, cx, Query::new(asker, incoming.request))?;
+        }
+        RequestBody::MetaQuery(_) | RequestBody::DataQuery(_) => {
+            cx.env.schedule_query(Query::new(asker, incoming.request));
+        }
+        RequestBody::DataOp(DataOp::Copy { source, .. }) => {
+            copy::start(cx.env, cx.state, incoming, copy::read_of(source))?;
+        }
+        RequestBody::DataOp(DataOp::Unshare { .. }) => {
+            if let Some(ready) = copy::unshare(cx.env, cx.state, incoming)? {
+                operations::start(parts, cx, ready)?;
+            }
+        }
+        RequestBody::DataOp(_) if cx.env.level >= Level::ERASURE => {
+            if let Some(ready) = parts.unseals.check(cx.env, cx.state, incoming)? {
+                operations::start(parts, cx, ready)?;
+            }
+        }
+        RequestBody::DataOp(DataOp::Erasure(_)) => cx.env.refuse(asker, Refusal::Busy),
+        RequestBody::MetaOp(_) | RequestBody::DataOp(_) => operations::start(parts, cx, incoming)?,
+        // It concerns a later leader's grant, and must reach that leader.
+        RequestBody::LeaseDone(done) if done.serial().term > cx.env.config.term => {
+            cx.env.refuse(asker, NOT_LEADER);
+        }
+        RequestBody::LeaseDone(done) => {
+            returns::on_lease_done(cx, incoming.request.header.session, done);
+            cx.env.respond(asker, Answer::Meta(Ok(MetaReply::Done)));
+        }
+        RequestBody::Txn(request) => {
+            participant::start(parts, cx, asker, incoming.request.header, request)?;
+        }
+    }
+    Ok(())
+}

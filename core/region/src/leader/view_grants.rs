@@ -1,0 +1,258 @@
+//! What comes with an answer for its asker to show again without asking: views (P8).
+//!
+//! Owns which parts of an answer may be views: what is so now, without any intent in its way, and about to be changed by
+//! nobody; of a regular file's attributes moreover what nobody else can be writing to.
+
+use alloc::vec::Vec;
+
+use polyfs_schema::attr::{Attr, DirPart, FileKind, Name};
+use polyfs_schema::error::FsError;
+use polyfs_schema::footprint::EntryKey;
+use polyfs_schema::ids::SessionId;
+use polyfs_schema::kv::KvError;
+use polyfs_schema::level::Level;
+use polyfs_schema::limits::LEASE_TERM;
+use polyfs_schema::place::{Ino, NameHash, Salt};
+use polyfs_schema::planted;
+use polyfs_schema::request::{Header, MetaOp, MetaQuery, MetaReply, NameView, Seen, Views};
+use polyfs_schema::vfs::DirEntry;
+
+use super::leases::context::LeaseContext;
+use super::views::Requester;
+use crate::dir_lease;
+use crate::query::{self, Miss};
+use crate::xattr;
+
+/// What may become views.
+#[derive(Default)]
+pub(super) struct Found {
+    pub(super) names: Vec<NameView>,
+    pub(super) attrs: Vec<Attr>,
+    pub(super) parts: Vec<DirPart>,
+}
+
+/// The views that a query's reply gives.
+pub(super) fn of_reply(
+    cx: &mut LeaseContext<'_>,
+    header: &Header,
+    asked: &MetaQuery,
+    reply: &MetaReply,
+) -> Option<Views> {
+    grant(cx, header, found_in(asked, reply))
+}
+
+/// The view that there is no such name.
+pub(super) fn of_missing_name(
+    cx: &mut LeaseContext<'_>,
+    header: &Header,
+    asked: &MetaQuery,
+) -> Result<Option<Views>, KvError> {
+    let MetaQuery::Lookup {
+        dir, salt, name, ..
+    } = asked
+    else {
+        return Ok(None);
+    };
+    let mut found = Found::default();
+    look_up(cx, header.session, (*dir, *salt, name), &mut found)?;
+    Ok(grant(cx, header, found))
+}
+
+/// The views of what an operation has changed, as it is now: its maker used none of them meanwhile.
+pub(super) fn after_change(
+    cx: &mut LeaseContext<'_>,
+    header: &Header,
+    op: &MetaOp,
+) -> Result<Option<Views>, KvError> {
+    // The sender of a delayed change may have crashed. A grant would make others wait for a whole new term.
+    if header.aside.generation == 0 || cx.views.is_unresponsive(header.session, cx.env.now.mono) {
+        return Ok(None);
+    }
+    let mut found = Found::default();
+    let footprint = op.footprint();
+    for &EntryKey { dir, salt, name } in &footprint.entries {
+        look_up(cx, header.session, (dir, salt, name), &mut found)?;
+        if !cx.env.descriptor.places.covers(dir.bucket().places())
+            && let Ok(MetaReply::Part(part)) =
+                query::meta(cx.state, &MetaQuery::Part { dir }, &[], header.session)?
+        {
+            found.parts.push(part);
+        }
+    }
+    for ino in footprint.dirs().chain(footprint.changes.iter().copied()) {
+        let known = found.attrs.iter().any(|attr: &Attr| attr.ino == ino);
+        let query = MetaQuery::GetAttr { ino };
+        if !known
+            && let Ok(MetaReply::Inode { attr, .. }) =
+                query::meta(cx.state, &query, &[], header.session)?
+        {
+            found.attrs.push(attr);
+        }
+    }
+    // Another client may have acquired a lease since the operation was applied.
+    let inos = footprint
+        .dirs()
+        .chain(found.attrs.iter().map(|attr| attr.ino));
+    if dir_lease::foreign(cx.state, header.session, inos)?.is_some() {
+        return Ok(None);
+    }
+    Ok(grant(cx, header, found))
+}
+
+/// Looks at a name that is kept here: adds what is there, if no intent is in the way.
+fn look_up(
+    cx: &LeaseContext<'_>,
+    session: SessionId,
+    (dir, salt, name): (Ino, Salt, &Name),
+    found: &mut Found,
+) -> Result<(), KvError> {
+    let place = NameHash::of(salt, name).place(dir);
+    if !cx.env.descriptor.places.contains(place) || !query::is_directory_here(cx.state, dir)? {
+        return Ok(());
+    }
+    let query = MetaQuery::Lookup {
+        dir,
+        salt,
+        name: name.clone(),
+        lease: None,
+    };
+    let seen = match query::meta(cx.state, &query, &[], session)? {
+        Ok(reply) => {
+            if let MetaReply::Inode { attr, .. } = &reply {
+                found.attrs.push(attr.clone());
+            }
+            seen_in(&reply)
+        }
+        Err(Miss::Error(FsError::NotFound)) => None,
+        Err(_) => return Ok(()),
+    };
+    let name = name.clone();
+    found.names.push(NameView { dir, name, seen });
+    Ok(())
+}
+
+/// Grants what may be granted. Only who is among those that the next leader waits for gets views.
+fn grant(cx: &mut LeaseContext<'_>, header: &Header, found: Found) -> Option<Views> {
+    let Found {
+        mut names,
+        mut attrs,
+        mut parts,
+    } = found;
+    let (session, aside) = (header.session, &header.aside);
+    // Who is shown nothing does not keep in touch with this region: the next leader would wait for it in vain.
+    let is_empty = names.is_empty() && attrs.is_empty() && parts.is_empty();
+    if session == SessionId::CLUSTER || aside.generation == 0 || is_empty {
+        return None;
+    }
+    if !cx.holders.is_admitted(session) {
+        cx.holders.admit(cx.env, session);
+        return None;
+    }
+    let to = Requester { session, aside };
+    names.retain(|name| cx.views.may_grant(name.dir, to));
+    attrs.retain(|attr| {
+        attr.nlink > 0 && cx.views.may_grant(attr.ino, to) && is_stable(cx, attr, session)
+    });
+    parts.retain(|part| cx.views.may_grant(part.dir, to));
+    if names.is_empty() && attrs.is_empty() && parts.is_empty() {
+        return None;
+    }
+    for attr in attrs.iter_mut().filter(|_| cx.env.level >= Level::BATCHES) {
+        attr.mode &= !Views::NO_XATTRS;
+        // After a read error the client's own query reports it.
+        if xattr::has_none(cx.state, attr.ino).unwrap_or(false) {
+            attr.mode |= Views::NO_XATTRS;
+        }
+    }
+    let dirs = names.iter().map(|name| name.dir);
+    let dirs = dirs.chain(parts.iter().map(|part| part.dir));
+    for ino in dirs.chain(attrs.iter().map(|attr| attr.ino)) {
+        cx.views.grant(ino, to);
+    }
+    // The mount counts its term from when it asked, which was earlier.
+    cx.views.extend_term(session, cx.env.now.mono + LEASE_TERM);
+    let serial = cx.views.next_serial();
+    Some(Views {
+        serial,
+        names,
+        attrs,
+        parts,
+    })
+}
+
+/// Whether nobody else can be writing to the file: then what stat shows of it changes by entries alone.
+fn is_stable(cx: &LeaseContext<'_>, attr: &Attr, session: SessionId) -> bool {
+    let ino = attr.ino;
+    attr.kind != FileKind::Regular
+        || planted!("view_beside_exclusive")
+        || !(cx.inheritance.awaits_others(session)
+            || cx.inheritance.is_unsettled(ino, session)
+            || cx.leases.written_elsewhere(ino, session))
+}
+
+/// The names and attributes in a query's reply.
+pub(super) fn found_in(asked: &MetaQuery, reply: &MetaReply) -> Found {
+    let mut found = Found::default();
+    let Found {
+        names,
+        attrs,
+        parts,
+    } = &mut found;
+    if let MetaQuery::Lookup { dir, name, .. } = asked {
+        let (dir, name, seen) = (*dir, name.clone(), seen_in(reply));
+        names.push(NameView { dir, name, seen });
+    }
+    match (asked, reply) {
+        (_, MetaReply::Inode { attr, .. }) => attrs.push(attr.clone()),
+        (MetaQuery::ReadDir { dir, .. }, MetaReply::Entries { entries, .. }) => {
+            names.extend(entries.iter().map(|entry| listed(*dir, entry)));
+            attrs.extend(entries.iter().filter_map(|entry| entry.attr.clone()));
+        }
+        (_, MetaReply::Grants(grants)) => attrs.extend(grants.iter().map(|it| it.attr.clone())),
+        (_, MetaReply::Part(part)) => parts.push(*part),
+        (_, _) => {}
+    }
+    found
+}
+
+fn seen_in(reply: &MetaReply) -> Option<Seen> {
+    match reply {
+        MetaReply::Inode { attr, .. } => Some(Seen {
+            ino: attr.ino,
+            kind: attr.kind,
+        }),
+        MetaReply::Elsewhere { seen } => Some(*seen),
+        MetaReply::Done
+        | MetaReply::Made { .. }
+        | MetaReply::Reserved(_)
+        | MetaReply::Granted(_)
+        | MetaReply::Batch(_)
+        | MetaReply::Map { .. }
+        | MetaReply::Grants(_)
+        | MetaReply::Clone(_)
+        | MetaReply::Feed(_)
+        | MetaReply::Content { .. }
+        | MetaReply::Bytes(_)
+        | MetaReply::Names(_)
+        | MetaReply::Entries { .. }
+        | MetaReply::Lock(_)
+        | MetaReply::LocksGiven { .. }
+        | MetaReply::Deferred(_)
+        | MetaReply::LocksAreYours { .. }
+        | MetaReply::Named(_)
+        | MetaReply::Part(_)
+        | MetaReply::Records(_) => None,
+    }
+}
+
+fn listed(dir: Ino, entry: &DirEntry) -> NameView {
+    let seen = Seen {
+        ino: entry.ino,
+        kind: entry.kind,
+    };
+    NameView {
+        dir,
+        name: entry.name.clone(),
+        seen: Some(seen),
+    }
+}
