@@ -5,6 +5,7 @@ pub(crate) mod finding;
 pub(crate) mod health;
 mod host;
 mod network;
+mod problem;
 pub(crate) mod setup;
 #[cfg(test)]
 mod tests;
@@ -19,6 +20,7 @@ use serde_json::{Value, json};
 
 use self::facts::Facts;
 use self::finding::{Check, Finding, Severity};
+use self::problem::Problem;
 use self::tolerance::Tolerance;
 use crate::data_dir::data_dir;
 use crate::{cluster, operator};
@@ -84,32 +86,34 @@ fn not_found(error: &FindError) -> Finding {
         FindError::NobodyToAsk => Check::Health
             .skipped("no cluster was checked; name one with --waypoint or POLYFS_WAYPOINT"),
         FindError::NoCluster(_) | FindError::NotYet(_) => {
-            Check::Health.warning(text, finding::ADD_NODE)
+            Problem::NoCluster.warning(text, finding::ADD_NODE)
         }
-        FindError::Denied { .. } => Check::Plaintext.error(
+        FindError::Denied { .. } => Problem::SecretRefused.error(
             text,
             (
                 "Pass the secret file that the nodes use, or none if they have none.",
                 "polyfs doctor --secret-file FILE",
             ),
         ),
-        FindError::Level(_) => Check::Versions.error(
+        FindError::Level(_) => Problem::BinaryTooOld.error(
             text,
             (
                 "Install the cluster's release on this machine.",
                 "polyfs --version",
             ),
         ),
-        FindError::Conflict(_) => Check::Health.error(
+        FindError::Conflict(_) => Problem::ClusterConflict.error(
             text,
             (
                 "Restart the nodes of one cluster with other waypoints.",
                 "polyfs node --waypoint ADDR ...",
             ),
         ),
-        FindError::NoWaypoint(_) => Check::Reachability.error(text, finding::START_WAYPOINT),
+        FindError::NoWaypoint(_) => {
+            Problem::WaypointUnreachable.error(text, finding::START_WAYPOINT)
+        }
         FindError::Lost(_) | FindError::NoMember { .. } | FindError::NoNode(_) => {
-            Check::Reachability.error(text, finding::START_NODES)
+            Problem::ClusterUnreachable.error(text, finding::START_NODES)
         }
     }
 }

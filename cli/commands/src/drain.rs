@@ -12,7 +12,6 @@ use polyfs_node::volume::erasure;
 use polyfs_schema::ids::NodeId;
 
 use crate::cluster;
-use crate::wording::for_terminal;
 
 const POLL: Duration = Duration::from_millis(500);
 const STALLED_AFTER: Duration = Duration::from_secs(60);
@@ -24,7 +23,7 @@ pub(crate) async fn wait(options: &CommonOptions, node: NodeId) -> anyhow::Resul
     let (mut total, mut last, mut changed) = (0, (0, 0, 0), Instant::now());
     loop {
         let reasons = match look(&access).await {
-            Known::Headless(left) => left.why(),
+            Known::Headless(left) => left.reasons(),
             Known::Cluster(status) => {
                 let line = status.nodes.iter().find(|line| line.id == node);
                 let line = line.with_context(|| {
@@ -59,7 +58,7 @@ pub(crate) async fn wait(options: &CommonOptions, node: NodeId) -> anyhow::Resul
                 if last != (replicas, bytes, shards) {
                     (last, changed) = ((replicas, bytes, shards), Instant::now());
                 }
-                status.why
+                status.reasons()
             }
         };
         if changed.elapsed() >= STALLED_AFTER {
@@ -68,7 +67,7 @@ pub(crate) async fn wait(options: &CommonOptions, node: NodeId) -> anyhow::Resul
                 "warning: the drain of {node} has made no progress for a minute; see `polyfs doctor`"
             ));
             for reason in reasons {
-                output::notice(&format!("  {}", for_terminal(&reason)));
+                output::notice(&format!("  {reason}"));
             }
         }
         tokio::time::sleep(POLL).await;

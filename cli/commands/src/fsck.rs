@@ -16,7 +16,6 @@ use polyfs_schema::place::Ino;
 use serde_json::{Value, json};
 
 use crate::cluster;
-use crate::wording::for_terminal;
 
 /// Audits and prints.
 pub(crate) fn run(options: &CommonOptions) -> anyhow::Result<ExitCode> {
@@ -70,7 +69,13 @@ fn to_json(report: &Report, coverage: &Coverage) -> Value {
     let finding = |found: &Finding| {
         let inodes: Vec<u64> = found.subjects().iter().map(|ino| ino.0).collect();
         let paths: Vec<String> = found.subjects().iter().map(path).collect();
-        json!({ "kind": found.kind(), "what": found.released_text(), "inodes": inodes, "paths": paths })
+        json!({
+            "kind": found.kind(),
+            "code": found.kind(),
+            "what": found.released_text(),
+            "inodes": inodes,
+            "paths": paths,
+        })
     };
     json!({
         "clean": report.findings.is_empty() && is_complete(report, coverage),
@@ -90,10 +95,9 @@ fn for_people(report: &Report, coverage: &Coverage) -> String {
     let mut text = String::new();
     for found in &report.findings {
         let paths: Vec<String> = found.subjects().iter().map(path).collect();
-        let what = for_terminal(&found.to_string());
         text += &match paths.is_empty() {
-            true => format!("{}: {what}\n", found.kind()),
-            false => format!("{}: {what} ({})\n", found.kind(), paths.join(", ")),
+            true => format!("{}: {found}\n", found.kind()),
+            false => format!("{}: {found} ({})\n", found.kind(), paths.join(", ")),
         };
     }
     for ino in &coverage.inodes {
@@ -159,6 +163,10 @@ mod tests {
         let json = to_json(&report);
         assert_eq!(json["findings"][0]["kind"], "forgotten");
         assert_eq!(json["findings"][0]["inodes"][0], 77);
+        assert_eq!(json["findings"][0]["code"], "forgotten");
+        let released = format!("{:?} has no name and nobody waits for its end", Ino(77));
+        assert_eq!(json["findings"][0]["what"], released);
+        assert!(for_people(&report).contains("has no name and no orphan record"));
         assert!(for_people(&report).contains("1 findings"));
     }
 }

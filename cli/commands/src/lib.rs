@@ -45,7 +45,6 @@ mod up;
 mod volume;
 mod watch;
 mod waypoint;
-mod wording;
 
 use std::process::ExitCode;
 

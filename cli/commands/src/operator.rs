@@ -12,10 +12,10 @@ use polyfs_master::events::{Event, Topic};
 use polyfs_master::operator::{Answer, Order, Request};
 use polyfs_master::settings::{self, SettingLine};
 use polyfs_schema::escape::escaped;
+use polyfs_schema::messages::{AdminRefusal, RefusalReason, SettingHelp};
 use serde_json::{Value, json};
 
 use crate::prompt::{Confirmation, confirm};
-use crate::wording::for_terminal;
 use crate::{cluster, drain, setting_change};
 
 const OTHER_ANSWER: &str = "unexpected response from the master";
@@ -138,23 +138,29 @@ fn submit(options: &CommonOptions, order: Order) -> anyhow::Result<(Value, Strin
     let label = if is_forced { "forced" } else { "warning" };
     match ask(options, &Request::Order(order))? {
         Answer::Done { losses } => {
-            let lost: String = losses
-                .iter()
-                .map(|loss| format!("\n{label}: {}", for_terminal(loss)))
-                .collect();
-            let json = json!({ "done": true, "losses": losses });
-            Ok((json, lost))
+            let warnings: Vec<_> = losses.iter().map(|it| RefusalReason::decode(it)).collect();
+            let text = warnings.iter().map(|it| format!("\n{label}: {it}"));
+            let json = json!({ "done": true, "losses": losses, "codes": codes(&warnings) });
+            Ok((json, text.collect()))
         }
         Answer::Refused(why) => {
+            let refusal = AdminRefusal::decode(&why);
             if options.json {
-                output::print(&format!("{:#}", json!({ "done": false, "why": why })))?;
+                let codes = codes(&refusal.0);
+                let json =
+                    json!({ "done": false, "why": why, "code": codes.first(), "codes": codes });
+                output::print(&format!("{json:#}"))?;
             }
-            bail!("refused: {}", for_terminal(&why))
+            bail!("refused: {refusal}")
         }
         _ => {
             bail!(OTHER_ANSWER)
         }
     }
+}
+
+fn codes(reasons: &[RefusalReason]) -> Vec<&'static str> {
+    reasons.iter().map(RefusalReason::code).collect()
 }
 
 fn show_settings(name: Option<&str>, options: &CommonOptions) -> anyhow::Result<()> {
@@ -169,7 +175,7 @@ fn show_settings(name: Option<&str>, options: &CommonOptions) -> anyhow::Result<
             &line.name,
             &line.value,
             &line.default,
-            &for_terminal(&line.help),
+            &SettingHelp::decode(&line.help).to_string(),
         ]);
     }
     let text = match &lines[..] {
@@ -199,7 +205,9 @@ pub(crate) fn event_json(event: &Event) -> Value {
         "time": utc(event.at),
         "topic": topic(event.topic),
         "what": event.what,
+        "code": event.action().code(),
         "why": event.why,
+        "why_code": event.cause().code(),
         "more": event.more,
     })
 }
@@ -212,8 +220,8 @@ fn event_text(event: &Event) -> String {
     let (time, topic) = (utc(event.at), topic(event.topic));
     format!(
         "{time}  {topic:<8}  {}{more}: {}",
-        escaped(&for_terminal(&event.what)),
-        escaped(&for_terminal(&event.why))
+        escaped(&event.action().to_string()),
+        escaped(&event.cause().to_string())
     )
 }
 
@@ -239,6 +247,24 @@ mod tests {
         assert_eq!(
             event_text(&event),
             "2023-11-14T22:13:20Z  split     g3 is split in 2 (and 4 more like it): so"
+        );
+    }
+
+    #[test]
+    fn a_stored_event_keeps_its_text_in_json_and_is_reworded_for_people() {
+        let event = Event {
+            at: Timestamp::default(),
+            topic: Topic::Node,
+            what: "n2 is given up for dead".into(),
+            why: "it was not heard for 10m".into(),
+            more: 0,
+        };
+        assert!(event_text(&event).ends_with("n2 is marked dead: no heartbeat for 10m"));
+        let json = event_json(&event);
+        assert_eq!([&json["what"], &json["why"]], [&event.what, &event.why]);
+        assert_eq!(
+            [&json["code"], &json["why_code"]],
+            ["node_dead", "no_heartbeat"]
         );
     }
 }

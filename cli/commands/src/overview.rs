@@ -12,7 +12,6 @@ use crate::doctor::finding::{Finding, Severity};
 use crate::doctor::tolerance::Tolerance;
 use crate::doctor::{health, setup};
 use crate::operator::event_json;
-use crate::wording::for_terminal;
 
 /// Pings grow with the square of the nodes, so larger clusters leave them to `polyfs doctor`.
 const PROBED_NODES_MAX: usize = 9;
@@ -50,12 +49,10 @@ impl Overview {
         problems.retain(|it| it.severity >= Severity::Warning);
         problems.sort_by_key(|it| std::cmp::Reverse(it.severity));
         let event = |event: &Event| {
-            let (what, why) = (for_terminal(&event.what), for_terminal(&event.why));
-            event_json(&Event {
-                what,
-                why,
-                ..*event
-            })
+            let mut json = event_json(event);
+            json["what"] = json!(event.action().to_string());
+            json["why"] = json!(event.cause().to_string());
+            json
         };
         json["headline"] = json!(health::headline(facts));
         json["stale"] = json!(is_stale);

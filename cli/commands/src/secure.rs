@@ -1,6 +1,7 @@
 //! `polyfs secure`, which ends a migration to TLS, and the security part of `polyfs status`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
@@ -22,6 +23,55 @@ use crate::operator;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Includes a sync of the node's disk.
 const SECURE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A weakness in the cluster's use of TLS. Its text is part of the JSON of `polyfs status`, so it must not change.
+pub(crate) enum SecurityWarning {
+    /// The cluster has no secret.
+    NoSecret,
+    /// These peers connect without TLS.
+    PlaintextPeers(Vec<String>),
+    /// Every peer uses TLS, but the nodes do not require it.
+    PlaintextAllowed,
+    /// Some node has several secrets. This lists each node's fingerprints.
+    SecretRotation(String),
+}
+
+impl SecurityWarning {
+    pub(crate) const fn code(&self) -> &'static str {
+        match self {
+            Self::NoSecret => "no_secret",
+            Self::PlaintextPeers(_) => "plaintext_peers",
+            Self::PlaintextAllowed => "plaintext_allowed",
+            Self::SecretRotation(_) => "secret_rotation",
+        }
+    }
+
+    /// The first part of the text, without advice or details.
+    pub(crate) fn summary(&self) -> String {
+        match self {
+            Self::NoSecret => {
+                "the cluster accepts plaintext, so anyone who can reach it has full access".into()
+            }
+            Self::PlaintextPeers(peers) => format!("still using plaintext: {}", peers.join(", ")),
+            Self::PlaintextAllowed => "the cluster still accepts plaintext".into(),
+            Self::SecretRotation(_) => "a secret rotation is in progress".into(),
+        }
+    }
+}
+
+impl fmt::Display for SecurityWarning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}; ", self.summary())?;
+        match self {
+            Self::NoSecret => f.write_str("see `polyfs secure --help` to add a secret"),
+            Self::PlaintextPeers(_) => f.write_str(
+                "restart them with --secret-file --allow-plaintext, then run `polyfs secure`",
+            ),
+            Self::PlaintextAllowed => f.write_str("run `polyfs secure`"),
+            Self::SecretRotation(nodes) => write!(f, "fingerprints: {nodes}"),
+        }
+    }
+}
 
 /// The TLS state of the nodes that responded.
 #[derive(Default)]
@@ -80,15 +130,15 @@ impl Survey {
         peers.into_iter().collect()
     }
 
-    fn warnings(&self) -> Vec<String> {
+    pub(crate) fn warnings(&self) -> Vec<SecurityWarning> {
         let peers = self.plaintext_peers();
         let mut warnings = Vec::new();
         if self.is_open {
-            warnings.push("the cluster accepts plaintext, so anyone who can reach it has full access; see `polyfs secure --help` to add a secret".into());
+            warnings.push(SecurityWarning::NoSecret);
         } else if !peers.is_empty() {
-            warnings.push(format!("still using plaintext: {}; restart them with --secret-file --allow-plaintext, then run `polyfs secure`", peers.join(", ")));
+            warnings.push(SecurityWarning::PlaintextPeers(peers));
         } else if self.mode() == Some(TlsMode::Optional) {
-            warnings.push("the cluster still accepts plaintext; run `polyfs secure`".into());
+            warnings.push(SecurityWarning::PlaintextAllowed);
         }
         if self
             .reports
@@ -100,9 +150,7 @@ impl Survey {
                 .iter()
                 .map(|(node, report)| format!("{node} {:?}", report.cluster_keys));
             let nodes = nodes.collect::<Vec<_>>().join(", ");
-            warnings.push(format!(
-                "a secret rotation is in progress; fingerprints: {nodes}"
-            ));
+            warnings.push(SecurityWarning::SecretRotation(nodes));
         }
         warnings
     }
@@ -115,7 +163,7 @@ impl Survey {
         (self.annotate_json(json), text)
     }
 
-    /// Adds the keys `security` and `warnings` to a status.
+    /// Adds the keys `security`, `warnings` and `warning_codes` to a status.
     pub(crate) fn annotate_json(&self, mut status: Value) -> Value {
         let node = |(id, report): (&NodeId, &SecurityReport)| {
             let keys: Vec<_> = report
@@ -130,7 +178,9 @@ impl Survey {
             "plaintext_peers": self.plaintext_peers(),
             "nodes": self.reports.iter().map(node).collect::<Vec<_>>(),
         });
-        status["warnings"] = json!(self.warnings());
+        let warnings = self.warnings();
+        status["warnings"] = warnings.iter().map(ToString::to_string).collect();
+        status["warning_codes"] = warnings.iter().map(SecurityWarning::code).collect();
         status
     }
 }

@@ -17,12 +17,12 @@ use polyfs_node::find::FindError;
 use polyfs_node::status::{Headless, Known, look};
 use polyfs_schema::escape::escaped;
 use polyfs_schema::ids::NodeId;
+use polyfs_schema::messages::HealthReason;
 use serde_json::{Value, json};
 
 use crate::erasure::SealedBlocks;
 use crate::mirror_status::Mirrors;
 use crate::secure::Survey;
-use crate::wording::for_terminal;
 use crate::{cluster, volume};
 
 /// Between two looks of `--watch`.
@@ -216,6 +216,7 @@ fn cluster_json(status: &ClusterStatus) -> Value {
         "cluster_id": status.cluster_id.to_string(),
         "health": word(status.health),
         "why": status.why,
+        "codes": codes(&status.reasons()),
         "master": status.master.0,
         "feature_level": level_json(&status.level),
         "mrg": { "members": members, "leader": status.mrg.leader.0 },
@@ -249,6 +250,7 @@ fn headless_json(left: &Headless) -> Value {
         "cluster_id": left.cluster.to_string(),
         "health": "unavailable",
         "why": left.why(),
+        "codes": codes(&left.reasons()),
         "master": null,
         "feature_level": null,
         "mrg": { "members": [], "leader": null },
@@ -273,6 +275,7 @@ fn not_found_json(error: &FindError) -> Value {
         unled: Default::default(),
     });
     status["why"] = json!([error.to_string()]);
+    status["codes"] = json!(["cluster_not_found"]);
     status["cluster_id"] = match error {
         FindError::Lost(cluster) | FindError::NoMember { cluster, .. } => {
             json!(cluster.to_string())
@@ -306,7 +309,7 @@ fn for_people(known: &Known) -> String {
                 let node = node.map_or("?".to_owned(), |node| node.to_string());
                 table.add_row([node.as_str(), state, address]);
             }
-            let why = reasons(&left.why());
+            let why = reasons(&left.reasons());
             format!("cluster {}: unavailable\n{why}\n{table}", left.cluster)
         }
     }
@@ -341,7 +344,7 @@ fn cluster_text(status: &ClusterStatus) -> String {
         "cluster {}: {}\n{}\n{table}\n\nmaster group: {}\nfeature level: {}\nregions: {} metadata, {} data; {} groups under-replicated, {} unavailable{}",
         status.cluster_id,
         word(status.health),
-        reasons(&status.why),
+        reasons(&status.reasons()),
         members.join(", "),
         level_text(&status.level),
         regions.meta,
@@ -383,9 +386,14 @@ fn moves_text(moves: &[MoveLine]) -> String {
     format!("\nmoves: {count} in progress, {left} and about {longest} s left\n\n{table}")
 }
 
-fn reasons(why: &[String]) -> String {
-    why.iter()
-        .map(|reason| format!("  {}\n", escaped(&for_terminal(reason))))
+fn codes(reasons: &[HealthReason]) -> Vec<&'static str> {
+    reasons.iter().map(HealthReason::code).collect()
+}
+
+fn reasons(reasons: &[HealthReason]) -> String {
+    reasons
+        .iter()
+        .map(|reason| format!("  {}\n", escaped(&reason.to_string())))
         .collect()
 }
 
@@ -442,6 +450,13 @@ mod tests {
         };
         let json = to_json(&Known::Headless(left.clone()));
         assert_eq!(json["health"], "unavailable");
+        let codes = [
+            "master_unreachable",
+            "nodes_unreachable",
+            "leaderless_regions",
+            "recovery_hint",
+        ];
+        assert_eq!(json["codes"], json!(codes));
         assert_eq!(json["nodes"].as_array().map(Vec::len), Some(3));
         assert!(
             json["why"][0]

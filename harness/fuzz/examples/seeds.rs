@@ -27,6 +27,8 @@ fn main() -> std::io::Result<()> {
     write("briefcase", "manifest", manifest)?;
     let changes = include_bytes!("../../../sync/mirror/testdata/changes-v1");
     write("mirror", "changes", changes)?;
+    let messages = include_bytes!("../../../core/schema/testdata/messages.txt");
+    write("messages", "released", messages)?;
     write_values()?;
     write_frames()?;
     write_log()?;

@@ -10,6 +10,7 @@ mod cache;
 mod config;
 mod frames;
 mod log;
+mod messages;
 mod mirror;
 mod records;
 mod region;
@@ -39,6 +40,10 @@ pub const TARGETS: &[Target] = &[
     Target {
         name: "cache",
         run: cache::run,
+    },
+    Target {
+        name: "messages",
+        run: messages::run,
     },
     Target {
         name: "mirror",

@@ -59,7 +59,7 @@ macro_rules! replays {
     };
 }
 
-replays! { briefcase cache mirror values frames log records snapshot config requests region }
+replays! { briefcase cache messages mirror values frames log records snapshot config requests region }
 
 /// What the corpus holds of values would be worth little if nobody took it for one.
 #[test]

@@ -11,6 +11,7 @@ use polyfs_master::status::ClusterStatus;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::{ClusterId, GroupId, NodeId};
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::messages::{HealthReason, List};
 
 use crate::Access;
 
@@ -49,31 +50,48 @@ pub struct Headless {
     pub unled: BTreeSet<GroupId>,
 }
 
-impl Headless {
-    /// Why the cluster is not served, in sentences.
+impl Known {
+    /// The reasons for the cluster's health.
     #[must_use]
-    pub fn why(&self) -> Vec<String> {
-        let gone = self.unreachable.iter();
-        let gone = gone.map(|(node, at)| format!("{node} at {at}"));
-        let gone: Vec<String> = gone.chain(self.nobody_at.iter().cloned()).collect();
-        let here = self.reachable.len();
-        let mut why = vec![format!(
-            "no master answers: {here} of {} nodes can be reached, and no majority of the master's group is among them",
-            here + gone.len()
-        )];
-        if !gone.is_empty() {
-            why.push(format!(
-                "not reached: {}; start them again, but for those that were removed",
-                gone.join(", ")
-            ));
+    pub fn reasons(&self) -> Vec<HealthReason> {
+        match self {
+            Self::Cluster(status) => status.reasons(),
+            Self::Headless(left) => left.reasons(),
+        }
+    }
+}
+
+impl Headless {
+    /// Why the cluster is unavailable.
+    #[must_use]
+    pub fn reasons(&self) -> Vec<HealthReason> {
+        let missing = self.unreachable.iter();
+        let missing = missing.map(|(node, at)| format!("{node} at {at}"));
+        let missing: Vec<String> = missing.chain(self.nobody_at.iter().cloned()).collect();
+        let reachable = self.reachable.len();
+        let total = reachable + missing.len();
+        let mut reasons = vec![HealthReason::MasterUnreachable { reachable, total }];
+        if !missing.is_empty() {
+            let nodes = missing.join(", ");
+            reasons.push(HealthReason::NodesUnreachable { nodes });
         }
         let regions = self.unled.iter().filter(|group| **group != GroupId::MASTER);
-        let regions: Vec<String> = regions.map(ToString::to_string).collect();
-        if !regions.is_empty() {
-            why.push(format!("regions without a leader: {}", regions.join(", ")));
+        let named: Vec<GroupId> = regions.copied().collect();
+        if !named.is_empty() {
+            let regions = List { named, more: 0 };
+            reasons.push(HealthReason::LeaderlessRegions { regions });
         }
-        why.push(polyfs_schema::recovery::HINT.into());
-        why
+        reasons.push(HealthReason::RecoveryHint);
+        reasons
+    }
+
+    /// The released texts of [`Self::reasons`].
+    #[must_use]
+    pub fn why(&self) -> Vec<String> {
+        self.reasons()
+            .iter()
+            .map(HealthReason::released_text)
+            .collect()
     }
 }
 

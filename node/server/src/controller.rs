@@ -20,6 +20,7 @@ use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
 use polyfs_schema::ids::{Epoch, GroupId, NodeId, SessionId};
 use polyfs_schema::level::Level;
+use polyfs_schema::messages::{AdminRefusal, RefusalReason};
 use polyfs_schema::time::{Instant, Now};
 use polyfs_schema::vfs::FsStats;
 
@@ -203,9 +204,9 @@ impl<R: Runtime> Master<R> {
             risks.push(
                 judged
                     .err()
-                    .unwrap_or_else(|| "--force does it all the same".into()),
+                    .unwrap_or_else(|| RefusalReason::ForceRequired.released_text()),
             );
-            return Some(Answer::Refused(risks.join("; ")));
+            return Some(Answer::Refused(risks.join(AdminRefusal::SEPARATOR)));
         }
         let (entry, mut losses) = match judged {
             Ok(allowed) => allowed,
@@ -215,9 +216,7 @@ impl<R: Runtime> Master<R> {
         tracing::info!(?order, ?losses, "admin command");
         Some(match self.propose_dated(&[entry]).await? {
             Applied::Done => Answer::Done { losses },
-            _ => Answer::Refused(
-                "the cluster changed during the command; check polyfs status and retry".into(),
-            ),
+            _ => Answer::Refused(RefusalReason::ClusterChanged.released_text()),
         })
     }
 

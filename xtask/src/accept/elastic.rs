@@ -229,6 +229,23 @@ fn check_events(cluster: &Cluster, drained: u64, lost: u64) -> Result<()> {
             "no event of topic {topic} says {words:?}: {events:#?}"
         );
     }
+    for code in [
+        "node_joined",
+        "region_split",
+        "move_started",
+        "drain_started",
+        "node_removed",
+        "node_dead",
+    ] {
+        ensure!(
+            events.iter().any(|event| event.code == code),
+            "no event has the code {code}: {events:#?}"
+        );
+    }
+    ensure!(
+        events.iter().all(|event| event.code != "other"),
+        "an event has no code: {events:#?}"
+    );
     Ok(())
 }
 

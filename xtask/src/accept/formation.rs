@@ -89,7 +89,11 @@ fn grow(context: &Context) -> Result<Figure> {
     )?;
     cluster.until(
         "one node alone calls itself degraded, and says why",
-        |status| status.health == "degraded" && !status.why.is_empty(),
+        |status| {
+            status.health == "degraded"
+                && !status.why.is_empty()
+                && status.codes.iter().any(|code| code == "single_node")
+        },
     )?;
     cluster.add(1)?;
     cluster.stays("not healthy with two nodes", |status| status.health != "ok")?;

@@ -14,13 +14,14 @@ use super::network::Links;
 use crate::cluster::ClusterAccess;
 use crate::erasure::SealedBlocks;
 use crate::mirror_status::Mirrors;
-use crate::secure::Survey;
+use crate::secure::{SecurityWarning, Survey};
 use crate::status;
 
 pub(crate) struct Facts {
     pub(crate) known: Known,
     /// The output of `polyfs status --json`.
     pub(crate) status: Value,
+    pub(super) security_warnings: Vec<SecurityWarning>,
     pub(super) nodes: Vec<Node>,
     pub(super) links: Links,
     /// Empty if they are unknown.
@@ -109,6 +110,7 @@ impl Facts {
         Self {
             known,
             status,
+            security_warnings: security.warnings(),
             nodes,
             links,
             quorums,

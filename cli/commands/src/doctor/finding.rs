@@ -47,6 +47,8 @@ pub(crate) enum Severity {
 #[derive(Debug)]
 pub(crate) struct Finding {
     pub(super) check: Check,
+    /// The stable name of a problem; `None` if the check passed or was skipped.
+    pub(super) code: Option<&'static str>,
     pub(crate) severity: Severity,
     pub(super) message: String,
     pub(super) fix: Option<(String, String)>,
@@ -69,30 +71,22 @@ impl Check {
         }
     }
 
-    fn finding(self, severity: Severity, message: String, fix: Option<Fix<'_>>) -> Finding {
-        let fix = fix.map(|(advice, command)| (advice.into(), command.into()));
+    fn finding(self, severity: Severity, message: &str) -> Finding {
         Finding {
             check: self,
+            code: None,
             severity,
-            message,
-            fix,
+            message: message.into(),
+            fix: None,
         }
     }
 
     pub(super) fn ok(self, message: &str) -> Finding {
-        self.finding(Severity::Ok, message.into(), None)
+        self.finding(Severity::Ok, message)
     }
 
     pub(super) fn skipped(self, message: &str) -> Finding {
-        self.finding(Severity::Skipped, message.into(), None)
-    }
-
-    pub(super) fn warning(self, message: String, fix: Fix<'_>) -> Finding {
-        self.finding(Severity::Warning, message, Some(fix))
-    }
-
-    pub(super) fn error(self, message: String, fix: Fix<'_>) -> Finding {
-        self.finding(Severity::Error, message, Some(fix))
+        self.finding(Severity::Skipped, message)
     }
 
     /// Records a pass, unless this check has found something.
@@ -119,6 +113,7 @@ impl Finding {
         let (fix, command) = self.fix.clone().unzip();
         json!({
             "check": self.check.name(),
+            "code": self.code,
             "severity": self.severity.name(),
             "message": self.message,
             "fix": fix,

@@ -2,12 +2,12 @@
 
 use polyfs_master::status::NodeState;
 use polyfs_node::status::Known;
-use polyfs_recovery as recovery;
+use polyfs_schema::messages::HealthReason;
 use serde_json::Value;
 
 use super::facts::{Facts, Node};
 use super::finding::{ADD_NODE, Check, Finding, Fix, START_NODES, shell_word};
-use crate::wording::for_terminal;
+use super::problem::Problem;
 
 const QUOTA_WARNING_PERCENT: u128 = 90;
 
@@ -26,8 +26,11 @@ pub(crate) fn headline(facts: &Facts) -> &'static str {
 }
 
 pub(crate) fn check(facts: &Facts) -> Vec<Finding> {
-    let reasons = facts.listed("why").iter().filter_map(Value::as_str);
-    let mut found: Vec<_> = reasons.filter_map(|why| reason(facts, why)).collect();
+    let reasons = facts.known.reasons();
+    let mut found: Vec<_> = reasons
+        .iter()
+        .filter_map(|it| diagnose(facts, it))
+        .collect();
     let missing = facts.nodes.iter().filter(|it| it.response.is_none());
     found.extend(missing.map(|node| unreachable(facts, node)));
     Check::Reachability.conclude(&mut found, "this machine reaches every node");
@@ -37,136 +40,99 @@ pub(crate) fn check(facts: &Facts) -> Vec<Finding> {
     found
 }
 
-/// The text of the reasons is frozen, so it identifies them in every release.
-fn reason(facts: &Facts, why: &str) -> Option<Finding> {
-    let (has, text) = (|phrase: &str| why.contains(phrase), for_terminal(why));
-    let node = facts
-        .nodes
-        .iter()
-        .find(|it| has(&format!("node {} ", it.id)));
-    let node = node.map_or("NODE".to_owned(), |it| it.id.to_string());
-    // Other findings cover these.
-    if has("is not heard")
-        || has("not reached:")
-        || has("regions without a leader")
-        || has("the only vote of")
-    {
-        return None;
-    }
-    let check = Check::Health;
-    Some(if why == recovery::HINT {
-        check.warning("without the missing nodes, only a recovery restores the quorum".into(), (
-            "Only if their disks are lost for good: stop the survivors, and preview what a recovery would lose.",
-            "polyfs recover --dry-run --data DIR",
-        ))
-    } else if has("no master answers")
-        || has("no living majority")
-        || has("was rolled back")
-        || has("too few reachable shards")
-    {
-        check.error(text, START_NODES)
-    } else if has("can't commit") {
-        check.error(
-            text,
+/// `None` for the reasons that other findings cover.
+fn diagnose(facts: &Facts, reason: &HealthReason) -> Option<Finding> {
+    let problem = Problem::Health(reason);
+    let error = |fix: Fix<'_>| problem.error(reason.to_string(), fix);
+    let warning = |fix: Fix<'_>| problem.warning(reason.to_string(), fix);
+    Some(match reason {
+        HealthReason::NodeUnreachable { .. }
+        | HealthReason::NodesUnreachable { .. }
+        | HealthReason::LeaderlessRegions { .. }
+        | HealthReason::SingleVoterGroups { .. } => return None,
+        HealthReason::RecoveryHint => problem.warning(
+            "without the missing nodes, only a recovery restores the quorum".into(),
             (
-                "Look for disk and network errors on its members.",
-                "journalctl -u polyfs-node",
+                "Only if their disks are lost for good: stop the survivors, and preview what a recovery would lose.",
+                "polyfs recover --dry-run --data DIR",
             ),
-        )
-    } else if has("keeps its log waiting") {
-        check.error(
-            text,
-            (
-                "If dmesg shows that the disk is failing, move the data off it.",
-                &format!("polyfs node drain {node} --wait"),
-            ),
-        )
-    } else if has("is full") {
-        check.error(
-            text,
-            (
-                "Delete files or snapshots, raise --capacity, or add a node.",
-                ADD_NODE.1,
-            ),
-        )
-    } else if has("diverged from their leaders") {
-        check.error(
-            text,
-            (
-                "Stop the restored node on its machine.",
-                "systemctl stop polyfs-node",
-            ),
-        )
-    } else if has("has set aside") {
-        check.warning(
-            text,
-            (
-                "Stop the node, and copy the files before you release them.",
-                "polyfs salvage --set-aside --data DIR --to OUT",
-            ),
-        )
-    } else if has("are damaged") {
-        check.warning(
-            text,
-            (
-                "Find the damaged replicas, and check their disks.",
-                "polyfs scrub",
-            ),
-        )
-    } else if has("these mounts are upgraded") {
-        Check::Versions.warning(
-            text,
-            (
-                "Install the new release there, then reload or remount.",
-                "polyfs reload MOUNTPOINT",
-            ),
-        )
-    } else {
-        check.warning(text, redundancy_fix(facts, why))
+        ),
+        HealthReason::MasterUnreachable { .. }
+        | HealthReason::NoQuorum { .. }
+        | HealthReason::RolledBack { .. }
+        | HealthReason::BlocksLost { .. } => error(START_NODES),
+        HealthReason::MasterCannotCommit => error((
+            "Look for disk and network errors on its members.",
+            "journalctl -u polyfs-node",
+        )),
+        HealthReason::DiskStalled { node, .. } => error((
+            "If dmesg shows that the disk is failing, move the data off it.",
+            &format!("polyfs node drain {node} --wait"),
+        )),
+        HealthReason::DiskFull { .. } => error((
+            "Delete files or snapshots, raise --capacity, or add a node.",
+            ADD_NODE.1,
+        )),
+        HealthReason::ReplicasDiverged { .. } => error((
+            "Stop the restored node on its machine.",
+            "systemctl stop polyfs-node",
+        )),
+        HealthReason::ReplicasSetAside { .. } => warning((
+            "Stop the node, and copy the files before you release them.",
+            "polyfs salvage --set-aside --data DIR --to OUT",
+        )),
+        HealthReason::SuspectReplicas { .. } => warning((
+            "Find the damaged replicas, and check their disks.",
+            "polyfs scrub",
+        )),
+        HealthReason::OldMounts { .. } => warning((
+            "Install the new release there, then reload or remount.",
+            "polyfs reload MOUNTPOINT",
+        )),
+        _ => warning(redundancy_fix(facts, reason)),
     })
 }
 
-fn redundancy_fix(facts: &Facts, why: &str) -> Fix<'static> {
-    let (sole_voter, too_few) = (
-        why.contains("only voter"),
-        why.contains("fewer living copies"),
-    );
-    if sole_voter && facts.nodes.len() >= 3 && facts.status["health"] == "ok" {
-        (
+fn redundancy_fix(facts: &Facts, reason: &HealthReason) -> Fix<'static> {
+    use HealthReason::{
+        BlocksDegraded, BlocksUnreported, DrainRewritesBlocks, MoreSoleVoters, NoReplacement,
+        SealingPaused, SingleNode, SoleVoter, UnderReplicated,
+    };
+    let has_three_nodes = facts.nodes.len() >= 3;
+    let is_node_down = facts.nodes.iter().any(|it| !it.is_up);
+    let is_healthy = facts.status["health"] == "ok";
+    match reason {
+        SoleVoter { .. } | MoreSoleVoters { .. } if has_three_nodes && is_healthy => (
             "Keep at least three replicas of everything.",
             "polyfs settings set replicas 3 && polyfs settings set master_replicas 5",
-        )
-    } else if (too_few || why.contains("unreachable shards"))
-        && facts.nodes.iter().any(|it| !it.is_up)
-    {
-        START_NODES
-    } else if why.contains("sealed blocks") {
-        (
+        ),
+        UnderReplicated { .. } | BlocksDegraded { .. } if is_node_down => START_NODES,
+        BlocksDegraded { .. } | BlocksUnreported { .. } | DrainRewritesBlocks { .. } => (
             "Wait for the region leaders. If the count does not fall, add a node with free space.",
             "polyfs status --watch",
-        )
-    } else if why.contains("sealing is paused") {
-        (
+        ),
+        SealingPaused { .. } => (
             "Start the unreachable nodes, free some space, or add nodes.",
             ADD_NODE.1,
-        )
-    } else if (too_few || sole_voter) && facts.nodes.len() >= 3 {
-        (
+        ),
+        UnderReplicated { .. } | SoleVoter { .. } | MoreSoleVoters { .. } if has_three_nodes => (
             "Wait for the master to add replicas. If it adds none, add a node with free space.",
             "polyfs status --watch",
-        )
-    } else if too_few || sole_voter || why.contains("one copy") || why.contains("no node is free") {
-        ADD_NODE
-    } else {
-        (
+        ),
+        UnderReplicated { .. }
+        | SoleVoter { .. }
+        | MoreSoleVoters { .. }
+        | SingleNode
+        | NoReplacement { .. } => ADD_NODE,
+        _ => (
             "Look for the cause in the master's recent actions.",
             "polyfs events",
-        )
+        ),
     }
 }
 
 fn unreachable(facts: &Facts, node: &Node) -> Finding {
-    let (check, Node { id, address, .. }) = (Check::Reachability, node);
+    let Node { id, address, .. } = node;
     let (text, remove) = (
         format!("node {id} at {address} is unreachable"),
         format!("polyfs node remove {id}"),
@@ -174,7 +140,7 @@ fn unreachable(facts: &Facts, node: &Node) -> Finding {
     let mut advice = "Start it on its machine, and open its port in the firewall.".to_owned();
     if let Known::Cluster(status) = &facts.known {
         if node.is_up {
-            return check.error(format!("{text} from this machine, but the master had a recent heartbeat"), (
+            return Problem::NodeNotDialable.error(format!("{text} from this machine, but the master had a recent heartbeat"), (
                 "Unless it has just stopped, correct its --advertise or open its port in the firewall. Test with:",
                 &port_test(node),
             ));
@@ -188,14 +154,14 @@ fn unreachable(facts: &Facts, node: &Node) -> Finding {
                 .iter()
                 .any(|it| it["id"] == id.0 && it["shards"].as_u64() > Some(0))
         {
-            return check.warning(
+            return Problem::NodeUnreachable.warning(
                 format!("{text} and holds no data"),
                 ("Start it again, or remove it.", &remove),
             );
         }
         advice += &format!(" If it is lost for good, add a node and then run `{remove}`.");
     }
-    check.error(text, (&advice, START_NODES.1))
+    Problem::NodeUnreachable.error(text, (&advice, START_NODES.1))
 }
 
 pub(super) fn port_test(node: &Node) -> String {
@@ -223,7 +189,8 @@ fn quota(volume: &Value) -> Option<Finding> {
             );
             let text = format!("volume {name} uses {percent}% of its quota");
             (percent >= QUOTA_WARNING_PERCENT).then(|| {
-                Check::Health.warning(text, ("Delete files, or raise the quota.", &command))
+                Problem::QuotaNearlyFull
+                    .warning(text, ("Delete files, or raise the quota.", &command))
             })
         })
 }
@@ -234,7 +201,7 @@ fn mirror(mirror: &Value) -> Option<Finding> {
     let cause = mirror["error"]
         .as_str()
         .or((state == "unreachable").then_some("its process does not report"))?;
-    Some(Check::Health.warning(format!("the mirror of {volume} at {target} is {state}: {cause}"), (
+    Some(Problem::MirrorFailing.warning(format!("the mirror of {volume} at {target} is {state}: {cause}"), (
         &format!("Check the target, and restart the mirror on {host}. `polyfs mirror --forget` drops one that is no longer needed."),
         "systemctl restart polyfs-mirror@NAME",
     )))

@@ -14,6 +14,7 @@ use procfs::KernelVersion;
 use procfs::process::Process;
 
 use super::finding::{Check, Finding, Fix};
+use super::problem::Problem;
 use crate::path_checks;
 
 const FUSE_DEVICE: u64 = makedev(10, 229);
@@ -41,7 +42,7 @@ pub(super) fn kernel_release(release: &str) -> Finding {
         .map(|it: KernelVersion| (it.major, it.minor))
     {
         Err(_) => Check::Kernel.skipped(&format!("unrecognised release {release:?}")),
-        Ok(version) if version < (5, 10) => Check::Kernel.error(
+        Ok(version) if version < (5, 10) => Problem::KernelTooOld.error(
             format!("Linux {release} is older than 5.10, the oldest supported kernel"),
             (
                 "Install a newer kernel and reboot. On Debian:",
@@ -56,8 +57,9 @@ pub(super) fn kernel_release(release: &str) -> Finding {
 }
 
 pub(super) fn fuse() -> Finding {
-    let fail =
-        |cause: &str, fix| Check::Fuse.error(format!("this machine cannot mount: {cause}"), fix);
+    let fail = |cause: &str, fix| {
+        Problem::CannotMount.error(format!("this machine cannot mount: {cause}"), fix)
+    };
     let load = (
         "Load the FUSE module, or start the container with --device /dev/fuse --cap-add SYS_ADMIN.",
         "modprobe fuse",
@@ -118,14 +120,14 @@ pub(super) fn disk(data: &Path) -> Vec<Finding> {
     let name = data.display();
     match receiver.recv_timeout(DISK_TIMEOUT) {
         Ok(Ok(found)) => found,
-        Ok(Err(error)) => vec![Check::Filesystem.error(
+        Ok(Err(error)) => vec![Problem::DataNotWritable.error(
             format!("cannot write in {name}: {error}"),
             (
                 "Name a writable directory on a disk with free space, and run as the node's user.",
                 "polyfs doctor --data DIR",
             ),
         )],
-        Err(_) => vec![Check::SyncLatency.error(
+        Err(_) => vec![Problem::SyncStalled.error(
             format!("the disk of {name} is stalled"),
             ("Look for I/O errors.", "dmesg --level=err,warn"),
         )],
@@ -134,7 +136,9 @@ pub(super) fn disk(data: &Path) -> Vec<Finding> {
 
 fn probe(data: &Path) -> io::Result<Vec<Finding>> {
     if let Err(error) = path_checks::check_data(data) {
-        return Ok(vec![Check::Filesystem.error(error.to_string(), OTHER_DISK)]);
+        return Ok(vec![
+            Problem::DataInPolyfs.error(error.to_string(), OTHER_DISK),
+        ]);
     }
     let (name, real) = (data.display().to_string(), paths::real(data));
     let dir = real.ancestors().find(|it| it.exists()).unwrap_or(&real);
@@ -146,7 +150,7 @@ fn probe(data: &Path) -> io::Result<Vec<Finding>> {
         .blocks_available()
         .saturating_mul(space.fragment_size());
     if space.blocks() > 0 && free < FREE_BYTES_MIN {
-        found.push(Check::Filesystem.warning(
+        found.push(Problem::LowFreeSpace.warning(
             format!("{name} has only {} free", bytes(free)),
             ("Free at least 1 GiB, or use a larger disk.", OTHER_DISK.1),
         ));
@@ -183,15 +187,14 @@ pub(super) fn slow_sync(name: &str, time: Duration) -> Option<Finding> {
         "iostat -xz 1",
     );
     let text = format!("the disk of {name} is slow or overloaded: a sync takes {time:.0?}");
-    (time > SYNC_MAX).then(|| Check::SyncLatency.warning(text, fix))
+    (time > SYNC_MAX).then(|| Problem::SyncSlow.warning(text, fix))
 }
 
 /// `name` is a node or a directory, and `relocate` moves its data.
 pub(super) fn flaw(name: &str, flaw: &FilesystemFlaw, relocate: Fix<'_>) -> Finding {
-    let check = Check::Filesystem;
-    let place = match flaw {
+    let (problem, place) = match flaw {
         FilesystemFlaw::Volatile(kind) => {
-            return check.error(
+            return Problem::VolatileFilesystem.error(
                 format!("{name} is on {kind}, so a reboot erases its data"),
                 relocate,
             );
@@ -201,21 +204,28 @@ pub(super) fn flaw(name: &str, flaw: &FilesystemFlaw, relocate: Fix<'_>) -> Find
                 "Remove the option from /etc/fstab, remount, and restart the node.",
                 "mount -o remount,barrier MOUNTPOINT",
             );
-            return check.error(
+            return Problem::UnsafeMountOption.error(
                 format!("{name} is on a filesystem mounted with {option}, so a power cut can lose synced writes"),
                 if option == "nobarrier" { remount } else { relocate },
             );
         }
-        FilesystemFlaw::Overlay => "overlayfs, so its data is deleted with the container",
+        FilesystemFlaw::Overlay => (
+            Problem::OverlayFilesystem,
+            "overlayfs, so its data is deleted with the container",
+        ),
         FilesystemFlaw::Remote(kind) => {
-            &format!("{kind}, which is not a local disk and may not honour fsync")
+            let text =
+                format!("{name} is on {kind}, which is not a local disk and may not honour fsync");
+            return Problem::RemoteFilesystem.warning(text, relocate);
         }
-        FilesystemFlaw::CopyOnWrite => {
-            "a copy-on-write filesystem, so a full disk can stop the node"
-        }
-        FilesystemFlaw::NoFallocate => {
-            "a filesystem without full fallocate support, so files grow slowly or never shrink"
-        }
+        FilesystemFlaw::CopyOnWrite => (
+            Problem::CopyOnWrite,
+            "a copy-on-write filesystem, so a full disk can stop the node",
+        ),
+        FilesystemFlaw::NoFallocate => (
+            Problem::NoFallocate,
+            "a filesystem without full fallocate support, so files grow slowly or never shrink",
+        ),
     };
-    check.warning(format!("{name} is on {place}"), relocate)
+    problem.warning(format!("{name} is on {place}"), relocate)
 }

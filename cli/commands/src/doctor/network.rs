@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::facts::Facts;
 use super::finding::{Check, Finding, START_WAYPOINT, list, shell_word};
 use super::health::port_test;
+use super::problem::Problem;
 
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(50);
 
@@ -60,13 +61,13 @@ impl Links {
                 }
             }
             if !broken.is_empty() {
-                found.push(Check::Reachability.error(
+                found.push(Problem::LinkDown.error(
                     format!("{} cannot reach {} at {}", list(&broken), node.id, node.address),
                     ("Correct the firewall, routes or host names between them. Test from there with:", &port_test(node)),
                 ));
             }
             if !slow.is_empty() {
-                found.push(Check::RoundTrip.warning(
+                found.push(Problem::LinkSlow.warning(
                     format!("a round trip from {} to {} takes up to {worst:.0?}, which can delay every commit", list(&slow), node.id),
                     ("Keep the nodes at one site, and use a mirror for distant ones. To find the slow hop:", &format!("tracepath {}", shell_word(node.host_and_port().0, "HOST"))),
                 ));
@@ -98,7 +99,7 @@ pub(super) async fn waypoints(addresses: &[String]) -> Vec<Finding> {
     let (runtime, mut found) = (TokioRuntime::new(), Vec::new());
     for address in addresses {
         if let Err(error) = waypoint::probe(&runtime, address).await {
-            found.push(Check::Reachability.warning(
+            found.push(Problem::WaypointUnreachable.warning(
                 format!("waypoint {address} is unreachable: {error}"),
                 START_WAYPOINT,
             ));

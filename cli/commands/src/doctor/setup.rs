@@ -8,12 +8,13 @@ use polyfs_node::status::Known;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Levels;
 use polyfs_schema::time::Timestamp;
-use serde_json::Value;
 
 use super::facts::{Facts, Node};
 use super::finding::{ADD_NODE, Check, Finding, Fix, list};
 use super::host;
+use super::problem::Problem;
 use super::tolerance::Tolerance;
+use crate::secure::SecurityWarning;
 
 const SKEW_MAX_SECONDS: f64 = 1.0;
 
@@ -96,7 +97,7 @@ impl Offset {
     fn skew(self, name: &str, reference: Self) -> Option<Finding> {
         let skew = self.seconds - reference.seconds;
         let (size, side) = (skew.abs(), if skew > 0.0 { "ahead of" } else { "behind" });
-        (size > SKEW_MAX_SECONDS + self.error_seconds + reference.error_seconds).then(|| Check::ClockSkew.warning(
+        (size > SKEW_MAX_SECONDS + self.error_seconds + reference.error_seconds).then(|| Problem::ClockSkew.warning(
             format!("the clock of {name} is {size:.1} s {side} the cluster's, which distorts file times and schedules"),
             ("Turn on time synchronisation there.", "timedatectl set-ntp true"),
         ))
@@ -121,7 +122,8 @@ pub(super) fn local_clock(facts: &Facts) -> Option<Finding> {
 
 fn zones(facts: &Facts, tolerance: &Tolerance, found: &mut Vec<Finding>) {
     const SET_ZONE: &str = "polyfs node --zone NAME ...";
-    let mut warn = |text, fix: Fix<'_>| found.push(Check::Zones.warning(text, fix));
+    let mut warn =
+        |problem: Problem<'_>, text, fix: Fix<'_>| found.push(problem.warning(text, fix));
     let mut zones = BTreeMap::<&str, Vec<NodeId>>::new();
     for node in &facts.nodes {
         zones.entry(&node.zone).or_default().push(node.id);
@@ -131,6 +133,7 @@ fn zones(facts: &Facts, tolerance: &Tolerance, found: &mut Vec<Finding>) {
         let is_crowded = zones.len() + unnamed.len() < 3 && zone.nodes.len() > 1 && !zone.may_fail;
         if is_crowded || tolerance.is_concentrated(zone) {
             warn(
+                Problem::QuorumInOneZone,
                 format!(
                     "the failure of zone {} ({}) would make data unavailable",
                     zone.name,
@@ -149,6 +152,7 @@ fn zones(facts: &Facts, tolerance: &Tolerance, found: &mut Vec<Finding>) {
         .filter(|it| tolerance.is_concentrated(it))
     {
         warn(
+            Problem::QuorumOnOneMachine,
             format!(
                 "{} share the machine {}, whose failure would make data unavailable",
                 list(&machine.nodes),
@@ -162,6 +166,7 @@ fn zones(facts: &Facts, tolerance: &Tolerance, found: &mut Vec<Finding>) {
     }
     if !zones.is_empty() && !unnamed.is_empty() {
         warn(
+            Problem::ZoneMissing,
             format!(
                 "only some nodes have a zone; it is missing on {}",
                 list(&unnamed)
@@ -173,6 +178,7 @@ fn zones(facts: &Facts, tolerance: &Tolerance, found: &mut Vec<Finding>) {
     for zone in zones.keys() {
         if let Some(other) = spellings.insert(zone.to_lowercase(), zone) {
             warn(
+                Problem::ZoneSpelling,
                 format!("{other} and {zone} count as different zones"),
                 ("Restart their nodes with one spelling.", SET_ZONE),
             );
@@ -207,47 +213,44 @@ fn versions(facts: &Facts, status: &ClusterStatus, found: &mut Vec<Finding>) {
         .copied()
         .filter(is_up)
         .collect();
-    let text = if !behind.is_empty() {
-        format!(
-            "feature level {level} of {} is held back by {}",
-            status.level.newest,
-            list(&behind)
-        )
+    let (problem, text) = if !behind.is_empty() {
+        let (newest, behind) = (status.level.newest, list(&behind));
+        let text = format!("feature level {level} of {newest} is held back by {behind}");
+        (Problem::LevelHeldBack, text)
     } else if versions.len() > 1 {
-        format!("the nodes run different versions: {each}")
+        let text = format!("the nodes run different versions: {each}");
+        (Problem::MixedVersions, text)
     } else if status.level.newest < own {
-        format!(
+        let text = format!(
             "the nodes run an older release: feature level {level}, while this binary supports {own}"
-        )
+        );
+        (Problem::NodesOutdated, text)
     } else {
         return found.push(Check::Versions.ok(&format!("{each}; feature level {level}")));
     };
-    found.push(Check::Versions.warning(text, (
+    found.push(problem.warning(text, (
         "Install the newest release, remove any --max-feature-level, and restart the nodes one at a time.",
         "systemctl restart polyfs-node",
     )));
 }
 
 fn plaintext(facts: &Facts, found: &mut Vec<Finding>) {
-    for warning in facts.listed("warnings").iter().filter_map(Value::as_str) {
-        let problem = warning.split_once("; ").map_or(warning, |it| it.0);
-        let fix = if problem.contains("rotation") {
-            (
+    for warning in &facts.security_warnings {
+        let fix = match warning {
+            SecurityWarning::SecretRotation(_) => (
                 "Finish the rotation, until every secret file holds only the new secret. To compare fingerprints:",
                 "polyfs status",
-            )
-        } else if problem.contains("still") {
-            (
+            ),
+            SecurityWarning::PlaintextPeers(_) | SecurityWarning::PlaintextAllowed => (
                 "Once every process runs with --secret-file, end the migration.",
                 "polyfs secure",
-            )
-        } else {
-            (
+            ),
+            SecurityWarning::NoSecret => (
                 "Create a secret, restart every process with --secret-file FILE --allow-plaintext, then run `polyfs secure`.",
                 "polyfs secret new > FILE",
-            )
+            ),
         };
-        found.push(Check::Plaintext.warning(problem.into(), fix));
+        found.push(Problem::Security(warning).warning(warning.summary(), fix));
     }
     if facts.status["security"]["tls"].is_null() {
         found.push(Check::Plaintext.skipped("no node reported its TLS mode"));

@@ -11,10 +11,11 @@ use polyfs_schema::status::*;
 use serde_json::json;
 
 use super::facts::{Facts, Node};
-use super::finding::{Severity, shell_word};
+use super::finding::{ADD_NODE, Severity, shell_word};
 use super::host;
 use super::tolerance::Tolerance;
 use crate::overview::Overview;
+use crate::secure::SecurityWarning;
 
 fn facts(known: Known, groups: &[&[u64]]) -> Facts {
     let mut nodes = Node::all(&known);
@@ -31,6 +32,7 @@ fn facts(known: Known, groups: &[&[u64]]) -> Facts {
     Facts {
         status: crate::status::present(&known, None).0,
         known,
+        security_warnings: Vec::new(),
         nodes,
         links: Default::default(),
         quorums: quorums.collect(),
@@ -73,6 +75,13 @@ fn cluster(hosts: &str, zones: &str, groups: &[&[u64]]) -> Facts {
         },
     };
     facts(Known::Cluster(status), groups)
+}
+
+fn set_reasons(facts: &mut Facts, texts: &[&str]) {
+    let Known::Cluster(status) = &mut facts.known else {
+        panic!("the cluster has a master");
+    };
+    status.why = texts.iter().map(ToString::to_string).collect();
 }
 
 fn problems(facts: &Facts) -> String {
@@ -166,10 +175,13 @@ fn the_overview_keeps_zones_and_leads_with_a_restart_without_a_quorum() {
 #[test]
 fn problems_of_the_status_get_commands() {
     let mut facts = cluster("abc", "xyz", &[&[1, 2, 3]]);
-    facts.status["why"] = json!([
-        "the disk of node n2 at b:2 keeps its log waiting",
-        "a new reason"
-    ]);
+    set_reasons(
+        &mut facts,
+        &[
+            "the disk of node n2 at b:2 keeps its log waiting: look at that disk",
+            "a new reason",
+        ],
+    );
     facts.status["volumes"] =
         json!([{ "name": "db", "state": "ready", "files": 10, "used_files": 9 }]);
     facts.status["mirrors"] = json!([{ "state": "unreachable" }]);
@@ -184,6 +196,28 @@ fn problems_of_the_status_get_commands() {
     for name in ["", "-f", "a b", "$(a)", "a\nb"] {
         assert_eq!(shell_word(name, "NAME"), "NAME");
     }
+}
+
+#[test]
+fn a_problem_is_chosen_by_the_reason_and_not_by_the_text_in_it() {
+    let mut facts = cluster("abc", "xyz", &[&[1, 2, 3]]);
+    let full =
+        "the disk of node n2 at is not heard:2 is full, or nearly so: delete files or add nodes";
+    set_reasons(&mut facts, &[full, "the moon is full"]);
+    facts.security_warnings = vec![SecurityWarning::PlaintextPeers(vec!["rotation".into()])];
+    let json = Overview::default().present(&facts);
+    let problems = json["problems"].as_array().unwrap().iter();
+    let found: Vec<_> = problems
+        .map(|it| [&it["code"], &it["severity"], &it["command"]])
+        .collect();
+    assert_eq!(
+        found,
+        [
+            ["disk_full", "error", ADD_NODE.1],
+            ["other", "warning", "polyfs events"],
+            ["plaintext_peers", "warning", "polyfs secure"],
+        ]
+    );
 }
 
 #[test]

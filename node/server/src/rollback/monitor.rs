@@ -257,9 +257,8 @@ impl<R: Runtime> Monitor<R> {
         self.receive_alerts(node.identity().node, self.own_alerts(node), now);
         let all = &mut self.state.lock().alerts;
         all.retain(|_, (at, _)| now.since(*at) < ALERT_LASTS);
-        for sentence in all.iter().flat_map(|(node, (_, it))| it.sentences(*node)) {
-            status.health = status.health.max(Verdict::Degraded);
-            status.why.push(sentence);
+        for reason in all.iter().flat_map(|(node, (_, it))| it.reasons(*node)) {
+            status.add_reason(Verdict::Degraded, &reason);
         }
         status
     }

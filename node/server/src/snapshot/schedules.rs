@@ -8,6 +8,7 @@ use polyfs_master::entry::Entry;
 use polyfs_master::events::Topic;
 use polyfs_master::snapshot::Scheduler;
 use polyfs_net::runtime::Runtime;
+use polyfs_schema::messages::{Action, Cause, Name};
 use polyfs_schema::snapshot::{SnapshotEntry, SnapshotError, SnapshotReply};
 use polyfs_schema::time::Timestamp;
 
@@ -67,14 +68,10 @@ async fn turn<R: Runtime>(master: &Arc<Master<R>>, scheduler: &mut Scheduler) ->
 
 async fn report<R: Runtime>(master: &Master<R>, volume: &str, error: &SnapshotError) {
     tracing::warn!(volume, %error, "scheduled snapshot failed; retrying");
-    let what = format!("a scheduled snapshot of volume {volume} failed");
-    master
-        .propose_dated(&[Entry::Tell {
-            topic: Topic::Operator,
-            what,
-            why: error.to_string(),
-        }])
-        .await;
+    let volume = Name(volume.into());
+    let action = Action::ScheduledSnapshotFailed { volume };
+    let event = Entry::event(Topic::Operator, &action, &Cause::Other(error.to_string()));
+    master.propose_dated(&[event]).await;
 }
 
 /// The basic format of ISO 8601, since a name cannot contain colons.

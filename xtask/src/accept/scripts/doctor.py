@@ -61,6 +61,7 @@ def doctor(flags: str = "", prefix: str = "") -> Any:
     for it in report["checks"]:
         is_problem = it["severity"] in ("warning", "error")
         assert is_problem == bool(it["fix"]) == bool(it["command"]), it
+        assert is_problem == bool(it["code"]) and it["code"] != "other", it
     return report
 
 
@@ -156,6 +157,8 @@ def cluster() -> None:
         "warning versions .*held back by n1$",
         "warning plaintext",
     )
+    codes = {it["code"] for it in report["checks"]}
+    assert {"volatile_filesystem", "level_held_back", "no_secret"} <= codes, codes
     assert [it["may_fail"] for it in report["tolerance"]["zones"]] == [False, True]
 
     third.kill()

@@ -1,0 +1,112 @@
+//! The problems that the checks can find.
+
+use polyfs_schema::messages::HealthReason;
+
+use super::finding::{Check, Finding, Fix, Severity};
+use crate::secure::SecurityWarning;
+
+#[derive(Clone, Copy)]
+pub(super) enum Problem<'a> {
+    /// A reason that `polyfs status` gives.
+    Health(&'a HealthReason),
+    /// A warning that `polyfs status` gives.
+    Security(&'a SecurityWarning),
+    KernelTooOld,
+    CannotMount,
+    DataNotWritable,
+    DataInPolyfs,
+    LowFreeSpace,
+    VolatileFilesystem,
+    UnsafeMountOption,
+    OverlayFilesystem,
+    RemoteFilesystem,
+    CopyOnWrite,
+    NoFallocate,
+    SyncStalled,
+    SyncSlow,
+    NodeUnreachable,
+    NodeNotDialable,
+    LinkDown,
+    WaypointUnreachable,
+    ClusterUnreachable,
+    LinkSlow,
+    ClockSkew,
+    QuorumInOneZone,
+    QuorumOnOneMachine,
+    ZoneMissing,
+    ZoneSpelling,
+    BinaryTooOld,
+    LevelHeldBack,
+    MixedVersions,
+    NodesOutdated,
+    SecretRefused,
+    NoCluster,
+    ClusterConflict,
+    QuotaNearlyFull,
+    MirrorFailing,
+}
+
+impl Problem<'_> {
+    /// The check that reports it, and its stable code.
+    const fn identity(self) -> (Check, &'static str) {
+        match self {
+            Self::Health(reason @ HealthReason::OldMounts { .. }) => {
+                (Check::Versions, reason.code())
+            }
+            Self::Health(reason) => (Check::Health, reason.code()),
+            Self::Security(warning) => (Check::Plaintext, warning.code()),
+            Self::KernelTooOld => (Check::Kernel, "kernel_too_old"),
+            Self::CannotMount => (Check::Fuse, "cannot_mount"),
+            Self::DataNotWritable => (Check::Filesystem, "data_not_writable"),
+            Self::DataInPolyfs => (Check::Filesystem, "data_in_polyfs"),
+            Self::LowFreeSpace => (Check::Filesystem, "low_free_space"),
+            Self::VolatileFilesystem => (Check::Filesystem, "volatile_filesystem"),
+            Self::UnsafeMountOption => (Check::Filesystem, "unsafe_mount_option"),
+            Self::OverlayFilesystem => (Check::Filesystem, "overlay_filesystem"),
+            Self::RemoteFilesystem => (Check::Filesystem, "remote_filesystem"),
+            Self::CopyOnWrite => (Check::Filesystem, "copy_on_write"),
+            Self::NoFallocate => (Check::Filesystem, "no_fallocate"),
+            Self::SyncStalled => (Check::SyncLatency, "sync_stalled"),
+            Self::SyncSlow => (Check::SyncLatency, "sync_slow"),
+            Self::NodeUnreachable => (Check::Reachability, "node_unreachable"),
+            Self::NodeNotDialable => (Check::Reachability, "node_not_dialable"),
+            Self::LinkDown => (Check::Reachability, "link_down"),
+            Self::WaypointUnreachable => (Check::Reachability, "waypoint_unreachable"),
+            Self::ClusterUnreachable => (Check::Reachability, "cluster_unreachable"),
+            Self::LinkSlow => (Check::RoundTrip, "link_slow"),
+            Self::ClockSkew => (Check::ClockSkew, "clock_skew"),
+            Self::QuorumInOneZone => (Check::Zones, "quorum_in_one_zone"),
+            Self::QuorumOnOneMachine => (Check::Zones, "quorum_on_one_machine"),
+            Self::ZoneMissing => (Check::Zones, "zone_missing"),
+            Self::ZoneSpelling => (Check::Zones, "zone_spelling"),
+            Self::BinaryTooOld => (Check::Versions, "binary_too_old"),
+            Self::LevelHeldBack => (Check::Versions, "level_held_back"),
+            Self::MixedVersions => (Check::Versions, "mixed_versions"),
+            Self::NodesOutdated => (Check::Versions, "nodes_outdated"),
+            Self::SecretRefused => (Check::Plaintext, "secret_refused"),
+            Self::NoCluster => (Check::Health, "no_cluster"),
+            Self::ClusterConflict => (Check::Health, "cluster_conflict"),
+            Self::QuotaNearlyFull => (Check::Health, "quota_nearly_full"),
+            Self::MirrorFailing => (Check::Health, "mirror_failing"),
+        }
+    }
+
+    pub(super) fn warning(self, message: String, fix: Fix<'_>) -> Finding {
+        self.finding(Severity::Warning, message, fix)
+    }
+
+    pub(super) fn error(self, message: String, fix: Fix<'_>) -> Finding {
+        self.finding(Severity::Error, message, fix)
+    }
+
+    fn finding(self, severity: Severity, message: String, (advice, command): Fix<'_>) -> Finding {
+        let (check, code) = self.identity();
+        Finding {
+            check,
+            code: Some(code),
+            severity,
+            message,
+            fix: Some((advice.into(), command.into())),
+        }
+    }
+}
