@@ -1,8 +1,9 @@
-//! The master: the cluster's brain, held by the leader of group 0 (DESIGN section 4).
+//! The master, which runs on the leader of group 0, and the state machines by which nodes find and join a cluster.
 //!
-//! Owns the replicated [`state`] of group 0, the [`controller`] that decides what to do next, and the lives of
-//! [`sessions`]. Directory entries and file data never come here. Deliberately knows no consensus: entries arrive in
-//! order, reports and clocks as inputs.
+//! The master consists of the replicated [`state`] of group 0, the [`controller`] that places and repairs replicas, and
+//! the expiry of [`sessions`]. It never handles directory entries or file data. This crate contains no consensus and no
+//! I/O: log entries arrive in order, and reports and clocks as inputs. Marks such as P3 name sections of
+//! `docs/design/protocol.md`.
 #![no_std]
 #![warn(missing_docs)]
 #![warn(clippy::wildcard_enum_match_arm)]

@@ -1,11 +1,11 @@
-//! Where replicas should be: by zones, room, fill and copysets.
+//! Replica placement by zone, free space, utilisation and copyset.
 //!
-//! Owns the choice of a node for one more replica, and in `balance` the choice of what to move. Nodes and groups are
-//! indexes here. Deliberately knows no replica id, report or consensus: only how much is where.
+//! This module chooses the node for a new replica, and `balance` chooses replicas to move. Nodes and groups are plain
+//! indexes here: placement sees sizes and locations, but no replica IDs, reports or Raft state.
 //!
-//! Two nodes that share a group are *partners*. The fewer partners each node has, the fewer sets of nodes there are whose
-//! loss together loses data (Cidon et al., "Copysets", USENIX ATC 2013); so partners are preferred, and their number is
-//! bounded.
+//! Two nodes that share a group are *partners*. The fewer partners each node has, the fewer sets of nodes lose data
+//! when they fail together (Cidon et al., "Copysets", USENIX ATC 2013). So placement prefers partners, and bounds their
+//! number.
 
 mod balance;
 mod sampling;
@@ -13,9 +13,9 @@ mod sampling;
 use alloc::vec;
 use alloc::vec::Vec;
 
-/// A node has at most so many partners for each other replica of a region, unless a repair finds no other place.
+/// The most partners of a node for each other replica of a region, unless a repair finds no other node.
 const PARTNERS_PER_REPLICA: usize = 32;
-/// A node so much fuller than the mean gets a lacking replica only when no other can.
+/// A node whose utilisation exceeds the mean by this factor receives a missing replica only as a last resort.
 const OVERFULL: f64 = 1.1;
 
 /// The most partners that a node is given: its scatter width.
@@ -24,80 +24,80 @@ pub const fn scatter_width_max(replicas: usize) -> usize {
     PARTNERS_PER_REPLICA * if replicas > 1 { replicas - 1 } else { 1 }
 }
 
-/// A node.
+/// A node, as placement sees it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Site {
     pub(super) zone: usize,
-    /// Bytes it can hold; 1 when none, or when that is not known.
+    /// The capacity in bytes; 1 if it is zero or unknown.
     pub(super) capacity: u64,
-    /// What it is to keep free.
+    /// The bytes that must stay free.
     pub(super) headroom: u64,
-    /// Bytes it can take beyond that and beyond what is on its way to it.
+    /// The free bytes beyond the headroom and the incoming replicas.
     pub(super) room: u64,
-    /// It has less free than it is to keep.
+    /// Whether less than the headroom is free.
     pub(super) is_full: bool,
-    /// Alive, and not draining.
+    /// Whether the node is alive and not draining.
     pub(super) is_open: bool,
-    /// Not heard just now, and likely to be open soon.
+    /// Whether the node is unreachable now, but likely to accept replicas soon.
     pub(super) is_awaited: bool,
-    /// Its disk has failed a sync, or stands still.
+    /// Whether its disk has failed a sync or is stalled.
     pub(super) is_doubtful: bool,
-    /// It had several long absences lately.
+    /// Whether it had several long absences recently.
     pub(super) is_often_away: bool,
-    /// Replicas on their way to it.
+    /// The number of incoming replicas.
     pub(super) receiving: usize,
-    /// Replicas that it sends, as their leader.
+    /// The number of replicas that it is sending, as their leader.
     pub(super) sending: usize,
-    /// Replicas that are being moved off it.
+    /// The number of replicas that are being moved off it.
     pub(super) leaving: usize,
-    /// Its groups whose size is not known yet.
+    /// The number of its groups whose size is not known yet.
     pub(super) unweighed: usize,
 }
 
-/// A group.
+/// A group, as placement sees it.
 #[derive(Clone, Debug)]
 pub(super) struct Load {
-    /// What a replica weighs; 0 only for group 0, which needs no room and waits for no turn.
+    /// The size of one replica. It is 0 only for group 0, which needs no free space and is not throttled.
     pub(super) bytes: u64,
-    /// The sites of the replicas that stay.
+    /// The nodes of the replicas that stay.
     pub(super) holders: Vec<usize>,
-    /// The sites of those that go: they take no other.
+    /// The nodes of the departing replicas. They receive no other replica of this group.
     pub(super) former: Vec<usize>,
-    /// How many replicas it is to have.
+    /// The desired number of replicas.
     pub(super) copies: usize,
-    /// Its leader's site.
+    /// The leader's node.
     pub(super) sender: Option<usize>,
-    /// Nothing else is being done to it.
+    /// Whether no other change of the group is in progress.
     pub(super) is_movable: bool,
 }
 
-/// What placement goes by.
+/// The parameters of one placement pass.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rules {
-    /// Replicas that a site receives at a time, and as many that it sends.
+    /// The most replicas that a node receives at a time, and the most that it sends.
     pub(super) pace: usize,
     /// See [`scatter_width_max`].
     pub(super) width_max: usize,
-    /// Sites that differ by fewer bytes are level.
+    /// Nodes that differ by fewer bytes count as balanced.
     pub(super) difference_min: u64,
-    /// Zones that are alive.
+    /// The number of live zones.
     pub(super) zones: usize,
-    /// There are only the first regions: they are dealt out by count, and all at once.
+    /// Only the initial regions exist. They are distributed by count, without throttling.
     pub(super) is_young: bool,
-    /// Differs from look to look, so that what is sampled does.
+    /// Changes with each pass, so that each samples different nodes and groups.
     pub(super) turn: usize,
 }
 
-/// What stays on a site.
+/// The replicas that stay on a node.
 #[derive(Clone, Debug, Default)]
 struct Share {
     bytes: u64,
     loads: Vec<usize>,
-    /// Sorted, each with the number of groups that are shared.
+    /// The node's partners in order, each with the number of shared groups.
     partners: Vec<(usize, u32)>,
 }
 
-/// A replica that is to go from one site to another.
+/// A planned move of a replica between two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Shift {
     pub(super) load: usize,
@@ -105,13 +105,13 @@ pub(super) struct Shift {
     pub(super) to: usize,
 }
 
-/// Everything, as it will be when all that has been decided is done.
+/// The placement as it will be once all planned changes are complete.
 pub(super) struct Layout {
     pub(super) rules: Rules,
     sites: Vec<Site>,
     shares: Vec<Share>,
     loads: Vec<Load>,
-    /// The fill of the open sites together, before anything was decided.
+    /// The overall utilisation of the open nodes at the start of the pass.
     mean: f64,
 }
 
@@ -131,7 +131,7 @@ impl Layout {
         }
         let (mut bytes, mut capacity) = (0.0, 1.0);
         for (site, share) in layout.sites.iter().zip(&layout.shares) {
-            // A moment's silence changes nothing, unless nothing is known of the disk yet.
+            // A briefly unreachable node still counts, unless its capacity is unknown.
             if site.is_open || site.is_awaited && site.capacity > 1 {
                 bytes += share.bytes as f64;
                 capacity += site.capacity as f64;
@@ -141,7 +141,7 @@ impl Layout {
         layout
     }
 
-    /// Takes note of a group's holder number `at`, as a partner of those before it.
+    /// Accounts for a group's holder number `at`, and makes it a partner of the holders before it.
     fn count(&mut self, load: usize, at: usize) {
         let Load { bytes, holders, .. } = &self.loads[load];
         let site = holders[at];
@@ -157,7 +157,8 @@ impl Layout {
         (0..self.sites.len()).filter(|site| self.sites[*site].is_open)
     }
 
-    /// The sites to consider for a new replica. In a large cluster they are the partners of its group's sites and a sample.
+    /// The nodes to consider for a new replica. In a large cluster they are the partners of the group's nodes, and a
+    /// sample.
     fn candidates(&self, load: usize) -> Vec<usize> {
         if self.sites.len() <= sampling::EXHAUSTIVE_MAX {
             return (0..self.sites.len()).collect();
@@ -181,19 +182,19 @@ impl Layout {
         self.sites[site].is_full
     }
 
-    /// The holders of a group but for one that goes.
+    /// The holders of a group, except `from`.
     fn others(&self, load: usize, from: Option<usize>) -> impl Iterator<Item = usize> + '_ {
         let holders = self.loads[load].holders.iter().copied();
         holders.filter(move |site| Some(*site) != from)
     }
 
-    /// How many of them are in the zone of `site`.
+    /// The number of a group's holders, except `from`, in the zone of `node`.
     fn neighbours(&self, load: usize, from: Option<usize>, site: usize) -> usize {
         let is_near = |other: &usize| self.sites[*other].zone == self.sites[site].zone;
         self.others(load, from).filter(is_near).count()
     }
 
-    /// How many of them `to` would become a partner of, and the most partners that one of these has.
+    /// The number of a group's holders that would be new partners of `to`, and the largest scatter width among them.
     fn strangers(&self, load: usize, from: Option<usize>, to: usize) -> (usize, usize) {
         let others = self.others(load, from);
         let strangers = others.filter(|other| self.shares[to].find(*other).is_err());
@@ -207,7 +208,8 @@ impl Layout {
         strangers > 0 && (self.width(to) + strangers > most || widest >= most)
     }
 
-    /// Whether a site has no replica of the group, and room for one; of one that is awaited that is not known.
+    /// Whether a node has no replica of the group, and enough free space for one. An awaited node is assumed to have
+    /// the space.
     fn can_take(&self, load: usize, site: usize) -> bool {
         let (load, known) = (&self.loads[load], &self.sites[site]);
         (known.is_open && known.room >= load.bytes || known.is_awaited)
@@ -224,8 +226,8 @@ impl Layout {
         self.sites[site].receiving >= self.rules.pace
     }
 
-    /// The site for a replica that a group needs, beside the others or instead of that on `from`; `None` when there is
-    /// none, or it is not the group's turn.
+    /// Chooses the node for a replica, in addition to the others or to replace the one on `from`. `None` if no node
+    /// qualifies, or if the group must wait for other moves.
     pub(super) fn pick(&self, load: usize, from: Option<usize>) -> Option<usize> {
         let is_paced = !self.rules.is_young && self.loads[load].bytes > 0;
         if is_paced && self.is_sending_enough(load) {
@@ -243,7 +245,7 @@ impl Layout {
                 true => ((0, 0), 0.0),
                 false => (self.strangers(load, from, site), fill),
             };
-            // Waiting is better than any of these.
+            // Waiting for a busy node is better than any of these drawbacks.
             let grave = (
                 self.sites[site].is_doubtful,
                 neighbours,
@@ -262,7 +264,7 @@ impl Layout {
         (!is_busy).then_some(site)
     }
 
-    /// A move that takes one of two replicas in a zone to a zone that has none.
+    /// Plans a move of one of two replicas in the same zone to a zone that has none.
     pub(super) fn part_neighbours(&self, load: usize) -> Option<Shift> {
         let known = &self.loads[load];
         let is_crowded = |site: &usize| self.neighbours(load, Some(*site), *site) > 0;
@@ -279,7 +281,7 @@ impl Layout {
         (self.neighbours(load, None, to) == 0).then_some(Shift { load, from, to })
     }
 
-    /// A group gets a replica on a site.
+    /// Records a new replica of a group on a node.
     pub(super) fn add(&mut self, load: usize, to: usize) {
         let known = &mut self.loads[load];
         known.is_movable = false;
@@ -292,7 +294,7 @@ impl Layout {
         self.count(load, self.loads[load].holders.len() - 1);
     }
 
-    /// A replica goes from one site to another.
+    /// Records a move.
     pub(super) fn shift(&mut self, Shift { load, from, to }: Shift) {
         let known = &mut self.loads[load];
         known.holders.retain(|site| *site != from);

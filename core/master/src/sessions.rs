@@ -1,11 +1,10 @@
-//! The lives of sessions, as the leader of group 0 keeps them (P8).
+//! Session renewal and expiry on the leader of group 0 (P8).
 //!
-//! Owns who must be heard from until when. Nothing here is replicated: a new master gives every session a whole new
-//! life from its own election. Deliberately answers nothing by itself: a renewal is answered only with a read index of
-//! group 0, which its driver gets *after* the renewal arrived here.
+//! The deadlines are not replicated: a new master gives every session a full term from its own election. The driver
+//! responds to a renewal only after a read index of group 0 that it obtained *after* the renewal arrived here.
 //!
-//! A life is counted from a renewal's arrival here, and by its mount from when it was sent: the mount's ends first,
-//! also with clocks that run at different rates.
+//! The master counts a term from the renewal's arrival, and the mount from when it sent it. So the mount's term ends
+//! first, even with clock drift.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use core::time::Duration;
@@ -15,42 +14,43 @@ use polyfs_schema::limits::{CLIENT_RETRY, CLOCK_DRIFT_PPM, SESSION_RENEWAL, SESS
 use polyfs_schema::planted;
 use polyfs_schema::time::{Instant, Now};
 
-/// What happens to the lives of sessions.
+/// An event that affects session deadlines.
 #[derive(Clone, Copy, Debug)]
 pub enum Input {
     /// Time passed.
     Tick,
-    /// The master was away (its machine slept, its process was stopped): what mounts sent meanwhile it could not hear.
+    /// The master's machine was suspended or its process paused, so it may have missed renewals.
     WasAway,
     /// The session's creation was applied.
     Created(SessionId),
     /// The session's end was applied.
     Ended(SessionId),
-    /// A mount asks to live on.
+    /// A mount requests a renewal.
     Renew {
-        /// Which session.
+        /// The session to renew.
         session: SessionId,
-        /// To answer by.
+        /// Identifies the request in the output.
         token: u64,
     },
 }
 
-/// What follows.
+/// An action for the driver.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Output {
-    /// Once a read index of group 0 is confirmed: the session lives [`SESSION_TERM`] from when the mount asked.
+    /// Respond once a read index of group 0 is confirmed. The session lasts [`SESSION_TERM`] from when the mount sent
+    /// the request.
     Renewed {
-        /// To answer by.
+        /// The request's token.
         token: u64,
-        /// Its number: rises with each renewal, also from master to master.
+        /// The new renewal number. It increases with each renewal, across masters too.
         renewal: Renewal,
     },
-    /// The session is over, or about to be.
+    /// Respond that the session has ended, or is about to.
     Over {
-        /// To answer by.
+        /// The request's token.
         token: u64,
     },
-    /// Propose the session's end; said again while it is not applied.
+    /// Propose the session's end. Repeated until the end is applied.
     ProposeEnd(SessionId),
 }
 
@@ -59,7 +59,7 @@ struct Life {
     ending: bool,
 }
 
-/// The machine of one term of one master.
+/// The session deadlines of one master in one term.
 pub struct Sessions {
     term: u64,
     count: u64,
@@ -69,11 +69,11 @@ pub struct Sessions {
     outputs: VecDeque<Output>,
 }
 
-/// How often an end that is not applied yet is proposed again.
+/// The interval at which an unapplied end is proposed again.
 const PROPOSE_AGAIN: Duration = Duration::from_secs(1);
 
 impl Sessions {
-    /// A new master gives everybody who lives in the state a whole new life. `term` is group 0's, below 2^31.
+    /// Gives each of the `living` sessions a full term. `term` is the Raft term of group 0, below 2^31.
     pub fn new(term: u64, living: impl IntoIterator<Item = SessionId>, now: Now) -> Self {
         let until = now.mono + life();
         let lives = living
@@ -97,12 +97,12 @@ impl Sessions {
         }
     }
 
-    /// One input; then drain [`Self::poll_output`].
+    /// Handles one input. Drain [`Self::poll_output`] afterwards.
     pub fn handle_input(&mut self, now: Now, input: Input) {
         match input {
             Input::Tick => {}
             Input::WasAway => {
-                // As from a new master: a life here may only be longer than its mount believes.
+                // Act like a new master. A term may be longer here than its mount believes, but never shorter.
                 for life in self.lives.values_mut().filter(|life| !life.ending) {
                     life.until = life.until.max(now.mono + self::life());
                 }
@@ -132,12 +132,12 @@ impl Sessions {
         }
     }
 
-    /// The next thing to do.
+    /// The next action for the driver.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
-    /// When to tick at the latest, and why.
+    /// The deadline of the next tick, and its purpose.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         Some((
@@ -146,7 +146,7 @@ impl Sessions {
         ))
     }
 
-    /// Whether some mount has missed a renewal, and its session is not over yet: it has died, most likely.
+    /// Whether a session has missed a renewal but not ended yet. Its mount has probably crashed.
     #[must_use]
     pub fn is_any_overdue(&self, now: Instant) -> bool {
         let left_when_late = life().saturating_sub(SESSION_RENEWAL + CLIENT_RETRY);
@@ -158,7 +158,7 @@ impl Sessions {
         let Some(known) = self.lives.get_mut(&session).filter(|known| {
             (!known.ending && known.until > now) || planted!("session_revived_while_ending")
         }) else {
-            // Once its end may be in the log nothing revives it: somebody may have taken over already.
+            // Never revive a session whose end may be in the log: another client may have taken over its leases.
             return self.outputs.push_back(Output::Over { token });
         };
         known.until = now + life();
@@ -168,7 +168,7 @@ impl Sessions {
     }
 }
 
-/// A life here outlasts the same life on a clock that runs slower by the drift bound.
+/// The session term on the master. It outlasts the term on a mount whose clock is slower by the drift bound.
 fn life() -> Duration {
     SESSION_TERM + SESSION_TERM * CLOCK_DRIFT_PPM / 1_000_000
 }
@@ -228,7 +228,7 @@ mod tests {
             step(&mut lives, 10_100, Input::Tick),
             [Output::ProposeEnd(dying)]
         );
-        // An hour of sleep. What may be in the log already is not taken back.
+        // The master was suspended for an hour. An end that may already be in the log still stands.
         let end_again = [Output::ProposeEnd(dying)];
         assert_eq!(step(&mut lives, 3_600_000, Input::WasAway), end_again);
         let renew = Input::Renew { session, token: 2 };

@@ -1,7 +1,6 @@
-//! What an operator may set for a whole cluster.
+//! The cluster settings: their names, defaults, bounds, help texts and value formats.
 //!
-//! Owns the names, defaults, bounds and help of the settings, and how their values are written. They are stored as text
-//! in group 0. Deliberately knows nothing of what follows from one.
+//! They are stored as text in group 0. Their effects are implemented elsewhere.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -14,25 +13,25 @@ pub use polyfs_schema::admin::SettingLine;
 use polyfs_schema::limits::{DEAD_AFTER, MRG_REPLICAS_GOAL, REGION_REPLICAS_GOAL};
 use polyfs_schema::messages::SettingHelp;
 
-/// Bytes a second that a node sends as snapshots, unless it is set otherwise.
+/// The default rate limit of a node's outgoing Raft snapshots, in bytes per second.
 pub const MOVE_RATE_DEFAULT: u64 = 200_000_000;
 
 /// All settings, with defaults for those that were not set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Settings {
-    /// Voters of a region; odd.
+    /// The number of a region's voters; odd.
     pub replicas: usize,
-    /// Voters of group 0; odd.
+    /// The number of group 0's voters; odd.
     pub master_replicas: usize,
-    /// A node unheard for this long is dead.
+    /// A node without a heartbeat for this long is dead.
     pub dead_after: Duration,
-    /// Bytes at which a data region is split at the latest.
+    /// The size in bytes at which a data region is split at the latest.
     pub region_size: u64,
-    /// Requests a second at which a region is split.
+    /// The requests per second at which a region is split.
     pub split_load: u64,
-    /// Replicas that a node receives at a time, and as many that it sends.
+    /// The most replicas that a node receives at a time, and the most that it sends.
     pub moves_per_node: usize,
-    /// Bytes a second that a node sends as snapshots.
+    /// The rate limit of a node's outgoing Raft snapshots, in bytes per second.
     pub move_rate: u64,
 }
 
@@ -112,7 +111,7 @@ const ALL: [Setting; 7] = [
 ];
 
 impl Unit {
-    /// What may follow a number, the largest first.
+    /// The unit's suffixes and their factors, the largest first.
     const fn suffixes(self) -> &'static [(&'static str, u64)] {
         match self {
             Self::Count | Self::OddCount => &[("", 1)],
@@ -179,7 +178,7 @@ impl Setting {
 }
 
 impl Settings {
-    /// What holds with these stored.
+    /// The effective settings, given the stored values.
     #[must_use]
     pub fn of(stored: &BTreeMap<String, String>) -> Self {
         let [replicas, masters, dead, size, load, moves, rate] = ALL.map(|one| one.value(stored));
@@ -196,7 +195,7 @@ impl Settings {
     }
 }
 
-/// All settings, to be shown.
+/// All settings, for display.
 #[must_use]
 pub fn lines(stored: &BTreeMap<String, String>) -> Vec<SettingLine> {
     let line = |setting: Setting| SettingLine {
@@ -208,16 +207,16 @@ pub fn lines(stored: &BTreeMap<String, String>) -> Vec<SettingLine> {
     ALL.map(line).into()
 }
 
-/// A span of time as a setting has it.
+/// Formats a duration like a setting's value.
 #[must_use]
 pub fn span(time: Duration) -> String {
     Unit::Seconds.write(time.as_secs())
 }
 
-/// Whether there is a setting of this name.
+/// Checks that a setting of this name exists.
 ///
 /// # Errors
-/// In words, which there are.
+/// A message that lists the settings.
 pub fn check_name(name: &str) -> Result<(), String> {
     find(name).map(drop)
 }
@@ -246,10 +245,10 @@ pub fn check_value(name: &str, value: u64) -> Result<String, String> {
     check(name, &unit(name)?.write(value))
 }
 
-/// A value as it is stored.
+/// Validates a value, and returns its stored form.
 ///
 /// # Errors
-/// In words, what is wrong with name or value.
+/// A message that says what is wrong with the name or the value.
 pub fn check(name: &str, text: &str) -> Result<String, String> {
     let setting = find(name)?;
     let write = |value| setting.unit.write(value);

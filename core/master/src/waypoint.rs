@@ -1,13 +1,13 @@
-//! The discovery service: who is master, and may a fresh node found a cluster? (P3)
+//! The discovery service: finds the master, and arbitrates which fresh node may bootstrap a cluster (P3).
 //!
-//! Owns registrations of members, candidates, founding claims, and what a waypoint forgets when. Deliberately knows
-//! nothing about Raft: it believes the highest term it was told, and a wrong answer of it costs time, never data.
+//! A waypoint tracks member registrations, bootstrap candidates and claims, and expires them. It knows nothing of Raft
+//! and trusts the highest reported term, so a wrong response costs time, never data.
 //!
 //! ```text
-//! nobody --Claim--> claimed (10 s) --Found--> registered --60 s unheard--> lost --Forget--> nobody
+//! none --Claim--> claimed (10 s) --Found--> registered --60 s without renewal--> lost --Forget--> none
 //! ```
-//! Requests arrive with a token that names their connection; each is answered once under that token. An answer that
-//! needs the state file is held until [`Input::Remembered`].
+//! Each request carries a token that identifies its connection, and gets one response under that token. A response that
+//! depends on the state file is held until [`Input::Remembered`].
 
 mod registry;
 
@@ -25,68 +25,68 @@ pub use polyfs_schema::waypoint::{Answer, Claim, Member, Refusal, Reply, Request
 
 use self::registry::{Registration, Registry};
 
-/// Members remembered of all clusters together; the longest unheard gives way.
+/// The most registrations of all clusters together. The least recently renewed one is evicted.
 pub const MEMBERS_MAX: usize = 16_384;
-/// Fresh nodes counted at a time; more are not counted.
+/// The most fresh nodes that are counted at a time.
 pub const CANDIDATES_MAX: usize = 1024;
-/// Addresses in one answer.
+/// The most addresses in one response.
 pub const ADDRESSES_MAX: usize = 64;
-/// Lost clusters remembered.
+/// The most lost clusters that are remembered.
 pub const LOST_MAX: usize = 16;
-/// Answers that wait for the state file; who waits longest has given up by then.
+/// The most responses that wait for the state file. The oldest is dropped: its client has timed out by then.
 pub const HELD_MAX: usize = 1024;
-/// Withdrawn claims remembered, against their own late messages.
+/// The most withdrawn claims that are remembered, in order to refuse their delayed messages.
 pub const WITHDRAWN_MAX: usize = 256;
-/// The longest address and the longest waypoint list that are taken.
+/// The longest accepted address or waypoint name.
 pub const ADDRESS_BYTES_MAX: usize = 512;
-/// See [`ADDRESS_BYTES_MAX`].
+/// The longest accepted list of waypoints.
 pub const WAYPOINTS_MAX: usize = 16;
 
-/// Names the connection a request came by.
+/// Identifies the connection on which a request arrived.
 pub type Token = u64;
 
-/// What happens to a waypoint.
+/// An event for a waypoint.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// Time passed.
     Tick,
     /// A request arrived.
     Request {
-        /// To answer by.
+        /// The connection for the response.
         from: Token,
         /// The request.
         body: Request,
     },
-    /// The state file holds what the last [`Output::Remember`] said.
+    /// The last [`Output::Remember`] is synced to the state file.
     Remembered,
 }
 
-/// What a waypoint wants.
+/// An action for the driver.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Output {
-    /// Answer.
+    /// Send a response.
     Reply {
-        /// By this connection.
+        /// The connection of the request.
         to: Token,
-        /// With this.
+        /// The response.
         reply: Reply,
     },
-    /// Write the state file, sync it, then say [`Input::Remembered`]. Only when a state file was given.
+    /// Write and sync the state file, then pass [`Input::Remembered`]. Emitted only if there is a state file.
     Remember(Option<ClusterId>),
 }
 
-/// How a waypoint is started.
+/// The configuration of a waypoint.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This start's id.
+    /// The ID of this run.
     pub id: WaypointId,
     /// Whether there is a state file.
     pub state_file: bool,
-    /// What it says.
+    /// The cluster recorded in the state file.
     pub remembered: Option<ClusterId>,
 }
 
-/// The machine.
+/// The state machine of a waypoint.
 pub struct Waypoint {
     config: Config,
     warm_until: Instant,
@@ -102,7 +102,7 @@ pub struct Waypoint {
 }
 
 impl Waypoint {
-    /// Starts with nothing but what the state file says.
+    /// Starts without registrations. A cluster in the state file counts as lost until a member registers.
     #[must_use]
     pub fn new(config: Config, now: Now) -> Self {
         let remembered = config.remembered;
@@ -121,7 +121,7 @@ impl Waypoint {
         }
     }
 
-    /// One input; then drain [`Self::poll_output`].
+    /// Handles one input. Drain [`Self::poll_output`] afterwards.
     pub fn handle_input(&mut self, now: Now, input: Input) {
         self.forget(now.mono);
         match input {
@@ -161,12 +161,12 @@ impl Waypoint {
         self.check_invariants();
     }
 
-    /// The next thing to do.
+    /// The next action for the driver.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
-    /// When to tick: nothing is said unasked, so only to keep the tables small.
+    /// The deadline of the next tick. A waypoint only responds to requests, so ticks merely expire old entries.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         let (oldest, _) = self.members.oldest()?;
@@ -176,7 +176,7 @@ impl Waypoint {
         ))
     }
 
-    /// The clusters that are lost here, for status.
+    /// The clusters that have stopped registering, for status.
     pub fn lost(&self) -> impl Iterator<Item = ClusterId> + '_ {
         self.lost.iter().copied()
     }
@@ -207,7 +207,7 @@ impl Waypoint {
         }
     }
 
-    /// Only a cluster that nobody is heard of any more can be forgotten.
+    /// Forgets a lost cluster. Refused while any of its members is registered.
     fn give_up(&mut self, cluster: ClusterId) -> Answer {
         let addresses = self.members.addresses(cluster);
         if !addresses.is_empty() {
@@ -301,7 +301,7 @@ impl Waypoint {
         }
     }
 
-    /// P3 (2): compare-and-set from `None`; the same claim again, or one of the cluster that is there, renews.
+    /// P3 (2): a compare-and-set from `None`. Repeating the claim, or claiming for the registered cluster, renews it.
     fn check_claim(&self, now: Instant, claim: &Claim) -> Result<(), Refusal> {
         if self.withdrawn.contains(&claim.nonce) {
             return Err(Refusal::Lapsed);
@@ -329,7 +329,7 @@ impl Waypoint {
         Ok(())
     }
 
-    /// P3 (3): a claim becomes a registration only while that very claim stands.
+    /// P3 (3): a claim becomes a registration only while that same claim is valid.
     fn found(&mut self, now: Instant, claim: &Claim, member: Member) -> Answer {
         if !planted!("founding_claim_unchecked") {
             if let Err(refusal) = self.check_claim(now, claim) {
@@ -349,7 +349,7 @@ impl Waypoint {
         Answer::Founded
     }
 
-    /// Takes back what this very claim made. A founder that has served registers by itself, and never withdraws.
+    /// Undoes the effects of this claim only. A node that has begun to serve registers by itself, and never withdraws.
     fn withdraw(&mut self, claim: &Claim) {
         if self
             .claim
@@ -383,7 +383,7 @@ impl Waypoint {
         {
             self.evict(oldest);
         }
-        // After the one that had to go: it may have been the last of the same cluster.
+        // This must follow the eviction, which may have removed the last member of the same cluster.
         self.lost.remove(&member.cluster);
         self.members.insert(Registration {
             member,
@@ -417,7 +417,7 @@ impl Waypoint {
         }
     }
 
-    /// Keeps the state file at the cluster last seen. A cluster that is merely lost stays written down.
+    /// Keeps the last seen cluster in the state file, even while it is lost.
     fn remember(&mut self) {
         let clusters = self.clusters();
         let kept = self

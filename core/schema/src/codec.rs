@@ -10,13 +10,13 @@ use thiserror::Error;
 
 use crate::limits::FRAME_HEADER_BYTES_MAX;
 
-/// Why bytes are not the value they should be. Never a panic: such bytes come from disks and networks.
+/// The reason that bytes cannot be decoded. They come from disks and networks, so invalid ones never cause a panic.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum DecodeError {
-    /// The bytes end too early, claim more than the limit, or name what does not exist.
+    /// The input is truncated, declares a length above the limit, or has an unknown variant.
     #[error("invalid {0}")]
     Invalid(&'static str),
-    /// The value is followed by bytes that belong to nothing.
+    /// Extra bytes follow the value.
     #[error("{1} trailing bytes after a {0}")]
     Trailing(&'static str, usize),
     /// A newer PolyFS wrote this.
@@ -24,7 +24,7 @@ pub enum DecodeError {
         "a {what} of version {found} was written by a newer PolyFS; this one reads up to {known}: upgrade it"
     )]
     Newer {
-        /// What was read.
+        /// The name of the type.
         what: &'static str,
         /// The version it carries.
         found: u8,
@@ -42,7 +42,7 @@ const CONFIG: bincode::config::Configuration<
 /// Encodes a value.
 ///
 /// # Panics
-/// When the value is larger than [`FRAME_HEADER_BYTES_MAX`]: what is encoded is made here and bounded when made.
+/// If the value is larger than [`FRAME_HEADER_BYTES_MAX`]. This process creates the values, and bounds their size.
 #[must_use]
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     bincode::serde::encode_to_vec(value, CONFIG).expect("values are bounded when they are made")

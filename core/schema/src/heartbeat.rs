@@ -184,11 +184,11 @@ pub struct Heard {
     pub level: Option<Level>,
 }
 
-/// A learner may lack this many entries when it gets a vote.
+/// A learner may lag by this many entries when it is promoted to voter.
 pub const CATCH_UP_ENTRIES: u64 = 64;
 
 impl LeaderReport {
-    /// Who has a vote.
+    /// The current voters.
     #[must_use]
     pub fn voters(&self) -> BTreeSet<ReplicaId> {
         let voters = self
@@ -198,8 +198,8 @@ impl LeaderReport {
         voters.map(|member| member.replica).collect()
     }
 
-    /// Whether this leader may carry out a [`Directive::ChangeVoters`] now: the voters are still those it was decided
-    /// on, and every new one has caught up (consensus itself would add it in any state).
+    /// Whether this leader may execute a [`Directive::ChangeVoters`] now: the voters are still `from`, and every new
+    /// voter has caught up. Raft itself would promote a learner in any state.
     #[must_use]
     pub fn may_change(&self, from: &BTreeSet<ReplicaId>, to: &BTreeSet<ReplicaId>) -> bool {
         let is_fit = |replica: &ReplicaId| {
@@ -211,7 +211,8 @@ impl LeaderReport {
         self.voters() == *from && to.iter().all(is_fit)
     }
 
-    /// One that holds nothing is far, however short the log: that of a split's new region begins behind all that it inherits.
+    /// Whether a replica has caught up. An empty one has not, however short the log: a split child's log starts after
+    /// all the state that it inherits.
     #[must_use]
     pub fn is_near(&self, matched: u64) -> bool {
         let holds_any = matched > 0 || planted!("blank_learner_promoted");

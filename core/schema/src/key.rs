@@ -132,19 +132,19 @@ pub fn slot(session: SessionId, slot: u8) -> Vec<u8> {
     Key::of(Kind::Slot).u64(session.0).u8(slot).0
 }
 
-/// The last transaction of a slot that was carried out here on another region's word.
+/// The last transaction of a slot that this region applied as a participant.
 #[must_use]
 pub fn carried_out(session: SessionId, slot: u8) -> Vec<u8> {
     Key::of(Kind::CarriedOut).u64(session.0).u8(slot).0
 }
 
-/// What the region knows of a session.
+/// The region's record of a session.
 #[must_use]
 pub fn session(session: SessionId) -> Vec<u8> {
     Key::of(Kind::Session).u64(session.0).0
 }
 
-/// That a session may hold leases here.
+/// The mark that a session may hold leases in this region.
 #[must_use]
 pub fn admitted(session: SessionId) -> Vec<u8> {
     Key::of(Kind::Admitted).u64(session.0).0
@@ -156,13 +156,13 @@ pub fn counter(bucket: Bucket) -> Vec<u8> {
     Key::of(Kind::Counter).u32(bucket.0).0
 }
 
-/// The last time an entry was stamped with.
+/// The timestamp of the last applied entry.
 #[must_use]
 pub fn clock() -> Vec<u8> {
     Key::of(Kind::Clock).0
 }
 
-/// The last fence drawn, and which inodes are in doubt.
+/// The last fence issued, and which inodes are in doubt.
 #[must_use]
 pub fn fences() -> Vec<u8> {
     Key::of(Kind::Fences).0
@@ -194,7 +194,7 @@ pub fn place_of(key: &[u8]) -> Option<Place> {
     Some(Place(u32::from_be_bytes(*place)))
 }
 
-/// A record that an inode has one of: inode, inline content, locks, orphan.
+/// The key of a record that exists once per inode: inode, inline content, locks or orphan.
 #[must_use]
 pub fn of_inode(kind: Kind, ino: Ino) -> Vec<u8> {
     Key::at(kind, ino.place()).u64(ino.0).0
@@ -351,7 +351,7 @@ pub fn chunk_name(key: &[u8]) -> Option<ChunkName> {
     })
 }
 
-/// First key and end of all keys of a kind that begin with these bytes.
+/// The half-open range of all keys that begin with `prefix`.
 #[must_use]
 pub fn prefix(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
     let mut end = prefix.to_vec();
@@ -364,7 +364,7 @@ pub fn prefix(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
     (prefix.to_vec(), alloc::vec![u8::MAX; 64])
 }
 
-/// First key and end of all records of `kind` in these places.
+/// The half-open key range of all records of `kind` in these places.
 #[must_use]
 pub fn kind_in(kind: Kind, places: Places) -> (Vec<u8>, Vec<u8>) {
     (
@@ -373,13 +373,13 @@ pub fn kind_in(kind: Kind, places: Places) -> (Vec<u8>, Vec<u8>) {
     )
 }
 
-/// First key and end of all keys of `kind`.
+/// The half-open range of all keys of `kind`.
 #[must_use]
 pub fn all_of(kind: Kind) -> (Vec<u8>, Vec<u8>) {
     prefix(&[kind as u8])
 }
 
-/// The cookie in an entry's key; `None` when the key is no entry's.
+/// The cookie in a directory entry's key; `None` for any other key.
 #[must_use]
 pub fn cookie_of_entry(key: &[u8]) -> Option<Cookie> {
     let bytes = key.get(13..21)?;

@@ -1,7 +1,7 @@
-//! The state of one replica of a region, as apply and queries see it: ordered keys and values, and chunks' bytes.
+//! The storage interface of a region replica: ordered keys and values, and chunk data.
 //!
-//! Owns the traits; the store implements them over redb and extents, the model over maps. Keys and values are built
-//! in [`super::key`] and by the modules that own each record.
+//! The store implements these traits over redb and extents, the model over maps. Keys are built in [`super::key`], and
+//! values by the modules that own each record.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -14,13 +14,13 @@ use crate::limits::{CHUNK_BYTES, PAGE_BYTES};
 use crate::old_pages::{OldChunk, PageMask};
 use crate::request::ChunkName;
 
-/// The store failed. The replica stops: it must not go on with state it can't trust.
+/// A storage failure. The replica must stop, because it cannot trust its state.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum KvError {
-    /// What was read is not what was written.
+    /// The data read differs from the data written.
     #[error("region state is corrupt: {0}")]
     Corrupt(String),
-    /// The store can't read or write any more.
+    /// The store can no longer read or write.
     #[error("cannot read or write region state: {0}")]
     Failed(String),
 }
@@ -40,7 +40,7 @@ fn no_old_pages<T>() -> Result<T, KvError> {
 /// A key and its value.
 pub type Pair = (Vec<u8>, Vec<u8>);
 
-/// Reading region state. Keys have no lineage prefix here: that is the store's.
+/// Read access to region state. Keys have no lineage prefix here; the store adds it.
 pub trait KvRead {
     /// The value of a key.
     ///
@@ -62,11 +62,10 @@ pub trait KvRead {
         offset: u32,
         len: u32,
     ) -> Result<Option<Bytes>, KvError>;
-    /// Reads a chunk whole from where it is stored, past whatever is kept in memory of it; false when there is no such
-    /// chunk.
+    /// Reads a whole chunk from storage, bypassing caches. Returns false if there is no such chunk.
     ///
     /// # Errors
-    /// As [`KvError`]; a checksum that does not match is `Corrupt`.
+    /// As [`KvError`]; a checksum mismatch is `Corrupt`.
     fn verify_chunk(&self, chunk: &ChunkName) -> Result<bool, KvError> {
         let bytes = u32::try_from(CHUNK_BYTES).expect("a chunk is small");
         Ok(self.read_chunk(chunk, 0, bytes)?.is_some())
@@ -108,7 +107,7 @@ pub trait KvRead {
     }
 }
 
-/// Changing region state: what one log entry does becomes durable together or not at all.
+/// Write access to region state. The changes of one log entry become durable atomically.
 pub trait Kv: KvRead {
     /// Sets a key.
     ///
@@ -120,8 +119,8 @@ pub trait Kv: KvRead {
     /// # Errors
     /// As [`KvError`].
     fn delete(&mut self, key: &[u8]) -> Result<(), KvError>;
-    /// Writes bytes into a chunk, creating it. `payload` is the applied entry's own payload: a store may already hold
-    /// it in an extent and only point to it. Or a part of one that is too small for an extent.
+    /// Writes bytes into a chunk, creating it if needed. `payload` is the applied entry's own payload, which a store
+    /// may already hold in an extent and merely reference, or a part of a payload that is too small for an extent.
     ///
     /// # Errors
     /// As [`KvError`].

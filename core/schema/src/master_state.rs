@@ -163,7 +163,7 @@ pub enum Piece {
 }
 
 impl Group {
-    /// Whether ids are drawn for a split of the replicas that it has now.
+    /// Whether IDs are allocated for a split of the group's current replicas.
     #[must_use]
     pub fn is_split_drawn(&self) -> bool {
         self.split.first().is_some_and(|birth| {

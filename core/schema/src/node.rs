@@ -38,7 +38,7 @@ pub struct Share {
     pub own: Lineage,
 }
 
-/// Replicas of this store, by group and replica id, and why they are marked.
+/// The marked replicas of this store, with the reason for each mark.
 pub type Marked = BTreeMap<(GroupId, ReplicaId), String>;
 
 /// The replicas that this node has destroyed. They are never recreated.

@@ -7,13 +7,13 @@ use core::ops::Range;
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
-/// How many bits of a place name the cell inside its bucket.
+/// The bits of a place that select the cell within its bucket.
 const CELL_BITS: u32 = 8;
-/// How many bits of a place name its bucket.
+/// The bits of a place that select its bucket.
 const BUCKET_BITS: u32 = 23;
 /// One past the highest place.
 pub const PLACES: u32 = 1 << (BUCKET_BITS + CELL_BITS);
-/// Neighbouring chunks of a file that share a place.
+/// The number of consecutive chunks of a file that share a place.
 const CHUNKS_PER_PLACE: u64 = 16;
 
 /// Where a key lives: `bucket (23 bits) | cell (8 bits)`, below [`PLACES`].
@@ -174,7 +174,7 @@ impl NameHash {
         Place::new(dir.bucket(), cell)
     }
 
-    /// The cookie of the entry that was the `tie`-th of its hash; `tie` is below 128.
+    /// The cookie of an entry. `tie` distinguishes names with the same hash, and is below 128.
     #[must_use]
     pub const fn cookie(self, tie: u8) -> Cookie {
         assert!(tie < 128, "a tie number has 7 bits");

@@ -1,6 +1,6 @@
-//! Bugs that are planted on purpose, to see that tests find them (docs/testing.md).
+//! The switch for planted bugs, which verify that the tests detect broken rules (docs/testing.md).
 //!
-//! Owns the switch. Without `--cfg planted=...` it is the constant `false`, and the wrong way is not in the program.
+//! Without `--cfg planted=...` it is the constant `false`, and the faulty branches are compiled out.
 
 /// Whether the bug of that name is planted: by `--cfg planted="NAME"`, or by `POLYFS_PLANTED=NAME` in the environment of a
 /// build with `--cfg planted="any"`, which serves for all of them.
@@ -11,7 +11,7 @@ macro_rules! planted {
     };
 }
 
-/// Whether the environment names it.
+/// Whether `POLYFS_PLANTED` names this bug.
 #[cfg(planted = "any")]
 #[must_use]
 pub fn is_chosen(name: &str) -> bool {
@@ -21,7 +21,7 @@ pub fn is_chosen(name: &str) -> bool {
     *CHOSEN == name
 }
 
-/// No other build asks the environment.
+/// Always false: only a build with `--cfg planted="any"` reads the environment.
 #[cfg(not(planted = "any"))]
 #[must_use]
 pub fn is_chosen(_name: &str) -> bool {

@@ -1,4 +1,4 @@
-//! The stored records of a region. Their keys are defined in `region::key`.
+//! The stored records of a region. Their keys are defined in [`crate::key`].
 
 mod inode;
 mod locks;
@@ -52,9 +52,9 @@ pub enum Blocks {
     /// Unknown: its content has not changed at level 4.
     #[default]
     Untracked,
-    /// Exactly the first so many.
+    /// Exactly this many, from the start of the file.
     Dense(u64),
-    /// So many, which its [`BlockRun`]s list.
+    /// This many, listed in its [`BlockRun`]s.
     Sparse(u64),
 }
 

@@ -50,7 +50,7 @@ pub struct Digest {
 pub enum DigestProgress {
     /// The replica has only applied up to this index.
     Behind(u64),
-    /// It has made this many steps.
+    /// The digest is in progress, and has made this many steps.
     Reading(u64),
     /// The result.
     Done(Digest),

@@ -46,13 +46,14 @@ pub struct Split {
 }
 
 impl Split {
-    /// The epoch of all pieces.
+    /// The epoch of the parent and the children after the split.
     #[must_use]
     pub const fn next_epoch(&self) -> Epoch {
         Epoch(self.epoch.0.saturating_add(1))
     }
 
-    /// What stays of `places`, and what each new region holds; `None` unless there are cuts, rising and inside.
+    /// The part of `places` that the parent keeps, and each child's range. `None` unless there are boundaries, in
+    /// ascending order and within `places`.
     #[must_use]
     pub fn pieces(&self, places: Places) -> Option<(Places, Vec<(Places, &Birth)>)> {
         let mut end = places.end;

@@ -8,8 +8,8 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Nanoseconds of a machine's boot-time clock (CLOCK_BOOTTIME: it goes on while the machine sleeps). Only comparable
-/// on the machine that read it; never sent to another.
+/// Nanoseconds of a machine's boot-time clock (CLOCK_BOOTTIME, which includes suspend). Only comparable on the machine
+/// that read it; never sent to another.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Instant(pub u64);
 

@@ -1,11 +1,11 @@
-//! Random choices of a starting node, from its seed: which waypoint first, how long to pause.
+//! A starting node's seeded random numbers, for the order of waypoints, retry jitter and bootstrap claims.
 
 use alloc::vec::Vec;
 
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
-/// A splitmix64 sequence: not secret, only spread.
+/// A SplitMix64 generator. It is not cryptographically secure.
 pub(crate) struct Draw(SplitMix64);
 
 impl Draw {
@@ -26,7 +26,7 @@ impl Draw {
         self.next() % end
     }
 
-    /// 0..count in random order.
+    /// A random permutation of `0..count`.
     pub(crate) fn order(&mut self, count: usize) -> Vec<usize> {
         let mut order: Vec<usize> = (0..count).collect();
         for i in (1..count).rev() {

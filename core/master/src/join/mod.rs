@@ -1,15 +1,14 @@
-//! How a node gets into a cluster, founds one, and stays findable (P1, P3).
+//! Joins a node to a cluster or bootstraps one, then keeps it registered at all waypoints (P1, P3).
 //!
-//! Owns the way of one start of a node from its stored [`Record`] to serving, and afterwards its registrations at all
-//! waypoints. Deliberately knows nothing of Raft or of what a cluster consists of: the driver prepares the groups when
-//! told, and carries join requests to members.
+//! [`Join`] takes one boot of a node from its stored [`Record`] to serving. It knows nothing of Raft: the driver
+//! prepares the groups on request, and delivers join requests to members.
 //!
 //! ```text
 //! fresh --Master--> joining --accepted--> member
-//!   \--None x3--> founding record synced --> claiming --> confirming --> preparing --> member record synced --> member
-//!                      ^ a restart with the record       \--refused--> withdrawing --> record removed --> fresh
+//!   \--None x3--> bootstrap record synced --> claiming --> confirming --> preparing --> member record synced --> member
+//!                      ^ a restart with the record        \--refused--> withdrawing --> record removed --> fresh
 //! ```
-//! The store id and the boot number were synced before this machine starts.
+//! The store ID and the boot number are synced before this state machine starts.
 
 mod draw;
 mod port;
@@ -34,33 +33,33 @@ use polyfs_schema::waypoint::{Answer, Claim, Member, Refusal, Reply, Request, Wa
 pub(crate) use self::draw::Draw;
 pub use self::port::{Config, Input, JoinAnswer, Output, Record, Waiting};
 
-/// Addresses of other members that are kept.
+/// The most addresses of other members that are stored.
 pub const PEERS_MAX: usize = 64;
-/// A join request is given up after this: the master may have to elect itself first.
+/// The timeout of a join request. It allows for the election of a master.
 pub const JOIN_DEADLINE: Duration = Duration::from_secs(5);
-/// From one master to the next a join is sent on at most this many times.
+/// The most redirects that a join request follows.
 const REDIRECTS_MAX: u32 = 4;
-/// A member that the waypoints have no room to list registers only this often.
+/// The registration interval of a member that is missing from a waypoint's full address list.
 const UNLISTED_PING: Duration = Duration::from_secs(10);
 
 enum Phase {
-    /// Asking all waypoints, in this order, one after the other.
+    /// Querying the remaining waypoints, one at a time.
     Asking { left: Vec<usize> },
-    /// Between two rounds.
+    /// Waiting for the next round.
     Pausing,
-    /// A record is being synced; then comes what it says.
+    /// Syncing a record, which determines the next phase.
     Persisting { op: u64 },
-    /// P3 (2) before claiming: every waypoint's id, which gives the order.
+    /// Before P3 (2): collecting every waypoint's ID, which determines the order of claims.
     Learning { left: BTreeSet<usize> },
-    /// P3 (2): claim by claim.
+    /// P3 (2): claiming each waypoint in order.
     Claiming { order: Vec<usize>, next: usize },
-    /// P3 (3): every claim is turned into a registration.
+    /// P3 (3): converting each claim into a registration.
     Confirming { order: Vec<usize>, next: usize },
-    /// A refused founder takes back what it did at these.
+    /// After a refusal: withdrawing the claim from the remaining waypoints.
     Withdrawing { left: BTreeSet<usize> },
     /// The driver prepares the groups.
     Preparing,
-    /// A member was asked to let us in.
+    /// Waiting for a member's response to the join request.
     Joining { redirects: u32 },
     /// Serving.
     Member,
@@ -71,7 +70,7 @@ struct Pending {
     sent: Instant,
 }
 
-/// The machine.
+/// The state machine of one boot of a node.
 pub struct Join {
     config: Config,
     draw: Draw,
@@ -80,7 +79,7 @@ pub struct Join {
     candidates: u32,
     round: BTreeMap<usize, Answer>,
     reached: BTreeMap<usize, WaypointId>,
-    /// Waypoints that a claim of ours may have been registered at.
+    /// The waypoints at which this node's claim may have become a registration.
     confirmed: BTreeSet<usize>,
     last_claims: Instant,
     asked: BTreeMap<u64, Pending>,
@@ -93,14 +92,14 @@ pub struct Join {
     outputs: VecDeque<Output>,
 }
 
-/// How long a founder waits between renewals of claims it already has; half a claim's life at most.
+/// The interval at which granted claims are renewed; at most half a claim's lifetime.
 const CLAIM_RENEWAL: Duration = Duration::from_secs(2);
 
 impl Join {
-    /// One start of a node; `seed` is random in production.
+    /// Starts from the stored record. `seed` is random in production.
     ///
     /// # Panics
-    /// When a store that is no member is started without any waypoint.
+    /// If the store is not a member and no waypoint is configured.
     #[must_use]
     pub fn new(config: Config, seed: u64, now: Now) -> Self {
         let is_member = matches!(config.record, Record::Member { .. });
@@ -127,13 +126,13 @@ impl Join {
             master_term: None,
             outputs: VecDeque::new(),
         };
-        // A restart doesn't know how far the last one came.
+        // The previous boot may have registered its claim at any waypoint.
         join.confirmed = (0..join.config.waypoints.len()).collect();
         join.follow_record(now.mono);
         join
     }
 
-    /// One input; then drain [`Self::poll_output`].
+    /// Handles one input. Drain [`Self::poll_output`] afterwards.
     pub fn handle_input(&mut self, now: Now, input: Input) {
         let now = now.mono;
         match input {
@@ -174,12 +173,12 @@ impl Join {
         self.time_passed(now);
     }
 
-    /// The next thing to do.
+    /// The next action for the driver.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
-    /// When to tick at the latest, and why.
+    /// The deadline of the next tick, and its purpose.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         let answers = self
@@ -203,7 +202,7 @@ impl Join {
         }
     }
 
-    /// What the store says now, as far as it is asked to be synced.
+    /// The latest record, which may not be synced yet.
     #[must_use]
     pub const fn record(&self) -> &Record {
         &self.config.record
@@ -217,7 +216,7 @@ impl Join {
 
     // --- phases -----------------------------------------------------------------------------------------------------
 
-    /// Starts what the (synced) record says.
+    /// Enters the phase that the synced record calls for.
     fn follow_record(&mut self, now: Instant) {
         self.asked.clear();
         match self.config.record.clone() {
@@ -459,7 +458,7 @@ impl Join {
         }
     }
 
-    /// P3: founding needs `None` from every waypoint, three times in a row.
+    /// P3: a bootstrap needs `None` from every waypoint in three consecutive rounds.
     fn judge_round(&mut self, now: Instant) {
         let missing = (0..self.config.waypoints.len()).find(|w| !self.round.contains_key(w));
         let obstacle = self.round.iter().find_map(|(waypoint, answer)| {
@@ -555,7 +554,7 @@ impl Join {
         }
     }
 
-    // --- founding ---------------------------------------------------------------------------------------------------
+    // --- bootstrap --------------------------------------------------------------------------------------------------
 
     fn sorted_waypoints(&self) -> Vec<String> {
         let mut names = self.config.waypoints.clone();
@@ -586,7 +585,7 @@ impl Join {
         }
     }
 
-    /// Asks for the next claim or registration, and now and then for all earlier ones again.
+    /// Requests the next claim or registration, and periodically renews the others.
     fn work_on_claims(&mut self, now: Instant) {
         let Record::Founding(claim) = self.config.record.clone() else {
             return;
@@ -661,7 +660,7 @@ impl Join {
                 if *next < order.len() {
                     return self.work_on_claims(now);
                 }
-                // P3 (4): only now, when all accepted.
+                // P3 (4): prepare the groups only after all waypoints have accepted.
                 if let Record::Founding(claim) = &self.config.record {
                     let cluster = claim.cluster;
                     self.phase = Phase::Preparing;
@@ -673,8 +672,8 @@ impl Join {
         }
     }
 
-    /// P3: a refusal before (4) removes the record, after what this founder may have registered is taken back. Where
-    /// another cluster is there already nobody waits for that: a live cluster hides a lost one.
+    /// P3: a refusal before step (4) withdraws this node's possible registrations, then removes the record. If another
+    /// cluster exists, the node does not wait for the withdrawals: a live cluster hides a lost one.
     fn refused(&mut self, now: Instant, refusal: Refusal) {
         let Record::Founding(claim) = self.config.record.clone() else {
             return;
@@ -756,7 +755,7 @@ impl Join {
         else {
             return;
         };
-        // A waypoint that just started knows nobody: what is known is kept until somebody is heard of.
+        // A restarted waypoint lists no members at first, so keep the known addresses until it lists some.
         if heard.is_empty() || *peers == heard {
             return;
         }
@@ -775,5 +774,5 @@ impl Join {
     }
 }
 
-/// The node id of a cluster's founder.
+/// The ID of the node that bootstraps a cluster.
 pub const FOUNDER: NodeId = NodeId(1);

@@ -1,6 +1,4 @@
-//! What goes into a starting node and what comes out.
-//!
-//! Owns the vocabulary between [`Join`](super::Join) and its driver, and the reasons for waiting as people read them.
+//! The inputs and outputs of [`Join`](super::Join), and the messages that explain why a node is waiting.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -10,64 +8,64 @@ use polyfs_schema::ids::{BootNumber, ClusterId, NodeId, StoreId};
 pub use polyfs_schema::waypoint::JoinRecord as Record;
 use polyfs_schema::waypoint::{Refusal, Reply, Request};
 
-/// How a node is started.
+/// The configuration of a starting node.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The waypoints' names, resolved anew at each question; at most 16, and at least one for a fresh store.
+    /// The waypoints' names, resolved again for each request; at most 16, and at least one for a fresh store.
     pub waypoints: Vec<String>,
-    /// Where this node can be reached.
+    /// The node's advertised address.
     pub address: String,
-    /// This store.
+    /// The ID of the data directory.
     pub store: StoreId,
-    /// This start of it.
+    /// The current boot number.
     pub boot: BootNumber,
-    /// Founding waits for this many fresh nodes (`--expect`); 1 does not wait.
+    /// A bootstrap waits for this many fresh nodes (`--expect`); 1 does not wait.
     pub expect: u32,
-    /// Never found (`--join-only`).
+    /// Never bootstrap a cluster (`--join-only`).
     pub join_only: bool,
-    /// What the store says.
+    /// The stored membership state.
     pub record: Record,
 }
 
-/// Why a node is not serving yet; its text is for people.
+/// The reason that a node is not serving yet. It displays as a message for the operator.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Waiting {
-    /// A waypoint does not answer. Founding needs all of them.
+    /// A waypoint is unreachable. A bootstrap needs all of them.
     Unreachable(String),
     /// A waypoint just started.
     JustStarted(String),
-    /// A cluster was here and is not heard.
+    /// A known cluster has stopped registering.
     Lost {
-        /// The one that was here.
+        /// The lost cluster.
         cluster: ClusterId,
-        /// Ours: those to tell if it is gone.
+        /// This node's waypoints, which must forget the cluster if it is permanently lost.
         waypoints: Vec<String>,
     },
-    /// Another node is founding.
+    /// Another node is bootstrapping a cluster.
     Claimed(ClusterId),
-    /// Two clusters answer.
+    /// Several clusters are registered.
     Conflict(Vec<ClusterId>),
-    /// Another founder was configured with other waypoints.
+    /// Another bootstrapping node is configured with different waypoints.
     OtherWaypoints {
-        /// Ours.
+        /// This node's waypoints.
         ours: Vec<String>,
-        /// The other's.
+        /// The other node's waypoints.
         theirs: Vec<String>,
     },
-    /// `--expect`.
+    /// Fewer nodes have registered than `--expect` requires.
     Expecting {
-        /// Fresh nodes that are here.
+        /// The number of fresh nodes that have registered.
         here: u32,
-        /// Fresh nodes that are expected.
+        /// The number of fresh nodes required.
         expected: u32,
     },
-    /// Nobody is there, and `--join-only` was given.
+    /// No cluster exists, and `--join-only` was given.
     JoinOnly,
-    /// Nobody is there; asking again before founding.
+    /// No cluster exists; the node checks again before it bootstraps one.
     Nobody,
-    /// The claim has to be repeated or withdrawn.
+    /// A waypoint refused the claim, which must be repeated or withdrawn.
     Refused(Refusal),
-    /// A member does not answer, or sent us round in circles.
+    /// A member did not respond, or there were too many redirects.
     NoAnswer(String),
     /// The cluster refuses this store.
     JoinRefused(String),
@@ -114,75 +112,76 @@ impl fmt::Display for Waiting {
     }
 }
 
-/// What came of a join request.
+/// The result of a join request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum JoinAnswer {
-    /// This store is a node now, or was before.
+    /// The store is a member, now or from before.
     Accepted {
-        /// Of this cluster.
+        /// The cluster ID.
         cluster: ClusterId,
-        /// Under this id.
+        /// The store's node ID.
         node: NodeId,
     },
-    /// The master is elsewhere.
+    /// Retry at the master, which has this address.
     Redirect(String),
-    /// No, and why.
+    /// The cluster refused the store for this reason.
     Refused(String),
-    /// Nothing, within the deadline.
+    /// No response arrived in time.
     Failed,
 }
 
-/// What happens to a starting or serving node.
+/// An event for a starting or serving node.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// Time passed.
     Tick,
-    /// A waypoint answered, or `None`: it could not be reached in time.
+    /// A waypoint request completed or timed out.
     Answered {
-        /// The number of the question.
+        /// The ID of the request.
         ask: u64,
-        /// What it said.
+        /// The response; `None` if the waypoint was unreachable.
         reply: Option<Reply>,
     },
     /// A record is synced.
     Persisted {
-        /// Its number.
+        /// The ID from [`Output::Persist`].
         op: u64,
     },
     /// The groups of the new cluster are ready to start.
     Prepared(ClusterId),
-    /// What came of [`Output::JoinVia`].
+    /// The result of [`Output::JoinVia`].
     Joined(JoinAnswer),
-    /// This node leads group 0 in a term, or does not.
+    /// The term in which this node leads group 0; `None` if it does not.
     Master(Option<u64>),
 }
 
-/// What a starting or serving node wants.
+/// An action for the driver.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Output {
-    /// Ask a waypoint; resolve its name now.
+    /// Resolve a waypoint's name and send it a request.
     Ask {
         /// Its index in the configuration.
         waypoint: usize,
-        /// To answer by.
+        /// The ID for [`Input::Answered`].
         ask: u64,
-        /// The question.
+        /// The request.
         request: Request,
     },
     /// Write and sync the record.
     Persist {
-        /// To confirm by.
+        /// The ID for [`Input::Persisted`].
         op: u64,
         /// The record.
         record: Record,
     },
-    /// Create the groups of a new cluster, synced but not started; repeated after a crash, and then a no-op.
+    /// Create and sync the groups of a new cluster, without starting them. It is repeated after a crash, and must be
+    /// idempotent.
     Prepare(ClusterId),
-    /// Ask a member to let this store in.
+    /// Send a join request to a member.
     JoinVia {
-        /// Where it listens.
+        /// The member's address.
         address: String,
-        /// Which cluster it should be of.
+        /// The cluster that it must belong to.
         cluster: ClusterId,
     },
     /// Start the groups and serve.
@@ -191,15 +190,15 @@ pub enum Output {
         cluster: ClusterId,
         /// This node.
         node: NodeId,
-        /// Whether this node just founded it.
+        /// Whether this node has just bootstrapped the cluster.
         founded: bool,
-        /// Where other members listened last.
+        /// The last known addresses of other members.
         peers: Vec<String>,
     },
-    /// Where other members listen now.
+    /// The current addresses of other members.
     Peers(Vec<String>),
-    /// Another cluster is there; the one-node rule of P3 decides what to do.
+    /// Another cluster is registered, with this address. The one-node rule of P3 applies.
     OtherCluster(ClusterId, String),
-    /// For status: why it takes so long.
+    /// Report why the node is not serving yet.
     Waiting(Waiting),
 }

@@ -1,8 +1,8 @@
-//! Founding, simulated: nodes and waypoints start at random times, restart, stand still, come back under other
-//! addresses, are partitioned from each other; messages are lost, late, or held back until long after.
+//! Simulates bootstrap. Nodes and waypoints start at random times, restart, pause, change addresses and are
+//! partitioned; messages are lost, delayed, or delivered much later.
 //!
-//! Law: while some waypoint keeps its state, never two clusters serve, so never two acknowledge writes; after the faults
-//! end, all nodes serve one.
+//! Invariant: as long as one waypoint keeps its state, at most one cluster serves, and so acknowledges writes. After
+//! the faults end, all nodes serve the same cluster.
 
 use core::ops::Range;
 use std::format;
@@ -14,13 +14,13 @@ use crate::waypoint as wp;
 const STEP: Duration = Duration::from_millis(100);
 const CALM: u64 = 900;
 const END: u64 = 5000;
-/// Seeds of one run, unless `POLYFS_SEEDS=a..b` says others.
+/// The default seeds; `POLYFS_SEEDS=a..b` overrides them.
 const SEEDS: Range<u64> = 0..2000;
-/// The longest a machine stands still, or a message is held back, in steps: longer than a claim lives.
+/// The longest pause of a machine or delay of a message, in steps. It exceeds a claim's lifetime.
 const STILL_MAX: u64 = 300;
-/// Of so many steps a machine restarts in one: some worlds leave room for what takes longer than a claim lives.
+/// The mean number of steps between a machine's restarts. The larger ones allow sequences that outlast a claim.
 const CRASH_RARITIES: [u64; 3] = [60, 400, 2000];
-/// A machine stands still before one in so many inputs of its own.
+/// The mean number of a machine's inputs between its pauses.
 const STILL_RARITIES: [u64; 3] = [12, 60, 300];
 
 struct Node {
@@ -30,7 +30,7 @@ struct Node {
     serves: Option<ClusterId>,
     up_at: u64,
     address: u64,
-    /// It stands still until then; what arrives meanwhile waits.
+    /// The node is paused until this step, and its inputs wait.
     still_until: u64,
 }
 
@@ -85,11 +85,11 @@ struct World {
     tokens: BTreeMap<u64, (usize, u64, u64)>,
     numbers: u64,
     events: BTreeMap<(u64, u64), Event>,
-    /// Waypoints that stand still, until when.
+    /// The step until which each waypoint is paused.
     still: Vec<u64>,
-    /// Nodes that can't reach waypoints.
+    /// Partitions between a node and a waypoint.
     cut: BTreeSet<(usize, usize)>,
-    /// Nodes that can't reach nodes.
+    /// Partitions between two nodes.
     apart: BTreeSet<(usize, usize)>,
     clusters: BTreeSet<ClusterId>,
 }
@@ -178,14 +178,14 @@ impl World {
         node.join = Some(Join::new(config, seed, now));
     }
 
-    /// One that no node has now; another may have had it a moment ago.
+    /// An address that no node has now. Another node may have had it a moment ago.
     fn free_address(&mut self) -> u64 {
         let taken: BTreeSet<u64> = self.nodes.iter().map(|node| node.address).collect();
         let free: Vec<u64> = (1..).filter(|a| !taken.contains(a)).take(2).collect();
         free[usize::try_from(self.draw.below(2)).expect("small")]
     }
 
-    /// Puts an event off that concerns a machine which stands still; makes one stand still now and then.
+    /// The step to which an event is deferred because its machine is paused. Also starts pauses at random.
     fn is_put_off(&mut self, event: &Event) -> Option<u64> {
         let until = match event {
             Event::Ask { waypoint, .. } => &mut self.still[*waypoint],
@@ -215,7 +215,7 @@ impl World {
         self.step < CALM && (self.cut.contains(&(node, waypoint)) || self.draw.below(20) == 0)
     }
 
-    /// Sends, unless the message is lost; some that would be are held back and arrive long after.
+    /// Sends over the faulty network. Some of the lost messages arrive much later instead.
     fn send_across(&mut self, node: usize, waypoint: usize, event: Event) {
         if !self.loses(node, waypoint) {
             self.send(event);
@@ -291,7 +291,7 @@ impl World {
         }
     }
 
-    /// A founding that was given up at an unreachable moment leaves `Lost` behind; people look and forget it.
+    /// A bootstrap that was abandoned while a waypoint was unreachable leaves `Lost` behind. The operator clears it.
     fn operator_forgets(&mut self) {
         for index in 0..self.waypoints.len() {
             let lost: Vec<ClusterId> = self.waypoints[index].lost().collect();
@@ -478,7 +478,7 @@ impl World {
     }
 }
 
-/// `Err` names the law that was broken.
+/// Runs one seed. An error names the violated invariant.
 fn run(seed: u64) -> Result<(), String> {
     let mut world = World::new(seed);
     while world.step < END {

@@ -1,4 +1,4 @@
-//! Founding, scripted and simulated: many nodes and waypoints under a seed.
+//! Joining and bootstrap against a scripted waypoint.
 
 use std::string::ToString;
 use std::vec;

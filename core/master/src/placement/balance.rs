@@ -1,8 +1,8 @@
-//! What to move so that all nodes are equally full.
+//! Chooses the replica moves that equalise the utilisation of nodes.
 //!
-//! Owns when a move is worth making, and which. A site well below the mean is fed, first from groups whose other holders
-//! are its partners; then a site well above it sheds. Every such move lowers the sum of bytes²/capacity over all sites, so
-//! balancing ends. Deliberately goes by the weights of groups, not by what disks say: they give space back late.
+//! A node well below the mean is filled first, preferably from groups whose other holders are its partners. Then a node
+//! well above the mean sheds replicas. Every move lowers the sum of bytes²/capacity over all nodes, so balancing
+//! terminates. It uses the sizes of groups rather than the disks' free space, because disks release space late.
 
 use alloc::collections::BinaryHeap;
 use alloc::vec::Vec;
@@ -10,33 +10,35 @@ use core::cmp::Reverse;
 
 use super::{Layout, Shift, sampling};
 
-/// A site within this part of the mean fill is left alone.
+/// A node within this fraction of the mean utilisation is left alone.
 const TOLERANCE: f64 = 0.03;
-/// Nothing moves between sites that differ by less than this part of the mean.
+/// Nothing moves between nodes that differ by less than this fraction of the mean.
 const STEP_MIN: f64 = 0.01;
-/// A move must still be downhill when this part of it is done: above a half, so that none is ever undone.
+/// The source must still be fuller than the target after this fraction of a move. It exceeds one half, so that no move
+/// is ever reversed.
 const DOWNHILL_AT: f64 = 0.6;
-/// Sites, beside its partners and the fullest, whose groups a site that is fed looks at.
+/// The number of nodes, besides its partners and the fullest, whose groups an underfull node considers.
 const SITES_SAMPLED: usize = 3;
-/// Groups that a site tries in vain to shed, in one look.
+/// The number of groups that a node may fail to shed in one pass.
 const GROUPS_SAMPLED: usize = 16;
 
-/// How little a move is liked, the gravest first.
+/// The drawbacks of a move, the most serious first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Cost {
-    /// It gives more partners to a site that has many: some must be left for nodes that join later.
+    /// The move adds partners to a node that has many. Some must be left for nodes that join later.
     widens: bool,
-    /// It takes from a site that is not above the mean, or gives to one that is: more moves will follow from it.
+    /// The source is not above the mean, or the target is not below it, so further moves will follow.
     relays: bool,
-    /// New partnerships.
+    /// The number of new partnerships.
     strangers: usize,
 }
 
-/// The cheapest first, then from the fullest site, then the largest group; the group and that site.
+/// Candidate moves, ordered by lowest cost, fullest source and largest group. The last fields are the group and the
+/// source.
 type Offers = BinaryHeap<(Reverse<Cost>, u64, u64, usize, usize)>;
 
 impl Layout {
-    /// One move off each full site that has none under way, to a site with room to spare.
+    /// Plans one move off each full node that has none in progress, to a node with spare free space.
     pub(crate) fn relieve(&mut self) -> Vec<Shift> {
         let mut shifts = Vec::new();
         for from in self.open().collect::<Vec<_>>() {
@@ -50,7 +52,7 @@ impl Layout {
         shifts
     }
 
-    /// The moves that level the sites, as many as the pace allows.
+    /// Plans as many balancing moves as the throttle allows.
     pub(crate) fn balance(&mut self) -> Vec<Shift> {
         let mut order: Vec<usize> = self.open().collect();
         order.sort_by_key(|site| self.fill(*site).to_bits());
@@ -78,12 +80,12 @@ impl Layout {
         self.fill(site) < self.mean * (1.0 - TOLERANCE) && self.is_known(site)
     }
 
-    /// Whether enough of its groups have been weighed: else it is fuller than it seems.
+    /// Whether the sizes of enough of a node's groups are known. Otherwise it is fuller than it seems.
     fn is_known(&self, site: usize) -> bool {
         self.sites[site].unweighed * 16 <= self.shares[site].loads.len()
     }
 
-    /// Brings a site up to the mean; whether it has to wait for moves that are under way.
+    /// Plans moves that bring a node up to the mean. Returns whether it must wait for moves in progress.
     fn feed(&mut self, to: usize, open: &[usize], shifts: &mut Vec<Shift>) -> bool {
         if !self.is_hungry(to) || self.is_receiving_enough(to) {
             return self.is_hungry(to);
@@ -132,7 +134,7 @@ impl Layout {
         awaited.is_some()
     }
 
-    /// All moves to `to` of the groups that `site` holds, from whichever holder.
+    /// Offers every move to `to` of a group that `node` holds, from any of its holders.
     fn offer(&self, site: usize, to: usize, offers: &mut Offers) {
         let loads = self.shares[site].loads.iter().copied();
         for load in loads.filter(|load| self.loads[*load].is_movable) {
@@ -148,7 +150,7 @@ impl Layout {
         }
     }
 
-    /// Brings a site down to the mean.
+    /// Plans moves that bring a node down to the mean.
     fn shed(&mut self, from: usize, shifts: &mut Vec<Shift>) {
         let is_over = |layout: &Self| layout.fill(from) > layout.mean * (1.0 + TOLERANCE);
         if !is_over(self) {
@@ -170,7 +172,7 @@ impl Layout {
         }
     }
 
-    /// The groups that are worth moving off a site, beginning with another one in each look.
+    /// The groups that are worth moving off a node, starting at a different one in each pass.
     fn sample(&self, site: usize) -> Vec<usize> {
         let loads = self.shares[site].loads.iter().copied();
         let mut loads: Vec<usize> = loads.filter(|load| self.is_worth(*load, site)).collect();
@@ -179,7 +181,7 @@ impl Layout {
         loads
     }
 
-    /// The cheapest of the wanted moves of a replica, if it can begin now.
+    /// The cheapest move of a replica that `wanted` accepts, if it can begin now.
     fn best_from(&self, load: usize, from: usize, wanted: impl Fn(Shift) -> bool) -> Option<Shift> {
         if self.is_sending_enough(load) {
             return None;
@@ -198,14 +200,14 @@ impl Layout {
         (!is_busy).then_some(Shift { load, from, to })
     }
 
-    /// Whether a group may move, and is not much smaller than the others there.
+    /// Whether a group is movable, and not much smaller than the average on its node.
     fn is_worth(&self, load: usize, from: usize) -> bool {
         let (load, share) = (&self.loads[load], &self.shares[from]);
         let as_all = load.bytes.saturating_mul(share.loads.len() as u64);
         load.is_movable && load.bytes > 1 && as_all >= share.bytes / 4
     }
 
-    /// Whether two sites differ by enough, and by less after the move.
+    /// Whether the two nodes differ enough, and would differ less after the move.
     fn levels(&self, Shift { load, from, to }: Shift) -> bool {
         let gap = self.fill(from) - self.fill(to);
         let [giver, taker] = [from, to].map(|site| self.sites[site].capacity as f64);
@@ -215,8 +217,8 @@ impl Layout {
             && gap > part / giver + part / taker
     }
 
-    /// `None` for a move that no wish for balance excuses. The taker keeps twice its headroom: else it would be the next
-    /// to be relieved.
+    /// The cost of a move; `None` if balance cannot justify it. The target must keep twice its headroom, or it would be
+    /// the next to need relief.
     fn cost(&self, Shift { load, from, to }: Shift) -> Option<Cost> {
         let taker = &self.sites[to];
         let is_allowed = self.is_worth(load, from)

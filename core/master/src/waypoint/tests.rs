@@ -1,4 +1,4 @@
-//! What a waypoint answers, case by case.
+//! A waypoint's responses, case by case.
 
 use core::time::Duration;
 use std::string::ToString;
@@ -135,7 +135,7 @@ fn only_the_standing_claim_becomes_a_registration() {
         ask(&mut w, 2001, Request::Claim(claim(3, &["x", "y"]))),
         Answer::ClaimRefused(Refusal::OtherWaypoints { .. })
     ));
-    // a renews; then it runs out, and b is next.
+    // Claim a is renewed and then expires, so b is granted.
     assert_eq!(
         ask(&mut w, 11_000, Request::Claim(a.clone())),
         Answer::ClaimGranted
@@ -162,7 +162,7 @@ fn only_the_standing_claim_becomes_a_registration() {
         Answer::Founded,
         "a repeat is the same"
     );
-    // Withdrawn, nothing of it comes back.
+    // A withdrawn claim cannot be restored.
     assert_eq!(
         ask(&mut w, 21_004, Request::Withdraw(b.clone())),
         Answer::Done

@@ -1,4 +1,4 @@
-//! How an inode's record and a directory's fragment are created, changed and shown.
+//! Creates and updates inode records and directory fragments, and derives attributes from them.
 
 use super::{Blocks, Fragment, Inode};
 use crate::attr::{self, Attr, FileKind, MODE_SGID, NewInode};
@@ -34,18 +34,18 @@ impl Inode {
         }
     }
 
-    /// Its bytes were overwritten at a time that is told only now.
+    /// Records an overwrite whose time is reported only afterwards.
     pub fn overwritten(&mut self, time: Timestamp) {
-        // A time ahead of all changes was set (utimensat(2)), and ends with the next one.
+        // An mtime set to the future with utimensat(2) lasts only until the next change.
         let ends = self.mtime > self.ctime && time > self.ctime;
         self.mtime = if ends { time } else { self.mtime.max(time) };
-        // What happened to it since (rename(2) waits for nobody) was later: that time stays, or tar(1) sees a change.
+        // Keep a later ctime, as from a rename(2), which waits for no writer. Otherwise tar(1) would see a change.
         self.change += 1;
         self.ctime = self.ctime.max(time);
         self.drop_set_id();
     }
 
-    /// Something about it changed, at `time`; whoever compares times of change sees it, be a clock behind.
+    /// Records a change at `time`. The ctime always increases, even if the clock is behind.
     pub fn touch(&mut self, time: Timestamp) {
         self.change += 1;
         self.ctime = if time > self.ctime {
@@ -89,7 +89,7 @@ impl Inode {
         }
     }
 
-    /// What the outside sees; of a directory together with its fragment here.
+    /// The attributes that clients see. A directory's are merged with its fragment in this region.
     pub fn attr(&self, ino: Ino, fragment: Option<&Fragment>) -> Attr {
         Attr {
             ino,
@@ -102,7 +102,7 @@ impl Inode {
             size: fragment.map_or(self.size, |fragment| fragment.entries),
             allocated: self.allocated(),
             atime: self.atime,
-            // Set with the inode's, and by every change of a name, also when that was set ahead.
+            // The fragment's mtime is set with the inode's, and by every entry change, even if it was in the future.
             mtime: fragment.map_or(self.mtime, |fragment| fragment.mtime),
             ctime: fragment.map_or(self.ctime, |fragment| self.ctime.max(fragment.ctime)),
             btime: self.btime,
@@ -130,7 +130,7 @@ impl Fragment {
         fragment
     }
 
-    /// Takes over what new entries inherit.
+    /// Copies from the directory's inode what new entries inherit.
     pub fn inherit(&mut self, inode: &Inode) {
         self.gid = (inode.mode & MODE_SGID != 0).then_some(inode.gid);
     }

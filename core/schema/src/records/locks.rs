@@ -12,17 +12,17 @@ use crate::planted;
 use crate::time::Timestamp;
 use crate::vfs::{LockOwner, LockRange};
 
-/// What a lock call comes to.
+/// The result of a lock operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It has this answer.
+    /// The response to the client.
     Replied(Result<MetaReply, FsError>),
-    /// Somebody else is to give the locks back first: nothing was done.
+    /// No effect: another session must first return its delegation.
     Elsewhere(Delegation),
 }
 
 impl LockRecord {
-    /// Whose the locks are to give, if they are somebody else's than this session's.
+    /// The delegation, if a session other than `session` holds it.
     pub fn elsewhere(&self, session: SessionId) -> Option<Delegation> {
         self.delegated.filter(|to| to.session != session)
     }
@@ -31,7 +31,7 @@ impl LockRecord {
         self.held.is_empty() && self.delegated.is_none() && self.contended.is_none()
     }
 
-    /// Who has to do it, when that is not this region.
+    /// The outcome while the locks are delegated; `None` if the region manages them.
     fn not_here(&self, session: SessionId) -> Option<Outcome> {
         let to = self.delegated?;
         Some(if to.session == session {
@@ -42,14 +42,15 @@ impl LockRecord {
         })
     }
 
-    /// A lock in the way of `wanted`, if any.
+    /// Finds a lock that conflicts with `wanted`.
     pub fn test(&self, owner: Owner, wanted: LockRange) -> Outcome {
         self.not_here(owner.0).unwrap_or_else(|| {
             let mut found = self.held.in_the_way(owner, wanted);
             if let Some(range) = &mut found
                 && !self.is_held_by(owner.0, range)
             {
-                // On that machine it may be another program's (fcntl(2) names none for a lock held elsewhere).
+                // The PID is another machine's, and could name an unrelated process. fcntl(2) reports none for a remote
+                // lock.
                 range.pid = 0;
             }
             Outcome::Replied(Ok(MetaReply::Lock(found)))
@@ -61,7 +62,7 @@ impl LockRecord {
         held.any(|held| held.owner.0 == session && held.range == *range)
     }
 
-    /// Takes a lock at `now`; with a wish perhaps all of them.
+    /// Acquires a lock at `now`. `wish` numbers a request for the delegation, which is granted if possible.
     pub fn set(
         &mut self,
         owner: Owner,
@@ -101,7 +102,7 @@ impl LockRecord {
         }
     }
 
-    /// Gives up an owner's locks in a range at `now`. Of what is somebody else's to give the owner has none.
+    /// Releases an owner's locks in a range at `now`. The owner has none while another session holds the delegation.
     pub fn unlock(&mut self, owner: Owner, (start, end): (u64, u64), now: Timestamp) -> MetaReply {
         if let Some(Outcome::Replied(Ok(reply))) = self.not_here(owner.0) {
             return reply;
@@ -113,7 +114,7 @@ impl LockRecord {
         MetaReply::Done
     }
 
-    /// The session gives the locks back at `now`, if they are its own by that grant.
+    /// Ends the delegation `to` at `now` and takes over its locks. Ignored unless it is the current one.
     pub fn give_back(
         &mut self,
         to: Delegation,
@@ -137,7 +138,7 @@ impl LockRecord {
         }
     }
 
-    /// A session is over: its locks go.
+    /// Releases the locks and the delegation of a session that has ended.
     pub fn drop_session(&mut self, session: SessionId) {
         self.held.retain(|held| held.owner.0 != session);
         self.delegated = self.elsewhere(session);

@@ -2,10 +2,10 @@
 
 use super::{NodeLine, Vitals};
 
-/// A node with less than this is low on space: some mounts' unsaved writes ([`crate::limits::WRITE_BACK_BYTES_MAX`] each)
-/// may not fit.
+/// A node with less free space is low on space: the buffered writes of a few mounts
+/// ([`crate::limits::WRITE_BACK_BYTES_MAX`] each) may not fit.
 const LOW_SPACE_BYTES: u64 = 1 << 30;
-/// A node is nearly full when it is low on space and has less than one part in so many.
+/// A node is nearly full when it is low on space and has less than its capacity divided by this.
 const NEARLY_FULL_PART: u64 = 20;
 
 fn headroom_bytes(capacity_bytes: u64) -> u64 {
@@ -21,21 +21,21 @@ impl NodeLine {
 }
 
 impl Vitals {
-    /// Bytes it can still take.
+    /// The node's free space in bytes.
     #[must_use]
     pub fn free_bytes(&self) -> u64 {
         self.capacity_bytes.saturating_sub(self.used_bytes)
     }
 
-    /// With less free than this it is nearly full: it gets no more replicas.
+    /// The free space below which a node is nearly full and receives no more replicas.
     #[must_use]
     pub fn headroom_bytes(&self) -> u64 {
         headroom_bytes(self.capacity_bytes)
     }
 }
 
-/// Whether so many nodes are low on space that what mounts have not saved yet may find no room: half of a region's replicas
-/// are enough to refuse it. Also as long as no node has been heard.
+/// Whether so many nodes are low on space that buffered writes may not fit: half of a region's replicas suffice to
+/// refuse them. Also true until the first node has reported.
 #[must_use]
 pub fn is_low_on_space<'a>(heard: impl Iterator<Item = &'a Vitals>, replicas: usize) -> bool {
     let (mut nodes, mut low) = (0, 0);
