@@ -1,7 +1,7 @@
-//! What goes into a client and what comes out.
+//! The inputs and outputs of a [`Client`](super::Client), which its driver delivers and executes.
 //!
-//! Owns the vocabulary between [`Client`](super) and its driver. Calls and their answers are in [`polyfs_schema::vfs`], requests
-//! to regions in [`polyfs_schema::request`], those to the master here.
+//! Calls and their replies are defined in [`polyfs_schema::vfs`], requests to regions in [`polyfs_schema::request`],
+//! and requests to the master in [`polyfs_schema::master_rpc`].
 
 use alloc::vec::Vec;
 
@@ -14,85 +14,84 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::request::{Answer, Recall, Renewed, Request};
 use polyfs_schema::vfs::{Call, Outcome};
 
-/// The driver's name for a call that waits for its outcome: each gets exactly one.
+/// The driver's ID for a call. Each call gets exactly one outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CallId(pub u64);
 
-/// The client's name for a message it sent.
+/// The client's ID for a message that it sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MessageId(pub u64);
 
-/// What happens to a client.
+/// An event for a client.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// A call of the mount.
+    /// A filesystem call.
     Call {
-        /// Its name.
+        /// The call's ID.
         id: CallId,
         /// The call.
         call: Call,
     },
-    /// The caller of a waiting call has died or was interrupted: a blocked lock is not wanted any more.
+    /// The caller of a waiting call has died or was interrupted, so a blocked lock request is withdrawn.
     Cancel {
-        /// Which.
+        /// The call's ID.
         id: CallId,
     },
-    /// A region answered.
+    /// A region responded.
     Answer {
-        /// Which message.
+        /// The ID of the request.
         message: MessageId,
-        /// What.
+        /// The response.
         answer: Answer,
-        /// The bytes beside it.
+        /// The frame's bulk data.
         payload: Bytes,
     },
-    /// A message to a node could not be delivered, or its connection broke before an answer.
+    /// A message to a node could not be delivered, or its connection broke before the response.
     Undelivered {
-        /// Which.
+        /// The ID of the request.
         message: MessageId,
     },
-    /// The master answered.
+    /// The master responded.
     MasterAnswer {
-        /// Which message.
+        /// The ID of the request.
         message: MessageId,
-        /// What.
+        /// The response.
         reply: MasterReply,
     },
-    /// The master could not be found or did not answer.
+    /// The master could not be found or did not respond.
     MasterSilent {
-        /// Which message.
+        /// The ID of the request.
         message: MessageId,
     },
     /// A node confirmed this mount's lease frame.
     LeasesRenewed {
-        /// Which frame.
+        /// The ID of the frame.
         message: MessageId,
-        /// By whom.
+        /// The responding node.
         node: NodeId,
-        /// For which of its leaderships: leases that others granted are not renewed.
+        /// The node's confirmed leaderships. Leases that other leaderships granted are not renewed.
         by: Vec<Renewed>,
     },
-    /// A leader wants a lease back.
+    /// A leader recalls a lease.
     Recall {
-        /// At which node it leads.
+        /// The leader's node.
         node: NodeId,
-        /// What it wants.
+        /// The lease and the required action.
         recall: Recall,
     },
-    /// A leader asks which of these inodes, whose last names are gone, are not open here: answered with
-    /// `MetaOp::NotOpen`, naming those.
+    /// A leader asks which of these unlinked inodes are not open here. The client lists them in a `MetaOp::NotOpen`.
     AskOpen {
-        /// Which.
+        /// The unlinked inodes.
         inos: Vec<Ino>,
     },
-    /// The kernel has dropped what `Output::Invalidate` named.
+    /// The kernel has completed an `Output::Invalidate`.
     Invalidated {
-        /// Which.
+        /// The invalidated inode.
         ino: Ino,
     },
-    /// The mount is being taken down: write back everything, give everything back, then say `Output::Gone`.
+    /// Unmount: write back all data, release all leases, then emit `Output::Gone`.
     Unmount,
-    /// Time has passed. Spurious ones do nothing.
+    /// Time has passed. Spurious ticks are harmless.
     Tick,
     /// The master is taking a snapshot of the volume.
     Era {
@@ -103,64 +102,63 @@ pub enum Input {
     },
 }
 
-/// What a client wants done.
+/// An action for the driver.
 #[derive(Clone, Debug)]
 pub enum Output {
     /// The outcome of a call.
     Reply {
-        /// Which.
+        /// The call's ID.
         id: CallId,
-        /// How it ended.
+        /// The reply or error.
         outcome: Outcome,
     },
     /// A request for a replica on a node; `Answer` or `Undelivered` follows.
     Send {
-        /// Its name.
+        /// The message's ID.
         message: MessageId,
-        /// To which node.
+        /// The destination.
         node: NodeId,
-        /// What.
+        /// The request.
         request: Request,
-        /// The bytes beside it.
+        /// The frame's bulk data.
         payload: Bytes,
     },
     /// A request for the master.
     SendMaster {
-        /// Its name.
+        /// The message's ID.
         message: MessageId,
-        /// What.
+        /// The request.
         request: MasterRequest,
     },
     /// This mount's lease frame for a node: renews all leases held there. `LeasesRenewed` follows, or `Undelivered`.
     RenewLeases {
-        /// Its name.
+        /// The message's ID.
         message: MessageId,
-        /// To which node.
+        /// The destination.
         node: NodeId,
-        /// What it says.
+        /// The regions to confirm and the leases to reclaim.
         frame: LeaseFrame,
     },
     /// The kernel must drop its pages and attributes of an inode; `Invalidated` follows.
     Invalidate {
-        /// Which.
+        /// The inode to invalidate.
         ino: Ino,
     },
-    /// The kernel must drop the attributes of an inode that it was told it may keep (`Client::keep_attr`), before
-    /// anything that follows is carried out. That waits for nothing: the inode has no page that is being read.
+    /// The kernel must drop attributes that `Client::keep_attr` allowed it to cache, before the driver executes any
+    /// later output. This cannot block, because no page of the inode is being read.
     DropAttr {
-        /// Which.
+        /// The inode.
         ino: Ino,
     },
-    /// What was written to a file here and had not been committed can't be saved any more, in whole or in part: whoever
-    /// has it open for writing hears it once.
+    /// Some or all uncommitted writes to a file are lost. Each handle that is open for writing reports the error once.
     Lost {
-        /// Which.
+        /// The file.
         ino: Ino,
     },
-    /// Locks that programs here had on a file ended with the session, and others may have them by now: who had the file open
-    /// reads and writes it no more.
+    /// This mount's locks on a file ended with the session, and other mounts may hold them now. The handles that were
+    /// open can no longer read or write.
     LocksLost {
-        /// Which.
+        /// The file.
         ino: Ino,
     },
     /// The session is open and the root is known: calls can be made.
@@ -170,10 +168,10 @@ pub enum Output {
     },
     /// The master refused a session. If the client was mounted, its calls fail from now on.
     Refused {
-        /// Why: no such volume.
+        /// The name of the missing volume.
         volume: Name,
     },
-    /// After `Input::Unmount`: nothing is left to do.
+    /// The unmount is complete.
     Gone,
 }
 

@@ -18,7 +18,8 @@ use polyfs_schema::time::Instant;
 use super::rng::Rng;
 use crate::port::MessageId;
 
-/// A region with fewer whole buckets scatters its subdirectories. They would share buckets, which a split must then cut.
+/// A region with fewer whole buckets scatters its subdirectories. They would share buckets, which a split must then
+/// divide.
 const SPARE_BUCKETS_MIN: usize = 1024;
 
 /// Where and when the message that produced a response was sent.
@@ -237,7 +238,7 @@ impl RegionMap {
             .is_some_and(|line| line.places.whole_buckets().len() >= SPARE_BUCKETS_MIN)
     }
 
-    /// Buckets for new directories: whole ones of one meta region drawn at random.
+    /// Buckets for new directories: whole ones of one randomly chosen metadata region.
     pub(super) fn draw_buckets(&self, rng: &mut Rng, count: usize) -> Vec<Bucket> {
         let regions: Vec<_> = self
             .lines

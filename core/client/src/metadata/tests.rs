@@ -1,4 +1,4 @@
-//! What a mount may show again, step by step.
+//! When a mount may use its cached views, step by step.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -55,7 +55,7 @@ fn attr(mode: u16) -> Attr {
     }
 }
 
-/// An answer to a message sent then.
+/// The route of a response to a message that was sent at `sent`.
 fn route(message: u64, sent: Instant) -> Route {
     Route {
         node: NodeId(1),
@@ -68,7 +68,7 @@ fn route(message: u64, sent: Instant) -> Route {
     }
 }
 
-/// A grant that shows the mode, and that there is no name "n".
+/// A grant of the directory's mode, and of the absence of the name "n".
 fn grant(term: u64, number: u64, mode: u16) -> request::Views {
     let name = NameView {
         dir: dir(),
@@ -102,14 +102,14 @@ fn a_view_is_used_until_its_term_is_over_and_never_again() {
     views.confirmed(leadership(4), Epoch(1), at(500), at(501));
     assert_eq!(mode(&views, at(2400)), Some(7));
     assert_eq!(mode(&views, at(2500)), None);
-    // P8: a late confirmation says nothing of what may have changed since.
+    // P8: a late confirmation does not cover changes made since the view expired.
     views.confirmed(leadership(4), Epoch(1), at(2300), at(2600));
     assert_eq!(mode(&views, at(2600)), None);
     views.granted(&route(2, at(2600)), grant(4, 9, 8), at(2601));
     assert_eq!(mode(&views, at(2602)), Some(8));
 }
 
-/// The leader has let the view go when the term was over, and has confirmed the mount again since.
+/// The leader dropped the view at the end of the term, and has confirmed the mount again since.
 #[test]
 fn a_grant_that_took_longer_than_a_term_teaches_nothing() {
     let mut views = Views::default();
@@ -129,13 +129,13 @@ fn what_is_recalled_is_forgotten_and_so_are_grants_that_come_late() {
     assert_eq!(mode(&views, at(3)), None);
     views.granted(&route(3, at(3)), grant(4, 4, 8), at(4));
     assert_eq!(mode(&views, at(4)), Some(8));
-    // Who leads no more is not heeded.
+    // A deposed leader's recall is ignored.
     let deposed = LeaseSerial { term: 3, number: 9 };
     assert!(!views.recall(GROUP, dir(), deposed));
     assert_eq!(mode(&views, at(4)), Some(8));
 }
 
-/// P8: what is asserted to a later leader says that nothing of earlier ones is used.
+/// P8: an assertion to a later leader promises that no view of an earlier one is in use.
 #[test]
 fn a_later_leadership_ends_all_views_of_earlier_ones() {
     let mut views = Views::default();
@@ -147,7 +147,7 @@ fn a_later_leadership_ends_all_views_of_earlier_ones() {
     assert_eq!(mode(&views, at(3)), None);
 }
 
-/// What a mount changes itself is not recalled from it: answers that were on their way meanwhile are no news.
+/// A mount gets no recall for its own change, so responses that were in flight during it may be stale.
 #[test]
 fn answers_from_before_an_own_change_teach_nothing() {
     let mut views = Views::default();
@@ -157,7 +157,7 @@ fn answers_from_before_an_own_change_teach_nothing() {
     assert_eq!(mode(&views, at(2)), None);
     views.granted(&route(2, at(1)), grant(4, 2, 7), at(2));
     assert_eq!(mode(&views, at(2)), None, "it may be from before or after");
-    // The change was message 3; its answer shows what became of it.
+    // The change was message 3, and its response has the new state.
     views.end_mutation(&concerns);
     views.granted(&route(3, at(1)), grant(4, 4, 8), at(3));
     views.changed(&concerns, MessageId(5));
@@ -166,14 +166,14 @@ fn answers_from_before_an_own_change_teach_nothing() {
     assert_eq!(mode(&views, at(4)), Some(8));
 }
 
-/// P8: recalls are repeated, and may come late: they forget nothing of what must not be learnt.
+/// P8: recalls are repeated and may be late. They must not reset which responses are rejected as stale.
 #[test]
 fn a_recall_that_comes_again_lets_no_answer_from_before_an_own_change_in() {
     let mut views = Views::default();
     let concerns = [ViewKey::Name(dir(), b"n".to_vec()), ViewKey::Attr(dir())];
     let serial = LeaseSerial { term: 4, number: 3 };
     assert!(views.recall(GROUP, dir(), serial));
-    // Message 2 asks. Its answer, number 5, is slow; meanwhile this mount makes a change, message 3.
+    // Message 2 is a query whose response, grant 5, is slow. Meanwhile this mount sends a change, message 3.
     views.begin_mutation(&concerns);
     views.end_mutation(&concerns);
     views.changed(&concerns, MessageId(3));
@@ -184,8 +184,8 @@ fn a_recall_that_comes_again_lets_no_answer_from_before_an_own_change_in() {
     assert_eq!(mode(&views, at(5)), Some(8));
 }
 
-/// A change that was given up may still come: what is shown later must be recalled for it, so it is shown to somebody
-/// else, as it were.
+/// An abandoned change may still be applied, and must then recall later views. So these belong to a new generation,
+/// which the leader treats like another client.
 #[test]
 fn who_gives_a_change_up_begins_anew() {
     let mut views = Views::default();
@@ -199,7 +199,7 @@ fn who_gives_a_change_up_begins_anew() {
     assert_eq!(mode(&views, at(3)), Some(8));
 }
 
-/// A split may have taken places away.
+/// A split may have moved places to another region.
 #[test]
 fn a_later_epoch_ends_all_views_of_the_region() {
     let mut views = Views::default();
@@ -210,7 +210,7 @@ fn a_later_epoch_ends_all_views_of_the_region() {
     assert_eq!(mode(&views, at(3)), None, "that was of the earlier epoch");
 }
 
-/// P8: a view of a directory that shows no entries shows that every name is absent.
+/// P8: a view of an empty directory proves that every name is absent.
 #[test]
 fn of_an_empty_directory_every_name_is_known_until_it_is_recalled() {
     let mut views = Views::default();
@@ -229,7 +229,7 @@ fn of_an_empty_directory_every_name_is_known_until_it_is_recalled() {
         !views.absent(dir(), &other, GroupId(4), at(2)),
         "not of that region"
     );
-    // What is made here is learnt, so the rest stays known.
+    // The mount caches the names that it creates, so all others stay known to be absent.
     let made = [ViewKey::Name(dir(), other.clone()), ViewKey::Attr(dir())];
     views.begin_mutation(&made);
     assert!(!absent(&views, 2), "nobody knows");
@@ -247,8 +247,7 @@ fn of_an_empty_directory_every_name_is_known_until_it_is_recalled() {
     assert!(!views.absent(dir(), &b"third".to_vec(), GROUP, at(3)));
 }
 
-/// P11: the kernel keeps attributes for a blink, and drops them before anybody is told that the view is gone.
-/// P8: of such a directory this mount knows what is there, until it is not sure of one name.
+/// P8: the mount can list such a directory from its cache, until one name becomes uncertain.
 #[test]
 fn a_directory_of_which_all_names_are_known_is_listed() {
     let mut views = Views::default();
@@ -279,6 +278,7 @@ fn a_directory_of_which_all_names_are_known_is_listed() {
     assert_eq!(names(&views, 4), None);
 }
 
+/// P11: the kernel caches attributes briefly, and drops them before the mount reports that the view is gone.
 #[test]
 fn whatever_ends_a_view_makes_the_kernel_drop_what_it_keeps() {
     let ends: [fn(&mut Views); 5] = [
@@ -304,7 +304,7 @@ fn whatever_ends_a_view_makes_the_kernel_drop_what_it_keeps() {
     }
 }
 
-/// The kernel counts from when it comes to the answer.
+/// The kernel counts the timeout from when it processes the reply.
 #[test]
 fn a_view_that_ends_soon_is_not_kept() {
     let mut views = Views::default();
@@ -313,12 +313,12 @@ fn a_view_that_ends_soon_is_not_kept() {
     assert_eq!(views.keep(&attr(7), &[], at(1900)), Duration::ZERO);
 }
 
-/// What a mount sends, with the master's and the regions' part played by hand.
+/// A client whose requests the test answers in place of the master and the regions.
 struct Mount {
     client: Client,
     now: Instant,
     sent: Vec<(MessageId, Request)>,
-    /// What the kernel was told to drop.
+    /// The inodes whose attributes the kernel had to drop.
     dropped: Vec<Ino>,
 }
 
@@ -393,7 +393,7 @@ impl Mount {
         }
     }
 
-    /// Answers the latest request that was sent.
+    /// Responds to the latest request.
     fn answer(&mut self, answer: Answer) {
         let (message, _) = self.sent.last().expect("something was asked");
         let message = *message;
@@ -438,7 +438,7 @@ fn line() -> RegionLine {
     }
 }
 
-/// P8: a change whose end is not known may come later: from then on its sender is one of those who must forget first.
+/// P8: a change with an unknown outcome may be applied later, and must then recall its own sender's views too.
 #[test]
 fn a_change_that_was_given_up_raises_the_generation() {
     let mut mount = Mount::new();
@@ -455,7 +455,7 @@ fn a_change_that_was_given_up_raises_the_generation() {
     ));
     assert_eq!(asked.header.aside.generation, 1);
     assert_eq!(asked.header.aside.inos, [dir()]);
-    // A refusal of the only copy that was sent leaves nothing behind.
+    // A refusal of the only copy sent proves that the change had no effect.
     mount.answer(Answer::Refused(Refusal::Changed));
     let (_, asked) = mount.sent.last().expect("it is tried again");
     assert_eq!(asked.header.aside.generation, 1);
@@ -468,7 +468,8 @@ fn a_change_that_was_given_up_raises_the_generation() {
     assert_eq!(asked.header.aside.generation, 2);
 }
 
-/// A walk keeps each directory open while it opens what is in it: each name would cost a question for the directory.
+/// A tree walk keeps each directory open while it opens the entries. Each would otherwise cost a query for the
+/// directory.
 #[test]
 fn attributes_of_an_open_directory_are_kept() {
     let mut mount = Mount::new();
@@ -488,7 +489,7 @@ fn attributes_of_an_open_directory_are_kept() {
     assert_eq!(kept, ATTR_KEPT);
 }
 
-/// fstat(2) follows open(2), which follows the walk that has just shown the same.
+/// fstat(2) follows open(2), which follows the path walk that has just returned the same attributes.
 #[test]
 fn attributes_outlast_an_open_under_a_lease() {
     let file = Attr {
@@ -542,7 +543,7 @@ fn attributes_outlast_an_open_under_a_lease() {
     }
 }
 
-/// P8: else whoever changes something next, this machine's next mount perhaps, would wait until its term is over.
+/// P8: otherwise the next writer, perhaps this machine's next mount, would wait for the lease term to end.
 #[test]
 fn who_unmounts_says_that_it_shows_nothing_more() {
     let mut mount = Mount::new();
@@ -565,8 +566,8 @@ fn who_unmounts_says_that_it_shows_nothing_more() {
     assert_eq!((ino.place(), serial.term, generation), (Place(0), 4, 1));
 }
 
-/// Somebody else may have written and not saved it yet: that would undo what is set. Who was shown the attributes, or holds
-/// the file's lease, knows that nobody has.
+/// Another mount may have uncommitted writes, whose commit would undo the change. A mount that has a view of the
+/// attributes, or the file's lease, knows that there are none.
 #[test]
 fn attributes_are_set_after_what_others_wrote() {
     let mut mount = Mount::new();

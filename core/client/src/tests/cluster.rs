@@ -1,6 +1,6 @@
-//! A tiny cluster: one state for all regions, strict about what a client may ask of it.
+//! A fake cluster with one state for all regions, which checks the client's requests strictly.
 //!
-//! Owns names, contents, slots and leases, as little of them as the client's rules can be shown with.
+//! It implements just enough of names, content, slots and leases to test the client's rules.
 
 mod leases;
 
@@ -47,7 +47,7 @@ struct Leases {
     waiting: VecDeque<Waiter>,
 }
 
-/// What the cluster sends besides direct answers.
+/// A message from the cluster other than a direct response.
 #[derive(Debug)]
 pub(super) enum Sent {
     Answer(u64, Answer),
@@ -62,22 +62,22 @@ pub(super) struct Cluster {
     pub map_for_clients: Vec<RegionLine>,
     pub map_version: u64,
     pub executed: u64,
-    /// Questions about names and inodes.
+    /// The number of metadata queries.
     pub queries: u64,
-    /// Of each read of data: whether it names a leadership that has answered before.
+    /// For each data read: whether it names a leadership that has served an earlier one.
     pub reads_led: core::cell::RefCell<Vec<bool>>,
     slots: BTreeMap<(GroupId, SessionId, u8), (u64, Answer)>,
     leases: BTreeMap<Ino, Leases>,
-    /// As a region keeps them; who meets a delegation is refused, and its holder recalled.
+    /// The lock records, as in a region. A request that meets a delegation is refused, and the delegation recalled.
     pub locks: BTreeMap<Ino, Record>,
-    /// Recalls of locks so far; none is sent while they are `recalls_lost`.
+    /// The number of lock recalls. None is delivered while `recalls_lost` is set.
     pub lock_recalls: u64,
     pub recalls_lost: bool,
-    /// What is written to chunks fails.
+    /// Writes to chunks fail.
     pub data_lost: bool,
     pub low_on_space: bool,
     pub no_room: bool,
-    /// Rounds of flushes that were answered.
+    /// The flush rounds that were acknowledged.
     pub flushed: Vec<u64>,
     ended: Vec<SessionId>,
     pub sessions: BTreeMap<u64, SessionId>,
@@ -224,7 +224,7 @@ impl Cluster {
         }
     }
 
-    /// A request has arrived at a node; answers go to `sent`.
+    /// Handles a request at a node. Responses go to `sent`.
     pub(super) fn request(
         &mut self,
         node: NodeId,
@@ -377,7 +377,7 @@ impl Cluster {
         }
     }
 
-    /// A session is over; nobody has told its mount yet.
+    /// Ends a session without notifying its mount.
     pub(super) fn end_session(&mut self, session: SessionId) {
         self.ended.push(session);
         for record in self.locks.values_mut() {
@@ -385,7 +385,7 @@ impl Cluster {
         }
     }
 
-    /// Who meets a delegation asks again; its holder is asked to give it back.
+    /// Recalls a delegation, and refuses the conflicting request so that it is retried.
     fn recall_locks(&mut self, ino: Ino, by: Delegation) -> Answer {
         let recall = Recall {
             group: GroupId(1),
@@ -769,18 +769,18 @@ impl Cluster {
 }
 
 impl Cluster {
-    /// All leases have run out, as far as the leaders know.
+    /// Expires all leases at the leaders.
     pub(super) fn drop_leases(&mut self) {
         self.leases.clear();
     }
 
-    /// Somebody has changed a file's content.
+    /// Simulates another mount's change of a file's content.
     pub(super) fn change_content(&mut self, ino: Ino) {
         self.inodes.get_mut(&ino).expect("it is there").content += 1;
     }
 }
 
-/// As a region does: what changes no content leaves the time of its last change alone.
+/// As in a region, an operation that changes no content leaves mtime alone.
 fn stamp(attr: &mut Attr, change: &ContentOp, time: Timestamp) {
     let leaves = matches!(
         change,

@@ -1,4 +1,4 @@
-//! Contents: write-back, truncation, holes, leases between two mounts.
+//! File content: write-back, truncation, holes, and leases between two mounts.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -145,7 +145,7 @@ pub(super) fn end(net: &mut Net, id: CallId) -> Outcome {
     net.outcomes[&(0, id)].clone()
 }
 
-/// Bytes of one who calls fdatasync are foreseen without their time; who calls fsync then waits for that too.
+/// A predicted fdatasync writes the data without the mtime. An fsync that arrives then must wait for both.
 #[test]
 fn a_sync_of_bytes_under_way_waits_for_their_time() {
     let mut net = Net::new(1, 7);
@@ -172,7 +172,7 @@ fn a_sync_of_bytes_under_way_waits_for_their_time() {
     assert!(shown <= told + TIMES_BEHIND, "{told:?} {shown:?}");
 }
 
-/// ... and hears of them when they are lost, not of their time.
+/// Such an fsync fails if the data is lost, whatever happens to the mtime.
 #[test]
 fn a_sync_of_bytes_that_are_lost_fails() {
     let mut net = Net::new(1, 8);
@@ -225,7 +225,7 @@ fn bytes_of_one_who_syncs_each_write_go_out_before_the_sync() {
     assert_eq!(chunk[1000], 77);
 }
 
-/// P8, local reads: a leader that answered need not ask the others again, until something is written or the lease is new.
+/// P8, local reads: a leader that has served a read may skip the read index, until the next write or a new lease.
 #[test]
 fn what_is_written_ends_what_leaders_have_told_before() {
     let mut net = Net::new(2, 7);
@@ -536,7 +536,7 @@ fn writers_wait_for_memory() {
     assert_eq!(net.cluster.inodes[&ino].attr.size, 12 << 20);
 }
 
-/// What one file's writer lost is memory for another's.
+/// The buffer that one file's lost writes occupied becomes available to other files.
 #[test]
 fn writers_that_wait_for_memory_go_on_when_what_filled_it_is_lost() {
     let mut net = Net::new(1, 7);
@@ -598,7 +598,7 @@ fn a_capability_set_after_a_write_outlives_that_write() {
     }
 }
 
-/// A read merges what it is told with what is unsaved when it ends: what was saved meanwhile it might have from neither.
+/// A read overlays the response with the data that is dirty when it ends. Data saved meanwhile could be in neither.
 #[test]
 fn write_back_waits_for_reads_under_way() {
     let mut net = Net::new(1, 14);
@@ -627,7 +627,7 @@ fn write_back_waits_for_reads_under_way() {
     assert_eq!(chunk[1000], 2, "committed");
 }
 
-/// It waits for write-back to begin, not to end.
+/// The read waits for write-back to begin, not to end.
 #[test]
 fn a_read_behind_write_back_goes_out_with_it() {
     let mut net = Net::new(1, 16);
@@ -651,8 +651,8 @@ fn a_read_behind_write_back_goes_out_with_it() {
     assert!(end(&mut net, second).is_ok());
 }
 
-/// Each of those who look again and again at a file that is written all the time waits for what was written before, not for
-/// what the next one waits for.
+/// When mounts repeatedly stat a file that is being written, each flush round waits only for earlier writes, not for
+/// those of the next round.
 #[test]
 fn who_looks_at_a_busy_file_is_not_put_off_by_others() {
     let mut net = Net::new(1, 17);
@@ -672,7 +672,7 @@ fn who_looks_at_a_busy_file_is_not_put_off_by_others() {
     assert_eq!(net.cluster.flushed.last(), Some(&40));
 }
 
-/// One request for each would take longer than a mount that wants the file waits.
+/// One request per write would take longer than a mount waits for the lease.
 #[test]
 fn small_writes_all_over_a_chunk_are_saved_together() {
     let mut net = Net::new(1, 15);

@@ -1,4 +1,4 @@
-//! Splits, and a directory that they cut, as a mount meets them.
+//! How a mount handles region splits, and directories that span several regions.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -15,7 +15,7 @@ use polyfs_schema::vfs::{Call, Handle, OpenFlags, Reply};
 
 use super::real::{ROOT, Real, SALT};
 
-/// Makes a file and closes it.
+/// Creates a file and closes it.
 fn create(real: &mut Real, number: u32) -> Attr {
     let new = NewInode {
         kind: FileKind::Regular,
@@ -67,7 +67,7 @@ fn set(real: &mut Real, set: SetAttr) -> Attr {
     )
 }
 
-/// The root has 20 files, and is cut in three.
+/// A root with 21 files, split across three regions.
 fn cut() -> Real {
     let mut real = Real::new();
     for number in 0..20 {
@@ -83,7 +83,7 @@ fn a_directory_is_shown_over_all_its_parts_though_the_master_knows_of_none() {
     let mut real = cut();
     for number in 21..40 {
         if number == 30 {
-            // Of that split the mount learns while it gathers.
+            // The mount learns of this split while it gathers the parts.
             real.split(3, &[200]);
             real.pass(LEASE_RENEWAL);
             assert_eq!(stat(&mut real).size, 30);
@@ -132,7 +132,7 @@ fn of_many_regions_frames_name_those_in_use() {
     assert!(!real.named.is_empty());
 }
 
-/// The kernel asks for a directory's attributes after each create.
+/// The kernel requests a directory's attributes after each create.
 #[test]
 fn a_create_and_a_stat_of_its_directory_are_one_round_trip() {
     let mut real = cut();
@@ -205,7 +205,8 @@ fn a_lease_lives_through_a_split() {
     assert!(!real.asked.iter().any(opens), "{:?}", real.asked);
 }
 
-/// Leases outlive close: who fills a directory has more than it can assert, and would stand still for a term at each split.
+/// Leases outlive close. A mount that fills a directory could hold more than one assertion can list, and would then
+/// stall for a lease term at each split.
 #[test]
 fn who_has_made_many_files_goes_on_at_once_after_a_split() {
     let mut real = Real::new();
@@ -216,7 +217,7 @@ fn who_has_made_many_files_goes_on_at_once_after_a_split() {
     assert!(create(&mut real, 10_200).ino.place() > ROOT.place());
 }
 
-/// Looks for a name that is not there, in this cell of the root's bucket.
+/// A lookup of an absent name in this cell of the root's bucket.
 fn looking(cell: u8) -> Call {
     let mut names = (0_u32..).map(|number| format!("n{number}").into_bytes());
     let place = Place::new(ROOT.bucket(), cell);
@@ -227,14 +228,14 @@ fn looking(cell: u8) -> Call {
     }
 }
 
-/// Whether a region is asked for such a name.
+/// Whether such a lookup reaches a region.
 fn asks_for(real: &mut Real, cell: u8) -> bool {
     real.asked.clear();
     assert_eq!(real.call(looking(cell)), Err(FsError::NotFound));
     !real.asked.is_empty()
 }
 
-/// P8: who asserts to the new region has forgotten what its parent showed, though it has not heard of the parent since.
+/// P8: a mount that asserts to the child has invalidated the parent's views, even without a response from the parent.
 #[test]
 fn no_view_of_the_parent_outlives_an_assertion_to_its_child() {
     let mut real = Real::new();
@@ -246,14 +247,14 @@ fn no_view_of_the_parent_outlives_an_assertion_to_its_child() {
     assert!(asks_for(&mut real, 200));
 }
 
-/// P8: the new region has been told all that this mount holds; of its parent the mount had never had anything.
+/// P8: the child has received this mount's complete assertion, and the mount had no earlier grant from the parent.
 #[test]
 fn a_first_grant_that_a_split_has_overtaken_is_not_used() {
     let mut real = Real::new();
     real.split(1, &[128]);
     assert!(asks_for(&mut real, 5));
     real.held_back = Some(Vec::new());
-    // The first question admits the session, the second is granted a view.
+    // The first query admits the session, and the second is granted a view.
     real.start(looking(200));
     real.start(looking(200));
     let late = real.held_back.replace(Vec::new()).unwrap();
@@ -267,7 +268,8 @@ fn a_first_grant_that_a_split_has_overtaken_is_not_used() {
     assert!(asks_for(&mut real, 200));
 }
 
-/// Growing seed 382: changes stood still for a term after a split, for a mount that had only reserved numbers there.
+/// Otherwise a mount that has only reserved inode numbers stalls changes for a lease term after a split (growing seed
+/// 382).
 #[test]
 fn no_leader_waits_for_who_was_shown_nothing() {
     let mut real = Real::new();

@@ -1,4 +1,4 @@
-//! Until when calls end that wait for one another.
+//! The deadlines of calls that wait for one another.
 
 use core::time::Duration;
 
@@ -29,7 +29,8 @@ fn start_read(net: &mut Net, (ino, handle): (Ino, Handle)) -> CallId {
     )
 }
 
-/// Regrown seeds 4457 and 9345: the second waited for the lease that the first had asked for, and failed with it.
+/// The second call waits for the lease that the first requested, and must not fail with it (regrown seeds 4457 and
+/// 9345).
 #[test]
 fn each_call_has_its_own_time_to_wait_for_a_lease() {
     let mut net = Net::new(1, 5);
@@ -50,7 +51,7 @@ fn each_call_has_its_own_time_to_wait_for_a_lease() {
     assert!(took + A_SECOND >= CALL_DEADLINE, "it took {took:?}");
 }
 
-/// Regrown seed 6033: a call that needs several answers had so long for each.
+/// A call that needs several responses does not get a full deadline for each (regrown seed 6033).
 #[test]
 fn a_call_has_one_time_for_all_that_it_asks() {
     let mut net = Net::new(1, 5);
@@ -66,7 +67,7 @@ fn a_call_has_one_time_for_all_that_it_asks() {
     assert_eq!(net.now.since(before.0), CALL_DEADLINE);
 }
 
-/// It waited behind what was being saved for longer than a call may take, and had no time left when its turn came.
+/// A call may queue behind write-back for longer than its deadline, and must still have time when its turn comes.
 #[test]
 fn a_call_that_waited_for_what_goes_on_has_time_when_it_begins() {
     let mut net = Net::new(1, 5);
@@ -99,7 +100,8 @@ fn a_call_that_waited_for_what_goes_on_has_time_when_it_begins() {
     }
 }
 
-/// `set` under `slow`: ten listings, each sent again every half second, kept a line of 2 Mbit/s busy for 3.3 s.
+/// Ten listings, each resent every half second, would keep a 2 Mbit/s link busy for 3.3 s (workload `set` under
+/// `slow`).
 #[test]
 fn a_node_that_is_late_with_a_listing_is_not_asked_for_it_again_soon() {
     let mut net = Net::new(1, 5);

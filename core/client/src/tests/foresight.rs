@@ -1,4 +1,4 @@
-//! Lookups that bring the lease of a file that is about to be read.
+//! Lookups that also acquire the lease of a file that is predicted to be read.
 
 use alloc::vec::Vec;
 use alloc::{format, vec};
@@ -19,7 +19,7 @@ const READ: OpenFlags = OpenFlags {
     ..BOTH
 };
 
-/// Makes so many files, and forgets that it did.
+/// Creates `count` files on mount 0, and unmounts it.
 fn files_of_another_mount(net: &mut Net, count: usize) -> Vec<(Name, Ino)> {
     let mut files = Vec::new();
     for number in 0..count {
@@ -85,7 +85,7 @@ fn a_file_that_is_looked_up_and_read_like_those_before_is_asked_for_once() {
     assert_eq!(questions.last(), Some(&1), "{questions:?}");
 }
 
-/// A mount that has opened each file it looked up, and the lookup of one more.
+/// A mount that has opened each file that it looked up, and the lookup of one more file.
 fn foreseeing(seed: u64) -> (Net, Call, Ino) {
     let mut net = Net::new(2, seed);
     let files = files_of_another_mount(&mut net, 12);
@@ -98,7 +98,7 @@ fn foreseeing(seed: u64) -> (Net, Call, Ino) {
         assert_eq!(attr(net.call(1, lookup(name))).ino, *ino);
         open(&mut net, 1, *ino, READ);
     }
-    // Longer than a file may be idle: a clock that begins at zero would hide a file that seems to have been so for ever.
+    // Exceed the idle limit. A clock near zero would hide a bug that treats a new file as idle since time zero.
     net.pass(Duration::from_secs(20));
     (net, lookup(&unused.0), unused.1)
 }
@@ -114,7 +114,7 @@ fn a_lease_that_a_lookup_brought_is_given_back_when_nobody_uses_it() {
     assert_eq!(net.cluster.holders(ino), 0);
 }
 
-/// P9: the leader is being told that the file is not open here, and may forget it: a lease on its way opens nothing.
+/// P9: the mount is reporting that the file is not open, so the leader may free it. A lease in flight must not open it.
 #[test]
 fn a_lease_that_comes_while_the_file_is_disowned_is_not_used() {
     let (mut net, lookup, ino) = foreseeing(13);

@@ -1,4 +1,4 @@
-//! Handles: what their holders are told, and what open and O_APPEND mean for each.
+//! File handles: which errors each reports, and how open and O_APPEND apply to each.
 
 use core::time::Duration;
 
@@ -10,7 +10,7 @@ use super::cluster::ROOT;
 use super::content::{BOTH, create, open, read, sync, write};
 use super::harness::Net;
 
-/// fsync(2) of one descriptor says nothing to the others, and a child that closes what it inherited says it to nobody.
+/// Neither fsync(2) of one descriptor nor a child's close of an inherited one consumes the error for the others.
 #[test]
 fn each_descriptor_hears_of_a_lost_write() {
     let mut net = Net::new(1, 16);
@@ -39,7 +39,7 @@ fn each_descriptor_hears_of_a_lost_write() {
     }
 }
 
-/// cp(1), then sync(1) of the copy: whoever wrote is gone when the bytes are lost.
+/// As with cp(1) and then sync(1) of the copy: the writer has exited by the time the data is lost.
 #[test]
 fn who_opens_a_file_later_hears_of_a_lost_write() {
     let mut net = Net::new(1, 21);
@@ -63,7 +63,7 @@ fn who_opens_a_file_later_hears_of_a_lost_write() {
     }
 }
 
-/// A mapping of a file that was opened to append, or one whose O_APPEND was cleared since.
+/// Such a write comes from a mapping of a file opened with O_APPEND, or after O_APPEND was cleared.
 #[test]
 fn what_is_written_at_a_place_is_not_appended() {
     let mut net = Net::new(1, 17);
@@ -78,7 +78,7 @@ fn what_is_written_at_a_place_is_not_appended() {
     assert_eq!(&read(&mut net, 0, file, 0, 20)[..], b"x2345678");
 }
 
-/// The kernel closes only what it was told is open.
+/// The kernel releases only the handles of successful opens.
 #[test]
 fn an_open_that_could_not_truncate_leaves_nothing_open() {
     let mut net = Net::new(1, 18);
@@ -125,7 +125,7 @@ fn a_directory_is_open_while_it_is_listed() {
     );
 }
 
-/// cp(1) looks at the answer of close(2) and at nothing later.
+/// cp(1) checks the result of close(2), and nothing later.
 #[test]
 fn close_waits_for_what_may_find_no_room() {
     for no_room in [false, true] {
@@ -152,7 +152,7 @@ fn close_waits_for_what_may_find_no_room() {
     }
 }
 
-/// An earlier copy may still be carried out: that is waited for, but not for as long as a call may take.
+/// An earlier copy of the request may still be applied. The write waits for that, but not until the call's deadline.
 #[test]
 fn a_write_that_finds_no_room_fails_soon_though_an_earlier_copy_is_on_its_way() {
     let mut net = Net::new(1, 8);

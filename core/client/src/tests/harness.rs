@@ -1,4 +1,4 @@
-//! Clients and a cluster with a network between them that may lose, delay and repeat, all from one seed.
+//! Clients and a cluster on a seeded network that loses, delays and duplicates messages.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -32,23 +32,23 @@ pub(super) struct Net {
     pub loss_percent: u64,
     pub cut_off: bool,
     pub bottleneck: Bottleneck,
-    /// No request reaches any node; the master is heard.
+    /// No request reaches any node, but the master is reachable.
     pub silent: bool,
-    /// The master answers nothing.
+    /// The master does not respond.
     pub master_silent: bool,
     /// The master refuses new sessions.
     pub volume_removed: bool,
     /// Nothing reaches this node.
     pub dead: Option<NodeId>,
-    /// How many requests that node was sent.
+    /// The number of requests sent to that node.
     pub sent_to_the_dead: usize,
     pub outcomes: BTreeMap<(usize, CallId), Outcome>,
     pub gone: Vec<usize>,
-    /// Who said that locks on which file are lost.
+    /// The client and file of each `LocksLost` output.
     pub locks_lost: Vec<(usize, Ino)>,
-    /// What a mount's kernel has to save when it is told to drop its pages.
+    /// A dirty page that a mount's kernel writes back when its pages are invalidated.
     pub unsaved: Option<(usize, Call)>,
-    /// When any kernel was told to drop its pages.
+    /// The times of all page invalidations.
     pub invalidations: Vec<Instant>,
     pub now: Instant,
     events: BTreeMap<(Instant, u64), Event>,
@@ -99,7 +99,7 @@ impl Net {
     }
 
     pub(super) fn both(&self) -> Now {
-        // Ahead of the clock that the cluster stamps with.
+        // This is ahead of the cluster's wall clock.
         let seconds = 2_000_000 + i64::try_from(self.now.0 / 1_000_000_000).unwrap();
         Now {
             mono: self.now,
@@ -110,7 +110,7 @@ impl Net {
         }
     }
 
-    /// Requests on their way to nodes.
+    /// The number of requests in flight to nodes.
     pub(super) fn arriving(&self) -> usize {
         let arrives = |event: &&Event| matches!(event, Event::Arrive(..));
         self.events.values().filter(arrives).count()
@@ -242,7 +242,7 @@ impl Net {
         }
     }
 
-    /// Runs until `done` or until that long has passed; whether it is done.
+    /// Runs until `done` or for `longest`. Returns whether `done` holds.
     pub(super) fn run_until(&mut self, longest: Duration, done: impl Fn(&Self) -> bool) -> bool {
         let end = self.now + longest;
         while !done(self) {
@@ -297,7 +297,7 @@ impl Net {
         self.outcomes[&(client, id)].clone()
     }
 
-    /// Nobody is heard for longer than a lease lasts; what others do meanwhile.
+    /// Partitions all clients for longer than a lease term, and applies `meanwhile` to the cluster.
     pub(super) fn lose_leases(&mut self, meanwhile: impl FnOnce(&mut Cluster)) {
         self.cut_off = true;
         self.pass(LEASE_TERM * 2);

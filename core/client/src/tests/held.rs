@@ -1,4 +1,4 @@
-//! Locks that are lost with a session: who relied on them hears of it (P8).
+//! Locks that are lost with a session: their holders get errors (P8).
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -17,7 +17,7 @@ use super::harness::Net;
 use super::locks::{A, B, delegate, set, unlock};
 use super::names::make;
 
-/// The first mount's session ends, and it hears so.
+/// Ends the first mount's session, and lets the mount notice.
 pub(super) fn end_session(net: &mut Net) {
     net.cluster.drop_leases();
     net.cluster.end_session(SessionId(1));
@@ -34,7 +34,7 @@ fn write_call((ino, handle): (Ino, Handle)) -> Call {
     }
 }
 
-/// Everything that an open file lets its holder do to the content, or see of it.
+/// Every call by which a handle can read or change a file's content.
 fn uses((ino, handle): (Ino, Handle)) -> [Call; 5] {
     let read = Call::Read {
         ino,
@@ -65,7 +65,7 @@ fn text(net: &Net, ino: Ino) -> &[u8] {
     net.cluster.inodes[&ino].inline.as_deref().unwrap()
 }
 
-/// Whether the region or the mount itself gave the lock.
+/// This holds for locks that the region granted, and for delegated ones.
 #[test]
 fn whoever_had_a_file_open_whose_locks_are_lost_is_shut_out_until_it_closes() {
     for delegated in [false, true] {
@@ -94,7 +94,7 @@ fn whoever_had_a_file_open_whose_locks_are_lost_is_shut_out_until_it_closes() {
         let later = (file.0, open(&mut net, 0, file.0, BOTH));
         assert_eq!(&read(&mut net, 0, later, 0, 9)[..], b"saved");
         write(&mut net, 0, later, 0, b"newer");
-        // That bytes were lost is told once, as ever.
+        // The lost write is reported once, as usual.
         assert_eq!(net.call(0, flush(file, A)), Err(FsError::Io));
         assert_eq!(net.call(0, flush(file, A)), Ok(Reply::Done));
         assert_eq!(net.call(0, set(file.0, A, 9)), Ok(Reply::Done));
@@ -139,7 +139,7 @@ fn only_what_is_locked_is_lost() {
     }
 }
 
-/// The master says that the session is over, or the region does when it is asked for the lock again.
+/// The mount learns of the session's end from the master, or from the region when it retries the lock.
 #[test]
 fn who_waits_for_a_lock_when_others_are_lost_gets_none() {
     for early in 0..16 {
@@ -162,7 +162,7 @@ fn who_waits_for_a_lock_when_others_are_lost_gets_none() {
     }
 }
 
-/// Calls under way when the session ends, and what is being saved but has no slot yet, would go on under the next one.
+/// Otherwise calls in progress, and write-back that has no slot yet, would continue under the next session.
 #[test]
 fn what_was_under_way_when_locks_were_lost_ends_with_them() {
     let mut net = Net::new(1, 4);
@@ -172,7 +172,7 @@ fn what_was_under_way_when_locks_were_lost_ends_with_them() {
     net.call(0, set(file.0, A, 0)).unwrap();
     net.silent = true;
     for _ in 0..SLOTS_PER_SESSION {
-        // Of both regions: each has but its share of the slots.
+        // Fill the slots of both regions: each has only its share.
         for ino in [ROOT, Ino::new(Place(PLACES - 1), 1)] {
             let lock = unlock(ino, B, 0);
             net.start(0, lock);
@@ -191,7 +191,8 @@ fn what_was_under_way_when_locks_were_lost_ends_with_them() {
     }
 }
 
-/// Regions may not have heard yet that the session is over, and that somebody else has the lock under which names change.
+/// The regions may not know yet that the session has ended, and that another mount holds the lock that guards the
+/// names.
 #[test]
 fn who_relies_on_locks_changes_no_names_once_the_master_may_have_ended_the_session() {
     for locked in [false, true] {
@@ -213,7 +214,7 @@ fn who_relies_on_locks_changes_no_names_once_the_master_may_have_ended_the_sessi
     }
 }
 
-/// What waits so keeps nobody from a slot, and waits no longer than there are locks.
+/// Such changes occupy no slot while they wait, and wait only as long as the mount holds locks.
 #[test]
 fn names_that_wait_for_the_master_hold_up_nothing_else() {
     let mut net = Net::new(1, 9);

@@ -1,4 +1,4 @@
-//! Delegated locks: calls that ask nobody, and what ends that (P8).
+//! Lock delegations: lock calls that send no request, and how a delegation ends (P8).
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -39,7 +39,7 @@ const fn byte(at: u64) -> LockRange {
     }
 }
 
-/// As another mount is told of it: the process is none of its machine's.
+/// The lock as another mount sees it: without a PID, because the process is on another machine.
 const fn elsewhere(at: u64) -> LockRange {
     LockRange { pid: 0, ..byte(at) }
 }
@@ -67,7 +67,7 @@ pub(super) const fn unlock(ino: Ino, owner: LockOwner, at: u64) -> Call {
     }
 }
 
-/// Makes lock calls until the file's locks are the mount's; it holds byte 0 then.
+/// Makes lock calls until the mount has the file's delegation. It then holds byte 0.
 pub(super) fn delegate(net: &mut Net, client: usize, ino: Ino) {
     for _ in 0..LOCK_CALLS_ASKED {
         assert_eq!(net.call(client, set(ino, A, 0)), Ok(Reply::Done));
@@ -120,7 +120,7 @@ fn what_is_held_here_is_in_the_way_of_others_as_ever() {
     assert!(net.cluster.lock_recalls > 0);
     assert_eq!(net.call(1, set(ino, A, 1)), Err(FsError::WouldBlock));
     assert_eq!(net.call(1, set(ino, A, 0)), Ok(Reply::Done), "it was freed");
-    // Both want it: the region decides for a while.
+    // The locks are contended, so the region manages them for a while.
     let recalls = net.cluster.lock_recalls;
     net.call(1, unlock(ino, A, 0)).unwrap();
     net.call(0, unlock(ino, B, 1)).unwrap();
@@ -162,7 +162,7 @@ fn recalls_of_what_is_not_held_and_late_ones_do_no_harm() {
     assert_eq!(net.call(1, set(ino, A, 1)), Err(FsError::WouldBlock));
 }
 
-/// The recall overtakes the answer: what came with the grant is as it was, and is used by nobody here.
+/// The recall overtakes the grant. The mount returns the granted locks unchanged, without using them.
 #[test]
 fn a_recall_before_the_answer_gives_back_what_was_never_used() {
     let mut net = Net::new(2, 5);
@@ -204,7 +204,7 @@ fn locks_go_back_with_the_last_close_and_at_unmount() {
     assert_eq!(net.cluster.lock_recalls, 0);
 }
 
-/// Somebody else may have been let in when the session has ended.
+/// If the session has ended, another mount may have acquired the lock.
 #[test]
 fn while_the_session_is_uncertain_no_lock_is_given() {
     let mut net = Net::new(2, 7);
@@ -219,7 +219,7 @@ fn while_the_session_is_uncertain_no_lock_is_given() {
     assert_ne!(net.outcomes.get(&(0, asked)), Some(&Ok(Reply::Done)));
 }
 
-/// The region knows that the session lives: what is asked of it does not wait for the master.
+/// The region knows that the session is alive, so its lock requests need not wait for the master.
 #[test]
 fn while_the_master_is_silent_the_region_gives_locks() {
     let mut net = Net::new(2, 7);
@@ -242,7 +242,7 @@ fn delegations_end_with_the_session() {
     assert_eq!(net.call(0, set(ino, B, 0)), Err(FsError::WouldBlock));
 }
 
-/// Each mount waits in every slot it may use for locks that are the other's to give.
+/// Each mount fills all its slots with requests for locks that are delegated to the other.
 #[test]
 fn two_mounts_that_wait_for_each_other_in_all_their_slots_come_through() {
     let mut net = Net::new(2, 9);
@@ -275,7 +275,7 @@ fn two_mounts_that_wait_for_each_other_in_all_their_slots_come_through() {
     assert_eq!(net.outcomes.values().filter(blocked).count(), 2 * 88);
 }
 
-/// One call after the other, from several mounts and owners, while messages are lost, late and repeated.
+/// Sequential calls from several mounts and owners, while messages are lost, delayed and duplicated.
 #[test]
 fn whatever_is_lost_or_late_locks_are_those_of_one_machine() {
     for seed in 0..60 {
@@ -287,7 +287,7 @@ fn whatever_is_lost_or_late_locks_are_those_of_one_machine() {
         let mut expected = Locks::default();
         let mut dice = Rng::new(seed);
         for step in 0..80 {
-            // Mostly one mount, so that the locks are its own for a while.
+            // Mostly use one mount, so that it keeps the delegation for a while.
             let usual = usize::from(step / 20 % 2 == 0);
             let client = if dice.below(8) == 0 { 1 - usual } else { usual };
             let owner = [A, B][usize::from(dice.below(2) == 0)];
@@ -317,7 +317,8 @@ fn whatever_is_lost_or_late_locks_are_those_of_one_machine() {
     }
 }
 
-/// Calls of several owners at once, a grant among them: each has its own byte, so their order does not matter.
+/// Concurrent calls of several owners, one of which gets the delegation. Each has its own byte, so their order does not
+/// matter.
 #[test]
 fn calls_beside_a_grant_or_a_return_are_done_once_and_not_lost() {
     for seed in 0..60 {
@@ -361,7 +362,8 @@ fn calls_beside_a_grant_or_a_return_are_done_once_and_not_lost() {
     }
 }
 
-/// One thread waits for a lock while another closes the same file, which frees all that their process has by then.
+/// One thread waits for a lock while another closes the file, which releases only the locks that the process has by
+/// then.
 #[test]
 fn a_lock_that_comes_after_a_close_goes_with_the_next() {
     let mut net = Net::new(2, 30);

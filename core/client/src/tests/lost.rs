@@ -1,4 +1,4 @@
-//! Leases that ran out or were lost: what becomes of what was not yet committed.
+//! What happens to uncommitted data when a lease expires or is lost.
 
 use alloc::vec;
 use core::time::Duration;
@@ -38,8 +38,8 @@ fn a_lost_lease_with_changed_content_is_told_once() {
     assert_eq!(read(&mut net, 0, file, 0, 10).len(), 0);
 }
 
-/// Rough seed 2620: a write-back was carried out and not answered, another mount took the file over and emptied it. The first
-/// went on showing its own size.
+/// A write-back is applied but its response is lost, then another mount takes the file over and empties it. The first
+/// mount must stop reporting its own size (rough seed 2620).
 #[test]
 fn who_was_taken_over_shows_the_size_that_others_have_left() {
     let mut net = Net::new(1, 8);
@@ -58,7 +58,7 @@ fn who_was_taken_over_shows_the_size_that_others_have_left() {
     );
 }
 
-/// Calm seed 45: the mount's own chmod raised the inode's change number, and what it had written was given up.
+/// The mount's own chmod raises the inode's change counter, which must not discard its writes (calm seed 45).
 #[test]
 fn a_lost_lease_with_changed_attributes_loses_nothing() {
     let mut net = Net::new(2, 8);
@@ -80,7 +80,7 @@ fn a_lost_lease_with_changed_attributes_loses_nothing() {
     assert_eq!(&read(&mut net, 0, file, 0, 20)[..], b"mine and mine");
 }
 
-/// P8: who has unsaved bytes asks for all that it held, whatever it is about to do: with less, others come in beside them.
+/// P8: a mount with dirty data reacquires its exclusive lease even for a read. A shared one would admit other readers.
 #[test]
 fn who_has_unsaved_bytes_takes_back_all_it_held() {
     let mut net = Net::new(2, 15);
@@ -100,7 +100,7 @@ fn who_has_unsaved_bytes_takes_back_all_it_held() {
     assert_eq!(&read(&mut net, 1, (file.0, theirs), 0, 9)[..], b"new");
 }
 
-/// P8: what was carried out in part before a lease was lost is not begun again over what others have done since.
+/// P8: a call that was partly applied before the lease was lost is not restarted over another mount's writes.
 #[test]
 fn half_of_a_call_is_not_done_again_over_others_bytes() {
     let mut net = Net::new(1, 20);
@@ -127,7 +127,7 @@ fn half_of_a_call_is_not_done_again_over_others_bytes() {
     assert_eq!(&read(&mut net, 0, file, 0, 6)[..], b"theirs");
 }
 
-/// P9: a file that is open when its session ends, and is not used, is kept for the next session if somebody unlinks it.
+/// P9: an idle file that is open when its session ends must be kept for the next session if another mount unlinks it.
 #[test]
 fn the_next_session_is_made_known_where_files_are_open() {
     let mut net = Net::new(1, 3);
@@ -139,12 +139,12 @@ fn the_next_session_is_made_known_where_files_are_open() {
     assert_eq!(held, Some(LeaseKind::Exclusive));
 }
 
-/// P8: what is still said of a session that has ended, by regions and by the master, does not end the next one.
+/// P8: late responses about an ended session, from regions or the master, do not end the next session.
 #[test]
 fn a_session_ends_once() {
     for seed in 0..200 {
         let mut net = Net::new(1, seed);
-        // About when the session is to be renewed.
+        // Wait until the session's renewal is about due.
         net.pass(SESSION_RENEWAL - Duration::from_millis(seed % 8));
         net.cluster.end_session(SessionId(1));
         for number in 0..20_u8 {
@@ -178,7 +178,7 @@ fn a_lease_that_ran_out_is_not_used() {
     assert_eq!(&read(&mut net, 0, file, 0, 10)[..], b"new");
 }
 
-/// Parts of it may be there beyond the end, and must not appear when the file grows.
+/// Parts of a failed write may lie beyond the end of the file, and must not appear when it grows.
 #[test]
 fn what_failed_is_shut_out_though_the_file_stays_open() {
     let mut net = Net::new(1, 7);
@@ -195,7 +195,7 @@ fn what_failed_is_shut_out_though_the_file_stays_open() {
     assert!(net.cluster.inodes[&file.0].attr.fence > fence);
 }
 
-/// Also when somebody wants the lease meanwhile: under a later one they would be behind a fence.
+/// This holds even if the lease is recalled meanwhile: under a later lease, the write would be fenced.
 #[test]
 fn what_was_written_after_bytes_that_are_lost_is_saved() {
     for seed in 100..150 {
@@ -227,8 +227,8 @@ fn what_was_written_after_bytes_that_are_lost_is_saved() {
     }
 }
 
-/// P8: a region grew while this mount asked it nothing, and then its first node died: the next leader, who was elsewhere, was
-/// never told what was held here, and gave it to others.
+/// P8: a region may gain replicas while this mount sends it no request. If its first node then dies, the mount must
+/// find the next leader to reclaim its leases, or that leader grants them to others.
 #[test]
 fn who_only_holds_leases_learns_where_the_next_leaders_may_be() {
     let mut net = Net::new(1, 3);

@@ -189,7 +189,7 @@ fn more_calls_than_slots_wait() {
     assert_eq!(net.cluster.inodes[&ROOT].entries.len(), 300);
 }
 
-/// P11: calls to a region that does not answer end in time, however many, and calls to another one don't wait for them.
+/// P11: any number of calls to an unresponsive region end in time, and calls to another region do not wait for them.
 #[test]
 fn a_dead_region_leaves_slots_to_the_others() {
     let mut net = Net::new(1, 5);
@@ -261,7 +261,7 @@ fn a_blocked_lock_waits_and_can_be_interrupted() {
     assert_eq!(net.outcomes[&(1, waiting)], Ok(Reply::Done));
 }
 
-/// P8: locks end with the descriptor; an owner's name is used again at once, so freeing must not undo what it locks anew.
+/// P8: locks end with the descriptor. An owner ID is reused at once, so a late release must not undo its new locks.
 #[test]
 fn locks_that_could_not_be_freed_in_time_are_freed_later_and_before_their_owner_locks_anew() {
     let mut net = Net::new(2, 7);

@@ -1,4 +1,4 @@
-//! What the kernel may keep of a file from one open to the next.
+//! When the kernel may keep a file's cached pages, and how writes through memory mappings are saved.
 
 use bytes::Bytes;
 use polyfs_schema::attr::SetAttr;
@@ -46,7 +46,7 @@ fn pages_are_kept_once_an_open_file_was_used_and_until_somebody_else_writes() {
         "nothing is known of what its kernel has"
     );
     assert_eq!(&read(&mut net, 1, (ino, theirs), 0, 9)[..], b"mine");
-    // The first open came without the lease, which somebody else held: it proves nothing.
+    // The first open got no lease, because the other mount held it, so it proves nothing about the kernel's pages.
     let more = open(&mut net, 1, ino, BOTH);
     assert!(!keeps(&net, 1, more), "its kernel has yet to open the file");
     assert_eq!(&read(&mut net, 1, (ino, more), 0, 9)[..], b"mine");
@@ -76,11 +76,11 @@ fn before_cached_bytes_are_read_nobody_is_asked_while_the_lease_lasts() {
     let before = net.now;
     assert_eq!(attr(net.call(0, look(file.1))).size, 5);
     assert_eq!(net.now, before, "answered at once");
-    // Another mount makes it longer: whoever reads on must learn it.
+    // Another mount extends the file, which a reader must notice.
     let theirs = open(&mut net, 1, file.0, BOTH);
     write(&mut net, 1, (file.0, theirs), 5, b" world");
     sync(&mut net, 1, file.0);
-    // Whatever the times were set to, the kernel sees another one, and then the true one.
+    // Whatever the times were set to, the kernel first sees a different mtime, then the true one.
     let first = attr(net.call(0, look(file.1)));
     let then = attr(net.call(0, look(file.1)));
     assert_eq!((first.size, then.size), (11, 11));
@@ -88,7 +88,7 @@ fn before_cached_bytes_are_read_nobody_is_asked_while_the_lease_lasts() {
     assert_eq!(then.mtime, net.cluster.inodes[&file.0].attr.mtime);
 }
 
-/// The kernel brings a page back that a program changed through a mapping.
+/// The kernel's write-back of a page that a process changed through a mapping.
 fn saves_page((ino, handle): (Ino, Handle), page: &[u8]) -> Call {
     Call::Write {
         ino,
@@ -103,8 +103,8 @@ fn save_page(net: &mut Net, client: usize, file: (Ino, Handle), page: &[u8]) -> 
     net.call(client, saves_page(file, page))
 }
 
-/// A leader dies, and its successor, who comes later than the lease lasts, counts it as held still: what a program stored
-/// through a mapping is the kernel's secret until somebody else wants the file.
+/// A leader dies. Its successor is elected after the lease has expired, but still counts it as held. Only the kernel
+/// knows of a store through a mapping, until another mount requests the file.
 #[test]
 fn a_mapped_page_is_saved_before_others_get_the_file_though_the_lease_has_run_out() {
     for seed in 0..20 {
@@ -124,8 +124,8 @@ fn a_mapped_page_is_saved_before_others_get_the_file_though_the_lease_has_run_ou
     }
 }
 
-/// It was shut out meanwhile, and shares the file since for the leader: that grant came with a lookup, and was of no use. It
-/// asked to be alone with it before it gave it back, behind the one who waited for it.
+/// The mount was fenced, and the leader then granted it a shared lease with a lookup, which it could not use. If it
+/// requested the exclusive lease before releasing that one, it would queue behind the mount that waits for the release.
 #[test]
 fn who_shares_a_file_gives_it_back_at_once_whatever_was_mapped() {
     let mut net = Net::new(2, 5);
@@ -141,7 +141,7 @@ fn who_shares_a_file_gives_it_back_at_once_whatever_was_mapped() {
     assert_eq!(&read(&mut net, 1, theirs, 0, 9)[..], b"Abc");
 }
 
-/// Both changed another byte of the same page: the older page would undo what the other mount has synced.
+/// The mounts change different bytes of one page. The older page would undo what the other mount has synced.
 #[test]
 fn a_mapped_page_does_not_come_back_over_what_others_wrote_after_the_lease_had_lapsed() {
     let mut net = Net::new(2, 3);
@@ -168,7 +168,7 @@ fn a_mapped_page_does_not_come_back_over_what_others_wrote_after_the_lease_had_l
     );
 }
 
-/// The kernel dropped its pages before the lease was given back.
+/// The kernel drops its pages before the lease is released.
 #[test]
 fn machines_that_store_through_mappings_take_turns() {
     let mut net = Net::new(2, 4);
@@ -183,7 +183,7 @@ fn machines_that_store_through_mappings_take_turns() {
     }
 }
 
-/// P8: a store through a mapping is told to nobody. Who might make one reads under a lease that nobody else has.
+/// P8: a store through a mapping is not reported. So a handle that could make one reads under the exclusive lease.
 #[test]
 fn what_may_be_changed_through_a_mapping_is_read_under_the_exclusive_lease() {
     let mut net = Net::new(2, 6);
@@ -195,7 +195,7 @@ fn what_may_be_changed_through_a_mapping_is_read_under_the_exclusive_lease() {
         ..BOTH
     };
     for (flags, least) in [(readers, LeaseKind::Shared), (BOTH, LeaseKind::Exclusive)] {
-        // The other mount reads last: it has the lease, and keeps what it may.
+        // The first mount reads first, so it holds the lease and keeps as much of it as it may.
         read(&mut net, 0, ours, 0, 3);
         let theirs = (ours.0, open(&mut net, 1, ours.0, flags));
         assert_eq!(&read(&mut net, 1, theirs, 0, 3)[..], b"abc");
@@ -205,7 +205,7 @@ fn what_may_be_changed_through_a_mapping_is_read_under_the_exclusive_lease() {
     }
 }
 
-/// What is stored through a mapping comes here when the kernel likes; who copies the file without its holes asks before.
+/// The kernel writes mapped pages back whenever it likes, and a sparse copy may seek for data before that.
 #[test]
 fn a_hole_that_a_writer_has_mapped_is_not_said_to_be_one() {
     let mut net = Net::new(1, 19);
@@ -238,7 +238,8 @@ fn a_hole_that_a_writer_has_mapped_is_not_said_to_be_one() {
     assert_eq!(net.call(0, seek(SeekWhat::Hole)), Ok(Reply::Offset(0)));
 }
 
-/// Behind a slow line one read(2) of SQLite took 3 s: its page was taken away dozens of times before it could copy it.
+/// Otherwise, on a slow link, the page is invalidated dozens of times before the reader can copy it, and one read(2) by
+/// SQLite takes 3 s.
 #[test]
 fn a_recall_leaves_a_reader_the_time_to_copy_its_page() {
     let mut net = Net::new(1, 20);

@@ -1,5 +1,5 @@
-//! One mount and the real leaders of meta regions on one node. Messages take no time, and no time passes unless it is said;
-//! the master never hears of a split.
+//! A test fixture of one mount and real region leaders on one node. Messages take no time, the clock advances only when
+//! the test says so, and the master never learns of a split.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec;
@@ -34,17 +34,17 @@ pub(super) const ROOT: Ino = Ino::new(Place::new(Bucket(1), 0), 1);
 pub(super) const SALT: Salt = Salt(7);
 const NODE: NodeId = NodeId(1);
 const DATA: GroupId = GroupId(100);
-/// Another region; the mount's questions go by their messages' numbers.
+/// Identifies requests from another region. The mount's requests are identified by their message IDs.
 const PEER: Asker = Asker(u64::MAX);
 
 pub(super) struct Real {
     pub client: Client,
     pub now: Now,
-    /// What the mount has asked of regions.
+    /// The requests that the mount has sent to regions.
     pub asked: Vec<RequestBody>,
     /// The entries of all regions, in order.
     pub logged: Vec<region::command::CommandBody>,
-    /// While there is one, answers wait here.
+    /// While this is `Some`, responses are held here.
     pub held_back: Option<Vec<port::Input>>,
     /// No lease frame reaches this region.
     pub mute: Option<GroupId>,
@@ -61,10 +61,10 @@ pub(super) struct Real {
     pub unreadable_chunk: Option<u64>,
     pub outcomes: BTreeMap<CallId, Outcome>,
     calls: u64,
-    /// What leaders have said to a frame, and to each other.
+    /// The leaders' responses to a lease frame, and to each other.
     renewed: Vec<Renewed>,
     replies: Vec<Answer>,
-    /// Who waits for how many of those.
+    /// The coordinator that waits for responses, and how many it expects.
     asking: Option<((GroupId, Token), usize)>,
 }
 
@@ -317,7 +317,7 @@ impl Real {
         self.outcomes.remove(&id)
     }
 
-    /// Makes a call, and all that follows at once.
+    /// Starts a call, and runs everything that follows without a timer.
     pub(super) fn start(&mut self, call: Call) -> CallId {
         self.calls += 1;
         let id = CallId(self.calls);
@@ -532,7 +532,7 @@ impl Real {
         }
     }
 
-    /// Tells a coordinator what its participants say, once all have.
+    /// Passes the participants' responses to the coordinator, once all have arrived.
     fn answer_txn(&mut self) {
         let count = self.replies.len();
         let Some(((group, token), _)) = self.asking.take_if(|(_, asked)| *asked == count) else {

@@ -1,4 +1,4 @@
-//! The times of contents: what is left behind when bytes are saved, and who sees it.
+//! Deferred mtime updates: how far the committed time lags the committed data, and what each mount sees.
 
 use core::time::Duration;
 
@@ -13,13 +13,13 @@ use super::content::{BOTH, create, end, open, read, start_sync, sync, write};
 use super::harness::Net;
 use super::names::attr;
 
-/// What a mount that dies now would leave of a file's time, and what it shows itself.
+/// A file's committed mtime, which would survive a crash of the mount, and the mtime that the mount reports.
 pub(super) fn times(net: &mut Net, ino: Ino) -> (Timestamp, Timestamp) {
     let shown = attr(net.call(0, Call::GetAttr { ino })).mtime;
     (net.cluster.inodes[&ino].attr.mtime, shown)
 }
 
-/// Overwrites and syncs until the time of the last overwrite was left behind; gives that time.
+/// Overwrites and syncs until an overwrite's mtime update is deferred. Returns that mtime.
 fn leave_behind(net: &mut Net, file: (Ino, Handle)) -> Timestamp {
     write(net, 0, file, 0, &[1; 9000]);
     sync(net, 0, file.0);
@@ -52,7 +52,7 @@ fn synced_overwrites_are_one_entry_each_and_times_follow() {
     assert_eq!(net.cluster.executed, executed + 1, "once");
 }
 
-/// Overwrites and syncs fifty times, every 5 ms and more; how often a time was committed besides.
+/// Overwrites and syncs fifty times, at least 5 ms apart. Returns the number of mtime commits.
 fn times_committed(net: &mut Net, file: (Ino, Handle), looks: bool) -> u64 {
     let before = net.cluster.executed;
     for round in 0..50 {
@@ -66,8 +66,8 @@ fn times_committed(net: &mut Net, file: (Ino, Handle), looks: bool) -> u64 {
     net.cluster.executed - before
 }
 
-/// Who looks between two synced overwrites sees by the time that there was another one, also after the mount has died; what
-/// nobody looks at need not be committed as often.
+/// A process that stats between two synced overwrites must see the mtime change, even after the mount has crashed.
+/// Unobserved times can be committed less often.
 #[test]
 fn times_that_nobody_sees_are_committed_less_often() {
     let mut net = Net::new(1, 4);
@@ -132,7 +132,7 @@ fn whoever_is_let_in_finds_times_that_were_left_behind() {
     assert_eq!(seen, shown, "before the lease was given back");
 }
 
-/// utimensat(2) may set a time ahead of everything: what is written later is not later than that.
+/// utimensat(2) may set a future mtime, which a later write must replace with an earlier one.
 #[test]
 fn a_time_that_was_set_ahead_ends_with_the_next_change() {
     let ahead = Timestamp {
@@ -199,8 +199,7 @@ fn a_time_that_can_not_be_told_any_more_is_no_lost_write() {
     assert_eq!(read(&mut net, 0, file, 0, 10000).len(), 9000);
 }
 
-/// Who copies a file with its times and overwrites some of it has changed it, and the time that was set is not that of the
-/// change.
+/// After a copy that preserves times, an overwrite must replace the explicitly set mtime.
 #[test]
 fn a_time_that_was_set_is_not_left_standing() {
     let mut net = Net::new(1, 18);

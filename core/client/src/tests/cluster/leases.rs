@@ -1,4 +1,4 @@
-//! Leases of the toy cluster: who holds which, who waits, who is recalled.
+//! The fake cluster's leases: holders, waiters and recalls.
 
 use alloc::vec::Vec;
 
@@ -15,7 +15,7 @@ use polyfs_schema::request::{
 use super::{Cluster, Sent, Waiter};
 
 impl Cluster {
-    /// All its leaderships: nobody is ever deposed here.
+    /// The renewals of all leaderships. No leader is ever deposed here.
     pub(in super::super) fn renewed(&self) -> Vec<Renewed> {
         let leads = |line: &RegionLine| Renewed {
             by: Leadership {
@@ -44,7 +44,7 @@ impl Cluster {
         holders.get(&session).map(|(kind, _)| *kind)
     }
 
-    /// Somebody is to be shown a file: its holder is asked to commit what it has.
+    /// The recall that makes a lease holder commit its changes, so that another mount can see them.
     pub(in super::super) fn flush(&self, session: SessionId, ino: Ino, round: u64) -> Recall {
         Recall {
             group: GroupId(1),
@@ -56,7 +56,7 @@ impl Cluster {
         }
     }
 
-    /// A lookup that asks for a lease has it if nobody is in the way.
+    /// Grants the lease that a lookup requests, if there is no conflict.
     pub(super) fn with_lease(
         &mut self,
         session: SessionId,
@@ -123,7 +123,7 @@ impl Cluster {
             return Some(Answer::Meta(Err(FsError::NotFound)));
         }
         let leases = self.leases.entry(ino).or_default();
-        // Who asks again keeps its turn.
+        // A retry keeps its position in the queue.
         let turn = leases
             .waiting
             .iter()
