@@ -1,8 +1,8 @@
-//! Writes the inputs that every fuzzing begins with into `corpus/`: real frames, logs, records and pieces, one value of each
-//! variant of each type, and calls drawn at random.
+//! Writes the seed inputs into `corpus/`: real frames, logs, records and snapshot pieces, one value of each variant of
+//! each type, and random calls.
 //!
-//! `cargo run -p polyfs-fuzz --example seeds`, when a format has changed or a type has been added. The same code writes the
-//! same files; what a fuzzer has found lies beside them and stays.
+//! Run `cargo run -p polyfs-fuzz --example seeds` after changing a format or adding a type. The output is
+//! deterministic, and inputs that a fuzzer has found are kept.
 
 use std::path::{Path, PathBuf};
 
@@ -19,7 +19,7 @@ use polyfs_schema::ids::{ClusterId, GroupId, ReplicaId};
 use polyfs_schema::level::{Level, Levels};
 use polyfs_store::memory::Dice;
 
-/// Calls of one seed.
+/// The number of calls in one seed input.
 const CALLS: usize = 48;
 
 fn main() -> std::io::Result<()> {
@@ -38,7 +38,7 @@ fn main() -> std::io::Result<()> {
     write_region()
 }
 
-/// The file of an input.
+/// The path of an input.
 fn file(target: &str, name: &str) -> std::io::Result<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("corpus")
@@ -69,7 +69,7 @@ fn write_values() -> std::io::Result<()> {
     Ok(())
 }
 
-/// What a node says first, and how entries and a piece of a snapshot reach a follower.
+/// A node's handshake, and the frames that carry entries and a snapshot piece to a follower.
 fn write_frames() -> std::io::Result<()> {
     let hello = Message::Hello(Hello {
         version: WIRE_VERSION,
@@ -82,7 +82,7 @@ fn write_frames() -> std::io::Result<()> {
     let command = GroupCommand::new(&5_u64, Bytes::from_static(b"what is written"));
     let membership = Membership::new_with_defaults(vec![[1, 2].into()], [1, 2, 3]);
     let membership = [&[0x81][..], &codec::encode_versioned(1, &membership)].concat();
-    // Consensus' own entries and a command: docs/format.md.
+    // Raft's own entries and a command; see docs/format.md.
     let heads: [(Bytes, usize); 3] = [
         (Bytes::from_static(&[0x80]), 0),
         (command.head, command.payload.len()),
@@ -122,7 +122,7 @@ fn write_frames() -> std::io::Result<()> {
     write("frames", "both", &stream)
 }
 
-/// The golden log, which has a record of each kind: as it is, and with sums that are made right when it is changed.
+/// The golden log, which has a record of each kind: unchanged, and with the flags that fix checksums after a mutation.
 fn write_log() -> std::io::Result<()> {
     let golden = include_bytes!("../../../store/testdata/format/v1/log-0001");
     let mut input = fold(golden);
@@ -151,7 +151,7 @@ fn write_region() -> std::io::Result<()> {
     Ok(())
 }
 
-/// What is in a region after some calls: for the audit, and as pieces of a snapshot.
+/// A region's state after some calls, as records for the audit and as snapshot pieces.
 fn write_state() -> std::io::Result<()> {
     let mut dice = Dice::new(7);
     for shape in 0..4 {
@@ -176,7 +176,7 @@ fn write_state() -> std::io::Result<()> {
     Ok(())
 }
 
-/// What the mounts asked for on the way.
+/// The requests that mounts sent during those calls.
 fn write_requests() -> std::io::Result<()> {
     let mut dice = Dice::new(7);
     // One region of each kind; see `play`.

@@ -1,7 +1,6 @@
-//! What comes over a connection: a stream of frames, their headers, and the payloads that belong to those.
+//! Fuzzes the input of a connection: a stream of frames, their headers and their payloads.
 //!
-//! Owns one way past the checksums, which no fuzzer would guess: each stream is read as it is, and once more with all
-//! sums made right.
+//! A fuzzer would never guess the checksums, so each stream is read twice: unchanged, and with its checksums fixed.
 
 use bytes::{Bytes, BytesMut};
 use polyfs_node::conn::Reassembler;
@@ -11,7 +10,7 @@ use polyfs_node::raft::types::{join_entry, split_entry};
 use polyfs_node::runtime::Frame;
 use polyfs_node::wire::{Call, Message, RaftCall};
 
-/// Streams come in pieces of any length.
+/// The size of the pieces in which a stream arrives. A reader must accept any.
 const PIECE_BYTES: usize = 7;
 
 pub(crate) fn run(stream: &[u8]) {
@@ -43,7 +42,7 @@ fn read(stream: &[u8]) {
     }
 }
 
-/// The frames of a stream that arrives in such pieces, and what ended it.
+/// The frames of a stream that arrives in pieces of this size, and the error that ended it.
 fn frames_in(stream: &[u8], piece_bytes: usize) -> (Vec<Frame>, Option<FrameError>) {
     let (mut decoder, mut buffer, mut frames) = (Decoder::default(), BytesMut::new(), Vec::new());
     for piece in stream.chunks(piece_bytes) {
@@ -59,7 +58,7 @@ fn frames_in(stream: &[u8], piece_bytes: usize) -> (Vec<Frame>, Option<FrameErro
     (frames, None)
 }
 
-/// What the receiver makes of a header and its payload before anything else is asked.
+/// Parses a header and its payload as far as the receiver does before it dispatches them.
 fn understand(message: Message, payload: Bytes) {
     let again = Message::of(message.frame(vec![payload.clone()]));
     let (again, same) = again.expect("a message that came can be sent on");
@@ -94,7 +93,7 @@ fn understand(message: Message, payload: Bytes) {
     assert_eq!(payloads, payload, "so do the payloads");
 }
 
-/// The same frames with checksums that hold.
+/// The same frames with valid checksums.
 fn sealed(stream: &[u8]) -> Vec<u8> {
     let (mut sealed, mut rest) = (Vec::new(), stream);
     while let Some(first) = rest.first_chunk::<PREFIX_BYTES>()

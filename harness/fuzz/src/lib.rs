@@ -1,9 +1,8 @@
-//! What a fuzzer calls: one function for each kind of bytes that come from outside, and one that lets calls meet the
-//! reference filesystem.
+//! The fuzz targets: one for each kind of external input, and one that checks calls against the reference filesystem.
 //!
-//! Owns what must hold whatever the bytes are: nothing panics, what was decoded comes back when it is encoded, and what
-//! was accepted can be read. Deliberately knows no fuzzer: `fuzz_targets/` hands these functions to libFuzzer, and
-//! `tests/corpus.rs` runs the inputs of `corpus/` through them. Where those come from is `examples/seeds.rs`'s business.
+//! For any input, nothing may panic, decoded values must round-trip, and accepted data must be readable. This crate
+//! does not depend on a fuzzer: `fuzz_targets/` passes these functions to libFuzzer, and `tests/corpus.rs` replays
+//! `corpus/` through them. `examples/seeds.rs` generates the seed inputs.
 #![warn(missing_docs)]
 
 mod cache;
@@ -22,16 +21,16 @@ pub mod values;
 pub use log::fold;
 pub use region::play;
 
-/// What is fuzzed, and how.
+/// A fuzz target.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
-    /// Its name, also that of its binary and of its folder in `corpus/`.
+    /// Its name, which is also that of its binary and of its folder in `corpus/`.
     pub name: &'static str,
-    /// Takes any bytes, and panics when something does not hold.
+    /// Accepts any bytes, and panics if an invariant is violated.
     pub run: fn(&[u8]),
 }
 
-/// All of them.
+/// All targets.
 pub const TARGETS: &[Target] = &[
     Target {
         name: "briefcase",
@@ -83,10 +82,10 @@ pub const TARGETS: &[Target] = &[
     },
 ];
 
-/// Hands an input to the target of that name.
+/// Runs the named target on an input.
 ///
 /// # Panics
-/// When there is no such target, and when something does not hold.
+/// If there is no such target, or an invariant is violated.
 pub fn run(name: &str, input: &[u8]) {
     let target = TARGETS.iter().find(|target| target.name == name);
     (target.expect("a target of that name").run)(input);

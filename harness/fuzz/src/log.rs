@@ -1,8 +1,8 @@
-//! The write-ahead log as a start finds it: whatever a segment holds is an error or a verdict, and what is trusted can be
-//! read and goes on.
+//! Fuzzes recovery of the write-ahead log. Any segment must yield an error or a verdict, and a log that recovery trusts
+//! must be readable and writable.
 //!
-//! Owns how an input becomes a segment (docs/format.md). It names the checksums to be made right, which no fuzzer would
-//! guess, and then has the segment's batches without the zeros between them.
+//! An input begins with flags that select the checksums to fix, which a fuzzer would never guess. The segment's batches
+//! (docs/format.md) follow, without the zeros between them.
 
 use crc_fast::crc32_iscsi;
 use polyfs_store::aligned::BLOCK_BYTES;
@@ -10,14 +10,14 @@ use polyfs_store::memory::MemoryDir;
 use polyfs_store::wal::{LogConfig, Recovered, Verdict, recover};
 
 const SEGMENT_BYTES: usize = 24 << 10;
-/// What a segment's header and a batch begin with.
+/// The magic numbers of a segment header and of a batch.
 const MAGICS: [&[u8; 8]; 2] = [b"PolyFSws", b"PolyFSwb"];
 const BATCH_HEADER_BYTES: usize = 84;
 const RECORD_HEADER_BYTES: usize = 44;
 
-/// The checksums of batches are made right.
+/// Fix the checksums of batches.
 const SEAL_BATCHES: u8 = 1;
-/// Those of records, too.
+/// Fix the checksums of records too.
 const SEAL_RECORDS: u8 = 2;
 
 pub(crate) fn run(input: &[u8]) {
@@ -33,7 +33,7 @@ pub(crate) fn run(input: &[u8]) {
     if let Some(before) = go_on(&dir) {
         let after = recover(&dir, &config()).expect("the log that was gone on with is readable");
         let after = after.expect("it is there").report;
-        // What looks like a later batch than any that was written may go on looking so.
+        // Bytes that look like a later batch than any written may still look so after the reopen.
         let sound = matches!(after.verdict, Verdict::Clean | Verdict::TornTail);
         assert!(sound, "what is written is trusted: {:?}", after.verdict);
         assert_eq!(after.groups, before.groups, "and says the same");
@@ -52,7 +52,7 @@ fn config() -> LogConfig {
     }
 }
 
-/// Reads all that a log says and goes on with it; none when it is not to be trusted.
+/// Recovers a log, reads all of it and appends to it. `None` if recovery does not trust it.
 fn go_on(dir: &MemoryDir) -> Option<Recovered> {
     let found = recover(dir, &config()).ok()??;
     let report = found.report.clone();
@@ -77,7 +77,7 @@ fn go_on(dir: &MemoryDir) -> Option<Recovered> {
     Some(report)
 }
 
-/// Puts each part at the next block: a length of two bytes stands before it.
+/// Places each part at the next block boundary. A two-byte length precedes each.
 fn unfold(mut folded: &[u8]) -> Vec<u8> {
     let mut image = vec![0; SEGMENT_BYTES];
     let mut at = 0;
@@ -94,10 +94,10 @@ fn unfold(mut folded: &[u8]) -> Vec<u8> {
     image
 }
 
-/// The input that becomes this segment, whose checksums hold already.
+/// The input that expands to this segment, whose checksums are already valid.
 ///
 /// # Panics
-/// When the segment is too long.
+/// If the segment is too long.
 #[must_use]
 pub fn fold(image: &[u8]) -> Vec<u8> {
     let mut parts: Vec<Vec<u8>> = Vec::new();
@@ -130,7 +130,7 @@ fn set_sum(bytes: &mut [u8], at: usize, sum: u32) {
     bytes[at..at + 4].copy_from_slice(&sum.to_le_bytes());
 }
 
-/// Makes the checksums of the segment's header and of all batches right, as if the writer had meant them.
+/// Fixes the checksums of the segment header and of all batches.
 fn seal(image: &mut [u8], records: bool) {
     let sum = crc32_iscsi(&image[..32]);
     set_sum(image, 32, sum);

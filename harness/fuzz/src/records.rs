@@ -1,10 +1,10 @@
-//! Records of region state, as an audit reads them from other nodes.
+//! Fuzzes the records of region state, as an audit reads them from other nodes.
 //!
-//! Owns how an input becomes records: lengths of key and value, a byte and two, then both.
+//! Each record of an input has a one-byte key length, a two-byte value length, the key and the value.
 
 use polyfs_region::audit::Census;
 
-/// Chunks looked at: a map may name very many.
+/// The most chunks to examine; a chunk map may name very many.
 const CHUNKS: usize = 64;
 
 pub(crate) fn run(mut input: &[u8]) {

@@ -1,7 +1,6 @@
-//! Calls that meet the reference filesystem: the machines of core on a toy network where nothing goes wrong, and whatever
-//! calls the input chooses.
+//! Checks fuzzed calls against the reference filesystem, using core's state machines on a fault-free toy network.
 //!
-//! Owns the world's shape, which is the input's first byte. Each call has a few bytes behind it ([`Script`]).
+//! The input's first byte selects the cluster's configuration. A few bytes then select each call ([`Script`]).
 
 use std::time::Duration;
 
@@ -9,14 +8,14 @@ use polyfs_model::linearize::{self, Verdict};
 use polyfs_model::script::Script;
 use polyfs_model::toy::{Config, Tell, World};
 
-/// So many calls show what a few thousand would, and in a moment.
+/// This many calls find as much as a few thousand would, and much faster.
 const CALLS_MAX: usize = 128;
 /// Far more simulated time than the calls take.
 const LIMIT: Duration = Duration::from_secs(3600);
-/// What is left to be done afterwards, sessions and garbage included.
+/// The time allowed for background work afterwards, including session expiry and garbage collection.
 const SETTLED: Duration = Duration::from_secs(60);
 
-/// Small files stay with their inode, larger ones have chunks.
+/// Small files are inline; larger ones have chunks.
 const FILE_BYTES_MAX: [u64; 4] = [300, 5000, 100_000, 3 << 20];
 
 fn config(shape: u8) -> Config {
@@ -39,7 +38,7 @@ fn config(shape: u8) -> Config {
     }
 }
 
-/// The world of an input, all of its calls made.
+/// Builds the world of an input, and runs all its calls.
 #[must_use]
 pub fn play(input: &[u8]) -> World {
     let (shape, calls) = input.split_first().unwrap_or((&0, &[]));
@@ -59,7 +58,7 @@ pub(crate) fn run(input: &[u8]) {
     assert!(lost.is_none(), "EIO where nothing went wrong: {lost:?}");
     let history = world.history().in_order();
     match linearize::check(&world.start(), &history) {
-        // A search that was given up says nothing.
+        // An abandoned search is inconclusive.
         Verdict::Linearizable | Verdict::TooHard { .. } => {}
         Verdict::Violated { longest, stuck } => {
             let told = stuck.iter().map(|(at, expected)| {

@@ -1,8 +1,9 @@
-//! Requests to a region as no mount would make them: its leader answers or refuses, and no entry comes into the log that
-//! would stop every replica.
+//! Fuzzes requests to a region, including those that no mount would send. The leader must respond or refuse, and never
+//! log an entry that would stop every replica.
 //!
-//! Owns a region of each kind, alone in its cluster. An input is requests one after the other: the lengths of header and
-//! payload in two bytes each, then both. What nodes ask each other is left out: they run the same code.
+//! There is one region of each kind, alone in its cluster. Each request of an input has a two-byte header length, a
+//! two-byte payload length, the header and the payload. Requests between nodes are left out, because nodes all run the
+//! same code.
 
 use std::collections::VecDeque;
 
@@ -20,7 +21,7 @@ use polyfs_schema::txn::TxnReply;
 
 /// Time between two requests.
 const STEP_MILLIS: u32 = 50;
-/// Inputs that may follow from one.
+/// The most leader inputs that one may cause.
 const INPUTS_MAX: usize = 1000;
 
 pub(crate) fn run(mut input: &[u8]) {
@@ -51,7 +52,7 @@ pub(crate) fn run(mut input: &[u8]) {
         .iter()
         .map(|region| &region.state as &dyn KvRead)
         .collect();
-    // A mount that lies about what it has seen may leave names that don't fit; that is found here, and nothing breaks.
+    // A mount that lies about its lookups may leave inconsistent names. The audit reports those, and must not fail.
     audit::meta(&states).expect("memory does not fail");
 }
 
@@ -108,7 +109,7 @@ impl Region {
         self.give(now, request);
     }
 
-    /// Gives the leader an input, and all that follows from it.
+    /// Passes an input to the leader, and then all inputs that result from it.
     fn give(&mut self, now: Now, input: Input) {
         let mut inputs = VecDeque::from([input]);
         for _ in 0..INPUTS_MAX {
@@ -128,7 +129,7 @@ impl Region {
         panic!("one input never comes to its end: {inputs:?}");
     }
 
-    /// What comes of it. Nobody else is there to be asked.
+    /// Executes an output, and returns the resulting input. There is no other region to query.
     fn carry_out(&mut self, output: Output) -> Option<Input> {
         match output {
             Output::Propose {

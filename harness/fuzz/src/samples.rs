@@ -1,22 +1,20 @@
-//! Values that nobody wrote by hand: whatever decodes after enough random bytes is one, and there is one of every variant.
-//!
-//! Owns how they are drawn, and how they are damaged.
+//! Generates sample values of every variant by decoding random bytes until they succeed, and corrupts such samples.
 
 use polyfs_decoders::Decoder;
 use polyfs_schema::codec::DecodeError;
 use polyfs_store::memory::Dice;
 
-/// So many values of a type, or one of each variant if that is more.
+/// The number of samples of a type, or one of each variant if that is more.
 const SAMPLES: usize = 40;
 const TRIES: usize = 4_000;
-/// For one of a given variant, of which some hold much that must fit together.
+/// The attempts for a given variant. Some have many fields that must all be valid.
 const TRIES_FOR_VARIANT: usize = 400_000;
 const BYTES: usize = 512;
 
-/// Mostly small numbers, which are lengths and variants that exist.
+/// Mostly small numbers, which are valid lengths and variant indexes.
 fn byte(dice: &mut Dice) -> u8 {
     let end = [3, 16, 256][dice.below_len(3)];
-    // What says that a long number follows, and makes lengths that nothing keeps.
+    // The prefixes of long integers are rare, because they make lengths that no input satisfies.
     match dice.below(40) {
         0 => [251, 252, 253, 254, 255][dice.below_len(5)],
         _ => u8::try_from(dice.below(end)).expect("below 256"),
@@ -28,7 +26,7 @@ fn bit(dice: &mut Dice) -> u8 {
     u8::from(dice.below(2) == 0)
 }
 
-/// Random bytes that are a value, of this variant if any is given.
+/// Random bytes that decode, to this variant if one is given.
 fn sample(
     dice: &mut Dice,
     decoder: &Decoder,
@@ -52,7 +50,7 @@ fn sample(
 /// One value of each variant.
 ///
 /// # Panics
-/// When there is a variant that no random bytes are.
+/// If no random bytes decode to some variant.
 #[must_use]
 pub fn of_each_variant(dice: &mut Dice, decoder: &Decoder) -> Vec<Vec<u8>> {
     let of_variant = |variant: usize| {
@@ -65,10 +63,10 @@ pub fn of_each_variant(dice: &mut Dice, decoder: &Decoder) -> Vec<Vec<u8>> {
     (0..(decoder.variants)()).map(of_variant).collect()
 }
 
-/// Enough values, some of each variant.
+/// A set of samples that includes each variant.
 ///
 /// # Panics
-/// When no random bytes are any.
+/// If no random bytes decode.
 #[must_use]
 pub fn of(dice: &mut Dice, decoder: &Decoder) -> Vec<Vec<u8>> {
     let mut samples = of_each_variant(dice, decoder);

@@ -1,7 +1,7 @@
-//! Pieces of snapshots: what a replica takes into its state, from whoever sends it.
+//! Fuzzes the Raft snapshot pieces that a replica installs.
 //!
-//! Owns how an input becomes a piece: the length of its header in two bytes, the header, the payload. The state it meets is
-//! empty, and nothing of it is kept.
+//! An input has a two-byte header length, the header and the payload. It is applied to an empty state, which is then
+//! discarded.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -52,7 +52,7 @@ pub(crate) fn run(input: &[u8]) {
         return;
     };
     STATE.with(|state| {
-        // Dropped in the end: it never was.
+        // The batch is dropped without a commit.
         let mut batch = state.begin().expect("memory does not fail");
         let mut state = batch.lineage(Lineage(1)).expect("memory does not fail");
         let payload = Bytes::copy_from_slice(payload);
@@ -62,7 +62,7 @@ pub(crate) fn run(input: &[u8]) {
     });
 }
 
-/// What was taken in is there: of a key that comes twice the later value.
+/// Checks that the state holds the piece. For a repeated key, the later value wins.
 fn holds(state: &mut LineageState<'_, MemoryDir>, piece: &SnapshotPiece, payload: &[u8]) {
     let pairs: BTreeMap<_, _> = piece.pairs.iter().cloned().collect();
     for (key, value) in pairs {

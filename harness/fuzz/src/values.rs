@@ -1,7 +1,7 @@
-//! Values in the project's own encoding: every type that comes over the wire, or back from log and state.
+//! Fuzzes the decoder of every type that is read from the wire, the log or the state.
 //!
-//! Owns the list of all decoders. An input names its decoder by two bytes that follow from the decoder's name, so that it
-//! means the same when others are added.
+//! An input selects its decoder by two bytes derived from the decoder's name, so adding decoders does not change the
+//! meaning of existing inputs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ use polyfs_schema::ids::{ClusterId, GroupId, Lineage, ReplicaId};
 use polyfs_schema::time::Timestamp;
 use polyfs_store::extents::PageMap;
 
-/// Those of node and store; core has a list of its own.
+/// The decoders of node and store; core has its own list.
 const DECODERS: &[Decoder] = &[
     Decoder::of::<Message>("message"),
     Decoder::of::<Call>("call"),
@@ -56,17 +56,17 @@ pub fn decoders() -> impl Iterator<Item = &'static Decoder> {
     decoders::all().chain(DECODERS)
 }
 
-/// What an input for this decoder begins with.
+/// The prefix of an input for this decoder.
 #[must_use]
 pub fn tag(decoder: &Decoder) -> [u8; 2] {
     let [first, second, ..] = crc32_iscsi(decoder.name.as_bytes()).to_le_bytes();
     [first, second]
 }
 
-/// Whether a decoder takes its input for a value.
+/// Whether a decoder accepts the bytes.
 ///
 /// # Panics
-/// When the value does not come back: it is decoded, encoded, and is another one then.
+/// If the decoded value does not round-trip.
 #[must_use]
 pub fn is_taken(decoder: &Decoder, bytes: &[u8]) -> bool {
     let Ok(value) = (decoder.again)(bytes) else {

@@ -1,4 +1,4 @@
-//! The inputs that are worth keeping, through the functions that a fuzzer calls.
+//! Replays the corpus through the fuzz targets.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use polyfs_fuzz::{TARGETS, Target, samples, values};
 use polyfs_store::memory::Dice;
 
-/// Changed values of each type.
+/// The number of corrupted values of each type.
 const DAMAGED: usize = 10_000;
 
 fn inputs(target: &str) -> BTreeMap<PathBuf, Vec<u8>> {
@@ -24,7 +24,7 @@ fn inputs(target: &str) -> BTreeMap<PathBuf, Vec<u8>> {
     files.map(read).collect()
 }
 
-/// Every input of a target holds, and there are some.
+/// Checks that a target has inputs, and that all of them pass.
 fn replay(name: &str) {
     let target = TARGETS.iter().find(|target| target.name == name);
     let Target { run, .. } = target.expect("a target of that name");
@@ -61,7 +61,7 @@ macro_rules! replays {
 
 replays! { briefcase cache messages mirror values frames log records snapshot config requests region }
 
-/// What the corpus holds of values would be worth little if nobody took it for one.
+/// The corpus would be of little use if the decoders rejected all of it.
 #[test]
 fn every_decoder_takes_an_input_of_the_corpus() {
     let inputs = inputs("values");
@@ -80,8 +80,8 @@ fn every_decoder_takes_an_input_of_the_corpus() {
     }
 }
 
-/// Bytes from disk and network are no values until they are decoded: cut at every byte and changed at random, they panic
-/// nowhere, and damage is noticed now and then.
+/// Input from disk and network is untrusted. Truncated at every byte and mutated at random, it never causes a panic,
+/// and some corruption is detected.
 #[test]
 fn every_decoder_survives_what_is_cut_and_changed() {
     for decoder in values::decoders() {

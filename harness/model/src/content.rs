@@ -1,6 +1,6 @@
-//! The content of one file of the reference: its size and those pages that are not all zeros.
+//! The content of a reference file: its size and its non-zero pages.
 //!
-//! Owns bytes. Each state that the checker tries is a copy of a whole tree: pages are shared, and holes cost nothing.
+//! Each state that the checker tries copies the whole tree, so pages are shared and holes cost nothing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::sync::Arc;
 const PAGE: usize = 512;
 const PAGE_BYTES: u64 = PAGE as u64;
 
-/// The content; equal when every byte is, since a page of zeros is never kept.
+/// A file's content. Equal bytes compare equal, because a page of zeros is never stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Content {
     size: u64,
@@ -60,7 +60,7 @@ impl Content {
         self.size = self.size.max(at);
     }
 
-    /// Makes bytes zeros; the size stays.
+    /// Zeroes a range without changing the size.
     pub(crate) fn zero(&mut self, from: u64, to: u64) {
         let touched = from / PAGE_BYTES..to.div_ceil(PAGE_BYTES);
         let numbers: Vec<u64> = self

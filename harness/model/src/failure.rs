@@ -1,8 +1,8 @@
-//! What every floor of the simulation reads in the words of a failure.
+//! Classifies the failure messages of every simulation level.
 
 use std::any::Any;
 
-/// What of a failure's text says which law was broken: what comes before the first figure or detail.
+/// The part of a failure message that names the violated invariant: the text before the first number or detail.
 #[must_use]
 pub fn law(text: &str) -> &str {
     let text = text.strip_prefix("the checker gave up; ").unwrap_or(text);
@@ -10,7 +10,7 @@ pub fn law(text: &str) -> &str {
     &text[..end.unwrap_or(text.len())]
 }
 
-/// What a panic said.
+/// The message of a panic.
 #[must_use]
 pub fn said(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().cloned();

@@ -1,7 +1,7 @@
-//! Calls for a workload: drawn at random, but so that most of them hit something.
+//! Generates random calls, most of which address something that exists.
 //!
-//! Owns the mix. What exists is learnt from outcomes; a call picks one of the known things by a random number, so that
-//! few steps are wasted. Names are few, so that clients meet.
+//! A workload learns existing inodes from outcomes and picks among those, so that few steps are wasted. It uses few
+//! names, so that clients conflict.
 
 use std::collections::VecDeque;
 
@@ -15,31 +15,31 @@ use polyfs_schema::vfs::{
 };
 use rand::{Rng, RngExt as _};
 
-/// Names that calls use.
+/// The number of distinct names.
 const NAMES: u32 = 6;
-/// Directories remembered.
+/// The most directories that a workload tracks.
 const DIRS_MAX: usize = 6;
-/// Open files at a time.
+/// The most open files at a time.
 const OPEN_MAX: usize = 6;
 
 /// An open file, and how it was opened.
 type Opened = (Ino, Handle, OpenFlags);
 
-/// What most calls are about. Where everything is as likely, few things meet their like.
+/// The focus of a workload. With a uniform mix, similar calls rarely conflict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mix {
     /// Some of everything.
     Even,
-    /// Names that are made, linked, moved and removed.
+    /// Creating, linking, renaming and removing names.
     Names,
-    /// Directories that are moved into each other.
+    /// Moving directories into each other.
     Directories,
-    /// What is in open files.
+    /// The content of open files.
     Content,
 }
 
 impl Mix {
-    /// By a random number: even for half of them.
+    /// Chooses a mix from a random number; half of all numbers give [`Self::Even`].
     #[must_use]
     pub const fn draw(random: u64) -> Self {
         match random % 6 {
@@ -51,13 +51,13 @@ impl Mix {
     }
 }
 
-/// What one client knows, and what it does next.
+/// The call generator of one client.
 #[derive(Clone, Debug)]
 pub struct Workload {
     dirs: Vec<Ino>,
     files: Vec<Ino>,
     open: Vec<Opened>,
-    /// How large files get, in bytes: small ones stay inline, larger ones have chunks.
+    /// The largest file size in bytes. Small files stay inline; larger ones have chunks.
     size_max: u64,
     mix: Mix,
     sets_directories: bool,
@@ -70,7 +70,7 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// A client that knows the root.
+    /// A workload that knows only the root.
     #[must_use]
     pub fn new(root: Ino, size_max: u64) -> Self {
         Self {
@@ -87,13 +87,13 @@ impl Workload {
         }
     }
 
-    /// The same with another mix than the even one.
+    /// Sets the mix.
     #[must_use]
     pub fn of(self, mix: Mix) -> Self {
         Self { mix, ..self }
     }
 
-    /// The same, which changes attributes of directories too if it `sets`, and lists them more often.
+    /// If `sets`, also changes the attributes of directories, and lists them more often.
     #[must_use]
     pub fn setting_directories(self, sets: bool) -> Self {
         Self {
@@ -102,7 +102,7 @@ impl Workload {
         }
     }
 
-    /// The same, with ACLs, temporary files and whiteouts if it `uses` them. They need feature level 4.
+    /// If `uses`, adds ACLs, temporary files and whiteouts. They need feature level 4.
     #[must_use]
     pub fn using_extensions(self, uses: bool) -> Self {
         Self {
@@ -111,13 +111,13 @@ impl Workload {
         }
     }
 
-    /// The same, which writes, changes and closes new files in a row, as tar does, if it `unpacks`.
+    /// If `unpacks`, writes, changes and closes new files in a row, as tar does.
     #[must_use]
     pub fn unpacking(self, unpacks: bool) -> Self {
         Self { unpacks, ..self }
     }
 
-    /// The same, which reads what it lists, like `grep -r`, if it `walks`.
+    /// If `walks`, reads the files that it lists, like `grep -r`.
     #[must_use]
     pub fn walking(self, walks: bool) -> Self {
         Self {
@@ -126,7 +126,7 @@ impl Workload {
         }
     }
 
-    /// Learns from how a call ended.
+    /// Updates the known inodes and handles from a call's outcome.
     pub fn learn(&mut self, call: &Call, outcome: &Outcome) {
         if let (Some(walk), Ok(Reply::Entries(entries))) = (&mut self.walk, outcome) {
             // Other names belong to programs whose calls are not in the history.
@@ -148,7 +148,7 @@ impl Workload {
         match (call, outcome) {
             (_, Ok(Reply::Created(attr, handle))) => {
                 self.know(attr.ino, attr.kind);
-                // A create may meet a symbolic link; the kernel does not give that to its caller.
+                // A create may find a symbolic link, which the kernel does not return to its caller.
                 if attr.kind == FileKind::Regular {
                     let flags = match call {
                         Call::Create { flags, .. } => *flags,
@@ -177,7 +177,7 @@ impl Workload {
         let (known, max) = match kind {
             FileKind::Directory => (&mut self.dirs, DIRS_MAX),
             FileKind::Regular => (&mut self.files, 16),
-            // Nothing else is ever opened through the filesystem: the kernel does that itself.
+            // The kernel opens all other file types itself, without the filesystem.
             _ => return,
         };
         if !known.contains(&ino) {
@@ -282,7 +282,7 @@ impl Workload {
         })
     }
 
-    /// What programs do most: look up names and stat what they name, in few places, again and again.
+    /// The most common calls of programs: repeated lookups and stats in a few directories.
     fn look(&self, random: &mut impl Rng) -> Call {
         let dir = self.dir(random);
         match random.random_range(0..4) {
@@ -298,7 +298,7 @@ impl Workload {
         }
     }
 
-    /// What concerns all parts of a directory that is cut.
+    /// A call that involves all parts of a split directory.
     fn on_directory(&self, random: &mut impl Rng) -> Call {
         let (ino, mut set) = (self.dir(random), SetAttr::default());
         match random.random_range(0..6) {
@@ -384,7 +384,7 @@ impl Workload {
     }
 
     fn dir(&self, random: &mut impl Rng) -> Ino {
-        // The root is as likely as all others together: that is where clients meet.
+        // The root is as likely as all others together, because clients conflict there.
         if random.random_ratio(1, 2) {
             self.dirs[0]
         } else {
@@ -392,7 +392,7 @@ impl Workload {
         }
     }
 
-    /// Few directories, which all clients know, under fewer names: two renames may make a cycle that neither makes alone.
+    /// Uses a few shared directories and fewer names, so that two renames may form a cycle that neither forms alone.
     fn on_directories(&self, random: &mut impl Rng) -> Call {
         let mut place = || (pick(&self.dirs, random), name_of(random.random_range(0..2)));
         let ((dir, name), (to_dir, to_name)) = (place(), place());
@@ -540,7 +540,7 @@ impl Workload {
         let (ino, handle, flags) = self.open[at];
         let offset = random.random_range(0..self.size_max);
         let what = match random.random_range(0..100) {
-            // The kernel lets nobody write to what is open to be read.
+            // The kernel refuses writes to a read-only handle.
             0..35 | 73..84 if !flags.write => 35,
             what => what,
         };

@@ -1,6 +1,6 @@
-//! What happened: calls, when they were made, how they ended.
+//! A history: calls, their start and end, and their outcomes.
 //!
-//! Owns the record that checkers judge. Deliberately judges nothing.
+//! This module only records it; the checkers are elsewhere.
 
 mod cuts;
 mod parts;
@@ -17,37 +17,38 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClientId(pub u32);
 
-/// What happened.
+/// The kind of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
     /// A call.
     Call,
-    /// A call that a program made through its kernel: of the inode in its answer only number and kind are known. What it is
-    /// like then is asked by a call of its own.
+    /// A call that a program made through the kernel. Only the number and type of the inode in its reply are known; a
+    /// separate call fetches the attributes.
     Named,
-    /// Of a change of content whose end nobody learnt only what lies within the size that the file has then: data is
-    /// committed before size (P9), so a mount that dies between the two has done this much.
+    /// The part of a content change with an unknown outcome that lies within the file's size at that time. Data is
+    /// committed before the size (P9), so a mount that crashes between the two has done this much.
     WithinSize,
-    /// The mount lost the term of its lease with changes of the call's inode uncommitted, and they can't be saved any
-    /// more: all, some or none of them are there (P8). At some time between the first of them and now.
+    /// The mount's lease expired with uncommitted changes of the call's inode, which can no longer be saved. All, some
+    /// or none of them took effect (P8), at some time between the first of them and now.
     Lost,
-    /// The cutting of what a call opened with O_TRUNC, at some time during the call: open(2) finds the name and cuts the
-    /// file, and does not promise that nobody comes in between.
+    /// The truncation by an open with O_TRUNC, at some time during the call. open(2) does not promise that its lookup
+    /// and its truncation are atomic.
     Cut,
 }
 
-/// One call.
+/// One call, or one step or effect of a call.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Event {
-    /// Whether it was one.
+    /// The kind of event.
     pub kind: Kind,
-    /// Who made it.
+    /// The calling mount.
     pub client: ClientId,
-    /// What it was.
+    /// The call.
     pub call: Call,
-    /// When it was made, in the history's own steps.
+    /// The step of the history at which it began.
     pub invoked: u64,
-    /// When and how it ended; `None` when nobody ever learnt: it may have happened at any time since, or never.
+    /// Its last step and its outcome. `None` if the outcome is unknown: the call may have taken effect at any time
+    /// since, or never.
     pub ended: Option<(u64, Outcome)>,
 }
 
@@ -72,12 +73,12 @@ pub struct History {
 }
 
 impl History {
-    /// A call is made; the number names it.
+    /// Records the start of a call, and returns its event number.
     pub fn invoke(&mut self, client: ClientId, call: Call) -> usize {
         self.invoke_as(Kind::Call, client, call)
     }
 
-    /// The same for a call of a certain kind.
+    /// Like [`Self::invoke`], for an event of a given kind.
     pub fn invoke_as(&mut self, kind: Kind, client: ClientId, call: Call) -> usize {
         self.steps += 1;
         self.events.push(Event {
@@ -90,10 +91,10 @@ impl History {
         self.events.len() - 1
     }
 
-    /// A call ended.
+    /// Records the outcome of a call.
     ///
     /// # Panics
-    /// When it had ended already: each call has one outcome.
+    /// If it has already ended: each call has one outcome.
     pub fn end(&mut self, event: usize, outcome: Outcome) {
         self.steps += 1;
         let event = &mut self.events[event];
@@ -104,17 +105,18 @@ impl History {
         event.ended = Some((self.steps, outcome));
     }
 
-    /// A call of whose end nobody is told is known to have changed nothing: it has no place in any order.
+    /// Records that a call without an outcome is known to have had no effect, so no linearization needs it.
     pub fn changed_nothing(&mut self, event: usize) {
         self.events[event].call = Call::StatFs;
     }
 
-    /// From now on the names of a directory before this place and from it on are in different regions (P4).
+    /// Records a split: from now on, a directory's names before and after `at` are in different regions (P4).
     pub fn cut(&mut self, dir: Ino, salt: Salt, at: Place) {
         self.cuts.add(dir, salt, at, self.steps);
     }
 
-    /// For who does not know where regions were cut: every directory that some reply shows may have been, anywhere.
+    /// For callers that do not know the split boundaries: assumes that every directory in a reply may be split
+    /// anywhere.
     pub fn cut_everywhere(&mut self) {
         for (dir, salt) in self.directories() {
             for cell in 1..=u8::MAX {
@@ -123,13 +125,13 @@ impl History {
         }
     }
 
-    /// How far it has come: a moment that can be named later.
+    /// The current step, by which a caller can refer to this moment later.
     #[must_use]
     pub const fn step(&self) -> u64 {
         self.steps
     }
 
-    /// As [`Self::cut`], from an earlier step on, for every directory of that bucket whose attributes were shown.
+    /// As [`Self::cut`], from an earlier step on, for every directory of that bucket whose attributes are in a reply.
     pub fn cut_after(&mut self, step: u64, at: Place) {
         for (dir, salt) in self.directories() {
             if dir.bucket() == at.bucket() {
@@ -148,7 +150,7 @@ impl History {
         shown.collect()
     }
 
-    /// Other events, of the same directories.
+    /// A history with other events and the same directory splits.
     pub(crate) fn with(&self, events: Vec<Event>) -> Self {
         Self {
             events,
@@ -183,10 +185,10 @@ impl History {
         }
     }
 
-    /// A mount has lost uncommitted changes of an inode; who has it open will hear EIO.
+    /// Records that a mount has lost uncommitted changes of an inode. Its open handles will return EIO.
     pub fn lost(&mut self, client: ClientId, ino: Ino) {
         let since = self.unsynced_since(client, ino);
-        // It takes some time even if nothing was unsynced: what began when it ended would never have its turn.
+        // The event spans a step even if nothing was unsynced: the search would never place one of zero length.
         self.steps += 2;
         self.events.push(Event {
             kind: Kind::Lost,
@@ -201,7 +203,7 @@ impl History {
         });
     }
 
-    /// When the first change of an inode's content began that no sync of its mount has covered.
+    /// The start of the first change of an inode's content that no sync by its mount has covered.
     fn unsynced_since(&self, client: ClientId, ino: Ino) -> Option<u64> {
         let mut since = None;
         for event in self.events.iter().filter(|event| event.client == client) {
@@ -222,7 +224,7 @@ impl History {
                 }
                 _ => (false, false),
             };
-            // Threads overlap: what was written while a sync was under way counts from the sync's beginning.
+            // Threads overlap, so a write during a sync counts from the start of that sync.
             if synced {
                 since = since.map(|_| event.invoked);
             } else if changes {
@@ -232,7 +234,7 @@ impl History {
         since
     }
 
-    /// A mount has died: of what it wrote and did not sync all, some or none is there.
+    /// Records a mount's crash. All, some or none of its unsynced writes took effect.
     pub fn died(&mut self, client: ClientId) {
         let mut written = BTreeSet::new();
         for event in self.events.iter().filter(|event| event.client == client) {
@@ -255,7 +257,7 @@ impl History {
                 self.lost(client, ino);
             }
         }
-        // What its last writes may have done is said by that: the fence of whoever comes next shuts them out.
+        // The loss covers the possible effects of its last writes, because the next lease holder fences them.
         let last = self.events.iter_mut();
         for event in last.filter(|event| event.client == client && event.ended.is_none()) {
             if event.kind == Kind::Call && may_grow(&event.call) {
@@ -264,7 +266,7 @@ impl History {
         }
     }
 
-    /// A session of a mount is over: its locks are free at any time from now on.
+    /// Records the end of a mount's session. Its locks may be released at any time from now on.
     pub fn locks_gone(&mut self, client: ClientId) {
         let own = || self.events.iter().filter(|event| event.client == client);
         let closed_after = |file: (Ino, LockOwner), at: u64| {
@@ -285,7 +287,7 @@ impl History {
             let Call::SetLock { ino, owner, .. } = &event.call else {
                 continue;
             };
-            // One that ended while the file was being closed may have come after that.
+            // A lock call that ended while the file was being closed may have taken effect after the close.
             let held = match event.ended {
                 Some((_, Err(_))) => false,
                 Some((at, Ok(_))) => !closed_after((*ino, *owner), at),
@@ -309,8 +311,7 @@ impl History {
         }
     }
 
-    /// The same, where each change of content whose end nobody learnt is joined by the part of it that may have happened
-    /// without the rest.
+    /// Adds, for each content change with an unknown outcome, the part of it that may have taken effect alone.
     #[must_use]
     pub fn with_parts_of_unknown_ends(&self) -> Self {
         let mut events = Vec::with_capacity(self.events.len());
@@ -326,8 +327,8 @@ impl History {
         self.with(events)
     }
 
-    /// What is to be judged: the same in the order in which things began. Calls that a local filesystem carries out in
-    /// several steps are cut into these, each of which happened at some time within the call.
+    /// The history to check, sorted by start. Calls that a local filesystem executes in several steps are split into
+    /// those, each of which happened at some time within the call.
     #[must_use]
     pub fn in_order(&self) -> Self {
         let cut = |event: &Event| {
@@ -357,7 +358,7 @@ impl History {
         self.with(events)
     }
 
-    /// Calls that were written down elsewhere, as [`Self::events`] told them.
+    /// Rebuilds a history from the result of [`Self::events`].
     #[must_use]
     pub fn of(events: Vec<Event>) -> Self {
         let last = |event: &Event| event.ended.as_ref().map_or(event.invoked, |(at, _)| *at);
@@ -369,7 +370,7 @@ impl History {
         }
     }
 
-    /// The same without the calls that something else judges.
+    /// Keeps only the events that the predicate accepts; another checker covers the rest.
     #[must_use]
     pub fn only(&self, mut judged: impl FnMut(&Event) -> bool) -> Self {
         let events = self.events.iter().filter(|event| judged(event));
@@ -382,7 +383,7 @@ impl History {
         self.steps
     }
 
-    /// What was known at a step: calls that were under way have no end yet.
+    /// The history as of a step. Calls that were in progress have no outcome.
     #[must_use]
     pub fn until(&self, step: u64) -> Self {
         let begun = self.events.iter().filter(|event| event.invoked <= step);

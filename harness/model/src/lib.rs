@@ -1,8 +1,8 @@
-//! What every kind of test shares: a reference filesystem, a generator of calls, a checker of histories, and a toy
-//! network with a toy consensus to run core's machines on.
+//! Shared test machinery: a reference filesystem, a workload generator, a linearizability checker, and a toy network
+//! and consensus on which core's state machines run.
 //!
-//! Owns the second opinion: what PolyFS should do, written down once more in the simplest way. Deliberately knows no
-//! async runtime, no disk and no real consensus.
+//! The reference is a second, minimal statement of what PolyFS should do. This crate uses no async runtime, no disk and
+//! no real consensus.
 
 pub mod burst;
 mod content;

@@ -1,11 +1,11 @@
-//! Whether a history is linearizable: whether its calls can be put into one order that respects real time and that one
-//! local filesystem would have answered in the same way (Wing and Gong 1993, with Lowe's memory of states tried, 2017).
+//! Checks that a history is linearizable: that its calls have an order that respects real time, and in which a local
+//! filesystem would have given the same replies (Wing and Gong 1993, with Lowe's memoisation of states, 2017).
 //!
-//! Owns the search. What a filesystem would answer is the reference's business.
+//! This module searches; the reference filesystem defines the correct replies.
 //!
-//! A call whose end nobody learnt may come at any time, so most histories have far too many orders to try. Of those that
-//! differ only in when such calls came, without anybody seeing the difference, one is tried: the one in which each came as
-//! late as possible, right before somebody saw it. And only those are tried that may matter to somebody who waits.
+//! A call with an unknown outcome may take effect at any time, so most histories have far too many orders. Of the
+//! orders that differ only in unobserved positions of such calls, the search tries one: that in which each call is as
+//! late as possible, just before it is observed. It also tries only the calls that may affect a pending one.
 
 #[cfg(test)]
 mod every_order;
@@ -25,29 +25,29 @@ use idle::Idle;
 use placed::Placed;
 use settled::Settled;
 
-/// What a search found.
+/// The result of a check.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is such an order.
+    /// A valid order exists.
     Linearizable,
-    /// There is none. The events that no order could get past, by number in [`History::in_order`], with those that ended
-    /// before left out.
+    /// No valid order exists. Events are numbered as in [`History::in_order`], and those that ended before the dead end
+    /// are not listed.
     Violated {
         /// The longest order found has this many events.
         longest: usize,
-        /// The calls that were open when it could go no further, each with what a filesystem would have answered there.
+        /// The calls that were pending at the dead end, each with the reference's reply there.
         stuck: Vec<(usize, String)>,
     },
-    /// The search gave up: too many states. It tells as much as of a violation.
+    /// The search exceeded its limit of states. The fields are as for a violation.
     TooHard {
         /// The longest order found has this many events.
         longest: usize,
-        /// The calls that were open where it was the longest.
+        /// The calls that were pending at the end of the longest order.
         stuck: Vec<(usize, String)>,
     },
 }
 
-/// States to try before giving up.
+/// The most states that a search tries.
 const STATES_MAX: usize = 1_000_000;
 
 struct Search<'a> {
@@ -55,11 +55,11 @@ struct Search<'a> {
     settled: Settled,
     tried: HashSet<u64, std::hash::RandomState>,
     longest: usize,
-    /// The state at the end of the longest order, and what could not come next there.
+    /// The state at the end of the longest order, and the events that could not follow it.
     stuck: Option<(Tree, Vec<usize>)>,
 }
 
-/// Judges a history that began with `start`.
+/// Checks a history that began in the state `start`.
 #[must_use]
 pub fn check(start: &Tree, history: &History) -> Verdict {
     let history = history.in_order();
@@ -93,12 +93,12 @@ pub fn check(start: &Tree, history: &History) -> Verdict {
     }
 }
 
-/// One partial order: what is placed already, and which candidate comes next.
+/// A prefix of an order: the events already placed, and the candidates for the next.
 struct Frame {
     tree: Tree,
     placed: Placed,
     candidates: Vec<usize>,
-    /// Calls whose end nobody learnt are among the candidates: when nothing else is left to try.
+    /// Whether calls with unknown outcomes have been added to the candidates, as a last resort.
     has_unknown: bool,
     idle: Idle,
 }
@@ -125,7 +125,7 @@ impl Frame {
         });
     }
 
-    /// Of the calls whose end nobody learnt those that may matter to what comes next, or to another that does.
+    /// Adds the calls with unknown outcomes that may affect a candidate, directly or through another such call.
     fn find_unknown(&mut self, events: &[Event]) {
         self.has_unknown = true;
         let open = self.placed.candidates(events);
@@ -148,7 +148,7 @@ impl Frame {
             if found.is_empty() {
                 return;
             }
-            // Tried from the back: what matters at once, and of that what was called last.
+            // Tried from the back: direct effects first, and among those the latest call.
             let numbers = found.iter().map(|(number, _)| *number);
             self.candidates.splice(0..0, numbers);
             for (_, concerns) in found {
@@ -159,8 +159,8 @@ impl Frame {
         }
     }
 
-    /// Whether an event is a loss that may as well come later. A mount that dies leaves one for each of its files, which all
-    /// overlap: each is tried only when it must come, or when somebody may be about to see it.
+    /// Whether an event is a loss that can be postponed. A crashed mount leaves one for each of its files, and they all
+    /// overlap. So each is tried only when it must come next, or when another call may be about to observe it.
     fn can_wait(&self, number: usize, events: &[Event]) -> bool {
         let (Kind::Lost, Call::Sync { ino, .. }) = (events[number].kind, &events[number].call)
         else {
@@ -193,8 +193,8 @@ impl Frame {
         next
     }
 
-    /// A call that may come next, fits and never changes anything comes next: whatever order has it later may have it here
-    /// too. (Not so one that merely changes nothing now, like cutting an empty file.)
+    /// Greedily places eligible read-only calls that match: any order that has one later stays valid with it here. This
+    /// is not true of a call that merely has no effect now, like truncating an empty file.
     fn place_what_changes_nothing(&mut self, events: &[Event]) {
         let fits = |frame: &Self, number: &usize| {
             let event = &events[*number];
@@ -218,7 +218,7 @@ impl Frame {
     }
 }
 
-/// Whether a call only asked, or failed.
+/// Whether a call is read-only or failed.
 fn asks_only(event: &Event) -> bool {
     match &event.ended {
         Some((_, Err(_))) => true,
@@ -229,7 +229,7 @@ fn asks_only(event: &Event) -> bool {
     }
 }
 
-/// Whether a call changes nothing, whatever its end.
+/// Whether a call is read-only, whatever its outcome.
 const fn only_asks(call: &Call) -> bool {
     matches!(
         call,
@@ -267,7 +267,7 @@ impl Search<'_> {
             let Some(mut tree) = frame.tree.after(event) else {
                 continue;
             };
-            // Nobody learnt of it and nobody would see it.
+            // Skip a call with an unknown outcome that no other call would observe.
             if event.ended.is_none() && tree == frame.tree
                 || frame.idle.is_stood_for(number, &tree, self.events)
             {
@@ -416,7 +416,7 @@ mod tests {
         assert_eq!(verdict, Verdict::Linearizable);
     }
 
-    /// Cutting an empty file changes nothing at first: it must not count as done before a write that came between.
+    /// Truncating an empty file has no effect at first, but must not be placed before a concurrent write.
     #[test]
     fn what_changes_nothing_now_may_change_something_later() {
         let verdict = judge(|history| {
@@ -465,10 +465,10 @@ mod tests {
         assert!(matches!(seen_then(b"new", b""), Verdict::Violated { .. }));
     }
 
-    /// Whether a listing may show these names of the one file, which is `moved` from "f" to "g" meanwhile or not.
+    /// Whether a listing may return these names for one file, which is concurrently renamed from "f" to "g" if `moved`.
     fn may_list(names: &[&[u8]], moved: bool, cut: bool) -> bool {
         let verdict = judge(|history| {
-            // The file lives where its first name does.
+            // The file has the place of its first name.
             let fits = |salt: &Salt| NameHash::of(*salt, b"f").place(ROOT) == Ino(7).place();
             let root = Attr {
                 salt: (0..).map(Salt).find(fits).expect("one in 256 does"),
@@ -557,7 +557,7 @@ mod tests {
         assert!(matches!(twice, Verdict::Violated { .. }));
     }
 
-    /// What is appended never changes: the read at the end tells an order that trying would not find in time.
+    /// Appended data never changes, so the final read reveals an order that a blind search would not find in time.
     #[test]
     fn many_appends_at_once_have_the_order_that_is_read() {
         let record = |number: u64| Bytes::from(number.to_le_bytes().to_vec());
@@ -596,7 +596,7 @@ mod tests {
         assert!(matches!(lost, Verdict::Violated { .. }), "{lost:?}");
     }
 
-    /// Two mounts die again and again in the middle of a call; in the end something is wrong elsewhere.
+    /// Two mounts crash repeatedly in the middle of a call, and the violation at the end is unrelated.
     #[test]
     fn calls_of_unknown_end_are_tried_where_they_may_matter_only() {
         let verdict = judge(|history| {

@@ -1,19 +1,19 @@
-//! Coverage marks: what runs have exercised. A rule that no run has met is not known to hold.
+//! Coverage marks, which count the situations that runs have exercised. A rule that no run reaches is untested.
 //!
-//! Owns the counting, and the lines in which a process tells `cargo xtask sim` of it. Each floor has its own table.
+//! A process reports its counts to `cargo xtask sim` as text lines. Each simulation level has its own table of marks.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// All marks of a floor, by the rule of the protocol that they concern.
+/// All marks of a simulation level, grouped by protocol rule.
 pub type Table = [(&'static str, &'static [&'static str])];
 
-/// The rule of each mark of a table, and how often it was met.
+/// The rule and the count of each mark of a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Marks(BTreeMap<&'static str, (&'static str, u64)>);
 
 impl Marks {
-    /// All at zero.
+    /// Zero counts for all marks of a table.
     #[must_use]
     pub fn of(table: &Table) -> Self {
         let all = table
@@ -22,10 +22,10 @@ impl Marks {
         Self(all.collect())
     }
 
-    /// Counts one.
+    /// Increments a mark.
     ///
     /// # Panics
-    /// When the table lacks it: nobody would notice if it stayed away.
+    /// If the table lacks the mark, because its absence from a run would then go unnoticed.
     pub fn note(&mut self, mark: &str) {
         let Some((_, times)) = self.0.get_mut(mark) else {
             panic!("the mark `{mark}` is in no table");
@@ -33,13 +33,13 @@ impl Marks {
         *times += 1;
     }
 
-    /// How often one was met.
+    /// The count of a mark.
     #[must_use]
     pub fn times(&self, mark: &str) -> u64 {
         self.0.get(mark).map_or(0, |(_, times)| *times)
     }
 
-    /// Counts those of another run too.
+    /// Adds the counts of another run.
     pub fn add(&mut self, other: &Self) {
         for (mark, (rule, times)) in &other.0 {
             self.0.entry(mark).or_insert((rule, 0)).1 += times;
@@ -47,7 +47,7 @@ impl Marks {
     }
 }
 
-/// A line for each, also at zero: `mark TIMES RULE: WHAT`.
+/// One line for each mark, even at zero: `mark TIMES RULE: WHAT`.
 impl fmt::Display for Marks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut all = self.0.iter();

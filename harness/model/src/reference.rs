@@ -1,8 +1,8 @@
-//! The reference filesystem: what one local filesystem would answer, in the simplest way.
+//! The reference filesystem: the simplest model of a local filesystem's replies.
 //!
-//! Owns the meaning of every call on one tree, without replication, caching or failure. An inode number that the real
-//! system drew is taken from its answer; one that was drawn by a call whose outcome nobody learnt gets a stand-in until
-//! it is seen.
+//! It defines every call on one tree, without replication, caching or failures. Inode numbers are taken from the real
+//! system's replies. An inode created by a call with an unknown outcome has a placeholder number until a reply reveals
+//! the real one.
 
 mod after;
 mod calls;
@@ -28,12 +28,12 @@ pub(crate) use concerns::Places;
 use expected::Expected;
 use node::{Node, Nodes, Shown};
 
-/// Stand-ins for numbers nobody has seen lie below this; real ones are below 2^63.
+/// The upper bound of placeholder inode numbers. Real ones are below 2^63.
 const STAND_IN: u64 = u64::MAX;
-/// ... but not further.
+/// The size of the placeholder range.
 const STAND_INS: u64 = 1 << 40;
 
-/// One state of the tree. What has no name and no descriptor left stays: it may still show to who looked it up before.
+/// One state of the tree. Inodes without names or handles are kept, because an earlier lookup may still refer to them.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Tree {
     nodes: Nodes,
@@ -41,7 +41,7 @@ pub struct Tree {
 }
 
 impl Tree {
-    /// A tree that holds nothing but its root.
+    /// A tree with only its root.
     #[must_use]
     pub fn new(root: Ino, mode: u16, uid: u32, gid: u32) -> Self {
         let node = Node {
@@ -57,14 +57,14 @@ impl Tree {
         }
     }
 
-    /// The tree after `call`, if a filesystem in this state may answer it with `outcome`; `None` when it may not.
-    /// With no outcome known, the tree after the call took effect.
+    /// The tree after `call`, or `None` if `outcome` is impossible in this state. Without an outcome, the call is
+    /// assumed to take effect.
     #[must_use]
     pub fn step(&self, client: ClientId, call: &Call, outcome: Option<&Outcome>) -> Option<Self> {
         self.step_as(client, call, outcome, Expected::admits)
     }
 
-    /// The same, where `admits` says whether an answer fits what was expected.
+    /// Like [`Self::step`], with `admits` to compare a reply with the expected one.
     fn step_as(
         &self,
         client: ClientId,
@@ -95,7 +95,7 @@ impl Tree {
         }
     }
 
-    /// For a tree that will be hashed, as its copies will: what they have in common is hashed once.
+    /// Caches the hashes of inodes, so that the parts that copies of this tree share are hashed once.
     pub(crate) fn keep_hashes(&mut self) {
         self.nodes.keep_hashes();
     }
@@ -121,7 +121,7 @@ impl Tree {
         (after, expected)
     }
 
-    /// What a filesystem in this state would answer, for people to read.
+    /// Describes the expected outcome in this state, for failure reports.
     #[must_use]
     pub fn expects(&self, client: ClientId, call: &Call, outcome: Option<&Outcome>) -> String {
         match self.judge(client, call, outcome).1 {
@@ -130,7 +130,7 @@ impl Tree {
         }
     }
 
-    /// An inode that nobody names and this mount does not hold open may be gone for it already, or not yet.
+    /// Whether the error is allowed: an unlinked inode that this mount does not hold open may or may not be freed yet.
     fn may_be_gone(&self, client: ClientId, call: &Call, found: FsError) -> bool {
         let gone = matches!(found, FsError::NotFound | FsError::Stale);
         let subject = subject(call).and_then(|ino| self.nodes.get(&ino).map(|node| (ino, node)));
@@ -143,7 +143,7 @@ impl Tree {
         self.opens.iter().any(held)
     }
 
-    /// A number seen for the first time where a stand-in is: from now on that is its name.
+    /// Replaces a placeholder with the real inode number when a reply first reveals it.
     fn bind(&mut self, call: &Call, reply: &Reply) {
         let mut seen = Vec::new();
         match (call, reply) {
@@ -333,7 +333,7 @@ impl Tree {
                 self.unlock(client, *ino, *owner, *start, *end);
                 Ok(Expected::Done)
             }
-            // Where holes are is the filesystem's own affair; only that data is never called a hole is promised.
+            // The positions of holes are up to the filesystem. It only promises never to report data as a hole.
             Call::Seek { .. } => Ok(Expected::Offset),
         }
     }
@@ -373,9 +373,9 @@ impl Tree {
         Ok(Expected::Attr(shown))
     }
 
-    /// Attributes that come beside an answer nobody called stat for: no flush recall is sent for them (P8), so what
-    /// another mount has written and not committed need not show in the size. No program sees them: the kernel asks again
-    /// before it shows a size (attributes time out at once, P11).
+    /// Expects attributes that accompany a reply other than stat's. They cause no flush recall (P8), so the size may
+    /// omit another mount's uncommitted writes. No program sees that size: attributes time out at once, so the kernel
+    /// fetches them again first (P11).
     fn expect_attr_beside(&self, ino: Ino) -> Result<Expected, FsError> {
         let shown = Shown {
             size: None,
@@ -442,7 +442,7 @@ impl Tree {
         };
         xattrs::inherit(&mut node, home);
         if self.nodes.contains_key(&ino) {
-            // A number that is in use can't have been drawn.
+            // A number in use cannot have been allocated.
             return Err(FsError::Io);
         }
         self.nodes.insert(ino, node);
@@ -450,7 +450,7 @@ impl Tree {
         Ok(ino)
     }
 
-    /// It depends on as little as can be on what was made before: trees that differ in nothing else are equal.
+    /// A placeholder number that depends as little as possible on earlier creates, so that equivalent trees are equal.
     fn stand_in(&self, dir: Ino, name: &Name) -> Ino {
         let add = |sum: u64, byte: &u8| sum.wrapping_mul(0x0100_0000_01b3) ^ u64::from(*byte);
         let first = name.iter().fold(dir.0, add) % STAND_INS;
@@ -497,10 +497,10 @@ impl Tree {
                 match self.node(ino)?.kind {
                     FileKind::Regular => {}
                     FileKind::Directory => return Err(FsError::IsDirectory),
-                    // The kernel looks again, and follows or opens what it finds itself.
+                    // The kernel repeats the lookup, and follows or opens the result itself.
                     _ => return Err(FsError::Stale),
                 }
-                // Whether they may open it the kernel finds out when it looks again.
+                // The kernel checks permissions when it repeats the lookup.
                 if new.uid != 0 && new.uid != self.node(ino)?.uid {
                     return Err(FsError::Stale);
                 }
@@ -623,8 +623,8 @@ impl Tree {
         self.insert(dir, name, ino);
         self.node_mut(ino)?.nlink += 1;
         self.node_mut(ino)?.linkable = false;
-        // link(2) shows no attributes. Those in the reply may have been asked for afterwards, of the region that has the
-        // inode: they hold at a later moment than the link.
+        // link(2) returns no attributes. Those in the reply may have been fetched afterwards from the inode's region,
+        // so they belong to a later moment than the link.
         Ok(Expected::Linked(ino))
     }
 

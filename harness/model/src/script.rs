@@ -1,27 +1,27 @@
-//! Calls that somebody has chosen: the draws of a workload, taken from bytes.
+//! A random number source that is read from bytes, so that a fuzzer can choose a workload's calls.
 //!
-//! Owns how bytes become draws. Each call has [`Script::CALL_BYTES`] of its own, and begins every draw from the top, where
-//! ranges and chances look first: who changes a byte changes one choice of one call. What the bytes leave open is filled
-//! in, the same way each time. Which calls there are is the workload's business.
+//! Each call has its own [`Script::CALL_BYTES`]. They fill the most significant bits of each draw, which decide ranges
+//! and probabilities, so changing one byte changes one choice of one call. The other bits are filled in
+//! deterministically. The workload defines the available calls.
 
 use std::convert::Infallible;
 
 use rand::{Rng as _, SeedableRng as _, TryRng};
 use rand_xoshiro::SplitMix64;
 
-/// See the module.
+/// The bytes that choose a sequence of calls.
 #[derive(Clone, Debug)]
 pub struct Script {
     bytes: Vec<u8>,
-    /// Of calls that were begun.
+    /// The number of calls begun.
     begun: usize,
-    /// How many bytes of this call's own are used up.
+    /// The number of the current call's bytes that are consumed.
     used: usize,
     filling: SplitMix64,
 }
 
 impl Script {
-    /// So many bytes choose one call.
+    /// The number of bytes that choose one call.
     pub const CALL_BYTES: usize = 16;
 
     /// The calls that these bytes choose.
@@ -35,17 +35,17 @@ impl Script {
         }
     }
 
-    /// How many calls there are.
+    /// The number of calls.
     ///
     /// # Panics
-    /// When there are more than 2^32.
+    /// If there are more than 2^32.
     #[must_use]
     pub fn calls(&self) -> u32 {
         let calls = self.bytes.len().div_ceil(Self::CALL_BYTES);
         u32::try_from(calls).expect("a script is short")
     }
 
-    /// What is drawn from here on belongs to the next call.
+    /// Moves on to the bytes of the next call.
     pub(crate) fn begin_call(&mut self) {
         self.begun += 1;
         self.used = 0;
@@ -61,7 +61,7 @@ impl Script {
         self.bytes.get(first + self.used - 1).copied()
     }
 
-    /// 64 bits, of which the first bytes are chosen.
+    /// Returns 64 bits, of which the first `chosen` bytes come from the script.
     fn draw(&mut self, chosen: usize) -> u64 {
         let mut bytes = self.filling.next_u64().to_be_bytes();
         for place in &mut bytes[..chosen] {
@@ -96,7 +96,7 @@ mod tests {
 
     use super::*;
 
-    /// What is drawn for each call.
+    /// The numbers drawn for each call.
     fn drawn(bytes: &[u8]) -> Vec<(u32, u64, bool)> {
         let mut script = Script::new(bytes);
         let mut drawn = Vec::new();

@@ -1,4 +1,4 @@
-//! Calls and outcomes in the words of a shell, for people.
+//! Formats calls and outcomes like shell commands, for failure reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,11 +8,11 @@ use polyfs_schema::vfs::{Call, LockKind, Outcome, RenameMode, Reply};
 
 use crate::history::Event;
 
-/// What inodes are called: by the name under which somebody first met them.
+/// Display names for inodes: the first name under which each appeared.
 pub struct Names(BTreeMap<Ino, String>);
 
 impl Names {
-    /// Those of a history.
+    /// The names in a history.
     #[must_use]
     pub fn of(root: Ino, events: &[Event]) -> Self {
         let mut names = BTreeMap::from([(root, String::new())]);
@@ -52,7 +52,7 @@ impl Names {
         format!("{}/{}", dir.unwrap_or_else(|| "?".into()), text(name))
     }
 
-    /// The same text with inodes called by their names.
+    /// Replaces the inode numbers in a text with their names.
     #[must_use]
     pub fn put_into(&self, text: &str) -> String {
         let mut said = text.to_owned();
@@ -61,7 +61,7 @@ impl Names {
             let mut parts = said.split(&number);
             let mut named = parts.next().unwrap_or_default().to_owned();
             for part in parts {
-                // The number of another one may begin with it.
+                // This may be the prefix of another inode's number.
                 if part.starts_with(|next: char| next.is_ascii_digit()) {
                     named += &number;
                 } else {
@@ -74,7 +74,7 @@ impl Names {
         said
     }
 
-    /// A call in a few words.
+    /// A short description of a call.
     #[must_use]
     pub fn call(&self, call: &Call) -> String {
         let name = |ino: &Ino| self.get(*ino);
@@ -164,7 +164,7 @@ impl Names {
         }
     }
 
-    /// How it ended, if anybody knows.
+    /// A short description of an outcome, which may be unknown.
     #[must_use]
     pub fn outcome(&self, outcome: Option<&Outcome>) -> String {
         let Some(outcome) = outcome else {
@@ -202,7 +202,7 @@ fn text(name: &Name) -> String {
     String::from_utf8_lossy(name).into_owned()
 }
 
-/// The first of some bytes.
+/// The first few bytes of some data.
 fn bytes(data: &[u8]) -> String {
     const SHOWN: usize = 6;
     let shown: Vec<String> = data

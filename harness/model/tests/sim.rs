@@ -1,7 +1,7 @@
-//! Machine-level simulation: whole clusters of core's machines on the toy network, one seed after the other.
+//! State machine simulation: whole clusters of core's state machines on the toy network, one seed after another.
 //!
-//! `POLYFS_SEED=n` runs one seed and says more; `POLYFS_SEEDS=a..b` runs a range (b excluded). With `POLYFS_EXPLAIN=file` a
-//! failing seed is made small and drawn there.
+//! `POLYFS_SEED=n` runs one seed verbosely; `POLYFS_SEEDS=a..b` runs a range (b excluded). With `POLYFS_EXPLAIN=file`,
+//! a failing seed is shrunk and drawn in that file.
 
 mod deferred;
 mod disk_cache;
@@ -24,25 +24,25 @@ use polyfs_schema::vfs::Call;
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
-/// Seeds run when nothing else is asked for.
+/// The default seeds.
 const SEEDS: Range<u64> = 0..2000;
-/// The same, of rough weather.
+/// The default seeds of the fault profiles with machine failures.
 const ROUGH_SEEDS: Range<u64> = 300..1500;
-/// The same, where regions are split.
+/// The default seeds of the profiles with splits.
 const REGROWN_SEEDS: Range<u64> = 300..700;
-/// Tests that share the seeds.
+/// The number of tests that share the seeds.
 const PARTS: u64 = 4;
-/// Files are open for so few calls here that the first lock call wishes for all.
+/// Files are open for so few calls here that the first lock call must request the delegation.
 const DELEGATE_LOCKS_FROM: u32 = 1;
-/// Calls of one seed.
+/// The number of calls per seed.
 const CALLS: u32 = 500;
-/// A call takes at most so long, in simulated time, where nothing goes wrong.
+/// The longest simulated duration of a call without faults.
 const CALL_MAX: Duration = Duration::from_secs(3);
-/// The same where up to nine callers do little but move directories: they take turns at one lock, in no fair order. So do
-/// those who change a directory that is cut in many pieces: seeds 804 and 1256 of growing regions take 4 s.
+/// Replaces [`CALL_MAX`] when up to nine callers mostly move directories, and so contend for one unfair lock. Changes
+/// of a directory with many parts contend too: seeds 804 and 1256 of the growing profile take 4 s.
 const CALL_MAX_MOVING: Duration = Duration::from_secs(10);
 
-/// A call takes at most so long whatever goes wrong: its deadline, and what a mount that stands still adds to it.
+/// The longest duration of a call under any faults: its deadline plus a mount's pause.
 const CALL_MAX_ROUGH: Duration = Duration::from_secs(37);
 
 fn seeds(weather: Weather) -> Range<u64> {
@@ -61,20 +61,20 @@ fn seeds(weather: Weather) -> Range<u64> {
     from.parse().expect("a number")..to.parse().expect("a number")
 }
 
-/// How much goes wrong.
+/// A fault profile, as selected by `--weather`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Weather {
-    /// Nothing: one mount, one call at a time.
+    /// No faults: one mount, one call at a time.
     Calm,
-    /// Nothing, but mounts meet: leases are recalled, locks are in the way, transactions cross.
+    /// No faults, but mounts contend: leases are recalled, and locks and transactions conflict.
     Crowded,
-    /// Messages are lost, leaders change, nodes crash and are cut off, mounts meet.
+    /// Mounts contend, messages are lost, leaders change, and nodes crash and are partitioned.
     Rough,
-    /// Rough, with more late requests, and mounts that stand still when a lease is recalled from them.
+    /// Rough, with more delayed requests, and mounts that pause when a lease is recalled from them.
     Stormy,
     /// Rough, and regions are split all the time.
     Regrown,
-    /// Crowded, and regions are split all the time: that hurts nobody.
+    /// Crowded, and regions are split all the time, which must cause no errors.
     Growing,
 }
 
@@ -96,7 +96,7 @@ impl Weather {
     }
 }
 
-/// Each seed draws its own world.
+/// Derives a world's configuration from its seed.
 fn config(seed: u64, weather: Weather) -> Config {
     let mut random = ChaCha8Rng::seed_from_u64(seed ^ 0x5eed);
     let (mounts, threads) = match weather {
@@ -139,7 +139,7 @@ fn config(seed: u64, weather: Weather) -> Config {
 /// Why a seed fails.
 struct Failure {
     text: String,
-    /// Which of the history's events can't be, each with why.
+    /// The impossible events of the history, each with an explanation.
     wrong: Vec<(Event, String)>,
 }
 
@@ -149,7 +149,7 @@ impl Failure {
         Self { text, wrong }
     }
 
-    /// A call that should not have ended so.
+    /// The failure of a call with an impossible outcome.
     fn call(why: String, event: &Event) -> Self {
         let text = format!("{why}:\n  {}", line(event));
         let wrong = vec![(event.clone(), why)];
@@ -157,7 +157,7 @@ impl Failure {
     }
 }
 
-/// Where nothing goes wrong, nothing is unknown, and no call takes long.
+/// Checks that, without faults, every outcome is known and no call takes long.
 fn nothing_hurt(world: &World, weather: Weather) -> Result<(), Failure> {
     let events = world.history().events();
     if let Some(event) = events.iter().find(|event| event.ended.is_none()) {
@@ -185,7 +185,7 @@ fn nothing_hurt(world: &World, weather: Weather) -> Result<(), Failure> {
     Ok(())
 }
 
-/// In a directory that is cut these are transactions, which take no turns.
+/// In a split directory these calls are transactions, which are not queued fairly.
 fn changes_names(call: &Call) -> bool {
     matches!(
         call,
@@ -199,7 +199,7 @@ fn changes_names(call: &Call) -> bool {
     ) || matches!(call, Call::SetXattr { name, .. } | Call::RemoveXattr { name, .. } if name.ends_with(b"acl_default"))
 }
 
-/// Whatever goes wrong, a call ends, and in EIO only at its deadline or after its mount said what it lost.
+/// Checks that every call ends, and returns EIO only at its deadline or after its mount has reported a loss.
 fn nothing_hangs(world: &World) -> Result<(), Failure> {
     let events = world.history().events();
     let (took, event) = world.slowest();
@@ -215,7 +215,7 @@ fn nothing_hangs(world: &World) -> Result<(), Failure> {
     Ok(())
 }
 
-/// An event in one line; content is cut short.
+/// Formats an event on one line, truncating its content.
 fn line(event: &Event) -> String {
     let ended = event.ended.as_ref();
     let at = ended.map_or("?".into(), |(at, _)| at.to_string());
@@ -237,7 +237,7 @@ fn short(text: &str) -> String {
     text.chars().take(260).collect()
 }
 
-/// The whole history, when one seed was asked for and is not explained.
+/// Prints the whole history, if a single seed was requested without `POLYFS_EXPLAIN`.
 fn tell(world: &World) {
     if std::env::var("POLYFS_SEED").is_ok() && std::env::var_os("POLYFS_EXPLAIN").is_none() {
         for event in world.history().events() {
@@ -246,7 +246,7 @@ fn tell(world: &World) {
     }
 }
 
-/// What each part of the usual range must have exercised.
+/// The marks that each part of the default range must reach.
 const CALM_MARKS: [&str; 18] = [
     "locks delegated",
     "locked without asking",
@@ -267,7 +267,7 @@ const CALM_MARKS: [&str; 18] = [
     "garbage reclaimed",
     "lock in the way",
 ];
-/// The same, where mounts meet.
+/// The required marks when mounts contend.
 const CROWDED_MARKS: [&str; 17] = [
     "locks recalled",
     "locks returned, some held",
@@ -288,7 +288,7 @@ const CROWDED_MARKS: [&str; 17] = [
     "refused: changed",
 ];
 
-/// The same, where machines fail.
+/// The required marks when machines fail.
 const ROUGH_MARKS: [&str; 13] = [
     "session ended with locks delegated",
     "recall of a view lost",
@@ -305,10 +305,11 @@ const ROUGH_MARKS: [&str; 13] = [
     "refused: no lease",
 ];
 
-/// What late requests bring about. In rough weather it happens in one seed of seventy or so: a part may have none.
+/// The marks that need delayed requests. The rough profile reaches them in about one seed of seventy, so a part may
+/// have none.
 const STORMY_MARKS: [&str; 1] = ["refused: fenced"];
 
-/// The same, where regions are split.
+/// The required marks when regions are split.
 const REGROWN_MARKS: [&str; 13] = [
     "meta region split",
     "data region split",
@@ -325,14 +326,14 @@ const REGROWN_MARKS: [&str; 13] = [
     "set in all fragments",
 ];
 
-/// A range that exercises nothing of a rule says nothing about it.
+/// Checks the required marks: a range that never exercises a rule does not test it.
 fn all_marked(marks: &Marks, weather: Weather) {
     if *marks != Marks::of(MARKS) {
         eprintln!("{marks}");
     }
     let usual = std::env::var("POLYFS_SEED").is_err() && std::env::var("POLYFS_SEEDS").is_err();
     let mut required = CALM_MARKS.to_vec();
-    // Of regrown regions there are too few seeds for all that others meet in many.
+    // The regrown profile has too few seeds to reach all the marks of the others.
     match weather {
         Weather::Calm => {}
         Weather::Crowded => required.extend(CROWDED_MARKS),
@@ -361,7 +362,7 @@ fn run(seed: u64, weather: Weather, marks: &mut Marks) -> Result<(), String> {
     })
 }
 
-/// Runs a world and judges what happened.
+/// Runs a world and checks the result.
 fn judge(world: &mut World, weather: Weather) -> Result<(), Failure> {
     world.run(Duration::from_secs(3600));
     world.settle(Duration::from_secs(60));
@@ -385,7 +386,7 @@ fn judge(world: &mut World, weather: Weather) -> Result<(), Failure> {
     }
 }
 
-/// Where the longest order that was found ends.
+/// Describes the dead end of the longest order found.
 fn stopped_at(history: &History, longest: usize, stuck: Vec<(usize, String)>) -> Failure {
     let events = history.events();
     let told = |(at, expected): &(usize, String)| {
@@ -407,7 +408,7 @@ fn stopped_at(history: &History, longest: usize, stuck: Vec<(usize, String)>) ->
     }
 }
 
-/// After so many failed seeds a test gives up: POLYFS_FAILURES says otherwise.
+/// The number of failed seeds after which a test stops; `POLYFS_FAILURES` overrides it.
 fn failures_max() -> usize {
     let asked = std::env::var("POLYFS_FAILURES").ok();
     asked.map_or(5, |number| {
@@ -415,7 +416,7 @@ fn failures_max() -> usize {
     })
 }
 
-/// Runs one of `PARTS` parts of the seeds, so that they run side by side.
+/// Runs one of `PARTS` parts of the seeds, so that the parts run in parallel.
 fn part_passes(part: u64, weather: Weather) {
     let mut failed = Vec::new();
     let mut marks = Marks::of(MARKS);
@@ -546,7 +547,8 @@ fn prefetches_and_follower_reads_are_linearizable() {
     }
 }
 
-/// 3691: a rename said EINVAL of a target that had changed, and changed back. 1499: a false alarm of the checker.
+/// Seed 3691: a rename returned EINVAL for a target that had changed and changed back. Seed 1499: a false alarm of the
+/// checker.
 #[test]
 fn what_failed_beyond_the_usual_ranges_holds() {
     for (seed, weather) in [(3691, Weather::Stormy), (1499, Weather::Regrown)] {

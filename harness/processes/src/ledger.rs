@@ -1,4 +1,4 @@
-//! Which processes were started below a directory, so that a caller can end them when the starter was killed.
+//! Records the processes started for a directory, so that a caller can kill them if their parent was killed.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -9,12 +9,12 @@ use nix::unistd::Pid;
 
 const NAME: &str = "processes";
 
-/// A process's start time in clock ticks since boot: with its id, who it is.
+/// A process's start time in clock ticks since boot. Together with the PID, it identifies the process.
 fn born(id: u32) -> Option<String> {
     crate::inspect::stat(id).map(|stat| stat.starttime.to_string())
 }
 
-/// Notes a process in the directory that holds its log.
+/// Records a process in the directory that holds its log.
 pub(super) fn note(log: &Path, id: u32) -> Result<()> {
     let path = log.with_file_name(NAME);
     let mut file = std::fs::OpenOptions::new()
@@ -26,7 +26,7 @@ pub(super) fn note(log: &Path, id: u32) -> Result<()> {
     Ok(())
 }
 
-/// Kills every noted process that is still the one that was noted.
+/// Kills every recorded process, unless its PID has been reused.
 pub fn kill_all(directory: &Path) {
     let text = std::fs::read_to_string(directory.join(NAME)).unwrap_or_default();
     for line in text.lines() {

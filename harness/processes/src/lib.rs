@@ -1,7 +1,7 @@
-//! Running other programs: with a time limit, in a process group of their own, never outliving us.
+//! Runs child processes with a time limit, each in its own process group, and never lets them outlive the caller.
 //!
-//! Owns [`run`] for commands that end and [`Daemon`] for those that serve. Every process is signalled by the id it was
-//! started with, never by name. [`cluster`] and [`mount`] use them to drive real PolyFS clusters.
+//! [`run`] is for commands that exit, and [`Daemon`] for servers. Every process is signalled by its ID, never by name.
+//! [`cluster`] and [`mount`] use them to drive real PolyFS clusters.
 #![expect(
     clippy::print_stdout,
     reason = "what a program says may be shown as it comes"
@@ -27,25 +27,25 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 
-/// How often a waiting loop looks again.
+/// The interval of polling loops.
 const LOOK: Duration = Duration::from_millis(20);
-/// The same for the end of a process: what follows it should find everything as it was left.
+/// The interval when polling for an exit. It is short, so that the next step finds the state as the process left it.
 const LOOK_FOR_END: Duration = Duration::from_millis(1);
-/// How long output is still read after its program has ended: a process it left behind may hold the pipe.
+/// How long output is still read after the program has exited: a leftover child may hold the pipe open.
 const DRAIN: Duration = Duration::from_millis(500);
 /// How long a process has between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// What became of a command.
+/// The result of a command.
 pub struct Finished {
-    /// Standard output and error, as they came.
+    /// Standard output and error, interleaved as they arrived.
     pub text: String,
-    /// None when we ended it.
+    /// `None` if the command was killed.
     pub status: Option<ExitStatus>,
 }
 
 impl Finished {
-    /// Whether it ended by itself, with exit code 0.
+    /// Whether it exited by itself with code 0.
     pub fn success(&self) -> bool {
         self.status.is_some_and(|status| status.success())
     }
@@ -56,12 +56,12 @@ impl Finished {
     }
 }
 
-/// Whether output is also shown while it comes.
+/// Whether output is printed as it arrives.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Echo {
-    /// Yes.
+    /// Print and capture it.
     Show,
-    /// Kept only.
+    /// Only capture it.
     Hide,
 }
 
@@ -71,7 +71,7 @@ pub fn tail(text: &str, count: usize) -> String {
     lines[lines.len().saturating_sub(count)..].join("\n")
 }
 
-/// A command that ends with us, even if we are killed (where `setpriv` exists).
+/// A command that dies with this process, even if that is killed (where `setpriv` exists).
 pub fn command(program: impl AsRef<std::ffi::OsStr>) -> Command {
     static SETPRIV: OnceLock<bool> = OnceLock::new();
     let available = *SETPRIV.get_or_init(|| {
@@ -97,7 +97,7 @@ pub fn bash<S: AsRef<std::ffi::OsStr>>(script: &str, arguments: &[S]) -> Command
     command
 }
 
-/// Runs a command to its end, or kills its whole process group at `limit`.
+/// Runs a command to completion, or kills its whole process group at `limit`.
 pub fn run(command: &mut Command, limit: Duration, echo: Echo) -> Result<Finished> {
     run_until(command, limit, |line| {
         if echo == Echo::Show {
@@ -107,7 +107,7 @@ pub fn run(command: &mut Command, limit: Duration, echo: Echo) -> Result<Finishe
     })
 }
 
-/// The same, but its whole process group is killed also once `enough` says so of a line it printed.
+/// Like [`run`], but also kills the process group once `enough` returns true for a line of output.
 pub fn run_until(
     command: &mut Command,
     limit: Duration,
@@ -163,7 +163,7 @@ pub fn run_until(
     })
 }
 
-/// Runs a command that must succeed; what it printed.
+/// Runs a command that must succeed, and returns its output.
 pub fn check(name: &str, command: &mut Command, limit: Duration) -> Result<String> {
     let finished = run(command, limit, Echo::Hide)?;
     ensure!(
@@ -204,7 +204,7 @@ fn group(child: &Child) -> Pid {
     Pid::from_raw(i32::try_from(child.id()).expect("Linux process ids fit 31 bits"))
 }
 
-/// A process that serves until it is told to stop. Dropping it stops it: SIGTERM, ten seconds, SIGKILL.
+/// A long-running process. Dropping it sends SIGTERM, and SIGKILL ten seconds later.
 pub struct Daemon {
     name: String,
     child: Child,
@@ -213,7 +213,7 @@ pub struct Daemon {
 }
 
 impl Daemon {
-    /// Starts `command`; output goes to `log`, and the process is noted in the ledger beside it.
+    /// Starts `command` with its output in `log`, and records the process in the ledger beside the log.
     pub fn start(name: &str, command: &mut Command, log: &Path) -> Result<Self> {
         let file = File::create(log).with_context(|| format!("{}", log.display()))?;
         let mut copy = file.try_clone()?;
@@ -229,7 +229,7 @@ impl Daemon {
         let (sender, lines) = channel();
         std::thread::spawn(move || {
             read_lines(pipe, &mut |line| {
-                // A log that can't be written is no reason to stop reading: the process would block.
+                // Keep reading even if the log cannot be written, or the process would block.
                 let _unwritten = writeln!(copy, "{line}");
                 let _nobody = sender.send(line);
                 true
@@ -273,7 +273,7 @@ impl Daemon {
         ))
     }
 
-    /// What it has printed so far is not waited for any more.
+    /// Discards the lines printed so far, so that [`Self::wait_line`] matches only later ones.
     pub fn forget_lines(&mut self) {
         while self.lines.try_recv().is_ok() {}
     }
@@ -296,7 +296,7 @@ impl Daemon {
         Ok(())
     }
 
-    /// Waits for its end.
+    /// Waits until it exits.
     pub fn wait(&mut self, limit: Duration) -> Result<ExitStatus> {
         let started = Instant::now();
         loop {

@@ -26,21 +26,21 @@ pub struct Mount {
     daemon: Option<Daemon>,
     /// The mount point.
     pub point: PathBuf,
-    /// From start to the line that says it is mounted.
+    /// The time from the start until it printed `mounted`.
     pub took: Duration,
     /// It was killed, and its dead mount must stay in place.
     left: bool,
 }
 
 impl Mount {
-    /// `polyfs up POINT --data DATA`, until it says `mounted`. Log and ledger lie in `logs`.
+    /// Runs `polyfs up POINT --data DATA` and waits until it prints `mounted`. The log and the ledger go in `logs`.
     pub fn up(binary: &Path, point: &Path, data: &Path, logs: &Path) -> Result<Self> {
         let mut command = crate::command(binary);
         command.arg("up").arg(point).arg("--data").arg(data);
         Self::start("polyfs up", &mut command, point, logs)
     }
 
-    /// `polyfs mount POINT --waypoint WAYPOINT`, until it says `mounted`.
+    /// Runs `polyfs mount POINT --waypoint WAYPOINT` and waits until it prints `mounted`.
     pub fn of_cluster(binary: &Path, point: &Path, waypoint: &str, logs: &Path) -> Result<Self> {
         let mut command = crate::command(binary);
         command
@@ -50,7 +50,7 @@ impl Mount {
         Self::start("polyfs mount", &mut command, point, logs)
     }
 
-    /// A command that mounts `point` and says `mounted`, until it does.
+    /// Runs a command that mounts `point`, and waits until it prints `mounted`.
     pub fn start(
         name: &str,
         command: &mut std::process::Command,
@@ -93,7 +93,7 @@ impl Mount {
         self.daemon.as_mut().context("it was stopped before")
     }
 
-    /// SIGTERM; fails unless it unmounts and ends with exit code 0. How long that took.
+    /// Sends SIGTERM. Fails unless it unmounts and exits with code 0. Returns the time that took.
     pub fn stop(mut self) -> Result<Duration> {
         let started = Instant::now();
         self.daemon()?.stop(STOP_LIMIT)?;

@@ -1,4 +1,4 @@
-//! Processes that a command left behind: a server that put itself in the background, say.
+//! Kills the processes that a command left behind, such as a server that daemonised.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -10,7 +10,7 @@ use procfs::process::{Process, all_processes};
 
 use super::{GRACE, LOOK};
 
-/// What a command is given in its environment so that whatever it starts can be recognised.
+/// The environment variable that marks a command and all its descendants.
 pub const MARK: &str = "POLYFS_ACCEPT_LINE";
 
 /// Kills, by id, every process that carries this mark, and waits until none does.

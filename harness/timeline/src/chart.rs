@@ -1,4 +1,4 @@
-//! Charts: figures over time, from left to right, with shaded windows.
+//! Draws charts: values over time, from left to right, with shaded windows.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,14 +7,14 @@ use crate::scale::round_steps;
 use crate::svg::{CHARACTER, LINE, Svg, number, point};
 use crate::{Chart, Drawn, Series, Window};
 
-/// Of the field in which figures stand.
+/// The width of the plot area.
 const WIDTH: f64 = 900.0;
 const HEIGHT: f64 = 240.0;
 const LEFT: f64 = 64.0;
 const TOP: f64 = 18.0;
 /// Rows for the labels of windows that are close to each other.
 const ROWS: usize = 3;
-/// Colours that `style.css` has.
+/// The number of colours in `style.css`.
 const COLOURS: usize = 6;
 
 pub(crate) fn draw(chart: &Chart) -> String {
@@ -40,7 +40,7 @@ pub(crate) fn draw(chart: &Chart) -> String {
     svg.within_page((LEFT + WIDTH + 40.0, height + LINE))
 }
 
-/// Which figures are where.
+/// The plot area, which maps times and values to coordinates.
 struct Field {
     from: f64,
     to: f64,
@@ -64,7 +64,7 @@ impl Field {
             (low.log10().floor(), high.log10().ceil())
         } else {
             let (low, high) = ends_of(sizes).unwrap_or((0.0, 1.0));
-            // Room above the highest.
+            // Leave a margin above the highest value.
             (low.min(0.0), high * 1.05)
         };
         Self {
@@ -127,7 +127,7 @@ impl Field {
     fn dots(&self, svg: &mut Svg, series: &Series, class: &str) {
         let figures = series.figures.iter().filter(|(_, size)| size.is_finite());
         let places = figures.map(|figure| self.place(figure));
-        // One for each pixel.
+        // At most one dot per pixel.
         let dots: BTreeSet<String> = places
             .map(|(x, y)| point("M", (x.round(), y.round())) + "h0")
             .collect();
@@ -153,7 +153,7 @@ fn ends_of(figures: impl Iterator<Item = f64>) -> Option<(f64, f64)> {
     })
 }
 
-/// A power of ten.
+/// Formats a power of ten.
 fn number_of(size: f64) -> String {
     if size >= 1.0 {
         number(size)
@@ -163,7 +163,7 @@ fn number_of(size: f64) -> String {
     }
 }
 
-/// Labels stand at the top of their windows, in another row where they would touch.
+/// Labels are at the top of their windows, and move to another row if they would overlap.
 fn label_windows(svg: &mut Svg, field: &Field, windows: &[Window]) {
     let mut free = [0.0; ROWS];
     let mut order: Vec<&Window> = windows.iter().collect();
@@ -171,7 +171,7 @@ fn label_windows(svg: &mut Svg, field: &Field, windows: &[Window]) {
     for window in order {
         let left = field.window(window).0 + 3.0;
         let Some(row) = free.iter().position(|free| *free <= left) else {
-            // It is still said when the pointer rests on the window.
+            // The label still appears in the window's tooltip.
             continue;
         };
         free[row] = left + width_of(&window.label);

@@ -1,8 +1,8 @@
-//! Draws what happened, for people: timelines of lanes, charts of figures over time, tables and text on one page.
+//! Renders reports as HTML and SVG: timelines of lanes, charts of values over time, tables and text.
 //!
-//! Owns how it looks. What is drawn is plain data; deliberately knows nothing of PolyFS, no clock and no file: the caller
-//! says when things happened, counted from the beginning of its record, and writes the text it gets back. The same data
-//! give the same bytes. All text is escaped here, so callers hand over what they have.
+//! The input is plain data. This crate knows nothing of PolyFS and uses no clock or file: the caller supplies times,
+//! counted from the start of its recording, and writes out the result. The same input gives the same bytes. All text is
+//! escaped here, so callers pass it raw.
 //!
 //! ```
 //! use std::time::Duration;
@@ -42,25 +42,25 @@ mod svg;
 mod tests;
 mod timeline;
 
-/// A page of sections, drawn one below the other.
+/// A page of sections, drawn from top to bottom.
 #[derive(Clone, Debug)]
 pub struct Page {
     title: String,
     sections: Vec<(String, Section)>,
 }
 
-/// What a section shows.
+/// The content of a section.
 #[derive(Clone, Debug)]
 pub enum Section {
-    /// Paragraphs: an empty line begins the next one.
+    /// Paragraphs, separated by empty lines.
     Text(String),
-    /// Text in which every space and line end counts: a command, a log.
+    /// Preformatted text, such as a command or a log.
     Verbatim(String),
     /// Rows and columns.
     Table(Table),
     /// Lanes side by side, time from top to bottom.
     Timeline(Timeline),
-    /// Figures over time, from left to right.
+    /// Values over time, from left to right.
     Chart(Chart),
 }
 
@@ -74,12 +74,12 @@ impl Page {
         }
     }
 
-    /// Adds a section below the others: text, a [`Table`], a [`Timeline`], a [`Chart`]. It has no heading when that is empty.
+    /// Appends a section: text, a [`Table`], a [`Timeline`] or a [`Chart`]. An empty heading is omitted.
     pub fn add(&mut self, heading: impl Into<String>, section: impl Into<Section>) {
         self.sections.push((heading.into(), section.into()));
     }
 
-    /// The whole page as one HTML file that needs no other: no script, readable in light and dark.
+    /// Renders the page as a self-contained HTML file, without scripts and with light and dark themes.
     #[must_use]
     pub fn to_html(&self) -> String {
         page::draw(&self.title, &self.sections)
@@ -139,7 +139,7 @@ impl Table {
     }
 }
 
-/// Lanes side by side, time from top to bottom: what each of several parties did, and what they sent each other.
+/// Lanes side by side, with time from top to bottom: each participant's activity, and the messages between them.
 #[derive(Clone, Debug)]
 pub struct Timeline {
     scale: Scale,
@@ -149,13 +149,13 @@ pub struct Timeline {
     arrows: Vec<Arrow>,
 }
 
-/// How much room time takes.
+/// How time maps to vertical space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scale {
-    /// Room is in proportion to time.
+    /// Space is proportional to time.
     Even,
-    /// Moments at which something happens are as far apart as their text needs, and long waits hardly more: for a few
-    /// messages within milliseconds, seconds apart. The axis says when it was.
+    /// Events are as far apart as their labels need, and long waits take little more. This suits bursts of messages
+    /// that are seconds apart. The axis shows the real times.
     Events,
 }
 
@@ -169,7 +169,7 @@ struct Lane {
     name: String,
 }
 
-/// Something on a lane that takes time.
+/// An interval on a lane.
 #[derive(Clone, Debug)]
 pub struct Span {
     kind: Kind,
@@ -180,18 +180,18 @@ pub struct Span {
     wrong: Option<String>,
 }
 
-/// What a span is, which says how it looks.
+/// The kind of a span, which determines its appearance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// A box with its label; those that overlap stand side by side.
+    /// A labelled box. Overlapping ones are placed side by side.
     Call,
     /// The lane itself is shaded.
     Fault,
-    /// A thin bar at the lane's edge: a leader's term, say.
+    /// A thin bar at the lane's edge, such as a leader's term.
     Term,
 }
 
-/// Something on a lane that takes no time.
+/// An instant on a lane.
 #[derive(Clone, Debug)]
 pub struct Point {
     at: Duration,
@@ -223,7 +223,7 @@ impl Timeline {
         }
     }
 
-    /// Adds a lane to the right of the others. Neighbours of the same group stand below one heading.
+    /// Adds a lane to the right of the others. Adjacent lanes of the same group share a heading.
     pub fn lane(&mut self, group: impl Into<String>, name: impl Into<String>) -> LaneId {
         self.lanes.push(Lane {
             group: group.into(),
@@ -247,7 +247,7 @@ impl Timeline {
         self.arrows.push(arrow);
     }
 
-    /// The timeline alone, as an SVG file that needs no other.
+    /// Renders the timeline as a self-contained SVG file.
     #[must_use]
     pub fn to_svg(&self) -> String {
         timeline::draw(self)
@@ -268,14 +268,14 @@ impl Span {
         }
     }
 
-    /// More about it, shown when the pointer rests on it.
+    /// Sets the tooltip.
     #[must_use]
     pub fn detail(self, detail: impl Into<String>) -> Self {
         let detail = detail.into();
         Self { detail, ..self }
     }
 
-    /// Marks it as what went wrong, with the explanation: it stands out, has a number, and is explained below the lanes.
+    /// Marks the span as a failure. It is highlighted and numbered, and `why` appears below the lanes.
     #[must_use]
     pub fn wrong(self, why: impl Into<String>) -> Self {
         let wrong = Some(why.into());
@@ -295,14 +295,14 @@ impl Point {
         }
     }
 
-    /// More about it, shown when the pointer rests on it.
+    /// Sets the tooltip.
     #[must_use]
     pub fn detail(self, detail: impl Into<String>) -> Self {
         let detail = detail.into();
         Self { detail, ..self }
     }
 
-    /// Marks it as what went wrong, as [`Span::wrong`].
+    /// Marks the point as a failure, like [`Span::wrong`].
     #[must_use]
     pub fn wrong(self, why: impl Into<String>) -> Self {
         let wrong = Some(why.into());
@@ -323,21 +323,21 @@ impl Arrow {
         }
     }
 
-    /// More about it, shown when the pointer rests on it.
+    /// Sets the tooltip.
     #[must_use]
     pub fn detail(self, detail: impl Into<String>) -> Self {
         let detail = detail.into();
         Self { detail, ..self }
     }
 
-    /// It never arrived; `to` is where and when it would have.
+    /// Marks the message as lost; `to` is where and when it would have arrived.
     #[must_use]
     pub fn lost(self) -> Self {
         Self { lost: true, ..self }
     }
 }
 
-/// Figures over time, from left to right, with windows that are shaded.
+/// Values over time, from left to right, with shaded windows.
 #[derive(Clone, Debug)]
 pub struct Chart {
     unit: String,
@@ -346,7 +346,7 @@ pub struct Chart {
     windows: Vec<Window>,
 }
 
-/// Figures that belong together.
+/// A named sequence of values.
 #[derive(Clone, Debug)]
 pub struct Series {
     name: String,
@@ -360,7 +360,7 @@ enum Drawn {
     Line,
 }
 
-/// A shaded part of a chart: a fault, say.
+/// A shaded interval of a chart, such as a fault.
 #[derive(Clone, Debug)]
 pub struct Window {
     from: Duration,
@@ -369,7 +369,7 @@ pub struct Window {
 }
 
 impl Chart {
-    /// A chart without figures; `unit` is said beside the axis: `operations per second`, `ms`.
+    /// An empty chart. `unit` labels the axis: `operations per second`, `ms`.
     #[must_use]
     pub fn new(unit: impl Into<String>) -> Self {
         Self {
@@ -380,7 +380,7 @@ impl Chart {
         }
     }
 
-    /// Each power of ten takes the same room: for latencies. Figures of zero and less stand at the bottom.
+    /// Uses a logarithmic axis, as for latencies. Values of zero or less are drawn at the bottom.
     #[must_use]
     pub fn logarithmic(self) -> Self {
         Self {
@@ -389,19 +389,19 @@ impl Chart {
         }
     }
 
-    /// Adds figures.
+    /// Adds a series.
     pub fn series(&mut self, series: Series) {
         self.series.push(series);
     }
 
-    /// Shades a part.
+    /// Adds a shaded window.
     pub fn window(&mut self, window: Window) {
         self.windows.push(window);
     }
 }
 
 impl Series {
-    /// A dot for each figure, in any order. Dots that would cover each other are drawn once: a hundred thousand are fine.
+    /// A scatter plot of values in any order. Coinciding dots are drawn once, so a hundred thousand are fine.
     #[must_use]
     pub fn dots(name: impl Into<String>, figures: Vec<(Duration, f64)>) -> Self {
         Self {
@@ -411,7 +411,7 @@ impl Series {
         }
     }
 
-    /// A line through the figures, in the order given.
+    /// A line through the values, in the order given.
     #[must_use]
     pub fn line(name: impl Into<String>, figures: Vec<(Duration, f64)>) -> Self {
         Self {

@@ -1,11 +1,11 @@
-//! The page as HTML: its frame, text and tables. Pictures are drawn elsewhere.
+//! Renders a page's frame, text and tables as HTML. Timelines and charts are drawn elsewhere.
 
 use std::fmt::Write as _;
 
 use crate::svg::{STYLE, escaped};
 use crate::{Section, Table, chart, timeline};
 
-/// How text and tables look; pictures bring their own.
+/// The styles of text and tables. Drawings have their own.
 const FRAME: &str = "\
 :root { color-scheme: light dark; }
 body { font: 15px/1.5 system-ui, \"Segoe UI\", \"Liberation Sans\", sans-serif; margin: 2em; color: #1f2328; background: #ffffff; }

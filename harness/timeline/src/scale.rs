@@ -1,7 +1,7 @@
-//! Round figures for axes, and how they are written.
+//! Chooses and formats the tick values of axes.
 
-/// Figures from `from` to `to` that are multiples of 1, 2 or 5 times a power of ten: about `count` of them, written with as
-/// many digits as they need.
+/// About `count` ticks from `from` to `to`, at multiples of 1, 2 or 5 times a power of ten, formatted with as many
+/// digits as they need.
 pub(crate) fn round_steps(from: f64, to: f64, count: f64) -> Vec<(f64, String)> {
     let rough = (to - from) / count;
     if !rough.is_finite() || rough <= 0.0 {
@@ -24,7 +24,7 @@ pub(crate) fn round_steps(from: f64, to: f64, count: f64) -> Vec<(f64, String)> 
 }
 
 fn written(figure: f64, digits: usize) -> String {
-    // Sums of steps come close to zero from below.
+    // Accumulated rounding errors would otherwise print as negative zero.
     let figure = if figure.abs() < 1e-12 { 0.0 } else { figure };
     format!("{figure:.digits$}")
 }

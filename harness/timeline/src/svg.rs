@@ -1,18 +1,18 @@
-//! Writing SVG: elements, numbers and escaped text.
+//! Writes valid SVG: elements, numbers and escaped text.
 //!
-//! Owns what makes a drawing valid. Deliberately knows no lane and no axis; how classes look is said in `style.css`.
+//! It knows nothing of lanes or axes. The classes are styled in `style.css`.
 
 use std::fmt::Write as _;
 
-/// How everything looks, in light and dark.
+/// The style sheet, with light and dark themes.
 pub(crate) const STYLE: &str = include_str!("style.css");
 
-/// Width of a character of a label, in pixels: more than it is on average, so that text fits.
+/// The width of a label's character in pixels. It is above the average, so that text fits.
 pub(crate) const CHARACTER: f64 = 6.3;
-/// From one line of a label to the next.
+/// The line height of a label.
 pub(crate) const LINE: f64 = 13.0;
 
-/// A drawing that grows by elements, each drawn over those before.
+/// A drawing. Each element is drawn over the earlier ones.
 #[derive(Default)]
 pub(crate) struct Svg {
     body: String,
@@ -28,7 +28,7 @@ impl Svg {
         self.element("rect", &shape, title);
     }
 
-    /// A path; `steps` is SVG's own language for it.
+    /// A path; `steps` is SVG path data.
     pub(crate) fn path(&mut self, class: &str, steps: &str, title: &str) {
         self.element(
             "path",
@@ -42,12 +42,12 @@ impl Svg {
         self.path(class, &steps, "");
     }
 
-    /// One line of text; `at` is where its base line begins, or what its class aligns it to.
+    /// One line of text. `at` is the start of its baseline, or the anchor that its class selects.
     pub(crate) fn text(&mut self, class: &str, at: (f64, f64), text: &str) {
         self.turned(class, at, "", text);
     }
 
-    /// The same, read from bottom to top.
+    /// Like [`Self::text`], rotated to read upwards.
     pub(crate) fn text_upwards(&mut self, class: &str, at: (f64, f64), text: &str) {
         let turn = format!(
             " transform=\"rotate(-90 {} {})\"",
@@ -83,7 +83,7 @@ impl Svg {
         self.whole(size, "")
     }
 
-    /// The drawing as a file of its own.
+    /// The drawing as a standalone file.
     pub(crate) fn alone(self, size: (f64, f64)) -> String {
         self.whole(size, &format!("<style>\n{STYLE}</style>\n"))
     }
@@ -99,19 +99,19 @@ impl Svg {
     }
 }
 
-/// A step of a path: `M`, `L` or nothing, then a place.
+/// A path command: `M`, `L` or nothing, then coordinates.
 pub(crate) fn point(step: &str, (x, y): (f64, f64)) -> String {
     format!("{step}{} {}", number(x), number(y))
 }
 
-/// A tenth of a pixel is enough.
+/// Formats a coordinate to a tenth of a pixel.
 pub(crate) fn number(value: f64) -> String {
     let text = format!("{value:.1}");
     let short = text.strip_suffix(".0").unwrap_or(&text);
     if short == "-0" { "0" } else { short }.to_owned()
 }
 
-/// Text as it may stand in HTML and XML, also in an attribute. What XML can't hold at all is replaced.
+/// Escapes text for HTML and XML, including attributes. Characters that XML forbids are replaced.
 pub(crate) fn escaped(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
@@ -129,8 +129,8 @@ pub(crate) fn escaped(text: &str) -> String {
     escaped
 }
 
-/// Breaks text into lines of at most `width` characters, after spaces where it can. What does not fit into `lines` is left
-/// out, and three dots say so.
+/// Wraps text into lines of at most `width` characters, after spaces if possible. Text beyond `lines` is replaced with
+/// an ellipsis.
 pub(crate) fn broken(text: &str, width: usize, lines: usize) -> Vec<String> {
     let mut broken = Vec::new();
     for part in text.lines() {

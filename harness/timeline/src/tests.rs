@@ -1,4 +1,4 @@
-//! What holds for every drawing: it contains what was given, escaped, is well-formed, and is the same each time.
+//! Every drawing contains its input, escaped, and is well-formed and deterministic.
 
 use super::*;
 
@@ -100,7 +100,7 @@ fn the_same_input_gives_the_same_bytes() {
     assert_eq!(page().to_html(), page().to_html());
 }
 
-/// Where moments are placed by need, no box of a lane covers the next.
+/// On the event scale, no box of a lane covers the next.
 #[test]
 fn calls_of_a_lane_do_not_cover_each_other() {
     let mut timeline = Timeline::new(Scale::Events);

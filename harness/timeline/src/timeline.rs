@@ -1,6 +1,6 @@
-//! Timelines: lanes side by side, time from top to bottom.
+//! Draws timelines: lanes side by side, with time from top to bottom.
 //!
-//! Owns what is drawn over what. Where things are is found by [`columns`] (across) and [`moments`] (down).
+//! This module decides the drawing order. [`columns`] computes the horizontal layout, and [`moments`] the vertical.
 
 mod columns;
 mod moments;
@@ -14,38 +14,38 @@ use crate::scale::round_steps;
 use crate::svg::{LINE, Svg, broken, point};
 use crate::{Arrow, Kind, LaneId, Scale, Span, Timeline};
 
-/// Characters in a line of a call's box, and of what is said beside a stem.
+/// The characters per line in a call's box, and in a label beside a stem.
 const CALL_CHARACTERS: usize = 27;
 const LABEL_CHARACTERS: usize = 24;
-/// Lines of either.
+/// The most lines of a box or label.
 const LINES_MAX: usize = 4;
 /// Width of a character in a term's bar.
 const STRIP_CHARACTER: f64 = 5.6;
-/// Above the lanes: groups and names.
+/// The height of the group and lane names.
 const HEAD: f64 = 42.0;
-/// A lane this long says its name at its end too.
+/// A lane this long repeats its name at the bottom.
 const LONG: f64 = 900.0;
 /// Characters in a line of an explanation, and the width they need.
 const WHY_CHARACTERS: usize = 105;
 const WHY_WIDTH: f64 = 760.0;
-/// From one line of an explanation to the next.
+/// The line height of an explanation.
 const WHY_LINE: f64 = 17.0;
-/// Of a text's height, what lies above its base line.
+/// The height of text above its baseline.
 const ABOVE: f64 = 10.0;
 
-/// A timeline as a file of its own.
+/// Renders a timeline as a standalone file.
 pub(crate) fn draw(timeline: &Timeline) -> String {
     let (svg, size) = Sheet::draw(timeline);
     svg.alone(size)
 }
 
-/// A timeline as a part of a page.
+/// Renders a timeline as part of a page.
 pub(crate) fn within_page(timeline: &Timeline) -> String {
     let (svg, size) = Sheet::draw(timeline);
     svg.within_page(size)
 }
 
-/// What is said beside a stem.
+/// A label beside a stem.
 struct Note {
     lane: LaneId,
     at: Duration,
@@ -53,7 +53,7 @@ struct Note {
     class: &'static str,
 }
 
-/// Something marked as wrong; its number is its place among them.
+/// An item that is marked as a failure. Its number is its position among those.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Item {
     Span(usize),
@@ -128,7 +128,7 @@ impl<'a> Sheet<'a> {
         }
     }
 
-    /// Says when it was: at round times on an even scale, else wherever there is room.
+    /// Labels the time axis: at round times on an even scale, otherwise wherever there is space.
     fn times(&mut self) {
         let right = self.placed.lanes.first().map_or(0.0, |lane| lane.left) - 6.0;
         let (mut free, mut said) = (0.0, String::new());
@@ -242,7 +242,7 @@ impl<'a> Sheet<'a> {
         }
     }
 
-    /// The number under which something is explained.
+    /// Draws the number that refers to an item's explanation.
     fn badge(&mut self, item: Item, (right, top): (f64, f64)) {
         if let Some(number) = self.wrong.iter().position(|wrong| *wrong == item) {
             let side = LINE + 1.0;
@@ -261,7 +261,7 @@ impl<'a> Sheet<'a> {
         let (sent, arrived) = (arrow.from.1, arrow.to.1);
         let title = title(&arrow.label, &arrow.detail, sent, Some(arrived));
         if arrow.lost {
-            // It ends on its way.
+            // A lost message ends partway.
             let end = (
                 from.0 + (to.0 - from.0) * 0.6,
                 from.1 + (to.1 - from.1) * 0.6,
@@ -277,7 +277,7 @@ impl<'a> Sheet<'a> {
             ];
             return self.svg.path("cross", &cross.concat(), &title);
         }
-        // To itself it goes round.
+        // A message to the same lane is drawn as a loop.
         let over = match arrow.from.0 == arrow.to.0 {
             true => (from.0 + 10.0, from.1.midpoint(to.1)),
             false => from,
@@ -322,7 +322,7 @@ impl<'a> Sheet<'a> {
         }
     }
 
-    /// Says below the lanes what is wrong with what is marked; how high the sheet is then.
+    /// Draws the explanations of failures below the lanes. Returns the total height.
     fn explanations(&mut self) -> f64 {
         let timeline = self.timeline;
         let mut base = self.moments.bottom + 2.0 * LINE + PADDING;
@@ -382,7 +382,7 @@ fn notes(timeline: &Timeline) -> Vec<Note> {
     notes
 }
 
-/// What a term's bar needs to say its label.
+/// The height that a term's bar needs for its label.
 fn strip_height(label: &str) -> f64 {
     let characters = u32::try_from(label.chars().count()).unwrap_or(u32::MAX);
     f64::from(characters) * STRIP_CHARACTER + 2.0 * PADDING
@@ -393,7 +393,7 @@ fn box_height(lines: &[String]) -> f64 {
     f64::from(lines.max(1)) * LINE + PADDING
 }
 
-/// What must have a place in time, and the room its text needs: first that of the notes, then that of the calls.
+/// The instants to lay out, and the space that their text needs: first the notes, then the calls.
 fn wanted(timeline: &Timeline, notes: &[Note], columns: &[usize]) -> Wanted {
     let mut moments = BTreeSet::new();
     let (mut spans, mut endless) = (Vec::new(), Vec::new());
@@ -431,7 +431,7 @@ fn wanted(timeline: &Timeline, notes: &[Note], columns: &[usize]) -> Wanted {
     }
 }
 
-/// What is marked as wrong, in the order of time.
+/// The items that are marked as failures, in time order.
 fn wrong(timeline: &Timeline) -> Vec<Item> {
     let spans = timeline.spans.iter().enumerate();
     let spans = spans.filter(|(_, (_, span))| span.wrong.is_some());
@@ -448,7 +448,7 @@ fn seconds(at: Duration) -> String {
     format!("{:.3} s", at.as_secs_f64())
 }
 
-/// What is shown when the pointer rests on something.
+/// The text of a tooltip.
 fn title(label: &str, detail: &str, from: Duration, to: Option<Duration>) -> String {
     let when = match to {
         Some(to) if to == from => seconds(from),

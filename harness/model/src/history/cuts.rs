@@ -1,6 +1,6 @@
-//! Which directories were cut inside their bucket, where, and since when (P4).
+//! Records which directories were split inside their bucket, where and when (P4).
 //!
-//! Owns that record, so that no call is judged in several steps unless several regions may have had a part in it.
+//! A call is checked as several steps only if several regions may have taken part in it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,11 +10,11 @@ use polyfs_schema::vfs::Call;
 
 use super::Event;
 
-/// Of each directory its salt, and its cuts, each with the step after which it came.
+/// Each directory's salt and split boundaries, each with the step after which it appeared.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cuts(BTreeMap<Ino, (Salt, Vec<(Place, u64)>)>);
 
-/// How directories lay when a call ended.
+/// The split boundaries of directories when a call ended.
 pub(super) struct Layout<'a> {
     cuts: &'a Cuts,
     step: u64,
@@ -27,7 +27,7 @@ impl Cuts {
         cuts.push((at, step));
     }
 
-    /// At a step of the history that has these events.
+    /// The boundaries at a step of the history that has these events.
     pub(super) const fn at<'a>(&'a self, step: u64, events: &'a [Event]) -> Layout<'a> {
         Layout {
             cuts: self,
@@ -58,7 +58,7 @@ impl Layout<'_> {
         dir.bucket() != ino.bucket() || self.cuts.0.get(&dir).is_some_and(apart)
     }
 
-    /// All names that anybody has tried to give in a directory.
+    /// All names that any call has tried to create in a directory.
     pub(super) fn names(&self, of: Ino) -> BTreeSet<&Name> {
         let begun = self.events.iter().filter(|event| event.invoked < self.step);
         let given = begun.filter_map(|event| match &event.call {

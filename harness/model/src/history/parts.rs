@@ -1,7 +1,7 @@
-//! A history cut into parts that can be judged one by one.
+//! Partitions a history into per-file histories that can be checked separately.
 //!
-//! Owns which calls concern one file alone. Linearizability is local (Herlihy and Wing 1990): a history is linearizable if
-//! its parts are, each about one object; and a search through one part is shorter than through all of them at once.
+//! Linearizability is local (Herlihy and Wing 1990): a history is linearizable if each object's subhistory is.
+//! Searching one part is faster than searching the whole.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +11,8 @@ use polyfs_schema::vfs::Call;
 use super::{Event, History};
 
 impl History {
-    /// A part for each file whose content somebody used: what was done to it, and all that concerns names. What finds
-    /// nothing wrong in any part may still miss an order of names and contents that only the whole shows.
+    /// One part for each file whose content was used: the calls on it, and all namespace calls. Checking only the parts
+    /// may miss a violation in the order of name and content changes.
     #[must_use]
     pub fn by_file(&self) -> Vec<Self> {
         let files: BTreeSet<Ino> = self.events.iter().filter_map(content_of).collect();
@@ -27,7 +27,7 @@ impl History {
     }
 }
 
-/// The inode that a call is about, if it is about nothing else.
+/// The inode of a call that involves nothing else.
 const fn inode_of(event: &Event) -> Option<Ino> {
     match &event.call {
         Call::GetAttr { ino }
@@ -40,7 +40,7 @@ const fn inode_of(event: &Event) -> Option<Ino> {
     }
 }
 
-/// The file that a call is about, if it uses the content of one that is open.
+/// The file of a call that uses the content of an open file.
 const fn content_of(event: &Event) -> Option<Ino> {
     match &event.call {
         Call::Read { ino, .. }

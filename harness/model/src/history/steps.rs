@@ -1,9 +1,9 @@
-//! Calls that a local filesystem, too, carries out in several steps, between which others may come.
+//! Splits the calls that are not atomic on a local filesystem either into their steps.
 //!
-//! Owns which these are. `open` with `O_TRUNC` opens, then truncates. Finding a name is one thing, looking at the inode it
-//! names another: `stat` of a name that is being unlinked may show no links. What a region decides in one entry or query
-//! stays whole: a name and an inode that share a bucket share a region, unless it was cut between them. A listing of a
-//! directory that is cut is not one moment's: it shows what was there at some time, and all that was there all the time.
+//! `open` with `O_TRUNC` opens, then truncates. Resolving a name and reading its inode are separate steps, so `stat` of
+//! a name that is being unlinked may show no links. Whatever a region decides in one entry or query stays atomic: a
+//! name and an inode that share a bucket share a region, unless a split separated them. A listing of a split directory
+//! is not atomic: each of its names existed at some time, and it includes every name that existed throughout.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +33,7 @@ impl Step {
     }
 }
 
-/// The steps of a call that ended so; none when it is one step.
+/// The steps of a call with this outcome; empty if it is atomic.
 pub(super) fn of(call: &Call, outcome: &Outcome, layout: &Layout<'_>) -> Vec<Step> {
     match (call, outcome) {
         (Call::Open { ino, flags }, Ok(Reply::Opened(handle))) if flags.truncate => {
@@ -56,7 +56,7 @@ pub(super) fn of(call: &Call, outcome: &Outcome, layout: &Layout<'_>) -> Vec<Ste
             },
             Ok(Reply::Attr(attr)),
         ) if layout.is_elsewhere(*to_dir, to_name, attr.ino) => {
-            // As its size is beside the point of a link, so it is here.
+            // The size is irrelevant here, as it is for a link.
             let look = match *attr == Attr::of_removed(*ino, attr.kind) {
                 true => Step::of(Call::GetAttr { ino: *ino }, Err(FsError::NotFound)),
                 false => Step::of(set_attr(*ino, None, Handle(0)), outcome.clone()),
@@ -91,7 +91,7 @@ fn create(
 ) -> Vec<Step> {
     let mut steps = Vec::new();
     if layout.is_elsewhere(dir, name, attr.ino) {
-        // It was there: what is made has its place beside its name.
+        // The file existed, because a new inode is placed beside its name.
         steps.push(named(dir, name, attr.ino, attr.kind));
         steps.push(open(attr.ino, flags, handle));
         let look = set_attr(attr.ino, None, handle);
@@ -116,7 +116,7 @@ fn create(
     steps
 }
 
-/// Whether each name comes once, and in the order of the cookies: what does not fits no moment, and is judged as one step.
+/// Whether the names are unique and in cookie order. Any other listing is invalid, and is checked as one step.
 fn is_orderly(after: Cookie, entries: &[DirEntry]) -> bool {
     let names: BTreeSet<&Name> = entries.iter().map(|entry| &entry.name).collect();
     let cookies = [after]
@@ -125,7 +125,7 @@ fn is_orderly(after: Cookie, entries: &[DirEntry]) -> bool {
     names.len() == entries.len() && cookies.is_sorted_by(|one, next| one < next)
 }
 
-/// Each name that is shown was there; if that `is_all`, each other one was not.
+/// Steps that assert that each listed name existed and, if `is_all`, that each other name did not.
 fn listing(dir: Ino, entries: &[DirEntry], is_all: bool, layout: &Layout<'_>) -> Vec<Step> {
     let there = |entry: &DirEntry| named(dir, &entry.name, entry.ino, entry.kind);
     let mut steps: Vec<Step> = entries.iter().map(there).collect();
@@ -138,7 +138,7 @@ fn listing(dir: Ino, entries: &[DirEntry], is_all: bool, layout: &Layout<'_>) ->
     steps
 }
 
-/// The name was there: as a listing shows it.
+/// A step that asserts that a name existed, in the form of a listing.
 fn named(dir: Ino, name: &Name, ino: Ino, kind: FileKind) -> Step {
     let call = Call::ReadDir {
         ino: dir,

@@ -1,6 +1,6 @@
-//! The search beside one that leaves nothing out: on histories so short that every order can be tried.
+//! Compares the pruning search with an exhaustive one, on histories short enough to try every order.
 //!
-//! Owns histories of few names, so that calls meet. What each search may leave out is its own business.
+//! The histories use few names, so that calls conflict.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -22,9 +22,9 @@ use crate::reference::Tree;
 const ROOT: Ino = Ino(1);
 static DIRS: [Ino; 3] = [ROOT, Ino(2), Ino(3)];
 static FILES: [Ino; 3] = [Ino(7), Ino(8), Ino(9)];
-/// Histories that are compared.
+/// The number of histories compared.
 const HISTORIES: u64 = 10_000;
-/// Calls in each, of which about half have no known end.
+/// The number of calls in each. About half have an unknown outcome.
 const CALLS: u64 = 9;
 
 fn attr(ino: Ino, (nlink, size, mode): (u32, u64, u16)) -> Attr {
@@ -142,7 +142,7 @@ fn draw_call(random: &mut ChaCha8Rng) -> Call {
     }
 }
 
-/// All that a call may answer, right or wrong.
+/// All possible outcomes of a call, right or wrong.
 fn answers(call: &Call) -> Vec<Outcome> {
     let attrs = DIRS.iter().chain(&FILES).flat_map(|ino| {
         let links = 1..=4;
@@ -204,7 +204,7 @@ fn listings() -> Vec<Outcome> {
     all.map(|entries| Ok(Reply::Entries(entries))).collect()
 }
 
-/// A history that has an order, and perhaps one wrong answer.
+/// A linearizable history, perhaps with one outcome replaced by a wrong one.
 fn draw(random: &mut ChaCha8Rng) -> History {
     let mut tree = Tree::new(ROOT, 0o755, 0, 0);
     let mut events = Vec::new();
@@ -247,7 +247,7 @@ fn draw(random: &mut ChaCha8Rng) -> History {
     History::of(events)
 }
 
-/// Whether any order at all fits.
+/// Whether any order is valid.
 fn has_order(history: &History) -> bool {
     let history = history.in_order();
     let events = history.events();

@@ -1,28 +1,27 @@
-//! Calls whose end nobody learnt, once they have a place in an order: whether they need it there.
+//! Prunes orders that place a call with an unknown outcome earlier than necessary.
 //!
-//! Owns the rule by which a search leaves out orders that another one stands for: of those that differ only in when such
-//! calls came, without anybody seeing the difference, the one is tried in which each came as late as possible. Whether
-//! anybody sees a difference is not guessed from what calls are about: both orders are carried out.
+//! Of the orders that differ only in unobserved positions of such calls, the search tries the one in which each is as
+//! late as possible. Whether a difference is observable is not guessed from the arguments: both orders are executed.
 
 use crate::history::Event;
 use crate::reference::Tree;
 
-/// The end of an order since a call came that nothing after it has needed yet. Nothing when there is no such call.
+/// The suffix of an order that starts at a call which no later event has depended on; `None` if there is no such call.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Idle(Option<Since>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Since {
-    /// The state before.
+    /// The state before the suffix.
     start: Tree,
-    /// All events since.
+    /// The events of the suffix.
     order: Vec<usize>,
-    /// Those of them that nothing has needed.
+    /// Those of them that no event has depended on.
     unneeded: Vec<usize>,
 }
 
 impl Since {
-    /// The state after these events, if they may come so.
+    /// The state after these events, if that order is valid.
     fn after(&self, order: impl Iterator<Item = usize>, events: &[Event]) -> Option<Tree> {
         let mut tree = self.start.clone();
         for number in order {
@@ -31,7 +30,7 @@ impl Since {
         Some(tree)
     }
 
-    /// Whether `late` could as well come right after `next`, which led to `after`.
+    /// Whether `late` could be postponed until just after `next`, which led to `after`.
     fn may_wait(&self, late: usize, next: usize, after: &Tree, events: &[Event]) -> bool {
         let others = self.order.iter().copied().filter(|other| *other != late);
         let order = others.chain([next, late]);
@@ -40,7 +39,7 @@ impl Since {
 }
 
 impl Idle {
-    /// Whether another order that is tried stands for all in which this event comes next, and leads to `after`.
+    /// Whether another order that the search tries is equivalent to placing `next` here, which leads to `after`.
     pub(super) fn is_stood_for(&self, next: usize, after: &Tree, events: &[Event]) -> bool {
         let Some(since) = &self.0 else {
             return false;
@@ -49,14 +48,14 @@ impl Idle {
             let mut unneeded = since.unneeded.iter();
             return unneeded.any(|late| since.may_wait(*late, next, after, events));
         }
-        // Of two that don't concern each other the one with the lower number comes first.
+        // Of two independent events, the one with the lower number comes first.
         let last = since.order.last().copied();
         last.is_some_and(|last| {
             next < last && events[last].ended.is_none() && since.may_wait(last, next, after, events)
         })
     }
 
-    /// An event came next, and led from one state to another.
+    /// Records that `next` was placed, and the states before and after it.
     pub(super) fn place(&mut self, next: usize, (before, after): (&Tree, &Tree), events: &[Event]) {
         let is_unknown = events[next].ended.is_none();
         let Some(since) = &mut self.0 else {

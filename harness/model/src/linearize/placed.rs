@@ -1,7 +1,7 @@
-//! Which events an order has already.
+//! The set of events that an order has placed.
 //!
-//! Owns the keeping of that in little space: calls whose end nobody learnt may stay out of an order to its end, and every
-//! state of a search has a copy.
+//! It is compact, because every state of a search has a copy, and calls with unknown outcomes may stay unplaced to the
+//! end.
 
 use std::collections::BTreeSet;
 
@@ -11,20 +11,20 @@ use crate::history::Event;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Placed {
     count: usize,
-    /// Below this number everything is placed, ...
+    /// All events below this number are placed, except for `left_out` and read-only calls with unknown outcomes.
     below: usize,
-    /// ... but for these, whose end nobody learnt, and those of them that only ask: they never need a place.
+    /// The unplaced events with unknown outcomes below `below`. Read-only ones are omitted: they never need a place.
     left_out: Vec<usize>,
-    /// What is placed beyond.
+    /// The placed events beyond `below`.
     ahead: BTreeSet<usize>,
 }
 
-/// Events that may come next: made before any unplaced one ended.
+/// The events that may come next: those that began before any unplaced one ended.
 #[derive(Debug, Default)]
 pub(super) struct Open {
-    /// Those whose end is known.
+    /// Those with a known outcome.
     pub(super) known: Vec<usize>,
-    /// The others, but for those that only ask.
+    /// The others, except read-only ones.
     pub(super) unknown: Vec<usize>,
 }
 
@@ -35,12 +35,12 @@ impl Placed {
         nothing
     }
 
-    /// How many are placed.
+    /// The number of placed events.
     pub(super) const fn count(&self) -> usize {
         self.count
     }
 
-    /// Everything whose outcome is known is placed; what nobody learnt of need not have happened.
+    /// Whether every event with a known outcome is placed. The others need not have taken effect.
     pub(super) const fn is_complete(&self, events: &[Event]) -> bool {
         self.below == events.len()
     }

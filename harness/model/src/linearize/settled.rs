@@ -1,8 +1,7 @@
-//! What files hold for ever that are only appended to.
+//! Prunes the search using the known content of append-only files.
 //!
-//! Owns a shortcut through the search. Ten clients that append at the same time have millions of orders, and only the next
-//! read tells the right one. But nothing that was appended ever changes, so whatever any read shows, now or much later, says
-//! at once where a record can't go.
+//! Ten concurrent appends have millions of orders, and only the next read reveals the right one. But appended data
+//! never changes, so any read, however much later, rules out positions for a record at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +12,7 @@ use polyfs_schema::vfs::{Call, Reply};
 use crate::history::{Event, Kind};
 use crate::reference::Tree;
 
-/// See the module: by file, the longest that was read from each offset.
+/// For each append-only file, the longest data read at each offset.
 pub(super) struct Settled(BTreeMap<Ino, BTreeMap<u64, Bytes>>);
 
 impl Settled {
@@ -37,7 +36,7 @@ impl Settled {
         Self(files)
     }
 
-    /// Whether an event may come next, as far as that is told by what is appended.
+    /// Whether the known content allows an event to come next.
     pub(super) fn admits(&self, tree: &Tree, event: &Event) -> bool {
         let Call::Write {
             ino,
@@ -65,7 +64,7 @@ fn part(bytes: &[u8], from: u64, to: u64) -> &[u8] {
     &bytes[at(from)..at(to)]
 }
 
-/// The file whose content an event changes in another way than by appending to it.
+/// The file whose content an event changes other than by appending.
 fn changes(event: &Event) -> Option<Ino> {
     match &event.call {
         Call::Write {
@@ -79,7 +78,7 @@ fn changes(event: &Event) -> Option<Ino> {
         } => Some(*ino),
         Call::Open { ino, flags } if flags.truncate => Some(*ino),
         Call::Sync { ino, .. } if event.kind == Kind::Lost => Some(*ino),
-        // Whatever it is that was opened.
+        // Only the reply identifies the truncated file.
         Call::Create { flags, .. } if flags.truncate => match &event.ended {
             Some((_, Ok(Reply::Created(attr, _)))) => Some(attr.ino),
             _ => None,

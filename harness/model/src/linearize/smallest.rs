@@ -1,20 +1,20 @@
-//! The fewest events of a history that still fit into no order.
+//! Shrinks a history that is not linearizable to a small counterexample.
 //!
-//! Owns what may be left out without making a right history look wrong: the end of time, and calls that only asked. What
-//! somebody changed stays: without it others would have seen what nobody wrote.
+//! Only a suffix and read-only calls can be removed without making a correct history look wrong. Changes must stay, or
+//! other calls would appear to read data that was never written.
 
 use super::{Verdict, asks_only, check};
 use crate::history::{Event, History, Kind};
 use crate::reference::Tree;
 
-/// Searches that are made at most.
+/// The most searches in one shrink.
 const TRIES_MAX: usize = 400;
 
-/// A part of a history that is violated as the whole is. Returns the whole when that is not.
+/// A subhistory that is still not linearizable. Returns the whole history if that shows no violation.
 #[must_use]
 pub fn of(start: &Tree, history: &History) -> History {
     let is_wrong = |history: &History| matches!(check(start, history), Verdict::Violated { .. });
-    // If there is no order up to some time, there is none later: look for the first.
+    // If a prefix has no valid order, no longer one has: bisect for the shortest.
     let (mut right, mut wrong) = (0, history.last_step());
     while right + 1 < wrong {
         let middle = right.midpoint(wrong);
@@ -27,12 +27,12 @@ pub fn of(start: &Tree, history: &History) -> History {
     without_questions(history.until(wrong), is_wrong)
 }
 
-/// A lookup may be the first to tell which inode a name stands for; without it later answers could not be understood.
+/// A lookup may be the first to reveal a name's inode, and later replies would make no sense without it.
 fn is_question(event: &Event) -> bool {
     asks_only(event) && event.kind != Kind::Named
 }
 
-/// Leaves out questions, many at once and then fewer, as long as the rest is wrong.
+/// Removes read-only calls in ever smaller groups, as long as the violation remains.
 fn without_questions(mut small: History, is_wrong: impl Fn(&History) -> bool) -> History {
     let (mut span, mut tries) = (small.events().len().div_ceil(2).max(1), 0);
     loop {

@@ -1,6 +1,6 @@
-//! What one event of a history makes of a tree.
+//! Applies one event of a history to a tree, including calls that took effect only in part.
 //!
-//! Owns the parts of calls that may have happened without the rest. Whole calls are [`super`]'s business.
+//! Whole calls are implemented in [`super`].
 
 use polyfs_schema::vfs::Call;
 
@@ -11,7 +11,7 @@ use super::node::Node;
 use crate::history::{ClientId, Event, Kind};
 
 impl Tree {
-    /// The tree after one event of a history, if it may have happened in this state.
+    /// The tree after one event of a history, if the event is possible in this state.
     #[must_use]
     pub fn after(&self, event: &Event) -> Option<Self> {
         match event.kind {
@@ -40,8 +40,8 @@ impl Tree {
         }
     }
 
-    /// A kernel looks up both names of a rename one after the other. When somebody else moves the file in between, both
-    /// stand for it, and there is nothing to do (rename(2)).
+    /// The kernel looks up the two names of a rename in turn. If another client moves the file in between, both resolve
+    /// to it, and the rename does nothing (rename(2)).
     fn is_there_already(&self, event: &Event) -> bool {
         match (&event.call, &event.ended) {
             (
@@ -54,15 +54,15 @@ impl Tree {
         }
     }
 
-    /// The same for a change of content that nobody learnt the end of, as far as it lies within the size: what a mount
-    /// leaves that dies between the data and the size (P9). `None` when there is no such part.
+    /// Applies the part of a content change that lies within the file's size, as left by a mount that crashes between
+    /// committing the data and the size (P9). `None` if there is no such part.
     fn step_within_size(&self, client: ClientId, call: &Call) -> Option<Self> {
         let size = self.nodes.get(&subject(call)?)?.content.len();
         let mut after = self.clone();
         after.carry_out(client, call, None).ok()?;
         let node = after.nodes.get_mut(&subject(call)?)?;
         if node.content.len() == size {
-            // All of it: that is the whole call.
+            // The part would be the whole call.
             return None;
         }
         node.content.resize(size);

@@ -1,13 +1,12 @@
-//! What a call is about, told from its arguments and its answer.
+//! Classifies calls by their arguments and outcomes.
 
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Outcome, Reply};
 
-/// Whether both errors apply to a call. A directory moved below itself onto something that it can't replace either, or
-/// into a directory that is gone, is wrong twice. Linux tells EINVAL before ENOTDIR and ENOTEMPTY, and ENOENT before
-/// EINVAL, and does so itself from what the mount's kernel knows; what reaches a region all the same are races, of which
-/// either error is true.
+/// Whether both errors apply to a call. Moving a directory below itself is wrong in two ways if it cannot replace the
+/// target either, or if the destination is gone. Linux returns EINVAL before ENOTDIR and ENOTEMPTY, and ENOENT before
+/// EINVAL, using the kernel's own cache. Only races reach a region, and for those either error is correct.
 pub(super) fn either(call: &Call, expected: FsError, found: FsError) -> bool {
     matches!(call, Call::Rename { .. })
         && expected == FsError::Invalid
@@ -17,7 +16,7 @@ pub(super) fn either(call: &Call, expected: FsError, found: FsError) -> bool {
         )
 }
 
-/// The number that a call drew, as its answer shows.
+/// The inode number that a call allocated, according to its reply.
 pub(super) fn drawn_number(outcome: &Outcome) -> Option<Ino> {
     match outcome {
         Ok(Reply::Attr(attr) | Reply::Created(attr, _)) => Some(attr.ino),
@@ -25,7 +24,7 @@ pub(super) fn drawn_number(outcome: &Outcome) -> Option<Ino> {
     }
 }
 
-/// The inode that a call is about, when that is one.
+/// The inode that a call addresses, if there is exactly one.
 pub(crate) fn subject(call: &Call) -> Option<Ino> {
     match call {
         Call::GetAttr { ino }

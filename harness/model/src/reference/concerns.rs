@@ -1,8 +1,7 @@
-//! What of a tree an event looks at, and what it changes: so that a search tries no calls that can't matter to anybody.
+//! The read and write sets of events, with which the search skips calls that cannot affect any other.
 //!
-//! Owns the table. Errs to the side of more. What a name stands for is looked up in the tree; that an earlier call may have
-//! put something else there is taken care of by naming, with each inode, the entries that hold it: whoever moves it changes
-//! one of them.
+//! The sets are over-approximated. Names are resolved in the current tree. An earlier call may have put another inode
+//! there, so each inode's set includes the entries that point to it: any rename of the inode changes one of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,24 +15,24 @@ use crate::history::Event;
 /// A part of a tree.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Part {
-    /// What a name in a directory stands for.
+    /// The target of a name in a directory.
     Entry(Ino, Name),
     /// All names of a directory.
     Names(Ino),
-    /// How many links an inode has, as far as that is not told by the entries that hold it.
+    /// An inode's link count, as far as its entries do not determine it.
     Links(Ino),
     /// The rest of an inode.
     Inode(Ino),
 }
 
-/// See the module.
+/// The parts that an event reads and changes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Concerns {
     pub(crate) looks_at: BTreeSet<Part>,
     pub(crate) changes: BTreeSet<Part>,
 }
 
-/// A tree, and where its inodes are.
+/// A tree, with an index of the entries that point to each inode.
 pub(crate) struct Places<'a> {
     tree: &'a Tree,
     holders: BTreeMap<Ino, Vec<Part>>,
@@ -69,7 +68,7 @@ impl<'a> Places<'a> {
             | Call::RemoveXattr { ino, .. } => {
                 self.look_at(*ino, &mut found);
                 found.changes.insert(Part::Inode(*ino));
-                // What is made in a directory inherits one thing before this, and another after.
+                // A new inode inherits different attributes before and after this change.
                 found.looks_at.insert(Part::Names(*ino));
             }
             Call::Open { ino, .. }
@@ -119,11 +118,11 @@ impl<'a> Places<'a> {
             } => {
                 self.change(*dir, name, &mut found);
                 self.change(*to_dir, to_name, &mut found);
-                // What is moved may be a directory.
+                // The source may be a directory.
                 found
                     .changes
                     .extend([Part::Links(*dir), Part::Links(*to_dir)]);
-                // Nothing can be moved below itself.
+                // A directory cannot be moved below itself.
                 self.look_above(*dir, &mut found);
                 self.look_above(*to_dir, &mut found);
             }
@@ -155,7 +154,7 @@ impl<'a> Places<'a> {
         self.hold(ino, found);
     }
 
-    /// Whether it is there, and where.
+    /// Adds a dependency on an inode's existence and location.
     fn hold(&self, ino: Ino, found: &mut Concerns) {
         let holders = self.holders.get(&ino).into_iter().flatten();
         found.looks_at.extend(holders.cloned());
@@ -166,7 +165,7 @@ impl<'a> Places<'a> {
         found.looks_at.insert(Part::Entry(dir, name.clone()));
         if let Some(ino) = self.tree.named(dir, name) {
             self.look_at(ino, found);
-            // Whether it is empty.
+            // The result may depend on whether the directory is empty.
             if self.tree.nodes[&ino].kind == FileKind::Directory {
                 found.looks_at.insert(Part::Names(ino));
             }
@@ -175,7 +174,7 @@ impl<'a> Places<'a> {
 
     fn change(&self, dir: Ino, name: &Name, found: &mut Concerns) {
         self.find(dir, name, found);
-        // What is made inherits of its directory.
+        // A new inode inherits from its directory.
         found.looks_at.insert(Part::Inode(dir));
         let entry = Part::Entry(dir, name.clone());
         found.changes.extend([entry, Part::Names(dir)]);

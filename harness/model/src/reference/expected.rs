@@ -1,6 +1,6 @@
-//! What a local filesystem would reply to a call that succeeds.
+//! The expected reply to a successful call, and its comparison with the real one.
 //!
-//! Owns the comparison with what was replied. Data and not code, so that a failure can be told.
+//! Expectations are data rather than code, so that a failure can be described.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,39 +16,40 @@ fn listed<'a>(names: impl IntoIterator<Item = &'a Name>) -> String {
     format!("{} names: {}", names.len(), names.join(" "))
 }
 
-/// See the module.
+/// The reply that a local filesystem would give.
 #[derive(Debug)]
 pub(super) enum Expected {
     Done,
     Attr(Shown),
     Created(Shown),
-    /// This inode, whatever it is like by now.
+    /// This inode, with any attributes.
     Linked(Ino),
     Opened,
     Data(Vec<u8>),
-    /// Of a file whose writes were lost.
+    /// Any data, because the file's writes were lost.
     AnyData,
     Written(usize),
     /// In any order.
     Names(BTreeSet<Name>),
-    /// One call may show a part of the directory: all of it when it begins at the start and shows less than it may.
+    /// A call may list part of the directory. It must list all if it begins at the start and returns fewer entries than
+    /// its limit.
     Entries {
         entries: BTreeMap<Name, Ino>,
-        /// How many a listing from the start may show.
+        /// The limit of a listing that begins at the start.
         limit: Option<u32>,
     },
-    /// Whether nothing is in the way.
+    /// Whether there is no conflicting lock.
     Lock {
         free: bool,
     },
-    /// Any.
+    /// Any offset.
     Offset,
-    /// Any.
+    /// Any statistics.
     Stats,
 }
 
 impl Expected {
-    /// Whether the reply names the inode that a local filesystem would, whatever that is like.
+    /// Whether the reply names the expected inode, whatever its attributes.
     pub(super) fn names(&self, reply: &Reply) -> bool {
         match (self, reply) {
             (Self::Attr(shown), Reply::Attr(attr))
@@ -59,7 +60,7 @@ impl Expected {
         }
     }
 
-    /// For people to read, beside what was replied.
+    /// Describes the expectation for comparison with `reply`, in failure reports.
     pub(super) fn told(&self, reply: Option<&Reply>) -> String {
         match (self, reply) {
             (Self::Attr(shown) | Self::Created(shown), _) => shown.told(),
@@ -83,7 +84,7 @@ impl Expected {
         }
     }
 
-    /// Whether a local filesystem may have replied that.
+    /// Whether a local filesystem could have given this reply.
     pub(super) fn admits(&self, reply: &Reply) -> bool {
         match (self, reply) {
             (Self::Done, Reply::Done)
@@ -91,7 +92,7 @@ impl Expected {
             | (Self::AnyData, Reply::Data(_))
             | (Self::Offset, Reply::Offset(_))
             | (Self::Stats, Reply::Stats(_)) => true,
-            // A step of a call, of which nobody is shown the attributes.
+            // A step of a call whose attributes no caller sees.
             (Self::Attr(_) | Self::Linked(_), Reply::Done) => true,
             (Self::Attr(shown), Reply::Attr(attr))
             | (Self::Created(shown), Reply::Created(attr, _)) => shown.is(attr),

@@ -1,7 +1,7 @@
-//! Locks of files: who is in whose way.
+//! File locks and their conflicts in the reference filesystem. Waiting for a lock is not modelled.
 //!
-//! Owns what locks do to each other. Deliberately knows nothing of waiting for one. A history records flock and fcntl locks
-//! as the disjoint ranges of [`polyfs_client::lock_layout`], which makes them independent here.
+//! A history records flock and fcntl locks as the disjoint ranges of [`polyfs_client::lock_layout`], which makes them
+//! independent here.
 
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;

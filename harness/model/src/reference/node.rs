@@ -1,6 +1,6 @@
-//! One inode of the reference filesystem, and what of it shows.
+//! An inode of the reference filesystem: writes, truncation and visible attributes.
 //!
-//! Owns what writing, cutting and showing an inode mean. The tree is [`super`]'s business.
+//! The tree is implemented in [`super`].
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,14 +27,14 @@ pub(super) struct Node {
     pub(super) parent: Ino,
     pub(super) entries: BTreeMap<Name, Ino>,
     pub(super) content: Content,
-    /// Writes were lost in part: nobody can tell its content and size until it is cut to nothing.
+    /// Some writes were lost, so the content and size are unknown until the file is truncated to zero.
     pub(super) lost: bool,
     pub(super) target: Vec<u8>,
     pub(super) xattrs: BTreeMap<Name, Vec<u8>>,
     pub(super) locks: BTreeSet<(ClientId, LockOwner, LockRange)>,
 }
 
-/// The attributes that a local filesystem would promise; times are judged elsewhere.
+/// The attributes that a local filesystem would promise. Times are checked elsewhere.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shown {
     pub(super) ino: Option<Ino>,
@@ -102,7 +102,7 @@ impl Node {
         self.drop_set_id();
     }
 
-    /// Uncommitted writes were lost; what of them is there is not known.
+    /// Records that uncommitted writes were lost, and that it is unknown which took effect.
     pub(super) fn lose(&mut self) {
         if self.kind == FileKind::Regular {
             self.lost = true;
@@ -110,7 +110,7 @@ impl Node {
         }
     }
 
-    /// Set-id bits do not survive a change by whoever is not the owner's program (POSIX write, chown).
+    /// Clears the set-id bits, as an unprivileged write or a chown does (POSIX).
     pub(super) fn drop_set_id(&mut self) {
         if self.kind != FileKind::Directory {
             self.mode &= !MODE_SUID;
@@ -121,7 +121,7 @@ impl Node {
     }
 }
 
-/// An inode, and its hash if somebody has had it kept: most inodes of a tree are those of the tree before.
+/// An inode and its cached hash, if any. A tree shares most of its inodes with its predecessor.
 #[derive(Clone, Debug)]
 struct Hashed {
     node: Node,
@@ -166,7 +166,7 @@ impl Hash for Hashed {
     }
 }
 
-/// All inodes. Trees that the checker tries are copies of each other: what two have in common is shared.
+/// All inodes. The checker's trees are copies of each other, and share their common inodes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Nodes(BTreeMap<Ino, Arc<Hashed>>);
 
@@ -185,7 +185,7 @@ impl Nodes {
         Some(&mut hashed.node)
     }
 
-    /// Hashes what has changed, once for all copies that are made from now on.
+    /// Hashes the changed inodes, once for all later copies.
     pub(super) fn keep_hashes(&mut self) {
         for hashed in self.0.values_mut().filter(|hashed| hashed.hash.is_none()) {
             let hash = hashed.hash_of_node();
@@ -206,7 +206,7 @@ impl Nodes {
         Some(Arc::unwrap_or_clone(hashed).node)
     }
 
-    /// The numbers of those that fit.
+    /// The numbers of the inodes that match.
     pub(super) fn those(&self, fits: impl Fn(&Node) -> bool) -> Vec<Ino> {
         let those = self.0.iter().filter(|(_, hashed)| fits(&hashed.node));
         those.map(|(ino, _)| *ino).collect()

@@ -1,6 +1,4 @@
-//! What a test may ask of a tree when it chooses its next call.
-//!
-//! Owns the questions; none of them changes anything.
+//! Read-only queries of a tree, with which a test chooses its next call.
 
 use polyfs_schema::attr::Name;
 use polyfs_schema::place::Ino;
@@ -10,13 +8,13 @@ use super::Tree;
 use crate::history::ClientId;
 
 impl Tree {
-    /// What a name in a directory stands for.
+    /// The target of a name in a directory.
     #[must_use]
     pub fn named(&self, dir: Ino, name: &[u8]) -> Option<Ino> {
         self.nodes.get(&dir)?.entries.get(name).copied()
     }
 
-    /// The first name of an inode, after the directory it is in.
+    /// The directory and name of an inode's first link.
     #[must_use]
     pub fn name_of(&self, ino: Ino) -> Option<(Ino, Name)> {
         let names_it = |dir: Ino| {
@@ -27,7 +25,7 @@ impl Tree {
         self.nodes.those(|_| true).into_iter().find_map(names_it)
     }
 
-    /// Whether a local filesystem in this state would do what a call asks for.
+    /// Whether a call would succeed in this state.
     #[must_use]
     pub fn allows(&self, client: ClientId, call: &Call) -> bool {
         self.clone().carry_out(client, call, None).is_ok()

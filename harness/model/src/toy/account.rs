@@ -1,7 +1,7 @@
-//! What happened in a world, for people: who sent what to whom, who led, what stood still, when calls were made.
+//! The trace of a run, for failure reports: messages, leaderships, faults and the times of calls.
 //!
-//! Owns the record, which is read off the events and the state of the world. It is made only when asked for, changes
-//! nothing and judges nothing; how it is drawn is decided elsewhere.
+//! It is derived from the world's events and state, and only on request. Tracing does not affect or check the run, and
+//! drawing is done elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -12,39 +12,39 @@ use super::events::{Event, Origin};
 use super::world::World;
 use crate::history::{ClientId, Kind};
 
-/// What a world says of what happens in it.
+/// How a world traces its events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Tell {
-    /// Nothing.
+    /// No trace.
     #[default]
     Nothing,
-    /// Each event on stderr.
+    /// Print each event to stderr.
     Print,
-    /// An [`Account`].
+    /// Record an [`Account`].
     Keep,
 }
 
-/// Who takes part.
+/// A participant of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Party {
     /// A mount.
     Mount(ClientId),
-    /// The master, which is always there.
+    /// The master, which never fails.
     Master,
     /// A node.
     Node(NodeId),
 }
 
-/// What a party is for a while.
+/// A temporary state of a participant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum State {
-    /// A node that crashed and is not back yet.
+    /// A node that has crashed and not restarted yet.
     Down,
-    /// A node that can't be reached.
+    /// A partitioned node.
     CutOff,
-    /// A mount whose machine stands still.
+    /// A mount whose machine is paused.
     Still,
-    /// A mount whose machine has died.
+    /// A mount whose machine has crashed.
     Dead,
     /// A node believes that it leads a group, in a term.
     Leads(GroupId, u64),
@@ -53,39 +53,39 @@ pub enum State {
 /// A message. All times are simulated nanoseconds.
 #[derive(Clone, Debug)]
 pub struct Message {
-    /// Who sent it.
+    /// The sender.
     pub from: Party,
-    /// For whom it was.
+    /// The receiver.
     pub to: Party,
     /// When it was sent.
     pub sent: u64,
     /// When it arrived, or would have.
     pub arrives: u64,
-    /// It did not arrive.
+    /// Whether it was lost.
     pub lost: bool,
-    /// What it is, in a word or two.
+    /// A short label.
     pub what: String,
-    /// What it says.
+    /// Its content.
     pub says: String,
 }
 
-/// A state of a party, and how long it lasted.
+/// The interval in which a participant was in a state.
 #[derive(Clone, Debug)]
 pub struct Lasting {
-    /// Whose.
+    /// The participant.
     pub party: Party,
-    /// Which.
+    /// The state.
     pub state: State,
-    /// Since when.
+    /// The start.
     pub from: u64,
-    /// Until when; `None` when it lasted until the end.
+    /// The end; `None` if it lasted until the end of the run.
     pub to: Option<u64>,
 }
 
 /// A call of a mount.
 #[derive(Clone, Copy, Debug)]
 pub struct Timed {
-    /// Which event of the history.
+    /// Its event number in the history.
     pub event: usize,
     /// When it was made.
     pub from: u64,
@@ -93,33 +93,33 @@ pub struct Timed {
     pub to: Option<u64>,
 }
 
-/// Something that took no time.
+/// An instantaneous event.
 #[derive(Clone, Debug)]
 pub struct Moment {
-    /// Where.
+    /// The participant.
     pub party: Party,
-    /// When.
+    /// The time.
     pub at: u64,
-    /// What, in a few words.
+    /// A short label.
     pub what: String,
-    /// More of it.
+    /// The details.
     pub says: String,
 }
 
-/// What happened.
+/// The trace of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Account {
-    /// All messages, but those between the replicas of a group.
+    /// All messages except those between the replicas of a group.
     pub messages: Vec<Message>,
     /// Faults and terms.
     pub states: Vec<Lasting>,
     /// All calls.
     pub calls: Vec<Timed>,
-    /// What groups committed, and what mounts lost.
+    /// The commits of groups, and the write losses of mounts.
     pub moments: Vec<Moment>,
-    /// States that last, by their number.
+    /// The indexes of the states that have not ended.
     open: BTreeMap<(Party, State), usize>,
-    /// Events of the history that were looked at.
+    /// The number of history events already traced.
     seen: usize,
 }
 
@@ -147,7 +147,7 @@ impl Account {
 }
 
 impl World {
-    /// Lets an event happen, and tells of it if asked to.
+    /// Handles an event, and traces it if configured.
     pub(super) fn happen_and_tell(&mut self, event: Event) {
         match self.config.tell {
             Tell::Nothing => self.happen(event),
@@ -217,7 +217,7 @@ impl World {
         self.account.note_states(now, &states);
     }
 
-    /// What came to the history with the last event.
+    /// Traces what the last event added to the history.
     fn look_at_history(&mut self, calls: bool, now: u64) {
         let events = self.history.events();
         for (number, event) in events.iter().enumerate().skip(self.account.seen) {
@@ -262,14 +262,14 @@ impl World {
         states
     }
 
-    /// Notes a message that is lost on its way.
+    /// Traces a lost message.
     pub(super) fn tell_of_loss(&mut self, from: Party, to: Option<Party>, what: &dyn Debug) {
         let now = self.schedule.now();
         match self.config.tell {
             Tell::Nothing => {}
             Tell::Print => eprintln!("{now:>14} lost from {from:?} to {to:?}: {what:?}"),
             Tell::Keep => {
-                // Nobody is there any more.
+                // The receiver no longer exists.
                 let Some(to) = to else {
                     return;
                 };
@@ -287,7 +287,7 @@ impl World {
         }
     }
 
-    /// Of an event that is a message's arrival: from whom, to whom, and what it says.
+    /// The sender, receiver and content of an event that is a message's arrival.
     fn message(&self, event: &Event) -> Option<(Party, Party, String)> {
         let message = match event {
             Event::Request {
@@ -342,7 +342,7 @@ impl World {
         Some(message)
     }
 
-    /// Who waits for an answer.
+    /// The participant that waits for a response.
     pub(super) fn party(&self, origin: Origin) -> Option<Party> {
         match origin {
             Origin::Client(client, _) | Origin::Lease(client, _) => Some(Party::Mount(client)),
@@ -356,7 +356,7 @@ impl World {
     }
 }
 
-/// Long content is cut short.
+/// Formats a value, truncating long content.
 fn said(what: &(impl Debug + ?Sized)) -> String {
     const LONG: usize = 300;
     let text = format!("{what:?}");
@@ -366,12 +366,12 @@ fn said(what: &(impl Debug + ?Sized)) -> String {
     }
 }
 
-/// What a message is, in a word or two.
+/// A short label for a message.
 pub(super) fn kind_of(what: &dyn Debug) -> String {
     words(&said(what))
 }
 
-/// What the text of a message begins with: the names of its variants, without those that say only where it belongs.
+/// The leading variant names of a formatted message, without those that only wrap another.
 fn words(says: &str) -> String {
     const PLACES: [&str; 10] = [
         "MetaQuery",

@@ -1,7 +1,6 @@
-//! The drivers of the client machines, and the programs that use their mounts.
+//! Drives the clients on the toy network, and simulates the programs that use their mounts.
 //!
-//! Owns what happens between a client machine and the toy network, and each mount's threads: one call after the other,
-//! drawn by the generator, noted in the history.
+//! Each thread of a mount makes generated calls one after another, and records them in the history.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,19 +30,19 @@ use super::{disk_cache, snapshots};
 use crate::generate::Workload;
 use crate::history::ClientId;
 
-/// Nobody was asked.
+/// The latency of a call that sends no request.
 const AT_ONCE: Duration = Duration::from_nanos(1);
 
-/// A handover that takes longer is given up.
+/// A handover that takes longer is abandoned.
 const SUSPEND_LIMIT: Duration = Duration::from_secs(3);
 
-/// A call under way.
+/// A call in progress.
 struct UnderWay {
-    /// Which event of the history.
+    /// Its event number in the history.
     event: usize,
     thread: u32,
     call: Call,
-    /// Since when, in simulated nanoseconds.
+    /// Its start, in simulated nanoseconds.
     since: u64,
 }
 
@@ -51,21 +50,21 @@ struct UnderWay {
 pub(super) struct Mount {
     pub(super) client: Client,
     config: ClientConfig,
-    /// There once the mount is up.
+    /// Present once the mount is up.
     workload: Option<Workload>,
     next_call: u64,
     calls: BTreeMap<CallId, UnderWay>,
-    /// Lease frames under way: parts not yet answered, and who has confirmed.
+    /// The lease frames in flight: the node, the number of groups yet to respond, and the renewals so far.
     frames: BTreeMap<MessageId, (NodeId, usize, Vec<Renewed>)>,
-    /// It has lost uncommitted changes: some of its calls may end in EIO at once.
+    /// It has lost uncommitted changes, so some of its calls may return EIO at once.
     pub(super) lost: bool,
-    /// What its kernel keeps, and until when.
+    /// The attributes that its kernel caches, and their expiry.
     kept: BTreeMap<Ino, (Attr, u64)>,
     dentries: Dentries,
 }
 
 impl Mount {
-    /// The calls under way, as text.
+    /// The calls in progress, as text.
     pub(super) fn open_calls(&self) -> impl Iterator<Item = String> {
         self.calls
             .iter()
@@ -76,7 +75,7 @@ impl Mount {
         self.calls.is_empty()
     }
 
-    /// Reads keep the pages locked that they fill, and so do writes of parts of pages: the kernel drops none of these.
+    /// Whether a read or a partial-page write has locked pages of the inode. The kernel cannot drop those.
     fn locks_pages(&self, inode: Ino) -> bool {
         let mut calls = self.calls.values();
         calls.any(|under_way| {
@@ -84,7 +83,7 @@ impl Mount {
         })
     }
 
-    /// What its kernel answers without asking.
+    /// The reply that the kernel gives from its cache, if any.
     fn keeps(&self, call: &Call, now: u64) -> Option<Attr> {
         let attr = |ino: Ino| {
             let (attr, until) = self.kept.get(&ino)?;
@@ -111,7 +110,7 @@ impl Mount {
         )
     }
 
-    /// Its kernel is told attributes, and keeps them as long as it may.
+    /// Lets the kernel cache the attributes of a reply for as long as allowed.
     fn told(&mut self, call: &Call, outcome: &Outcome, now: Now) {
         if let Call::GetAttr { .. } | Call::Lookup { .. } = call
             && let Ok(Reply::Attr(attr)) = outcome
@@ -132,17 +131,17 @@ impl Mount {
         }
     }
 
-    /// Which event of the history a call under way is.
+    /// The history event of a call in progress.
     pub(super) fn event_of(&self, id: CallId) -> Option<usize> {
         self.calls.get(&id).map(|under_way| under_way.event)
     }
 
-    /// Its machine is gone: its calls are under way no more.
+    /// Abandons all calls, because the machine has crashed.
     pub(super) fn die(&mut self) {
         self.calls.clear();
     }
 
-    /// A lease frame reached a node that leads so many groups; true when that leaves nothing to confirm.
+    /// Records that a lease frame reached a node that leads `groups` groups. True if there is nothing to confirm.
     pub(super) fn frame(&mut self, message: MessageId, node: NodeId, groups: usize) -> bool {
         self.frames.insert(message, (node, groups, Vec::new()));
         groups == 0
@@ -450,7 +449,7 @@ impl World {
         }
     }
 
-    /// The connection may end with the message that is lost.
+    /// Sometimes reports a lost message as undelivered, as when its connection breaks.
     fn may_hear_of_loss(&mut self, client: ClientId, message: MessageId, delay: Duration) {
         if self.random.random_ratio(1, 2) {
             self.schedule
@@ -683,7 +682,7 @@ impl World {
         }
         let synced = matches!((&call, &outcome), (Call::Sync { .. }, Ok(_)));
         let outcome = self.tell_program((client, thread), &call, outcome);
-        // EIO at the deadline says nothing about what happened.
+        // After EIO at the deadline, the outcome is unknown.
         if outcome != Err(polyfs_schema::error::FsError::Io) {
             self.history.end(event, outcome);
         } else if took < CALL_DEADLINE / 2 && !lost {

@@ -1,7 +1,7 @@
-//! A toy consensus: one agreed log for each group, and everything that may go wrong around it.
+//! A toy consensus: one agreed log for each group, with the faults that Raft permits around it.
 //!
-//! Owns what Raft would own: terms, who leads, what is committed, what each replica has applied. A proposal counts when
-//! it arrives while its term is the newest; a leader that was deposed does not know it until told.
+//! It tracks terms, leaders, committed entries and each replica's applied position. A proposal commits if its term is
+//! still the newest when it arrives. A deposed leader does not know of that until it is notified.
 
 use std::collections::BTreeMap;
 
@@ -20,14 +20,15 @@ use super::marks::Reader;
 /// A term; 0 is before the first election.
 pub(super) type Term = u64;
 
-/// One leader machine of a group: a split ends it, though the term goes on. Its tokens mean nothing to another.
+/// Identifies one instance of a group's leader state machine. A split ends it, though the term continues. Its tokens
+/// mean nothing to another instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Reign {
     pub(super) term: Term,
     epoch: Epoch,
 }
 
-/// What is proposed.
+/// A proposed entry.
 #[derive(Clone, Debug)]
 pub(super) struct Proposal {
     pub(super) command: Command,
@@ -39,12 +40,12 @@ enum Entry {
     Split(Split),
 }
 
-/// What a replica has done with a split.
+/// The result of applying a split at one replica.
 pub(super) struct Cut {
     pub(super) split: Split,
-    /// The new regions, each with the state of its replica on that node; none when it was refused.
+    /// The child regions, each with the state of its replica on that node; empty if the split was refused.
     pub(super) born: Vec<(Newborn, MemKv)>,
-    /// No other replica has applied it before.
+    /// Whether this replica is the first to apply it.
     pub(super) is_first: bool,
 }
 
@@ -52,19 +53,19 @@ pub(super) struct Cut {
 pub(super) struct Replica {
     pub(super) id: ReplicaId,
     pub(super) state: MemKv,
-    /// Entries applied here.
+    /// The number of applied entries.
     pub(super) applied: usize,
     /// The term of the last applied command.
     applied_term: Term,
-    /// The newest term heard of.
+    /// The newest term that it has seen.
     pub(super) term: Term,
     /// The epoch under which its latest leader began.
     pub(super) led_under: Epoch,
-    /// There while this replica believes that it leads.
+    /// Present while this replica believes that it leads.
     pub(super) leader: Option<Leader>,
-    /// Read indexes to be confirmed once so many entries are applied.
+    /// The pending read indexes, each confirmed once that many entries are applied.
     pub(super) reads: Vec<(usize, Token)>,
-    /// Of a fresh leader: it begins once so many entries are applied.
+    /// A new leader starts to serve once this many entries are applied.
     pub(super) leads_from: Option<usize>,
 }
 
@@ -72,17 +73,17 @@ pub(super) struct Replica {
 pub(super) struct Group {
     pub(super) term: Term,
     pub(super) leader: Option<NodeId>,
-    /// When a majority has last answered a leader.
+    /// When a quorum last acknowledged a leader.
     pub(super) confirmed: Instant,
     log: Vec<Entry>,
-    /// Splits that were applied, until the world has seen to them.
+    /// Applied splits that the world has not handled yet.
     pub(super) cuts: Vec<Cut>,
     pub(super) reader: Reader,
-    /// Those that are born.
+    /// The replicas that exist. A child's appear as each node applies the split.
     pub(super) replicas: BTreeMap<NodeId, Replica>,
 }
 
-/// What applying one entry yielded, for the leader that proposed it.
+/// The result of applying one entry, for the leader that proposed it.
 pub(super) struct Yielded {
     pub(super) token: Token,
     pub(super) applied: Applied,
@@ -94,7 +95,7 @@ pub(super) const fn replica_id(group: GroupId, node: NodeId) -> ReplicaId {
 }
 
 impl Replica {
-    /// What the region is, as far as applied here.
+    /// The region's descriptor, as applied here.
     pub(super) fn descriptor(&self) -> Descriptor {
         polyfs_region::descriptor(&self.state).expect("memory does not fail")
     }
@@ -166,7 +167,7 @@ impl Group {
         group
     }
 
-    /// A replica of this group, which has that id, is born.
+    /// Creates the replica of this group, whose ID is `id`, on a node.
     pub(super) fn add(&mut self, id: GroupId, node: NodeId, state: MemKv) {
         let replica = Replica {
             id: replica_id(id, node),
@@ -186,7 +187,7 @@ impl Group {
         self.log.len()
     }
 
-    /// A node wins an election: from now on only its proposals count.
+    /// Makes a node the leader of a new term. From now on only its proposals commit.
     pub(super) fn elect(&mut self, node: NodeId) {
         self.term += 1;
         self.leader = Some(node);
@@ -201,7 +202,7 @@ impl Group {
         replica.leads_from = Some(committed);
     }
 
-    /// Commits a proposal; false when its term is over.
+    /// Commits a proposal; false if its term is over.
     pub(super) fn propose(&mut self, reign: Reign, token: Token, proposal: Proposal) -> bool {
         if reign.term != self.term {
             return false;
@@ -215,10 +216,10 @@ impl Group {
         self.log.push(Entry::Split(split));
     }
 
-    /// Applies up to `entries` entries at a replica; yields those that its present leadership proposed.
+    /// Applies up to `entries` entries at a replica. Returns the results of those that its current leadership proposed.
     ///
     /// # Panics
-    /// When a replica's state can't be read: memory does not fail.
+    /// If a replica's state cannot be read, which is impossible in memory.
     pub(super) fn apply(&mut self, node: NodeId, entries: usize) -> Vec<Yielded> {
         let replica = self.replicas.get_mut(&node).expect("only replicas apply");
         let mut yielded = Vec::new();
@@ -250,7 +251,7 @@ impl Group {
         yielded
     }
 
-    /// A replica's node crashed: what it had applied is kept, its leadership is not.
+    /// Crashes a replica. It keeps its applied state, and loses its leadership.
     pub(super) fn crash(&mut self, node: NodeId) {
         if let Some(replica) = self.replicas.get_mut(&node) {
             replica.leader = None;

@@ -1,9 +1,9 @@
-//! What a world is made to go through: freely drawn, drawn and written down, or written down before and gone through again.
+//! Records the random choices of a run, and replays them with some steps removed.
 //!
-//! All that is random comes from one stream, so whatever is left out of a run would change all that comes later, and a
-//! failure would be gone with it. Here the place in the stream at which each event began is kept under the event's name:
-//! gone through again, the same thing draws the same, whatever else is left out. Owns the steps that may be left out, and
-//! what the files and handles of a call are when those before it are others. Which steps are left out is decided elsewhere.
+//! All randomness comes from one stream, so removing a step would change everything after it and hide the failure.
+//! Therefore the stream position at which each event began is recorded under the event's name: in a replay, the same
+//! event draws the same numbers, whatever else is removed. This module defines the removable steps, and maps a replayed
+//! call's inodes and handles to those of the new run. The shrinker decides which steps to remove.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
@@ -20,33 +20,33 @@ use super::events::{Event, Name, Own};
 use super::world::World;
 use crate::history::ClientId;
 
-/// Where in the stream each event began.
+/// The stream position at which each event began.
 pub(super) type Draws = BTreeMap<Name, u128>;
 
-/// Something that a run may do without.
+/// A step that a replay may omit.
 #[derive(Clone, Debug)]
 pub(super) struct Step {
     pub(super) name: Name,
-    /// When it was, in simulated nanoseconds.
+    /// Its time, in simulated nanoseconds.
     pub(super) at: u64,
     pub(super) what: What,
 }
 
-/// What a step is.
+/// The kind of a step.
 #[derive(Clone, Debug)]
 pub(super) enum What {
     Call(Box<Made>),
-    /// Something goes wrong; what, is drawn again.
+    /// A fault. A replay draws its kind again.
     Fault,
     /// A region is split.
     Split,
     /// A message is lost.
     Loss(Box<Sent>),
-    /// A request comes late.
+    /// A request is delayed.
     Late(Box<Sent>),
 }
 
-/// By what a message is known again when something else led to it.
+/// Identifies a message in a replay in which it has a different cause.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Sent {
     pub(super) from: Party,
@@ -60,21 +60,21 @@ pub(super) struct Made {
     pub(super) client: ClientId,
     pub(super) thread: u32,
     pub(super) call: Call,
-    /// Which event of the history.
+    /// Its event number in the history.
     pub(super) event: usize,
-    /// How it ended, if that was learnt.
+    /// Its outcome, if known.
     pub(super) outcome: Option<Outcome>,
 }
 
-/// What a world goes through.
+/// Whether a run is random, recorded or replayed.
 #[derive(Default)]
 pub(super) enum Course {
-    /// Whatever is drawn.
+    /// Random.
     #[default]
     Free,
-    /// The same, and it is written down.
+    /// Random, and recorded.
     Noted(Noted),
-    /// What was written down.
+    /// Replayed from a recording.
     Again(Again),
 }
 
@@ -84,45 +84,45 @@ pub(super) struct Noted {
     pub(super) steps: Vec<Step>,
 }
 
-/// How the messages that are lost or late are known again.
+/// How a replay recognises the messages to lose or delay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MatchBy {
-    /// By their names: the same led to them.
+    /// By name, which requires the same chain of causes.
     Name,
-    /// One is the first of its kind between the same two at about that time.
+    /// As the first message of that kind between the same two participants at about that time.
     Kind,
 }
 
-/// A message may be so much earlier than the one that it stands for, in nanoseconds.
+/// How much earlier than the recorded message a matching one may be, in nanoseconds.
 const EARLIER: u64 = 50_000_000;
 
-/// Steps to go through again.
+/// The state of a replay.
 pub(super) struct Again {
     draws: Rc<Draws>,
-    /// Of each thread of a mount.
+    /// The remaining calls of each thread of each mount.
     calls: BTreeMap<(ClientId, u32), VecDeque<Step>>,
     faults: VecDeque<Step>,
     splits: VecDeque<Step>,
-    /// Messages that are lost or late.
+    /// The messages to lose or delay.
     messages: Vec<Step>,
     match_by: MatchBy,
-    /// When the last step was.
+    /// The time of the last step.
     ends: u64,
-    /// How the calls under way ended before.
+    /// The recorded outcomes of the calls in progress.
     before: BTreeMap<(ClientId, CallId), Option<Outcome>>,
     known: BTreeMap<ClientId, Known>,
 }
 
-/// What a mount has learnt, by what it was called before.
+/// Maps a mount's recorded inodes and handles to those of the replay.
 #[derive(Default)]
 struct Known {
     inos: BTreeMap<Ino, Ino>,
-    /// Open files: the handle now, and of which inode.
+    /// The open files, each with its new handle and inode.
     files: BTreeMap<Handle, (Handle, Ino)>,
 }
 
 impl Course {
-    /// What is drawn from here on is drawn for what goes by this name.
+    /// Records or restores the stream position for the event with this name.
     pub(super) fn draw_for(&mut self, name: Name, random: &mut ChaCha8Rng) {
         match self {
             Self::Free => {}
@@ -134,7 +134,7 @@ impl Course {
                     random.set_stream(0);
                     random.set_word_pos(*place);
                 }
-                // It did not happen before: it has a stream of its own.
+                // An event that the recording lacks gets its own stream.
                 None => {
                     random.set_stream(name.0 | 1);
                     random.set_word_pos(0);
@@ -143,7 +143,7 @@ impl Course {
         }
     }
 
-    /// Whether a message is lost or late, for which that is what was drawn.
+    /// Whether to lose or delay a message, given the random draw.
     pub(super) fn goes_wrong(
         &mut self,
         drawn: bool,
@@ -167,7 +167,7 @@ impl Course {
         }
     }
 
-    /// A fault or a split comes now: its name, if it needs one.
+    /// Notes a fault or a split, and returns its name if it needs one.
     pub(super) fn comes(&mut self, what: What, at: u64) -> Option<Name> {
         match self {
             Self::Free => None,
@@ -186,7 +186,7 @@ impl Course {
         }
     }
 
-    /// Of steps that are gone through again, those that the world itself must plan.
+    /// In a replay: the steps that the world itself must schedule.
     pub(super) fn planned(&self) -> Option<Vec<(u64, Event)>> {
         let Self::Again(again) = self else {
             return None;
@@ -200,7 +200,7 @@ impl Course {
         matches!(self, Self::Again(_))
     }
 
-    /// Whether a mount of the beginning is needed.
+    /// Whether one of the initial mounts is needed.
     pub(super) fn wants(&self, client: ClientId) -> bool {
         match self {
             Self::Free | Self::Noted(_) => true,
@@ -208,7 +208,7 @@ impl Course {
         }
     }
 
-    /// Of steps that are gone through again: whether all were made, as far as these mounts can.
+    /// In a replay: whether all steps that these mounts can make have been made.
     pub(super) fn is_over(
         &self,
         now: u64,
@@ -220,7 +220,7 @@ impl Course {
         Some(now >= again.ends && !live.any(|client| again.has_calls(client)))
     }
 
-    /// The same: how many calls are still to be made.
+    /// In a replay: the number of remaining calls.
     pub(super) fn calls_left(&self) -> Option<usize> {
         let Self::Again(again) = self else {
             return None;
@@ -235,7 +235,7 @@ impl Course {
         }
     }
 
-    /// A call was drawn and is made: its name, if it needs one.
+    /// Notes a generated call, and returns its name if it needs one.
     pub(super) fn made(&mut self, made: impl FnOnce() -> Made, at: u64) -> Option<Name> {
         let Self::Noted(noted) = self else {
             return None;
@@ -262,7 +262,7 @@ impl World {
         event
     }
 
-    /// What happens now goes by this name, in every run.
+    /// Names the current event, identically in every run.
     pub(super) fn call_it(&mut self, name: Name) {
         self.schedule.call_it(name);
         self.course.draw_for(name, &mut self.random);
@@ -276,20 +276,20 @@ impl World {
         again.unwrap_or(self.calls_left == 0)
     }
 
-    /// Calls that are still to be made.
+    /// The number of remaining calls.
     pub(super) fn calls_left(&self) -> usize {
         let again = self.course.calls_left();
         again.unwrap_or_else(|| usize::try_from(self.calls_left).unwrap_or(usize::MAX))
     }
 
-    /// Whether there is another call to draw; it is made then.
+    /// Consumes one of the remaining calls; false if there is none.
     pub(super) fn take_call(&mut self) -> bool {
         let left = self.calls_left.checked_sub(1);
         self.calls_left = left.unwrap_or(0);
         left.is_some()
     }
 
-    /// Whether a message is lost or late, for which that is what was drawn.
+    /// Whether to lose or delay a message, given the random draw.
     pub(super) fn goes_wrong(
         &mut self,
         drawn: bool,
@@ -305,7 +305,7 @@ impl World {
         self.course.goes_wrong(drawn, what, name, now)
     }
 
-    /// A fault or a split comes now, by a name of its own.
+    /// Starts a fault or a split under its own name.
     pub(super) fn step(&mut self, what: What) {
         let now = self.schedule.now();
         if let Some(name) = self.course.comes(what, now) {
@@ -314,13 +314,13 @@ impl World {
     }
 }
 
-/// What a thread does next.
+/// The next action of a thread.
 pub(super) enum Next {
-    /// Nothing any more.
+    /// It has no calls left.
     Nothing,
-    /// It waits until then.
+    /// It waits until this time.
     Wait(u64),
-    /// This call.
+    /// It makes this call.
     Call(Name, Box<Made>),
 }
 
@@ -355,7 +355,7 @@ impl Again {
         again
     }
 
-    /// Whether a message stands for one that was lost or late; that one is done with then.
+    /// Whether a message matches a recorded loss or delay, which is then consumed.
     fn takes(&mut self, what: impl Fn() -> What, at: u64) -> bool {
         let is_due = |step: &Step| at + EARLIER >= step.at;
         if !self.messages.iter().any(is_due) {
@@ -373,13 +373,13 @@ impl Again {
         found.map(|at| self.messages.remove(at)).is_some()
     }
 
-    /// Whether a mount has anything to do yet.
+    /// Whether a mount has calls left.
     fn has_calls(&self, client: ClientId) -> bool {
         let mut threads = self.calls.range((client, 0)..=(client, u32::MAX));
         threads.any(|(_, calls)| !calls.is_empty())
     }
 
-    /// What a thread does next. A call of something that its mount has not met this time is left out.
+    /// The next action of a thread. Calls on an inode or handle that the mount has not seen in this run are skipped.
     pub(super) fn next(&mut self, (client, thread): (ClientId, u32), now: u64) -> Next {
         let Some(calls) = self.calls.get_mut(&(client, thread)) else {
             return Next::Nothing;
@@ -400,18 +400,18 @@ impl Again {
         Next::Nothing
     }
 
-    /// A mount has found its root.
+    /// Records a mount's root.
     pub(super) fn mounted(&mut self, client: ClientId, root: Ino) {
         let known = self.known.entry(client).or_default();
         known.inos.insert(root, root);
     }
 
-    /// A call is made that ended so before.
+    /// Records the start of a call, and its outcome in the recording.
     pub(super) fn begins(&mut self, client: ClientId, id: CallId, before: Option<Outcome>) {
         self.before.insert((client, id), before);
     }
 
-    /// It has ended now: what it found goes by the names it had before.
+    /// Maps the inodes and handles of a call's recorded outcome to those of its new one.
     pub(super) fn ends(&mut self, client: ClientId, id: CallId, call: &Call, outcome: &Outcome) {
         let before = self.before.remove(&(client, id)).flatten();
         let known = self.known.entry(client).or_default();
@@ -434,7 +434,7 @@ impl Again {
 }
 
 impl Known {
-    /// A call finds something where it found something before. The kernel asks of each kind of inode what it can do.
+    /// Maps a recorded inode to a new one of the same type. The kernel makes only the calls that suit an inode's type.
     fn meet(&mut self, was: &Attr, is: &Attr) -> bool {
         let same = was.kind == is.kind;
         if same {
@@ -447,13 +447,13 @@ impl Known {
         self.inos.get(ino).map(|is| *ino = *is).is_some()
     }
 
-    /// An open file, whatever it is now.
+    /// Translates an open file.
     fn file(&self, ino: &mut Ino, handle: &mut Handle) -> bool {
         let file = self.files.get(handle).copied();
         file.map(|file| (*handle, *ino) = file).is_some()
     }
 
-    /// The same; the workload names owners after handles.
+    /// Translates a lock owner, which the workload derives from its handle.
     fn owned(&self, ino: &mut Ino, owner: &mut LockOwner) -> bool {
         let mut handle = Handle(owner.0);
         let known = self.file(ino, &mut handle);
@@ -461,7 +461,7 @@ impl Known {
         known
     }
 
-    /// Makes a call about what its files and handles are now; false if the mount has not met one of them.
+    /// Translates a call's inodes and handles; false if the mount has not seen one of them.
     fn translate(&mut self, call: &mut Call) -> bool {
         match call {
             Call::Lookup { dir, .. }

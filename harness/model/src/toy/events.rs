@@ -1,7 +1,7 @@
-//! Simulated time and what happens in it.
+//! Simulated time and the event queue.
 //!
-//! Owns the queue of events: ordered by time, then by the order in which they were planned. Each event has a name: the
-//! same in every run in which the same led to it.
+//! Events are ordered by time, then by the order in which they were scheduled. Each has a name, which is the same in
+//! every run in which it has the same chain of causes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,12 +22,12 @@ use super::consensus::{Proposal, Reign};
 use super::snapshots::SnapshotEvent;
 use crate::history::ClientId;
 
-/// Who waits for the answer to a request at a node.
+/// The sender that waits for the response to a request at a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// A client, under its own name for the message.
+    /// A client, with its ID for the message.
     Client(ClientId, MessageId),
-    /// A leader's question to another region.
+    /// A leader's request to another region.
     Router(u64),
     /// A request of the change feed's consumer.
     Watcher(u64),
@@ -37,7 +37,7 @@ pub(super) enum Origin {
     Lease(ClientId, MessageId),
 }
 
-/// Something that happens.
+/// A simulation event.
 #[derive(Debug)]
 pub(super) enum Event {
     /// A request reaches a node.
@@ -47,7 +47,7 @@ pub(super) enum Event {
         request: Request,
         payload: Bytes,
     },
-    /// An answer reaches whoever asked.
+    /// A response reaches the requester.
     Answer {
         node: NodeId,
         origin: Origin,
@@ -89,7 +89,7 @@ pub(super) enum Event {
         message: MessageId,
         request: MasterRequest,
     },
-    /// The master's answer reaches a client; none when it could not be found.
+    /// The master's response reaches a client; `None` if the master could not be found.
     MasterAnswer {
         client: ClientId,
         message: MessageId,
@@ -105,7 +105,7 @@ pub(super) enum Event {
         token: Token,
         proposal: Proposal,
     },
-    /// A leader's question about its leadership reaches the others.
+    /// A leader's read index request reaches the other replicas.
     ReadIndex {
         group: GroupId,
         node: NodeId,
@@ -116,7 +116,7 @@ pub(super) enum Event {
     Apply { group: GroupId, node: NodeId },
     /// A replica learns who leads.
     LearnTerm { group: GroupId, node: NodeId },
-    /// A leader's question to another region got its answer, or none.
+    /// A leader's transaction request to another region completed or failed.
     TxnAnswer {
         group: GroupId,
         node: NodeId,
@@ -124,7 +124,7 @@ pub(super) enum Event {
         token: Token,
         answer: Option<TxnReply>,
     },
-    /// As `TxnAnswer`, of a query.
+    /// As `TxnAnswer`, for a query.
     QueryAnswer {
         group: GroupId,
         node: NodeId,
@@ -134,9 +134,9 @@ pub(super) enum Event {
     },
     /// The router tries again.
     RouterRetry { question: u64 },
-    /// A machine's timer.
+    /// A leader's timer.
     LeaderTick { group: GroupId, node: NodeId },
-    /// A client machine's timer.
+    /// A client's timer.
     ClientTick { client: ClientId },
     /// The next call of a client's thread.
     NextCall { client: ClientId, thread: u32 },
@@ -146,7 +146,7 @@ pub(super) enum Event {
         id: CallId,
         outcome: Outcome,
     },
-    /// The master looks for sessions that ran out.
+    /// The master checks for expired sessions.
     MasterTick,
     /// The change feed's consumer polls.
     WatcherTick,
@@ -156,12 +156,12 @@ pub(super) enum Event {
     Fault,
     /// Some region is split.
     NextSplit,
-    /// The master, and who routes by its map, has heard of so many splits.
+    /// The master, and the routers that use its map, learn of the first `count` splits.
     LearnSplits { count: usize },
 }
 
 impl Event {
-    /// The mount on whose machine it happens, if it does on one's.
+    /// The mount on whose machine the event happens, if any.
     pub(super) const fn at_mount(&self) -> Option<ClientId> {
         match self {
             Self::Undelivered { client, .. }
@@ -200,19 +200,19 @@ impl Event {
     }
 }
 
-/// The name of something that happens: the same in every run in which the same led to it, whatever else happens there.
+/// The name of an event. It is the same in every run in which the event has the same chain of causes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Name(pub(super) u64);
 
-/// What has the same name in every run, whatever led to it.
+/// The events whose names do not depend on their causes.
 pub(super) enum Own {
     /// The first election of a group.
     Election(GroupId),
-    /// The beginning of a mount.
+    /// The start of a mount.
     Mount(ClientId),
-    /// The step of that number of the first run.
+    /// The step with this number in the recorded run.
     Step(usize),
-    /// What recurs, at its time.
+    /// A periodic event, named by its time.
     MasterTick(u64),
     LeaderTick(u64, GroupId, NodeId),
     ClientTick(u64, ClientId),
@@ -231,37 +231,37 @@ impl Name {
         parts.into_iter().fold(Self(0), Self::then)
     }
 
-    /// Of the effect of that number.
+    /// The name of this event's effect with the given number.
     fn then(self, number: u64) -> Self {
         Self(SplitMix64::seed_from_u64(self.0 ^ number).next_u64())
     }
 }
 
-/// An event to come.
+/// A scheduled event.
 struct Planned {
     name: Name,
-    /// When it was planned: when a message was sent.
+    /// When it was scheduled; for a message, when it was sent.
     since: u64,
     event: Event,
 }
 
-/// Simulated nanoseconds and the events to come.
+/// The clock, in simulated nanoseconds, and the scheduled events.
 #[derive(Default)]
 pub(super) struct Schedule {
     now: u64,
     planned: u64,
     queue: BTreeMap<(u64, u64), Planned>,
-    /// What happens now, since when it was planned, and how many effects it has had.
+    /// The current event: its name, when it was scheduled, and the number of its effects so far.
     cause: Name,
     since: u64,
     effects: u64,
-    /// Timers that came at this time.
+    /// The timers that have fired at the current time.
     ticked: Vec<Name>,
-    /// Timers that are planned: one for each machine, the earliest it asked for.
+    /// The earliest requested deadline of each state machine.
     timers: BTreeMap<Timer, u64>,
 }
 
-/// Whose timer.
+/// The owner of a timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
     Leader(GroupId, NodeId),
@@ -292,29 +292,29 @@ impl Schedule {
         self.queue.insert((at, self.planned), planned);
     }
 
-    /// The name of the next effect of what happens now.
+    /// The name of the current event's next effect.
     pub(super) fn effect(&mut self) -> Name {
         self.effects += 1;
         self.cause.then(self.effects)
     }
 
-    /// What happens now goes by this name.
+    /// Renames the current event.
     pub(super) fn call_it(&mut self, name: Name) {
         self.cause = name;
         self.effects = 0;
     }
 
-    /// What happens now.
+    /// The name of the current event.
     pub(super) const fn cause(&self) -> Name {
         self.cause
     }
 
-    /// When it was planned.
+    /// When the current event was scheduled.
     pub(super) const fn since(&self) -> u64 {
         self.since
     }
 
-    /// Arms a machine's timer: the event comes at `at`, unless an earlier one is planned.
+    /// Arms a timer for `at`, unless it is armed for an earlier time.
     pub(super) fn arm(&mut self, timer: Timer, at: u64) {
         let at = at.max(self.now);
         if self.timers.get(&timer).is_none_or(|planned| at < *planned) {
@@ -327,7 +327,7 @@ impl Schedule {
         }
     }
 
-    /// A timer's event came.
+    /// Records that a timer has fired.
     pub(super) fn fired(&mut self, timer: Timer) {
         if self
             .timers
@@ -347,7 +347,7 @@ impl Schedule {
         self.since = planned.since;
         let mut name = planned.name;
         if let Event::LeaderTick { .. } | Event::ClientTick { .. } = planned.event {
-            // A timer may come twice at one time.
+            // A timer may fire twice at the same time.
             let before = self.ticked.iter().filter(|ticked| **ticked == name);
             let before = before.count() as u64;
             self.ticked.push(name);
@@ -364,7 +364,7 @@ impl Schedule {
     }
 }
 
-/// The leader's name for an origin that waits: the world's table of them.
+/// Maps the IDs by which leaders know their requesters to origins.
 #[derive(Default, Debug)]
 pub(super) struct Askers {
     next: u64,

@@ -1,7 +1,5 @@
-//! The drivers of the regions' leaders.
-//!
-//! Owns what happens between a leader machine and the toy consensus: proposals, read indexes, its answers, its questions
-//! to other regions, its timer.
+//! Drives the regions' leaders on the toy consensus: proposals, read indexes, responses, requests to other regions and
+//! timers.
 
 use std::time::Duration;
 
@@ -153,7 +151,7 @@ impl World {
         replica.is_some_and(|replica| replica.leader.is_some())
     }
 
-    /// Gives a leader one input and carries out what it wants.
+    /// Passes one input to a leader, and executes its outputs.
     pub(super) fn give(&mut self, group: GroupId, node: NodeId, input: Input) {
         let now = self.now();
         let replica = self
@@ -292,8 +290,8 @@ impl World {
         }
     }
 
-    /// Recalls may be lost with their connection, and the session goes on over another. Those of views are repeated with the
-    /// next confirmation, others when somebody who waits asks again.
+    /// A recall may be lost with its connection while the session continues on another. View recalls are repeated with
+    /// the next renewal, and others when a waiting request is retried.
     fn send_recall(&mut self, node: NodeId, session: SessionId, recall: Recall) {
         let to = self.master.client_of(session).map(Party::Mount);
         let lost = self.is_lost(Party::Node(node), to, &recall);
@@ -393,7 +391,7 @@ impl World {
         }
     }
 
-    /// A majority has answered the leader.
+    /// Records that a quorum has acknowledged the leader.
     fn confirm(&mut self, group: GroupId) {
         let now = self.now().mono;
         self.groups
@@ -452,7 +450,8 @@ impl World {
         }
     }
 
-    /// A leader whose region was split makes way for a new one in the same term, and who waited for it is refused; true then.
+    /// Replaces the leader of a region that was split with a new one in the same term, and refuses its waiting
+    /// requests. Returns whether it did.
     fn drop_outlived(&mut self, group: GroupId, node: NodeId) -> bool {
         let replica = self.groups.get_mut(&group).expect("a known group");
         let replica = replica.replicas.get_mut(&node).expect("a known replica");
@@ -500,7 +499,7 @@ impl World {
         self.drain(group, node, None);
     }
 
-    /// A replica hears of the newest term: one that led in an older one leads no more.
+    /// A replica learns of the newest term, and steps down if it led an older one.
     pub(super) fn learn_term(&mut self, group: GroupId, node: NodeId) {
         if !self.reachable(node) {
             return;
@@ -521,7 +520,7 @@ impl World {
         self.give(group, node, Input::Tick);
     }
 
-    /// Tells the meta regions of sessions that are over, until each has said so in an entry of its own.
+    /// Notifies the metadata regions of ended sessions, until each has logged the end.
     pub(super) fn end_sessions(&mut self) {
         for session in self.master.ending.clone() {
             let mut open = false;
@@ -558,7 +557,7 @@ impl World {
         self.router_send(question);
     }
 
-    /// Asks all meta regions that hold some of these places, side by side.
+    /// Sends a request in parallel to all metadata regions that hold some of these places.
     fn ask_all(&mut self, from: From, places: Places, body: &RequestBody) {
         let meta = self.lines.iter().filter(|line| line.space == Space::Meta);
         let shares = meta.filter_map(|line| line.places.overlap(places));
@@ -591,7 +590,7 @@ impl World {
             .find(|line| line.space == space && line.places.contains(Place(places.start)));
         let line = line.expect("regions tile the space");
         let (group, epoch) = (line.group, line.epoch);
-        // An answer under that epoch covers that much: the rest is asked next.
+        // A response under that epoch covers only that range. The rest is requested next.
         if line.places.end < places.end {
             let start = line.places.end;
             question.open[0].0.end = start;
@@ -648,7 +647,7 @@ impl World {
             return;
         };
         if matches!(answer, Answer::Refused(_)) {
-            // Else it is asked again by the retry that is planned.
+            // Otherwise the scheduled retry resends it.
             if self.config.split_every.is_some() && question.redirects < REDIRECTS {
                 question.redirects += 1;
                 let question = self.router.go_on(id);

@@ -1,6 +1,6 @@
-//! Marks: what a seed has exercised.
+//! The coverage marks of the toy cluster.
 //!
-//! Derived from the events of the simulation alone, so that core carries no trace of it. Owns the names.
+//! They are derived from simulation events alone, so that core needs no instrumentation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ use polyfs_schema::volume::VolumeAction;
 use super::events::Event;
 use crate::marks::Table;
 
-/// All marks of the machine floor.
+/// All marks of the state machine simulation.
 pub const MARKS: &Table = &[
     (
         "P4",
@@ -154,7 +154,7 @@ pub const MARKS: &Table = &[
     ),
 ];
 
-/// What an event shows to have happened, if it is of interest.
+/// The mark for an event, if any.
 pub(super) fn of(event: &Event) -> Option<&'static str> {
     match event {
         Event::Recall { recall, .. } => Some(match recall.want {
@@ -259,7 +259,7 @@ fn of_command(body: &CommandBody) -> Option<&'static str> {
     }
 }
 
-/// What an input to a leader sets going that was held up until then.
+/// The mark for a blocked command that an input to the leader has released.
 pub(super) fn of_released(input: &Input, command: &CommandBody) -> Option<&'static str> {
     let changes = match command {
         // A raise polls until the intents are gone. It waits for no mount.
@@ -306,17 +306,17 @@ fn of_answer(answer: &Answer) -> Option<&'static str> {
     }
 }
 
-/// Reads a group's log along, for marks that no entry shows by itself.
+/// Follows a group's log, for marks that no single entry shows.
 #[derive(Default)]
 pub(super) struct Reader {
-    /// Entries read.
+    /// The number of entries read.
     pub(super) read: usize,
-    /// Marks that nobody has fetched yet.
+    /// The marks that have not been collected yet.
     pub(super) found: Vec<&'static str>,
-    /// The last sequence that each slot has answered.
+    /// The sequence number of each slot's last response.
     answered: BTreeMap<(SessionId, u8), u64>,
     undecided: BTreeSet<TxnId>,
-    /// Undecided when their coordinator's node crashed.
+    /// The transactions that were undecided when their coordinator's node crashed.
     bereft: BTreeSet<TxnId>,
 }
 

@@ -1,6 +1,6 @@
-//! A toy master: sessions and the region map, always there, always right.
+//! A toy master that tracks sessions and serves the region map, and never fails.
 //!
-//! Owns which sessions live. Core's master machine has tests of its own.
+//! The real master's state machines have their own tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,7 @@ pub(super) struct Master {
     pub(super) map: u64,
     sessions: BTreeMap<SessionId, Session>,
     by_nonce: BTreeMap<u64, SessionId>,
-    /// Sessions that are over, until every meta region has the entry that says so.
+    /// The ended sessions, until every metadata region has logged their end.
     pub(super) ending: BTreeSet<SessionId>,
 }
 
@@ -101,7 +101,7 @@ impl Master {
         self.sessions.get(&session).map(|session| session.client)
     }
 
-    /// Notes the sessions whose life is over; whose they are.
+    /// Ends the expired sessions, and returns their clients.
     pub(super) fn find_over(&mut self, now: u64) -> Vec<ClientId> {
         let over = self.sessions.iter();
         let over = over.filter(|(_, session)| session.good_until < now);

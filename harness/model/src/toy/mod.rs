@@ -1,9 +1,9 @@
-//! A toy cluster: core's machines on a toy network and a toy consensus, in one thread, under a seed.
+//! A toy cluster: core's state machines on a toy network and a toy consensus, single-threaded and seeded.
 //!
-//! Owns simulated time, delivery, loss, partitions, crashes, changes of leader. The consensus keeps what Raft promises
-//! and breaks everything it doesn't: two replicas may believe they lead, proposals get lost or come late, replicas lag.
-//! Deliberately knows no disk: what a replica has applied survives its crash; the store's own tests and the whole-node
-//! simulation doubt that.
+//! It simulates time, message delivery and loss, partitions, crashes and elections. The consensus gives Raft's
+//! guarantees and no others: two replicas may believe that they lead, proposals are lost or delayed, and replicas lag.
+//! There is no disk: a replica's applied state survives its crash. The store's tests and the whole-node simulation
+//! cover durability.
 
 mod account;
 mod checkers;

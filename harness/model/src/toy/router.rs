@@ -1,6 +1,6 @@
-//! Questions of a leader to other regions: found out which, asked until answered or given up.
+//! Routes a leader's requests to other regions, and retries them until they complete or are abandoned.
 //!
-//! Owns the questions under way; what a node's internal router does in production.
+//! It stands in for a node's internal router.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,14 +13,15 @@ use polyfs_schema::txn::{Decision, TxnReply};
 
 use super::consensus::Reign;
 
-/// How often a question is asked before it is given up.
+/// The attempts of a request before it is abandoned.
 pub(super) const TRIES: u32 = 4;
 
-/// How often, and how soon, one is asked again whose region has been split: the master is about to hear of that.
+/// The most retries of a request whose region has been split, and their interval. The master is about to learn of the
+/// split.
 pub(super) const REDIRECTS: u32 = 20;
 pub(super) const REDIRECT_PAUSE: Duration = Duration::from_millis(30);
 
-/// Who asked.
+/// The requesting leader.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct From {
     pub(super) group: GroupId,
@@ -29,42 +30,42 @@ pub(super) struct From {
     pub(super) token: Token,
 }
 
-/// What kind of answer the asker waits for.
+/// The kind of response that the requester waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wants {
     Txn,
     Query,
-    /// That chunks were deleted.
+    /// A confirmation that chunks were deleted.
     Deleted,
 }
 
-/// One question, to one or more regions.
+/// A request to one or more regions.
 #[derive(Debug)]
 pub(super) struct Question {
     pub(super) from: From,
     pub(super) wants: Wants,
     pub(super) space: Space,
-    /// Parts not yet answered: where, and what.
+    /// The outstanding parts, each with its range.
     pub(super) open: Vec<(Places, RequestBody)>,
     pub(super) answers: Vec<Answer>,
     pub(super) tries: u32,
-    /// How often it was asked again at once, because its region had been split.
+    /// The number of immediate retries after a split.
     pub(super) redirects: u32,
-    /// Of which it is one region's share, if several are asked side by side.
+    /// The fan-out that it belongs to, if several regions are queried in parallel.
     pub(super) fan: Option<u64>,
 }
 
-/// All questions.
+/// All requests in progress.
 #[derive(Default, Debug)]
 pub(super) struct Router {
     next: u64,
     pub(super) questions: BTreeMap<u64, Question>,
-    /// Of questions to several regions at once: how many shares are open, and the answers so far; none after one has failed.
+    /// For each fan-out: the number of outstanding requests, and the responses so far; `None` after one has failed.
     fans: BTreeMap<u64, (usize, Option<Vec<Answer>>)>,
 }
 
 impl Router {
-    /// A new question; its parts are asked one after the other.
+    /// Starts a request whose parts are sent one after another.
     pub(super) fn ask(
         &mut self,
         from: From,
@@ -87,7 +88,7 @@ impl Router {
         self.next
     }
 
-    /// These questions are shares of one.
+    /// Combines requests into one fan-out.
     pub(super) fn join(&mut self, shares: &[u64]) {
         for share in shares {
             self.questions
@@ -99,7 +100,7 @@ impl Router {
             .insert(shares[0], (shares.len(), Some(Vec::new())));
     }
 
-    /// A question has ended: it, with all answers, unless other shares of it are still open.
+    /// Ends a request. Returns it with all responses, unless others of its fan-out are outstanding.
     pub(super) fn end(&mut self, id: u64) -> Option<Question> {
         let mut question = self.questions.remove(&id)?;
         let Some(fan) = question.fan else {
@@ -118,7 +119,7 @@ impl Router {
         Some(question)
     }
 
-    /// The next part is asked under another number: a second answer to the last one is none to it.
+    /// Gives the request a new ID for its next part, so that a duplicate response to the last part is ignored.
     pub(super) fn go_on(&mut self, id: u64) -> u64 {
         let question = self.questions.remove(&id).expect("it was just answered");
         self.next += 1;
@@ -134,7 +135,7 @@ impl Router {
 }
 
 impl Question {
-    /// The one answer that several regions' answers amount to: the worst.
+    /// Merges the responses of several regions into the worst one.
     pub(super) fn txn_answer(&self) -> Option<TxnReply> {
         let mut worst = None;
         for answer in &self.answers {
@@ -156,7 +157,7 @@ fn badness(reply: &TxnReply) -> u8 {
     match reply {
         TxnReply::Prepared | TxnReply::Finished | TxnReply::Decided(Decision::Commit(_)) => 0,
         TxnReply::Decided(Decision::Abort) | TxnReply::Undecided => 1,
-        // An error counts only when nobody else is unsure of what it was asked.
+        // An error counts only if no other region reports a conflict or a stale lookup.
         TxnReply::Failed(_) => 2,
         TxnReply::Conflict(_) => 3,
         TxnReply::Changed => 4,

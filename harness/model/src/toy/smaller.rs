@@ -1,7 +1,7 @@
-//! Finding a smaller run that still fails: with fewer calls, faults and lost messages, fewer mounts, nodes and regions, and
-//! less time between what is left.
+//! Shrinks a failing run: fewer calls, faults, lost messages, mounts, nodes and regions, and less time between the
+//! remaining steps.
 //!
-//! Owns what is left out and in which order. Whether a run fails is the caller's to say.
+//! This module decides what to remove and in which order. The caller decides whether a run fails.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -11,7 +11,7 @@ use super::account::Tell;
 use super::course::{Again, Course, Draws, MatchBy, Noted, Step, What};
 use super::world::{Config, World, nanos};
 
-/// A run that can be gone through again, also with less in it.
+/// A recorded run that can be replayed and shrunk.
 #[derive(Clone, Debug)]
 pub struct Case {
     config: Config,
@@ -21,7 +21,7 @@ pub struct Case {
     match_by: MatchBy,
 }
 
-/// How much a run has in it.
+/// The size of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Parts {
     /// Nodes.
@@ -32,14 +32,14 @@ pub struct Parts {
     pub mounts: usize,
     /// Calls.
     pub calls: usize,
-    /// Faults of machines, and splits.
+    /// Machine faults and splits.
     pub faults: usize,
-    /// Messages that are lost or late.
+    /// Lost or delayed messages.
     pub messages: usize,
 }
 
 impl Parts {
-    /// Each with its name.
+    /// Each count with its name.
     #[must_use]
     pub fn named(&self) -> [(&'static str, u64); 6] {
         [
@@ -53,7 +53,7 @@ impl Parts {
     }
 }
 
-/// What is left may be so far apart, the first that still fails.
+/// The limits to try for the gaps between steps. The first that still fails is kept.
 const GAPS: [Duration; 5] = [
     Duration::from_millis(2),
     Duration::from_millis(20),
@@ -65,14 +65,14 @@ const GAPS: [Duration; 5] = [
 /// Whether a step is of a kind.
 type Kind = fn(&Step) -> bool;
 
-/// Steps are left out kind by kind. Neither order leads to the smaller run every time.
+/// The orders in which kinds of steps are removed. Neither always gives the smaller run.
 const ORDERS: [[Kind; 3]; 2] = [
     [is_call, is_fault, is_message],
     [is_message, is_fault, is_call],
 ];
 
 impl Case {
-    /// Lets `run` run a new world, and keeps what that went through. Also after a panic that `run` has caught.
+    /// Runs a new world with `run`, and records it, even if `run` catches a panic.
     pub fn of<T>(config: Config, seed: u64, run: impl FnOnce(&mut World) -> T) -> (Self, T) {
         let noted = Course::Noted(Noted::default());
         let mut world = World::under(config.clone(), seed, noted);
@@ -97,7 +97,7 @@ impl Case {
         (case, result)
     }
 
-    /// A world that goes through it again.
+    /// A world that replays the run.
     #[must_use]
     pub fn world(&self, tell: Tell) -> World {
         let again = Again::new(Rc::clone(&self.draws), &self.steps, self.match_by);
@@ -108,7 +108,7 @@ impl Case {
         World::under(config, self.seed, Course::Again(again))
     }
 
-    /// What is in it.
+    /// The size of the run.
     #[must_use]
     pub fn parts(&self) -> Parts {
         let calls = self.steps.iter().filter_map(|step| match &step.what {
@@ -129,7 +129,7 @@ impl Case {
         }
     }
 
-    /// Leaves out whatever it can while `fails` says that the run still fails, in at most `runs_max` runs; how many it took.
+    /// Removes as much as possible while `fails` holds, in at most `runs_max` runs. Returns the number of runs.
     pub fn shrink(&mut self, runs_max: u32, mut fails: impl FnMut(&mut World) -> bool) -> u32 {
         let mut runs = 0;
         let mut fails = |case: &Self| {
@@ -154,15 +154,16 @@ impl Case {
                 self.leave_out(kind, fails);
             }
             self.take_fewer(fails);
-            // Last of all: between steps that are close together, any other may come to be needed for the time it takes.
+            // Shorten the gaps last: between close steps, any other may become necessary merely for the time that it
+            // takes.
             if self.parts() == before && !self.pull_together(fails) && !self.match_by_kind(fails) {
                 return;
             }
         }
     }
 
-    /// Nothing more can be left out, perhaps only since something else would lead to a message that must be lost: tries
-    /// all that are left by their kinds, then each alone.
+    /// A step may seem necessary only because it gives a lost message its name. So this matches the remaining messages
+    /// by kind instead, all together and then one by one.
     fn match_by_kind(&mut self, fails: &mut impl FnMut(&Self) -> bool) -> bool {
         let count = self.count(is_message);
         if self.match_by == MatchBy::Kind || count == 0 {
@@ -185,11 +186,11 @@ impl Case {
         self.steps.iter().filter(|step| of(step)).count()
     }
 
-    /// Leaves out steps of a kind: all, then halves, down to each alone.
+    /// Removes steps of one kind: all, then halves, down to single ones.
     fn leave_out(&mut self, of: Kind, fails: &mut impl FnMut(&Self) -> bool) {
         let mut size = self.count(of);
         while size > 0 {
-            // From the end: what comes after the failure is needed least.
+            // Start from the end, because steps after the failure are the least needed.
             let mut end = self.count(of);
             while end > 0 {
                 let begin = end.saturating_sub(size);
@@ -235,7 +236,7 @@ impl Case {
         }
     }
 
-    /// Shortens the waits between steps; false when it can't.
+    /// Shortens the gaps between steps; false if it cannot.
     fn pull_together(&mut self, fails: &mut impl FnMut(&Self) -> bool) -> bool {
         for gap in GAPS {
             let mut shorter = self.clone();
@@ -271,7 +272,7 @@ mod tests {
 
     use super::*;
 
-    /// Much goes wrong.
+    /// A configuration with many faults.
     fn config() -> Config {
         Config {
             nodes: 3,
@@ -307,7 +308,7 @@ mod tests {
         }
     }
 
-    /// Some mount removes from the root what another has made there.
+    /// Whether a mount removes a name that another has created in the root.
     fn removes_what_another_made(world: &mut World) -> bool {
         run(world);
         let events = world.history().events();

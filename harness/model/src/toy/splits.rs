@@ -1,7 +1,7 @@
-//! Regions are split under the calls (P5).
+//! Splits regions while the workload runs (P5).
 //!
-//! Owns where the cuts go, the births on each node, and when the master hears. Cuts aim at where the keys are: drawn among all
-//! places they would hardly ever part two things that have to do with each other.
+//! This module chooses the boundaries, creates the child replicas on each node, and delays the master's knowledge.
+//! Boundaries are placed near existing keys, because uniformly random ones would rarely separate related records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,25 +21,25 @@ use super::course::What;
 use super::events::Event;
 use super::world::World;
 
-/// The master hears of a split within so many milliseconds; much later where machines fail.
+/// The most milliseconds until the master learns of a split. It takes much longer when machines fail.
 const HEARD_MILLIS: u64 = 100;
 const HEARD_MILLIS_ROUGH: u64 = 1000;
-/// A replica that lags applies a split within so many milliseconds, unless later entries make it.
+/// The most milliseconds until a lagging replica applies a split, unless later entries make it catch up.
 const LAG_MILLIS: u64 = 1500;
-/// With so many regions none is split any more: each costs time.
+/// Splitting stops at this many regions, because each costs simulation time.
 const REGIONS_MAX: usize = 24;
 /// The ids of new regions begin here.
 const FIRST_BORN: u64 = 100;
 
-/// What a world knows of its splits.
+/// A world's record of its splits.
 pub(super) struct Splits {
     drawn: u64,
-    /// The lines that each has changed, in the order in which they happened, and how many of them the master knows.
+    /// The map entries that each split has changed, in order, and the number of splits that the master knows.
     lines: Vec<Vec<RegionLine>>,
     heard: usize,
-    /// Of all directories that anybody has tried to make.
+    /// The salts of all directories that any call has tried to create.
     salts: BTreeMap<Ino, Salt>,
-    /// Cuts inside a bucket, each with its step in the history.
+    /// The boundaries inside a bucket, each with its step in the history.
     cuts: Vec<(u64, Place)>,
 }
 
@@ -62,7 +62,7 @@ impl Splits {
 }
 
 impl World {
-    /// A region that has a leader is split, once or several times.
+    /// Splits a region that has a leader, at one or more boundaries.
     pub(super) fn next_split(&mut self) {
         let Some(every) = self.config.split_every.filter(|_| self.faults_left) else {
             return;
@@ -121,7 +121,7 @@ impl World {
         keys
     }
 
-    /// Right before a key, right behind it, before its bucket, or anywhere in that.
+    /// Chooses boundaries just before a key, just after it, at the start of its bucket, or anywhere in that bucket.
     fn draw_cuts(&mut self, places: Places, keys: &[Place]) -> BTreeSet<Place> {
         let mut cuts = BTreeSet::new();
         for _ in 0..[1, 1, 2, 3][self.random.random_range(0..4)] {
@@ -151,7 +151,7 @@ impl World {
         }
     }
 
-    /// A replica has applied entries: the splits among them give birth on its node.
+    /// Creates the child replicas of the splits that a node's replica has applied.
     pub(super) fn give_births(&mut self, parent: GroupId, node: NodeId) {
         let group = self.groups.get_mut(&parent).expect("a known group");
         for cut in std::mem::take(&mut group.cuts) {
@@ -164,7 +164,8 @@ impl World {
         }
     }
 
-    /// A new region is led where its parent is, as soon as a majority of its replicas is there; else whoever wins leads.
+    /// Creates a child replica. Once a quorum exists, the parent's leader leads the child if it can; otherwise there is
+    /// an election.
     fn give_birth(&mut self, parent: GroupId, id: GroupId, node: NodeId, state: MemKv) {
         let (now, heir) = (self.now().mono, self.groups[&parent].leader);
         let heir = heir.filter(|node| self.reachable(*node));
@@ -185,7 +186,7 @@ impl World {
         }
     }
 
-    /// A split is applied for the first time.
+    /// Records a split when its first replica applies it.
     fn note_split(&mut self, parent: GroupId, node: NodeId, cut: &Cut) {
         let replica = &self.groups[&parent].replicas[&node];
         let Some((first, _)) = cut.born.first() else {
@@ -239,7 +240,7 @@ impl World {
         }
     }
 
-    /// The checker is told which directories are cut at a place, where a region with this state begins.
+    /// Records in the history which directories are split at `at`, where a region with this state begins.
     fn note_cut(&mut self, at: Place, state: &MemKv) {
         let (from, to) = key::all_of(Kind::Intent);
         if state.pairs().range(from..to).next().is_some() {

@@ -1,7 +1,7 @@
-//! The toy cluster as a whole: nodes, groups, clients, the network between them, and what goes wrong.
+//! The whole toy cluster: nodes, groups, clients, the network and the faults.
 //!
-//! Owns the loop: take the next event, give it to a machine, carry out what it wants. Each machine's driver is in a
-//! file of its own.
+//! Its loop takes the next event, passes it to a state machine, and executes the outputs. Each state machine's driver
+//! has its own file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -34,7 +34,7 @@ use crate::marks::Marks;
 use crate::reference::Tree;
 use crate::script::Script;
 
-/// What a world is made of.
+/// The configuration of a world.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Nodes; each has a replica of each region.
@@ -43,58 +43,58 @@ pub struct Config {
     pub regions: u32,
     /// Mounts.
     pub clients: u32,
-    /// Calls that a mount makes at a time.
+    /// The concurrent calls of each mount.
     pub threads: u32,
-    /// Calls in all.
+    /// The total number of calls.
     pub calls: u32,
-    /// How large files get, in bytes.
+    /// The largest file size, in bytes.
     pub file_bytes_max: u64,
-    /// What calls are mostly about.
+    /// The focus of the workload.
     pub mix: Mix,
-    /// Of 1000 messages, how many are lost.
+    /// The lost messages per 1000.
     pub loss_per_mille: u32,
-    /// Of 1000 requests of mounts, how many come late: after others that were sent later, or after their mount's end.
+    /// The delayed requests of mounts per 1000. They arrive after later ones, or after their mount has crashed.
     pub late_per_mille: u32,
     /// The longest ordinary delay of a message.
     pub delay_max: Duration,
-    /// From which lock call on a file on a mount wishes to have its locks delegated.
+    /// A mount requests a file's lock delegation from this many lock calls on.
     pub delegate_locks_from: u32,
-    /// How often something goes wrong; `None` for never.
+    /// The interval between faults; `None` for no faults.
     pub fault_every: Option<Duration>,
-    /// How often some region is split; `None` for never.
+    /// The interval between splits; `None` for no splits.
     pub split_every: Option<Duration>,
-    /// Mounts stand still more often, also right when a lease is recalled from them.
+    /// Mounts pause more often, and also just when a lease is recalled from them.
     pub stormy: bool,
-    /// What is said of what happens.
+    /// How events are traced.
     pub tell: Tell,
 }
 
-/// What goes wrong.
+/// An injected fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// A group elects another leader; the old one does not know yet.
     Election,
-    /// A node crashes and comes back.
+    /// A node crashes and restarts.
     Crash,
-    /// A node can't be reached for a while.
+    /// A node is partitioned for a while.
     Isolate,
-    /// A mount's machine stands still for longer than a lease term, and goes on.
+    /// A mount's machine pauses for longer than a lease term.
     Pause,
-    /// The same, at the moment in which a lease is recalled from some mount: others change what it may have cached.
+    /// A mount pauses just when a lease is recalled from it, so others change data that it may have cached.
     PauseRecalled,
-    /// A mount's machine dies; another one mounts instead.
+    /// A mount's machine crashes, and a new mount replaces it.
     Die,
-    /// The same, at the moment in which some mount's fsync has succeeded: what it promised must be there.
+    /// A mount crashes just after a successful fsync, whose data must survive.
     DieSynced,
 }
 
-/// A toy cluster under a seed.
+/// A seeded toy cluster.
 pub struct World {
     pub(super) config: Config,
     pub(super) random: ChaCha8Rng,
-    /// Chooses the calls; else they are drawn at random.
+    /// Chooses the calls. Without it they are random.
     pub(super) script: Option<Script>,
-    /// Where a script does: what the mounts asked of regions.
+    /// In a scripted world: the mounts' requests to regions.
     pub(super) asked: Vec<(Request, Bytes)>,
     pub(super) schedule: Schedule,
     pub(super) groups: BTreeMap<GroupId, Group>,
@@ -108,30 +108,30 @@ pub struct World {
     pub(super) master: Master,
     pub(super) clients: BTreeMap<ClientId, Mount>,
     pub(super) history: History,
-    /// How long the slowest call took, and which event of the history it is.
+    /// The duration and history event of the slowest call.
     pub(super) slowest: (Duration, usize),
-    /// Calls that ended in EIO too early, of mounts that had lost nothing: after what time, and which events.
+    /// The duration and history event of each call that returned EIO too early, on a mount that had lost nothing.
     pub(super) early_errors: Vec<(Duration, usize)>,
     marks: Marks,
     pub(super) course: Course,
     pub(super) account: Account,
     pub(super) calls_left: u32,
-    /// Nodes nobody can reach.
+    /// The partitioned nodes.
     pub(super) cut_off: BTreeSet<NodeId>,
     pub(super) down: BTreeSet<NodeId>,
     pub(super) faults_left: bool,
-    /// Mounts that stand still, and until when.
+    /// The paused mounts, and when each resumes.
     pub(super) paused: BTreeMap<ClientId, u64>,
     pub(super) dead: BTreeSet<ClientId>,
     deaths_left: u32,
-    /// The next mount dies when it has told of a successful fsync.
+    /// The next mount that completes an fsync crashes.
     pub(super) dies_synced: bool,
     /// Half of all calls walk a path that the kernel has cached, if there is one.
     pub repeats_paths: bool,
     /// Each mount hands its session to a new client after this many calls; 0 for never.
     pub(super) upgrade_every: u64,
     pub(super) disk_cache: Option<super::disk_cache::DiskCache>,
-    /// The next mount stands still when a lease is recalled from it.
+    /// The next mount that receives a lease recall pauses.
     pauses_recalled: bool,
     root: Ino,
     /// Set if the volume defers metadata.
@@ -144,14 +144,14 @@ pub struct World {
     pub walks_trees: bool,
 }
 
-/// Mounts of one seed that may die.
+/// The most mount crashes in one run.
 const DEATHS: u32 = 2;
-/// A mount stands still for at least and at most so many milliseconds: longer than a lease term, not a session's life.
+/// The range of a mount's pause in milliseconds: longer than a lease term, and shorter than a session term.
 const PAUSE_MILLIS: core::ops::Range<u64> = 2100..6000;
 
-/// A late request arrives after so many milliseconds: after its repetition, or after its session's end.
+/// The range of a request's delay in milliseconds: it arrives after its retry, or after its session has ended.
 const LATE_MILLIS: core::ops::Range<u64> = 300..16_000;
-/// What a mount that stood still finds waiting reaches it within so many microseconds, in any order.
+/// The events that queued during a mount's pause reach it within this many microseconds, in any order.
 const WAKE_MICROS: u64 = 1000;
 
 /// The root's attributes, in the regions and in the reference.
@@ -236,7 +236,7 @@ impl World {
         world
     }
 
-    /// The same, where a script chooses the calls.
+    /// A new cluster in which a script chooses the calls.
     #[must_use]
     pub fn scripted(config: Config, seed: u64, script: Script) -> Self {
         let calls = script.calls();
@@ -273,10 +273,10 @@ impl World {
         }
     }
 
-    /// Runs until all calls are made and everything has come to rest; at most `limit` of simulated time.
+    /// Runs until all calls are made and the cluster is quiescent, for at most `limit` of simulated time.
     ///
     /// # Panics
-    /// When calls are still open then.
+    /// If calls are still in progress then.
     pub fn run(&mut self, limit: Duration) {
         let limit = nanos(limit);
         while let Some(at) = self.schedule.next_at() {
@@ -343,54 +343,54 @@ impl World {
         self.has_made_all() && self.clients.values().all(|mount| mount.is_at_rest())
     }
 
-    /// What happened.
+    /// The history of calls.
     #[must_use]
     pub fn history(&self) -> &History {
         &self.history
     }
 
-    /// What the mounts of a scripted world asked of regions, each with its payload, in the order of its arrival.
+    /// The requests that the mounts of a scripted world sent to regions, with their payloads, in order of arrival.
     #[must_use]
     pub fn asked(&self) -> &[(Request, Bytes)] {
         &self.asked
     }
 
-    /// How much simulated time the slowest call took, and which event of the history it is.
+    /// The simulated duration and history event of the slowest call.
     #[must_use]
     pub const fn slowest(&self) -> (Duration, usize) {
         self.slowest
     }
 
-    /// Calls that ended in EIO long before their deadline, of mounts that had lost nothing: after what simulated time, and
-    /// which events of the history. (A call that waits for a lease behind another of the same file shares its deadline.)
+    /// The simulated duration and history event of each call that returned EIO long before its deadline, on a mount
+    /// that had lost nothing. A call that waits for a lease behind another on the same file shares its deadline.
     #[must_use]
     pub fn early_errors(&self) -> &[(Duration, usize)] {
         &self.early_errors
     }
 
-    /// What happened, as far as it was to be kept.
+    /// The trace, if one was recorded.
     #[must_use]
     pub const fn account(&self) -> &Account {
         &self.account
     }
 
-    /// What was exercised, and how often.
+    /// The coverage marks.
     #[must_use]
     pub const fn marks(&self) -> &Marks {
         &self.marks
     }
 
-    /// What a region holds.
+    /// The key space of a region.
     ///
     /// # Panics
-    /// When there is no such region.
+    /// If there is no such region.
     #[must_use]
     pub fn space(&self, group: GroupId) -> Space {
         let replica = self.groups[&group].replicas.values().next();
         replica.expect("a group has a replica").descriptor().space
     }
 
-    /// What its calls are mostly about.
+    /// The focus of the workload.
     #[must_use]
     pub const fn mix(&self) -> Mix {
         self.config.mix
@@ -407,7 +407,7 @@ impl World {
         self.root
     }
 
-    /// The tree as it was in the beginning, for the checker.
+    /// The initial tree, for the checker.
     #[must_use]
     pub fn start(&self) -> Tree {
         Tree::new(self.root, ROOT_MODE, 0, 0)
@@ -427,7 +427,7 @@ impl World {
         })
     }
 
-    /// Simulated time and its machines' clocks, which all run alike here.
+    /// The simulated clocks, which are the same on all machines.
     pub(super) fn now(&self) -> Now {
         let now = self.schedule.now();
         let seconds = i64::try_from(now / 1_000_000_000).expect("simulations are short");
@@ -446,7 +446,7 @@ impl World {
         Duration::from_micros(self.random.random_range(1..=max.max(1)))
     }
 
-    /// Whether a message gets lost on its way.
+    /// Decides whether a message is lost.
     pub(super) fn is_lost(&mut self, from: Party, to: Option<Party>, what: &dyn Debug) -> bool {
         let drawn = self.random.random_range(0..1000) < self.config.loss_per_mille;
         let lost = self.goes_wrong(drawn, What::Loss, (from, to), what);
@@ -456,7 +456,7 @@ impl World {
         lost
     }
 
-    /// How long a request of a mount is on its way.
+    /// Decides the delay of a mount's request.
     pub(super) fn request_delay(&mut self, from: Party, to: Party, what: &dyn Debug) -> Duration {
         let late = self.config.late_per_mille;
         let drawn = late > 0 && self.random.random_range(0..1000) < late;
@@ -480,7 +480,7 @@ impl World {
             .collect()
     }
 
-    /// Elects a leader among the nodes that can be reached, any of them.
+    /// Elects any reachable node as leader.
     pub(super) fn elect(&mut self, id: GroupId) {
         let able: Vec<NodeId> = self.groups[&id]
             .replicas
@@ -499,7 +499,7 @@ impl World {
         group.elect(node);
         let others: Vec<NodeId> = group.replicas.keys().copied().collect();
         for other in others {
-            // The deposed learn late: until then they believe that they lead.
+            // Deposed leaders learn of it late, and believe that they lead until then.
             let delay = Duration::from_millis(self.random.random_range(0..400));
             self.schedule.after(
                 delay,
@@ -620,7 +620,7 @@ impl World {
         for group in self.leaderless() {
             self.elect(group);
         }
-        // Who was down has births to give, though nothing more may be proposed to its region.
+        // A node that was down must still create its child replicas, even if its region gets no more proposals.
         if self.config.split_every.is_some() {
             for (group, node) in self.lagging() {
                 let delay = self.delay();
@@ -651,7 +651,7 @@ impl World {
         let fault = self.draw_fault();
         let apart = !(self.down.is_empty() && self.cut_off.is_empty());
         if apart && self.config.stormy && fault != Fault::Election {
-            // Nobody is out of reach for so long that calls end in EIO.
+            // No node stays unreachable for so long that calls return EIO.
             self.down.clear();
             self.cut_off.clear();
         }
@@ -697,7 +697,7 @@ impl World {
 }
 
 impl World {
-    /// A run that was made smaller may have none left.
+    /// A random live mount. A shrunk run may have none.
     fn any_mount(&mut self) -> Option<ClientId> {
         let dead = &self.dead;
         let live = self.clients.keys().filter(|mount| !dead.contains(mount));
@@ -717,8 +717,8 @@ impl World {
         self.mark("mount paused");
     }
 
-    /// What is on its way from a dead mount still arrives; nobody ever learns how its calls ended. False when none of them
-    /// may die any more.
+    /// Crashes a mount. Its messages in flight still arrive, and its calls' outcomes stay unknown. False if no more
+    /// mounts may crash.
     pub(super) fn kill_mount(&mut self, mount: ClientId) -> bool {
         if self.deaths_left == 0 || self.calls_left() == 0 {
             return false;

@@ -1,4 +1,4 @@
-//! What happened in a world, as a timeline and a page.
+//! Draws a run's trace as a timeline and a page.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -63,7 +63,7 @@ pub(super) fn timeline(world: &World, failure: &Failure) -> Timeline {
     timeline
 }
 
-/// A lane for each mount that made a call and for each node. What the master says is left out: it is always there.
+/// A lane for each mount that made a call, and for each node. The master is omitted, because it never fails.
 fn lanes(timeline: &mut Timeline, world: &World) -> Lanes {
     let events = world.history().events();
     let callers = world.account().calls.iter();
@@ -89,12 +89,12 @@ const fn at(nanos: u64) -> Duration {
     Duration::from_nanos(nanos)
 }
 
-/// Whether what the checker judged is that call, or a step of it.
+/// Whether the checked event is this call, or a step of it.
 fn is_of(judged: &Event, event: &Event) -> bool {
     (judged.client, judged.invoked) == (event.client, event.invoked)
 }
 
-/// All calls in rows: when, whose, what, and how it ended.
+/// One row per call: its time, mount, description and outcome.
 pub(super) fn calls(world: &World) -> Vec<[String; 4]> {
     let events = world.history().events();
     let names = Names::of(world.root(), events);

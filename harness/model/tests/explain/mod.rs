@@ -1,7 +1,7 @@
 //! Explains a failing seed: finds a smaller run that fails in the same way, and draws it.
 //!
-//! Owns what "the same way" means and what is said of the result. How runs are made smaller is `toy::Case`'s business, how
-//! a page looks `polyfs_timeline`'s.
+//! This module decides which failures are the same, and summarises the result. `toy::Case` shrinks the run, and
+//! `polyfs_timeline` renders the page.
 
 mod drawing;
 
@@ -13,10 +13,10 @@ use polyfs_model::toy::{Case, Config, Parts, Tell, World};
 
 use super::{Failure, Weather, config, judge};
 
-/// Runs that making a seed smaller may take.
+/// The most runs in one shrink.
 const RUNS_MAX: u32 = 3000;
 
-/// What is known of a failing seed once it is small.
+/// A failing seed after shrinking.
 struct Explained {
     seed: u64,
     weather: Weather,
@@ -26,11 +26,11 @@ struct Explained {
     failure: Failure,
 }
 
-/// Makes a failing seed small, writes its picture to `file` (a page, or the timeline alone if that ends in .svg) and says
-/// what is left.
+/// Shrinks a failing seed, draws it in `file` (a page, or only the timeline if the name ends in .svg) and prints a
+/// summary.
 pub(crate) fn explain(seed: u64, weather: Weather, file: &Path) {
     let caught = |world: &mut World| failure_of(world, weather);
-    // Most of the runs to come may panic: that is said once, at the end.
+    // Most of the following runs may panic. Report that only once, at the end.
     let hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));
     let (mut case, first) = Case::of(config(seed, weather), seed, caught);
@@ -67,7 +67,7 @@ pub(crate) fn explain(seed: u64, weather: Weather, file: &Path) {
     eprintln!("drawn: {}", file.display());
 }
 
-/// Runs and judges a world, also when it panics.
+/// Runs and checks a world, catching panics.
 fn failure_of(world: &mut World, weather: Weather) -> Option<Failure> {
     let judged = std::panic::catch_unwind(AssertUnwindSafe(|| judge(world, weather)));
     match judged {
@@ -97,7 +97,7 @@ fn summary(explained: &Explained) -> String {
     )
 }
 
-/// What is left of a run is a run like others: if nothing is wrong, nothing is wrong with less in it either.
+/// A shrunk run is a valid run: if the original passes, it passes too.
 #[test]
 fn a_run_that_holds_holds_with_less_in_it() {
     for (seed, weather) in [

@@ -1,5 +1,5 @@
-//! Where lanes are, from left to right, and the columns of each: terms, calls, the stem at which messages come and go, and
-//! what is said beside it.
+//! The horizontal layout: the lanes, and in each the columns for terms, calls, the stem to which messages attach, and
+//! its labels.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,22 +8,22 @@ use super::{CALL_CHARACTERS, LABEL_CHARACTERS};
 use crate::svg::CHARACTER;
 use crate::{Kind, LaneId, Timeline};
 
-/// Room for the times at the left.
+/// The width of the time axis on the left.
 const AXIS: f64 = 58.0;
 const GAP: f64 = 8.0;
 const LANE_MIN: f64 = 70.0;
-/// A term's bar.
+/// The width of a term's bar.
 pub(super) const STRIP: f64 = 14.0;
-/// Around text in a box.
+/// The padding around text in a box.
 pub(super) const PADDING: f64 = 4.0;
 
 /// A lane's columns.
 pub(super) struct Columns {
     pub(super) left: f64,
     pub(super) width: f64,
-    /// The line from which messages go out and to which they come.
+    /// The vertical line to which messages attach.
     pub(super) stem: f64,
-    /// Terms and calls stand side by side when they overlap: so many columns of each.
+    /// The number of columns for terms. Overlapping terms, like overlapping calls, are placed side by side.
     strips: f64,
 }
 
@@ -52,7 +52,7 @@ fn count(number: usize) -> f64 {
     u32::try_from(number).map_or(0.0, f64::from)
 }
 
-/// Places every lane. `labelled` are those beside whose stem something is said.
+/// Lays out every lane. The `labelled` ones have labels beside their stems.
 pub(super) fn place(timeline: &Timeline, labelled: &[LaneId]) -> Placed {
     let (spans, taken) = side_by_side(timeline);
     let columns = |lane: LaneId, kind: Kind| taken.get(&(lane, kind)).map_or(0, Vec::len);
@@ -85,7 +85,7 @@ pub(super) fn place(timeline: &Timeline, labelled: &[LaneId]) -> Placed {
     }
 }
 
-/// Until when each column of a lane is taken.
+/// The time until which each column of a lane is occupied.
 type Taken = BTreeMap<(LaneId, Kind), Vec<Duration>>;
 
 fn side_by_side(timeline: &Timeline) -> (Vec<usize>, Taken) {

@@ -1,4 +1,4 @@
-//! Where moments are, from top to bottom, so that what is written there can be read.
+//! The vertical layout: places instants so that their labels stay readable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -6,38 +6,38 @@ use std::time::Duration;
 use crate::Scale;
 use crate::svg::LINE;
 
-/// Something that is written at a moment and must not cover its neighbours.
+/// A label at an instant, which must not overlap its neighbours.
 pub(super) struct Text {
-    /// What is in the same column keeps apart.
+    /// Labels in the same column are kept apart.
     pub(super) column: (usize, usize),
     pub(super) at: Duration,
     pub(super) height: f64,
 }
 
-/// Everything that has a place in time.
+/// Everything that needs a vertical position.
 pub(super) struct Wanted {
     pub(super) moments: BTreeSet<Duration>,
     pub(super) texts: Vec<Text>,
-    /// From, to, and the least height between the two.
+    /// The start, end and minimum height of each span.
     pub(super) spans: Vec<(Duration, Duration, f64)>,
-    /// The same of what has no end.
+    /// The start and minimum height of each span without an end.
     pub(super) endless: Vec<(Duration, f64)>,
 }
 
-/// The places of moments.
+/// The vertical positions of instants.
 pub(super) struct Moments {
     places: BTreeMap<Duration, f64>,
     pub(super) top: f64,
     pub(super) bottom: f64,
 }
 
-/// An even scale is at least and at most so high.
+/// The minimum and maximum height of an even scale.
 const EVEN: (f64, f64) = (400.0, 4000.0);
-/// On an even scale a text may stand so far below its moment; else it is left out.
+/// On an even scale, a label that would be further than this below its instant is omitted.
 const LATE_MAX: f64 = 2.0 * LINE;
 
 impl Moments {
-    /// Finds places below `top`, and where each text begins; on an even scale some have no room.
+    /// Computes the positions below `top` of the instants and of each label. On an even scale, some labels do not fit.
     pub(super) fn place(scale: Scale, wanted: &Wanted, top: f64) -> (Self, Vec<Option<f64>>) {
         match scale {
             Scale::Even => even(wanted, top),
@@ -45,7 +45,7 @@ impl Moments {
         }
     }
 
-    /// Where a moment is.
+    /// The position of an instant.
     pub(super) fn of(&self, at: Duration) -> f64 {
         self.places.get(&at).copied().unwrap_or(self.bottom)
     }
@@ -55,7 +55,7 @@ impl Moments {
     }
 }
 
-/// A wait takes little room however long it is, and yet more than a short one.
+/// The height of a wait. It grows with the duration, but stays small.
 fn room(wait: Duration) -> f64 {
     match wait.as_millis() {
         0 => 2.0,

@@ -1,6 +1,6 @@
-//! What must hold of what a toy cluster has stored when it has come to rest: one file for each property.
+//! Invariants of a toy cluster's stored state once it is quiescent, one per file.
 //!
-//! Owns their list. What mounts saw on the way is judged by [`crate::linearize`].
+//! [`crate::linearize`] checks what mounts observed during the run.
 
 mod chunks;
 mod orphans;
@@ -15,10 +15,10 @@ use polyfs_schema::request::Space;
 use super::World;
 
 impl World {
-    /// What is wrong with what is stored, after [`World::settle`].
+    /// The violations in the stored state, after [`World::settle`].
     ///
     /// # Panics
-    /// When a state can't be read: memory does not fail.
+    /// If a state cannot be read, which is impossible in memory.
     #[must_use]
     pub fn audit(&self) -> Vec<String> {
         let found = [tree::check, chunks::check, orphans::check]

@@ -1,4 +1,4 @@
-//! What has no name is kept only while a living mount has it open (P9).
+//! An unlinked inode is kept only while a live mount has it open (P9).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ pub(super) fn check(world: &World) -> Result<Vec<String>, KvError> {
     Ok(found)
 }
 
-/// By what callers were told, not by what mounts believe.
+/// The open inodes according to the replies that callers got, rather than the mounts' own state.
 fn open(world: &World) -> BTreeSet<Ino> {
     let mut open = BTreeMap::new();
     let events = world.history.events().iter();

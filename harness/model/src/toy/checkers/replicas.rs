@@ -1,4 +1,4 @@
-//! All replicas of a region hold the same, byte by byte (P5).
+//! All replicas of a region are byte-identical (P5).
 
 use super::World;
 

@@ -1,5 +1,5 @@
-//! A directory's size is the number of its names, however many regions keep them (P4): judged wherever it was both shown and
-//! listed while nobody changed a name in it.
+//! A directory's size is the number of its entries, however many regions hold them (P4). This is checked wherever a
+//! stat and a listing have no name change between them.
 
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::place::{Cookie, Ino};
@@ -8,7 +8,7 @@ use polyfs_schema::vfs::{Call, Reply};
 use super::World;
 use crate::history::Event;
 
-/// From which step to which.
+/// The first and last step of an interval.
 type Span = (u64, u64);
 
 pub(super) fn check(world: &World) -> Vec<String> {

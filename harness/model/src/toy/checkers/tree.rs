@@ -1,5 +1,5 @@
-//! Names make a tree, connected and without cycles; link counts are right, and no rename is left half done (P4, P7).
-//! `polyfs fsck` has the same eyes.
+//! The names form a connected, acyclic tree, link counts are right, and no rename is half done (P4, P7). `polyfs fsck`
+//! runs the same audit.
 
 use polyfs_region::audit;
 use polyfs_schema::kv::KvError;
