@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_served_outlasts_one_word_of_the_master_and_no_more() {
+    fn a_confirmed_leader_outlasts_exactly_one_map_from_the_master() {
         let (group, space) = (GroupId(1), Space::Meta);
         let line = RegionLine {
             group,

@@ -153,7 +153,7 @@ fn select(
 mod tests {
     use super::*;
     use crate::entry::Entry;
-    use crate::join::Draw;
+    use crate::join::Rng;
     use crate::state::Founder;
     use polyfs_schema::ids::{BootNumber, ClusterId, StoreId};
     use polyfs_schema::place::Ino;
@@ -211,7 +211,7 @@ mod tests {
     fn after_a_heartbeat_a_node_knows_its_groups_and_all_addresses() {
         for seed in polyfs_seeds::wanted(0..20) {
             let (mut rng, mut state, mut index) =
-                (Draw::new(seed), cluster(8), PeerIndex::default());
+                (Rng::new(seed), cluster(8), PeerIndex::default());
             let mut maps: BTreeMap<NodeId, (Peers, u64)> = BTreeMap::new();
             for step in 0..2000 {
                 let count = state.nodes.len() as u64;

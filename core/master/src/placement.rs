@@ -26,14 +26,14 @@ pub const fn scatter_width_max(replicas: usize) -> usize {
 
 /// A node, as placement sees it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Site {
+pub(super) struct NodeInfo {
     pub(super) zone: usize,
     /// The capacity in bytes; 1 if it is zero or unknown.
     pub(super) capacity: u64,
     /// The bytes that must stay free.
     pub(super) headroom: u64,
     /// The free bytes beyond the headroom and the incoming replicas.
-    pub(super) room: u64,
+    pub(super) spare_bytes: u64,
     /// Whether less than the headroom is free.
     pub(super) is_full: bool,
     /// Whether the node is alive and not draining.
@@ -56,7 +56,7 @@ pub(super) struct Site {
 
 /// A group, as placement sees it.
 #[derive(Clone, Debug)]
-pub(super) struct Load {
+pub(super) struct GroupInfo {
     /// The size of one replica. It is 0 only for group 0, which needs no free space and is not throttled.
     pub(super) bytes: u64,
     /// The nodes of the replicas that stay.
@@ -90,17 +90,17 @@ pub(super) struct Rules {
 
 /// The replicas that stay on a node.
 #[derive(Clone, Debug, Default)]
-struct Share {
+struct Assignment {
     bytes: u64,
-    loads: Vec<usize>,
+    groups: Vec<usize>,
     /// The node's partners in order, each with the number of shared groups.
     partners: Vec<(usize, u32)>,
 }
 
 /// A planned move of a replica between two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Shift {
-    pub(super) load: usize,
+pub(super) struct PlannedMove {
+    pub(super) group: usize,
     pub(super) from: usize,
     pub(super) to: usize,
 }
@@ -108,33 +108,33 @@ pub(super) struct Shift {
 /// The placement as it will be once all planned changes are complete.
 pub(super) struct Layout {
     pub(super) rules: Rules,
-    sites: Vec<Site>,
-    shares: Vec<Share>,
-    loads: Vec<Load>,
+    nodes: Vec<NodeInfo>,
+    assignments: Vec<Assignment>,
+    groups: Vec<GroupInfo>,
     /// The overall utilisation of the open nodes at the start of the pass.
     mean: f64,
 }
 
 impl Layout {
-    pub(super) fn new(rules: Rules, sites: Vec<Site>, loads: Vec<Load>) -> Self {
+    pub(super) fn new(rules: Rules, nodes: Vec<NodeInfo>, groups: Vec<GroupInfo>) -> Self {
         let mut layout = Self {
             rules,
-            shares: vec![Share::default(); sites.len()],
-            sites,
-            loads,
+            assignments: vec![Assignment::default(); nodes.len()],
+            nodes,
+            groups,
             mean: 0.0,
         };
-        for load in 0..layout.loads.len() {
-            for at in 0..layout.loads[load].holders.len() {
-                layout.count(load, at);
+        for group in 0..layout.groups.len() {
+            for at in 0..layout.groups[group].holders.len() {
+                layout.count(group, at);
             }
         }
         let (mut bytes, mut capacity) = (0.0, 1.0);
-        for (site, share) in layout.sites.iter().zip(&layout.shares) {
+        for (node, assignment) in layout.nodes.iter().zip(&layout.assignments) {
             // A briefly unreachable node still counts, unless its capacity is unknown.
-            if site.is_open || site.is_awaited && site.capacity > 1 {
-                bytes += share.bytes as f64;
-                capacity += site.capacity as f64;
+            if node.is_open || node.is_awaited && node.capacity > 1 {
+                bytes += assignment.bytes as f64;
+                capacity += node.capacity as f64;
             }
         }
         layout.mean = bytes / capacity;
@@ -142,188 +142,190 @@ impl Layout {
     }
 
     /// Accounts for a group's holder number `at`, and makes it a partner of the holders before it.
-    fn count(&mut self, load: usize, at: usize) {
-        let Load { bytes, holders, .. } = &self.loads[load];
-        let site = holders[at];
-        self.shares[site].bytes = self.shares[site].bytes.saturating_add(*bytes);
-        self.shares[site].loads.push(load);
+    fn count(&mut self, group: usize, at: usize) {
+        let GroupInfo { bytes, holders, .. } = &self.groups[group];
+        let node = holders[at];
+        self.assignments[node].bytes = self.assignments[node].bytes.saturating_add(*bytes);
+        self.assignments[node].groups.push(group);
         for other in &holders[..at] {
-            self.shares[site].meet(*other);
-            self.shares[*other].meet(site);
+            self.assignments[node].add_partner(*other);
+            self.assignments[*other].add_partner(node);
         }
     }
 
     fn open(&self) -> impl Iterator<Item = usize> + '_ {
-        (0..self.sites.len()).filter(|site| self.sites[*site].is_open)
+        (0..self.nodes.len()).filter(|node| self.nodes[*node].is_open)
     }
 
     /// The nodes to consider for a new replica. In a large cluster they are the partners of the group's nodes, and a
     /// sample.
-    fn candidates(&self, load: usize) -> Vec<usize> {
-        if self.sites.len() <= sampling::EXHAUSTIVE_MAX {
-            return (0..self.sites.len()).collect();
+    fn candidates(&self, group: usize) -> Vec<usize> {
+        if self.nodes.len() <= sampling::EXHAUSTIVE_MAX {
+            return (0..self.nodes.len()).collect();
         }
         let partners = self
-            .others(load, None)
-            .flat_map(|site| &self.shares[site].partners);
-        let sample = sampling::sample(self.sites.len(), self.rules.turn.wrapping_add(load));
-        partners.map(|(site, _)| *site).chain(sample).collect()
+            .others(group, None)
+            .flat_map(|node| &self.assignments[node].partners);
+        let sample = sampling::sample(self.nodes.len(), self.rules.turn.wrapping_add(group));
+        partners.map(|(node, _)| *node).chain(sample).collect()
     }
 
-    fn fill(&self, site: usize) -> f64 {
-        self.shares[site].bytes as f64 / self.sites[site].capacity as f64
+    fn fill(&self, node: usize) -> f64 {
+        self.assignments[node].bytes as f64 / self.nodes[node].capacity as f64
     }
 
-    fn width(&self, site: usize) -> usize {
-        self.shares[site].partners.len()
+    fn width(&self, node: usize) -> usize {
+        self.assignments[node].partners.len()
     }
 
-    pub(super) fn is_full(&self, site: usize) -> bool {
-        self.sites[site].is_full
+    pub(super) fn is_full(&self, node: usize) -> bool {
+        self.nodes[node].is_full
     }
 
     /// The holders of a group, except `from`.
-    fn others(&self, load: usize, from: Option<usize>) -> impl Iterator<Item = usize> + '_ {
-        let holders = self.loads[load].holders.iter().copied();
-        holders.filter(move |site| Some(*site) != from)
+    fn others(&self, group: usize, from: Option<usize>) -> impl Iterator<Item = usize> + '_ {
+        let holders = self.groups[group].holders.iter().copied();
+        holders.filter(move |node| Some(*node) != from)
     }
 
     /// The number of a group's holders, except `from`, in the zone of `node`.
-    fn neighbours(&self, load: usize, from: Option<usize>, site: usize) -> usize {
-        let is_near = |other: &usize| self.sites[*other].zone == self.sites[site].zone;
-        self.others(load, from).filter(is_near).count()
+    fn same_zone(&self, group: usize, from: Option<usize>, node: usize) -> usize {
+        let is_near = |other: &usize| self.nodes[*other].zone == self.nodes[node].zone;
+        self.others(group, from).filter(is_near).count()
     }
 
     /// The number of a group's holders that would be new partners of `to`, and the largest scatter width among them.
-    fn strangers(&self, load: usize, from: Option<usize>, to: usize) -> (usize, usize) {
-        let others = self.others(load, from);
-        let strangers = others.filter(|other| self.shares[to].find(*other).is_err());
-        strangers.fold((0, 0), |(count, widest), other| {
+    fn new_partners(&self, group: usize, from: Option<usize>, to: usize) -> (usize, usize) {
+        let others = self.others(group, from);
+        let new_partners = others.filter(|other| self.assignments[to].find(*other).is_err());
+        new_partners.fold((0, 0), |(count, widest), other| {
             (count + 1, widest.max(self.width(other)))
         })
     }
 
-    fn is_too_wide(&self, to: usize, (strangers, widest): (usize, usize)) -> bool {
+    fn is_too_wide(&self, to: usize, (new_partners, widest): (usize, usize)) -> bool {
         let most = self.rules.width_max;
-        strangers > 0 && (self.width(to) + strangers > most || widest >= most)
+        new_partners > 0 && (self.width(to) + new_partners > most || widest >= most)
     }
 
     /// Whether a node has no replica of the group, and enough free space for one. An awaited node is assumed to have
     /// the space.
-    fn can_take(&self, load: usize, site: usize) -> bool {
-        let (load, known) = (&self.loads[load], &self.sites[site]);
-        (known.is_open && known.room >= load.bytes || known.is_awaited)
-            && !load.holders.contains(&site)
-            && !load.former.contains(&site)
+    fn can_take(&self, group: usize, node: usize) -> bool {
+        let (group, known) = (&self.groups[group], &self.nodes[node]);
+        (known.is_open && known.spare_bytes >= group.bytes || known.is_awaited)
+            && !group.holders.contains(&node)
+            && !group.former.contains(&node)
     }
 
-    fn is_sending_enough(&self, load: usize) -> bool {
-        let sender = self.loads[load].sender;
-        sender.is_none_or(|site| self.sites[site].sending >= self.rules.pace)
+    fn is_at_send_limit(&self, group: usize) -> bool {
+        let sender = self.groups[group].sender;
+        sender.is_none_or(|node| self.nodes[node].sending >= self.rules.pace)
     }
 
-    fn is_receiving_enough(&self, site: usize) -> bool {
-        self.sites[site].receiving >= self.rules.pace
+    fn is_at_receive_limit(&self, node: usize) -> bool {
+        self.nodes[node].receiving >= self.rules.pace
     }
 
     /// Chooses the node for a replica, in addition to the others or to replace the one on `from`. `None` if no node
     /// qualifies, or if the group must wait for other moves.
-    pub(super) fn pick(&self, load: usize, from: Option<usize>) -> Option<usize> {
-        let is_paced = !self.rules.is_young && self.loads[load].bytes > 0;
-        if is_paced && self.is_sending_enough(load) {
+    pub(super) fn pick(&self, group: usize, from: Option<usize>) -> Option<usize> {
+        let is_paced = !self.rules.is_young && self.groups[group].bytes > 0;
+        if is_paced && self.is_at_send_limit(group) {
             return None;
         }
-        let keeps_apart = self.rules.zones >= self.loads[load].copies;
-        let rank = |site: usize| {
-            let neighbours = self.neighbours(load, from, site);
-            if keeps_apart && neighbours > 0 {
+        let keeps_apart = self.rules.zones >= self.groups[group].copies;
+        let rank = |node: usize| {
+            let same_zone = self.same_zone(group, from, node);
+            if keeps_apart && same_zone > 0 {
                 return None;
             }
-            let (count, fill) = (self.shares[site].loads.len(), self.fill(site));
-            let is_busy = self.sites[site].is_awaited || is_paced && self.is_receiving_enough(site);
-            let (strangers, fill) = match self.rules.is_young {
+            let (count, fill) = (self.assignments[node].groups.len(), self.fill(node));
+            let is_busy = self.nodes[node].is_awaited || is_paced && self.is_at_receive_limit(node);
+            let (new_partners, fill) = match self.rules.is_young {
                 true => ((0, 0), 0.0),
-                false => (self.strangers(load, from, site), fill),
+                false => (self.new_partners(group, from, node), fill),
             };
             // Waiting for a busy node is better than any of these drawbacks.
-            let grave = (
-                self.sites[site].is_doubtful,
-                neighbours,
-                self.sites[site].is_often_away,
-                self.is_too_wide(site, strangers),
+            let major = (
+                self.nodes[node].is_doubtful,
+                same_zone,
+                self.nodes[node].is_often_away,
+                self.is_too_wide(node, new_partners),
             );
             let is_overfull = fill > self.mean * OVERFULL;
-            let slight = (is_overfull, strangers.0, fill.to_bits(), count);
-            Some((grave, is_busy, slight, site))
+            let minor = (is_overfull, new_partners.0, fill.to_bits(), count);
+            Some((major, is_busy, minor, node))
         };
-        let takers = self
-            .candidates(load)
+        let targets = self
+            .candidates(group)
             .into_iter()
-            .filter(|site| self.can_take(load, *site));
-        let (_, is_busy, _, site) = takers.filter_map(rank).min()?;
-        (!is_busy).then_some(site)
+            .filter(|node| self.can_take(group, *node));
+        let (_, is_busy, _, node) = targets.filter_map(rank).min()?;
+        (!is_busy).then_some(node)
     }
 
     /// Plans a move of one of two replicas in the same zone to a zone that has none.
-    pub(super) fn part_neighbours(&self, load: usize) -> Option<Shift> {
-        let known = &self.loads[load];
-        let is_crowded = |site: &usize| self.neighbours(load, Some(*site), *site) > 0;
-        let crowded = self.others(load, None).filter(is_crowded);
+    pub(super) fn part_neighbours(&self, group: usize) -> Option<PlannedMove> {
+        let known = &self.groups[group];
+        let is_crowded = |node: &usize| self.same_zone(group, Some(*node), *node) > 0;
+        let crowded = self.others(group, None).filter(is_crowded);
         let from =
-            crowded.max_by_key(|site| (Some(*site) != known.sender, self.fill(*site).to_bits()))?;
-        let mut zones: Vec<usize> = known.holders.iter().map(|s| self.sites[*s].zone).collect();
+            crowded.max_by_key(|node| (Some(*node) != known.sender, self.fill(*node).to_bits()))?;
+        let mut zones: Vec<usize> = known.holders.iter().map(|s| self.nodes[*s].zone).collect();
         zones.sort_unstable();
         zones.dedup();
         if !known.is_movable || zones.len() >= self.rules.zones {
             return None;
         }
-        let to = self.pick(load, Some(from))?;
-        (self.neighbours(load, None, to) == 0).then_some(Shift { load, from, to })
+        let to = self.pick(group, Some(from))?;
+        (self.same_zone(group, None, to) == 0).then_some(PlannedMove { group, from, to })
     }
 
     /// Records a new replica of a group on a node.
-    pub(super) fn add(&mut self, load: usize, to: usize) {
-        let known = &mut self.loads[load];
+    pub(super) fn add(&mut self, group: usize, to: usize) {
+        let known = &mut self.groups[group];
         known.is_movable = false;
         known.holders.push(to);
-        self.sites[to].room = self.sites[to].room.saturating_sub(known.bytes);
+        self.nodes[to].spare_bytes = self.nodes[to].spare_bytes.saturating_sub(known.bytes);
         if let Some(sender) = known.sender.filter(|_| known.bytes > 0) {
-            self.sites[to].receiving += 1;
-            self.sites[sender].sending += 1;
+            self.nodes[to].receiving += 1;
+            self.nodes[sender].sending += 1;
         }
-        self.count(load, self.loads[load].holders.len() - 1);
+        self.count(group, self.groups[group].holders.len() - 1);
     }
 
     /// Records a move.
-    pub(super) fn shift(&mut self, Shift { load, from, to }: Shift) {
-        let known = &mut self.loads[load];
-        known.holders.retain(|site| *site != from);
+    pub(super) fn shift(&mut self, PlannedMove { group, from, to }: PlannedMove) {
+        let known = &mut self.groups[group];
+        known.holders.retain(|node| *node != from);
         known.former.push(from);
-        self.sites[from].leaving += 1;
-        self.shares[from].bytes = self.shares[from].bytes.saturating_sub(known.bytes);
-        self.shares[from].loads.retain(|other| *other != load);
+        self.nodes[from].leaving += 1;
+        self.assignments[from].bytes = self.assignments[from].bytes.saturating_sub(known.bytes);
+        self.assignments[from]
+            .groups
+            .retain(|other| *other != group);
         for other in &known.holders {
-            self.shares[from].part(*other);
-            self.shares[*other].part(from);
+            self.assignments[from].remove_partner(*other);
+            self.assignments[*other].remove_partner(from);
         }
-        self.add(load, to);
+        self.add(group, to);
     }
 }
 
-impl Share {
+impl Assignment {
     fn find(&self, other: usize) -> Result<usize, usize> {
         let partners = &self.partners;
-        partners.binary_search_by_key(&other, |(site, _)| *site)
+        partners.binary_search_by_key(&other, |(node, _)| *node)
     }
 
-    fn meet(&mut self, other: usize) {
+    fn add_partner(&mut self, other: usize) {
         match self.find(other) {
             Ok(at) => self.partners[at].1 += 1,
             Err(at) => self.partners.insert(at, (other, 1)),
         }
     }
 
-    fn part(&mut self, other: usize) {
+    fn remove_partner(&mut self, other: usize) {
         let at = self.find(other).expect("holders are partners");
         self.partners[at].1 -= 1;
         if self.partners[at].1 == 0 {

@@ -54,7 +54,7 @@ pub enum Output {
     ProposeEnd(SessionId),
 }
 
-struct Life {
+struct Expiry {
     until: Instant,
     ending: bool,
 }
@@ -63,7 +63,7 @@ struct Life {
 pub struct Sessions {
     term: u64,
     count: u64,
-    lives: BTreeMap<SessionId, Life>,
+    expiries: BTreeMap<SessionId, Expiry>,
     /// No session expires before this, so a renewal need not scan them all.
     next_expiry: Instant,
     outputs: VecDeque<Output>,
@@ -75,13 +75,13 @@ const PROPOSE_AGAIN: Duration = Duration::from_secs(1);
 impl Sessions {
     /// Gives each of the `living` sessions a full term. `term` is the Raft term of group 0, below 2^31.
     pub fn new(term: u64, living: impl IntoIterator<Item = SessionId>, now: Now) -> Self {
-        let until = now.mono + life();
-        let lives = living
+        let until = now.mono + term_with_drift();
+        let expiries = living
             .into_iter()
             .map(|id| {
                 (
                     id,
-                    Life {
+                    Expiry {
                         until,
                         ending: false,
                     },
@@ -92,7 +92,7 @@ impl Sessions {
             term,
             count: 0,
             next_expiry: until,
-            lives,
+            expiries,
             outputs: VecDeque::new(),
         }
     }
@@ -103,32 +103,32 @@ impl Sessions {
             Input::Tick => {}
             Input::WasAway => {
                 // Act like a new master. A term may be longer here than its mount believes, but never shorter.
-                for life in self.lives.values_mut().filter(|life| !life.ending) {
-                    life.until = life.until.max(now.mono + self::life());
+                for expiry in self.expiries.values_mut().filter(|expiry| !expiry.ending) {
+                    expiry.until = expiry.until.max(now.mono + term_with_drift());
                 }
             }
             Input::Created(session) => {
-                let life = Life {
-                    until: now.mono + life(),
+                let expiry = Expiry {
+                    until: now.mono + term_with_drift(),
                     ending: false,
                 };
-                self.next_expiry = self.next_expiry.min(life.until);
-                self.lives.entry(session).or_insert(life);
+                self.next_expiry = self.next_expiry.min(expiry.until);
+                self.expiries.entry(session).or_insert(expiry);
             }
-            Input::Ended(session) => drop(self.lives.remove(&session)),
+            Input::Ended(session) => drop(self.expiries.remove(&session)),
             Input::Renew { session, token } => self.renew(now.mono, session, token),
         }
         if now.mono < self.next_expiry {
             return;
         }
-        self.next_expiry = now.mono + life();
-        for (id, life) in &mut self.lives {
-            if life.until <= now.mono {
-                life.ending = true;
-                life.until = now.mono + PROPOSE_AGAIN;
+        self.next_expiry = now.mono + term_with_drift();
+        for (id, expiry) in &mut self.expiries {
+            if expiry.until <= now.mono {
+                expiry.ending = true;
+                expiry.until = now.mono + PROPOSE_AGAIN;
                 self.outputs.push_back(Output::ProposeEnd(*id));
             }
-            self.next_expiry = self.next_expiry.min(life.until);
+            self.next_expiry = self.next_expiry.min(expiry.until);
         }
     }
 
@@ -141,7 +141,7 @@ impl Sessions {
     #[must_use]
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         Some((
-            self.lives.values().map(|life| life.until).min()?,
+            self.expiries.values().map(|expiry| expiry.until).min()?,
             "a session's life ends",
         ))
     }
@@ -149,19 +149,19 @@ impl Sessions {
     /// Whether a session has missed a renewal but not ended yet. Its mount has probably crashed.
     #[must_use]
     pub fn is_any_overdue(&self, now: Instant) -> bool {
-        let left_when_late = life().saturating_sub(SESSION_RENEWAL + CLIENT_RETRY);
-        let mut lives = self.lives.values();
-        lives.any(|life| life.ending || life.until < now + left_when_late)
+        let left_when_late = term_with_drift().saturating_sub(SESSION_RENEWAL + CLIENT_RETRY);
+        let mut expiries = self.expiries.values();
+        expiries.any(|expiry| expiry.ending || expiry.until < now + left_when_late)
     }
 
     fn renew(&mut self, now: Instant, session: SessionId, token: u64) {
-        let Some(known) = self.lives.get_mut(&session).filter(|known| {
+        let Some(known) = self.expiries.get_mut(&session).filter(|known| {
             (!known.ending && known.until > now) || planted!("session_revived_while_ending")
         }) else {
             // Never revive a session whose end may be in the log: another client may have taken over its leases.
             return self.outputs.push_back(Output::Over { token });
         };
-        known.until = now + life();
+        known.until = now + term_with_drift();
         self.count += 1;
         let renewal = Renewal((self.term << 32) | self.count);
         self.outputs.push_back(Output::Renewed { token, renewal });
@@ -169,7 +169,7 @@ impl Sessions {
 }
 
 /// The session term on the master. It outlasts the term on a mount whose clock is slower by the drift bound.
-fn life() -> Duration {
+fn term_with_drift() -> Duration {
     SESSION_TERM + SESSION_TERM * CLOCK_DRIFT_PPM / 1_000_000
 }
 
@@ -188,64 +188,73 @@ mod tests {
     }
 
     #[test]
-    fn a_session_unheard_is_ended_and_never_revived() {
+    fn an_unrenewed_session_is_ended_and_never_revived() {
         let session = SessionId(4);
-        let mut lives = Sessions::new(3, [session], Now::default());
+        let mut expiries = Sessions::new(3, [session], Now::default());
         let renew = Input::Renew { session, token: 1 };
-        let first = step(&mut lives, 9000, renew);
+        let first = step(&mut expiries, 9000, renew);
         assert!(matches!(first[..], [Output::Renewed { renewal: Renewal(r), .. }] if r >> 32 == 3));
-        assert_eq!(step(&mut lives, 19_050, Input::Tick), []);
+        assert_eq!(step(&mut expiries, 19_050, Input::Tick), []);
         assert_eq!(
-            step(&mut lives, 19_100, Input::Tick),
+            step(&mut expiries, 19_100, Input::Tick),
             [Output::ProposeEnd(session)]
         );
-        assert_eq!(step(&mut lives, 19_200, renew), [Output::Over { token: 1 }]);
         assert_eq!(
-            step(&mut lives, 20_100, Input::Tick),
+            step(&mut expiries, 19_200, renew),
+            [Output::Over { token: 1 }]
+        );
+        assert_eq!(
+            step(&mut expiries, 20_100, Input::Tick),
             [Output::ProposeEnd(session)]
         );
-        assert_eq!(step(&mut lives, 20_200, Input::Ended(session)), []);
-        assert_eq!(step(&mut lives, 30_000, renew), [Output::Over { token: 1 }]);
+        assert_eq!(step(&mut expiries, 20_200, Input::Ended(session)), []);
+        assert_eq!(
+            step(&mut expiries, 30_000, renew),
+            [Output::Over { token: 1 }]
+        );
     }
 
     #[test]
     fn a_session_is_overdue_from_a_missed_renewal_until_its_end() {
         let session = SessionId(4);
-        let mut lives = Sessions::new(3, [session], Now::default());
+        let mut expiries = Sessions::new(3, [session], Now::default());
         let at = |ms| Instant(0) + Duration::from_millis(ms);
-        step(&mut lives, 2000, Input::Renew { session, token: 1 });
-        assert!(!lives.is_any_overdue(at(4400)) && lives.is_any_overdue(at(4600)));
-        step(&mut lives, 13_000, Input::Ended(session));
-        assert!(!lives.is_any_overdue(at(13_000)));
+        step(&mut expiries, 2000, Input::Renew { session, token: 1 });
+        assert!(!expiries.is_any_overdue(at(4400)) && expiries.is_any_overdue(at(4600)));
+        step(&mut expiries, 13_000, Input::Ended(session));
+        assert!(!expiries.is_any_overdue(at(13_000)));
     }
 
     #[test]
-    fn a_master_that_was_away_holds_nobodys_silence_against_them() {
+    fn a_paused_master_extends_all_live_sessions() {
         let (session, dying) = (SessionId(4), SessionId(5));
-        let mut lives = Sessions::new(3, [session, dying], Now::default());
-        step(&mut lives, 9000, Input::Renew { session, token: 1 });
+        let mut expiries = Sessions::new(3, [session, dying], Now::default());
+        step(&mut expiries, 9000, Input::Renew { session, token: 1 });
         assert_eq!(
-            step(&mut lives, 10_100, Input::Tick),
+            step(&mut expiries, 10_100, Input::Tick),
             [Output::ProposeEnd(dying)]
         );
         // The master was suspended for an hour. An end that may already be in the log still stands.
         let end_again = [Output::ProposeEnd(dying)];
-        assert_eq!(step(&mut lives, 3_600_000, Input::WasAway), end_again);
+        assert_eq!(step(&mut expiries, 3_600_000, Input::WasAway), end_again);
         let renew = Input::Renew { session, token: 2 };
-        let told = step(&mut lives, 3_600_001, renew);
-        assert!(matches!(told[..], [Output::Renewed { .. }]), "{told:?}");
+        let outputs = step(&mut expiries, 3_600_001, renew);
+        assert!(
+            matches!(outputs[..], [Output::Renewed { .. }]),
+            "{outputs:?}"
+        );
         let renew = Input::Renew {
             session: dying,
             token: 3,
         };
         assert_eq!(
-            step(&mut lives, 3_600_002, renew),
+            step(&mut expiries, 3_600_002, renew),
             [Output::Over { token: 3 }]
         );
     }
 
     #[test]
-    fn a_new_master_gives_a_whole_life_and_higher_numbers() {
+    fn a_new_master_grants_a_full_term_and_higher_renewal_numbers() {
         let session = SessionId(4);
         let renew = Input::Renew { session, token: 1 };
         let mut old = Sessions::new(3, [session], Now::default());

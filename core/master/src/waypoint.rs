@@ -123,7 +123,7 @@ impl Waypoint {
 
     /// Handles one input. Drain [`Self::poll_output`] afterwards.
     pub fn handle_input(&mut self, now: Now, input: Input) {
-        self.forget(now.mono);
+        self.expire(now.mono);
         match input {
             Input::Tick => {}
             Input::Remembered => {
@@ -187,9 +187,9 @@ impl Waypoint {
                 if self.candidates.len() < CANDIDATES_MAX || self.candidates.contains_key(&store) {
                     self.candidates.insert(store, now);
                 }
-                self.who(now)
+                self.discover(now)
             }
-            Request::Where => self.who(now),
+            Request::Where => self.discover(now),
             Request::Register(member) => self.register(now, member),
             Request::Claim(claim) => match self.check_claim(now, &claim) {
                 Ok(()) => {
@@ -198,17 +198,17 @@ impl Waypoint {
                 }
                 Err(refusal) => Answer::ClaimRefused(refusal),
             },
-            Request::Found { claim, member } => self.found(now, &claim, member),
+            Request::Found { claim, member } => self.confirm_claim(now, &claim, member),
             Request::Withdraw(claim) => {
                 self.withdraw(&claim);
                 Answer::Done
             }
-            Request::Forget(cluster) => self.give_up(cluster),
+            Request::Forget(cluster) => self.forget_lost(cluster),
         }
     }
 
     /// Forgets a lost cluster. Refused while any of its members is registered.
-    fn give_up(&mut self, cluster: ClusterId) -> Answer {
+    fn forget_lost(&mut self, cluster: ClusterId) -> Answer {
         let addresses = self.members.addresses(cluster);
         if !addresses.is_empty() {
             return Answer::Members { cluster, addresses };
@@ -220,7 +220,7 @@ impl Waypoint {
         }
     }
 
-    fn who(&self, now: Instant) -> Answer {
+    fn discover(&self, now: Instant) -> Answer {
         let clusters = self.clusters();
         if let Some(&cluster) = clusters.iter().next() {
             if clusters.len() > 1 {
@@ -314,11 +314,11 @@ impl Waypoint {
         {
             return Err(Refusal::Taken(*other));
         }
-        if let Some((standing, _)) = &self.claim
-            && standing.nonce != claim.nonce
+        if let Some((current, _)) = &self.claim
+            && current.nonce != claim.nonce
         {
-            if standing.waypoints != claim.waypoints {
-                let (yours, theirs) = (claim.waypoints.clone(), standing.waypoints.clone());
+            if current.waypoints != claim.waypoints {
+                let (yours, theirs) = (claim.waypoints.clone(), current.waypoints.clone());
                 return Err(Refusal::OtherWaypoints { yours, theirs });
             }
             return Err(Refusal::Claimed);
@@ -330,17 +330,17 @@ impl Waypoint {
     }
 
     /// P3 (3): a claim becomes a registration only while that same claim is valid.
-    fn found(&mut self, now: Instant, claim: &Claim, member: Member) -> Answer {
+    fn confirm_claim(&mut self, now: Instant, claim: &Claim, member: Member) -> Answer {
         if !planted!("founding_claim_unchecked") {
             if let Err(refusal) = self.check_claim(now, claim) {
                 return Answer::ClaimRefused(refusal);
             }
-            let stands = self
+            let is_current = self
                 .claim
                 .as_ref()
                 .is_some_and(|(c, _)| c.nonce == claim.nonce)
                 || self.clusters().contains(&claim.cluster);
-            if !stands {
+            if !is_current {
                 return Answer::ClaimRefused(Refusal::Lapsed);
             }
         }
@@ -354,7 +354,7 @@ impl Waypoint {
         if self
             .claim
             .as_ref()
-            .is_some_and(|(standing, _)| standing.nonce == claim.nonce)
+            .is_some_and(|(current, _)| current.nonce == claim.nonce)
         {
             self.claim = None;
         }
@@ -404,7 +404,7 @@ impl Waypoint {
         }
     }
 
-    fn forget(&mut self, now: Instant) {
+    fn expire(&mut self, now: Instant) {
         self.candidates.retain(|_, at| now.since(*at) < CLAIM_LIFE);
         self.claim = self
             .claim

@@ -109,7 +109,7 @@ mod tests {
     use std::string::String;
 
     #[test]
-    fn what_was_encoded_comes_back_and_nothing_else_does() {
+    fn values_round_trip_and_wrong_lengths_are_rejected() {
         let value = (7_u64, String::from("name"), alloc::vec![1_u32, 2, 3]);
         let bytes = encode(&value);
         assert_eq!(
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_version_says_so() {
+    fn a_newer_version_is_reported_as_such() {
         let bytes = encode_versioned(2, &1_u8);
         assert_eq!(
             decode_versioned::<u8>("value", 1, &bytes),

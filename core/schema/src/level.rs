@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_hold_both_their_ends() {
+    fn level_ranges_are_inclusive() {
         let ours = levels(2, 4);
         assert!(ours.overlap(levels(1, 2)) && ours.overlap(levels(4, 9)));
         assert!(!ours.overlap(levels(1, 1)) && !ours.overlap(levels(5, 9)));

@@ -29,7 +29,7 @@ pub const WAYPOINT_FORGET: Duration = Duration::from_secs(60);
 /// A bootstrap claim is valid for this long unless renewed.
 pub const CLAIM_LIFE: Duration = Duration::from_secs(10);
 /// A new node claims the bootstrap after all waypoints have responded `None` in this many consecutive rounds.
-pub const FOUNDING_ROUNDS: u32 = 3;
+pub const BOOTSTRAP_ROUNDS: u32 = 3;
 /// A client without a response retries at another replica after this long.
 pub const CLIENT_RETRY: Duration = Duration::from_millis(500);
 /// The timeout of one request between machines.
@@ -125,9 +125,9 @@ pub const DISTANT: Duration = Duration::from_millis(80);
 /// Timeouts scale with the measured round-trip time up to this.
 pub const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// The largest handshake, the first frame of a connection.
-pub const GREETING_BYTES_MAX: usize = 16 << 10;
+pub const HANDSHAKE_BYTES_MAX: usize = 16 << 10;
 /// The most connections that await their handshake at one node or waypoint; further ones are closed at once.
-pub const GREETINGS_MAX: usize = 1024;
+pub const HANDSHAKES_MAX: usize = 1024;
 /// The most outstanding requests of one session (P6).
 pub const SLOTS_PER_SESSION: u8 = 64;
 /// The kernel may cache attributes for this long, about the duration of a path walk, if their view lasts and until they
@@ -167,16 +167,16 @@ pub const RESERVE_BYTES_MAX: u64 = 1 << 30;
 const _: () = {
     assert!(
         ANSWER_REACH.as_millis() * 2 <= RAFT_ELECTION_MIN.as_millis(),
-        "a follower stands by its leader for as long as its answer reaches"
+        "a follower votes for no other leader while its response confirms this one"
     );
     assert!(
         CONFIRMED_FOR.as_millis() * 2 <= ANSWER_REACH.as_millis(),
-        "most of an answer's reach is left for slow followers"
+        "most of a response's reach is left for slow followers"
     );
     assert!(
         BACKLOG_WAIT_MAX.as_millis() + RAFT_ELECTION_MAX.as_millis()
             < FOLLOWER_KEEPS_LOG.as_millis(),
-        "the next leader still has what the last one held back"
+        "the next leader still has the entries that the last one deferred"
     );
     assert!(
         RAFT_HEARTBEAT.as_millis() * 4 <= RAFT_ELECTION_MIN.as_millis(),
@@ -220,8 +220,8 @@ const _: () = {
     );
     assert!(INLINE_BYTES_MAX <= XATTR_VALUE_BYTES_MAX);
     assert!(
-        GREETING_BYTES_MAX <= FRAME_HEADER_BYTES_MAX,
-        "a greeting is a frame"
+        HANDSHAKE_BYTES_MAX <= FRAME_HEADER_BYTES_MAX,
+        "a handshake is a frame"
     );
 };
 
@@ -232,3 +232,12 @@ pub const PREFETCH_ENTRIES_MAX: u32 = 256;
 
 /// An uplink of at least this many bytes per second (128 Mbit/s) is fast.
 pub const FAST_RATE: u64 = 16_000_000;
+
+/// The former name of [`BOOTSTRAP_ROUNDS`].
+pub use BOOTSTRAP_ROUNDS as FOUNDING_ROUNDS;
+
+/// The former name of [`HANDSHAKE_BYTES_MAX`].
+pub use HANDSHAKE_BYTES_MAX as GREETING_BYTES_MAX;
+
+/// The former name of [`HANDSHAKES_MAX`].
+pub use HANDSHAKES_MAX as GREETINGS_MAX;

@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_cut_and_joined() {
+    fn ranges_are_split_and_merged() {
         let mut locks = Locks::default();
         let shared = |start, end| range(start, end, LockKind::Shared);
         locks.set(1, shared(0, 9)).expect("free");

@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn no_region_covers_what_is_no_bucket() {
+    fn no_region_covers_an_out_of_range_bucket() {
         assert!(Places::ALL.covers(Bucket((1 << BUCKET_BITS) - 1).places()));
         for number in [1 << BUCKET_BITS, (1 << 24) - 1, 1 << 24, u32::MAX] {
             let places = Bucket(number).places();
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cookie_lives_where_its_name_does_and_spares_the_dots() {
+    fn a_cookie_has_the_place_of_its_name_and_avoids_the_dot_entries() {
         let dir = Ino::new(Place::new(Bucket(77), 0), 9);
         for number in 0..2000_u32 {
             let hash = NameHash::of(Salt(5), &number.to_le_bytes());
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_buckets_exclude_cut_ones() {
+    fn whole_buckets_exclude_partial_ones() {
         assert_eq!(
             Places {
                 start: 1,

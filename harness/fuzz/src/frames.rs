@@ -15,7 +15,7 @@ const PIECE_BYTES: usize = 7;
 
 pub(crate) fn run(stream: &[u8]) {
     read(stream);
-    read(&sealed(stream));
+    read(&with_valid_checksums(stream));
 }
 
 fn read(stream: &[u8]) {
@@ -35,9 +35,9 @@ fn read(stream: &[u8]) {
                 && let Ok((message, payload)) = Message::of(whole)
             {
                 assert_eq!(payload.len(), head.payload_bytes as usize, "it is complete");
-                understand(message, payload);
+                parse_message(message, payload);
             }
-            understand(message, payload);
+            parse_message(message, payload);
         }
     }
 }
@@ -59,7 +59,7 @@ fn frames_in(stream: &[u8], piece_bytes: usize) -> (Vec<Frame>, Option<FrameErro
 }
 
 /// Parses a header and its payload as far as the receiver does before it dispatches them.
-fn understand(message: Message, payload: Bytes) {
+fn parse_message(message: Message, payload: Bytes) {
     let again = Message::of(message.frame(vec![payload.clone()]));
     let (again, same) = again.expect("a message that came can be sent on");
     assert_eq!(
@@ -94,8 +94,8 @@ fn understand(message: Message, payload: Bytes) {
 }
 
 /// The same frames with valid checksums.
-fn sealed(stream: &[u8]) -> Vec<u8> {
-    let (mut sealed, mut rest) = (Vec::new(), stream);
+fn with_valid_checksums(stream: &[u8]) -> Vec<u8> {
+    let (mut with_valid_checksums, mut rest) = (Vec::new(), stream);
     while let Some(first) = rest.first_chunk::<PREFIX_BYTES>()
         && let Ok(prefix) = Prefix::decode(first)
         && let Some((frame, behind)) = rest.split_at_checked(prefix.frame_len())
@@ -106,9 +106,9 @@ fn sealed(stream: &[u8]) -> Vec<u8> {
             payload: vec![Bytes::copy_from_slice(payload)],
         };
         let frame = frame::encode(&frame).expect("its lengths are within the limits");
-        sealed.extend_from_slice(&frame);
+        with_valid_checksums.extend_from_slice(&frame);
         rest = behind;
     }
-    sealed.extend_from_slice(rest);
-    sealed
+    with_valid_checksums.extend_from_slice(rest);
+    with_valid_checksums
 }

@@ -16,21 +16,21 @@ const BATCH_HEADER_BYTES: usize = 84;
 const RECORD_HEADER_BYTES: usize = 44;
 
 /// Fix the checksums of batches.
-const SEAL_BATCHES: u8 = 1;
+const FIX_BATCHES: u8 = 1;
 /// Fix the checksums of records too.
-const SEAL_RECORDS: u8 = 2;
+const FIX_RECORDS: u8 = 2;
 
 pub(crate) fn run(input: &[u8]) {
     let Some((seals, folded)) = input.split_first() else {
         return;
     };
     let mut image = unfold(folded);
-    if seals & SEAL_BATCHES != 0 {
-        seal(&mut image, seals & SEAL_RECORDS != 0);
+    if seals & FIX_BATCHES != 0 {
+        fix_checksums(&mut image, seals & FIX_RECORDS != 0);
     }
     let dir = MemoryDir::new(1);
     dir.put_image("log-0001", image);
-    if let Some(before) = go_on(&dir) {
+    if let Some(before) = recover_and_append(&dir) {
         let after = recover(&dir, &config()).expect("the log that was gone on with is readable");
         let after = after.expect("it is there").report;
         // Bytes that look like a later batch than any written may still look so after the reopen.
@@ -53,7 +53,7 @@ fn config() -> LogConfig {
 }
 
 /// Recovers a log, reads all of it and appends to it. `None` if recovery does not trust it.
-fn go_on(dir: &MemoryDir) -> Option<Recovered> {
+fn recover_and_append(dir: &MemoryDir) -> Option<Recovered> {
     let found = recover(dir, &config()).ok()??;
     let report = found.report.clone();
     if matches!(report.verdict, Verdict::Corrupt { .. }) {
@@ -131,7 +131,7 @@ fn set_sum(bytes: &mut [u8], at: usize, sum: u32) {
 }
 
 /// Fixes the checksums of the segment header and of all batches.
-fn seal(image: &mut [u8], records: bool) {
+fn fix_checksums(image: &mut [u8], records: bool) {
     let sum = crc32_iscsi(&image[..32]);
     set_sum(image, 32, sum);
     let (mut at, mut previous) = (BLOCK_BYTES, 0);
@@ -145,7 +145,7 @@ fn seal(image: &mut [u8], records: bool) {
         let length = number(header, 68).min(behind.len());
         let body = &mut behind[..length];
         if records {
-            seal_records(body);
+            fix_record_checksums(body);
         }
         set_sum(header, 64, previous);
         set_sum(header, 76, crc32_iscsi(body));
@@ -155,7 +155,7 @@ fn seal(image: &mut [u8], records: bool) {
     }
 }
 
-fn seal_records(mut body: &mut [u8]) {
+fn fix_record_checksums(mut body: &mut [u8]) {
     while body.len() >= RECORD_HEADER_BYTES {
         let (header, behind) = body.split_at_mut(RECORD_HEADER_BYTES);
         let length = number(header, 32).saturating_add(number(header, 36));

@@ -45,7 +45,7 @@ pub(crate) fn run(mut input: &[u8]) {
             && !matches!(request.body, RequestBody::Txn(_))
         {
             let payload = Bytes::copy_from_slice(payload);
-            region.ask(at(number), request, payload);
+            region.send(at(number), request, payload);
         }
     }
     let states: Vec<&dyn KvRead> = regions
@@ -92,13 +92,13 @@ impl Region {
         }
     }
 
-    fn ask(&mut self, now: Now, request: Request, payload: Bytes) {
+    fn send(&mut self, now: Now, request: Request, payload: Bytes) {
         if self
             .leader
             .poll_timeout()
             .is_some_and(|(at, _)| at <= now.mono)
         {
-            self.give(now, Input::Tick);
+            self.drive(now, Input::Tick);
         }
         let asker = Asker(now.mono.0);
         let request = Input::Request {
@@ -106,11 +106,11 @@ impl Region {
             request,
             payload,
         };
-        self.give(now, request);
+        self.drive(now, request);
     }
 
     /// Passes an input to the leader, and then all inputs that result from it.
-    fn give(&mut self, now: Now, input: Input) {
+    fn drive(&mut self, now: Now, input: Input) {
         let mut inputs = VecDeque::from([input]);
         for _ in 0..INPUTS_MAX {
             let Some(input) = inputs.pop_front() else {
@@ -119,7 +119,7 @@ impl Region {
             let taken = self.leader.handle_input(now, &self.state, input);
             taken.expect("memory does not fail");
             while let Some(output) = self.leader.poll_output() {
-                inputs.extend(self.carry_out(output));
+                inputs.extend(self.execute(output));
             }
             while let Some((token, _)) = self.leader.poll_source_read() {
                 let bytes = Some(vec![1].into());
@@ -130,7 +130,7 @@ impl Region {
     }
 
     /// Executes an output, and returns the resulting input. There is no other region to query.
-    fn carry_out(&mut self, output: Output) -> Option<Input> {
+    fn execute(&mut self, output: Output) -> Option<Input> {
         match output {
             Output::Propose {
                 token,

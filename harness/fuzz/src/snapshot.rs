@@ -57,13 +57,17 @@ pub(crate) fn run(input: &[u8]) {
         let mut state = batch.lineage(Lineage(1)).expect("memory does not fail");
         let payload = Bytes::copy_from_slice(payload);
         if take_in(&mut state, &piece, payload.clone()).is_ok() {
-            holds(&mut state, &piece, &payload);
+            assert_installed(&mut state, &piece, &payload);
         }
     });
 }
 
 /// Checks that the state holds the piece. For a repeated key, the later value wins.
-fn holds(state: &mut LineageState<'_, MemoryDir>, piece: &SnapshotPiece, payload: &[u8]) {
+fn assert_installed(
+    state: &mut LineageState<'_, MemoryDir>,
+    piece: &SnapshotPiece,
+    payload: &[u8],
+) {
     let pairs: BTreeMap<_, _> = piece.pairs.iter().cloned().collect();
     for (key, value) in pairs {
         let found = state.get(&key).expect("memory does not fail");

@@ -63,7 +63,7 @@ replays! { briefcase cache messages mirror values frames log records snapshot co
 
 /// The corpus would be of little use if the decoders rejected all of it.
 #[test]
-fn every_decoder_takes_an_input_of_the_corpus() {
+fn every_decoder_accepts_an_input_of_the_corpus() {
     let inputs = inputs("values");
     let mut tags = BTreeMap::new();
     for decoder in values::decoders() {
@@ -83,7 +83,7 @@ fn every_decoder_takes_an_input_of_the_corpus() {
 /// Input from disk and network is untrusted. Truncated at every byte and mutated at random, it never causes a panic,
 /// and some corruption is detected.
 #[test]
-fn every_decoder_survives_what_is_cut_and_changed() {
+fn every_decoder_survives_truncated_and_mutated_input() {
     for decoder in values::decoders() {
         let name = decoder.name;
         let mut dice = Dice::new(7);

@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pages_are_bytes() {
+    fn paged_content_behaves_like_plain_bytes() {
         let mut content = Content::default();
         content.write(500, &[7; 600]);
         assert_eq!((content.len(), content.read(499, 3)), (1100, vec![0, 7, 7]));

@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn one_after_the_other_is_linearizable() {
+    fn a_sequential_history_is_linearizable() {
         let verdict = judge(|history| {
             let wrote = history.invoke(A, write(7, b"new"));
             history.end(wrote, Ok(Reply::Written(3)));
@@ -418,7 +418,7 @@ mod tests {
 
     /// Truncating an empty file has no effect at first, but must not be placed before a concurrent write.
     #[test]
-    fn what_changes_nothing_now_may_change_something_later() {
+    fn a_call_without_effect_now_is_not_placed_greedily() {
         let verdict = judge(|history| {
             let cut = history.invoke(
                 A,
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_under_way_may_be_seen_or_not_but_not_unseen_again() {
+    fn a_concurrent_write_may_be_seen_but_never_disappears_again() {
         let seen_then = |first: &'static [u8], second: &'static [u8]| {
             judge(|history| {
                 history.invoke(A, write(7, b"new"));
@@ -522,7 +522,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_directory_that_is_cut_is_listed_name_by_name() {
+    fn only_a_split_directory_is_listed_non_atomically() {
         for cut in [false, true] {
             assert!(may_list(&[b"f"], false, cut) && may_list(&[b"g"], true, cut));
             assert_eq!(may_list(&[b"f", b"g"], true, cut), cut);
@@ -534,7 +534,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_nobody_wrote_are_found() {
+    fn reading_data_that_was_never_written_is_a_violation() {
         let verdict = judge(|history| {
             let seen = history.invoke(B, read(7));
             history.end(seen, data(b"phantom"));
@@ -559,7 +559,7 @@ mod tests {
 
     /// Appended data never changes, so the final read reveals an order that a blind search would not find in time.
     #[test]
-    fn many_appends_at_once_have_the_order_that_is_read() {
+    fn concurrent_appends_are_ordered_by_the_final_read() {
         let record = |number: u64| Bytes::from(number.to_le_bytes().to_vec());
         let order = [7, 2, 9, 4, 11, 0, 5, 10, 1, 8, 3, 6];
         let judge_read = |shown: Vec<u8>| {
@@ -598,7 +598,7 @@ mod tests {
 
     /// Two mounts crash repeatedly in the middle of a call, and the violation at the end is unrelated.
     #[test]
-    fn calls_of_unknown_end_are_tried_where_they_may_matter_only() {
+    fn calls_with_unknown_outcomes_are_tried_only_where_relevant() {
         let verdict = judge(|history| {
             for number in 0..40 {
                 let (name, other) = (vec![b'a', number], vec![b'b', number]);
@@ -625,7 +625,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_wrong_history_only_what_shows_it_is_left() {
+    fn a_violation_shrinks_to_a_small_counterexample() {
         let mut history = History::default();
         let made = history.invoke(A, create(b"f", true));
         history.end(made, Ok(Reply::Created(attr(7, 0), Handle(1))));
@@ -646,7 +646,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_judged_one_by_one() {
+    fn files_are_checked_one_by_one() {
         let mut history = History::default();
         for (name, ino, handle) in [(b"f", 7, 1), (b"g", 8, 2)] {
             let made = history.invoke(A, create(name, true));
@@ -703,7 +703,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_unknown_create_made_is_recognised_when_seen() {
+    fn the_inode_of_an_unknown_create_is_recognised_when_seen() {
         let verdict = judge(|history| {
             history.invoke(A, create(b"x", true));
             let seen = history.invoke(

@@ -26,7 +26,7 @@ use rand_chacha::ChaCha8Rng;
 
 /// The default seeds.
 const SEEDS: Range<u64> = 0..2000;
-/// The default seeds of the fault profiles with machine failures.
+/// The default seeds of the rough and stormy fault profiles.
 const ROUGH_SEEDS: Range<u64> = 300..1500;
 /// The default seeds of the profiles with splits.
 const REGROWN_SEEDS: Range<u64> = 300..700;
@@ -550,7 +550,7 @@ fn prefetches_and_follower_reads_are_linearizable() {
 /// Seed 3691: a rename returned EINVAL for a target that had changed and changed back. Seed 1499: a false alarm of the
 /// checker.
 #[test]
-fn what_failed_beyond_the_usual_ranges_holds() {
+fn past_failures_beyond_the_default_ranges_stay_fixed() {
     for (seed, weather) in [(3691, Weather::Stormy), (1499, Weather::Regrown)] {
         assert_eq!(run(seed, weather, &mut Marks::of(MARKS)), Ok(()), "{seed}");
     }

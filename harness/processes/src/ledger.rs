@@ -10,7 +10,7 @@ use nix::unistd::Pid;
 const NAME: &str = "processes";
 
 /// A process's start time in clock ticks since boot. Together with the PID, it identifies the process.
-fn born(id: u32) -> Option<String> {
+fn start_time(id: u32) -> Option<String> {
     crate::inspect::stat(id).map(|stat| stat.starttime.to_string())
 }
 
@@ -22,7 +22,7 @@ pub(super) fn note(log: &Path, id: u32) -> Result<()> {
         .append(true)
         .open(&path)
         .with_context(|| format!("{}", path.display()))?;
-    writeln!(file, "{id} {}", born(id).unwrap_or_default())?;
+    writeln!(file, "{id} {}", start_time(id).unwrap_or_default())?;
     Ok(())
 }
 
@@ -34,7 +34,7 @@ pub fn kill_all(directory: &Path) {
             continue;
         };
         if let Ok(id) = id.parse::<u32>()
-            && born(id).as_deref() == Some(since)
+            && start_time(id).as_deref() == Some(since)
             && let Ok(raw) = i32::try_from(id)
         {
             let _gone = kill(Pid::from_raw(raw), Signal::SIGKILL);

@@ -28,9 +28,9 @@ use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 
 /// The interval of polling loops.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The interval when polling for an exit. It is short, so that the next step finds the state as the process left it.
-const LOOK_FOR_END: Duration = Duration::from_millis(1);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long output is still read after the program has exited: a leftover child may hold the pipe open.
 const DRAIN: Duration = Duration::from_millis(500);
 /// How long a process has between SIGTERM and SIGKILL.
@@ -133,14 +133,14 @@ pub fn run_until(
     let mut ended: Option<(ExitStatus, Instant)> = None;
     let mut told = false;
     loop {
-        match lines.recv_timeout(LOOK) {
+        match lines.recv_timeout(POLL_INTERVAL) {
             Ok(line) => {
                 told |= enough(&line);
                 text.push_str(&line);
                 text.push('\n');
             }
             Err(RecvTimeoutError::Disconnected) if ended.is_some() => break,
-            Err(RecvTimeoutError::Disconnected) => std::thread::sleep(LOOK),
+            Err(RecvTimeoutError::Disconnected) => std::thread::sleep(POLL_INTERVAL),
             Err(RecvTimeoutError::Timeout) => {}
         }
         match ended {
@@ -231,7 +231,7 @@ impl Daemon {
             read_lines(pipe, &mut |line| {
                 // Keep reading even if the log cannot be written, or the process would block.
                 let _unwritten = writeln!(copy, "{line}");
-                let _nobody = sender.send(line);
+                let _no_receiver = sender.send(line);
                 true
             });
         });
@@ -252,7 +252,7 @@ impl Daemon {
     pub fn wait_line(&mut self, prefix: &str, limit: Duration) -> Result<String> {
         let started = Instant::now();
         while started.elapsed() < limit {
-            match self.lines.recv_timeout(LOOK) {
+            match self.lines.recv_timeout(POLL_INTERVAL) {
                 Ok(line) if line.starts_with(prefix) => return Ok(line),
                 Ok(_) | Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => {
@@ -310,7 +310,7 @@ impl Daemon {
                 limit.as_secs_f64(),
                 self.output()
             );
-            std::thread::sleep(LOOK_FOR_END);
+            std::thread::sleep(EXIT_POLL_INTERVAL);
         }
     }
 
@@ -347,7 +347,7 @@ mod tests {
         let started = Instant::now();
         let gone = || inspect::has_ended(id);
         while !gone() && started.elapsed() < Duration::from_secs(10) {
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
         assert!(gone(), "the child outlived its group");
     }

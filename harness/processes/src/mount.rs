@@ -14,7 +14,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::inspect::{self, is_mounted};
-use crate::{Daemon, Echo, LOOK_FOR_END};
+use crate::{Daemon, EXIT_POLL_INTERVAL, Echo};
 
 /// How long a start may take. Tests that measure starts have stricter limits.
 pub const START_LIMIT: Duration = Duration::from_secs(30);
@@ -107,7 +107,7 @@ impl Mount {
         let (point, ended) = (self.point.clone(), Arc::new(AtomicBool::new(false)));
         let until = Arc::clone(&ended);
         // Keep the attributes of the root in the kernel's cache, where they hide that the mount is dead.
-        std::thread::spawn(move || ask_until(&until, &point));
+        std::thread::spawn(move || stat_until(&until, &point));
         let killed = self.kill_processes();
         ended.store(true, Relaxed);
         killed?;
@@ -134,7 +134,7 @@ impl Mount {
                 started.elapsed() < STOP_LIMIT,
                 "the killed worker did not exit"
             );
-            std::thread::sleep(LOOK_FOR_END);
+            std::thread::sleep(EXIT_POLL_INTERVAL);
         }
         Ok(())
     }
@@ -170,7 +170,7 @@ impl Drop for Mount {
     }
 }
 
-fn ask_until(ended: &AtomicBool, point: &Path) {
+fn stat_until(ended: &AtomicBool, point: &Path) {
     let mut answers = true;
     while answers && !ended.load(Relaxed) {
         answers = std::fs::metadata(point).is_ok();

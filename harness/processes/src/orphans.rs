@@ -8,7 +8,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use procfs::process::{Process, all_processes};
 
-use super::{GRACE, LOOK};
+use super::{GRACE, POLL_INTERVAL};
 
 /// The environment variable that marks a command and all its descendants.
 pub const MARK: &str = "POLYFS_ACCEPT_LINE";
@@ -24,7 +24,7 @@ pub fn end(value: &Path) {
         for id in found {
             let _gone = kill(Pid::from_raw(id), Signal::SIGKILL);
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

@@ -37,7 +37,7 @@ pub(crate) fn draw(chart: &Chart) -> String {
     label_windows(&mut svg, &field, &chart.windows);
     let height = TOP + HEIGHT + 2.5 * LINE;
     legend(&mut svg, &chart.series, height);
-    svg.within_page((LEFT + WIDTH + 40.0, height + LINE))
+    svg.embedded((LEFT + WIDTH + 40.0, height + LINE))
 }
 
 /// The plot area, which maps times and values to coordinates.

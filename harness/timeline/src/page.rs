@@ -34,7 +34,7 @@ pub(crate) fn draw(title: &str, sections: &[(String, Section)]) -> String {
                 let _ = writeln!(page, "<pre>{}</pre>", escaped(text));
             }
             Section::Table(table) => rows(&mut page, table),
-            Section::Timeline(timeline) => figure(&mut page, &timeline::within_page(timeline)),
+            Section::Timeline(timeline) => figure(&mut page, &timeline::embedded(timeline)),
             Section::Chart(chart) => figure(&mut page, &chart::draw(chart)),
         }
     }

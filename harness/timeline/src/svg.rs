@@ -79,12 +79,12 @@ impl Svg {
     }
 
     /// The drawing as an element of a page that has [`STYLE`].
-    pub(crate) fn within_page(self, size: (f64, f64)) -> String {
+    pub(crate) fn embedded(self, size: (f64, f64)) -> String {
         self.whole(size, "")
     }
 
     /// The drawing as a standalone file.
-    pub(crate) fn alone(self, size: (f64, f64)) -> String {
+    pub(crate) fn standalone(self, size: (f64, f64)) -> String {
         self.whole(size, &format!("<style>\n{STYLE}</style>\n"))
     }
 
@@ -131,8 +131,8 @@ pub(crate) fn escaped(text: &str) -> String {
 
 /// Wraps text into lines of at most `width` characters, after spaces if possible. Text beyond `lines` is replaced with
 /// an ellipsis.
-pub(crate) fn broken(text: &str, width: usize, lines: usize) -> Vec<String> {
-    let mut broken = Vec::new();
+pub(crate) fn wrap(text: &str, width: usize, lines: usize) -> Vec<String> {
+    let mut wrap = Vec::new();
     for part in text.lines() {
         let mut rest: Vec<char> = part.trim_end().chars().collect();
         while rest.len() > width {
@@ -140,23 +140,23 @@ pub(crate) fn broken(text: &str, width: usize, lines: usize) -> Vec<String> {
                 .iter()
                 .rposition(|character| *character == ' ');
             let end = space.filter(|at| *at > 0).unwrap_or(width);
-            broken.push(rest.drain(..end).collect());
+            wrap.push(rest.drain(..end).collect());
             while rest.first() == Some(&' ') {
                 rest.remove(0);
             }
         }
-        broken.push(rest.into_iter().collect::<String>());
+        wrap.push(rest.into_iter().collect::<String>());
     }
-    if broken.len() > lines {
-        broken.truncate(lines);
-        if let Some(last) = broken.last_mut() {
+    if wrap.len() > lines {
+        wrap.truncate(lines);
+        if let Some(last) = wrap.last_mut() {
             while last.chars().count() >= width {
                 last.pop();
             }
             last.push('…');
         }
     }
-    broken
+    wrap
 }
 
 #[cfg(test)]
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_is_escaped_and_what_xml_lacks_replaced() {
+    fn text_is_escaped_and_invalid_xml_characters_are_replaced() {
         assert_eq!(
             escaped("a<b> & \"c\"\n\0"),
             "a&lt;b&gt; &amp; &quot;c&quot;\n\u{fffd}"
@@ -178,11 +178,11 @@ mod tests {
     }
 
     #[test]
-    fn text_is_broken_after_spaces_and_said_to_go_on() {
-        assert_eq!(broken("read n3 of a", 8, 9), ["read n3", "of a"]);
-        assert_eq!(broken("0123456789", 4, 9), ["0123", "4567", "89"]);
-        assert_eq!(broken("one\ntwo three", 9, 2), ["one", "two three"]);
-        assert_eq!(broken("one two three four", 5, 2), ["one", "two…"]);
-        assert_eq!(broken("12345 12345 1", 5, 2), ["12345", "1234…"]);
+    fn text_wraps_after_spaces_and_ends_in_an_ellipsis() {
+        assert_eq!(wrap("read n3 of a", 8, 9), ["read n3", "of a"]);
+        assert_eq!(wrap("0123456789", 4, 9), ["0123", "4567", "89"]);
+        assert_eq!(wrap("one\ntwo three", 9, 2), ["one", "two three"]);
+        assert_eq!(wrap("one two three four", 5, 2), ["one", "two…"]);
+        assert_eq!(wrap("12345 12345 1", 5, 2), ["12345", "1234…"]);
     }
 }

@@ -62,7 +62,7 @@ fn assert_well_formed(text: &str) {
 }
 
 #[test]
-fn a_page_contains_what_was_given_and_escapes_it() {
+fn a_page_contains_its_input_escaped() {
     let html = page().to_html();
     for text in [
         "<p>one</p>\n<p>two</p>",

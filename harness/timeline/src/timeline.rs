@@ -11,7 +11,7 @@ use std::time::Duration;
 use self::columns::{PADDING, Placed, STRIP, call_width};
 use self::moments::{Moments, Text, Wanted};
 use crate::scale::round_steps;
-use crate::svg::{LINE, Svg, broken, point};
+use crate::svg::{LINE, Svg, point, wrap};
 use crate::{Arrow, Kind, LaneId, Scale, Span, Timeline};
 
 /// The characters per line in a call's box, and in a label beside a stem.
@@ -36,13 +36,13 @@ const ABOVE: f64 = 10.0;
 /// Renders a timeline as a standalone file.
 pub(crate) fn draw(timeline: &Timeline) -> String {
     let (svg, size) = Sheet::draw(timeline);
-    svg.alone(size)
+    svg.standalone(size)
 }
 
 /// Renders a timeline as part of a page.
-pub(crate) fn within_page(timeline: &Timeline) -> String {
+pub(crate) fn embedded(timeline: &Timeline) -> String {
     let (svg, size) = Sheet::draw(timeline);
-    svg.within_page(size)
+    svg.embedded(size)
 }
 
 /// A label beside a stem.
@@ -217,7 +217,7 @@ impl<'a> Sheet<'a> {
             }
             let (from, to) = self.reach(span);
             let left = self.placed.lanes[lane.0].call(self.placed.spans[number]);
-            let lines = broken(&span.label, CALL_CHARACTERS, LINES_MAX);
+            let lines = wrap(&span.label, CALL_CHARACTERS, LINES_MAX);
             let needed = match self.timeline.scale {
                 Scale::Events => box_height(&lines),
                 Scale::Even => 2.0,
@@ -341,7 +341,7 @@ impl<'a> Sheet<'a> {
             let label = label.replace('\n', " ");
             let why = why.as_deref().unwrap_or_default();
             let text = format!("{}: {label}\n{why}", seconds(at));
-            for line in broken(&text, WHY_CHARACTERS, 12) {
+            for line in wrap(&text, WHY_CHARACTERS, 12) {
                 self.svg.text("why", (34.0, base), &line);
                 base += WHY_LINE;
             }
@@ -355,7 +355,7 @@ fn notes(timeline: &Timeline) -> Vec<Note> {
     let mut notes = Vec::new();
     let mut note = |lane: LaneId, at: Duration, text: &str, class: &'static str| {
         if !text.is_empty() {
-            let lines = broken(text, LABEL_CHARACTERS, LINES_MAX);
+            let lines = wrap(text, LABEL_CHARACTERS, LINES_MAX);
             notes.push(Note {
                 lane,
                 at,
@@ -410,7 +410,7 @@ fn wanted(timeline: &Timeline, notes: &[Note], columns: &[usize]) -> Wanted {
             endless.push((span.from, strip_height(&span.label)));
         }
         if span.kind == Kind::Call {
-            let height = box_height(&broken(&span.label, CALL_CHARACTERS, LINES_MAX));
+            let height = box_height(&wrap(&span.label, CALL_CHARACTERS, LINES_MAX));
             texts.push(Text {
                 column: (lane.0, column + 1),
                 at: span.from,

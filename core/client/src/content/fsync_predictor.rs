@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn a_habit_is_foreseen_until_it_is_broken() {
+    fn a_sync_pattern_is_predicted_until_it_is_broken() {
         for data_only in [false, true] {
             let mut fsync_predictor = settled(data_only);
             for _ in 0..1000 {
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn syncs_of_nothing_are_no_habit() {
+    fn syncs_without_writes_predict_nothing() {
         let mut fsync_predictor = FsyncPredictor::default();
         for _ in 0..100 {
             fsync_predictor.synced(false);

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_that_were_opened_let_expect_more_and_those_that_were_not_less() {
+    fn opens_raise_the_score_and_unopened_lookups_lower_it() {
         let mut open_predictor = OpenPredictor::default();
         for ino in 1..=2 {
             assert!(!open_predictor.expects_open());
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn files_opened_for_writing_let_expect_no_readers() {
+    fn opens_for_writing_predict_no_reads() {
         let mut open_predictor = OpenPredictor::default();
         for ino in 1..=9 {
             open_predictor.looked_up(Ino(ino));

@@ -111,7 +111,7 @@ fn a_view_is_used_until_its_term_is_over_and_never_again() {
 
 /// The leader dropped the view at the end of the term, and has confirmed the mount again since.
 #[test]
-fn a_grant_that_took_longer_than_a_term_teaches_nothing() {
+fn a_grant_that_took_longer_than_a_term_is_not_cached() {
     let mut views = Views::default();
     views.confirmed(leadership(4), Epoch(1), at(2500), at(2501));
     views.granted(&route(1, at(0)), grant(4, 1, 7), at(2502));
@@ -119,7 +119,7 @@ fn a_grant_that_took_longer_than_a_term_teaches_nothing() {
 }
 
 #[test]
-fn what_is_recalled_is_forgotten_and_so_are_grants_that_come_late() {
+fn a_recall_invalidates_the_view_and_grants_in_flight() {
     let mut views = Views::default();
     views.granted(&route(1, at(0)), grant(4, 1, 7), at(1));
     let serial = LeaseSerial { term: 4, number: 3 };
@@ -149,7 +149,7 @@ fn a_later_leadership_ends_all_views_of_earlier_ones() {
 
 /// A mount gets no recall for its own change, so responses that were in flight during it may be stale.
 #[test]
-fn answers_from_before_an_own_change_teach_nothing() {
+fn responses_from_before_a_local_change_are_not_cached() {
     let mut views = Views::default();
     let concerns = [ViewKey::Name(dir(), b"n".to_vec()), ViewKey::Attr(dir())];
     views.granted(&route(1, at(0)), grant(4, 1, 7), at(1));
@@ -168,7 +168,7 @@ fn answers_from_before_an_own_change_teach_nothing() {
 
 /// P8: recalls are repeated and may be late. They must not reset which responses are rejected as stale.
 #[test]
-fn a_recall_that_comes_again_lets_no_answer_from_before_an_own_change_in() {
+fn a_repeated_recall_admits_no_response_from_before_a_local_change() {
     let mut views = Views::default();
     let concerns = [ViewKey::Name(dir(), b"n".to_vec()), ViewKey::Attr(dir())];
     let serial = LeaseSerial { term: 4, number: 3 };
@@ -187,7 +187,7 @@ fn a_recall_that_comes_again_lets_no_answer_from_before_an_own_change_in() {
 /// An abandoned change may still be applied, and must then recall later views. So these belong to a new generation,
 /// which the leader treats like another client.
 #[test]
-fn who_gives_a_change_up_begins_anew() {
+fn invalidating_all_views_starts_a_new_generation() {
     let mut views = Views::default();
     views.granted(&route(1, at(0)), grant(4, 1, 7), at(1));
     assert_eq!(views.aside(&[]).generation, 1);
@@ -212,7 +212,7 @@ fn a_later_epoch_ends_all_views_of_the_region() {
 
 /// P8: a view of an empty directory proves that every name is absent.
 #[test]
-fn of_an_empty_directory_every_name_is_known_until_it_is_recalled() {
+fn all_names_in_an_empty_directory_are_absent_until_it_is_recalled() {
     let mut views = Views::default();
     let other = b"other".to_vec();
     let absent = |views: &Views, ms| views.absent(dir(), &other, GROUP, at(ms));
@@ -232,10 +232,10 @@ fn of_an_empty_directory_every_name_is_known_until_it_is_recalled() {
     // The mount caches the names that it creates, so all others stay known to be absent.
     let made = [ViewKey::Name(dir(), other.clone()), ViewKey::Attr(dir())];
     views.begin_mutation(&made);
-    assert!(!absent(&views, 2), "nobody knows");
+    assert!(!absent(&views, 2), "the change is in flight");
     views.end_mutation(&made);
     views.changed(&made, MessageId(3));
-    assert!(!absent(&views, 2), "its answer did not say");
+    assert!(!absent(&views, 2), "its response had no view");
     views.granted(&route(4, at(2)), filled(1), at(2));
     assert!(views.absent(dir(), &b"third".to_vec(), GROUP, at(3)));
     assert!(
@@ -273,14 +273,14 @@ fn a_directory_of_which_all_names_are_known_is_listed() {
     views.changed(&[made], MessageId(2));
     assert_eq!(names(&views, 4), Some(vec![first.clone()]));
     views.changed(&[ViewKey::Name(dir(), second)], MessageId(3));
-    assert_eq!(names(&views, 4), None, "nobody knows what came of it");
+    assert_eq!(names(&views, 4), None, "its outcome is unknown");
     views.recall(GROUP, dir(), LeaseSerial { term: 4, number: 9 });
     assert_eq!(names(&views, 4), None);
 }
 
 /// P11: the kernel caches attributes briefly, and drops them before the mount reports that the view is gone.
 #[test]
-fn whatever_ends_a_view_makes_the_kernel_drop_what_it_keeps() {
+fn the_end_of_a_view_drops_the_attributes_in_the_kernel() {
     let ends: [fn(&mut Views); 5] = [
         |views| {
             let serial = LeaseSerial { term: 4, number: 3 };
@@ -440,7 +440,7 @@ fn line() -> RegionLine {
 
 /// P8: a change with an unknown outcome may be applied later, and must then recall its own sender's views too.
 #[test]
-fn a_change_that_was_given_up_raises_the_generation() {
+fn an_abandoned_change_raises_the_generation() {
     let mut mount = Mount::new();
     mount.make(b"n");
     let salt = Answer::Meta(Ok(MetaReply::Inode {
@@ -545,7 +545,7 @@ fn attributes_outlast_an_open_under_a_lease() {
 
 /// P8: otherwise the next writer, perhaps this machine's next mount, would wait for the lease term to end.
 #[test]
-fn who_unmounts_says_that_it_shows_nothing_more() {
+fn unmount_releases_all_views() {
     let mut mount = Mount::new();
     let call = Call::GetAttr { ino: dir() };
     mount.give(Input::Call {
@@ -569,7 +569,7 @@ fn who_unmounts_says_that_it_shows_nothing_more() {
 /// Another mount may have uncommitted writes, whose commit would undo the change. A mount that has a view of the
 /// attributes, or the file's lease, knows that there are none.
 #[test]
-fn attributes_are_set_after_what_others_wrote() {
+fn setattr_waits_for_the_writes_of_other_mounts() {
     let mut mount = Mount::new();
     let set = |id| Input::Call {
         id: CallId(id),

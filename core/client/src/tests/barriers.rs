@@ -9,8 +9,8 @@ use polyfs_schema::vfs::{Call, Handle, LockOwner, OpenFlags, RenameMode, Reply};
 use super::cluster::{ROOT, kind_of};
 use super::content::{BOTH, create, open, sync, write};
 use super::harness::Net;
-use super::held::end_session;
 use super::locks::{A, set};
+use super::lost_locks::end_session;
 use super::names::attr;
 
 /// An open file `f` with three unsaved bytes, beside a file `old`.
@@ -87,7 +87,7 @@ fn a_waiting_rename_fails_when_locks_are_lost() {
     });
     open(&mut net, 0, old, BOTH);
     net.call(0, set(old, A, 0)).unwrap();
-    net.silent = true;
+    net.nodes_unreachable = true;
     let id = net.start(0, rename("f", "old", RenameMode::Replace));
     end_session(&mut net);
     assert_eq!(net.outcomes.get(&(0, id)), Some(&Err(FsError::Io)));
@@ -114,7 +114,7 @@ fn a_mount_sync_includes_dirty_pages() {
 #[test]
 fn a_mount_sync_times_out_in_an_outage() {
     let (mut net, _) = unsaved_file();
-    net.silent = true;
+    net.nodes_unreachable = true;
     assert_eq!(net.call(0, Call::SYNC_MOUNT), Err(FsError::Io));
 }
 

@@ -76,7 +76,7 @@ pub(super) struct Cluster {
     /// Writes to chunks fail.
     pub data_lost: bool,
     pub low_on_space: bool,
-    pub no_room: bool,
+    pub out_of_space: bool,
     /// The flush rounds that were acknowledged.
     pub flushed: Vec<u64>,
     ended: Vec<SessionId>,
@@ -721,7 +721,7 @@ impl Cluster {
         if self.data_lost {
             return Answer::Data(Err(FsError::Io));
         }
-        if self.no_room {
+        if self.out_of_space {
             return Answer::Refused(Refusal::ReserveOnly);
         }
         match op {

@@ -147,7 +147,7 @@ pub(super) fn end(net: &mut Net, id: CallId) -> Outcome {
 
 /// A predicted fdatasync writes the data without the mtime. An fsync that arrives then must wait for both.
 #[test]
-fn a_sync_of_bytes_under_way_waits_for_their_time() {
+fn fsync_during_a_predicted_fdatasync_waits_for_the_mtime() {
     let mut net = Net::new(1, 7);
     let file = create(&mut net, 0);
     write(&mut net, 0, file, 0, &[1; 9000]);
@@ -163,9 +163,9 @@ fn a_sync_of_bytes_under_way_waits_for_their_time() {
         assert_eq!(net.call(0, call), Ok(Reply::Done));
     }
     net.pass(TIMES_BEHIND * 3);
-    let before = net.arriving();
+    let before = net.requests_in_flight();
     write(&mut net, 0, file, 1000, &[77; 100]);
-    assert_eq!(net.arriving(), before + 1, "bytes alone");
+    assert_eq!(net.requests_in_flight(), before + 1, "bytes alone");
     let id = start_sync(&mut net, file.0);
     assert_eq!(end(&mut net, id), Ok(Reply::Done));
     let (told, shown) = times(&mut net, file.0);
@@ -174,7 +174,7 @@ fn a_sync_of_bytes_under_way_waits_for_their_time() {
 
 /// Such an fsync fails if the data is lost, whatever happens to the mtime.
 #[test]
-fn a_sync_of_bytes_that_are_lost_fails() {
+fn fsync_fails_if_the_data_in_flight_is_lost() {
     let mut net = Net::new(1, 8);
     let file = create(&mut net, 0);
     write(&mut net, 0, file, 0, &[1; 9000]);
@@ -197,7 +197,7 @@ fn a_sync_of_bytes_that_are_lost_fails() {
     assert_eq!(
         end(&mut net, third),
         Err(FsError::Io),
-        "it is of all before"
+        "an fsync covers all earlier writes"
     );
     net.pass(Duration::from_millis(1500));
     let chunk = net.cluster.chunks.values().next().expect("one chunk");
@@ -205,7 +205,7 @@ fn a_sync_of_bytes_that_are_lost_fails() {
 }
 
 #[test]
-fn bytes_of_one_who_syncs_each_write_go_out_before_the_sync() {
+fn a_predicted_sync_starts_write_back_early() {
     let mut net = Net::new(1, 6);
     let file = create(&mut net, 0);
     write(&mut net, 0, file, 0, &[1; 9000]);
@@ -214,12 +214,16 @@ fn bytes_of_one_who_syncs_each_write_go_out_before_the_sync() {
         write(&mut net, 0, file, 1000, &[round; 100]);
         sync(&mut net, 0, file.0);
     }
-    let before = net.arriving();
+    let before = net.requests_in_flight();
     write(&mut net, 0, file, 1000, &[77; 100]);
-    let under_way = net.arriving();
-    assert!(under_way > before, "nobody has asked for it yet");
+    let under_way = net.requests_in_flight();
+    assert!(under_way > before, "write-back starts before the sync");
     let id = start_sync(&mut net, file.0);
-    assert_eq!(net.arriving(), under_way, "and the sync asks for no more");
+    assert_eq!(
+        net.requests_in_flight(),
+        under_way,
+        "and the sync asks for no more"
+    );
     assert_eq!(end(&mut net, id), Ok(Reply::Done));
     let chunk = net.cluster.chunks.values().next().expect("one chunk");
     assert_eq!(chunk[1000], 77);
@@ -227,7 +231,7 @@ fn bytes_of_one_who_syncs_each_write_go_out_before_the_sync() {
 
 /// P8, local reads: a leader that has served a read may skip the read index, until the next write or a new lease.
 #[test]
-fn what_is_written_ends_what_leaders_have_told_before() {
+fn a_write_or_a_new_lease_requires_a_new_read_index() {
     let mut net = Net::new(2, 7);
     let file = create(&mut net, 0);
     write(&mut net, 0, file, 0, &[1; 9000]);
@@ -251,7 +255,7 @@ fn what_is_written_ends_what_leaders_have_told_before() {
 }
 
 #[test]
-fn a_large_file_leaves_the_inode() {
+fn a_large_file_is_no_longer_inline() {
     let mut net = Net::new(1, 2);
     let file = create(&mut net, 0);
     write(&mut net, 0, file, 0, b"start");
@@ -340,7 +344,7 @@ fn unmount_ends_without_a_cluster() {
     let mut net = Net::new(1, 9);
     let file = create(&mut net, 0);
     write(&mut net, 0, file, 0, b"too late");
-    (net.cut_off, net.master_silent) = (true, true);
+    (net.partitioned, net.master_unreachable) = (true, true);
     net.input(0, Input::Unmount);
     let limit = CALL_DEADLINE + SESSION_TERM;
     assert!(net.run_until(limit, |net| net.gone == [0]));
@@ -538,7 +542,7 @@ fn writers_wait_for_memory() {
 
 /// The buffer that one file's lost writes occupied becomes available to other files.
 #[test]
-fn writers_that_wait_for_memory_go_on_when_what_filled_it_is_lost() {
+fn writers_that_wait_for_memory_resume_when_dirty_data_is_lost() {
     let mut net = Net::new(1, 7);
     let full = create(&mut net, 0);
     let other = Call::Create {
@@ -553,7 +557,7 @@ fn writers_that_wait_for_memory_go_on_when_what_filled_it_is_lost() {
     for number in 0..3 {
         write(&mut net, 0, full, number << 20, &vec![1; 1 << 20]);
     }
-    net.cut_off = true;
+    net.partitioned = true;
     let waiting = Call::Write {
         ino: attr.ino,
         handle,
@@ -614,10 +618,10 @@ fn write_back_waits_for_reads_under_way() {
             size: 9000,
         },
     );
-    let asked = net.arriving();
+    let asked = net.requests_in_flight();
     write(&mut net, 0, file, 1000, &[2; 100]);
     let syncing = start_sync(&mut net, file.0);
-    assert_eq!(net.arriving(), asked, "the read's question alone");
+    assert_eq!(net.requests_in_flight(), asked, "only the read's request");
     assert_eq!(end(&mut net, syncing), Ok(Reply::Done));
     let Ok(Reply::Data(data)) = end(&mut net, reading) else {
         panic!("not read");
@@ -646,7 +650,7 @@ fn a_read_behind_write_back_goes_out_with_it() {
     let second = net.start(0, read);
     let over = |net: &Net| net.outcomes.contains_key(&(0, first));
     assert!(net.run_until(Duration::from_secs(1), over));
-    assert_eq!(net.arriving(), 2, "the bytes and the second read");
+    assert_eq!(net.requests_in_flight(), 2, "the bytes and the second read");
     assert_eq!(end(&mut net, syncing), Ok(Reply::Done));
     assert!(end(&mut net, second).is_ok());
 }
@@ -654,7 +658,7 @@ fn a_read_behind_write_back_goes_out_with_it() {
 /// When mounts repeatedly stat a file that is being written, each flush round waits only for earlier writes, not for
 /// those of the next round.
 #[test]
-fn who_looks_at_a_busy_file_is_not_put_off_by_others() {
+fn flush_rounds_of_a_busy_file_are_not_starved() {
     let mut net = Net::new(1, 17);
     let file = create(&mut net, 0);
     write(&mut net, 0, file, 0, &[1; 9000]);
@@ -680,13 +684,13 @@ fn small_writes_all_over_a_chunk_are_saved_together() {
     let mut expected = vec![1; 200_000];
     write(&mut net, 0, file, 0, &expected);
     sync(&mut net, 0, file.0);
-    let before = net.arriving();
+    let before = net.requests_in_flight();
     for at in (500..200_000).step_by(1000) {
         write(&mut net, 0, file, at as u64, &[2; 300]);
         expected[at..at + 300].fill(2);
     }
     let syncing = start_sync(&mut net, file.0);
-    assert_eq!(net.arriving() - before, 1, "one request");
+    assert_eq!(net.requests_in_flight() - before, 1, "one request");
     assert_eq!(end(&mut net, syncing), Ok(Reply::Done));
     let chunk = net.cluster.chunks.values().next().expect("one chunk");
     assert!(chunk[..expected.len()] == expected[..], "other bytes");

@@ -32,12 +32,12 @@ fn start_read(net: &mut Net, (ino, handle): (Ino, Handle)) -> CallId {
 /// The second call waits for the lease that the first requested, and must not fail with it (regrown seeds 4457 and
 /// 9345).
 #[test]
-fn each_call_has_its_own_time_to_wait_for_a_lease() {
+fn each_call_that_waits_for_a_lease_has_its_own_deadline() {
     let mut net = Net::new(1, 5);
     let (ino, _) = create(&mut net, 0);
     let file = (ino, open(&mut net, 0, ino, BOTH));
     net.lose_leases(|_| {});
-    net.silent = true;
+    net.nodes_unreachable = true;
     let first = start_read(&mut net, file);
     net.pass(CALL_DEADLINE / 2);
     let second = start_read(&mut net, file);
@@ -53,15 +53,15 @@ fn each_call_has_its_own_time_to_wait_for_a_lease() {
 
 /// A call that needs several responses does not get a full deadline for each (regrown seed 6033).
 #[test]
-fn a_call_has_one_time_for_all_that_it_asks() {
+fn a_call_has_one_deadline_for_all_its_requests() {
     let mut net = Net::new(1, 5);
-    net.silent = true;
+    net.nodes_unreachable = true;
     let before = (net.now, net.cluster.queries);
     let made = net.start(0, make(ROOT, b"d", FileKind::Directory));
     net.pass(CALL_DEADLINE - 2 * A_SECOND);
-    net.silent = false;
+    net.nodes_unreachable = false;
     assert!(net.run_until(A_SECOND, |net| net.cluster.queries > before.1));
-    net.silent = true;
+    net.nodes_unreachable = true;
     assert!(net.run_until(CALL_DEADLINE, |net| net.outcomes.contains_key(&(0, made))));
     assert_eq!(net.outcomes[&(0, made)], Err(FsError::Io));
     assert_eq!(net.now.since(before.0), CALL_DEADLINE);
@@ -69,27 +69,27 @@ fn a_call_has_one_time_for_all_that_it_asks() {
 
 /// A call may queue behind write-back for longer than its deadline, and must still have time when its turn comes.
 #[test]
-fn a_call_that_waited_for_what_goes_on_has_time_when_it_begins() {
+fn progress_of_write_back_extends_the_deadline_of_queued_calls() {
     let mut net = Net::new(1, 5);
     let file = create(&mut net, 0);
     write(&mut net, 0, file, 0, &[1; 9000]);
-    net.silent = true;
-    let cut = Call::SetAttr {
+    net.nodes_unreachable = true;
+    let truncate = Call::SetAttr {
         ino: file.0,
         set: SetAttr::default(),
         size: Some(5000),
         handle: None,
     };
-    let waiting = [net.start(0, cut), start_read(&mut net, file)];
+    let waiting = [net.start(0, truncate), start_read(&mut net, file)];
     for _ in 0..2 {
         net.pass(CALL_DEADLINE * 2 / 3);
         let before = net.cluster.executed;
-        net.silent = false;
+        net.nodes_unreachable = false;
         assert!(net.run_until(5 * A_SECOND, |net| net.cluster.executed > before));
-        net.silent = true;
+        net.nodes_unreachable = true;
         net.pass(A_SECOND / 50);
     }
-    net.silent = false;
+    net.nodes_unreachable = false;
     net.pass(5 * A_SECOND);
     for id in waiting {
         assert!(
@@ -103,7 +103,7 @@ fn a_call_that_waited_for_what_goes_on_has_time_when_it_begins() {
 /// Ten listings, each resent every half second, would keep a 2 Mbit/s link busy for 3.3 s (workload `set` under
 /// `slow`).
 #[test]
-fn a_node_that_is_late_with_a_listing_is_not_asked_for_it_again_soon() {
+fn a_slow_listing_is_not_resent_to_the_same_node_soon() {
     let mut net = Net::new(1, 5);
     create(&mut net, 0);
     net.pass(A_SECOND);
@@ -119,7 +119,7 @@ fn a_node_that_is_late_with_a_listing_is_not_asked_for_it_again_soon() {
     };
     let listed = net.start(0, list);
     net.pass(A_SECOND * 19 / 10);
-    assert_eq!(net.sent_to_the_dead, 1);
+    assert_eq!(net.sent_to_dead_node, 1);
     net.dead = None;
     assert!(net.run_until(A_SECOND, |net| net.outcomes.contains_key(&(0, listed))));
     assert!(net.outcomes[&(0, listed)].is_ok());

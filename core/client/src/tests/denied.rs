@@ -10,8 +10,8 @@ use polyfs_schema::vfs::{Call, Reply};
 use super::cluster::ROOT;
 use super::content::{create, start_sync, write};
 use super::harness::Net;
-use super::held::end_session;
 use super::locks::{A, set};
+use super::lost_locks::end_session;
 use super::names::make;
 use crate::port::{Input, Output};
 use crate::session_loss;
@@ -21,7 +21,7 @@ fn calls_fail_at_once_lost_writes_are_reported_and_the_unmount_completes() {
     let mut net = Net::new(1, 1);
     let (ino, handle) = create(&mut net, 0);
     write(&mut net, 0, (ino, handle), 0, b"unsaved");
-    (net.silent, net.volume_removed) = (true, true);
+    (net.nodes_unreachable, net.volume_removed) = (true, true);
     let fsync = start_sync(&mut net, ino);
     end_session(&mut net);
     assert_eq!(net.outcomes[&(0, fsync)], Err(FsError::Access));

@@ -12,7 +12,7 @@ use super::harness::Net;
 
 /// Neither fsync(2) of one descriptor nor a child's close of an inherited one consumes the error for the others.
 #[test]
-fn each_descriptor_hears_of_a_lost_write() {
+fn each_descriptor_reports_a_lost_write() {
     let mut net = Net::new(1, 16);
     let file = create(&mut net, 0);
     let handles = [file.1, open(&mut net, 0, file.0, BOTH)];
@@ -41,7 +41,7 @@ fn each_descriptor_hears_of_a_lost_write() {
 
 /// As with cp(1) and then sync(1) of the copy: the writer has exited by the time the data is lost.
 #[test]
-fn who_opens_a_file_later_hears_of_a_lost_write() {
+fn a_later_open_reports_a_lost_write() {
     let mut net = Net::new(1, 21);
     let file = create(&mut net, 0);
     write(&mut net, 0, file, 0, b"mine");
@@ -65,7 +65,7 @@ fn who_opens_a_file_later_hears_of_a_lost_write() {
 
 /// Such a write comes from a mapping of a file opened with O_APPEND, or after O_APPEND was cleared.
 #[test]
-fn what_is_written_at_a_place_is_not_appended() {
+fn a_write_with_an_offset_is_not_appended() {
     let mut net = Net::new(1, 17);
     let file = create(&mut net, 0);
     write(&mut net, 0, file, 0, b"12345678");
@@ -91,7 +91,7 @@ fn an_open_that_could_not_truncate_leaves_nothing_open() {
         owner: None,
     };
     assert_eq!(net.call(0, release), Ok(Reply::Done));
-    net.cut_off = true;
+    net.partitioned = true;
     let truncate = Call::Open {
         ino: file.0,
         flags: OpenFlags {
@@ -127,38 +127,38 @@ fn a_directory_is_open_while_it_is_listed() {
 
 /// cp(1) checks the result of close(2), and nothing later.
 #[test]
-fn close_waits_for_what_may_find_no_room() {
-    for no_room in [false, true] {
+fn close_waits_for_write_back_when_space_is_low() {
+    for out_of_space in [false, true] {
         let mut net = Net::new(1, 7);
         let file = create(&mut net, 0);
         net.pass(SESSION_RENEWAL);
         net.cluster.low_on_space = true;
         net.pass(SESSION_RENEWAL + Duration::from_millis(50));
-        net.cluster.no_room = no_room;
+        net.cluster.out_of_space = out_of_space;
         write(&mut net, 0, file, 0, &[1; 9000]);
         let (ino, handle) = file;
         let owner = LockOwner(7);
         let close = Call::Flush { ino, handle, owner };
         let began = net.now;
-        let expected = if no_room {
+        let expected = if out_of_space {
             Err(FsError::NoSpace)
         } else {
             Ok(Reply::Done)
         };
         assert_eq!(net.call(0, close.clone()), expected);
         assert!(net.now.since(began) < Duration::from_secs(1));
-        assert_eq!(net.cluster.chunks.is_empty(), no_room);
-        assert_eq!(net.call(0, close), Ok(Reply::Done), "told once");
+        assert_eq!(net.cluster.chunks.is_empty(), out_of_space);
+        assert_eq!(net.call(0, close), Ok(Reply::Done), "reported once");
     }
 }
 
 /// An earlier copy of the request may still be applied. The write waits for that, but not until the call's deadline.
 #[test]
-fn a_write_that_finds_no_room_fails_soon_though_an_earlier_copy_is_on_its_way() {
+fn enospc_is_reported_soon_while_an_earlier_copy_is_in_flight() {
     let mut net = Net::new(1, 8);
     let file = create(&mut net, 0);
     write(&mut net, 0, file, 0, &[1; 9000]);
-    net.silent = true;
+    net.nodes_unreachable = true;
     let sync = Call::Sync {
         ino: file.0,
         handle: None,
@@ -166,8 +166,8 @@ fn a_write_that_finds_no_room_fails_soon_though_an_earlier_copy_is_on_its_way() 
     };
     let sync = net.start(0, sync);
     net.pass(Duration::from_secs(1));
-    net.silent = false;
-    net.cluster.no_room = true;
+    net.nodes_unreachable = false;
+    net.cluster.out_of_space = true;
     net.pass(Duration::from_secs(6));
     assert_eq!(net.outcomes.get(&(0, sync)), Some(&Err(FsError::NoSpace)));
 }
@@ -176,10 +176,10 @@ fn a_write_that_finds_no_room_fails_soon_though_an_earlier_copy_is_on_its_way() 
 fn a_write_reports_that_an_earlier_one_found_no_space() {
     let mut net = Net::new(1, 7);
     let (ino, handle) = create(&mut net, 0);
-    net.cluster.no_room = true;
+    net.cluster.out_of_space = true;
     write(&mut net, 0, (ino, handle), 0, &[1; 9000]);
     net.pass(Duration::from_secs(3));
-    net.cluster.no_room = false;
+    net.cluster.out_of_space = false;
     let next = Call::Write {
         ino,
         handle,

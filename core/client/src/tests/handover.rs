@@ -13,8 +13,8 @@ use polyfs_schema::vfs::{Call, Handle, Reply};
 use super::cluster::ROOT;
 use super::content::{BOTH, create, end, open, read, sync, write};
 use super::harness::Net;
-use super::held::end_session;
 use super::locks::{A, B, delegate, set, unlock};
+use super::lost_locks::end_session;
 use super::names::{attr, make};
 use crate::port::Input;
 use crate::rng::Rng;
@@ -239,9 +239,9 @@ fn the_lease_of_a_closed_file_is_returned() {
 fn a_failed_write_back_is_reported_by_the_successor() {
     let (mut net, file) = with_file(1);
     write(&mut net, 0, file, 0, &[1; 100_000]);
-    net.cluster.no_room = true;
+    net.cluster.out_of_space = true;
     replace(&mut net);
-    net.cluster.no_room = false;
+    net.cluster.out_of_space = false;
     resume(&mut net);
     assert_eq!(net.clients[0].write_losses(), 1);
     let later = (file.0, open(&mut net, 0, file.0, BOTH));
@@ -307,7 +307,7 @@ fn the_old_client_continues_after_a_refusal() {
 #[test]
 fn a_handover_that_times_out_or_is_cancelled_loses_nothing() {
     let (mut net, file) = with_file(1);
-    net.cut_off = true;
+    net.partitioned = true;
     assert_eq!(suspend(&mut net), Err(SuspendError::TimedOut));
     begin(&mut net);
     let now = net.both();
@@ -317,7 +317,7 @@ fn a_handover_that_times_out_or_is_cancelled_loses_nothing() {
         net.clients[0].poll_suspended(),
         Some(Err(SuspendError::Cancelled))
     );
-    net.cut_off = false;
+    net.partitioned = false;
     sync(&mut net, 0, file.0);
     assert_eq!(net.cluster.inodes[&file.0].attr.size, 3);
 }

@@ -30,18 +30,18 @@ pub(super) struct Net {
     pub clients: Vec<Client>,
     pub cluster: Cluster,
     pub loss_percent: u64,
-    pub cut_off: bool,
+    pub partitioned: bool,
     pub bottleneck: Bottleneck,
     /// No request reaches any node, but the master is reachable.
-    pub silent: bool,
+    pub nodes_unreachable: bool,
     /// The master does not respond.
-    pub master_silent: bool,
+    pub master_unreachable: bool,
     /// The master refuses new sessions.
     pub volume_removed: bool,
     /// Nothing reaches this node.
     pub dead: Option<NodeId>,
     /// The number of requests sent to that node.
-    pub sent_to_the_dead: usize,
+    pub sent_to_dead_node: usize,
     pub outcomes: BTreeMap<(usize, CallId), Outcome>,
     pub gone: Vec<usize>,
     /// The client and file of each `LocksLost` output.
@@ -64,13 +64,13 @@ impl Net {
             clients: Vec::new(),
             cluster: Cluster::new(),
             loss_percent: 0,
-            cut_off: false,
+            partitioned: false,
             bottleneck: Bottleneck::default(),
-            silent: false,
-            master_silent: false,
+            nodes_unreachable: false,
+            master_unreachable: false,
             volume_removed: false,
             dead: None,
-            sent_to_the_dead: 0,
+            sent_to_dead_node: 0,
             outcomes: BTreeMap::new(),
             gone: Vec::new(),
             locks_lost: Vec::new(),
@@ -111,7 +111,7 @@ impl Net {
     }
 
     /// The number of requests in flight to nodes.
-    pub(super) fn arriving(&self) -> usize {
+    pub(super) fn requests_in_flight(&self) -> usize {
         let arrives = |event: &&Event| matches!(event, Event::Arrive(..));
         self.events.values().filter(arrives).count()
     }
@@ -131,7 +131,7 @@ impl Net {
     }
 
     fn lost(&mut self) -> bool {
-        self.cut_off || self.rng.below(100) < self.loss_percent
+        self.partitioned || self.rng.below(100) < self.loss_percent
     }
 
     pub(super) fn input(&mut self, client: usize, input: Input) {
@@ -157,14 +157,14 @@ impl Net {
                     payload,
                 } => {
                     let delay = delay + self.bottleneck.carry(self.now, &payload);
-                    self.sent_to_the_dead += usize::from(self.dead == Some(node));
-                    if !self.lost() && !self.silent && self.dead != Some(node) {
+                    self.sent_to_dead_node += usize::from(self.dead == Some(node));
+                    if !self.lost() && !self.nodes_unreachable && self.dead != Some(node) {
                         let event = Event::Arrive(client, message, node, request, payload);
                         self.at(delay, event);
                     }
                 }
                 Output::SendMaster { message, request } => {
-                    let input = if self.master_silent {
+                    let input = if self.master_unreachable {
                         Input::MasterSilent { message }
                     } else {
                         let reply = match self.cluster.master(request) {
@@ -178,7 +178,7 @@ impl Net {
                     self.at(delay, Event::Input(client, input));
                 }
                 Output::RenewLeases { message, node, .. } => {
-                    if !self.cut_off {
+                    if !self.partitioned {
                         let delay = delay + self.bottleneck.round_trip * 2;
                         let by = self.cluster.renewed();
                         self.at(
@@ -204,7 +204,7 @@ impl Net {
         }
     }
 
-    fn carry(
+    fn execute(
         &mut self,
         client: usize,
         message: MessageId,
@@ -264,9 +264,9 @@ impl Net {
             };
             match event {
                 Event::Arrive(client, message, node, request, payload) => {
-                    self.carry(client, message, node, &request, &payload);
+                    self.execute(client, message, node, &request, &payload);
                     if self.loss_percent > 0 && self.rng.below(10) == 0 {
-                        self.carry(client, message, node, &request, &payload);
+                        self.execute(client, message, node, &request, &payload);
                     }
                 }
                 Event::Input(client, input) => self.input(client, input),
@@ -299,11 +299,11 @@ impl Net {
 
     /// Partitions all clients for longer than a lease term, and applies `meanwhile` to the cluster.
     pub(super) fn lose_leases(&mut self, meanwhile: impl FnOnce(&mut Cluster)) {
-        self.cut_off = true;
+        self.partitioned = true;
         self.pass(LEASE_TERM * 2);
         self.cluster.drop_leases();
         meanwhile(&mut self.cluster);
-        self.cut_off = false;
+        self.partitioned = false;
     }
 
     pub(super) fn pass(&mut self, span: Duration) {

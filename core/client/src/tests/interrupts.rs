@@ -34,7 +34,7 @@ fn signal(net: &mut Net, id: CallId, signal: Signal) -> Option<Outcome> {
 
 /// Starts a call in an outage, and lets it wait long enough for any signal.
 fn stuck(net: &mut Net, call: Call) -> CallId {
-    net.silent = true;
+    net.nodes_unreachable = true;
     let id = net.start(0, call);
     net.pass(INTERRUPT_OUTAGE_HANDLED + SECOND);
     assert_eq!(outcome(net, id), None);
@@ -42,7 +42,7 @@ fn stuck(net: &mut Net, call: Call) -> CallId {
 }
 
 fn recover(net: &mut Net) {
-    net.silent = false;
+    net.nodes_unreachable = false;
     net.pass(8 * SECOND);
 }
 
@@ -173,7 +173,7 @@ fn an_abandoned_create_is_not_overtaken_and_leaks_no_handle() {
     );
     assert_eq!(signal(&mut net, id, Signal::Handled), None);
     assert_eq!(signal(&mut net, id, Signal::Fatal), EIO);
-    net.silent = false;
+    net.nodes_unreachable = false;
     let found = net.call(0, lookup(b"g"));
     assert!(found.is_ok(), "the lookup overtook the create");
     assert!(!net.clients[0].parts.files.has_open(attr(found).ino));
@@ -186,7 +186,7 @@ fn a_killed_holder_keeps_its_lock_until_its_mutation_ends() {
     assert_eq!(net.call(0, set(ino, A, 0)), DONE);
     let id = stuck(&mut net, make(ROOT, b"g", FileKind::Regular));
     assert_eq!(signal(&mut net, id, Signal::Fatal), EIO);
-    net.silent = false;
+    net.nodes_unreachable = false;
     assert_eq!(
         net.call(
             0,
@@ -215,7 +215,7 @@ fn a_lock_granted_after_its_interruption_is_freed() {
     // The undo must not free the lock that a repeated call takes.
     let id = stuck(&mut net, wait_for(ino, LockKind::Exclusive));
     assert_eq!(signal(&mut net, id, Signal::Handled), EINTR);
-    net.silent = false;
+    net.nodes_unreachable = false;
     assert_eq!(net.call(0, wait_for(ino, LockKind::Exclusive)), DONE);
     recover(&mut net);
     assert_eq!(net.call(1, set(ino, B, 0)), Err(FsError::WouldBlock));

@@ -95,7 +95,7 @@ fn shared_file(net: &mut Net) -> (Ino, Handle) {
 }
 
 #[test]
-fn from_the_fourth_lock_call_on_nobody_is_asked() {
+fn delegated_lock_calls_send_no_requests() {
     let mut net = Net::new(2, 1);
     let (ino, _) = shared_file(&mut net);
     delegate(&mut net, 0, ino);
@@ -109,7 +109,7 @@ fn from_the_fourth_lock_call_on_nobody_is_asked() {
 }
 
 #[test]
-fn what_is_held_here_is_in_the_way_of_others_as_ever() {
+fn delegated_locks_conflict_with_other_mounts() {
     let mut net = Net::new(2, 2);
     let (ino, _) = shared_file(&mut net);
     delegate(&mut net, 0, ino);
@@ -132,7 +132,7 @@ fn what_is_held_here_is_in_the_way_of_others_as_ever() {
 }
 
 #[test]
-fn a_recall_that_is_lost_comes_again_with_who_waits() {
+fn a_lost_recall_is_repeated_by_the_waiting_request() {
     let mut net = Net::new(2, 3);
     let (ino, _) = shared_file(&mut net);
     delegate(&mut net, 0, ino);
@@ -146,7 +146,7 @@ fn a_recall_that_is_lost_comes_again_with_who_waits() {
 }
 
 #[test]
-fn recalls_of_what_is_not_held_and_late_ones_do_no_harm() {
+fn spurious_and_late_recalls_are_harmless() {
     let mut net = Net::new(2, 4);
     let (ino, _) = shared_file(&mut net);
     net.input(0, recall(ino, 40));
@@ -164,7 +164,7 @@ fn recalls_of_what_is_not_held_and_late_ones_do_no_harm() {
 
 /// The recall overtakes the grant. The mount returns the granted locks unchanged, without using them.
 #[test]
-fn a_recall_before_the_answer_gives_back_what_was_never_used() {
+fn a_recall_before_the_grant_returns_the_delegation_unused() {
     let mut net = Net::new(2, 5);
     let (ino, _) = shared_file(&mut net);
     for _ in 1..LOCK_CALLS_ASKED {
@@ -180,7 +180,7 @@ fn a_recall_before_the_answer_gives_back_what_was_never_used() {
 }
 
 #[test]
-fn locks_go_back_with_the_last_close_and_at_unmount() {
+fn a_delegation_is_returned_on_the_last_close_and_on_unmount() {
     let mut net = Net::new(2, 6);
     let (ino, handle) = shared_file(&mut net);
     let again = open(&mut net, 0, ino, READ);
@@ -206,11 +206,11 @@ fn locks_go_back_with_the_last_close_and_at_unmount() {
 
 /// If the session has ended, another mount may have acquired the lock.
 #[test]
-fn while_the_session_is_uncertain_no_lock_is_given() {
+fn no_lock_is_granted_locally_while_the_session_is_uncertain() {
     let mut net = Net::new(2, 7);
     let (ino, _) = shared_file(&mut net);
     delegate(&mut net, 0, ino);
-    net.master_silent = true;
+    net.master_unreachable = true;
     net.pass(Duration::from_secs(12));
     net.cluster.end_session(SessionId(1));
     assert_eq!(net.call(1, set(ino, A, 1)), Ok(Reply::Done));
@@ -221,11 +221,11 @@ fn while_the_session_is_uncertain_no_lock_is_given() {
 
 /// The region knows that the session is alive, so its lock requests need not wait for the master.
 #[test]
-fn while_the_master_is_silent_the_region_gives_locks() {
+fn the_region_grants_locks_while_the_master_is_unreachable() {
     let mut net = Net::new(2, 7);
     let (ino, _) = shared_file(&mut net);
     delegate(&mut net, 0, ino);
-    net.master_silent = true;
+    net.master_unreachable = true;
     net.pass(Duration::from_secs(12));
     assert_eq!(net.call(0, set(ino, B, 1)), Ok(Reply::Done));
     assert_eq!(net.call(1, set(ino, A, 1)), Err(FsError::WouldBlock));
@@ -244,7 +244,7 @@ fn delegations_end_with_the_session() {
 
 /// Each mount fills all its slots with requests for locks that are delegated to the other.
 #[test]
-fn two_mounts_that_wait_for_each_other_in_all_their_slots_come_through() {
+fn two_mounts_that_wait_for_each_other_in_all_slots_do_not_deadlock() {
     let mut net = Net::new(2, 9);
     let (mine, _) = shared_file(&mut net);
     let make = |name: &[u8]| Call::Create {
@@ -277,7 +277,7 @@ fn two_mounts_that_wait_for_each_other_in_all_their_slots_come_through() {
 
 /// Sequential calls from several mounts and owners, while messages are lost, delayed and duplicated.
 #[test]
-fn whatever_is_lost_or_late_locks_are_those_of_one_machine() {
+fn locks_behave_as_on_one_machine_despite_message_faults() {
     for seed in 0..60 {
         let mut net = Net::new(2, seed);
         net.clients[0].delegate_locks_from(1 + u32::try_from(seed % 3).unwrap());
@@ -285,14 +285,14 @@ fn whatever_is_lost_or_late_locks_are_those_of_one_machine() {
         let (ino, _) = shared_file(&mut net);
         net.loss_percent = seed % 4 * 6;
         let mut expected = Locks::default();
-        let mut dice = Rng::new(seed);
+        let mut rng = Rng::new(seed);
         for step in 0..80 {
             // Mostly use one mount, so that it keeps the delegation for a while.
             let usual = usize::from(step / 20 % 2 == 0);
-            let client = if dice.below(8) == 0 { 1 - usual } else { usual };
-            let owner = [A, B][usize::from(dice.below(2) == 0)];
-            let (who, at) = ((client, owner), dice.below(3));
-            let (call, outcome) = match dice.below(5) {
+            let client = if rng.below(8) == 0 { 1 - usual } else { usual };
+            let owner = [A, B][usize::from(rng.below(2) == 0)];
+            let (who, at) = ((client, owner), rng.below(3));
+            let (call, outcome) = match rng.below(5) {
                 0 => {
                     let mut found = expected.in_the_way(who, byte(at));
                     if let Some(range) = &mut found {
@@ -320,26 +320,26 @@ fn whatever_is_lost_or_late_locks_are_those_of_one_machine() {
 /// Concurrent calls of several owners, one of which gets the delegation. Each has its own byte, so their order does not
 /// matter.
 #[test]
-fn calls_beside_a_grant_or_a_return_are_done_once_and_not_lost() {
+fn calls_during_a_grant_or_return_take_effect_exactly_once() {
     for seed in 0..60 {
         let mut net = Net::new(2, 100 + seed);
         net.clients[0].delegate_locks_from(1);
         let (ino, _) = shared_file(&mut net);
         net.loss_percent = seed % 4 * 6;
-        let mut dice = Rng::new(seed);
+        let mut rng = Rng::new(seed);
         let mut held = [false; 6];
         for round in 0..10 {
             let mut calls = Vec::new();
             for (at, held) in held.iter_mut().enumerate() {
                 let (owner, at) = (LockOwner(at as u64), at as u64);
-                if dice.below(3) == 0 {
+                if rng.below(3) == 0 {
                     continue;
                 }
                 let call = if *held { unlock } else { set };
                 *held = !*held;
                 calls.push(net.start(0, call(ino, owner, at)));
             }
-            if dice.below(3) == 0 {
+            if rng.below(3) == 0 {
                 net.start(1, test(ino, A, 9));
             }
             let done = |net: &Net| calls.iter().all(|id| net.outcomes.contains_key(&(0, *id)));
@@ -365,7 +365,7 @@ fn calls_beside_a_grant_or_a_return_are_done_once_and_not_lost() {
 /// One thread waits for a lock while another closes the file, which releases only the locks that the process has by
 /// then.
 #[test]
-fn a_lock_that_comes_after_a_close_goes_with_the_next() {
+fn a_lock_granted_after_a_close_is_released_by_the_next_close() {
     let mut net = Net::new(2, 30);
     let file = create(&mut net, 0);
     open(&mut net, 1, file.0, READ);

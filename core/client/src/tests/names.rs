@@ -103,7 +103,7 @@ fn names_are_made_found_moved_and_removed() {
 }
 
 #[test]
-fn what_is_retried_after_lost_answers_happens_once() {
+fn retried_operations_take_effect_once() {
     for seed in 0..20 {
         let mut net = Net::new(1, seed);
         net.loss_percent = 25;
@@ -125,7 +125,7 @@ fn what_is_retried_after_lost_answers_happens_once() {
 }
 
 #[test]
-fn refusals_mend_the_map() {
+fn refusals_correct_the_region_map() {
     let mut net = Net::new(1, 3);
     net.call(0, Call::GetAttr { ino: ROOT }).unwrap();
     for line in &mut net.cluster.lines {
@@ -144,16 +144,16 @@ fn refusals_mend_the_map() {
 fn an_unanswered_call_fails_at_the_deadline() {
     let mut net = Net::new(1, 4);
     net.call(0, Call::GetAttr { ino: ROOT }).unwrap();
-    net.cut_off = true;
+    net.partitioned = true;
     let before = net.now;
     assert_eq!(net.call(0, Call::GetAttr { ino: ROOT }), Err(FsError::Io));
     assert_eq!(net.now.since(before), CALL_DEADLINE);
 }
 
 #[test]
-fn who_asks_for_space_while_there_is_no_master_is_told_in_time() {
+fn statfs_fails_at_the_deadline_without_a_master() {
     let mut net = Net::new(1, 4);
-    net.master_silent = true;
+    net.master_unreachable = true;
     let before = net.now;
     assert_eq!(net.call(0, Call::StatFs), Err(FsError::Io));
     assert!(net.now.since(before) < CALL_DEADLINE + Duration::from_secs(1));
@@ -263,17 +263,17 @@ fn a_blocked_lock_waits_and_can_be_interrupted() {
 
 /// P8: locks end with the descriptor. An owner ID is reused at once, so a late release must not undo its new locks.
 #[test]
-fn locks_that_could_not_be_freed_in_time_are_freed_later_and_before_their_owner_locks_anew() {
+fn a_timed_out_unlock_is_retried_before_the_owner_locks_again() {
     let mut net = Net::new(2, 7);
     let (ino, handle) = super::content::create(&mut net, 0);
     let owner = OWNER;
     let set = set_lock(ino, false);
     assert_eq!(net.call(0, set.clone()), Ok(Reply::Done));
-    net.silent = true;
+    net.nodes_unreachable = true;
     let flush = Call::Flush { ino, handle, owner };
-    assert_eq!(net.call(0, flush), Err(FsError::Io), "nobody knows when");
+    assert_eq!(net.call(0, flush), Err(FsError::Io), "the unlock times out");
     let again = net.start(0, set.clone());
-    net.silent = false;
+    net.nodes_unreachable = false;
     assert_eq!(net.call(1, set.clone()), Err(FsError::WouldBlock));
     net.pass(Duration::from_secs(40));
     assert_eq!(net.outcomes[&(0, again)], Ok(Reply::Done));

@@ -21,7 +21,7 @@ const OUTAGE: Duration = Duration::from_secs(100);
 const SECOND: Duration = Duration::from_secs(1);
 
 fn set_down(net: &mut Net, down: bool) {
-    (net.cut_off, net.master_silent) = (down, down);
+    (net.partitioned, net.master_unreachable) = (down, down);
 }
 
 /// The cluster ends the session and takes its lease over.

@@ -31,7 +31,7 @@ fn keeps(net: &Net, client: usize, handle: Handle) -> bool {
 }
 
 #[test]
-fn pages_are_kept_once_an_open_file_was_used_and_until_somebody_else_writes() {
+fn pages_are_kept_from_first_use_until_another_mount_writes() {
     let mut net = Net::new(2, 1);
     let (ino, handle) = create(&mut net, 0);
     write(&mut net, 0, (ino, handle), 0, b"mine");
@@ -43,7 +43,7 @@ fn pages_are_kept_once_an_open_file_was_used_and_until_somebody_else_writes() {
     let theirs = open(&mut net, 1, ino, BOTH);
     assert!(
         !keeps(&net, 1, theirs),
-        "nothing is known of what its kernel has"
+        "the state of its kernel is unknown"
     );
     assert_eq!(&read(&mut net, 1, (ino, theirs), 0, 9)[..], b"mine");
     // The first open got no lease, because the other mount held it, so it proves nothing about the kernel's pages.
@@ -58,14 +58,14 @@ fn pages_are_kept_once_an_open_file_was_used_and_until_somebody_else_writes() {
     assert!(!keeps(&net, 0, again), "recalled");
     assert_eq!(&read(&mut net, 0, (ino, again), 0, 9)[..], b"your");
     let later = open(&mut net, 0, ino, BOTH);
-    assert!(!keeps(&net, 0, later), "somebody else wrote");
+    assert!(!keeps(&net, 0, later), "another mount wrote");
     assert_eq!(&read(&mut net, 0, (ino, later), 0, 9)[..], b"your");
     let last = open(&mut net, 0, ino, BOTH);
     assert!(keeps(&net, 0, last));
 }
 
 #[test]
-fn before_cached_bytes_are_read_nobody_is_asked_while_the_lease_lasts() {
+fn revalidation_sends_no_request_while_the_lease_lasts() {
     let mut net = Net::new(2, 2);
     let file = create(&mut net, 0);
     write(&mut net, 0, file, 0, b"hello");
@@ -106,7 +106,7 @@ fn save_page(net: &mut Net, client: usize, file: (Ino, Handle), page: &[u8]) -> 
 /// A leader dies. Its successor is elected after the lease has expired, but still counts it as held. Only the kernel
 /// knows of a store through a mapping, until another mount requests the file.
 #[test]
-fn a_mapped_page_is_saved_before_others_get_the_file_though_the_lease_has_run_out() {
+fn a_mapped_page_is_saved_on_recall_even_after_the_lease_expired() {
     for seed in 0..20 {
         let mut net = Net::new(2, seed);
         let file = create(&mut net, 0);
@@ -114,9 +114,9 @@ fn a_mapped_page_is_saved_before_others_get_the_file_though_the_lease_has_run_ou
         sync(&mut net, 0, file.0);
         assert_eq!(&read(&mut net, 0, file, 0, 9)[..], b"abc");
         net.unsaved = Some((0, saves_page(file, b"Abc")));
-        net.cut_off = true;
+        net.partitioned = true;
         net.pass(LEASE_TERM * 2);
-        net.cut_off = false;
+        net.partitioned = false;
 
         let theirs = (file.0, open(&mut net, 1, file.0, BOTH));
         let found = read(&mut net, 1, theirs, 0, 9);
@@ -127,7 +127,7 @@ fn a_mapped_page_is_saved_before_others_get_the_file_though_the_lease_has_run_ou
 /// The mount was fenced, and the leader then granted it a shared lease with a lookup, which it could not use. If it
 /// requested the exclusive lease before releasing that one, it would queue behind the mount that waits for the release.
 #[test]
-fn who_shares_a_file_gives_it_back_at_once_whatever_was_mapped() {
+fn a_shared_lease_is_released_at_once_despite_mapped_pages() {
     let mut net = Net::new(2, 5);
     let file = create(&mut net, 0);
     write(&mut net, 0, file, 0, b"abc");
@@ -143,7 +143,7 @@ fn who_shares_a_file_gives_it_back_at_once_whatever_was_mapped() {
 
 /// The mounts change different bytes of one page. The older page would undo what the other mount has synced.
 #[test]
-fn a_mapped_page_does_not_come_back_over_what_others_wrote_after_the_lease_had_lapsed() {
+fn a_stale_mapped_page_does_not_overwrite_newer_data() {
     let mut net = Net::new(2, 3);
     let file = create(&mut net, 0);
     write(&mut net, 0, file, 0, b"abc");
@@ -164,13 +164,13 @@ fn a_mapped_page_does_not_come_back_over_what_others_wrote_after_the_lease_had_l
     assert_eq!(
         save_page(&mut net, 0, again, b"AbC"),
         Ok(Reply::Written(3)),
-        "its kernel has opened the file anew"
+        "its kernel has reopened the file"
     );
 }
 
 /// The kernel drops its pages before the lease is released.
 #[test]
-fn machines_that_store_through_mappings_take_turns() {
+fn mounts_that_write_through_mappings_take_turns() {
     let mut net = Net::new(2, 4);
     let ours = create(&mut net, 0);
     let theirs = (ours.0, open(&mut net, 1, ours.0, BOTH));
@@ -185,7 +185,7 @@ fn machines_that_store_through_mappings_take_turns() {
 
 /// P8: a store through a mapping is not reported. So a handle that could make one reads under the exclusive lease.
 #[test]
-fn what_may_be_changed_through_a_mapping_is_read_under_the_exclusive_lease() {
+fn a_writable_handle_reads_under_the_exclusive_lease() {
     let mut net = Net::new(2, 6);
     let ours = create(&mut net, 0);
     write(&mut net, 0, ours, 0, b"abc");
@@ -207,7 +207,7 @@ fn what_may_be_changed_through_a_mapping_is_read_under_the_exclusive_lease() {
 
 /// The kernel writes mapped pages back whenever it likes, and a sparse copy may seek for data before that.
 #[test]
-fn a_hole_that_a_writer_has_mapped_is_not_said_to_be_one() {
+fn a_hole_that_a_writer_has_mapped_is_reported_as_data() {
     let mut net = Net::new(1, 19);
     let file = create(&mut net, 0);
     let size = 16 << 20;

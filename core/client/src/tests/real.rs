@@ -65,7 +65,7 @@ pub(super) struct Real {
     renewed: Vec<Renewed>,
     replies: Vec<Answer>,
     /// The coordinator that waits for responses, and how many it expects.
-    asking: Option<((GroupId, Token), usize)>,
+    coordinator: Option<((GroupId, Token), usize)>,
 }
 
 fn lead(group: GroupId, now: Now, state: MemKv) -> (MemKv, Leader) {
@@ -183,7 +183,7 @@ impl Real {
             calls: 0,
             renewed: Vec::new(),
             replies: Vec::new(),
-            asking: None,
+            coordinator: None,
         };
         if has_data {
             let (mut state, space) = (MemKv::default(), Space::Data);
@@ -294,7 +294,7 @@ impl Real {
             header: peer_header(group, found.epoch),
             body,
         };
-        self.give(group, Input::request(PEER, rights, request, Bytes::new()));
+        self.drive_leader(group, Input::request(PEER, rights, request, Bytes::new()));
         (
             self.replies.pop().expect("it waits for nothing"),
             found.places,
@@ -360,12 +360,12 @@ impl Real {
         while let Some(input) = self.inbox.pop_front() {
             self.client.handle_input(self.now, input);
             while let Some(output) = self.client.poll_output() {
-                self.carry(output);
+                self.execute(output);
             }
         }
     }
 
-    fn carry(&mut self, output: port::Output) {
+    fn execute(&mut self, output: port::Output) {
         match output {
             port::Output::Reply { id, outcome } => drop(self.outcomes.insert(id, outcome)),
             port::Output::Invalidate { ino } => {
@@ -385,7 +385,7 @@ impl Real {
                 self.payload_bytes += payload.len();
                 self.asked.push(request.body.clone());
                 let (group, asker) = (request.header.group, Asker(message.0));
-                self.give(group, Input::request(asker, self.rights, request, payload));
+                self.drive_leader(group, Input::request(asker, self.rights, request, payload));
             }
             port::Output::RenewLeases {
                 message,
@@ -406,7 +406,7 @@ impl Real {
                     .filter(|group| Some(*group) != self.mute);
                 for group in groups.collect::<Vec<_>>() {
                     let assertion = assertions.iter().find(|it| it.to.group == group).cloned();
-                    self.give(
+                    self.drive_leader(
                         group,
                         Input::Renew {
                             asker: PEER,
@@ -424,7 +424,7 @@ impl Real {
         }
     }
 
-    fn give(&mut self, group: GroupId, input: Input) {
+    fn drive_leader(&mut self, group: GroupId, input: Input) {
         let (state, leader) = self.regions.get_mut(&group).unwrap();
         leader.handle_input(self.now, state, input).unwrap();
         if let Some((token, query)) = leader.poll_source_read() {
@@ -440,7 +440,7 @@ impl Real {
                 Some(_) => None,
             };
             let bytes = bytes.filter(|_| self.unreadable_chunk != Some(chunk.number));
-            self.give(group, Input::SourceRead { token, bytes });
+            self.drive_leader(group, Input::SourceRead { token, bytes });
         }
         while let Some(output) = self.regions.get_mut(&group).unwrap().1.poll_output() {
             match output {
@@ -452,9 +452,9 @@ impl Real {
                     let (state, _) = self.regions.get_mut(&group).unwrap();
                     let applied = region::apply(state, &command, &payload).unwrap();
                     self.logged.push(command.body);
-                    self.give(group, Input::Applied { token, applied });
+                    self.drive_leader(group, Input::Applied { token, applied });
                 }
-                Output::ReadIndex { token } => self.give(group, Input::ReadReady { token }),
+                Output::ReadIndex { token } => self.drive_leader(group, Input::ReadReady { token }),
                 Output::Answer {
                     asker: PEER,
                     answer,
@@ -485,7 +485,7 @@ impl Real {
                     token,
                     places,
                     request,
-                } => self.ask_txn((group, token), places, &request),
+                } => self.send_txn((group, token), places, &request),
                 Output::AskQuery {
                     token,
                     place,
@@ -495,15 +495,15 @@ impl Real {
                         self.request(Space::Meta, place, RequestBody::MetaQuery(query), None)
                             .0,
                     );
-                    self.give(group, Input::QueryAnswer { token, answer });
+                    self.drive_leader(group, Input::QueryAnswer { token, answer });
                 }
                 other => panic!("nothing here needs {other:?}"),
             }
-            self.answer_txn();
+            self.complete_txn();
         }
     }
 
-    fn ask_txn(&mut self, by: (GroupId, Token), places: Places, request: &TxnRequest) {
+    fn send_txn(&mut self, by: (GroupId, Token), places: Places, request: &TxnRequest) {
         let described = |(group, (state, _)): (&GroupId, &(MemKv, Leader))| {
             (*group, region::descriptor(state).unwrap())
         };
@@ -512,7 +512,7 @@ impl Real {
             region.space == Space::Meta && region.places.overlap(places).is_some()
         });
         assert!(
-            self.asking.replace((by, asked.len())).is_none(),
+            self.coordinator.replace((by, asked.len())).is_none(),
             "one at a time"
         );
         for (group, Descriptor { epoch, .. }) in asked {
@@ -521,7 +521,7 @@ impl Real {
                 header,
                 body: RequestBody::Txn(request.clone()),
             };
-            self.give(
+            self.drive_leader(
                 group,
                 Input::Request {
                     asker: PEER,
@@ -533,9 +533,10 @@ impl Real {
     }
 
     /// Passes the participants' responses to the coordinator, once all have arrived.
-    fn answer_txn(&mut self) {
+    fn complete_txn(&mut self) {
         let count = self.replies.len();
-        let Some(((group, token), _)) = self.asking.take_if(|(_, asked)| *asked == count) else {
+        let Some(((group, token), _)) = self.coordinator.take_if(|(_, asked)| *asked == count)
+        else {
             return;
         };
         let mut replies = core::mem::take(&mut self.replies);
@@ -544,6 +545,6 @@ impl Real {
             panic!("participants differ: {replies:?}");
         };
         let answer = Some(reply.clone());
-        self.give(group, Input::TxnAnswer { token, answer });
+        self.drive_leader(group, Input::TxnAnswer { token, answer });
     }
 }

@@ -14,7 +14,7 @@ use super::Liveness;
 use super::decide::Plan;
 use super::survey::{Held, NodeSeen, Seen, Survey};
 use crate::entry::{Entry, Why};
-use crate::placement::{Layout, Load, Rules, Shift, Site, scatter_width_max};
+use crate::placement::{GroupInfo, Layout, NodeInfo, PlannedMove, Rules, scatter_width_max};
 use crate::status::{MOVES_SHOWN_MAX, MoveLine, Vitals};
 
 /// Nodes that differ by less than this part of `region_size` are level.
@@ -23,7 +23,7 @@ const LEVEL_PART: u64 = 16;
 const AWAITED_FOR: Duration = Duration::from_secs(15);
 
 impl NodeSeen<'_> {
-    fn site(&self, silence: Duration) -> Site {
+    fn site(&self, silence: Duration) -> NodeInfo {
         let of = |figure: fn(&Vitals) -> u64| self.vitals.map_or(0, figure);
         let (free, headroom) = (of(Vitals::free_bytes), of(Vitals::headroom_bytes));
         let is_suspect = self
@@ -31,17 +31,17 @@ impl NodeSeen<'_> {
             .unwrap_or_default()
             .iter()
             .any(|held| held.suspect);
-        Site {
+        NodeInfo {
             zone: self.zone,
             capacity: of(|vitals| vitals.capacity_bytes).max(1),
             headroom,
-            room: free.saturating_sub(headroom),
+            spare_bytes: free.saturating_sub(headroom),
             is_full: free <= headroom,
             is_open: self.is_usable && self.is_alive(),
             is_awaited: self.is_usable && !self.is_alive() && silence < AWAITED_FOR,
             is_doubtful: is_suspect || self.is_stalled(),
             is_often_away: self.is_often_away && !planted!("absences_ignored"),
-            ..Site::default()
+            ..NodeInfo::default()
         }
     }
 }
@@ -66,7 +66,7 @@ impl Survey<'_> {
     /// How much is where, with all that is under way as done.
     pub(super) fn layout(&self) -> Layout {
         let site = |node: &NodeSeen<'_>| node.site(self.controller.silence(self.now, node.id));
-        let mut sites: Vec<Site> = self.nodes.iter().map(site).collect();
+        let mut sites: Vec<NodeInfo> = self.nodes.iter().map(site).collect();
         let limits = self.split_limits();
         let mut loads = Vec::with_capacity(self.groups.len());
         for seen in &self.groups {
@@ -77,7 +77,7 @@ impl Survey<'_> {
                 site.unweighed += usize::from(held.stays && !seen.is_weighed());
                 if let Some(leader) = seen.leader.filter(|_| held.is_filling()) {
                     let to_come = seen.bytes().saturating_sub(held.received_bytes());
-                    site.room = site.room.saturating_sub(to_come);
+                    site.spare_bytes = site.spare_bytes.saturating_sub(to_come);
                     // One that a full node can't take keeps nobody else waiting.
                     let moving = usize::from(!site.is_full);
                     site.receiving += moving;
@@ -88,7 +88,7 @@ impl Survey<'_> {
                 let held = seen.held.iter().filter(|held| held.stays == stays);
                 held.map(|held| held.site).collect()
             };
-            loads.push(Load {
+            loads.push(GroupInfo {
                 bytes: seen.bytes().max(u64::from(is_region)),
                 holders: sites_of(true),
                 former: sites_of(false),
@@ -193,7 +193,7 @@ impl Plan<'_, '_> {
     }
 
     /// Another place for a replica that can't catch up, because its node is full.
-    fn divert(&self, load: usize) -> Option<Shift> {
+    fn divert(&self, load: usize) -> Option<PlannedMove> {
         let seen = &self.survey.groups[load];
         let is_stuck = |held: &&Held<'_>| {
             self.layout.is_full(held.site) && (held.is_filling() || self.lags_alone(seen, held))
@@ -204,7 +204,11 @@ impl Plan<'_, '_> {
             .filter(|_| is_complete && seen.id != GroupId::MASTER)?
             .site;
         let to = self.layout.pick(load, Some(from))?;
-        seen.leader.map(|_| Shift { load, from, to })
+        seen.leader.map(|_| PlannedMove {
+            group: load,
+            from,
+            to,
+        })
     }
 
     /// Whether the log of a member waits, and the others can do without it. It may hold much more than the region weighs by
@@ -225,7 +229,15 @@ impl Plan<'_, '_> {
             && !planted!("stuck_voter_stays")
     }
 
-    fn propose_move(&mut self, Shift { load, from, to }: Shift, why: Why) {
+    fn propose_move(
+        &mut self,
+        PlannedMove {
+            group: load,
+            from,
+            to,
+        }: PlannedMove,
+        why: Why,
+    ) {
         self.propose_replica(load, Some(from), to, why);
     }
 

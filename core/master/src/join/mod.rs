@@ -10,8 +10,8 @@
 //! ```
 //! The store ID and the boot number are synced before this state machine starts.
 
-mod draw;
 mod port;
+mod rng;
 #[cfg(test)]
 mod sim_tests;
 #[cfg(test)]
@@ -25,13 +25,13 @@ use core::time::Duration;
 #[cfg(test)]
 use polyfs_schema::ids::{BootNumber, StoreId};
 use polyfs_schema::ids::{ClusterId, NodeId};
-use polyfs_schema::limits::{FOUNDING_ROUNDS, REQUEST_DEADLINE, WAYPOINT_PING};
+use polyfs_schema::limits::{BOOTSTRAP_ROUNDS, REQUEST_DEADLINE, WAYPOINT_PING};
 use polyfs_schema::planted;
 use polyfs_schema::time::{Instant, Now};
 use polyfs_schema::waypoint::{Answer, Claim, Member, Refusal, Reply, Request, WaypointId};
 
-pub(crate) use self::draw::Draw;
 pub use self::port::{Config, Input, JoinAnswer, Output, Record, Waiting};
+pub(crate) use self::rng::Rng;
 
 /// The most addresses of other members that are stored.
 pub const PEERS_MAX: usize = 64;
@@ -73,7 +73,7 @@ struct Pending {
 /// The state machine of one boot of a node.
 pub struct Join {
     config: Config,
-    draw: Draw,
+    rng: Rng,
     phase: Phase,
     none_rounds: u32,
     candidates: u32,
@@ -82,10 +82,10 @@ pub struct Join {
     /// The waypoints at which this node's claim may have become a registration.
     confirmed: BTreeSet<usize>,
     last_claims: Instant,
-    asked: BTreeMap<u64, Pending>,
-    numbers: u64,
+    in_flight: BTreeMap<u64, Pending>,
+    last_id: u64,
     wake: Instant,
-    told: Option<Waiting>,
+    last_waiting: Option<Waiting>,
     joining: Option<ClusterId>,
     founded: bool,
     master_term: Option<u64>,
@@ -109,7 +109,7 @@ impl Join {
         );
         let mut join = Self {
             config,
-            draw: Draw::new(seed),
+            rng: Rng::new(seed),
             phase: Phase::Pausing,
             none_rounds: 0,
             candidates: 0,
@@ -117,10 +117,10 @@ impl Join {
             reached: BTreeMap::new(),
             confirmed: BTreeSet::new(),
             last_claims: now.mono,
-            asked: BTreeMap::new(),
-            numbers: 0,
+            in_flight: BTreeMap::new(),
+            last_id: 0,
             wake: now.mono,
-            told: None,
+            last_waiting: None,
             joining: None,
             founded: false,
             master_term: None,
@@ -138,8 +138,8 @@ impl Join {
         match input {
             Input::Tick => {}
             Input::Answered { ask, reply } => {
-                if let Some(pending) = self.asked.remove(&ask) {
-                    self.answered(now, pending.waypoint, reply);
+                if let Some(pending) = self.in_flight.remove(&ask) {
+                    self.handle_response(now, pending.waypoint, reply);
                 }
             }
             Input::Persisted { op } => {
@@ -163,14 +163,14 @@ impl Join {
             }
             Input::Joined(answer) => self.joined(now, answer),
             Input::Master(term) => {
-                let is_news = term.is_some() && term != self.master_term;
+                let is_new_term = term.is_some() && term != self.master_term;
                 self.master_term = term;
-                if is_news && matches!(self.phase, Phase::Member) {
+                if is_new_term && matches!(self.phase, Phase::Member) {
                     self.wake = now;
                 }
             }
         }
-        self.time_passed(now);
+        self.handle_timeouts(now);
     }
 
     /// The next action for the driver.
@@ -182,7 +182,7 @@ impl Join {
     #[must_use]
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         let answers = self
-            .asked
+            .in_flight
             .values()
             .map(|pending| pending.sent + REQUEST_DEADLINE)
             .min();
@@ -218,7 +218,7 @@ impl Join {
 
     /// Enters the phase that the synced record calls for.
     fn follow_record(&mut self, now: Instant) {
-        self.asked.clear();
+        self.in_flight.clear();
         match self.config.record.clone() {
             Record::Fresh => self.pause(now),
             Record::Founding(_) => {
@@ -247,30 +247,30 @@ impl Join {
 
     fn pause(&mut self, now: Instant) {
         self.phase = Phase::Pausing;
-        self.asked.clear();
+        self.in_flight.clear();
         let spread = u64::try_from(WAYPOINT_PING.as_nanos()).unwrap_or(u64::MAX);
-        self.wake = now + WAYPOINT_PING / 2 + Duration::from_nanos(self.draw.below(spread));
+        self.wake = now + WAYPOINT_PING / 2 + Duration::from_nanos(self.rng.below(spread));
     }
 
     fn persist(&mut self, record: Record) {
         self.config.record = record.clone();
-        self.numbers += 1;
-        let op = self.numbers;
+        self.last_id += 1;
+        let op = self.last_id;
         self.phase = Phase::Persisting { op };
         self.outputs.push_back(Output::Persist { op, record });
     }
 
-    fn say(&mut self, waiting: Waiting) {
-        if self.told.as_ref() != Some(&waiting) {
-            self.told = Some(waiting.clone());
+    fn report_waiting(&mut self, waiting: Waiting) {
+        if self.last_waiting.as_ref() != Some(&waiting) {
+            self.last_waiting = Some(waiting.clone());
             self.outputs.push_back(Output::Waiting(waiting));
         }
     }
 
-    fn ask(&mut self, now: Instant, waypoint: usize, request: Request) {
-        self.numbers += 1;
-        self.asked.insert(
-            self.numbers,
+    fn send_request(&mut self, now: Instant, waypoint: usize, request: Request) {
+        self.last_id += 1;
+        self.in_flight.insert(
+            self.last_id,
             Pending {
                 waypoint,
                 sent: now,
@@ -278,21 +278,21 @@ impl Join {
         );
         self.outputs.push_back(Output::Ask {
             waypoint,
-            ask: self.numbers,
+            ask: self.last_id,
             request,
         });
     }
 
-    fn time_passed(&mut self, now: Instant) {
+    fn handle_timeouts(&mut self, now: Instant) {
         let late: Vec<(u64, usize)> = self
-            .asked
+            .in_flight
             .iter()
             .filter(|(_, pending)| now.since(pending.sent) >= REQUEST_DEADLINE)
             .map(|(ask, pending)| (*ask, pending.waypoint))
             .collect();
         for (ask, waypoint) in late {
-            if self.asked.remove(&ask).is_some() {
-                self.answered(now, waypoint, None);
+            if self.in_flight.remove(&ask).is_some() {
+                self.handle_response(now, waypoint, None);
             }
         }
         if now < self.wake {
@@ -301,14 +301,14 @@ impl Join {
         match &self.phase {
             Phase::Pausing => {
                 self.round.clear();
-                let left = self.draw.order(self.config.waypoints.len());
+                let left = self.rng.order(self.config.waypoints.len());
                 self.phase = Phase::Asking { left };
-                self.ask_next(now);
+                self.query_next_waypoint(now);
             }
             Phase::Learning { left } => {
                 let left = left.clone();
                 for waypoint in left {
-                    self.ask(
+                    self.send_request(
                         now,
                         waypoint,
                         Request::Who {
@@ -318,18 +318,18 @@ impl Join {
                 }
                 self.wake = now + WAYPOINT_PING;
             }
-            Phase::Claiming { .. } | Phase::Confirming { .. } => self.work_on_claims(now),
+            Phase::Claiming { .. } | Phase::Confirming { .. } => self.advance_claims(now),
             Phase::Withdrawing { left } => {
                 let left = left.clone();
                 if let Record::Founding(claim) = self.config.record.clone() {
                     for waypoint in left {
-                        self.ask(now, waypoint, Request::Withdraw(claim.clone()));
+                        self.send_request(now, waypoint, Request::Withdraw(claim.clone()));
                     }
                 }
                 self.wake = now + WAYPOINT_PING;
             }
             Phase::Joining { .. } => {
-                self.say(Waiting::NoAnswer(String::new()));
+                self.report_waiting(Waiting::NoAnswer(String::new()));
                 self.pause(now);
             }
             Phase::Member => {
@@ -340,16 +340,16 @@ impl Join {
         }
     }
 
-    fn answered(&mut self, now: Instant, waypoint: usize, reply: Option<Reply>) {
+    fn handle_response(&mut self, now: Instant, waypoint: usize, reply: Option<Reply>) {
         if let Some(reply) = &reply {
             self.reached.insert(waypoint, reply.waypoint);
         }
         match &mut self.phase {
-            Phase::Asking { .. } => self.heard_in_round(now, waypoint, reply),
-            Phase::Member => self.heard_as_member(now, reply),
+            Phase::Asking { .. } => self.on_discovery_response(now, waypoint, reply),
+            Phase::Member => self.on_register_response(now, reply),
             Phase::Learning { left } => {
                 let Some(reply) = reply else {
-                    return self.say_unreachable(waypoint);
+                    return self.report_unreachable(waypoint);
                 };
                 let other = match (&reply.answer, &self.config.record) {
                     (
@@ -367,21 +367,21 @@ impl Join {
                     order.sort_by_key(|waypoint| self.reached.get(waypoint).copied());
                     self.phase = Phase::Claiming { order, next: 0 };
                     self.last_claims = now;
-                    self.work_on_claims(now);
+                    self.advance_claims(now);
                 }
             }
             Phase::Claiming { .. } | Phase::Confirming { .. } => {
-                self.heard_of_claim(now, waypoint, reply);
+                self.on_claim_response(now, waypoint, reply);
             }
             Phase::Withdrawing { left } => {
                 if reply.is_none() {
-                    return self.say_unreachable(waypoint);
+                    return self.report_unreachable(waypoint);
                 }
                 if reply.is_some_and(|reply| reply.answer == Answer::Done) {
                     left.remove(&waypoint);
                 }
                 if matches!(&self.phase, Phase::Withdrawing { left } if left.is_empty()) {
-                    self.give_up_record();
+                    self.clear_record();
                 }
             }
             Phase::Pausing
@@ -391,37 +391,37 @@ impl Join {
         }
     }
 
-    fn say_unreachable(&mut self, waypoint: usize) {
+    fn report_unreachable(&mut self, waypoint: usize) {
         let name = self
             .config
             .waypoints
             .get(waypoint)
             .cloned()
             .unwrap_or_default();
-        self.say(Waiting::Unreachable(name));
+        self.report_waiting(Waiting::Unreachable(name));
     }
 
     // --- fresh ------------------------------------------------------------------------------------------------------
 
-    fn ask_next(&mut self, now: Instant) {
+    fn query_next_waypoint(&mut self, now: Instant) {
         let Phase::Asking { left } = &mut self.phase else {
             return;
         };
         match left.pop() {
-            Some(waypoint) => self.ask(
+            Some(waypoint) => self.send_request(
                 now,
                 waypoint,
                 Request::Who {
                     store: self.config.store,
                 },
             ),
-            None => self.judge_round(now),
+            None => self.finish_round(now),
         }
     }
 
-    fn heard_in_round(&mut self, now: Instant, waypoint: usize, reply: Option<Reply>) {
+    fn on_discovery_response(&mut self, now: Instant, waypoint: usize, reply: Option<Reply>) {
         let Some(reply) = reply else {
-            return self.ask_next(now);
+            return self.query_next_waypoint(now);
         };
         if self.round.is_empty() {
             self.candidates = reply.candidates;
@@ -436,7 +436,7 @@ impl Join {
             }
             Answer::Members { cluster, addresses } if !addresses.is_empty() => {
                 let count = u64::try_from(addresses.len()).unwrap_or(1);
-                let pick = usize::try_from(self.draw.below(count)).unwrap_or(0);
+                let pick = usize::try_from(self.rng.below(count)).unwrap_or(0);
                 let (cluster, address) = (*cluster, addresses[pick].clone());
                 self.join_via(now, 0, address, cluster);
             }
@@ -453,13 +453,13 @@ impl Join {
             | Answer::Done
             | Answer::TooLarge => {
                 self.round.insert(waypoint, reply.answer);
-                self.ask_next(now);
+                self.query_next_waypoint(now);
             }
         }
     }
 
     /// P3: a bootstrap needs `None` from every waypoint in three consecutive rounds.
-    fn judge_round(&mut self, now: Instant) {
+    fn finish_round(&mut self, now: Instant) {
         let missing = (0..self.config.waypoints.len()).find(|w| !self.round.contains_key(w));
         let obstacle = self.round.iter().find_map(|(waypoint, answer)| {
             let name = || {
@@ -499,26 +499,26 @@ impl Join {
         let missing = missing.and_then(|w| self.config.waypoints.get(w).cloned());
         if let Some(waiting) = obstacle.or_else(|| missing.map(Waiting::Unreachable)) {
             self.none_rounds = 0;
-            self.say(waiting);
+            self.report_waiting(waiting);
             return self.pause(now);
         }
         self.none_rounds = self.none_rounds.saturating_add(1);
         let (here, expected) = (self.candidates, self.config.expect);
         if self.config.join_only {
-            self.say(Waiting::JoinOnly);
+            self.report_waiting(Waiting::JoinOnly);
         } else if here < expected {
-            self.say(Waiting::Expecting { here, expected });
-        } else if self.none_rounds < FOUNDING_ROUNDS {
-            self.say(Waiting::Nobody);
+            self.report_waiting(Waiting::Expecting { here, expected });
+        } else if self.none_rounds < BOOTSTRAP_ROUNDS {
+            self.report_waiting(Waiting::Nobody);
         } else {
-            return self.found();
+            return self.begin_bootstrap();
         }
         self.pause(now);
     }
 
     fn join_via(&mut self, now: Instant, redirects: u32, address: String, cluster: ClusterId) {
         self.none_rounds = 0;
-        self.asked.clear();
+        self.in_flight.clear();
         self.phase = Phase::Joining { redirects };
         self.joining = Some(cluster);
         self.wake = now + JOIN_DEADLINE;
@@ -543,11 +543,11 @@ impl Join {
                 }
             }
             JoinAnswer::Refused(why) => {
-                self.say(Waiting::JoinRefused(why));
+                self.report_waiting(Waiting::JoinRefused(why));
                 self.pause(now);
             }
             JoinAnswer::Redirect(address) => {
-                self.say(Waiting::NoAnswer(address));
+                self.report_waiting(Waiting::NoAnswer(address));
                 self.pause(now);
             }
             JoinAnswer::Accepted { .. } | JoinAnswer::Failed => self.pause(now),
@@ -563,18 +563,18 @@ impl Join {
     }
 
     /// P3 (1): the record is synced before anything is claimed.
-    fn found(&mut self) {
+    fn begin_bootstrap(&mut self) {
         self.none_rounds = 0;
         self.confirmed.clear();
         let claim = Claim {
-            cluster: ClusterId(self.draw.wide()),
-            nonce: self.draw.wide(),
+            cluster: ClusterId(self.rng.wide()),
+            nonce: self.rng.wide(),
             waypoints: self.sorted_waypoints(),
         };
         self.persist(Record::Founding(claim));
     }
 
-    fn founder(&self, claim: &Claim) -> Member {
+    fn first_member(&self, claim: &Claim) -> Member {
         Member {
             cluster: claim.cluster,
             node: FOUNDER,
@@ -586,11 +586,11 @@ impl Join {
     }
 
     /// Requests the next claim or registration, and periodically renews the others.
-    fn work_on_claims(&mut self, now: Instant) {
+    fn advance_claims(&mut self, now: Instant) {
         let Record::Founding(claim) = self.config.record.clone() else {
             return;
         };
-        let member = self.founder(&claim);
+        let member = self.first_member(&claim);
         let found = Request::Found {
             claim: claim.clone(),
             member,
@@ -619,16 +619,16 @@ impl Join {
             }
             if is_confirming && position <= next {
                 self.confirmed.insert(waypoint);
-                self.ask(now, waypoint, found.clone());
+                self.send_request(now, waypoint, found.clone());
             } else {
-                self.ask(now, waypoint, claim.clone());
+                self.send_request(now, waypoint, claim.clone());
             }
         }
     }
 
-    fn heard_of_claim(&mut self, now: Instant, waypoint: usize, reply: Option<Reply>) {
+    fn on_claim_response(&mut self, now: Instant, waypoint: usize, reply: Option<Reply>) {
         let Some(reply) = reply else {
-            return self.say_unreachable(waypoint);
+            return self.report_unreachable(waypoint);
         };
         match (&mut self.phase, reply.answer) {
             (_, Answer::ClaimRefused(Refusal::JustStarted)) => {
@@ -638,7 +638,7 @@ impl Join {
                     .get(waypoint)
                     .cloned()
                     .unwrap_or_default();
-                self.say(Waiting::JustStarted(name));
+                self.report_waiting(Waiting::JustStarted(name));
             }
             (_, Answer::ClaimRefused(refusal)) => self.refused(now, refusal),
             (Phase::Claiming { order, next }, Answer::ClaimGranted)
@@ -651,20 +651,20 @@ impl Join {
                         next: 0,
                     };
                 }
-                self.work_on_claims(now);
+                self.advance_claims(now);
             }
             (Phase::Confirming { order, next }, Answer::Founded)
                 if order.get(*next) == Some(&waypoint) =>
             {
                 *next += 1;
                 if *next < order.len() {
-                    return self.work_on_claims(now);
+                    return self.advance_claims(now);
                 }
                 // P3 (4): prepare the groups only after all waypoints have accepted.
                 if let Record::Founding(claim) = &self.config.record {
                     let cluster = claim.cluster;
                     self.phase = Phase::Preparing;
-                    self.asked.clear();
+                    self.in_flight.clear();
                     self.outputs.push_back(Output::Prepare(cluster));
                 }
             }
@@ -678,9 +678,9 @@ impl Join {
         let Record::Founding(claim) = self.config.record.clone() else {
             return;
         };
-        self.asked.clear();
+        self.in_flight.clear();
         let is_taken = matches!(refusal, Refusal::Taken(_));
-        self.say(match refusal {
+        self.report_waiting(match refusal {
             Refusal::OtherWaypoints { yours, theirs } => Waiting::OtherWaypoints {
                 ours: yours,
                 theirs,
@@ -694,17 +694,17 @@ impl Join {
             left.clear();
         }
         for waypoint in 0..self.config.waypoints.len() {
-            self.ask(now, waypoint, Request::Withdraw(claim.clone()));
+            self.send_request(now, waypoint, Request::Withdraw(claim.clone()));
         }
         self.wake = now + WAYPOINT_PING;
         if left.is_empty() {
-            self.give_up_record();
+            self.clear_record();
         } else {
             self.phase = Phase::Withdrawing { left };
         }
     }
 
-    fn give_up_record(&mut self) {
+    fn clear_record(&mut self) {
         self.persist(Record::Fresh);
     }
 
@@ -723,11 +723,11 @@ impl Join {
             master_term: self.master_term,
         };
         for waypoint in 0..self.config.waypoints.len() {
-            self.ask(now, waypoint, Request::Register(member.clone()));
+            self.send_request(now, waypoint, Request::Register(member.clone()));
         }
     }
 
-    fn heard_as_member(&mut self, now: Instant, reply: Option<Reply>) {
+    fn on_register_response(&mut self, now: Instant, reply: Option<Reply>) {
         let Some(Reply {
             answer: Answer::Registered { addresses, others },
             ..
@@ -743,10 +743,10 @@ impl Join {
         if addresses.len() >= PEERS_MAX && !addresses.contains(&own) && self.master_term.is_none() {
             self.wake = now + UNLISTED_PING;
         }
-        let mut heard: Vec<String> = addresses.into_iter().filter(|a| *a != own).collect();
-        heard.sort();
-        heard.dedup();
-        heard.truncate(PEERS_MAX);
+        let mut listed: Vec<String> = addresses.into_iter().filter(|a| *a != own).collect();
+        listed.sort();
+        listed.dedup();
+        listed.truncate(PEERS_MAX);
         let Record::Member {
             cluster,
             node,
@@ -756,21 +756,21 @@ impl Join {
             return;
         };
         // A restarted waypoint lists no members at first, so keep the known addresses until it lists some.
-        if heard.is_empty() || *peers == heard {
+        if listed.is_empty() || *peers == listed {
             return;
         }
-        peers.clone_from(&heard);
+        peers.clone_from(&listed);
         let record = Record::Member {
             cluster: *cluster,
             node: *node,
-            peers: heard.clone(),
+            peers: listed.clone(),
         };
-        self.numbers += 1;
+        self.last_id += 1;
         self.outputs.push_back(Output::Persist {
-            op: self.numbers,
+            op: self.last_id,
             record,
         });
-        self.outputs.push_back(Output::Peers(heard));
+        self.outputs.push_back(Output::Peers(listed));
     }
 }
 

@@ -12,16 +12,16 @@ use super::*;
 use crate::waypoint as wp;
 
 const STEP: Duration = Duration::from_millis(100);
-const CALM: u64 = 900;
+const FAULTS_END: u64 = 900;
 const END: u64 = 5000;
 /// The default seeds; `POLYFS_SEEDS=a..b` overrides them.
 const SEEDS: Range<u64> = 0..2000;
 /// The longest pause of a machine or delay of a message, in steps. It exceeds a claim's lifetime.
-const STILL_MAX: u64 = 300;
+const PAUSE_MAX: u64 = 300;
 /// The mean number of steps between a machine's restarts. The larger ones allow sequences that outlast a claim.
-const CRASH_RARITIES: [u64; 3] = [60, 400, 2000];
+const CRASH_INTERVALS: [u64; 3] = [60, 400, 2000];
 /// The mean number of a machine's inputs between its pauses.
-const STILL_RARITIES: [u64; 3] = [12, 60, 300];
+const PAUSE_INTERVALS: [u64; 3] = [12, 60, 300];
 
 struct Node {
     stored: Record,
@@ -31,7 +31,7 @@ struct Node {
     up_at: u64,
     address: u64,
     /// The node is paused until this step, and its inputs wait.
-    still_until: u64,
+    paused_until: u64,
 }
 
 enum Event {
@@ -73,66 +73,66 @@ enum Event {
 }
 
 struct World {
-    draw: Draw,
+    rng: Rng,
     step: u64,
     nodes: Vec<Node>,
     waypoints: Vec<wp::Waypoint>,
     kept: usize,
-    crash_rarity: u64,
-    still_rarity: u64,
+    crash_interval: u64,
+    pause_interval: u64,
     state_files: bool,
     files: Vec<Option<ClusterId>>,
     tokens: BTreeMap<u64, (usize, u64, u64)>,
     numbers: u64,
     events: BTreeMap<(u64, u64), Event>,
     /// The step until which each waypoint is paused.
-    still: Vec<u64>,
+    waypoints_paused_until: Vec<u64>,
     /// Partitions between a node and a waypoint.
-    cut: BTreeSet<(usize, usize)>,
+    waypoint_partitions: BTreeSet<(usize, usize)>,
     /// Partitions between two nodes.
-    apart: BTreeSet<(usize, usize)>,
+    node_partitions: BTreeSet<(usize, usize)>,
     clusters: BTreeSet<ClusterId>,
 }
 
 impl World {
     fn new(seed: u64) -> Self {
-        let mut draw = Draw::new(seed);
-        let nodes = 1 + draw.below(4);
-        let waypoints = usize::try_from(1 + draw.below(3)).expect("small");
-        let kept = usize::try_from(draw.below(waypoints as u64)).expect("small");
-        let state_files = draw.below(3) == 0;
-        let mut one_of = |rarities: [u64; 3]| {
-            let drawn = usize::try_from(draw.below(3)).expect("small");
-            rarities[drawn]
+        let mut rng = Rng::new(seed);
+        let nodes = 1 + rng.below(4);
+        let waypoints = usize::try_from(1 + rng.below(3)).expect("small");
+        let kept = usize::try_from(rng.below(waypoints as u64)).expect("small");
+        let state_files = rng.below(3) == 0;
+        let mut one_of = |intervals: [u64; 3]| {
+            let drawn = usize::try_from(rng.below(3)).expect("small");
+            intervals[drawn]
         };
-        let (crash_rarity, still_rarity) = (one_of(CRASH_RARITIES), one_of(STILL_RARITIES));
+        let (crash_interval, pause_interval) = (one_of(CRASH_INTERVALS), one_of(PAUSE_INTERVALS));
         let nodes = (0..nodes)
             .map(|_| Node {
                 stored: Record::Fresh,
                 join: None,
                 boot: 0,
                 serves: None,
-                up_at: draw.below(60),
+                up_at: rng.below(60),
                 address: 0,
-                still_until: 0,
+                paused_until: 0,
             })
             .collect();
         let mut world = Self {
-            draw,
+            rng,
             step: 0,
             nodes,
             waypoints: vec![],
             kept,
-            crash_rarity,
-            still_rarity,
+            crash_interval,
+            pause_interval,
             state_files,
             files: vec![None; waypoints],
             tokens: BTreeMap::new(),
             numbers: 0,
             events: BTreeMap::new(),
-            still: vec![0; waypoints],
-            cut: BTreeSet::new(),
-            apart: BTreeSet::new(),
+            waypoints_paused_until: vec![0; waypoints],
+            waypoint_partitions: BTreeSet::new(),
+            node_partitions: BTreeSet::new(),
             clusters: BTreeSet::new(),
         };
         for i in 0..waypoints {
@@ -152,7 +152,7 @@ impl World {
 
     fn start_waypoint(&mut self, index: usize) -> wp::Waypoint {
         let config = wp::Config {
-            id: WaypointId(self.draw.wide()),
+            id: WaypointId(self.rng.wide()),
             state_file: self.state_files,
             remembered: self.files[index],
         };
@@ -160,7 +160,7 @@ impl World {
     }
 
     fn start_node(&mut self, index: usize) {
-        let seed = self.draw.next();
+        let seed = self.rng.next();
         let now = self.now();
         let address = self.free_address();
         let node = &mut self.nodes[index];
@@ -182,79 +182,82 @@ impl World {
     fn free_address(&mut self) -> u64 {
         let taken: BTreeSet<u64> = self.nodes.iter().map(|node| node.address).collect();
         let free: Vec<u64> = (1..).filter(|a| !taken.contains(a)).take(2).collect();
-        free[usize::try_from(self.draw.below(2)).expect("small")]
+        free[usize::try_from(self.rng.below(2)).expect("small")]
     }
 
     /// The step to which an event is deferred because its machine is paused. Also starts pauses at random.
-    fn is_put_off(&mut self, event: &Event) -> Option<u64> {
+    fn deferred_until(&mut self, event: &Event) -> Option<u64> {
         let until = match event {
-            Event::Ask { waypoint, .. } => &mut self.still[*waypoint],
+            Event::Ask { waypoint, .. } => &mut self.waypoints_paused_until[*waypoint],
             Event::Reply { node, .. }
             | Event::Synced { node, .. }
             | Event::Prepared { node, .. }
-            | Event::Joined { node, .. } => &mut self.nodes[*node].still_until,
+            | Event::Joined { node, .. } => &mut self.nodes[*node].paused_until,
             Event::JoinAt { .. } => return None,
         };
-        if *until <= self.step && self.step < CALM && self.draw.below(self.still_rarity) == 0 {
-            *until = (self.step + 1 + self.draw.below(STILL_MAX)).min(CALM);
+        if *until <= self.step && self.step < FAULTS_END && self.rng.below(self.pause_interval) == 0
+        {
+            *until = (self.step + 1 + self.rng.below(PAUSE_MAX)).min(FAULTS_END);
         }
         Some(*until).filter(|until| *until > self.step)
     }
 
     fn send(&mut self, event: Event) {
-        let delay = if self.draw.below(20) == 0 {
-            self.draw.below(30)
+        let delay = if self.rng.below(20) == 0 {
+            self.rng.below(30)
         } else {
-            self.draw.below(3)
+            self.rng.below(3)
         };
         self.numbers += 1;
         self.events.insert((self.step + delay, self.numbers), event);
     }
 
     fn loses(&mut self, node: usize, waypoint: usize) -> bool {
-        self.step < CALM && (self.cut.contains(&(node, waypoint)) || self.draw.below(20) == 0)
+        self.step < FAULTS_END
+            && (self.waypoint_partitions.contains(&(node, waypoint)) || self.rng.below(20) == 0)
     }
 
     /// Sends over the faulty network. Some of the lost messages arrive much later instead.
     fn send_across(&mut self, node: usize, waypoint: usize, event: Event) {
         if !self.loses(node, waypoint) {
             self.send(event);
-        } else if self.draw.below(4) == 0 {
+        } else if self.rng.below(4) == 0 {
             self.numbers += 1;
-            let at = self.step + self.draw.below(STILL_MAX);
+            let at = self.step + self.rng.below(PAUSE_MAX);
             self.events.insert((at, self.numbers), event);
         }
     }
 
     fn faults(&mut self) {
         let (nodes, waypoints) = (self.nodes.len(), self.waypoints.len());
-        if self.draw.below(150) == 0 {
-            self.cut.clear();
-            self.apart.clear();
+        if self.rng.below(150) == 0 {
+            self.waypoint_partitions.clear();
+            self.node_partitions.clear();
             for one in 0..nodes {
                 for other in 0..nodes {
-                    if self.draw.below(4) == 0 {
-                        self.apart.insert((one, other));
+                    if self.rng.below(4) == 0 {
+                        self.node_partitions.insert((one, other));
                     }
                 }
             }
             for node in 0..nodes {
                 for waypoint in 0..waypoints {
-                    if self.draw.below(3) == 0 {
-                        self.cut.insert((node, waypoint));
+                    if self.rng.below(3) == 0 {
+                        self.waypoint_partitions.insert((node, waypoint));
                     }
                 }
             }
         }
         for index in 0..nodes {
-            if self.nodes[index].join.is_some() && self.draw.below(self.crash_rarity) == 0 {
-                let up_at = self.step + self.draw.below(100);
+            if self.nodes[index].join.is_some() && self.rng.below(self.crash_interval) == 0 {
+                let up_at = self.step + self.rng.below(100);
                 let node = &mut self.nodes[index];
                 (node.join, node.serves, node.up_at) = (None, None, up_at);
             }
         }
         for index in 0..waypoints {
-            if (index != self.kept || self.state_files) && self.draw.below(self.crash_rarity) == 0 {
+            if (index != self.kept || self.state_files) && self.rng.below(self.crash_interval) == 0
+            {
                 self.waypoints[index] = self.start_waypoint(index);
             }
         }
@@ -262,7 +265,7 @@ impl World {
 
     fn step(&mut self) {
         self.step += 1;
-        if self.step < CALM {
+        if self.step < FAULTS_END {
             self.faults();
         }
         while let Some(entry) = self.events.first_entry() {
@@ -270,23 +273,23 @@ impl World {
                 break;
             }
             let event = entry.remove();
-            match self.is_put_off(&event) {
+            match self.deferred_until(&event) {
                 Some(until) => {
                     self.numbers += 1;
                     self.events.insert((until, self.numbers), event);
                 }
-                None => self.happens(event),
+                None => self.deliver(event),
             }
         }
         for index in 0..self.nodes.len() {
             if self.nodes[index].join.is_none() && self.nodes[index].up_at <= self.step {
                 self.start_node(index);
             }
-            if self.nodes[index].still_until <= self.step {
+            if self.nodes[index].paused_until <= self.step {
                 self.input(index, None, Input::Tick);
             }
         }
-        if self.step >= CALM && self.step.is_multiple_of(100) {
+        if self.step >= FAULTS_END && self.step.is_multiple_of(100) {
             self.operator_forgets();
         }
     }
@@ -300,13 +303,13 @@ impl World {
                     |n| matches!(&n.stored, Record::Founding(claim) if claim.cluster == cluster),
                 );
                 if !self.clusters.contains(&cluster) && !is_founding {
-                    self.tell_waypoint(index, 0, Request::Forget(cluster));
+                    self.send_to_waypoint(index, 0, Request::Forget(cluster));
                 }
             }
         }
     }
 
-    fn tell_waypoint(&mut self, index: usize, token: u64, body: Request) {
+    fn send_to_waypoint(&mut self, index: usize, token: u64, body: Request) {
         let now = self.now();
         let input = wp::Input::Request { from: token, body };
         self.waypoints[index].handle_input(now, input);
@@ -331,7 +334,7 @@ impl World {
         }
     }
 
-    fn happens(&mut self, event: Event) {
+    fn deliver(&mut self, event: Event) {
         match event {
             Event::Ask {
                 waypoint,
@@ -342,7 +345,7 @@ impl World {
             } => {
                 self.numbers += 1;
                 self.tokens.insert(self.numbers, (node, boot, ask));
-                self.tell_waypoint(waypoint, self.numbers, request);
+                self.send_to_waypoint(waypoint, self.numbers, request);
             }
             Event::Reply {
                 node,
@@ -386,9 +389,9 @@ impl World {
                 let address: u64 = address.parse().expect("ours");
                 let other = self.nodes.iter().position(|n| n.address == address);
                 let reached = other.filter(|other| {
-                    let is_still = self.nodes[*other].still_until > self.step;
-                    let is_apart = self.apart.contains(&(node, *other));
-                    self.step >= CALM || !(is_still || is_apart)
+                    let is_paused = self.nodes[*other].paused_until > self.step;
+                    let is_partitioned = self.node_partitions.contains(&(node, *other));
+                    self.step >= FAULTS_END || !(is_paused || is_partitioned)
                 });
                 let answer = if reached.is_some_and(|o| self.nodes[o].serves == Some(cluster)) {
                     JoinAnswer::Accepted {
@@ -425,14 +428,14 @@ impl World {
                     ask,
                     request,
                 } => {
-                    let question = Event::Ask {
+                    let event = Event::Ask {
                         waypoint,
                         node,
                         boot,
                         ask,
                         request,
                     };
-                    self.send_across(node, waypoint, question);
+                    self.send_across(node, waypoint, event);
                 }
                 Output::Persist { op, record } => {
                     self.send(Event::Synced {
@@ -472,7 +475,7 @@ impl World {
         }
     }
 
-    fn is_one(&self) -> bool {
+    fn has_converged(&self) -> bool {
         let serves: BTreeSet<_> = self.nodes.iter().map(|node| node.serves).collect();
         serves.len() == 1 && !serves.contains(&None)
     }
@@ -486,7 +489,7 @@ fn run(seed: u64) -> Result<(), String> {
         if world.clusters.len() > 1 {
             return Err(format!("two clusters at step {}", world.step));
         }
-        if world.step > CALM && world.is_one() {
+        if world.step > FAULTS_END && world.has_converged() {
             return Ok(());
         }
     }
@@ -497,7 +500,7 @@ fn run(seed: u64) -> Result<(), String> {
             format!(
                 "{:?} {:?}",
                 n.stored,
-                n.join.as_ref().and_then(|j| j.told.clone())
+                n.join.as_ref().and_then(|j| j.last_waiting.clone())
             )
         })
         .collect();

@@ -62,7 +62,7 @@ fn run(
 }
 
 #[test]
-fn a_fresh_node_joins_the_master_it_is_told() {
+fn a_fresh_node_joins_through_the_reported_master() {
     let mut join = Join::new(config(Record::Fresh), 1, at(0));
     let seen = run(&mut join, 2000, &mut |_| {
         Some(Answer::Master {
@@ -83,7 +83,7 @@ fn a_fresh_node_joins_the_master_it_is_told() {
 }
 
 #[test]
-fn three_rounds_of_none_found_and_the_record_comes_before_the_claim() {
+fn bootstrap_follows_three_empty_rounds_and_syncs_its_record_before_claiming() {
     let mut join = Join::new(config(Record::Fresh), 1, at(0));
     let seen = run(&mut join, 9000, &mut |request| {
         Some(match request {
@@ -144,7 +144,7 @@ fn three_rounds_of_none_found_and_the_record_comes_before_the_claim() {
 }
 
 #[test]
-fn nobody_founds_over_a_lost_cluster_or_without_every_waypoint_and_says_why() {
+fn a_lost_cluster_or_an_unreachable_waypoint_prevents_bootstrap() {
     for (answer, text) in [
         (Some(Answer::Lost(ClusterId(3))), "forget"),
         (None, "waypoint w is unreachable"),
@@ -213,7 +213,7 @@ fn a_member_serves_at_once_and_learns_where_the_others_are() {
 }
 
 #[test]
-fn a_refused_founder_takes_back_its_record() {
+fn a_refused_bootstrap_removes_its_record() {
     let claim = Claim {
         cluster: ClusterId(8),
         nonce: 8,

@@ -8,7 +8,7 @@ use alloc::collections::BinaryHeap;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-use super::{Layout, Shift, sampling};
+use super::{Layout, PlannedMove, sampling};
 
 /// A node within this fraction of the mean utilisation is left alone.
 const TOLERANCE: f64 = 0.03;
@@ -30,7 +30,7 @@ struct Cost {
     /// The source is not above the mean, or the target is not below it, so further moves will follow.
     relays: bool,
     /// The number of new partnerships.
-    strangers: usize,
+    new_partners: usize,
 }
 
 /// Candidate moves, ordered by lowest cost, fullest source and largest group. The last fields are the group and the
@@ -39,58 +39,58 @@ type Offers = BinaryHeap<(Reverse<Cost>, u64, u64, usize, usize)>;
 
 impl Layout {
     /// Plans one move off each full node that has none in progress, to a node with spare free space.
-    pub(crate) fn relieve(&mut self) -> Vec<Shift> {
-        let mut shifts = Vec::new();
+    pub(crate) fn relieve(&mut self) -> Vec<PlannedMove> {
+        let mut moves = Vec::new();
         for from in self.open().collect::<Vec<_>>() {
-            if !self.sites[from].is_full || self.sites[from].leaving > 0 {
+            if !self.nodes[from].is_full || self.nodes[from].leaving > 0 {
                 continue;
             }
-            let mut loads = self.sample(from).into_iter().take(GROUPS_SAMPLED);
-            let found = loads.find_map(|load| self.best_from(load, from, |_| true));
-            shifts.extend(found.inspect(|shift| self.shift(*shift)));
+            let mut groups = self.sample(from).into_iter().take(GROUPS_SAMPLED);
+            let found = groups.find_map(|group| self.best_from(group, from, |_| true));
+            moves.extend(found.inspect(|shift| self.shift(*shift)));
         }
-        shifts
+        moves
     }
 
     /// Plans as many balancing moves as the throttle allows.
-    pub(crate) fn balance(&mut self) -> Vec<Shift> {
+    pub(crate) fn balance(&mut self) -> Vec<PlannedMove> {
         let mut order: Vec<usize> = self.open().collect();
-        order.sort_by_key(|site| self.fill(*site).to_bits());
+        order.sort_by_key(|node| self.fill(*node).to_bits());
         let (Some(emptiest), Some(fullest)) = (order.first(), order.last()) else {
             return Vec::new();
         };
-        let largest = order.iter().map(|site| self.sites[*site].capacity).max();
+        let largest = order.iter().map(|node| self.nodes[*node].capacity).max();
         let spread = self.fill(*fullest) - self.fill(*emptiest);
         if spread * (largest.unwrap_or(0) as f64) < self.rules.difference_min as f64 {
             return Vec::new();
         }
-        let (mut shifts, mut waits) = (Vec::new(), false);
-        for site in &order {
-            waits |= self.feed(*site, &order, &mut shifts);
+        let (mut moves, mut waits) = (Vec::new(), false);
+        for node in &order {
+            waits |= self.fill_up(*node, &order, &mut moves);
         }
-        if shifts.is_empty() && !waits {
-            for site in order.iter().rev() {
-                self.shed(*site, &mut shifts);
+        if moves.is_empty() && !waits {
+            for node in order.iter().rev() {
+                self.shed(*node, &mut moves);
             }
         }
-        shifts
+        moves
     }
 
-    fn is_hungry(&self, site: usize) -> bool {
-        self.fill(site) < self.mean * (1.0 - TOLERANCE) && self.is_known(site)
+    fn is_underfull(&self, node: usize) -> bool {
+        self.fill(node) < self.mean * (1.0 - TOLERANCE) && self.is_known(node)
     }
 
     /// Whether the sizes of enough of a node's groups are known. Otherwise it is fuller than it seems.
-    fn is_known(&self, site: usize) -> bool {
-        self.sites[site].unweighed * 16 <= self.shares[site].loads.len()
+    fn is_known(&self, node: usize) -> bool {
+        self.nodes[node].unweighed * 16 <= self.assignments[node].groups.len()
     }
 
     /// Plans moves that bring a node up to the mean. Returns whether it must wait for moves in progress.
-    fn feed(&mut self, to: usize, open: &[usize], shifts: &mut Vec<Shift>) -> bool {
-        if !self.is_hungry(to) || self.is_receiving_enough(to) {
-            return self.is_hungry(to);
+    fn fill_up(&mut self, to: usize, open: &[usize], moves: &mut Vec<PlannedMove>) -> bool {
+        if !self.is_underfull(to) || self.is_at_receive_limit(to) {
+            return self.is_underfull(to);
         }
-        let fill = |site: &usize| self.fill(*site).to_bits();
+        let fill = |node: &usize| self.fill(*node).to_bits();
         let fullest = match open.len() <= sampling::EXHAUSTIVE_MAX {
             true => open.iter().copied().max_by_key(fill),
             false => sampling::sample(open.len(), self.rules.turn.wrapping_add(to))
@@ -99,35 +99,35 @@ impl Layout {
         };
         let first = self.rules.turn.wrapping_add(to).wrapping_mul(SITES_SAMPLED);
         let sampled = (0..SITES_SAMPLED).map(|n| open[first.wrapping_add(n) % open.len()]);
-        let partners = self.shares[to].partners.iter().map(|(site, _)| *site);
+        let partners = self.assignments[to].partners.iter().map(|(node, _)| *node);
         let mut offers = Offers::new();
-        for site in partners.chain(fullest).chain(sampled) {
-            self.offer(site, to, &mut offers);
+        for node in partners.chain(fullest).chain(sampled) {
+            self.offer(node, to, &mut offers);
         }
         let mut awaited = None;
-        while self.is_hungry(to)
-            && !self.is_receiving_enough(to)
-            && let Some((Reverse(offered), _, bytes, load, from)) = offers.pop()
+        while self.is_underfull(to)
+            && !self.is_at_receive_limit(to)
+            && let Some((Reverse(offered), _, bytes, group, from)) = offers.pop()
         {
-            let shift = Shift { load, from, to };
-            let Some(cost) = self.cost(shift).filter(|_| self.levels(shift)) else {
+            let shift = PlannedMove { group, from, to };
+            let Some(cost) = self.cost(shift).filter(|_| self.improves_balance(shift)) else {
                 continue;
             };
             let fill = self.fill(from).to_bits();
             if cost > offered {
-                offers.push((Reverse(cost), fill, bytes, load, from));
+                offers.push((Reverse(cost), fill, bytes, group, from));
             } else if awaited.is_some_and(|better| better < cost) {
                 break;
-            } else if self.is_sending_enough(load) {
+            } else if self.is_at_send_limit(group) {
                 awaited = Some(cost);
             } else {
-                let others = self.others(load, Some(from));
-                let is_new = |other: &usize| self.shares[to].find(*other).is_err();
+                let others = self.others(group, Some(from));
+                let is_new = |other: &usize| self.assignments[to].find(*other).is_err();
                 let met: Vec<usize> = others.filter(is_new).collect();
                 self.shift(shift);
-                shifts.push(shift);
-                for site in met {
-                    self.offer(site, to, &mut offers);
+                moves.push(shift);
+                for node in met {
+                    self.offer(node, to, &mut offers);
                 }
             }
         }
@@ -135,37 +135,38 @@ impl Layout {
     }
 
     /// Offers every move to `to` of a group that `node` holds, from any of its holders.
-    fn offer(&self, site: usize, to: usize, offers: &mut Offers) {
-        let loads = self.shares[site].loads.iter().copied();
-        for load in loads.filter(|load| self.loads[*load].is_movable) {
-            for from in self.others(load, None) {
-                let shift = Shift { load, from, to };
-                if self.levels(shift)
+    fn offer(&self, node: usize, to: usize, offers: &mut Offers) {
+        let groups = self.assignments[node].groups.iter().copied();
+        for group in groups.filter(|group| self.groups[*group].is_movable) {
+            for from in self.others(group, None) {
+                let shift = PlannedMove { group, from, to };
+                if self.improves_balance(shift)
                     && let Some(cost) = self.cost(shift)
                 {
-                    let (fill, bytes) = (self.fill(from).to_bits(), self.loads[load].bytes);
-                    offers.push((Reverse(cost), fill, bytes, load, from));
+                    let (fill, bytes) = (self.fill(from).to_bits(), self.groups[group].bytes);
+                    offers.push((Reverse(cost), fill, bytes, group, from));
                 }
             }
         }
     }
 
     /// Plans moves that bring a node down to the mean.
-    fn shed(&mut self, from: usize, shifts: &mut Vec<Shift>) {
+    fn shed(&mut self, from: usize, moves: &mut Vec<PlannedMove>) {
         let is_over = |layout: &Self| layout.fill(from) > layout.mean * (1.0 + TOLERANCE);
         if !is_over(self) {
             return;
         }
         let mut failures = 0;
-        for load in self.sample(from) {
+        for group in self.sample(from) {
             if failures == GROUPS_SAMPLED || !is_over(self) {
                 return;
             }
-            let levels = |shift: Shift| self.levels(shift) && self.is_known(shift.to);
-            match self.best_from(load, from, levels) {
+            let improves_balance =
+                |shift: PlannedMove| self.improves_balance(shift) && self.is_known(shift.to);
+            match self.best_from(group, from, improves_balance) {
                 Some(shift) => {
                     self.shift(shift);
-                    shifts.push(shift);
+                    moves.push(shift);
                 }
                 None => failures += 1,
             }
@@ -173,72 +174,79 @@ impl Layout {
     }
 
     /// The groups that are worth moving off a node, starting at a different one in each pass.
-    fn sample(&self, site: usize) -> Vec<usize> {
-        let loads = self.shares[site].loads.iter().copied();
-        let mut loads: Vec<usize> = loads.filter(|load| self.is_worth(*load, site)).collect();
-        let first = self.rules.turn.wrapping_mul(GROUPS_SAMPLED) % loads.len().max(1);
-        loads.rotate_left(first);
-        loads
+    fn sample(&self, node: usize) -> Vec<usize> {
+        let groups = self.assignments[node].groups.iter().copied();
+        let mut groups: Vec<usize> = groups
+            .filter(|group| self.is_worth_moving(*group, node))
+            .collect();
+        let first = self.rules.turn.wrapping_mul(GROUPS_SAMPLED) % groups.len().max(1);
+        groups.rotate_left(first);
+        groups
     }
 
     /// The cheapest move of a replica that `wanted` accepts, if it can begin now.
-    fn best_from(&self, load: usize, from: usize, wanted: impl Fn(Shift) -> bool) -> Option<Shift> {
-        if self.is_sending_enough(load) {
+    fn best_from(
+        &self,
+        group: usize,
+        from: usize,
+        wanted: impl Fn(PlannedMove) -> bool,
+    ) -> Option<PlannedMove> {
+        if self.is_at_send_limit(group) {
             return None;
         }
         let open = self
-            .candidates(load)
+            .candidates(group)
             .into_iter()
-            .filter(|to| self.sites[*to].is_open);
-        let shifts = open.map(|to| Shift { load, from, to });
-        let ranked = shifts.filter(|shift| wanted(*shift)).filter_map(|shift| {
-            let is_busy = self.is_receiving_enough(shift.to);
+            .filter(|to| self.nodes[*to].is_open);
+        let moves = open.map(|to| PlannedMove { group, from, to });
+        let ranked = moves.filter(|shift| wanted(*shift)).filter_map(|shift| {
+            let is_busy = self.is_at_receive_limit(shift.to);
             let fill = self.fill(shift.to).to_bits();
             Some((self.cost(shift)?, is_busy, fill, shift.to))
         });
         let (_, is_busy, _, to) = ranked.min()?;
-        (!is_busy).then_some(Shift { load, from, to })
+        (!is_busy).then_some(PlannedMove { group, from, to })
     }
 
     /// Whether a group is movable, and not much smaller than the average on its node.
-    fn is_worth(&self, load: usize, from: usize) -> bool {
-        let (load, share) = (&self.loads[load], &self.shares[from]);
-        let as_all = load.bytes.saturating_mul(share.loads.len() as u64);
-        load.is_movable && load.bytes > 1 && as_all >= share.bytes / 4
+    fn is_worth_moving(&self, group: usize, from: usize) -> bool {
+        let (group, assignment) = (&self.groups[group], &self.assignments[from]);
+        let as_all = group.bytes.saturating_mul(assignment.groups.len() as u64);
+        group.is_movable && group.bytes > 1 && as_all >= assignment.bytes / 4
     }
 
     /// Whether the two nodes differ enough, and would differ less after the move.
-    fn levels(&self, Shift { load, from, to }: Shift) -> bool {
+    fn improves_balance(&self, PlannedMove { group, from, to }: PlannedMove) -> bool {
         let gap = self.fill(from) - self.fill(to);
-        let [giver, taker] = [from, to].map(|site| self.sites[site].capacity as f64);
-        let part = self.loads[load].bytes as f64 * DOWNHILL_AT;
+        let [source, target] = [from, to].map(|node| self.nodes[node].capacity as f64);
+        let part = self.groups[group].bytes as f64 * DOWNHILL_AT;
         gap >= self.mean * STEP_MIN
-            && gap * giver.min(taker) >= self.rules.difference_min as f64
-            && gap > part / giver + part / taker
+            && gap * source.min(target) >= self.rules.difference_min as f64
+            && gap > part / source + part / target
     }
 
     /// The cost of a move; `None` if balance cannot justify it. The target must keep twice its headroom, or it would be
     /// the next to need relief.
-    fn cost(&self, Shift { load, from, to }: Shift) -> Option<Cost> {
-        let taker = &self.sites[to];
-        let is_allowed = self.is_worth(load, from)
-            && self.can_take(load, to)
-            && !taker.is_doubtful
-            && (!taker.is_often_away || self.sites[from].is_often_away || self.is_full(from))
-            && taker.room - self.loads[load].bytes >= taker.headroom
-            && self.neighbours(load, Some(from), to) <= self.neighbours(load, Some(from), from)
-            && (self.rules.zones < self.loads[load].copies
-                || self.neighbours(load, Some(from), to) == 0);
+    fn cost(&self, PlannedMove { group, from, to }: PlannedMove) -> Option<Cost> {
+        let target = &self.nodes[to];
+        let is_allowed = self.is_worth_moving(group, from)
+            && self.can_take(group, to)
+            && !target.is_doubtful
+            && (!target.is_often_away || self.nodes[from].is_often_away || self.is_full(from))
+            && target.spare_bytes - self.groups[group].bytes >= target.headroom
+            && self.same_zone(group, Some(from), to) <= self.same_zone(group, Some(from), from)
+            && (self.rules.zones < self.groups[group].copies
+                || self.same_zone(group, Some(from), to) == 0);
         if !is_allowed {
             return None;
         }
-        let (strangers, widest) = self.strangers(load, Some(from), to);
+        let (new_partners, widest) = self.new_partners(group, Some(from), to);
         let most = self.rules.width_max;
         let cost = Cost {
-            widens: strangers > 0 && (self.width(to) >= most / 3 || widest >= most * 2 / 3),
+            widens: new_partners > 0 && (self.width(to) >= most / 3 || widest >= most * 2 / 3),
             relays: self.fill(from) <= self.mean || self.fill(to) >= self.mean,
-            strangers,
+            new_partners,
         };
-        (!self.is_too_wide(to, (strangers, widest))).then_some(cost)
+        (!self.is_too_wide(to, (new_partners, widest))).then_some(cost)
     }
 }

@@ -55,14 +55,14 @@ fn ask(w: &mut Waypoint, ms: u64, body: Request) -> Answer {
 const WHO: Request = Request::Who { store: StoreId(99) };
 
 #[test]
-fn a_fresh_waypoint_warms_up_then_knows_nobody() {
+fn a_fresh_waypoint_warms_up_then_reports_no_cluster() {
     let mut w = waypoint(false, None);
     assert_eq!(ask(&mut w, 1999, WHO), Answer::JustStarted);
     assert_eq!(ask(&mut w, 2000, WHO), Answer::None);
 }
 
 #[test]
-fn the_highest_term_is_master_and_silence_turns_into_lost() {
+fn the_highest_term_is_master_and_an_expired_cluster_is_lost() {
     let mut w = waypoint(false, None);
     ask(&mut w, 0, Request::Register(member(5, 1, 1, None)));
     let addresses = vec!["n1:1".to_string()];
@@ -96,7 +96,7 @@ fn the_highest_term_is_master_and_silence_turns_into_lost() {
 }
 
 #[test]
-fn an_older_start_does_not_replace_a_newer_one() {
+fn an_older_boot_does_not_replace_a_newer_one() {
     let mut w = waypoint(false, None);
     ask(&mut w, 0, Request::Register(member(5, 1, 2, Some(9))));
     ask(&mut w, 0, Request::Register(member(5, 1, 1, None)));
@@ -104,7 +104,7 @@ fn an_older_start_does_not_replace_a_newer_one() {
 }
 
 #[test]
-fn two_clusters_are_a_conflict_that_both_hear_of() {
+fn two_clusters_are_a_conflict_that_is_reported_to_both() {
     let mut w = waypoint(false, None);
     ask(&mut w, 0, Request::Register(member(5, 1, 1, None)));
     let Answer::Registered { others, .. } =
@@ -120,7 +120,7 @@ fn two_clusters_are_a_conflict_that_both_hear_of() {
 }
 
 #[test]
-fn only_the_standing_claim_becomes_a_registration() {
+fn only_the_current_claim_becomes_a_registration() {
     let mut w = waypoint(false, None);
     let (a, b) = (claim(1, &["x"]), claim(2, &["x"]));
     assert_eq!(
@@ -179,7 +179,7 @@ fn only_the_standing_claim_becomes_a_registration() {
 }
 
 #[test]
-fn a_state_file_remembers_before_the_founder_is_told() {
+fn the_state_file_is_synced_before_a_bootstrap_is_confirmed() {
     let mut w = waypoint(true, None);
     let a = claim(1, &["x"]);
     ask(&mut w, 2000, Request::Claim(a.clone()));
@@ -205,7 +205,7 @@ fn a_state_file_remembers_before_the_founder_is_told() {
 }
 
 #[test]
-fn the_last_member_of_a_cluster_may_make_room_for_its_next_one() {
+fn evicting_the_last_member_for_another_does_not_lose_the_cluster() {
     let mut w = waypoint(false, None);
     ask(&mut w, 2000, Request::Register(member(1, 1, 1, None)));
     let others = u64::try_from(MEMBERS_MAX).expect("a few thousand");

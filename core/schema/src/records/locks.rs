@@ -32,7 +32,7 @@ impl LockRecord {
     }
 
     /// The outcome while the locks are delegated; `None` if the region manages them.
-    fn not_here(&self, session: SessionId) -> Option<Outcome> {
+    fn delegated_outcome(&self, session: SessionId) -> Option<Outcome> {
         let to = self.delegated?;
         Some(if to.session == session {
             let grant = to.grant;
@@ -44,7 +44,7 @@ impl LockRecord {
 
     /// Finds a lock that conflicts with `wanted`.
     pub fn test(&self, owner: Owner, wanted: LockRange) -> Outcome {
-        self.not_here(owner.0).unwrap_or_else(|| {
+        self.delegated_outcome(owner.0).unwrap_or_else(|| {
             let mut found = self.held.in_the_way(owner, wanted);
             if let Some(range) = &mut found
                 && !self.is_held_by(owner.0, range)
@@ -70,7 +70,7 @@ impl LockRecord {
         wish: Option<u64>,
         now: Timestamp,
     ) -> Outcome {
-        if let Some(outcome) = self.not_here(owner.0) {
+        if let Some(outcome) = self.delegated_outcome(owner.0) {
             return outcome;
         }
         let taken = self.held.set(owner, wanted);
@@ -104,7 +104,7 @@ impl LockRecord {
 
     /// Releases an owner's locks in a range at `now`. The owner has none while another session holds the delegation.
     pub fn unlock(&mut self, owner: Owner, (start, end): (u64, u64), now: Timestamp) -> MetaReply {
-        if let Some(Outcome::Replied(Ok(reply))) = self.not_here(owner.0) {
+        if let Some(Outcome::Replied(Ok(reply))) = self.delegated_outcome(owner.0) {
             return reply;
         }
         if self.delegated.is_none() {

@@ -276,7 +276,7 @@ fn has_order(history: &History) -> bool {
 }
 
 #[test]
-fn leaves_out_no_order_that_matters() {
+fn pruning_agrees_with_an_exhaustive_search() {
     let (mut right, mut wrong) = (0, 0);
     for seed in 0..HISTORIES {
         let history = draw(&mut ChaCha8Rng::seed_from_u64(seed));

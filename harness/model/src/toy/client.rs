@@ -21,10 +21,10 @@ use polyfs_schema::time::{Instant, Now};
 use polyfs_schema::vfs::{Call, CallContext, Outcome, Reply};
 use rand::{Rng as _, RngExt as _};
 
-use super::account::Party;
-use super::course::{Made, Next};
 use super::dentries::Dentries;
 use super::events::{Event, Origin, Timer};
+use super::replay::{Made, Next};
+use super::trace::Party;
 use super::world::World;
 use super::{disk_cache, snapshots};
 use crate::generate::Workload;

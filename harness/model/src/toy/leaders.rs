@@ -18,10 +18,10 @@ use polyfs_schema::time::Timestamp;
 use polyfs_schema::txn::TxnReply;
 use rand::{Rng as _, RngExt as _};
 
-use super::account::Party;
 use super::consensus::{Proposal, Reign};
 use super::events::{Event, Origin, Timer};
 use super::router::{From, REDIRECT_PAUSE, REDIRECTS, TRIES, Wants};
+use super::trace::Party;
 use super::world::World;
 use crate::history::ClientId;
 

@@ -5,11 +5,9 @@
 //! There is no disk: a replica's applied state survives its crash. The store's tests and the whole-node simulation
 //! cover durability.
 
-mod account;
 mod checkers;
 mod client;
 mod consensus;
-mod course;
 mod deferred;
 mod dentries;
 mod disk_cache;
@@ -17,18 +15,20 @@ mod events;
 mod leaders;
 mod marks;
 mod master;
+mod replay;
 mod router;
-mod smaller;
+mod shrink;
 mod snapshots;
 mod splits;
+mod trace;
 mod watcher;
 mod world;
 
-pub use account::{Account, Lasting, Message, Moment, Party, State, Tell, Timed};
 pub use deferred::{DEFERRED_MARKS, Programs};
 pub use disk_cache::{disk_cache_hits, enable_disk_cache};
 pub use marks::MARKS;
-pub use smaller::{Case, Parts};
+pub use shrink::{Case, Parts};
 pub use snapshots::run_snapshots;
+pub use trace::{Account, Lasting, Message, Moment, Party, State, Tell, Timed};
 pub use watcher::{FEED_MARKS, audit_feed, start_watcher};
 pub use world::{Config, Fault, World};

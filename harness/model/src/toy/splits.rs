@@ -17,8 +17,8 @@ use polyfs_schema::split::{Birth, Seat, Split};
 use rand::RngExt as _;
 
 use super::consensus::{Cut, Group, replica_id};
-use super::course::What;
 use super::events::Event;
+use super::replay::What;
 use super::world::World;
 
 /// The most milliseconds until the master learns of a split. It takes much longer when machines fail.

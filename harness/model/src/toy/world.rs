@@ -19,15 +19,15 @@ use polyfs_schema::time::{Instant, Now, Timestamp};
 use rand::{Rng as _, RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
-use super::account::{Account, Party, Tell};
 use super::client::Mount;
 use super::consensus::Group;
-use super::course::{Course, What};
 use super::deferred::Deferral;
 use super::events::{Askers, Event, Name, Own, Schedule};
 use super::master::Master;
+use super::replay::{Course, What};
 use super::router::Router;
 use super::splits::Splits;
+use super::trace::{Account, Party, Tell};
 use crate::generate::Mix;
 use crate::history::{ClientId, History};
 use crate::marks::Marks;

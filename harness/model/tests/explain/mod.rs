@@ -99,7 +99,7 @@ fn summary(explained: &Explained) -> String {
 
 /// A shrunk run is a valid run: if the original passes, it passes too.
 #[test]
-fn a_run_that_holds_holds_with_less_in_it() {
+fn a_passing_run_still_passes_when_shrunk() {
     for (seed, weather) in [
         (300, Weather::Crowded),
         (301, Weather::Rough),

@@ -16,7 +16,7 @@ use polyfs_schema::place::Ino;
 
 use super::super::*;
 use super::elastic::Content;
-use crate::join::Draw;
+use crate::join::Rng;
 use crate::placement::scatter_width_max;
 use crate::state::Founder;
 
@@ -50,7 +50,7 @@ struct Effort {
 }
 
 struct Cluster {
-    draw: Draw,
+    draw: Rng,
     now: Now,
     state: MasterState,
     controller: Controller,
@@ -96,7 +96,7 @@ impl Cluster {
             )
         });
         Self {
-            draw: Draw::new(1),
+            draw: Rng::new(1),
             now: Now::default(),
             controller: Controller::new(Now::default()),
             groups: groups.collect(),

@@ -9,7 +9,7 @@ use polyfs_schema::place::Ino;
 use super::super::survey::{copies, seats};
 use super::super::*;
 use super::elastic::{Content, Elastic};
-use crate::join::Draw;
+use crate::join::Rng;
 use crate::state::Founder;
 
 pub(super) const CALM: u64 = 2500;
@@ -44,7 +44,7 @@ impl Group {
 }
 
 pub(super) struct World {
-    pub(super) draw: Draw,
+    pub(super) draw: Rng,
     pub(super) step: u64,
     pub(super) state: MasterState,
     pub(super) controller: Controller,
@@ -95,7 +95,7 @@ impl World {
             );
         }
         Self {
-            draw: Draw::new(seed),
+            draw: Rng::new(seed),
             step: 0,
             state,
             controller: Controller::new(Now::default()),

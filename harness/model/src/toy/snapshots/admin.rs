@@ -20,8 +20,8 @@ use rand::{Rng as _, RngExt as _};
 use super::driver::Driver;
 use super::state::{REQUEST_TIMEOUT, SnapshotEvent, Snapshots, send};
 use crate::snapshots::{Cluster as _, Command};
-use crate::toy::account::Party;
 use crate::toy::events::Event;
+use crate::toy::trace::Party;
 use crate::toy::world::World;
 
 const POLL: Duration = Duration::from_millis(50);

@@ -20,9 +20,9 @@ use polyfs_schema::time::Timestamp;
 use polyfs_schema::vfs::Outcome;
 
 use crate::history::ClientId;
-use crate::toy::account::Party;
 use crate::toy::events::{Event, Origin};
 use crate::toy::router::From;
+use crate::toy::trace::Party;
 use crate::toy::world::World;
 
 /// How long the master and leaders wait for a region.

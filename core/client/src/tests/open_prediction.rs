@@ -54,10 +54,10 @@ fn files_of_another_mount(net: &mut Net, count: usize) -> Vec<(Name, Ino)> {
 }
 
 #[test]
-fn a_file_that_is_looked_up_and_read_like_those_before_is_asked_for_once() {
+fn a_predicted_open_needs_only_the_lookup() {
     let mut net = Net::new(2, 11);
     let files = files_of_another_mount(&mut net, 12);
-    let mut questions = Vec::new();
+    let mut queries = Vec::new();
     assert!(net.call(1, Call::GetAttr { ino: ROOT }).is_ok());
     for (name, ino) in files {
         let before = net.cluster.queries;
@@ -78,15 +78,15 @@ fn a_file_that_is_looked_up_and_read_like_those_before_is_asked_for_once() {
         };
         assert_eq!(net.call(1, read), Ok(Reply::Data(name.into())));
         if same_region(ROOT, ino) {
-            questions.push(net.cluster.queries - before);
+            queries.push(net.cluster.queries - before);
         }
     }
-    assert_eq!(questions.first(), Some(&2), "nothing is foreseen yet");
-    assert_eq!(questions.last(), Some(&1), "{questions:?}");
+    assert_eq!(queries.first(), Some(&2), "nothing is predicted yet");
+    assert_eq!(queries.last(), Some(&1), "{queries:?}");
 }
 
 /// A mount that has opened each file that it looked up, and the lookup of one more file.
-fn foreseeing(seed: u64) -> (Net, Call, Ino) {
+fn trained_mount(seed: u64) -> (Net, Call, Ino) {
     let mut net = Net::new(2, seed);
     let files = files_of_another_mount(&mut net, 12);
     let lookup = |name: &Name| Call::Lookup {
@@ -104,10 +104,10 @@ fn foreseeing(seed: u64) -> (Net, Call, Ino) {
 }
 
 #[test]
-fn a_lease_that_a_lookup_brought_is_given_back_when_nobody_uses_it() {
-    let (mut net, lookup, ino) = foreseeing(12);
+fn an_unused_lease_from_a_lookup_is_released() {
+    let (mut net, lookup, ino) = trained_mount(12);
     assert!(net.call(1, lookup).is_ok());
-    assert_eq!(net.cluster.holders(ino), 1, "it came along");
+    assert_eq!(net.cluster.holders(ino), 1, "the lookup brought the lease");
     net.pass(Duration::from_secs(5));
     assert_eq!(net.cluster.holders(ino), 1, "it may still be used");
     net.pass(Duration::from_secs(10));
@@ -116,15 +116,15 @@ fn a_lease_that_a_lookup_brought_is_given_back_when_nobody_uses_it() {
 
 /// P9: the mount is reporting that the file is not open, so the leader may free it. A lease in flight must not open it.
 #[test]
-fn a_lease_that_comes_while_the_file_is_disowned_is_not_used() {
-    let (mut net, lookup, ino) = foreseeing(13);
+fn a_lease_that_arrives_during_a_not_open_report_is_not_used() {
+    let (mut net, lookup, ino) = trained_mount(13);
     let before = net.cluster.queries;
     net.start(1, lookup);
     assert!(net.run_until(Duration::from_secs(1), |net| net.cluster.queries > before));
-    net.silent = true;
+    net.nodes_unreachable = true;
     net.input(1, Input::AskOpen { inos: vec![ino] });
     net.pass(Duration::from_millis(10));
-    net.silent = false;
+    net.nodes_unreachable = false;
     net.pass(Duration::from_secs(2));
     let before = net.cluster.queries;
     open(&mut net, 1, ino, READ);

@@ -7,8 +7,8 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::account::Tell;
-use super::course::{Again, Course, Draws, MatchBy, Noted, Step, What};
+use super::replay::{Again, Course, Draws, MatchBy, Noted, Step, What};
+use super::trace::Tell;
 use super::world::{Config, World, nanos};
 
 /// A recorded run that can be replayed and shrunk.
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_can_be_gone_through_again() {
+    fn a_run_can_be_replayed() {
         for seed in 0..10 {
             let (case, first) = Case::of(config(), seed, run);
             assert!(case.parts().faults > 0 && case.parts().messages > 0);
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_made_on_purpose_ends_in_the_small_case() {
+    fn a_deliberate_failure_shrinks_to_a_small_case() {
         let fails = |seed: &u64| removes_what_another_made(&mut World::new(config(), *seed));
         let seed = (0..100).find(fails).expect("some seed does it");
         let (mut case, failed) = Case::of(config(), seed, removes_what_another_made);

@@ -16,7 +16,7 @@ use super::content::{BOTH, create, end, open, read, start_sync, sync, write};
 use super::harness::Net;
 
 #[test]
-fn a_lost_lease_with_changed_content_is_told_once() {
+fn a_lost_lease_with_changed_content_is_reported_once() {
     let mut net = Net::new(1, 8);
     let file = create(&mut net, 0);
     write(&mut net, 0, file, 0, b"mine");
@@ -41,7 +41,7 @@ fn a_lost_lease_with_changed_content_is_told_once() {
 /// A write-back is applied but its response is lost, then another mount takes the file over and empties it. The first
 /// mount must stop reporting its own size (rough seed 2620).
 #[test]
-fn who_was_taken_over_shows_the_size_that_others_have_left() {
+fn a_fenced_mount_reports_the_size_that_others_have_left() {
     let mut net = Net::new(1, 8);
     let (ino, handle) = create(&mut net, 0);
     write(&mut net, 0, (ino, handle), 0, b"mine");
@@ -82,17 +82,17 @@ fn a_lost_lease_with_changed_attributes_loses_nothing() {
 
 /// P8: a mount with dirty data reacquires its exclusive lease even for a read. A shared one would admit other readers.
 #[test]
-fn who_has_unsaved_bytes_takes_back_all_it_held() {
+fn dirty_data_reacquires_the_exclusive_lease() {
     let mut net = Net::new(2, 15);
     let file = create(&mut net, 0);
     write(&mut net, 0, file, 0, b"old");
     sync(&mut net, 0, file.0);
-    net.cut_off = true;
+    net.partitioned = true;
     net.pass(LEASE_TERM - LEASE_RENEWAL - Duration::from_millis(100));
     write(&mut net, 0, file, 0, b"new");
     net.pass(Duration::from_millis(800));
     net.cluster.drop_leases();
-    net.cut_off = false;
+    net.partitioned = false;
     assert_eq!(&read(&mut net, 0, file, 0, 9)[..], b"new");
     let ours = net.cluster.held_by(SessionId(1), file.0);
     assert_eq!(ours, Some(LeaseKind::Exclusive));
@@ -102,7 +102,7 @@ fn who_has_unsaved_bytes_takes_back_all_it_held() {
 
 /// P8: a call that was partly applied before the lease was lost is not restarted over another mount's writes.
 #[test]
-fn half_of_a_call_is_not_done_again_over_others_bytes() {
+fn a_partly_applied_call_is_not_repeated_over_other_writes() {
     let mut net = Net::new(1, 20);
     let file = create(&mut net, 0);
     write(&mut net, 0, file, 0, &[1; 9000]);
@@ -129,7 +129,7 @@ fn half_of_a_call_is_not_done_again_over_others_bytes() {
 
 /// P9: an idle file that is open when its session ends must be kept for the next session if another mount unlinks it.
 #[test]
-fn the_next_session_is_made_known_where_files_are_open() {
+fn the_next_session_reacquires_the_leases_of_open_files() {
     let mut net = Net::new(1, 3);
     let file = create(&mut net, 0);
     net.cluster.end_session(SessionId(1));
@@ -164,7 +164,7 @@ fn a_session_ends_once() {
 }
 
 #[test]
-fn a_lease_that_ran_out_is_not_used() {
+fn an_expired_lease_is_not_used() {
     let mut net = Net::new(1, 11);
     let file = create(&mut net, 0);
     write(&mut net, 0, file, 0, b"old");
@@ -180,7 +180,7 @@ fn a_lease_that_ran_out_is_not_used() {
 
 /// Parts of a failed write may lie beyond the end of the file, and must not appear when it grows.
 #[test]
-fn what_failed_is_shut_out_though_the_file_stays_open() {
+fn a_failed_write_is_fenced_while_the_file_stays_open() {
     let mut net = Net::new(1, 7);
     let file = create(&mut net, 0);
     write(&mut net, 0, file, 0, &[1; 9000]);
@@ -197,7 +197,7 @@ fn what_failed_is_shut_out_though_the_file_stays_open() {
 
 /// This holds even if the lease is recalled meanwhile: under a later lease, the write would be fenced.
 #[test]
-fn what_was_written_after_bytes_that_are_lost_is_saved() {
+fn writes_after_a_lost_write_are_saved() {
     for seed in 100..150 {
         let mut net = Net::new(2, seed);
         let file = create(&mut net, 0);
@@ -230,7 +230,7 @@ fn what_was_written_after_bytes_that_are_lost_is_saved() {
 /// P8: a region may gain replicas while this mount sends it no request. If its first node then dies, the mount must
 /// find the next leader to reclaim its leases, or that leader grants them to others.
 #[test]
-fn who_only_holds_leases_learns_where_the_next_leaders_may_be() {
+fn an_idle_lease_holder_learns_of_new_replicas() {
     let mut net = Net::new(1, 3);
     let file = create(&mut net, 0);
     let group = net.clients[0].parts.regions.meta_group(file.0).unwrap();

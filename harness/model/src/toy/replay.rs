@@ -15,8 +15,8 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Handle, LockOwner, Outcome, Reply};
 use rand_chacha::ChaCha8Rng;
 
-use super::account::{Party, kind_of};
 use super::events::{Event, Name, Own};
+use super::trace::{Party, kind_of};
 use super::world::World;
 use crate::history::ClientId;
 

@@ -6,9 +6,9 @@ use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
 /// A SplitMix64 generator. It is not cryptographically secure.
-pub(crate) struct Draw(SplitMix64);
+pub(crate) struct Rng(SplitMix64);
 
-impl Draw {
+impl Rng {
     pub(crate) fn new(seed: u64) -> Self {
         Self(SplitMix64::seed_from_u64(seed))
     }

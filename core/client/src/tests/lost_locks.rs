@@ -47,14 +47,14 @@ fn uses((ino, handle): (Ino, Handle)) -> [Call; 5] {
         handle: Some(handle),
         data_only: true,
     };
-    let cut = Call::SetAttr {
+    let truncate = Call::SetAttr {
         ino,
         set: SetAttr::default(),
         size: Some(1),
         handle: Some(handle),
     };
     let cached = Call::Revalidate { ino, handle };
-    [read, write_call((ino, handle)), sync, cut, cached]
+    [read, write_call((ino, handle)), sync, truncate, cached]
 }
 
 const fn flush((ino, handle): (Ino, Handle), owner: LockOwner) -> Call {
@@ -67,7 +67,7 @@ fn text(net: &Net, ino: Ino) -> &[u8] {
 
 /// This holds for locks that the region granted, and for delegated ones.
 #[test]
-fn whoever_had_a_file_open_whose_locks_are_lost_is_shut_out_until_it_closes() {
+fn open_handles_fail_after_their_locks_are_lost() {
     for delegated in [false, true] {
         let mut net = Net::new(2, 1);
         let file = create(&mut net, 0);
@@ -105,7 +105,7 @@ fn whoever_had_a_file_open_whose_locks_are_lost_is_shut_out_until_it_closes() {
 }
 
 #[test]
-fn only_what_is_locked_is_lost() {
+fn only_files_that_are_still_locked_lose_their_handles() {
     for (from, lost) in [(0, false), (1, true)] {
         let mut net = Net::new(1, 2);
         let file = create(&mut net, 0);
@@ -141,7 +141,7 @@ fn only_what_is_locked_is_lost() {
 
 /// The mount learns of the session's end from the master, or from the region when it retries the lock.
 #[test]
-fn who_waits_for_a_lock_when_others_are_lost_gets_none() {
+fn a_waiting_lock_call_fails_when_held_locks_are_lost() {
     for early in 0..16 {
         let mut net = Net::new(2, 3);
         let file = create(&mut net, 0);
@@ -164,13 +164,13 @@ fn who_waits_for_a_lock_when_others_are_lost_gets_none() {
 
 /// Otherwise calls in progress, and write-back that has no slot yet, would continue under the next session.
 #[test]
-fn what_was_under_way_when_locks_were_lost_ends_with_them() {
+fn calls_in_progress_fail_when_locks_are_lost() {
     let mut net = Net::new(1, 4);
     let file = create(&mut net, 0);
     write(&mut net, 0, file, 0, &[1; 9000]);
     sync(&mut net, 0, file.0);
     net.call(0, set(file.0, A, 0)).unwrap();
-    net.silent = true;
+    net.nodes_unreachable = true;
     for _ in 0..SLOTS_PER_SESSION {
         // Fill the slots of both regions: each has only its share.
         for ino in [ROOT, Ino::new(Place(PLACES - 1), 1)] {
@@ -179,11 +179,11 @@ fn what_was_under_way_when_locks_were_lost_ends_with_them() {
         }
     }
     write(&mut net, 0, file, 0, &[2; 9000]);
-    let [read, _, sync, cut, _] = uses(file);
-    let under_way = [sync, cut, read].map(|call| net.start(0, call));
+    let [read, _, sync, truncate, _] = uses(file);
+    let under_way = [sync, truncate, read].map(|call| net.start(0, call));
     net.cluster.end_session(SessionId(1));
     net.pass(SESSION_RENEWAL + REQUEST_DEADLINE);
-    net.silent = false;
+    net.nodes_unreachable = false;
     net.pass(Duration::from_secs(5));
     assert!(net.cluster.chunks.values().all(|chunk| chunk[0] == 1));
     for id in under_way {
@@ -194,21 +194,21 @@ fn what_was_under_way_when_locks_were_lost_ends_with_them() {
 /// The regions may not know yet that the session has ended, and that another mount holds the lock that guards the
 /// names.
 #[test]
-fn who_relies_on_locks_changes_no_names_once_the_master_may_have_ended_the_session() {
+fn a_lock_holder_changes_no_names_while_its_session_is_uncertain() {
     for locked in [false, true] {
         let mut net = Net::new(1, 6);
         let file = create(&mut net, 0);
         if locked {
             net.call(0, set(file.0, A, 0)).unwrap();
         }
-        net.master_silent = true;
+        net.master_unreachable = true;
         net.pass(SESSION_TERM);
         let inodes = net.cluster.inodes.len();
         let made = net.start(0, make(ROOT, b"guarded", FileKind::Regular));
         net.pass(Duration::from_secs(1));
         assert_eq!(net.cluster.inodes.len() == inodes, locked);
         assert_eq!(net.outcomes.contains_key(&(0, made)), !locked);
-        net.master_silent = false;
+        net.master_unreachable = false;
         net.pass(Duration::from_secs(1));
         assert!(net.outcomes[&(0, made)].is_ok(), "the session lives on");
     }
@@ -216,11 +216,11 @@ fn who_relies_on_locks_changes_no_names_once_the_master_may_have_ended_the_sessi
 
 /// Such changes occupy no slot while they wait, and wait only as long as the mount holds locks.
 #[test]
-fn names_that_wait_for_the_master_hold_up_nothing_else() {
+fn name_changes_that_wait_for_the_master_block_nothing_else() {
     let mut net = Net::new(1, 9);
     let file = create(&mut net, 0);
     net.call(0, set(file.0, A, 0)).unwrap();
-    net.master_silent = true;
+    net.master_unreachable = true;
     net.pass(SESSION_TERM);
     let make = |number: u8| make(ROOT, &[b'n', b'a' + number], FileKind::Regular);
     let made: Vec<_> = (0..SLOTS_PER_SESSION)

@@ -68,7 +68,7 @@ fn set(real: &mut Real, set: SetAttr) -> Attr {
 }
 
 /// A root with 21 files, split across three regions.
-fn cut() -> Real {
+fn split_root() -> Real {
     let mut real = Real::new();
     for number in 0..20 {
         create(&mut real, number);
@@ -79,8 +79,8 @@ fn cut() -> Real {
 }
 
 #[test]
-fn a_directory_is_shown_over_all_its_parts_though_the_master_knows_of_none() {
-    let mut real = cut();
+fn a_split_directory_merges_its_parts_before_the_master_knows_of_the_split() {
+    let mut real = split_root();
     for number in 21..40 {
         if number == 30 {
             // The mount learns of this split while it gathers the parts.
@@ -110,11 +110,11 @@ fn a_directory_is_shown_over_all_its_parts_though_the_master_knows_of_none() {
 }
 
 #[test]
-fn of_many_regions_frames_name_those_in_use() {
+fn lease_frames_name_only_active_regions_when_there_are_many() {
     let idle = |real: &mut Real| (0..50).for_each(|_| real.pass(LEASE_RENEWAL));
-    let mut real = cut();
+    let mut real = split_root();
     idle(&mut real);
-    assert_eq!(real.named.len(), 3, "so few never rest");
+    assert_eq!(real.named.len(), 3, "with so few regions, all are named");
     real.split(1, &[10, 20, 30, 40, 50, 60, 70]);
     let ino = create(&mut real, 21).ino;
     let flags = OpenFlags::default();
@@ -135,7 +135,7 @@ fn of_many_regions_frames_name_those_in_use() {
 /// The kernel requests a directory's attributes after each create.
 #[test]
 fn a_create_and_a_stat_of_its_directory_are_one_round_trip() {
-    let mut real = cut();
+    let mut real = split_root();
     stat(&mut real);
     for number in 21..60 {
         real.asked.clear();
@@ -152,8 +152,8 @@ fn a_create_and_a_stat_of_its_directory_are_one_round_trip() {
 }
 
 #[test]
-fn what_is_set_holds_in_every_part() {
-    let mut real = cut();
+fn setattr_applies_to_every_part_of_a_split_directory() {
+    let mut real = split_root();
     let (mode, gid) = (Some(0o755 | MODE_SGID), Some(9));
     let dir = set(
         &mut real,
@@ -185,12 +185,12 @@ fn what_is_set_holds_in_every_part() {
 }
 
 #[test]
-fn a_lease_lives_through_a_split() {
+fn a_lease_survives_a_split() {
     let mut real = Real::new();
     // The first create admits the session.
     create(&mut real, 0);
     let ino = create(&mut real, 1).ino;
-    assert!(ino.place() > ROOT.place(), "it is cut off");
+    assert!(ino.place() > ROOT.place(), "it moves to the child");
     real.split(1, &[1]);
     real.asked.clear();
     for _ in 0..8 {
@@ -208,7 +208,7 @@ fn a_lease_lives_through_a_split() {
 /// Leases outlive close. A mount that fills a directory could hold more than one assertion can list, and would then
 /// stall for a lease term at each split.
 #[test]
-fn who_has_made_many_files_goes_on_at_once_after_a_split() {
+fn a_mount_with_many_leases_does_not_stall_after_a_split() {
     let mut real = Real::new();
     for number in 0..10_200 {
         create(&mut real, number);
@@ -218,7 +218,7 @@ fn who_has_made_many_files_goes_on_at_once_after_a_split() {
 }
 
 /// A lookup of an absent name in this cell of the root's bucket.
-fn looking(cell: u8) -> Call {
+fn lookup_in_cell(cell: u8) -> Call {
     let mut names = (0_u32..).map(|number| format!("n{number}").into_bytes());
     let place = Place::new(ROOT.bucket(), cell);
     let name = names.find(|name| NameHash::of(SALT, name).place(ROOT) == place);
@@ -229,9 +229,9 @@ fn looking(cell: u8) -> Call {
 }
 
 /// Whether such a lookup reaches a region.
-fn asks_for(real: &mut Real, cell: u8) -> bool {
+fn sends_lookup(real: &mut Real, cell: u8) -> bool {
     real.asked.clear();
-    assert_eq!(real.call(looking(cell)), Err(FsError::NotFound));
+    assert_eq!(real.call(lookup_in_cell(cell)), Err(FsError::NotFound));
     !real.asked.is_empty()
 }
 
@@ -239,12 +239,12 @@ fn asks_for(real: &mut Real, cell: u8) -> bool {
 #[test]
 fn no_view_of_the_parent_outlives_an_assertion_to_its_child() {
     let mut real = Real::new();
-    assert!(asks_for(&mut real, 200));
-    assert!(!asks_for(&mut real, 200));
+    assert!(sends_lookup(&mut real, 200));
+    assert!(!sends_lookup(&mut real, 200));
     real.split(1, &[192]);
     real.mute = Some(GroupId(1));
     real.pass(LEASE_RENEWAL);
-    assert!(asks_for(&mut real, 200));
+    assert!(sends_lookup(&mut real, 200));
 }
 
 /// P8: the child has received this mount's complete assertion, and the mount had no earlier grant from the parent.
@@ -252,11 +252,11 @@ fn no_view_of_the_parent_outlives_an_assertion_to_its_child() {
 fn a_first_grant_that_a_split_has_overtaken_is_not_used() {
     let mut real = Real::new();
     real.split(1, &[128]);
-    assert!(asks_for(&mut real, 5));
+    assert!(sends_lookup(&mut real, 5));
     real.held_back = Some(Vec::new());
     // The first query admits the session, and the second is granted a view.
-    real.start(looking(200));
-    real.start(looking(200));
+    real.start(lookup_in_cell(200));
+    real.start(lookup_in_cell(200));
     let late = real.held_back.replace(Vec::new()).unwrap();
     real.split(2, &[192]);
     real.mute = Some(GroupId(2));
@@ -265,13 +265,13 @@ fn a_first_grant_that_a_split_has_overtaken_is_not_used() {
     for answer in late {
         real.input(answer);
     }
-    assert!(asks_for(&mut real, 200));
+    assert!(sends_lookup(&mut real, 200));
 }
 
 /// Otherwise a mount that has only reserved inode numbers stalls changes for a lease term after a split (growing seed
 /// 382).
 #[test]
-fn no_leader_waits_for_who_was_shown_nothing() {
+fn a_session_is_admitted_only_with_its_first_view() {
     let mut real = Real::new();
     real.call(Call::ListXattr { ino: ROOT }).unwrap();
     assert!(!real.is_admitted());
