@@ -36,6 +36,21 @@ struct Retired {
     run: BlockRun,
 }
 
+#[derive(Debug)]
+struct Pinned {
+    blocks: u32,
+    holders: u32,
+}
+
+/// Numbers of blocks, over all data files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Counts {
+    pub(crate) free: u64,
+    pub(crate) total: u64,
+    /// Dropped from their page maps, but not yet reusable (rule 3).
+    pub(crate) retired: u64,
+}
+
 #[derive(Debug, Default)]
 struct Bits {
     words: Vec<u64>,
@@ -69,7 +84,8 @@ pub(crate) struct Allocator {
     raw: RunSet,
     /// Bytes that are not on the disk yet.
     pub(super) fresh: FreshBlocks,
-    pins: BTreeMap<(u32, u32), (u32, u32)>,
+    /// Pinned extents, by file and first block.
+    pins: BTreeMap<(u32, u32), Pinned>,
     retired: VecDeque<Retired>,
     retired_blocks: u64,
     epoch: u64,
@@ -185,6 +201,7 @@ impl Allocator {
     }
 
     fn taken(&mut self, run: BlockRun) {
+        self.assert_unused(run);
         assert!(
             !self.fresh.has_any_of(run),
             "{run:?}: what is free is not in memory"
@@ -194,6 +211,22 @@ impl Allocator {
             self.holes.remove(hole);
             self.unbacked.insert(hole);
         }
+    }
+
+    fn assert_unused(&self, run: BlockRun) {
+        assert!(
+            self.exists(run),
+            "{run:?}: a free block lies inside its file"
+        );
+        let bits = &self.mapped[&run.file];
+        assert!(
+            !run.blocks().any(|block| bits.has(block)),
+            "{run:?}: a free block is in no page map"
+        );
+        assert!(
+            self.pinned_parts(run).is_empty(),
+            "{run:?}: a free block is not pinned"
+        );
     }
 
     /// Whether the filesystem may have to find room for some of it.
@@ -215,6 +248,10 @@ impl Allocator {
     /// Puts blocks back that were taken and never mapped or pinned.
     pub(crate) fn put_back(&mut self, run: BlockRun) {
         self.free.insert(run);
+        assert!(
+            self.free.blocks() + self.mapped_blocks <= self.blocks,
+            "free and mapped blocks fit the files"
+        );
         for hole in self.unbacked.common(run) {
             self.unbacked.remove(hole);
             self.holes.insert(hole);
@@ -310,7 +347,11 @@ impl Allocator {
         before
             .into_iter()
             .chain(inside)
-            .map(|(&(file, first), &(count, _))| BlockRun { file, first, count })
+            .map(|(&(file, first), pin)| BlockRun {
+                file,
+                first,
+                count: pin.blocks,
+            })
             .filter(|pin| pin.end() > run.first)
             .collect()
     }
@@ -345,6 +386,10 @@ impl Allocator {
 
     /// Everything dropped before `epoch` is dropped durably.
     pub(crate) fn durable_through(&mut self, epoch: u64) {
+        assert!(
+            epoch <= self.epoch,
+            "only an epoch that has begun becomes durable"
+        );
         self.durable_epoch = self.durable_epoch.max(epoch);
         self.release();
     }
@@ -389,19 +434,22 @@ impl Allocator {
 
     /// Holds the blocks of an extent; extents never overlap.
     pub(crate) fn pin(&mut self, run: BlockRun) {
-        let pin = self
-            .pins
-            .entry((run.file, run.first))
-            .or_insert((run.count, 0));
-        assert_eq!(pin.0, run.count, "pins of one place hold the same extent");
-        pin.1 += 1;
+        let pin = self.pins.entry((run.file, run.first)).or_insert(Pinned {
+            blocks: run.count,
+            holders: 0,
+        });
+        assert_eq!(
+            pin.blocks, run.count,
+            "pins of one place hold the same extent"
+        );
+        pin.holders += 1;
     }
 
     /// Whether an extent is held.
     pub(crate) fn is_pinned(&self, run: BlockRun) -> bool {
         self.pins
             .get(&(run.file, run.first))
-            .is_some_and(|pin| pin.0 == run.count)
+            .is_some_and(|pin| pin.blocks == run.count)
     }
 
     /// Whether blocks belong to a held extent.
@@ -410,7 +458,7 @@ impl Allocator {
             .pins
             .range((run.file, 0)..=(run.file, run.first))
             .next_back();
-        at_or_before.is_some_and(|(&(_, first), &(count, _))| first + count >= run.end())
+        at_or_before.is_some_and(|(&(_, first), pin)| first + pin.blocks >= run.end())
     }
 
     /// Whether blocks are marked by pins and maps in a way that a new pin at open would contradict.
@@ -422,8 +470,9 @@ impl Allocator {
     pub(crate) fn unpin(&mut self, run: BlockRun) {
         let key = (run.file, run.first);
         let pin = self.pins.get_mut(&key).expect("a pin is dropped once");
-        pin.1 -= 1;
-        if pin.1 > 0 {
+        assert_eq!(pin.blocks, run.count, "an extent is unpinned whole");
+        pin.holders -= 1;
+        if pin.holders > 0 {
             return;
         }
         self.pins.remove(&key);
@@ -446,6 +495,10 @@ impl Allocator {
             .unpunched
             .largest(count)
             .filter(|run| run.count >= least)?;
+        assert!(
+            self.free.has_all(run),
+            "{run:?}: only free blocks are punched"
+        );
         self.free.remove(run);
         self.unpunched.remove(run);
         Some(run)
@@ -466,8 +519,7 @@ impl Allocator {
 
     /// Whether so much is free, in pieces, that small writes fill them rather than let the files grow.
     pub(crate) fn has_spare_pieces(&self) -> bool {
-        let (free, all, _) = self.counts();
-        free > all / 8
+        self.free.blocks() > self.blocks / 8
     }
 
     /// Blocks that are in use for their pins alone.
@@ -475,12 +527,35 @@ impl Allocator {
         if self.withhold {
             return 0;
         }
-        let (free, all, _) = self.counts();
-        all - free - self.mapped_blocks
+        self.blocks - self.free.blocks() - self.mapped_blocks
     }
 
-    /// Blocks free, in all, and waiting for rule 3.
-    pub(crate) fn counts(&self) -> (u64, u64, u64) {
-        (self.free.blocks(), self.blocks, self.retired_blocks)
+    pub(crate) fn counts(&self) -> Counts {
+        Counts {
+            free: self.free.blocks(),
+            total: self.blocks,
+            retired: self.retired_blocks,
+        }
+    }
+
+    /// Recomputes the counters and compares all sets of blocks.
+    #[cfg(test)]
+    pub(crate) fn check_invariants(&self) {
+        let words = self.mapped.values().flat_map(|bits| &bits.words);
+        let mapped: u64 = words.map(|word| u64::from(word.count_ones())).sum();
+        assert_eq!(mapped, self.mapped_blocks, "mapped blocks are counted");
+        let retired: u64 = self.retired.iter().map(|it| u64::from(it.run.count)).sum();
+        assert_eq!(retired, self.retired_blocks, "retired blocks are counted");
+        assert!(
+            self.retired.iter().is_sorted_by_key(|it| it.epoch),
+            "blocks retire in epoch order"
+        );
+        self.free.iter().for_each(|run| self.assert_unused(run));
+        for run in self.holes.iter().chain(self.unpunched.iter()) {
+            assert!(
+                self.free.has_all(run),
+                "{run:?}: only free blocks are holes or wait to be punched"
+            );
+        }
     }
 }

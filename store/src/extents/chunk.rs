@@ -278,6 +278,7 @@ impl<D: Dir, M: PageMapsMut> ChunkPages<'_, D, M> {
             }
             _ => self.piece(key, pages.start, run, &bytes[head..tail]),
         };
+        assert_eq!(piece.run(), run, "every mapped page has a checksum");
         let (dropped, mapped) = map.replace(&pages, vec![piece]);
         changes.dropped.extend(dropped);
         for run in mapped {
@@ -413,6 +414,7 @@ impl<D: Dir, M: PageMapsMut> ChunkPages<'_, D, M> {
             });
             block += old.run().count;
         }
+        assert_eq!(block, run.end(), "a rewritten chunk fills its new extent");
         self.files
             .write_blocks(run, buffer.as_slice(), Writer::Request)?;
         changes.dropped.extend(map.replace(&all, pieces).0);
@@ -465,6 +467,10 @@ impl<D: Dir, M: PageMapsMut> ChunkPages<'_, D, M> {
             self.files.put_blocks(run, own)?;
             page += u16::try_from(run.count).expect("a run of a chunk's pages");
         }
+        assert_eq!(
+            page, pages.end,
+            "every overwritten page gets one fresh block"
+        );
         changes.dropped.extend(map.replace(&pages, pieces).0);
         Ok(())
     }

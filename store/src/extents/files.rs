@@ -13,12 +13,12 @@ use bytes::Bytes;
 use polyfs_schema::limits::PAGE_BYTES;
 use polyfs_schema::planted;
 
-use super::allocator::{Allocator, Changes};
+use super::allocator::{Allocator, Changes, Counts};
 use super::checksum::Crc;
 use super::data_file::{DataFile, Way, Writer};
 use super::page_crcs::{self, PageCrcs};
 use super::run::BlockRun;
-use crate::aligned::AlignedBuffer;
+use crate::aligned::{AlignedBuffer, BLOCK_BYTES};
 use crate::disk::{Dir, Disk, DiskError, OpenMode};
 use crate::extent_ref::ExtentRef;
 use crate::state::{Poison, Reserve, Share, StoreError};
@@ -329,6 +329,11 @@ impl<D: Dir> DataFiles<D> {
             bytes: u32::try_from(bytes.len()).expect("an extent fits a data file"),
             crc,
         };
+        assert_eq!(
+            run_of(&extent),
+            Some(run),
+            "an extent covers exactly its blocks"
+        );
         self.page_crcs.insert(extent, pages);
         self.space().pin(run);
         let pin = Pin {
@@ -434,10 +439,17 @@ impl<D: Dir> DataFiles<D> {
     #[must_use]
     pub fn usage(&self) -> Usage {
         let space = self.space();
-        let (free, all, retired) = space.counts();
+        #[cfg(test)]
+        space.check_invariants();
+        let Counts {
+            free,
+            total,
+            retired,
+        } = space.counts();
+        assert!(space.holes() <= free, "holes are free blocks");
         Usage {
             holes: space.holes() * BLOCK,
-            used: (all - free) * BLOCK,
+            used: (total - free) * BLOCK,
             free: free * BLOCK,
             retired: retired * BLOCK,
             kept: space.only_pinned() * BLOCK,
@@ -637,6 +649,10 @@ impl<D: Dir> DataFiles<D> {
             run.count as usize * PAGE_BYTES,
             "a run is written whole"
         );
+        assert!(
+            bytes.as_ptr().addr().is_multiple_of(BLOCK_BYTES),
+            "blocks are written from aligned memory"
+        );
         let file = self
             .file(run.file)
             .expect("an allocated run lies in a file");
@@ -718,7 +734,10 @@ impl<D: Dir> DataFiles<D> {
     }
 
     pub(crate) fn durable_through(&self, epoch: u64) {
-        self.space().durable_through(epoch);
+        let mut space = self.space();
+        space.durable_through(epoch);
+        #[cfg(test)]
+        space.check_invariants();
     }
 
     pub(crate) fn enter(&self) -> ReadGuard {

@@ -69,6 +69,11 @@ impl FreshBlocks {
     }
 
     fn put(&mut self, run: BlockRun, mut bytes: Bytes) {
+        assert_eq!(
+            bytes.len(),
+            run.count as usize * PAGE_BYTES,
+            "fresh blocks are whole"
+        );
         for block in run.blocks() {
             // What is left of a buffer of several blocks must not keep all of it.
             let own = match run.count {

@@ -114,6 +114,14 @@ impl PageMap {
         new: Vec<Piece>,
     ) -> (Vec<BlockRun>, Vec<BlockRun>) {
         let new: Vec<Page> = new.iter().flat_map(pages_of).collect();
+        assert!(
+            new.is_sorted_by(|one, next| one.page < next.page),
+            "a page map lists each page once, in order"
+        );
+        assert!(
+            new.iter().all(|it| pages.contains(&it.page.into())),
+            "new pages lie in the range that they replace"
+        );
         let places = self.places(pages);
         let change = difference(&self.pages[places.clone()], &new);
         self.pages.splice(places, new);

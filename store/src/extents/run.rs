@@ -36,10 +36,19 @@ impl RunSet {
     }
 
     fn unlink(&mut self, run: BlockRun) {
-        self.runs.remove(&(run.file, run.first));
-        self.by_size.remove(&(run.count, run.file, run.first));
+        let count = self.runs.remove(&(run.file, run.first));
+        assert_eq!(count, Some(run.count), "only a whole run is unlinked");
+        let was_indexed = self.by_size.remove(&(run.count, run.file, run.first));
+        assert!(was_indexed, "every run is indexed by its size");
         self.blocks -= u64::from(run.count);
         self.short -= short(run);
+    }
+
+    /// All runs, in order.
+    #[cfg(test)]
+    pub(crate) fn iter(&self) -> impl Iterator<Item = BlockRun> {
+        let runs = self.runs.iter();
+        runs.map(|(&(file, first), &count)| BlockRun { file, first, count })
     }
 
     /// The runs of this set that overlap `run`, whole.

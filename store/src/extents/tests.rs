@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::allocator::{Allocator, Changes};
+use super::allocator::{Allocator, Changes, Counts};
 use super::run::BlockRun;
 use crate::memory::Dice;
 
@@ -10,6 +10,15 @@ type Blocks = BTreeSet<(u32, u32)>;
 
 fn blocks(run: BlockRun) -> impl Iterator<Item = (u32, u32)> {
     run.each().map(|one| (one.file, one.first))
+}
+
+/// The counts of a file of 60 blocks in which none is retired.
+fn settled(used: u64) -> Counts {
+    Counts {
+        free: 60 - used,
+        total: 60,
+        retired: 0,
+    }
 }
 
 /// Everything that may refer to a block, kept the slow way.
@@ -123,7 +132,8 @@ fn nothing_that_anybody_refers_to_is_given_out_and_all_else_comes_back() {
         let epoch = space.freeze();
         space.durable_through(epoch);
         let used = oracle.mapped().len() as u64;
-        assert_eq!(space.counts(), (60 - used, 60, 0), "seed {seed}");
+        space.check_invariants();
+        assert_eq!(space.counts(), settled(used), "seed {seed}");
     }
 }
 
@@ -151,11 +161,7 @@ fn what_is_derived_at_open_is_what_was_there() {
         derived.derive_free();
         let mut used = oracle.mapped();
         used.extend(oracle.pins.iter().flat_map(|run| blocks(*run)));
-        assert_eq!(
-            derived.counts(),
-            (60 - used.len() as u64, 60, 0),
-            "seed {seed}"
-        );
+        assert_eq!(derived.counts(), settled(used.len() as u64), "seed {seed}");
         while let Some(run) = derived.take(1) {
             assert!(
                 blocks(run).all(|block| !used.contains(&block)),

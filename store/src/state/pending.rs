@@ -79,6 +79,10 @@ impl<V: Size> Row<V> {
 
     /// Sets the newest version aside for the views that look at it, and forgets what none looks at.
     fn replace(&mut self, new: Version<V>, viewed: &Viewed) {
+        assert!(
+            new.commit >= self.newest.commit,
+            "a row's versions are in commit order"
+        );
         let mut until = new.commit;
         let old = std::mem::replace(&mut self.newest, new);
         if viewed.is_empty() {

@@ -120,6 +120,10 @@ impl Shelf {
     pub(super) fn commit(&mut self, batch: Tables) {
         self.now.at += 1;
         let (at, viewed) = (self.now.at, &self.viewed);
+        assert!(
+            viewed.keys().next_back() < Some(&at),
+            "no view sees a commit before it is complete"
+        );
         self.now
             .active
             .change(|tables| tables.take_in(batch, at, viewed));
@@ -159,6 +163,10 @@ impl Shelf {
     /// The frozen generation is durable and in `base`; what nobody needs any more is the caller's to drop.
     pub(super) fn settle(&mut self, base: Base) -> (Option<Arc<Generation>>, Arc<Base>) {
         let frozen = self.now.frozen.take();
+        assert!(
+            frozen.is_some(),
+            "a checkpoint ends with the generation that it froze"
+        );
         (
             frozen,
             std::mem::replace(&mut self.now.base, Arc::new(base)),

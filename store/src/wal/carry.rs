@@ -179,6 +179,10 @@ impl LogIndex {
         let ticket = self.draw_ticket();
         let incarnation = self.groups[&record.group()].incarnation;
         let append = append.unwrap_or(ticket);
+        assert!(
+            incarnation <= append,
+            "a copied record belongs to the group's current incarnation"
+        );
         let release = Release::default();
         self.enqueue(Queued {
             ticket,

@@ -45,7 +45,14 @@ pub(crate) struct Slot {
     /// Where its last durable copy is; None until the first is.
     pub(crate) at: Option<Position>,
     /// Its content while it is cached.
-    pub(crate) cached: Option<Box<(Bytes, PayloadRef)>>,
+    pub(crate) cached: Option<Box<Content>>,
+}
+
+/// The bytes of a cached entry.
+#[derive(Clone, Debug)]
+pub(crate) struct Content {
+    pub(crate) head: Bytes,
+    pub(crate) payload: PayloadRef,
 }
 
 /// What a truncation, purge or destruction makes superfluous once it is durable.
@@ -153,6 +160,13 @@ impl GroupLog {
             all.take(latest.at);
         }
         all
+    }
+
+    /// The positions of its durable records.
+    pub(crate) fn positions(&self) -> impl Iterator<Item = Position> {
+        let latest = [&self.created, &self.vote, &self.committed, &self.purged];
+        let entries = self.slots.values().filter_map(|slot| slot.at);
+        latest.into_iter().filter_map(|it| it.at).chain(entries)
     }
 
     /// Whether one of the latest values lies in `segment`.

@@ -14,7 +14,7 @@ use polyfs_schema::limits::EXTENT_PAYLOAD_BYTES_MIN;
 use super::batch::BATCH_HEADER_BYTES;
 use super::carry::Carrying;
 use super::error::{LogError, Poison};
-use super::group::{GroupLog, Release, Slot};
+use super::group::{Content, GroupLog, Release, Slot};
 use super::live::Live;
 use super::record::{LogEntry, PayloadRef, Record};
 use super::segment::{Position, SegmentId};
@@ -149,6 +149,14 @@ pub enum Pressure {
     Full,
 }
 
+/// An entry's place in the cache's eviction order.
+#[derive(Clone, Copy, Debug)]
+struct CacheKey {
+    group: GroupId,
+    index: u64,
+    ticket: Ticket,
+}
+
 /// The log's shared memory.
 #[derive(Debug)]
 pub struct LogIndex {
@@ -161,7 +169,7 @@ pub struct LogIndex {
     pub(crate) durable: Ticket,
     in_flight: bool,
     pub(crate) mark_due: bool,
-    cache: VecDeque<(GroupId, u64, Ticket)>,
+    cache: VecDeque<CacheKey>,
     cache_sweep_at: usize,
     cached_bytes: usize,
     pub(crate) live: Live,
@@ -219,12 +227,12 @@ impl LogIndex {
         if matches!(record, Record::Entry { .. }) && self.pressure() == Pressure::Full {
             return Err(LogError::Full);
         }
-        self.check_laws(&record);
+        self.check_record(&record);
         let queued = self.admit(record);
         Ok(self.enqueue(queued))
     }
 
-    fn check_laws(&self, record: &Record) {
+    fn check_record(&self, record: &Record) {
         if let Record::Entry { entry, .. } = record
             && let PayloadRef::InLog(bytes) = &entry.payload
         {
@@ -264,6 +272,10 @@ impl LogIndex {
 
     pub(crate) fn enqueue(&mut self, queued: Queued) -> Ticket {
         let ticket = queued.ticket;
+        assert_eq!(
+            ticket, self.last_ticket,
+            "records are queued in ticket order"
+        );
         self.queue_bytes += queued.record.encoded_bytes();
         self.queue.push_back(queued);
         self.evict();
@@ -307,7 +319,7 @@ impl LogIndex {
             }
             self.groups[&id].incarnation
         };
-        self.cached_bytes -= release.cached_bytes;
+        uncount(&mut self.cached_bytes, release.cached_bytes);
         Queued {
             ticket,
             record,
@@ -329,15 +341,25 @@ impl LogIndex {
             term: entry.term,
             bytes: u32::try_from(bytes).expect("a record fits a batch"),
             at: None,
-            cached: Some(Box::new((entry.head.clone(), entry.payload.clone()))),
+            cached: Some(Box::new(Content {
+                head: entry.head.clone(),
+                payload: entry.payload.clone(),
+            })),
         };
         if let Some(old) = group.insert(entry, slot) {
             // Only recovery comes here: the older copy of an entry that was carried forward.
             old.at.into_iter().for_each(|at| self.live.remove(at));
-            self.cached_bytes -= old.cached.as_ref().map_or(0, |_| slot_bytes(&old));
+            uncount(
+                &mut self.cached_bytes,
+                old.cached.as_ref().map_or(0, |_| slot_bytes(&old)),
+            );
         }
         self.cached_bytes += bytes;
-        self.cache.push_back((id, entry.index, ticket));
+        self.cache.push_back(CacheKey {
+            group: id,
+            index: entry.index,
+            ticket,
+        });
     }
 
     /// Drops the oldest cached entries beyond the limit; what is not durable yet stays, as it is nowhere else.
@@ -351,7 +373,8 @@ impl LogIndex {
                     break;
                 }
                 slot.cached = None;
-                self.cached_bytes -= slot_bytes(slot);
+                let bytes = slot_bytes(slot);
+                uncount(&mut self.cached_bytes, bytes);
             }
             self.cache.pop_front();
         }
@@ -368,15 +391,15 @@ impl LogIndex {
         let group = self.groups.get_mut(&id);
         for slot in group.into_iter().flat_map(|group| group.slots.values_mut()) {
             if slot.at.is_some() && slot.cached.take().is_some() {
-                self.cached_bytes -= slot_bytes(slot);
+                uncount(&mut self.cached_bytes, slot_bytes(slot));
             }
         }
     }
 
     /// The entry that a note in the cache's order is about; None when it is gone.
-    fn cached_slot(&mut self, (id, index, ticket): (GroupId, u64, Ticket)) -> Option<&mut Slot> {
-        let slot = self.groups.get_mut(&id)?.slots.get_mut(&index)?;
-        (slot.ticket == ticket && slot.cached.is_some()).then_some(slot)
+    fn cached_slot(&mut self, key: CacheKey) -> Option<&mut Slot> {
+        let slot = self.groups.get_mut(&key.group)?.slots.get_mut(&key.index)?;
+        (slot.ticket == key.ticket && slot.cached.is_some()).then_some(slot)
     }
 
     /// The next batch: as much of the queue as [`LogConfig::batch_bytes_max`] allows. None when nothing waits or a
@@ -396,9 +419,19 @@ impl LogIndex {
             if bytes > self.config.batch_bytes_max && !items.is_empty() {
                 break;
             }
-            self.queue_bytes -= next.record.encoded_bytes();
+            uncount(&mut self.queue_bytes, next.record.encoded_bytes());
             items.extend(self.queue.pop_front());
         }
+        assert_eq!(
+            items[0].ticket.0,
+            self.durable.0 + 1,
+            "a batch begins with the first record that is not durable"
+        );
+        assert_eq!(
+            self.queue.is_empty(),
+            self.queue_bytes == 0,
+            "only an empty queue has no bytes"
+        );
         self.in_flight = true;
         Ok(Some(Batch {
             items,
@@ -416,6 +449,10 @@ impl LogIndex {
         if self.in_flight || !self.queue.is_empty() || !self.mark_due {
             return Ok(None);
         }
+        assert_eq!(
+            self.durable, self.last_ticket,
+            "an idle log is wholly durable"
+        );
         self.in_flight = true;
         Ok(Some(Batch {
             items: Vec::new(),
@@ -427,12 +464,26 @@ impl LogIndex {
     pub fn written(&mut self, batch: Batch, written: Written) -> Settled {
         assert!(self.in_flight, "one batch is in flight");
         self.in_flight = false;
+        assert_eq!(
+            batch.items.len(),
+            written.positions.len(),
+            "every record of a batch has a position"
+        );
         self.mark_due = !batch.items.is_empty();
         self.layout = written.layout;
         let mut settled = Settled::default();
         for (item, at) in batch.items.into_iter().zip(written.positions) {
+            assert_eq!(
+                self.layout.in_use.last(),
+                Some(&at.segment),
+                "a batch is written to the newest segment"
+            );
             self.settle(item, at, &mut settled);
         }
+        assert!(
+            self.live.is_within(&self.layout.in_use),
+            "a segment with live records stays in use"
+        );
         // A freed segment is usable only after one more batch; without traffic the mark is that batch.
         self.mark_due |= self.oldest_is_free();
         settled.durable = self.durable;
@@ -454,6 +505,15 @@ impl LogIndex {
         assert!(self.in_flight, "one batch is in flight");
         self.in_flight = false;
         for item in batch.items.into_iter().rev() {
+            let next = self
+                .queue
+                .front()
+                .map_or(self.last_ticket.0 + 1, |next| next.ticket.0);
+            assert_eq!(
+                item.ticket.0 + 1,
+                next,
+                "a batch returns to the place that it was taken from"
+            );
             self.queue_bytes += item.record.encoded_bytes();
             self.queue.push_front(item);
         }
@@ -461,7 +521,16 @@ impl LogIndex {
 
     /// Takes note that one record is durable at `at`.
     pub(crate) fn settle(&mut self, item: Queued, at: Position, settled: &mut Settled) {
-        self.durable = self.durable.max(item.ticket);
+        assert_eq!(
+            item.ticket.0,
+            self.durable.0 + 1,
+            "records become durable in ticket order"
+        );
+        assert!(
+            item.ticket <= self.last_ticket,
+            "only an admitted record becomes durable"
+        );
+        self.durable = item.ticket;
         let group = self.groups.get_mut(&item.record.group());
         let group = group.filter(|group| group.incarnation == item.incarnation);
         let live = &mut self.live;
@@ -614,6 +683,58 @@ impl LogIndex {
             .and_then(|group| group.slots.get(&located.index))
             .is_some_and(|slot| slot.at == Some(located.at))
     }
+
+    /// Recomputes every counter from the records. It takes time in proportion to the log, and is meant for tests.
+    ///
+    /// # Panics
+    /// If the index is inconsistent.
+    pub fn check_invariants(&self) {
+        let queued = self.queue.iter().map(|item| item.record.encoded_bytes());
+        assert_eq!(
+            queued.sum::<usize>(),
+            self.queue_bytes,
+            "the queue's bytes are counted"
+        );
+        let (mut live, mut cached_bytes) = (Live::default(), 0);
+        for group in self.groups.values() {
+            assert!(
+                group
+                    .extents
+                    .keys()
+                    .all(|index| group.slots.contains_key(index)),
+                "every extent belongs to an entry"
+            );
+            for slot in group.slots.values() {
+                assert_eq!(
+                    slot.at.is_some(),
+                    slot.ticket <= self.durable,
+                    "exactly the durable entries have a position"
+                );
+                assert!(
+                    slot.at.is_some() || slot.cached.is_some(),
+                    "an entry is cached until it is durable"
+                );
+                cached_bytes += slot.cached.as_ref().map_or(0, |_| slot_bytes(slot));
+            }
+            group.positions().for_each(|at| live.add(at));
+        }
+        assert_eq!(
+            cached_bytes, self.cached_bytes,
+            "the cache's bytes are counted"
+        );
+        // Until a truncation, purge or destruction is durable, its records are live without being indexed.
+        if self.durable == self.last_ticket {
+            assert_eq!(live, self.live, "exactly the indexed records are live");
+        }
+    }
+}
+
+fn uncount(total: &mut usize, bytes: usize) {
+    assert!(
+        bytes <= *total,
+        "bytes are released only after they were counted"
+    );
+    *total -= bytes;
 }
 
 /// An entry's size in the log, in bytes.
@@ -624,7 +745,7 @@ pub(crate) fn slot_bytes(slot: &Slot) -> usize {
 pub(crate) fn look(group: GroupId, index: u64, slot: &Slot) -> Found {
     match &slot.cached {
         Some(content) => {
-            let (head, payload) = content.as_ref().clone();
+            let Content { head, payload } = content.as_ref().clone();
             Found::Cached(LogEntry {
                 index,
                 term: slot.term,

@@ -44,8 +44,17 @@ impl Live {
             .get_mut(&segment)
             .expect("what is released was counted");
         assert!(amount.records >= less.records, "a record is released once");
+        assert!(
+            amount.bytes >= less.bytes,
+            "a record's bytes are released once"
+        );
         amount.records -= less.records;
         amount.bytes -= less.bytes;
+        assert_eq!(
+            amount.records == 0,
+            amount.bytes == 0,
+            "a segment's last live bytes go with its last live record"
+        );
         if amount.records == 0 {
             self.0.remove(&segment);
         }
@@ -54,6 +63,11 @@ impl Live {
     /// Bytes needed of a segment.
     pub(crate) fn bytes(&self, segment: SegmentId) -> u64 {
         self.0.get(&segment).map_or(0, |amount| amount.bytes)
+    }
+
+    /// Whether every live record is in one of `segments`.
+    pub(crate) fn is_within(&self, segments: &[SegmentId]) -> bool {
+        self.0.keys().all(|segment| segments.contains(segment))
     }
 
     /// The segments that hold something needed.

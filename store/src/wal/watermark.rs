@@ -84,7 +84,8 @@ impl<D: Dir> Watermark<D> {
     }
 
     pub(super) fn raise(&self, sequence: u64) {
-        self.sequence.store(sequence, Ordering::Release);
+        let previous = self.sequence.swap(sequence, Ordering::AcqRel);
+        assert!(previous < sequence, "the watermark only rises");
         if let (Some(file), Some(batch)) = (&self.file, self.get()) {
             // The batch is durable. A failure here only leaves the watermark behind, as a power cut may.
             let _ = file.write_at(0, &batch.encode());

@@ -5,6 +5,7 @@
 //! still needed comes with the batch.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 use crc_fast::crc32_iscsi;
@@ -95,7 +96,7 @@ impl<D: Dir> LogWriter<D> {
             let dead = self.take_dead(&batch.live);
             dead.into_iter().for_each(|id| self.free.push_front(id));
         }
-        self.find_room()?;
+        self.find_room(&batch.live)?;
         // The floor leaves these behind; they are written again only when this very batch is durable.
         let dead = self.take_dead(&batch.live);
         let crc = self.finish(batch);
@@ -118,20 +119,26 @@ impl<D: Dir> LogWriter<D> {
     }
 
     /// Encodes the records behind room for the header; returns where each begins and how long it is.
-    fn encode_body(&mut self, batch: &Batch) -> Vec<(usize, usize)> {
+    fn encode_body(&mut self, batch: &Batch) -> Vec<Range<usize>> {
         self.buffer.clear();
         self.buffer.resize(BATCH_HEADER_BYTES);
-        let mut starts = Vec::with_capacity(batch.items.len());
+        let mut spans = Vec::with_capacity(batch.items.len());
         for item in &batch.items {
             let start = self.buffer.len();
             record::encode(&item.record, &mut self.buffer);
-            starts.push((start, self.buffer.len() - start));
+            let span = start..self.buffer.len();
+            assert_eq!(
+                span.len(),
+                item.record.encoded_bytes(),
+                "a record takes the space that was counted for it"
+            );
+            spans.push(span);
         }
-        starts
+        spans
     }
 
     /// Moves on to a free segment when the batch does not fit behind the last one.
-    fn find_room(&mut self) -> Result<(), LogError> {
+    fn find_room(&mut self, live: &[SegmentId]) -> Result<(), LogError> {
         let bytes = self.buffer.len().next_multiple_of(BLOCK_BYTES) as u64;
         let segment_bytes = self.files.shape.segment_bytes;
         assert!(
@@ -142,6 +149,10 @@ impl<D: Dir> LogWriter<D> {
             return Ok(());
         }
         let segment = self.free.pop_front().ok_or(LogError::Full)?;
+        assert!(
+            !live.contains(&segment),
+            "a segment is reused only without live records"
+        );
         self.in_use.push_back(Use {
             segment,
             first_sequence: self.tail.sequence + 1,
@@ -181,6 +192,10 @@ impl<D: Dir> LogWriter<D> {
             records: u32::try_from(batch.items.len()).expect("a record has bytes"),
             body_crc: crc32_iscsi(body),
         };
+        assert!(
+            header.floor <= sequence,
+            "the floor never passes the newest batch"
+        );
         let crc = header.encode(self.buffer.as_mut_slice());
         self.buffer.pad();
         crc
@@ -192,6 +207,23 @@ impl<D: Dir> LogWriter<D> {
             .files
             .disk(self.in_use.back().expect("room was found").segment);
         let bytes = self.buffer.as_slice();
+        let (start, end) = (self.tail.offset, self.tail.offset + bytes.len() as u64);
+        assert!(
+            start >= FIRST_BATCH,
+            "a batch never overwrites the segment header"
+        );
+        assert!(
+            start.is_multiple_of(BLOCK_BYTES as u64),
+            "a batch begins at a block boundary"
+        );
+        assert!(
+            end.is_multiple_of(BLOCK_BYTES as u64),
+            "a batch is padded to whole blocks"
+        );
+        assert!(
+            end <= self.files.shape.segment_bytes,
+            "a batch ends within its segment"
+        );
         if planted!("ack_before_sync") {
             disk.write_at(self.tail.offset, bytes)
         } else {
@@ -199,13 +231,13 @@ impl<D: Dir> LogWriter<D> {
         }
     }
 
-    fn advance(&mut self, crc: u32, spans: &[(usize, usize)]) -> Vec<Position> {
+    fn advance(&mut self, crc: u32, spans: &[Range<usize>]) -> Vec<Position> {
         let segment = self.in_use.back().expect("room was found").segment;
         let small = |number: u64| u32::try_from(number).expect("segments are below 4 GiB");
-        let place = |(start, bytes): &(usize, usize)| Position {
+        let place = |span: &Range<usize>| Position {
             segment,
-            offset: small(self.tail.offset + *start as u64),
-            bytes: small(*bytes as u64),
+            offset: small(self.tail.offset + span.start as u64),
+            bytes: small(span.len() as u64),
         };
         let positions = spans.iter().map(place).collect();
         let offset = self.tail.offset + self.buffer.len() as u64;

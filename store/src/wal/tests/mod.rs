@@ -156,6 +156,7 @@ impl Rig {
             }
         };
         let settled = index.written(batch, written);
+        index.check_invariants();
         while let Some((_, record)) = self
             .pending
             .pop_front_if(|(ticket, _)| *ticket <= settled.durable)
