@@ -1,4 +1,4 @@
-//! What applying costs: a synced 4 KiB overwrite as a region's entry brings it, on real files.
+//! Measures the cost of applying a synced 4 KiB overwrite to a region's state, on real files.
 //!
 //! `cargo bench --profile dev -p polyfs-store --bench small_overwrites`, with POLYFS_DIR to choose the disk. Prints a line
 //! for each round; docs/performance.md says what was measured.
@@ -15,7 +15,7 @@ use std::time::Instant;
 use polyfs_schema::ids::{GroupId, Lineage};
 use polyfs_store::aligned::AlignedBuffer;
 use polyfs_store::disk::{Dir, Disk, DiskError, OpenMode, Space};
-use polyfs_store::memory::Dice;
+use polyfs_store::memory::Rng;
 use polyfs_store::state::{RegionKv, StateConfig, StateDb};
 use procfs::FromRead as _;
 use procfs::process::Schedstat;
@@ -24,7 +24,7 @@ const O_DIRECT: i32 = 0o40_000;
 const CHUNKS: u64 = 64;
 const ROUNDS: u32 = 4;
 const PER_ROUND: u32 = 2000;
-/// How much is written at a time to reserve space, in bytes.
+/// Bytes written at a time to reserve space.
 const STEP: usize = 1 << 20;
 
 struct HostDir(PathBuf);
@@ -110,20 +110,20 @@ impl Dir for HostDir {
     }
 }
 
-/// What this thread has computed so far, in nanoseconds.
+/// This thread's CPU time, in nanoseconds.
 fn computed() -> u64 {
     Schedstat::from_file("/proc/thread-self/schedstat").map_or(0, |stat| stat.sum_exec_runtime)
 }
 
-/// What one entry does: a slot's record, a chunk's record, 4 KiB of content, the group's record.
-fn apply(db: &StateDb<HostDir>, dice: &mut Dice, number: u64) -> Result<(), Box<dyn Error>> {
+/// Applies one entry: a slot record, a chunk record, 4 KiB of data and the group record.
+fn apply(db: &StateDb<HostDir>, rng: &mut Rng, number: u64) -> Result<(), Box<dyn Error>> {
     let mut batch = db.begin()?;
     let mut state = batch.lineage(Lineage(7))?;
     let slot = [&b"slot of a session "[..], &(number % 4).to_be_bytes()].concat();
-    let chunk = chunk_key(dice.below(CHUNKS));
+    let chunk = chunk_key(rng.below(CHUNKS));
     state.get(&slot)?;
     state.get(&chunk)?;
-    let offset = dice.below(256) * 4096;
+    let offset = rng.below(256) * 4096;
     let bytes = [u8::try_from(number % 251)?; 4096];
     state.write_small(&chunk, offset, &bytes)?;
     state.put(&chunk, &[1; 40])?;
@@ -162,12 +162,12 @@ fn filled(place: PathBuf) -> Result<StateDb<HostDir>, Box<dyn Error>> {
 }
 
 fn measure(db: &StateDb<HostDir>) -> Result<(), Box<dyn Error>> {
-    let (mut dice, mut number) = (Dice::new(1), 0);
+    let (mut rng, mut number) = (Rng::new(1), 0);
     for round in 0..ROUNDS {
         let (start, begun) = (Instant::now(), computed());
         for _ in 0..PER_ROUND {
             number += 1;
-            apply(db, &mut dice, number)?;
+            apply(db, &mut rng, number)?;
         }
         let (applied, busy) = (start.elapsed(), computed() - begun);
         let (start, begun) = (Instant::now(), computed());

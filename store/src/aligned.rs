@@ -1,8 +1,8 @@
 //! A byte buffer whose first byte lies at a block boundary, as O_DIRECT demands.
 //!
-//! Owns the alignment: the storage is allocated a block too large and used from its first aligned byte on, so no
-//! unsafe code is needed. Large ones lie in huge pages where the host has some: a disk has to be told of every piece of
-//! memory that lies apart, and of 1 MiB in small pages these are 256. Deliberately knows nothing of what is put in.
+//! The storage is allocated one block too large and used from its first aligned byte, so no unsafe code is needed.
+//! Large buffers use huge pages if the host has them: each discontiguous page is a separate DMA segment, and 1 MiB has
+//! 256 small ones.
 
 use std::ops::{Deref, DerefMut};
 
@@ -16,7 +16,7 @@ const HUGE_BYTES: usize = 2 << 20;
 /// From this capacity on a buffer asks for huge pages.
 const LARGE_BYTES: usize = 512 << 10;
 
-/// Memory that is zero at first.
+/// Zero-initialised memory.
 #[derive(Debug)]
 enum Storage {
     Heap(Vec<u8>),
@@ -24,7 +24,7 @@ enum Storage {
 }
 
 impl Storage {
-    /// Room for `capacity` bytes, and where in it they begin.
+    /// Allocates `capacity` bytes; also returns the offset of the first aligned byte.
     fn new(capacity: usize) -> (Self, usize) {
         let large = capacity >= LARGE_BYTES;
         let (storage, unit) = match large.then(|| Self::in_huge_pages(capacity)).flatten() {
@@ -36,7 +36,7 @@ impl Storage {
         (storage, start)
     }
 
-    /// None where the host has no memory to map; without huge pages it is memory as any other.
+    /// `None` if the mapping fails. Without huge pages it is ordinary memory.
     fn in_huge_pages(capacity: usize) -> Option<MmapMut> {
         let whole = capacity.next_multiple_of(HUGE_BYTES);
         let mapped = MmapMut::map_anon(whole + HUGE_BYTES).ok()?;
@@ -87,7 +87,7 @@ impl AlignedBuffer {
         }
     }
 
-    /// Bytes in it.
+    /// The length in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
@@ -105,7 +105,7 @@ impl AlignedBuffer {
         self.capacity
     }
 
-    /// Forgets the content, keeps the memory.
+    /// Empties the buffer and keeps its memory.
     pub fn clear(&mut self) {
         self.len = 0;
     }
@@ -133,7 +133,7 @@ impl AlignedBuffer {
         self.len = len;
     }
 
-    /// Fills up with zeros to a multiple of [`BLOCK_BYTES`].
+    /// Pads with zeros to a multiple of [`BLOCK_BYTES`].
     pub fn pad(&mut self) {
         self.resize(self.len.next_multiple_of(BLOCK_BYTES));
     }
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_one_is_aligned_and_zero_too() {
+    fn a_large_buffer_is_aligned_and_zeroed() {
         for capacity in [LARGE_BYTES - 1, LARGE_BYTES, HUGE_BYTES + 1] {
             let mut buffer = AlignedBuffer::new(capacity);
             assert!(buffer.capacity() >= capacity);

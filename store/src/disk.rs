@@ -1,13 +1,13 @@
-//! The seam to disks: everything the store does to the outside goes through these two traits.
+//! The interface to disks: the store does all its I/O through these two traits.
 //!
-//! Owns what we assume of a disk (docs/format.md ends with it): a write that was followed by a successful `sync_data`
-//! survives a power cut; one that was not may survive wholly, in part, torn anywhere, or not at all, in any order. A
-//! failed sync says nothing about what is stored. The production implementation lives in runtime-tokio, the faulty
-//! one in runtime-sim.
+//! The store assumes this of a disk (see the end of docs/format.md). A write that was followed by a successful
+//! `sync_data` survives a power failure. Other writes may survive wholly, in part or not at all, in any order. After a
+//! failed sync the stored bytes are unknown. runtime-tokio implements the traits for real disks, and runtime-sim for
+//! faulty ones.
 
 use thiserror::Error;
 
-/// What a disk said no with. Host error numbers stay in the runtime that met them.
+/// A disk error. The runtime translates the host's error numbers.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum DiskError {
     /// No space is left (ENOSPC, EDQUOT).
@@ -16,13 +16,13 @@ pub enum DiskError {
     /// There is no file of that name.
     #[error("{0}: no such file")]
     NotFound(String),
-    /// A file ended before the bytes asked for.
+    /// The file ends before the requested bytes.
     #[error("the file ends before offset {0}")]
     UnexpectedEnd(u64),
-    /// The simulated machine this handle belonged to has lost its power.
+    /// The simulated machine of this handle has lost power.
     #[error("the machine has lost power")]
     PowerLost,
-    /// Anything else, in the host's words.
+    /// Any other error, with the host's message.
     #[error("{0}")]
     Failed(String),
 }
@@ -47,46 +47,46 @@ pub trait Disk: Send + Sync + 'static {
     }
     /// Fills `buffer` from `offset`; `UnexpectedEnd` when the file is shorter.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<(), DiskError>;
-    /// Whether reading a range would not wait for the disk. A guess: what is in memory now may be gone later.
+    /// Whether a range is probably cached, so that reading it would not block.
     fn is_at_hand(&self, offset: u64, bytes: u64) -> bool {
         let _ = (offset, bytes);
         true
     }
     /// Writes all of `bytes` at `offset`, extending the file if needed.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError>;
-    /// Whether blocks of 4 KiB that are written through the page cache are written alone. Where they are not, others of
-    /// the same folio, which may be durable, are written again in their place, and a power cut may tear them.
+    /// Whether a buffered write of a 4 KiB block rewrites only that block. Otherwise the rest of its folio is rewritten
+    /// in place, and a power failure may tear blocks that were already durable.
     fn writes_blocks_alone(&self) -> bool {
         true
     }
-    /// Makes every completed write, and the length needed to read it back, durable (fdatasync). After an error the
-    /// state of *all* unsynced writes is unknown and asking again proves nothing: the caller poisons itself.
+    /// Makes every completed write durable, with the length needed to read it back (fdatasync). After an error the
+    /// state of *all* unsynced writes is unknown and a retry proves nothing, so the caller poisons itself.
     fn sync_data(&self) -> Result<(), DiskError>;
-    /// Writes all of `bytes` at `offset` and makes them durable: no more than [`write_at`](Self::write_at) and
-    /// [`sync_data`](Self::sync_data) for whom nothing else in the file waits for a sync, but disks may have a shorter
-    /// way. An error is one of a sync.
+    /// Writes `bytes` at `offset` and makes them durable. If the file has no other unsynced writes, this equals
+    /// [`write_at`](Self::write_at) followed by [`sync_data`](Self::sync_data), but may be faster. An error counts as a
+    /// failed sync.
     fn write_synced(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         self.write_at(offset, bytes)?;
         self.sync_data()
     }
-    /// As [`write_at`](Self::write_at), of bytes that nobody waits for: it may take its time, to stay out of the way of
+    /// A low-priority [`write_at`](Self::write_at), which may be throttled in favour of
     /// [`write_synced`](Self::write_synced) in the same directory.
     fn write_behind(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         self.write_at(offset, bytes)
     }
 
-    /// Cuts or extends the file with zeros.
+    /// Truncates the file, or extends it with zeros.
     fn set_len(&self, bytes: u64) -> Result<(), DiskError>;
     /// Reserves space for a range without changing what it reads as (fallocate, mode 0: extends the length).
     fn allocate(&self, offset: u64, bytes: u64) -> Result<(), DiskError>;
-    /// Gives the space of a range back; it reads as zeros afterwards (FALLOC_FL_PUNCH_HOLE). `Full` where the
-    /// filesystem can't: nothing has changed then.
+    /// Deallocates a range, which then reads as zeros (FALLOC_FL_PUNCH_HOLE). Returns `Full`, and changes nothing, if
+    /// the filesystem cannot.
     fn punch(&self, offset: u64, bytes: u64) -> Result<(), DiskError>;
 }
 
 /// One flat directory of files. Names contain no '/'.
 pub trait Dir: Send + Sync + 'static {
-    /// What an open file is.
+    /// The type of an open file.
     type Disk: Disk;
     /// Opens a file; `NotFound` when it is absent and not to be created.
     fn open(&self, name: &str, mode: OpenMode) -> Result<Self::Disk, DiskError>;
@@ -98,23 +98,23 @@ pub trait Dir: Send + Sync + 'static {
     fn remove(&self, name: &str) -> Result<(), DiskError>;
     /// Makes creations, renames and removals durable (fsync of the directory).
     fn sync(&self) -> Result<(), DiskError>;
-    /// Bytes free and bytes in all on the filesystem that holds the directory.
+    /// The free and total space of the directory's filesystem.
     fn space(&self) -> Result<Space, DiskError>;
     /// Whether the filesystem supports [`Disk::punch`].
     fn can_punch(&self) -> bool {
         true
     }
-    /// What was wrong with the filesystem when the directory was opened. Does no I/O.
+    /// The problems found with the filesystem when the directory was opened. Does no I/O.
     fn flaws(&self) -> Vec<polyfs_schema::diagnosis::FilesystemFlaw> {
         Vec::new()
     }
 }
 
-/// What a filesystem says of its room, in bytes.
+/// A filesystem's space, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
     /// Free for this process.
     pub free: u64,
-    /// In all.
+    /// Its capacity.
     pub total: u64,
 }

@@ -1,5 +1,5 @@
 //! Where a payload lies in a data file: the pointer that log records and page maps carry.
 //!
-//! Owns the type alone. Deliberately knows neither who allocates extents nor who reads them.
+//! The type is defined in the schema crate, because it is part of stored records.
 
 pub use polyfs_schema::extents::ExtentRef;

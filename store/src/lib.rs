@@ -1,7 +1,7 @@
 //! What a node keeps on disk: the shared Raft log, region state, file data (P10).
 //!
-//! Thread-free code over the seam of [`disk`]; drivers bring the concurrency. Deliberately knows no consensus engine,
-//! no network and no clock.
+//! The code is synchronous, starts no threads and does its I/O through [`disk`]. It depends on no Raft library, network
+//! or clock.
 #![warn(missing_docs)]
 
 pub mod aligned;

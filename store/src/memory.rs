@@ -1,9 +1,8 @@
-//! A directory in memory with an honest crash model, for tests.
+//! An in-memory directory that simulates power failures, for tests.
 //!
-//! Owns what a power cut may leave behind by the rules of [`crate::disk`]: a synced write stays; an unsynced one is
-//! kept, lost or torn (at any byte, in any number of places), and unsynced writes take effect in any order; unsynced
-//! directory changes are kept or lost one by one; a failed sync settles the fate of what it should have synced, and
-//! later syncs do not mend it. Everything is decided by a seed. Deliberately knows no file format.
+//! It follows the model of [`crate::disk`]. A synced write survives. Unsynced writes are kept, lost or torn at any
+//! bytes, in any order. Each unsynced directory change is kept or lost. A failed sync decides the fate of its writes,
+//! and later syncs do not repair them. A seed determines every choice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -15,12 +14,15 @@ use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 use crate::aligned::BLOCK_BYTES;
 use crate::disk::{Dir, Disk, DiskError, OpenMode, Space};
 
-/// A small deterministic generator (splitmix64): tests of the store need reproducible choices, nothing more.
+/// A small deterministic random number generator (splitmix64), for reproducible tests.
 #[derive(Clone, Debug)]
-pub struct Dice(SplitMix64);
+pub struct Rng(SplitMix64);
 
-impl Dice {
-    /// The same seed throws the same numbers.
+/// The former name of [`Rng`].
+pub use Rng as Dice;
+
+impl Rng {
+    /// The same seed gives the same sequence.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(SplitMix64::seed_from_u64(seed))
@@ -55,17 +57,17 @@ struct File {
     durable: Vec<u8>,
     current: Vec<u8>,
     pending: Vec<Change>,
-    /// Blocks that `set_len` has made and nobody has allocated or written since: they take no room.
+    /// Blocks that `set_len` added and that were not allocated or written since. They take no space.
     holes: BTreeSet<usize>,
 }
 
 impl File {
-    /// How many bytes it takes on the disk.
+    /// Its allocated size in bytes.
     fn takes(&self) -> usize {
         self.current.len() - self.holes.len() * BLOCK_BYTES
     }
 
-    /// What is no hole any more once a stretch is in use.
+    /// The holes that a write to this range would fill.
     fn holes_in(&self, offset: usize, end: usize) -> Vec<usize> {
         let blocks = offset / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES).max(offset / BLOCK_BYTES);
         self.holes.range(blocks).copied().collect()
@@ -96,11 +98,11 @@ struct Machine {
     power_lost: bool,
     cannot_punch: bool,
     seed: u64,
-    /// Files and blocks that can't be read at times: how often each was, and which of these reads fail.
+    /// Blocks with read errors, by file and block: the number of reads so far, and the reads that fail.
     worn: BTreeMap<(u64, usize), (u32, Range<u32>)>,
 }
 
-/// A directory of files in memory. Clones are the same directory.
+/// A directory of files in memory. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryDir {
     machine: Arc<Mutex<Machine>>,
@@ -129,8 +131,8 @@ impl MemoryDir {
         self.lock().operations
     }
 
-    /// Cuts the power at the `after`-th change or sync from now on (1 is the very next): that call and all later ones
-    /// answer `PowerLost`; what it was about to do is left half done.
+    /// Cuts the power at the `after`-th change or sync from now (1 is the next). That call is left half done, and it
+    /// and all later ones return `PowerLost`.
     pub fn cut_power_after(&self, after: u64) {
         let mut machine = self.lock();
         machine.cut_at = Some(machine.operations + after);
@@ -141,7 +143,7 @@ impl MemoryDir {
         self.fail_sync_with(after, DiskError::Failed("the sync failed".into()));
     }
 
-    /// As [`Self::fail_sync_after`], in the disk's own words.
+    /// As [`Self::fail_sync_after`], with a given error.
     pub fn fail_sync_with(&self, after: u64, error: DiskError) {
         let mut machine = self.lock();
         machine.fail_sync_at = Some((machine.syncs + after, error));
@@ -178,15 +180,15 @@ impl MemoryDir {
         self.lock().cannot_punch = true;
     }
 
-    /// Cuts the power, and returns the directory as the next start finds it. Old handles answer `PowerLost`.
+    /// Cuts the power, and returns the directory as the next start finds it. Old handles return `PowerLost`.
     #[must_use]
     pub fn restart(&self, seed: u64) -> Self {
         let mut machine = self.lock();
         machine.power_lost = true;
-        let mut dice = Dice::new(seed);
+        let mut rng = Rng::new(seed);
         let mut names = machine.names_durable.clone();
         for change in &machine.names_pending {
-            if dice.below(2) == 0 {
+            if rng.below(2) == 0 {
                 apply_name(&mut names, change);
             }
         }
@@ -195,7 +197,7 @@ impl MemoryDir {
             .iter()
             .map(|(number, file)| {
                 let mut image = file.durable.clone();
-                settle(&mut image, &file.pending, &mut dice);
+                settle(&mut image, &file.pending, &mut rng);
                 let mut holes = file.holes.clone();
                 holes.split_off(&(image.len() / BLOCK_BYTES));
                 (
@@ -215,7 +217,7 @@ impl MemoryDir {
             names_durable: names.clone(),
             names,
             capacity: machine.capacity,
-            seed: dice.roll(),
+            seed: rng.roll(),
             worn: machine.worn.clone(),
             ..Machine::default()
         };
@@ -224,14 +226,14 @@ impl MemoryDir {
         }
     }
 
-    /// Ends it for good: its handles answer `PowerLost`, and what it held takes no memory any more, whoever still has one.
+    /// Destroys the directory and frees its memory, even if handles remain. They return `PowerLost`.
     pub fn scrap(&self) {
         let mut machine = self.lock();
         machine.power_lost = true;
         machine.files.clear();
     }
 
-    /// Flips bits of a stored byte, behind everybody's back: rot.
+    /// Flips bits of a stored byte, to simulate bit rot.
     ///
     /// # Panics
     /// When there is no such byte.
@@ -256,7 +258,7 @@ impl MemoryDir {
         self.fail_reads(name, offset, 0..u32::MAX);
     }
 
-    /// The same for some reads of that block: 0 is the next one.
+    /// As [`Self::wear_out`], for only some reads of the block; 0 is the next one.
     ///
     /// # Panics
     /// When there is no such file.
@@ -267,7 +269,7 @@ impl MemoryDir {
         machine.worn.insert(block, (0, which));
     }
 
-    /// What a file reads as now.
+    /// A file's current content.
     ///
     /// # Panics
     /// When there is no such file.
@@ -278,7 +280,7 @@ impl MemoryDir {
         machine.files[number].current.clone()
     }
 
-    /// Puts a file there, synced.
+    /// Creates or replaces a file, durably.
     pub fn put_image(&self, name: &str, bytes: Vec<u8>) {
         let mut machine = self.lock();
         let number = machine.next_file;
@@ -309,7 +311,7 @@ impl Machine {
         }
     }
 
-    /// Counts a change or sync; says whether the power goes out right at it.
+    /// Counts a change or sync. Returns whether the power fails during it.
     fn step(&mut self) -> Result<bool, DiskError> {
         self.alive()?;
         self.operations += 1;
@@ -406,33 +408,33 @@ fn apply_name(names: &mut BTreeMap<String, u64>, change: &NameChange) {
 }
 
 /// Decides what unsynced changes leave on the medium: each kept, lost or torn, in any order.
-fn settle(image: &mut Vec<u8>, pending: &[Change], dice: &mut Dice) {
+fn settle(image: &mut Vec<u8>, pending: &[Change], rng: &mut Rng) {
     let mut order: Vec<&Change> = pending.iter().collect();
     for last in (1..order.len()).rev() {
-        order.swap(last, dice.below_len(last + 1));
+        order.swap(last, rng.below_len(last + 1));
     }
     for change in order {
-        match (dice.below(4), change) {
+        match (rng.below(4), change) {
             (0, _) => {}
             (1, Change::Write { offset, bytes }) if !bytes.is_empty() => {
-                tear(image, *offset, bytes, dice);
+                tear(image, *offset, bytes, rng);
             }
             _ => apply(image, change),
         }
     }
 }
 
-/// Writes some stretches of `bytes` and leaves out others, cut at arbitrary bytes.
-fn tear(image: &mut Vec<u8>, offset: usize, bytes: &[u8], dice: &mut Dice) {
+/// Writes random parts of `bytes`.
+fn tear(image: &mut Vec<u8>, offset: usize, bytes: &[u8], rng: &mut Rng) {
     let mut at = 0;
-    let mut keep = dice.below(2) == 0;
+    let mut keep = rng.below(2) == 0;
     while at < bytes.len() {
-        let longest = if dice.below(2) == 0 {
+        let longest = if rng.below(2) == 0 {
             bytes.len()
         } else {
             BLOCK_BYTES
         };
-        let end = (at + 1 + dice.below_len(longest)).min(bytes.len());
+        let end = (at + 1 + rng.below_len(longest)).min(bytes.len());
         if keep {
             let piece = Change::Write {
                 offset: offset + at,
@@ -500,14 +502,14 @@ impl Disk for MemoryDisk {
         machine.syncs += 1;
         let syncs = machine.syncs;
         let fails = machine.fail_sync_at.take_if(|(at, _)| *at == syncs);
-        let mut dice = Dice::new(machine.seed ^ machine.syncs);
+        let mut rng = Rng::new(machine.seed ^ machine.syncs);
         let file = machine
             .files
             .get_mut(&self.file)
             .expect("an open file exists");
         let pending = std::mem::take(&mut file.pending);
         if let Some((_, error)) = fails {
-            settle(&mut file.durable, &pending, &mut dice);
+            settle(&mut file.durable, &pending, &mut rng);
             return Err(error);
         }
         for change in &pending {
@@ -673,7 +675,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_failed_sync_lost_a_later_sync_does_not_bring_back() {
+    fn a_later_sync_does_not_repair_a_failed_one() {
         let lost = (0..100).any(|seed| {
             let (dir, disk) = written(seed);
             dir.fail_sync_after(1);
@@ -690,7 +692,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_says_so_and_keeps_what_it_had() {
+    fn a_full_disk_returns_full_and_keeps_its_data() {
         let (dir, disk) = written(1);
         dir.set_capacity(10_000);
         assert_eq!(disk.write_at(9_999, &[3; 2]), Err(DiskError::Full));
@@ -699,7 +701,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hole_takes_room_when_it_is_filled() {
+    fn a_hole_takes_space_when_it_is_filled() {
         let (dir, disk) = written(1);
         dir.set_capacity(12_000);
         disk.set_len(40_960).unwrap();
@@ -715,7 +717,7 @@ mod tests {
     }
 
     #[test]
-    fn the_power_goes_at_the_operation_asked_for() {
+    fn the_power_fails_at_the_requested_operation() {
         let (dir, disk) = written(1);
         dir.cut_power_after(2);
         disk.write_at(0, &[3]).unwrap();

@@ -12,7 +12,7 @@ use crate::disk::{Dir, Disk, DiskError, OpenMode, Space};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
-/// See the module.
+/// A directory whose changes stay in memory.
 pub struct OverlayDir<K> {
     files: Mutex<BTreeMap<String, Arc<Mutex<File<K>>>>>,
 }
@@ -183,7 +183,7 @@ impl<K: Disk> Disk for OverlayFile<K> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memory::{Dice, MemoryDir};
+    use crate::memory::{MemoryDir, Rng};
 
     #[test]
     fn it_reads_like_a_file_and_leaves_the_base_unchanged() {
@@ -193,7 +193,7 @@ mod tests {
         };
         for seed in 0..20 {
             let (base, mut rng, mut model) =
-                (MemoryDir::new(seed), Dice::new(seed), vec![255; 15_000]);
+                (MemoryDir::new(seed), Rng::new(seed), vec![255; 15_000]);
             base.open("f", mode).unwrap().write_at(0, &model).unwrap();
             let file = OverlayDir::new(&base).unwrap().open("f", mode).unwrap();
             for round in 1..30 {

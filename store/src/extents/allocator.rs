@@ -1,13 +1,13 @@
-//! Which blocks are free, and when a dropped one may be written again (P10, rule 3).
+//! Tracks free blocks, and decides when a dropped block may be reused (P10, rule 3).
 //!
 //! ```text
 //!   free ──take──▶ mapped ──retire──▶ retired (still mapped) ──durable + no older reader──▶ free, or only pinned
 //!     ▲    └─────▶ pinned ──last unpin, not mapped──────────────────────────────────────────┘
 //! ```
-//! Owns the free map in memory, derived at each open from the durable page maps and the unpurged log: there is no
-//! stored free list to go stale. Beside it, bytes that are not on the disk yet. Every commit that drops blocks ends an *epoch*; readers and snapshots enter the
-//! current one, and what was dropped in an epoch waits for all who entered it or an earlier one. Deliberately does
-//! no I/O.
+//! The free map is in memory only. Each open derives it from the durable page maps and the unpurged log, so no stored
+//! free list can go stale. Every commit that drops blocks ends an *epoch*. Readers and snapshots enter the current
+//! epoch, and a block dropped in an epoch waits for all readers of that epoch or an earlier one. This module does no
+//! I/O.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,17 +16,17 @@ use polyfs_schema::planted;
 use super::fresh::FreshBlocks;
 use super::run::{BlockRun, RunSet};
 
-/// So few blocks, taken one after another, are laid side by side: what a checkpoint writes of them is one write then.
+/// Runs of up to this many blocks are allocated next to each other, so that a checkpoint writes them in one request.
 const SMALL: u32 = 16;
-/// ... while no more than one in so many blocks lies free in runs that are too short for that: then these are filled.
+/// If more than one block in this many is in a short free run, small allocations fill those runs instead.
 const SCATTERED: u64 = 8;
 
-/// What one write transaction does to the blocks; settled when it commits or is dropped.
+/// The block changes of one write transaction, which take effect when it commits or is dropped.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
-    /// Blocks that came into a page map: fresh pages, and those of a log record's extent.
+    /// Blocks added to a page map: fresh pages, and blocks of a log record's extent.
     pub(crate) mapped: Vec<BlockRun>,
-    /// Blocks that fell out of one.
+    /// Blocks removed from a page map.
     pub(crate) dropped: Vec<BlockRun>,
 }
 
@@ -71,7 +71,7 @@ impl Bits {
 #[derive(Debug, Default)]
 pub(crate) struct Allocator {
     mapped: BTreeMap<u32, Bits>,
-    /// Of all files.
+    /// The blocks of all files.
     blocks: u64,
     mapped_blocks: u64,
     free: RunSet,
@@ -92,17 +92,17 @@ pub(crate) struct Allocator {
     durable_epoch: u64,
     readers: BTreeMap<u64, u32>,
     withhold: bool,
-    /// Behind the last small run that was taken.
+    /// The file and block that follow the last small allocation.
     beside: Option<(u32, u32)>,
 }
 
 impl Allocator {
-    /// Gives out no block that exists when this is called: something unreadable may refer to any of them.
+    /// Never allocates a block that already exists: an unreadable page map may refer to any of them.
     pub(crate) fn withhold(&mut self) {
         self.withhold = true;
     }
 
-    /// Learns of a data file that was there at open, all of it unknown yet.
+    /// Registers a data file that was found at open. Its blocks are neither free nor used yet.
     pub(crate) fn add_file(&mut self, file: u32, blocks: u32) {
         let words = vec![0; blocks.div_ceil(64) as usize];
         self.mapped.insert(file, Bits { words, blocks });
@@ -126,7 +126,7 @@ impl Allocator {
             .is_some_and(|end| end <= self.file_blocks(run.file))
     }
 
-    /// Ends the derivation at open: what is neither mapped nor pinned is free.
+    /// Completes the open: every block that is neither mapped nor pinned is free.
     pub(crate) fn derive_free(&mut self) {
         let files: Vec<BlockRun> = self
             .mapped
@@ -166,7 +166,7 @@ impl Allocator {
         self.raw.insert(grown);
     }
 
-    /// Takes contiguous blocks; they are in nobody's hands until mapped or pinned.
+    /// Allocates contiguous blocks. The caller must map them, pin them or put them back.
     pub(crate) fn take(&mut self, count: u32) -> Option<BlockRun> {
         let run = match self.beside(count) {
             Some(run) => {
@@ -180,7 +180,8 @@ impl Allocator {
         Some(run)
     }
 
-    /// Where a small run lies beside the last, or in a row of its own. Not in holes: their space may be gone.
+    /// A place for a small run: next to the previous one, or at the start of a long free run. Never a hole, for which
+    /// the disk may have no space.
     fn beside(&self, count: u32) -> Option<BlockRun> {
         if count > SMALL || self.free.in_short_runs() > self.blocks / SCATTERED {
             return None;
@@ -190,7 +191,7 @@ impl Allocator {
             .beside
             .map(|(file, first)| BlockRun { file, first, count });
         next.filter(|run| self.free.has_all(*run) && backed(run))
-            .or_else(|| self.free.roomy(count).filter(backed))
+            .or_else(|| self.free.in_long_run(count).filter(backed))
     }
 
     /// Takes up to `count` blocks, as many as one run has.
@@ -204,7 +205,7 @@ impl Allocator {
         self.assert_unused(run);
         assert!(
             !self.fresh.has_any_of(run),
-            "{run:?}: what is free is not in memory"
+            "{run:?}: a free block is not in memory"
         );
         self.unpunched.remove(run);
         for hole in self.holes.common(run) {
@@ -229,17 +230,18 @@ impl Allocator {
         );
     }
 
-    /// Whether the filesystem may have to find room for some of it.
+    /// Whether the filesystem may have to allocate space for part of the run.
     pub(crate) fn is_unbacked(&self, run: BlockRun) -> bool {
         !self.unbacked.common(run).is_empty()
     }
 
-    /// Whether some of it was not written by this process yet: the filesystem may have something to do first.
+    /// Whether this process has not yet written part of the run, so the filesystem may have to convert its extents
+    /// first.
     pub(crate) fn is_raw(&self, run: BlockRun) -> bool {
         !self.raw.common(run).is_empty()
     }
 
-    /// Blocks were written: the filesystem has room for them.
+    /// Records a write: the filesystem has allocated these blocks.
     pub(crate) fn written(&mut self, run: BlockRun) {
         self.unbacked.remove(run);
         self.raw.remove(run);
@@ -261,11 +263,11 @@ impl Allocator {
     /// A page map refers to these blocks from now on.
     ///
     /// # Panics
-    /// When one already does, or they are free: a block belongs to one page map.
+    /// If they are already mapped, or free: a block belongs to one page map.
     pub(crate) fn map(&mut self, run: BlockRun) {
         assert!(
             self.free.common(run).is_empty(),
-            "{run:?} is held before a page map takes it"
+            "{run:?} is allocated before a page map takes it"
         );
         assert!(
             self.try_map(run),
@@ -273,7 +275,7 @@ impl Allocator {
         );
     }
 
-    /// As [`Self::map`] for page maps read at open; false when another one has a block of it, or it does not exist.
+    /// As [`Self::map`], for page maps read at open. Returns false if a block is already mapped or does not exist.
     pub(crate) fn try_map(&mut self, run: BlockRun) -> bool {
         if !self.exists(run) {
             return false;
@@ -294,7 +296,7 @@ impl Allocator {
         let bits = self
             .mapped
             .get_mut(&run.file)
-            .expect("what is mapped exists");
+            .expect("a mapped run lies in a file");
         for block in run.blocks() {
             let (word, bit) = bits.word(block);
             assert!(*word & bit != 0, "{run:?} is unmapped only once");
@@ -356,7 +358,7 @@ impl Allocator {
             .collect()
     }
 
-    /// A batch has become visible: what it dropped waits for the next durable commit and for today's readers.
+    /// A batch has become visible. Its dropped blocks wait for the next checkpoint and for the current readers.
     pub(crate) fn commit(&mut self, changes: Changes) {
         if changes.dropped.is_empty() {
             return;
@@ -371,14 +373,14 @@ impl Allocator {
         self.release();
     }
 
-    /// A batch was given up: what it took is free again at once, nothing durable or visible ever referred to it.
+    /// A batch was aborted. Its blocks are free at once, since nothing durable or visible ever referred to them.
     pub(crate) fn abort(&mut self, changes: Changes) {
         for run in changes.mapped {
             self.unmap(run);
         }
     }
 
-    /// A durable commit of what is visible now begins: the epoch that it ends with.
+    /// A checkpoint begins. Returns the first epoch that it does not cover.
     pub(crate) fn freeze(&mut self) -> u64 {
         self.fresh.freeze();
         self.epoch
@@ -394,7 +396,7 @@ impl Allocator {
         self.release();
     }
 
-    /// Rule 3.
+    /// Frees the retired blocks that are durably dropped and have no reader (rule 3).
     fn release(&mut self) {
         let readers = !planted!("space_reused_under_reader");
         let oldest_reader = self.readers.keys().next().filter(|_| readers);
@@ -432,7 +434,7 @@ impl Allocator {
         }
     }
 
-    /// Holds the blocks of an extent; extents never overlap.
+    /// Pins the blocks of an extent. Extents never overlap.
     pub(crate) fn pin(&mut self, run: BlockRun) {
         let pin = self.pins.entry((run.file, run.first)).or_insert(Pinned {
             blocks: run.count,
@@ -445,14 +447,14 @@ impl Allocator {
         pin.holders += 1;
     }
 
-    /// Whether an extent is held.
+    /// Whether an extent is pinned.
     pub(crate) fn is_pinned(&self, run: BlockRun) -> bool {
         self.pins
             .get(&(run.file, run.first))
             .is_some_and(|pin| pin.blocks == run.count)
     }
 
-    /// Whether blocks belong to a held extent.
+    /// Whether the blocks lie within one pinned extent.
     pub(crate) fn lies_in_a_pin(&self, run: BlockRun) -> bool {
         let at_or_before = self
             .pins
@@ -461,12 +463,12 @@ impl Allocator {
         at_or_before.is_some_and(|(&(_, first), pin)| first + pin.blocks >= run.end())
     }
 
-    /// Whether blocks are marked by pins and maps in a way that a new pin at open would contradict.
+    /// Whether a pin found at open lies within its file and overlaps no different pin.
     pub(crate) fn pin_fits(&self, run: BlockRun) -> bool {
         self.exists(run) && self.pinned_parts(run).into_iter().all(|pin| pin == run)
     }
 
-    /// One holder less; after the last, what no page map refers to is free.
+    /// Drops one pin. After the last, the blocks that no page map refers to are free.
     pub(crate) fn unpin(&mut self, run: BlockRun) {
         let key = (run.file, run.first);
         let pin = self.pins.get_mut(&key).expect("a pin is dropped once");
@@ -481,7 +483,10 @@ impl Allocator {
         }
         let already_free = self.free.common(run);
         let planted = planted!("space_reused_under_record");
-        assert!(planted || already_free.is_empty(), "{run:?}: a pin holds");
+        assert!(
+            planted || already_free.is_empty(),
+            "{run:?}: a pinned block is not free"
+        );
         for part in already_free {
             self.free.remove(part);
             self.unpunched.remove(part);
@@ -489,7 +494,7 @@ impl Allocator {
         self.free_unless_used(run);
     }
 
-    /// Sets a free run aside whose space was not given back yet, at most `count` blocks and at least `least`.
+    /// Takes a free run of `least` to `count` blocks that is not yet a hole.
     pub(crate) fn take_unpunched(&mut self, count: u32, least: u32) -> Option<BlockRun> {
         let run = self
             .unpunched
@@ -504,7 +509,7 @@ impl Allocator {
         Some(run)
     }
 
-    /// Puts a run back whose space the filesystem has now.
+    /// Returns a run that has been punched.
     pub(crate) fn put_hole(&mut self, run: BlockRun) {
         self.put_back(run);
         self.holes.insert(run);
@@ -517,12 +522,12 @@ impl Allocator {
         self.holes.blocks()
     }
 
-    /// Whether so much is free, in pieces, that small writes fill them rather than let the files grow.
+    /// Whether enough space is free for small writes to use scattered blocks rather than grow the files.
     pub(crate) fn has_spare_pieces(&self) -> bool {
         self.free.blocks() > self.blocks / 8
     }
 
-    /// Blocks that are in use for their pins alone.
+    /// The number of blocks that are pinned but not mapped.
     pub(crate) fn only_pinned(&self) -> u64 {
         if self.withhold {
             return 0;

@@ -1,6 +1,6 @@
 //! CRC32C over several pieces, as used for extents, pages and stored values.
 //!
-//! Owns the choice of checksum. Deliberately knows nothing of what is summed.
+//! This is the only place that chooses the algorithm.
 
 use crc_fast::{CrcAlgorithm, Digest};
 
@@ -29,7 +29,7 @@ impl Crc {
         u32::try_from(self.0.finalize()).expect("CRC32C has 32 bits")
     }
 
-    /// Of one piece.
+    /// The CRC of one slice.
     pub(crate) fn of(bytes: &[u8]) -> u32 {
         Self::new().add(bytes).finish()
     }

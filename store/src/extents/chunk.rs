@@ -1,8 +1,7 @@
 //! The content of chunks: reading and changing bytes through page maps (P9, P10).
 //!
-//! Owns copy-on-write: a write reads and merges the pages it covers only in part, and puts all of them elsewhere; a
-//! large payload already lies in an extent of the log, and its whole pages are mapped where they are. Deliberately
-//! knows neither what a chunk's key means nor where page maps are stored.
+//! Chunks are copy-on-write. A write merges the pages that it covers in part with their old content, and puts all its
+//! pages in new blocks. A large payload is already in an extent of the log, so its whole pages are mapped in place.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,7 +12,7 @@ use polyfs_schema::limits::{CHUNK_BYTES, PAGE_BYTES};
 use polyfs_schema::old_pages::PageMask;
 
 use super::allocator::Changes;
-use super::data_file::{Way, Writer};
+use super::data_file::{IoMode, Writer};
 use super::files::{BLOCK, DataFiles};
 use super::page_map::{PAGES_PER_CHUNK, PageMap, PageSum, Piece};
 use super::run::BlockRun;
@@ -24,7 +23,7 @@ use crate::state::StoreError;
 
 /// Where page maps are read from.
 pub trait PageMaps {
-    /// Whose chunks they are; part of every page's checksum.
+    /// The lineage of the chunks, which is part of every page's checksum.
     fn lineage(&self) -> Lineage;
     /// The map of a chunk; None when nothing was ever written to it.
     ///
@@ -74,7 +73,7 @@ fn check_range(offset: u64, len: usize) -> Range<u64> {
 }
 
 impl<D: Dir, M: PageMaps> ChunkPages<'_, D, M> {
-    /// Whether the chunk has a map, so was written or made.
+    /// Whether the chunk has a page map.
     ///
     /// # Errors
     /// When the map cannot be read.
@@ -93,7 +92,7 @@ impl<D: Dir, M: PageMaps> ChunkPages<'_, D, M> {
     /// Bytes of a chunk, zeros where nothing was written.
     ///
     /// # Errors
-    /// `Corrupt` when a page is not what was written; nothing of it is returned. Failures of the disk.
+    /// `Corrupt` if a page fails its checksum, in which case no data is returned; I/O errors.
     ///
     /// # Panics
     /// When the range leaves the chunk.
@@ -109,18 +108,18 @@ impl<D: Dir, M: PageMaps> ChunkPages<'_, D, M> {
         Ok(Bytes::from(buffer).slice(skip..skip + len))
     }
 
-    /// Reads a chunk whole from the disk, past the cache, and drops it; false when it has no map.
+    /// Verifies a whole chunk on the disk, bypassing the page cache. Returns false if it has no page map.
     ///
     /// # Errors
-    /// `Corrupt` when a page is not what was written; failures of the disk.
+    /// `Corrupt` if a page fails its checksum; I/O errors.
     pub fn verify(&self, key: &[u8]) -> Result<bool, StoreError> {
         let Some(map) = self.maps.load(key)? else {
             return Ok(false);
         };
         let sum = PageSum::new(self.maps.lineage(), key);
         for piece in map.parts(0..PAGES_PER_CHUNK) {
-            let mut room = vec![0; piece.pages().len() * PAGE_BYTES];
-            if let Some(page) = self.fill_piece(&sum, &piece, Way::PastCache, &mut room)? {
+            let mut buffer = vec![0; piece.pages().len() * PAGE_BYTES];
+            if let Some(page) = self.fill_piece(&sum, &piece, IoMode::Direct, &mut buffer)? {
                 return Err(self.corrupt(key, &piece, page));
             }
         }
@@ -134,7 +133,7 @@ impl<D: Dir, M: PageMaps> ChunkPages<'_, D, M> {
         }
     }
 
-    /// Whether [`Self::read`] would wait for the disk, as far as one can say.
+    /// Whether [`Self::read`] would probably block on the disk.
     ///
     /// # Errors
     /// When the map cannot be read.
@@ -150,7 +149,7 @@ impl<D: Dir, M: PageMaps> ChunkPages<'_, D, M> {
         }))
     }
 
-    /// Reads the written ones of `pages` into `buffer`, which begins with the first of them.
+    /// Reads the mapped pages among `pages` into `buffer`, which begins at `pages.start`.
     fn fill(
         &self,
         key: &[u8],
@@ -161,10 +160,10 @@ impl<D: Dir, M: PageMaps> ChunkPages<'_, D, M> {
         let sum = PageSum::new(self.maps.lineage(), key);
         for piece in map.parts(pages.clone()) {
             let at = usize::from(piece.pages().start - pages.start) * PAGE_BYTES;
-            let room = &mut buffer[at..];
-            let mut bad = self.fill_piece(&sum, &piece, Way::ThroughCache, room)?;
+            let target = &mut buffer[at..];
+            let mut bad = self.fill_piece(&sum, &piece, IoMode::Buffered, target)?;
             if bad.is_some() {
-                bad = self.fill_piece(&sum, &piece, Way::PastCache, room)?;
+                bad = self.fill_piece(&sum, &piece, IoMode::Direct, target)?;
             }
             if let Some(page) = bad {
                 return Err(self.corrupt(key, &piece, page));
@@ -173,19 +172,19 @@ impl<D: Dir, M: PageMaps> ChunkPages<'_, D, M> {
         Ok(())
     }
 
-    /// Reads a piece into `room`; the first page that is not what was written, if there is one.
+    /// Reads a piece into `buffer`. Returns the first page that fails its checksum, if any.
     fn fill_piece(
         &self,
         sum: &PageSum,
         piece: &Piece,
-        way: Way,
-        room: &mut [u8],
+        mode: IoMode,
+        buffer: &mut [u8],
     ) -> Result<Option<u16>, StoreError> {
-        if !self.files.read_blocks(piece.run(), way, room)? {
+        if !self.files.read_blocks(piece.run(), mode, buffer)? {
             return Ok(Some(piece.pages().start));
         }
         let pages = piece.pages().zip(&piece.crcs);
-        let mut read = pages.zip(room.chunks_exact(PAGE_BYTES));
+        let mut read = pages.zip(buffer.chunks_exact(PAGE_BYTES));
         let bad = read.find(|((page, crc), bytes)| sum.of(*page, bytes) != **crc);
         Ok(bad.map(|((page, _), _)| page))
     }
@@ -195,7 +194,7 @@ impl<D: Dir, M: PageMapsMut> ChunkPages<'_, D, M> {
     /// Puts bytes at an offset, on fresh pages.
     ///
     /// # Errors
-    /// `Corrupt` when a page to be merged is; `Full`; failures of the disk.
+    /// `Corrupt` if a page to be merged is corrupt; `Full`; I/O errors.
     ///
     /// # Panics
     /// When the range leaves the chunk.
@@ -364,7 +363,7 @@ impl<D: Dir, M: PageMapsMut> ChunkPages<'_, D, M> {
         self.maps.store(to, target)
     }
 
-    /// Forgets the chunk.
+    /// Deletes the chunk.
     ///
     /// # Errors
     /// When the map cannot be read or removed.
@@ -376,8 +375,8 @@ impl<D: Dir, M: PageMapsMut> ChunkPages<'_, D, M> {
         self.maps.remove(key)
     }
 
-    /// Rewrites a chunk of more than `pieces_max` pieces as one extent, if that helps and contiguous space is there;
-    /// says whether it did. For idle times.
+    /// Rewrites a chunk of more than `pieces_max` pieces as one extent, if that helps and contiguous space is free.
+    /// Returns whether it did. Meant for idle periods.
     ///
     /// # Errors
     /// As [`Self::write_small`].

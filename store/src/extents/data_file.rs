@@ -1,10 +1,8 @@
-//! One data file: how its blocks are read, and whether something in it waits to be synced.
+//! One data file, with a direct and a buffered handle.
 //!
-//! Owns the two ways to the disk. Blocks are read through the host's page cache: what is read again comes from memory
-//! that the host gives and takes. Whoever finds that such bytes are not what was written reads them once more
-//! [`Way::PastCache`] before believing that the disk has lost them. Many blocks in a row are written past the cache, a
-//! few through it: the host hands many such writes to the disk at once, where each would wait for itself. Deliberately
-//! knows no checksum.
+//! Blocks are read through the page cache. After a checksum failure the caller reads them again with [`IoMode::Direct`]
+//! before it reports corruption. Long runs are written directly. Short ones are buffered, because the kernel submits
+//! many of them at once, while each direct write would wait for the disk.
 
 use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
@@ -14,28 +12,28 @@ use crate::disk::{Dir, Disk, DiskError, OpenMode};
 
 /// How to read or write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
-    /// As the host likes it.
-    ThroughCache,
-    /// From the disk, where the filesystem can.
-    PastCache,
+pub(crate) enum IoMode {
+    /// Through the page cache.
+    Buffered,
+    /// Bypassing the page cache, if the filesystem supports that.
+    Direct,
 }
 
-/// Who writes.
+/// The origin of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Writer {
-    /// One that a client may be waiting for.
+    /// A request that a client may be waiting for.
     Request,
-    /// A checkpoint: what it writes is in the log already.
+    /// A checkpoint. Its data is already in the log.
     Checkpoint,
 }
 
 #[derive(Debug)]
 pub(super) struct DataFile<F> {
     pub(super) disk: F,
-    /// The same file, through the page cache; none when `disk` is that already.
+    /// The buffered handle; `None` if `disk` is buffered itself.
     cached: Option<F>,
-    /// ... and whether that may be written through.
+    /// Whether buffered writes leave neighbouring blocks untouched.
     alone: bool,
     pub(super) dirty: AtomicBool,
     pub(super) syncing: Mutex<()>,
@@ -61,17 +59,22 @@ impl<F: Disk> DataFile<F> {
             disk,
             cached,
             alone,
-            // What an earlier life wrote may be unsynced: the first sync covers it.
+            // An earlier process may have left unsynced writes, which the first sync must cover.
             dirty: AtomicBool::new(true),
             syncing: Mutex::new(()),
         })
     }
 
     /// Fills `buffer`, which takes whole blocks; `UnexpectedEnd` when the file is shorter.
-    pub(super) fn read(&self, way: Way, offset: u64, buffer: &mut [u8]) -> Result<(), DiskError> {
-        match (&self.cached, way) {
-            (Some(cached), Way::ThroughCache) => cached.read_at(offset, buffer),
-            (Some(_), Way::PastCache) => self.read_aligned(offset, buffer),
+    pub(super) fn read(
+        &self,
+        mode: IoMode,
+        offset: u64,
+        buffer: &mut [u8],
+    ) -> Result<(), DiskError> {
+        match (&self.cached, mode) {
+            (Some(cached), IoMode::Buffered) => cached.read_at(offset, buffer),
+            (Some(_), IoMode::Direct) => self.read_aligned(offset, buffer),
             (None, _) => self.disk.read_at(offset, buffer),
         }
     }
@@ -84,23 +87,23 @@ impl<F: Disk> DataFile<F> {
         Ok(())
     }
 
-    /// Writes `bytes`, which are aligned; past the cache where that would write their neighbours again. A sync covers both
-    /// ways: it is the file's, not the handle's (fdatasync(2)).
+    /// Writes the aligned `bytes`, directly if a buffered write would rewrite their neighbours. A sync covers both
+    /// handles, since fdatasync(2) applies to the file.
     pub(super) fn write(
         &self,
         by: Writer,
-        way: Way,
+        mode: IoMode,
         offset: u64,
         bytes: &[u8],
     ) -> Result<(), DiskError> {
-        match (&self.cached, way) {
-            (Some(cached), Way::ThroughCache) if self.alone => cached.write_at(offset, bytes),
+        match (&self.cached, mode) {
+            (Some(cached), IoMode::Buffered) if self.alone => cached.write_at(offset, bytes),
             _ if by == Writer::Checkpoint => self.disk.write_behind(offset, bytes),
             _ => self.disk.write_at(offset, bytes),
         }
     }
 
-    /// Whether reading through the cache would not wait for the disk, as far as one can say.
+    /// Whether a buffered read would probably not block.
     pub(super) fn is_at_hand(&self, offset: u64, bytes: u64) -> bool {
         let read_from = self.cached.as_ref().unwrap_or(&self.disk);
         read_from.is_at_hand(offset, bytes)

@@ -1,8 +1,8 @@
 //! The data files: growing them, writing and reading extents, making them durable.
 //!
-//! Owns the files `data-0000`, `data-0001`, ... of a directory and the [`Allocator`] over them. Rule 1 is a type here:
-//! [`DataFiles::sync`] gives an [`ExtentsSynced`], which the log asks for before it writes a record that points to an
-//! extent. Deliberately knows no page map.
+//! A directory has the files `data-0000`, `data-0001`, ... and one [`Allocator`] for them. A type enforces rule 1:
+//! [`DataFiles::sync`] returns an [`ExtentsSynced`], which the log requires before it writes a record that points to an
+//! extent.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -15,7 +15,7 @@ use polyfs_schema::planted;
 
 use super::allocator::{Allocator, Changes, Counts};
 use super::checksum::Crc;
-use super::data_file::{DataFile, Way, Writer};
+use super::data_file::{DataFile, IoMode, Writer};
 use super::page_crcs::{self, PageCrcs};
 use super::run::BlockRun;
 use crate::aligned::{AlignedBuffer, BLOCK_BYTES};
@@ -23,13 +23,14 @@ use crate::disk::{Dir, Disk, DiskError, OpenMode};
 use crate::extent_ref::ExtentRef;
 use crate::state::{Poison, Reserve, Share, StoreError};
 
-/// Bytes of a block, as offsets are counted.
+/// The block size, in the type of file offsets.
 pub(super) const BLOCK: u64 = PAGE_BYTES as u64;
 
-/// So few blocks cost less through the page cache: about 9 us of CPU each, against 40 us of a write past it.
+/// Up to this many blocks are cheaper to write through the page cache: about 9 us of CPU each, against 40 us for a
+/// direct write.
 const FEW_BLOCKS_MAX: u32 = 8;
 
-/// As much as most extents have at most: a whole chunk.
+/// The usual maximum size of an extent: a whole chunk.
 const LARGE_EXTENT_BYTES: usize = 1 << 20;
 
 /// How data files are laid out.
@@ -38,14 +39,14 @@ pub struct DataConfig {
     /// A data file grows to this many bytes, then the next one begins. A multiple of 4096; at least the largest
     /// extent.
     pub file_bytes: u64,
-    /// ... in steps of this many bytes.
+    /// A data file grows in steps of this many bytes.
     pub step_bytes: u64,
-    /// Past the page cache where the filesystem can.
+    /// Whether to use direct I/O where the filesystem supports it.
     pub direct: bool,
     /// Free runs shorter than this many bytes are not punched.
     pub punch_bytes_min: u64,
-    /// So many bytes of small overwrites wait in memory for the next checkpoint to write them; what is more is written
-    /// at once.
+    /// Up to this many bytes of small overwrites stay in memory until the next checkpoint. Further ones are written at
+    /// once.
     pub fresh_bytes_max: usize,
 }
 
@@ -91,7 +92,7 @@ pub struct Pin {
 }
 
 impl Pin {
-    /// What is held.
+    /// The pinned extent.
     #[must_use]
     pub fn extent(&self) -> ExtentRef {
         self.extent
@@ -100,7 +101,7 @@ impl Pin {
 
 impl Clone for Pin {
     fn clone(&self) -> Self {
-        lock(&self.space).pin(run_of(&self.extent).expect("what is pinned was checked"));
+        lock(&self.space).pin(run_of(&self.extent).expect("a pinned extent is valid"));
         Self {
             space: Arc::clone(&self.space),
             extent: self.extent,
@@ -111,10 +112,10 @@ impl Clone for Pin {
 impl Drop for Pin {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            // A broken law is being reported: nothing is given out any more.
+            // An assertion has failed, and the process is ending.
             return;
         }
-        lock(&self.space).unpin(run_of(&self.extent).expect("what is pinned was checked"));
+        lock(&self.space).unpin(run_of(&self.extent).expect("a pinned extent is valid"));
     }
 }
 
@@ -141,11 +142,11 @@ pub struct Usage {
     pub used: u64,
     /// Free inside the files.
     pub free: u64,
-    /// Of `free`, what was given back to the filesystem: whoever writes there needs room on the disk.
+    /// The part of `free` that is punched: writing there needs free space on the disk.
     pub holes: u64,
-    /// Of `used`, what the next durable commits and leaving readers free.
+    /// The part of `used` that is freed by the next checkpoints, or when readers finish.
     pub retired: u64,
-    /// Of `used`, what no page map refers to: extents that are held for the log alone, or by a reader.
+    /// The part of `used` that no page map refers to: extents pinned only by the log or a reader.
     pub kept: u64,
 }
 
@@ -154,10 +155,10 @@ type Space = Arc<Mutex<Allocator>>;
 fn lock(space: &Space) -> MutexGuard<'_, Allocator> {
     space
         .lock()
-        .expect("allocator laws hold, so nothing panics under this lock")
+        .expect("allocator invariants hold, so nothing panics under this lock")
 }
 
-/// The blocks that an extent occupies; None when the reference is nonsense.
+/// The blocks that an extent occupies; `None` if the reference is invalid.
 fn run_of(extent: &ExtentRef) -> Option<BlockRun> {
     let first = u32::try_from(extent.offset / BLOCK).ok()?;
     let end = extent
@@ -183,9 +184,9 @@ pub struct DataFiles<D: Dir> {
     sequence: AtomicU64,
     pub(super) page_crcs: PageCrcs,
     poison: Poison,
-    /// What the last extent was written from: memory that is new each time costs as much as the copy into it.
+    /// The buffer of the last extent write, kept for reuse: faulting in new memory costs as much as the copy.
     spare: Mutex<Option<AlignedBuffer>>,
-    /// Grown from, when the disk is full.
+    /// Supplies space when the disk is full.
     reserve: OnceLock<Arc<Reserve<D>>>,
 }
 
@@ -198,7 +199,7 @@ fn blocks_of(bytes: u64) -> u32 {
 }
 
 impl<D: Dir> DataFiles<D> {
-    /// Opens what is there; nothing can be allocated before [`Self::finish_open`].
+    /// Opens the existing files. Nothing can be allocated before [`Self::finish_open`].
     pub(crate) fn open(
         dir: Arc<D>,
         config: DataConfig,
@@ -239,8 +240,8 @@ impl<D: Dir> DataFiles<D> {
         })
     }
 
-    /// From now on a full disk's reserve is used to store what was ordered.
-    pub(crate) fn draw_on(&self, reserve: &Arc<Reserve<D>>) {
+    /// Lets accepted writes use the reserve when the disk is full.
+    pub(crate) fn use_reserve(&self, reserve: &Arc<Reserve<D>>) {
         let _ = self.reserve.set(Arc::clone(reserve));
     }
 
@@ -249,12 +250,13 @@ impl<D: Dir> DataFiles<D> {
         self.space().exists(run)
     }
 
-    /// At open: a durable page map refers to these blocks. False when that cannot be.
+    /// At open: marks blocks that a durable page map refers to. Returns false if they are missing or already mapped.
     pub(crate) fn found_in_page_map(&self, run: BlockRun) -> bool {
         self.space().try_map(run)
     }
 
-    /// Ends open: `log` is what the unpurged log refers to, `withhold` says that some page map was unreadable.
+    /// Completes the open. `log` lists the extents of the unpurged log, and `withhold` is set if a page map was
+    /// unreadable.
     pub(crate) fn finish_open(
         &self,
         log: &[ExtentRef],
@@ -306,11 +308,11 @@ impl<D: Dir> DataFiles<D> {
             .cloned()
     }
 
-    /// Writes bytes to fresh space, padded to whole blocks. `lead` (below 4096) is where in a file's page the first
-    /// byte belongs: content that lies in its extent as in its pages is later mapped without a copy.
+    /// Writes bytes to fresh space, padded to whole blocks. `lead` (below 4096) is the offset of the first byte within
+    /// its page of the file: data that is aligned this way is later mapped without a copy.
     ///
     /// # Errors
-    /// `Full` when no contiguous space can be had; other failures of the disk poison the store.
+    /// `Full` if no contiguous space is available. Other I/O errors poison the store.
     ///
     /// # Panics
     /// When `bytes` is empty or larger than a data file.
@@ -377,9 +379,9 @@ impl<D: Dir> DataFiles<D> {
             .cloned()
             .collect();
         for file in files {
-            // Whoever finds the file clean has waited here for the sync that made it so.
+            // A thread that finds the file clean has waited here for the sync that cleaned it.
             let _turn = file.syncing.lock().expect("nothing panics under this lock");
-            // ... and if that one failed, it is not clean.
+            // That sync may have failed.
             self.poison.check()?;
             if file.dirty.swap(false, Ordering::AcqRel) {
                 let synced = file.disk.sync_data();
@@ -389,10 +391,10 @@ impl<D: Dir> DataFiles<D> {
         Ok(())
     }
 
-    /// Holds an extent that a log record or somebody's pin already holds.
+    /// Adds a pin to an extent that is already pinned.
     ///
     /// # Errors
-    /// `ExtentGone` when nobody does.
+    /// `ExtentGone` if it is not.
     pub fn pin(&self, extent: ExtentRef) -> Result<Pin, StoreError> {
         let run = run_of(&extent).ok_or(StoreError::ExtentGone(extent))?;
         let mut space = self.space();
@@ -409,7 +411,7 @@ impl<D: Dir> DataFiles<D> {
     /// Reads a part of an extent that a log record holds, and verifies all of it.
     ///
     /// # Errors
-    /// `CorruptExtent` when the bytes are not those written; `ExtentGone`; failures of the disk.
+    /// `CorruptExtent` when the bytes are not those written; `ExtentGone`; I/O errors.
     ///
     /// # Panics
     /// When `range` is not inside the extent.
@@ -419,14 +421,14 @@ impl<D: Dir> DataFiles<D> {
             "a part of the extent"
         );
         let _held = self.pin(extent)?;
-        let run = run_of(&extent).expect("what is pinned was checked");
+        let run = run_of(&extent).expect("a pinned extent is valid");
         let lead = usize::try_from(extent.offset % BLOCK).expect("below a block");
-        let mut room = vec![0; run.count as usize * PAGE_BYTES];
-        for way in [Way::ThroughCache, Way::PastCache] {
-            if !self.read_blocks(run, way, &mut room)? {
+        let mut buffer = vec![0; run.count as usize * PAGE_BYTES];
+        for mode in [IoMode::Buffered, IoMode::Direct] {
+            if !self.read_blocks(run, mode, &mut buffer)? {
                 break;
             }
-            let bytes = &room[lead..lead + extent.bytes as usize];
+            let bytes = &buffer[lead..lead + extent.bytes as usize];
             if Crc::of(bytes) == extent.crc {
                 let part = &bytes[range.start as usize..range.end as usize];
                 return Ok(Bytes::copy_from_slice(part));
@@ -456,12 +458,11 @@ impl<D: Dir> DataFiles<D> {
         }
     }
 
-    /// Gives up to `budget` bytes of free space back to the filesystem, the longest runs first; returns how many.
-    /// For idle times, and for a reserve that has to be filled up: writing into a hole later is slow, and on a full disk it
-    /// takes from the reserve.
+    /// Punches up to `budget` bytes of free space, longest runs first, and returns how many. Meant for idle periods and
+    /// for refilling the reserve: writing into a hole is slow, and on a full disk it draws on the reserve.
     ///
     /// # Errors
-    /// Failures of the disk, which poison the store.
+    /// I/O errors, which poison the store.
     pub fn punch_free(&self, budget: u64) -> Result<u64, StoreError> {
         self.punch_runs(budget, self.config.punch_bytes_min)
     }
@@ -490,7 +491,7 @@ impl<D: Dir> DataFiles<D> {
         Ok(punched)
     }
 
-    /// Contiguous blocks, from grown files if need be.
+    /// Allocates contiguous blocks, growing the files if necessary.
     fn take(&self, count: u32) -> Result<BlockRun, StoreError> {
         loop {
             let taken = self.space().take(count);
@@ -501,7 +502,7 @@ impl<D: Dir> DataFiles<D> {
         }
     }
 
-    /// Blocks for `count` fresh pages, in as few runs as can be had, already counted as mapped in `changes`.
+    /// Allocates `count` fresh pages in as few runs as possible, and records them as mapped in `changes`.
     pub(crate) fn take_pages(
         &self,
         count: u32,
@@ -520,7 +521,7 @@ impl<D: Dir> DataFiles<D> {
         Ok(runs)
     }
 
-    /// All of them contiguous if that is to be had, else as many as the largest free run has.
+    /// Allocates `count` contiguous blocks if possible, otherwise the largest free run.
     fn take_up_to(&self, count: u32) -> Result<BlockRun, StoreError> {
         {
             let mut space = self.space();
@@ -551,7 +552,7 @@ impl<D: Dir> DataFiles<D> {
         Some(run)
     }
 
-    /// A log record's blocks come into a page map too.
+    /// Adds blocks of a log record's extent to a page map.
     ///
     /// # Panics
     /// When no pin holds them.
@@ -559,7 +560,7 @@ impl<D: Dir> DataFiles<D> {
         let mut space = self.space();
         assert!(
             space.lies_in_a_pin(run),
-            "{run:?}: a log record holds what a page map takes over"
+            "{run:?}: a page map takes over only pinned blocks"
         );
         space.map(run);
         changes.mapped.push(run);
@@ -579,21 +580,21 @@ impl<D: Dir> DataFiles<D> {
         let (last, old) = {
             let mut space = self.space();
             if let Some(found) = space.take(count) {
-                // Somebody else has grown meanwhile.
+                // Another thread has grown the files meanwhile.
                 space.put_back(found);
                 return Ok(());
             }
             let last = space.last_file();
             (last, last.map_or(0, |file| space.file_blocks(file)))
         };
-        let room = file_blocks.saturating_sub(old);
+        let left = file_blocks.saturating_sub(old);
         let file = match last {
-            Some(file) if room > 0 => file,
+            Some(file) if left > 0 => file,
             Some(file) => self.new_file(file + 1)?,
             None => self.new_file(0)?,
         };
         let old = if Some(file) == last { old } else { 0 };
-        // What is left of a file may be less than asked for; the caller comes again.
+        // The rest of the file may be smaller than the request. The caller then retries.
         let count = count.min(file_blocks - old);
         let step = blocks_of(self.config.step_bytes)
             .max(count)
@@ -607,7 +608,7 @@ impl<D: Dir> DataFiles<D> {
             Err(DiskError::Full) if step > count => allocate(count).map(|()| count),
             other => other.map(|()| step),
         };
-        // What was ordered must be stored: a full disk refuses earlier, where requests arrive (P10).
+        // An accepted write must be stored. A full disk rejects requests earlier, when they arrive (P10).
         let grown = match (grown, self.reserve.get()) {
             (Err(DiskError::Full), Some(reserve)) => reserve
                 .growing(Share::Data, || allocate(count))
@@ -627,7 +628,7 @@ impl<D: Dir> DataFiles<D> {
         };
         let made = DataFile::open(&*self.dir, &file_name(file), mode);
         let made = made.map_err(|error| self.poison.disk("creating a data file", error))?;
-        // Before anything in it can matter, its name is durable.
+        // The file's name must be durable before any of its content matters.
         self.dir
             .sync()
             .map_err(|error| self.poison.sync("sync of the directory", error))?;
@@ -636,8 +637,8 @@ impl<D: Dir> DataFiles<D> {
         Ok(file)
     }
 
-    /// Writes whole blocks; `bytes` is aligned and as long as the run. Where the filesystem finds no room for a hole the reserve
-    /// gives it, up to the writer's share.
+    /// Writes whole blocks; `bytes` is aligned and as long as the run. If the filesystem has no space for a hole, the
+    /// reserve supplies it, up to the writer's share.
     pub(crate) fn write_blocks(
         &self,
         run: BlockRun,
@@ -656,15 +657,15 @@ impl<D: Dir> DataFiles<D> {
         let file = self
             .file(run.file)
             .expect("an allocated run lies in a file");
-        let way = self.way_to_write(run);
+        let mode = self.write_mode(run);
         let share = match by {
             Writer::Request => Share::Data,
-            // Without it no checkpoint is made, and nothing that was deleted gives room.
+            // Deleted data frees no space until a checkpoint succeeds.
             Writer::Checkpoint => Share::Database,
         };
-        let write = || file.write(by, way, u64::from(run.first) * BLOCK, bytes);
+        let write = || file.write(by, mode, u64::from(run.first) * BLOCK, bytes);
         let written = match (write(), self.reserve.get()) {
-            // The run is a hole, and what was ordered must be stored (P10).
+            // The run is a hole, and an accepted write must be stored (P10).
             (Err(DiskError::Full), Some(reserve)) => reserve.growing(share, write),
             (written, _) => written,
         };
@@ -674,32 +675,32 @@ impl<D: Dir> DataFiles<D> {
         Ok(())
     }
 
-    /// A few blocks go through the cache; not those that this process has not written yet: whatever the filesystem has to
-    /// do for them first would fail at the sync or, on ext4, in silence.
-    fn way_to_write(&self, run: BlockRun) -> Way {
+    /// Short runs are buffered, unless this process has not written them yet: a failure to allocate or convert their
+    /// extents would show only at the sync or, on ext4, not at all.
+    fn write_mode(&self, run: BlockRun) -> IoMode {
         if run.count <= FEW_BLOCKS_MAX && !self.space().is_raw(run) {
-            Way::ThroughCache
+            IoMode::Buffered
         } else {
-            Way::PastCache
+            IoMode::Direct
         }
     }
 
-    /// Reads blocks into the beginning of `room`; false when their file is not there or ends before them.
+    /// Reads blocks into the start of `buffer`. Returns false if their file is missing or too short.
     pub(crate) fn read_blocks(
         &self,
         run: BlockRun,
-        way: Way,
-        room: &mut [u8],
+        mode: IoMode,
+        buffer: &mut [u8],
     ) -> Result<bool, StoreError> {
         let Some(file) = self.file(run.file) else {
             return Ok(false);
         };
-        // Before the disk is looked at: what is not here any more by now is there.
+        // Memory is checked before the disk: a block that has left memory by now is on the disk.
         let fresh = self.space().fresh.of(run);
-        let room = &mut room[..run.count as usize * PAGE_BYTES];
+        let buffer = &mut buffer[..run.count as usize * PAGE_BYTES];
         if fresh.len() < run.count as usize {
             let offset = u64::from(run.first) * BLOCK;
-            match file.read(way, offset, room) {
+            match file.read(mode, offset, buffer) {
                 Ok(()) => {}
                 Err(DiskError::UnexpectedEnd(_)) => return Ok(false),
                 Err(error) => return Err(StoreError::Disk(error)),
@@ -707,12 +708,12 @@ impl<D: Dir> DataFiles<D> {
         }
         for (place, bytes) in fresh {
             let at = place * PAGE_BYTES;
-            room[at..at + PAGE_BYTES].copy_from_slice(&bytes);
+            buffer[at..at + PAGE_BYTES].copy_from_slice(&bytes);
         }
         Ok(true)
     }
 
-    /// Whether [`Self::read_blocks`] would wait for the disk, as far as one can say.
+    /// Whether [`Self::read_blocks`] would probably block on the disk.
     pub(crate) fn read_waits(&self, run: BlockRun) -> bool {
         let in_memory = self.space().fresh.of(run).len() == run.count as usize;
         let bytes = u64::from(run.count) * BLOCK;
@@ -728,7 +729,7 @@ impl<D: Dir> DataFiles<D> {
         self.space().abort(changes);
     }
 
-    /// What was put into memory is the checkpoint's to write; the epoch that it ends with.
+    /// Hands the blocks in memory to a checkpoint. Returns the first epoch that it does not cover.
     pub(crate) fn freeze(&self) -> u64 {
         self.space().freeze()
     }

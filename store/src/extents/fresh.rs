@@ -1,12 +1,12 @@
-//! Blocks of fresh pages that are in memory alone until a checkpoint writes them.
+//! Blocks of fresh pages that stay in memory until a checkpoint writes them.
 //!
 //! ```text
 //!   put ─▶ waiting ─freeze─▶ writing ─write_fresh─▶ on the disk (synced before the durable commit, rule 2)
 //!             └─dropped before the freeze─▶ doomed: readers may still look, no checkpoint needs it
 //! ```
-//! A small overwrite is in the log, and until the next checkpoint nothing durable refers to its pages: so they need not
-//! be on the disk, and those that are overwritten again before it need never go there. Owns their bytes and which of them a
-//! checkpoint has to write. Deliberately knows no page map; when a block is free again the allocator says so.
+//! A small overwrite is in the log, and nothing durable refers to its pages until the next checkpoint. They need not be
+//! on the disk before then, and a page that is overwritten again is never written. The allocator reports when a block
+//! is free.
 
 use std::collections::BTreeMap;
 
@@ -20,11 +20,11 @@ use crate::aligned::AlignedBuffer;
 use crate::disk::Dir;
 use crate::state::StoreError;
 
-/// Blocks written at once at most: 1 MiB.
+/// The most blocks in one write: 1 MiB.
 const WRITE_BLOCKS_MAX: u32 = 256;
-/// A longer run is worth a write of its own, and not the memory.
+/// A longer run is written at once instead of being kept in memory.
 const RUN_BLOCKS_MAX: u32 = 16;
-/// To write so many blocks that nobody needs costs less than to begin another write behind them.
+/// Writing up to this many unneeded blocks is cheaper than starting another write after them.
 const GAP_BLOCKS_MAX: u32 = 8;
 
 type Blocks = BTreeMap<(u32, u32), Bytes>;
@@ -34,12 +34,12 @@ type Blocks = BTreeMap<(u32, u32), Bytes>;
 pub(crate) struct FreshBlocks {
     /// Put since the last freeze.
     waiting: Blocks,
-    /// What the checkpoint under way writes; what one that failed did not.
+    /// To be written by the running checkpoint, or left over by a failed one.
     writing: Blocks,
     /// Put and dropped since the last freeze: not free before the next checkpoint is durable.
     dropped: Blocks,
-    /// No page map names them since before a freeze.
-    doomed: Blocks,
+    /// Dropped before the last freeze, and kept only for readers.
+    obsolete: Blocks,
 }
 
 fn within(blocks: &Blocks, run: BlockRun) -> impl Iterator<Item = (u32, &Bytes)> {
@@ -56,14 +56,14 @@ fn take_out(blocks: &mut Blocks, run: BlockRun) -> Vec<((u32, u32), Bytes)> {
 }
 
 impl FreshBlocks {
-    /// How many there are.
+    /// The number of blocks.
     pub(crate) fn len(&self) -> usize {
-        self.waiting.len() + self.writing.len() + self.dropped.len() + self.doomed.len()
+        self.waiting.len() + self.writing.len() + self.dropped.len() + self.obsolete.len()
     }
 
-    /// Whether there is one of these.
+    /// Whether any block of the run is in memory.
     pub(crate) fn has_any_of(&self, run: BlockRun) -> bool {
-        let all = [&self.waiting, &self.writing, &self.dropped, &self.doomed];
+        let all = [&self.waiting, &self.writing, &self.dropped, &self.obsolete];
         all.into_iter()
             .any(|blocks| within(blocks, run).next().is_some())
     }
@@ -75,7 +75,7 @@ impl FreshBlocks {
             "fresh blocks are whole"
         );
         for block in run.blocks() {
-            // What is left of a buffer of several blocks must not keep all of it.
+            // Copied, so that one remaining block does not keep a larger buffer alive.
             let own = match run.count {
                 1 => std::mem::take(&mut bytes),
                 _ => Bytes::copy_from_slice(&bytes.split_to(PAGE_BYTES)),
@@ -84,25 +84,25 @@ impl FreshBlocks {
         }
     }
 
-    /// No page map names these any more, as of a commit that no checkpoint has yet.
+    /// A commit that is not yet checkpointed has dropped these blocks.
     pub(crate) fn dropped(&mut self, run: BlockRun) {
         self.dropped.extend(take_out(&mut self.waiting, run));
     }
 
-    /// These are free: nobody looks at them any more.
+    /// These blocks are free and have no readers.
     pub(crate) fn forget(&mut self, run: BlockRun) {
         for blocks in [
             &mut self.waiting,
             &mut self.writing,
             &mut self.dropped,
-            &mut self.doomed,
+            &mut self.obsolete,
         ] {
             take_out(blocks, run);
         }
     }
 
-    /// What has been put so far is the checkpoint's to write. So are a few dropped blocks between two others: one long write
-    /// costs less than two short ones.
+    /// Hands all waiting blocks to the checkpoint, with short gaps of dropped blocks between them: one long write is
+    /// cheaper than two short ones.
     pub(crate) fn freeze(&mut self) {
         let neighbours = self.waiting.keys().zip(self.waiting.keys().skip(1));
         for (&(file, before), &(_, behind)) in neighbours.filter(|(one, next)| one.0 == next.0) {
@@ -112,13 +112,13 @@ impl FreshBlocks {
                 self.writing.extend(take_out(&mut self.dropped, gap));
             }
         }
-        self.doomed.append(&mut self.dropped);
+        self.obsolete.append(&mut self.dropped);
         self.writing.append(&mut self.waiting);
     }
 
-    /// Those of a run that are here, with their place in it.
+    /// The run's blocks that are in memory, with their positions in the run.
     pub(crate) fn of(&self, run: BlockRun) -> Vec<(usize, Bytes)> {
-        let all = [&self.waiting, &self.writing, &self.dropped, &self.doomed].into_iter();
+        let all = [&self.waiting, &self.writing, &self.dropped, &self.obsolete].into_iter();
         let found = all.flat_map(|blocks| within(blocks, run));
         let placed = found.map(|(block, bytes)| {
             let place = usize::try_from(block - run.first).expect("a run fits memory");
@@ -151,9 +151,8 @@ impl FreshBlocks {
 }
 
 impl<D: Dir> DataFiles<D> {
-    /// Puts whole blocks where a page map will name them: into memory while there is room, for the next checkpoint to
-    /// write, else on the disk. Space that the filesystem has to find first is written at once: a full disk has to show
-    /// while it can still be answered.
+    /// Stores whole blocks for a page map: in memory until the next checkpoint if they fit, otherwise on the disk.
+    /// Holes are written at once, so that ENOSPC shows while the caller can still handle it.
     pub(super) fn put_blocks(&self, run: BlockRun, bytes: Bytes) -> Result<(), StoreError> {
         {
             let mut space = self.space();
@@ -172,7 +171,7 @@ impl<D: Dir> DataFiles<D> {
     /// Writes what was put before the last freeze, sorted and joined; durable with the next sync.
     ///
     /// # Errors
-    /// Failures of the disk; what is not written stays in memory.
+    /// I/O errors; what is not written stays in memory.
     pub(crate) fn write_fresh(&self) -> Result<(), StoreError> {
         let mut buffer = AlignedBuffer::new(PAGE_BYTES);
         let mut from = (0, 0);
@@ -191,7 +190,7 @@ impl<D: Dir> DataFiles<D> {
         }
     }
 
-    /// About how many bytes of fresh pages are in memory alone.
+    /// The approximate bytes of fresh pages that are only in memory.
     pub(crate) fn fresh_bytes(&self) -> usize {
         self.space().fresh.len() * PAGE_BYTES
     }
@@ -224,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_overwritten_before_the_freeze_is_written_only_to_join_its_neighbours() {
+    fn dropped_blocks_are_written_only_to_fill_short_gaps() {
         let mut fresh = FreshBlocks::default();
         fresh.put(run(10, 3), bytes(&[1, 2, 3]));
         fresh.put(run(13, 1), bytes(&[4]));

@@ -1,7 +1,6 @@
 //! Which extents the unpurged log refers to.
 //!
-//! Owns their pins, by reference, for whoever hears from the log what was appended, truncated and purged. Deliberately
-//! knows no index: an extent belongs to one record.
+//! Holds one pin for each. An extent belongs to one record, so its reference is the key.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +14,7 @@ pub struct LogPins {
 }
 
 impl LogPins {
-    /// Those that opening the store gave.
+    /// Takes over the pins that opening the store returned.
     #[must_use]
     pub fn new(pins: Vec<Pin>) -> Self {
         Self {
@@ -23,13 +22,13 @@ impl LogPins {
         }
     }
 
-    /// A record that points to this extent goes to the log.
+    /// Keeps the pin of a record that is being appended.
     pub fn hold(&mut self, pin: Pin) {
         self.pins.insert(pin.extent(), pin);
     }
 
-    /// Records are gone: only after their truncation or purge is *durable*, else a crash brings back a record whose
-    /// extent holds something else (rule 3).
+    /// Drops the pins of records whose truncation or purge is *durable*. Any earlier, a crash could bring back a record
+    /// whose extent has been reused (rule 3).
     pub fn release(&mut self, extents: &[ExtentRef]) {
         for extent in extents {
             self.pins.remove(extent);

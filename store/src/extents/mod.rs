@@ -6,9 +6,9 @@
 //!                                   │  FreshBlocks: in memory until a checkpoint     │
 //!                                data-0000 ...                              page maps (pending, in redb)
 //! ```
-//! Owns the rule that data is never overwritten in place, and rules 1 and 3: an extent is synced before anything
-//! durable points to it, and space is reused only when nothing can refer to it any more. Deliberately knows neither
-//! redb (page maps come and go through [`PageMaps`]) nor what a chunk's key means.
+//! Data is never overwritten in place. An extent is synced before anything durable points to it (rule 1), and space is
+//! reused only when nothing can refer to it any more (rule 3). Page maps are loaded and stored through [`PageMaps`], so
+//! this module is independent of redb.
 
 mod allocator;
 mod checksum;

@@ -1,8 +1,8 @@
 //! The page map of one chunk: which of its pages lie where, each with its checksum.
 //!
-//! Owns the stored form and the edits in memory. A page that no piece covers was never written and reads as zeros. The
-//! checksum of a page covers (lineage, chunk key, page number, bytes), so a page that was read from the wrong place,
-//! belongs to another chunk or is an older one of the same chunk does not pass. Deliberately does no I/O.
+//! A page that no piece covers was never written and reads as zeros. A page's checksum covers its lineage, chunk key,
+//! page number and bytes, so it detects a misdirected read, a page of another chunk and a stale page. This module does
+//! no I/O.
 
 use std::ops::Range;
 
@@ -45,8 +45,8 @@ impl Page {
     }
 }
 
-/// What is known of one chunk's content. Cheap to copy and to change in memory: pages stand one by one in it, and
-/// become pieces when they are asked for or stored.
+/// The pages of one chunk. In memory they are listed one by one, which makes edits cheap. They are joined into pieces
+/// on request and for storage.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PageMap {
     pages: Vec<Page>,
@@ -61,7 +61,7 @@ impl PageMap {
         }
     }
 
-    /// Its pieces, in order; neighbours that lie one behind the other are one.
+    /// Its pieces, in order. Pages in consecutive blocks form one piece.
     #[must_use]
     pub fn pieces(&self) -> Vec<Piece> {
         self.parts(0..PAGES_PER_CHUNK).collect()
@@ -96,7 +96,7 @@ impl PageMap {
         size_of::<Self>() + self.pages.capacity() * size_of::<Page>()
     }
 
-    /// Where the pages of a range stand.
+    /// The positions of a range's pages in the list.
     fn places(&self, pages: &Range<u16>) -> Range<usize> {
         let place = |bound| {
             self.pages
@@ -152,10 +152,10 @@ impl PageMap {
         stored.to_stored()
     }
 
-    /// Back from the stored form.
+    /// Decodes the stored form.
     ///
     /// # Errors
-    /// When it is no page map: bad bytes, pieces out of order or outside the chunk.
+    /// If the bytes are invalid, or pieces are out of order or outside the chunk.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let stored = PageMapRecord::from_stored(bytes)?;
         let mut end = 0;
@@ -202,7 +202,7 @@ fn difference(old: &[Page], new: &[Page]) -> (Vec<BlockRun>, Vec<BlockRun>) {
     (without(&old, &new), without(&new, &old))
 }
 
-/// Runs of blocks that follow each other, as fewer and longer runs.
+/// Joins consecutive blocks into runs.
 fn joined(blocks: impl Iterator<Item = BlockRun>) -> impl Iterator<Item = BlockRun> {
     let mut blocks = blocks.peekable();
     std::iter::from_fn(move || {

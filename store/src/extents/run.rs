@@ -1,12 +1,12 @@
 //! Runs of 4 KiB blocks, and sets of them.
 //!
-//! Owns the arithmetic of contiguous space. Deliberately knows nothing of what the blocks hold.
+//! The allocator keeps its free space in these sets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use polyfs_schema::extents::BlockRun;
 
-/// Runs of fewer blocks than this are short: too short to lay many small ones side by side in.
+/// A run of fewer blocks is too short to hold several small allocations.
 const SHORT: u32 = 8;
 
 fn short(run: BlockRun) -> u64 {
@@ -73,7 +73,7 @@ impl RunSet {
     /// Adds blocks.
     ///
     /// # Panics
-    /// When one is in the set already: what is free twice would be given out twice.
+    /// If a block is already in the set: it would be allocated twice.
     pub(crate) fn insert(&mut self, run: BlockRun) {
         assert!(
             self.overlapping(run).is_empty(),
@@ -123,7 +123,7 @@ impl RunSet {
     }
 
     /// The first `count` blocks of the smallest run that is not [`SHORT`].
-    pub(crate) fn roomy(&self, count: u32) -> Option<BlockRun> {
+    pub(crate) fn in_long_run(&self, count: u32) -> Option<BlockRun> {
         let &(_, file, first) = self.by_size.range((count.max(SHORT), 0, 0)..).next()?;
         Some(BlockRun { file, first, count })
     }
@@ -159,13 +159,13 @@ impl RunSet {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memory::Dice;
+    use crate::memory::Rng;
 
     #[test]
     fn it_agrees_with_a_plain_set() {
         for seed in 0..200 {
-            let mut dice = Dice::new(seed);
-            let mut below = |bound: u64| u32::try_from(dice.below(bound)).unwrap();
+            let mut rng = Rng::new(seed);
+            let mut below = |bound: u64| u32::try_from(rng.below(bound)).unwrap();
             let (mut set, mut plain) = (RunSet::default(), BTreeSet::new());
             for _ in 0..200 {
                 let run = BlockRun {

@@ -1,10 +1,10 @@
-//! The allocator against its laws: nobody is given a block that anybody may still refer to.
+//! Tests that the allocator never hands out a block that may still be referred to.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::allocator::{Allocator, Changes, Counts};
 use super::run::BlockRun;
-use crate::memory::Dice;
+use crate::memory::Rng;
 
 type Blocks = BTreeSet<(u32, u32)>;
 
@@ -21,7 +21,7 @@ fn settled(used: u64) -> Counts {
     }
 }
 
-/// Everything that may refer to a block, kept the slow way.
+/// A naive model of all references to blocks.
 #[derive(Default)]
 struct Oracle {
     /// What page maps refer to now, and did at each commit since.
@@ -45,10 +45,10 @@ impl Oracle {
     }
 }
 
-fn step(dice: &mut Dice, space: &mut Allocator, oracle: &mut Oracle) {
-    match dice.below(9) {
+fn step(rng: &mut Rng, space: &mut Allocator, oracle: &mut Oracle) {
+    match rng.below(9) {
         0..3 => {
-            let count = 1 + u32::try_from(dice.below(8)).unwrap();
+            let count = 1 + u32::try_from(rng.below(8)).unwrap();
             let Some(run) = space.take(count).or_else(|| space.take_some(count)) else {
                 return;
             };
@@ -58,24 +58,24 @@ fn step(dice: &mut Dice, space: &mut Allocator, oracle: &mut Oracle) {
                 "{run:?} is referred to"
             );
             let mut changes = Changes::default();
-            if dice.below(3) == 0 {
+            if rng.below(3) == 0 {
                 space.pin(run);
                 oracle.pins.push(run);
-                if dice.below(2) == 0 {
+                if rng.below(2) == 0 {
                     return;
                 }
             }
             space.map(run);
             changes.mapped.push(run);
-            if dice.below(5) == 0 {
+            if rng.below(5) == 0 {
                 return space.abort(changes);
             }
             oracle.maps.push(run);
             space.commit(changes);
         }
         3 | 4 if !oracle.maps.is_empty() => {
-            let whole = oracle.maps.swap_remove(dice.below_len(oracle.maps.len()));
-            let cut = whole.first + u32::try_from(dice.below(u64::from(whole.count))).unwrap();
+            let whole = oracle.maps.swap_remove(rng.below_len(oracle.maps.len()));
+            let cut = whole.first + u32::try_from(rng.below(u64::from(whole.count))).unwrap();
             let kept = BlockRun {
                 count: cut - whole.first,
                 ..whole
@@ -102,11 +102,11 @@ fn step(dice: &mut Dice, space: &mut Allocator, oracle: &mut Oracle) {
         7 if !oracle.readers.is_empty() => {
             let reader = oracle
                 .readers
-                .swap_remove(dice.below_len(oracle.readers.len()));
+                .swap_remove(rng.below_len(oracle.readers.len()));
             space.leave(reader.0);
         }
         8 if !oracle.pins.is_empty() => {
-            let pin = oracle.pins.swap_remove(dice.below_len(oracle.pins.len()));
+            let pin = oracle.pins.swap_remove(rng.below_len(oracle.pins.len()));
             space.unpin(pin);
         }
         _ => {}
@@ -114,14 +114,14 @@ fn step(dice: &mut Dice, space: &mut Allocator, oracle: &mut Oracle) {
 }
 
 #[test]
-fn nothing_that_anybody_refers_to_is_given_out_and_all_else_comes_back() {
+fn referenced_blocks_are_never_allocated_and_no_block_leaks() {
     for seed in 0..400 {
-        let mut dice = Dice::new(seed);
+        let mut rng = Rng::new(seed);
         let (mut space, mut oracle) = (Allocator::default(), Oracle::default());
         space.grow(0, 40);
         space.grow(1, 20);
         for _ in 0..150 {
-            step(&mut dice, &mut space, &mut oracle);
+            step(&mut rng, &mut space, &mut oracle);
         }
         for (epoch, _) in std::mem::take(&mut oracle.readers) {
             space.leave(epoch);
@@ -138,13 +138,13 @@ fn nothing_that_anybody_refers_to_is_given_out_and_all_else_comes_back() {
 }
 
 #[test]
-fn what_is_derived_at_open_is_what_was_there() {
+fn the_free_map_is_rebuilt_at_open() {
     for seed in 0..100 {
-        let mut dice = Dice::new(seed);
+        let mut rng = Rng::new(seed);
         let (mut space, mut oracle) = (Allocator::default(), Oracle::default());
         space.grow(0, 60);
         for _ in 0..100 {
-            step(&mut dice, &mut space, &mut oracle);
+            step(&mut rng, &mut space, &mut oracle);
         }
         let mut derived = Allocator::default();
         derived.add_file(0, 60);
@@ -201,7 +201,7 @@ fn two_page_maps_never_share_a_block() {
 }
 
 #[test]
-fn small_runs_lie_side_by_side_and_not_in_holes() {
+fn small_runs_are_adjacent_and_avoid_holes() {
     let mut space = Allocator::default();
     space.grow(0, 1024);
     space.take(512).unwrap();
@@ -228,7 +228,7 @@ fn small_runs_lie_side_by_side_and_not_in_holes() {
 }
 
 #[test]
-fn small_runs_fill_what_is_scattered_when_that_is_too_much() {
+fn small_runs_fill_gaps_when_free_space_is_fragmented() {
     let mut space = Allocator::default();
     space.grow(0, 1024);
     space.take(512).unwrap();

@@ -1,9 +1,8 @@
 //! redb's storage, on a [`Disk`].
 //!
-//! Owns rule 5: data files are synced before any sync of the database, whoever asks for it, and once *sealed* it takes
-//! no more writes: dropping a redb `Database` would otherwise make commits durable whose log and data are not. Grows
-//! ahead of redb's writes, from the reserve if need be. What it reads is what was written there, or an error.
-//! Deliberately knows no table.
+//! Enforces rule 5. Data files are synced before every sync of the database, and a *sealed* backend rejects writes:
+//! dropping a redb `Database` would otherwise make commits durable before their log and data. The file is allocated
+//! ahead of redb's writes, from the reserve if necessary. Reads are verified against block checksums.
 
 use std::fmt;
 use std::io;
@@ -71,13 +70,13 @@ impl<D: Dir> StorageBackend for Backend<D> {
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         self.disk.read_at(offset, out).map_err(host)?;
-        if planted!("database_blocks_believed") || self.sums.lock().hold(offset, out) {
+        if planted!("database_blocks_believed") || self.sums.lock().matches(offset, out) {
             return Ok(());
         }
-        // It may have been written between the two. Nobody begins to while this is locked.
+        // The block may have been written between the read and the check. No write begins while this is locked.
         let sums = self.sums.lock();
         self.disk.read_at(offset, out).map_err(host)?;
-        if sums.hold(offset, out) {
+        if sums.matches(offset, out) {
             return Ok(());
         }
         let what = format!("the block at {offset} differs from what was written");
@@ -88,17 +87,17 @@ impl<D: Dir> StorageBackend for Backend<D> {
         self.writable()?;
         let old = self.disk.len().map_err(host)?;
         if len <= old {
-            self.sums.lock().cut(len);
+            self.sums.lock().truncate(len);
             return self.disk.set_len(len).map_err(host);
         }
-        // Allocated, where there is room: no later write into it can find the disk full then.
+        // Allocated if there is space, so that no later write into it can fail with ENOSPC.
         match self.disk.allocate(old, len - old) {
             Err(DiskError::Full) => {}
             allocated => return allocated.map_err(host),
         }
-        // redb doubles its file, up to 4 GiB at a time, for the sake of a page: more than a disk with room may have left, and
-        // than the reserve holds. So it gets holes, and each write into them draws on the reserve for what it needs. What the
-        // attempt got hold of goes back first.
+        // redb doubles its file, by up to 4 GiB, when it needs one page. That may exceed both the free space and the
+        // reserve. The file is then extended with holes, and each write into them draws on the reserve. First release
+        // what the failed attempt allocated.
         self.disk.set_len(old).map_err(host)?;
         self.disk.set_len(len).map_err(host)
     }

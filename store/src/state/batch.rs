@@ -1,8 +1,7 @@
 //! One write transaction over the state of any number of groups.
 //!
-//! Owns atomicity: state, page maps, group records and the fate of blocks are committed together or not at all. What
-//! a batch sets stays with it until its commit, which is visible at once, in memory, and durable with the next
-//! checkpoint. Deliberately knows no rule of ordering: those are the checkpoint's.
+//! State, page maps, group records and block allocations are committed together or not at all. A commit is visible at
+//! once, in memory, and durable with the next checkpoint.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,27 +13,27 @@ use polyfs_schema::old_pages::PageMask;
 use super::db::Inner;
 use super::error::StoreError;
 use super::kv::{RegionKv, Rows};
-use super::layers::{Groups, Kept, Layers, Node, Pages, State};
+use super::layer_stack::{LayerSet, Turn};
+use super::layers::{Groups, Layers, Node, Pages, State, TableKind};
 use super::pending::{Tables, Viewed};
 use super::record::{GroupRecord, join};
-use super::shelf::{Sight, Turn};
 use crate::disk::Dir;
 use crate::extent_ref::ExtentRef;
 use crate::extents::{Changes, ChunkPages, PageMap, PageMaps, PageMapsMut};
 
-/// A write transaction; dropped, it never was.
+/// A write transaction. Dropping it aborts it.
 pub struct StateBatch<'a, D: Dir> {
     inner: &'a Inner<D>,
-    sight: Sight,
+    layer_set: LayerSet,
     own: Tables,
     changes: Changes,
     failed: bool,
-    // Ends after what the batch took was given back.
+    // Released after the batch's blocks are returned.
     _turn: Turn,
 }
 
-/// Sets a key in a batch's own rows; they have one commit only, which nobody looks at yet.
-fn set<K: Kept>(own: &mut Tables, key: &[u8], value: Option<K::Value>) {
+/// Sets a key in a batch's own rows, which have a single version and no readers.
+fn set<K: TableKind>(own: &mut Tables, key: &[u8], value: Option<K::Value>) {
     K::layer_mut(own).set(key.into(), value, 0, &Viewed::new());
 }
 
@@ -44,7 +43,7 @@ impl<'a, D: Dir> StateBatch<'a, D> {
         let turn = inner.writing.take();
         Ok(Self {
             inner,
-            sight: inner.shelf().newest(),
+            layer_set: inner.stack().newest(),
             own: Tables::default(),
             changes: Changes::default(),
             failed: false,
@@ -56,18 +55,18 @@ impl<'a, D: Dir> StateBatch<'a, D> {
         Layers {
             inner: self.inner,
             own: Some(&self.own),
-            sight: &self.sight,
+            layer_set: &self.layer_set,
         }
     }
 
     /// The state and chunks of one lineage.
     ///
     /// # Errors
-    /// None today.
+    /// Currently none.
     pub fn lineage(&mut self, lineage: Lineage) -> Result<LineageState<'_, D>, StoreError> {
         Ok(LineageState {
             inner: self.inner,
-            sight: &self.sight,
+            layer_set: &self.layer_set,
             lineage,
             own: &mut self.own,
             changes: &mut self.changes,
@@ -75,10 +74,10 @@ impl<'a, D: Dir> StateBatch<'a, D> {
         })
     }
 
-    /// Sets what is kept of a group; `applied` is the index of the last entry that its state contains now.
+    /// Sets a group's record. `applied` is the index of the last entry in its state.
     ///
     /// # Errors
-    /// None today.
+    /// Currently none.
     pub fn set_group(
         &mut self,
         group: GroupId,
@@ -91,18 +90,18 @@ impl<'a, D: Dir> StateBatch<'a, D> {
         Ok(())
     }
 
-    /// What is kept of a group.
+    /// A group's record.
     ///
     /// # Errors
-    /// `CorruptRecord`, failures of the disk.
+    /// `CorruptRecord`, I/O errors.
     pub fn get_group(&self, group: GroupId) -> Result<Option<GroupRecord>, StoreError> {
         self.layers().group(group)
     }
 
-    /// Forgets a group; its lineage's keys stay until deleted.
+    /// Deletes a group's record. The keys of its lineage stay until they are deleted.
     ///
     /// # Errors
-    /// None today.
+    /// Currently none.
     pub fn delete_group(&mut self, group: GroupId) -> Result<(), StoreError> {
         set::<Groups>(&mut self.own, &GroupRecord::key(group), None);
         Ok(())
@@ -111,7 +110,7 @@ impl<'a, D: Dir> StateBatch<'a, D> {
     /// Sets a record of the node itself.
     ///
     /// # Errors
-    /// None today.
+    /// Currently none.
     pub fn set_node(&mut self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
         set::<Node>(&mut self.own, name.as_bytes(), Some(bytes.into()));
         Ok(())
@@ -120,7 +119,7 @@ impl<'a, D: Dir> StateBatch<'a, D> {
     /// A record of the node itself.
     ///
     /// # Errors
-    /// `CorruptRecord`, failures of the disk.
+    /// `CorruptRecord`, I/O errors.
     pub fn get_node(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
         self.layers().node(name)
     }
@@ -128,7 +127,7 @@ impl<'a, D: Dir> StateBatch<'a, D> {
     /// Removes a record of the node itself.
     ///
     /// # Errors
-    /// None today.
+    /// Currently none.
     pub fn delete_node(&mut self, name: &str) -> Result<(), StoreError> {
         set::<Node>(&mut self.own, name.as_bytes(), None);
         Ok(())
@@ -150,7 +149,7 @@ impl<'a, D: Dir> StateBatch<'a, D> {
     /// Makes everything visible at once; durable with the next checkpoint.
     ///
     /// # Errors
-    /// `BatchFailed` when an operation of it failed half way; `Poisoned`. Nothing of it is visible then.
+    /// `BatchFailed` if one of its operations failed halfway; `Poisoned`. None of its changes is visible then.
     pub fn commit(mut self) -> Result<(), StoreError> {
         self.inner.poison.check()?;
         if self.failed {
@@ -160,8 +159,8 @@ impl<'a, D: Dir> StateBatch<'a, D> {
             std::mem::take(&mut self.own),
             std::mem::take(&mut self.changes),
         );
-        let mut shelf = self.inner.shelf();
-        shelf.commit(own);
+        let mut stack = self.inner.stack();
+        stack.commit(own);
         // Readers that enter from here on see this commit, so what it dropped is retired only now.
         self.inner.data.commit(changes);
         Ok(())
@@ -180,7 +179,7 @@ impl<D: Dir> Drop for StateBatch<'_, D> {
 /// The keys and chunks of one lineage inside a batch.
 pub struct LineageState<'b, D: Dir> {
     inner: &'b Inner<D>,
-    sight: &'b Sight,
+    layer_set: &'b LayerSet,
     lineage: Lineage,
     own: &'b mut Tables,
     changes: &'b mut Changes,
@@ -211,7 +210,7 @@ impl<D: Dir> RegionKv for LineageState<'_, D> {
 /// The page maps that a batch sees.
 struct BatchMaps<'p, D: Dir> {
     inner: &'p Inner<D>,
-    sight: &'p Sight,
+    layer_set: &'p LayerSet,
     lineage: Lineage,
     own: &'p mut Tables,
 }
@@ -225,7 +224,7 @@ impl<D: Dir> PageMaps for BatchMaps<'_, D> {
         let layers = Layers {
             inner: self.inner,
             own: Some(self.own),
-            sight: self.sight,
+            layer_set: self.layer_set,
         };
         layers.load_map(self.lineage, key)
     }
@@ -249,19 +248,19 @@ impl<D: Dir> LineageState<'_, D> {
         Layers {
             inner: self.inner,
             own: Some(self.own),
-            sight: self.sight,
+            layer_set: self.layer_set,
         }
     }
 
-    /// Goes on in another lineage.
+    /// Switches to another lineage.
     pub const fn turn_to(&mut self, lineage: Lineage) {
         self.lineage = lineage;
     }
 
-    /// Whether a key is there.
+    /// Whether a key exists.
     ///
     /// # Errors
-    /// Failures of the disk.
+    /// I/O errors.
     pub fn has(&self, key: &[u8]) -> Result<bool, StoreError> {
         self.layers().has::<State>(&join(self.lineage, key))
     }
@@ -269,7 +268,7 @@ impl<D: Dir> LineageState<'_, D> {
     fn maps(&mut self) -> BatchMaps<'_, D> {
         BatchMaps {
             inner: self.inner,
-            sight: self.sight,
+            layer_set: self.layer_set,
             lineage: self.lineage,
             own: self.own,
         }
@@ -285,7 +284,7 @@ impl<D: Dir> LineageState<'_, D> {
     ) -> Result<T, StoreError> {
         let maps = BatchMaps {
             inner: self.inner,
-            sight: self.sight,
+            layer_set: self.layer_set,
             lineage: self.lineage,
             own: self.own,
         };
@@ -298,10 +297,10 @@ impl<D: Dir> LineageState<'_, D> {
         done
     }
 
-    /// Puts bytes into a chunk, on fresh pages (for payloads that rode in the log).
+    /// Writes bytes to fresh pages of a chunk. Meant for payloads that are stored in the log itself.
     ///
     /// # Errors
-    /// `Corrupt` when a page that must be merged is; `Full`; failures of the disk. The batch has failed then.
+    /// `Corrupt` if a page to be merged is corrupt; `Full`; I/O errors. The batch has failed then.
     ///
     /// # Panics
     /// When the range leaves the chunk.
@@ -365,7 +364,7 @@ impl<D: Dir> LineageState<'_, D> {
         self.change(|chunks, changes| chunks.move_pages(changes, [from, to], pages, kept))
     }
 
-    /// Forgets a chunk.
+    /// Deletes a chunk.
     ///
     /// # Errors
     /// As [`Self::write_small`].
@@ -373,8 +372,8 @@ impl<D: Dir> LineageState<'_, D> {
         self.change(|chunks, changes| chunks.delete(changes, chunk))
     }
 
-    /// Makes one extent of a chunk in more than `pieces_max` pieces, if there is contiguous space; says whether it
-    /// did. Changes no content, so it needs no log entry.
+    /// Rewrites a chunk of more than `pieces_max` pieces as one extent, if contiguous space is free, and returns
+    /// whether it did. The content does not change, so it needs no log entry.
     ///
     /// # Errors
     /// As [`Self::write_small`].
@@ -389,7 +388,7 @@ impl<D: Dir> LineageState<'_, D> {
     /// Bytes of a chunk as this batch sees it, zeros where nothing was written.
     ///
     /// # Errors
-    /// `Corrupt`, failures of the disk.
+    /// `Corrupt`, I/O errors.
     ///
     /// # Panics
     /// When the range leaves the chunk.
@@ -409,7 +408,7 @@ impl<D: Dir> LineageState<'_, D> {
     /// Deletes up to `limit` keys from `from` on and below `to` (None: to the end); returns how many.
     ///
     /// # Errors
-    /// Failures of the disk.
+    /// I/O errors.
     pub fn delete_range(
         &mut self,
         from: &[u8],
@@ -429,7 +428,7 @@ impl<D: Dir> LineageState<'_, D> {
     /// whose page map is unreadable is forgotten without freeing its space.
     ///
     /// # Errors
-    /// Failures of the disk.
+    /// I/O errors.
     pub fn delete_chunks(
         &mut self,
         from: &[u8],

@@ -1,19 +1,18 @@
-//! What the blocks of the database file hold, as checksums in memory.
+//! In-memory checksums of the database file's blocks.
 //!
-//! redb believes whatever it reads. A block that the disk has written to another place, or over which it has written what
-//! belongs elsewhere, may hold a page of before that is whole: keys would be missing, or old values come back. Owns the
-//! comparison. Deliberately knows no page of redb, and writes nothing.
+//! redb does not verify what it reads. After a misdirected write, a block may hold an older page that is valid in
+//! itself, so keys would vanish or old values return. These checksums detect that. They are never stored.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::aligned::BLOCK_BYTES;
 use crate::extents::Crc;
 
-/// Checksums of blocks of 4 KiB, as far as they are known: four bytes each. Clones are the same.
+/// The known checksums of 4 KiB blocks, four bytes each. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct BlockSums(Arc<Mutex<Known>>);
 
-/// By block; 0 for those of which nothing is known, which a checksum is once in four billion times.
+/// Indexed by block. 0 means unknown; one checksum in four billion is therefore not checked.
 #[derive(Debug, Default)]
 pub(super) struct Known(Vec<u32>);
 
@@ -24,7 +23,7 @@ impl BlockSums {
 }
 
 impl Known {
-    /// These bytes are there. Of a block that they cover in part nothing is known any more.
+    /// Records the content of a range. The checksum of a partly covered block becomes unknown.
     pub(super) fn learn(&mut self, offset: u64, bytes: &[u8]) {
         self.forget(offset, bytes.len());
         let first = offset.next_multiple_of(BLOCK_BYTES as u64);
@@ -35,7 +34,7 @@ impl Known {
         }
     }
 
-    /// Something may be written there by now, or not.
+    /// Marks a range as unknown, because a write to it may or may not have happened.
     pub(super) fn forget(&mut self, offset: u64, len: usize) {
         let end = block_at((offset + len as u64).next_multiple_of(BLOCK_BYTES as u64));
         if self.0.len() < end {
@@ -44,13 +43,13 @@ impl Known {
         self.0[block_at(offset)..end].fill(0);
     }
 
-    /// The file has this length, and will be zeros where it grows.
-    pub(super) fn cut(&mut self, len: u64) {
+    /// Records the file's new length. Any growth reads as zeros.
+    pub(super) fn truncate(&mut self, len: u64) {
         self.0.truncate(block_at(len));
     }
 
-    /// Whether bytes that were read are what they should be, as far as that is known.
-    pub(super) fn hold(&self, offset: u64, bytes: &[u8]) -> bool {
+    /// Whether bytes that were read match all known checksums.
+    pub(super) fn matches(&self, offset: u64, bytes: &[u8]) -> bool {
         let first = offset.next_multiple_of(BLOCK_BYTES as u64);
         let skipped = index(first - offset).min(bytes.len());
         let whole = bytes[skipped..].chunks_exact(BLOCK_BYTES);
@@ -74,20 +73,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whole_blocks_are_judged_and_parts_are_not() {
+    fn only_whole_blocks_are_checked() {
         let sums = BlockSums::default();
         let mut known = sums.lock();
         let (old, new) = (vec![1; 3 * BLOCK_BYTES], vec![2; 3 * BLOCK_BYTES]);
-        assert!(known.hold(0, &old), "nothing is known yet");
+        assert!(known.matches(0, &old), "nothing is known yet");
         known.learn(0, &old);
-        assert!(known.hold(0, &old) && !known.hold(0, &new));
-        assert!(known.hold(100, &old[..5000]), "what is read in part is not");
-        assert!(!known.hold(100, &new[..8100]), "but for the block in it");
+        assert!(known.matches(0, &old) && !known.matches(0, &new));
+        assert!(
+            known.matches(100, &old[..5000]),
+            "what is read in part is not"
+        );
+        assert!(!known.matches(100, &new[..8100]), "but for the block in it");
         // The end of the first block and the beginning of the second.
         known.learn(4000, &new[..200]);
-        assert!(known.hold(0, &new[..2 * BLOCK_BYTES]));
-        assert!(!known.hold(2 * BLOCK_BYTES as u64, &new[..BLOCK_BYTES]));
-        known.cut(2 * BLOCK_BYTES as u64);
-        assert!(known.hold(2 * BLOCK_BYTES as u64, &new[..BLOCK_BYTES]));
+        assert!(known.matches(0, &new[..2 * BLOCK_BYTES]));
+        assert!(!known.matches(2 * BLOCK_BYTES as u64, &new[..BLOCK_BYTES]));
+        known.truncate(2 * BLOCK_BYTES as u64);
+        assert!(known.matches(2 * BLOCK_BYTES as u64, &new[..BLOCK_BYTES]));
     }
 }

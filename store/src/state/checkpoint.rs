@@ -6,8 +6,8 @@
 //!   commit:  log synced? ─▶ write fresh pages ─▶ sync data files ─▶ all of it in one durable redb commit ─▶ let it go
 //!            ─▶ space dropped before the freeze is reusable
 //! ```
-//! Owns the order. What is frozen changes no more, so neither the log nor the data files need be chased. Deliberately
-//! knows no clock: when a checkpoint is due (every second, 64 MiB of log, or much in memory) is the node's.
+//! The frozen state no longer changes, so one sync of the log and of the data files suffices. The node decides when a
+//! checkpoint is due: every second, after 64 MiB of log, or when much state is in memory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,29 +16,29 @@ use polyfs_schema::ids::GroupId;
 use polyfs_schema::planted;
 use redb::{Durability, ReadableTable, WriteTransaction};
 
-use super::caught::Held;
 use super::db::Inner;
 use super::error::StoreError;
-use super::layers::{Groups, Kept, Layers, Node, Pages, State};
+use super::layer_stack::{Base, Turn};
+use super::layers::{Groups, Layers, Node, Pages, State, TableKind};
+use super::panic_guard::Guarded;
 use super::pending::Tables;
 use super::record::{GroupRecord, NODE, Tag, seal, unseal};
-use super::shelf::{Base, Turn};
 use crate::disk::Dir;
 
-/// The name, among the node's records, of the number of checkpoints so far: so each of them changes something.
+/// The node record that counts checkpoints, so that each one changes the database.
 const COUNT: &str = "checkpoints";
 
-/// A checkpoint about to be made: what it will hold is frozen. Dropped, nothing has happened.
+/// A prepared checkpoint, whose content is frozen. Dropping it cancels it.
 pub struct CheckpointPlan<D: Dir> {
     inner: Arc<Inner<D>>,
     groups: BTreeMap<GroupId, GroupRecord>,
     epoch: u64,
     settled: bool,
-    // Ends when what was frozen is settled or thawed.
+    // Released when the frozen generation is durable or thawed.
     _turn: Turn,
 }
 
-/// What is durable now.
+/// A completed checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
     /// The applied index of each group: its log may be purged up to here, and replay begins after it.
@@ -48,7 +48,7 @@ pub struct Checkpoint {
 impl<D: Dir> Drop for CheckpointPlan<D> {
     fn drop(&mut self) {
         if !self.settled && !std::thread::panicking() {
-            self.inner.shelf().thaw();
+            self.inner.stack().thaw();
         }
     }
 }
@@ -57,12 +57,12 @@ impl<D: Dir> CheckpointPlan<D> {
     pub(super) fn prepare(inner: Arc<Inner<D>>) -> Result<Self, StoreError> {
         inner.poison.check()?;
         let turn = inner.checkpointing.take();
-        // Between two batches: what is frozen is whole commits, and nobody's blocks are half taken.
+        // Between two batches, so that only whole commits are frozen and no allocation is half done.
         let writing = inner.writing.take();
-        let (sight, epoch) = {
-            let mut shelf = inner.shelf();
+        let (layer_set, epoch) = {
+            let mut stack = inner.stack();
             // What was retired in an earlier epoch belongs to commits that this one makes durable.
-            (shelf.freeze(), inner.data.freeze())
+            (stack.freeze(), inner.data.freeze())
         };
         drop(writing);
         let mut plan = Self {
@@ -75,24 +75,24 @@ impl<D: Dir> CheckpointPlan<D> {
         let layers = Layers {
             inner: &plan.inner,
             own: None,
-            sight: &sight,
+            layer_set: &layer_set,
         };
         plan.groups = layers.groups()?.into_iter().collect();
         Ok(plan)
     }
 
-    /// What is kept of each group; its log must be synced through the applied index.
+    /// Each group's record. Its log must be synced through the applied index.
     #[must_use]
     pub fn groups(&self) -> &BTreeMap<GroupId, GroupRecord> {
         &self.groups
     }
 
-    /// Makes everything durable that was committed before the plan was made. `log_synced` says through which index a
-    /// group's log is.
+    /// Makes everything durable that was committed before the plan was made. `log_synced` returns the index through
+    /// which a group's log is synced.
     ///
     /// # Errors
     /// `CheckpointAheadOfLog` when a log is behind its state: nothing has become durable, sync it and plan again.
-    /// Failures of the disk poison the store.
+    /// I/O errors poison the store.
     pub fn commit(mut self, log_synced: impl Fn(GroupId) -> u64) -> Result<Checkpoint, StoreError> {
         self.inner.poison.check()?;
         for (&group, &GroupRecord { applied, .. }) in &self.groups {
@@ -111,7 +111,7 @@ impl<D: Dir> CheckpointPlan<D> {
         }
         let base = self.inner.write_frozen()?;
         self.settled = true;
-        let gone = self.inner.shelf().settle(base);
+        let gone = self.inner.stack().settle(base);
         drop(gone);
         self.inner.data.durable_through(self.epoch);
         let groups = std::mem::take(&mut self.groups).into_iter();
@@ -126,10 +126,10 @@ impl<D: Dir> CheckpointPlan<D> {
 impl<D: Dir> Inner<D> {
     /// Writes the frozen generation in one durable commit; returns the tables with it.
     fn write_frozen(&self) -> Result<Base, StoreError> {
-        let frozen = self.shelf().frozen();
-        let txn = self.ask(|| self.database.begin_write())?;
-        let mut txn = Held::new(txn, &self.poison);
-        self.ask(|| {
+        let frozen = self.stack().frozen();
+        let txn = self.guarded(|| self.database.begin_write())?;
+        let mut txn = Guarded::new(txn, &self.poison);
+        self.guarded(|| {
             txn.set_quick_repair(true);
             txn.set_durability(Durability::Immediate)
         })?;
@@ -141,32 +141,32 @@ impl<D: Dir> Inner<D> {
             self.write_table::<Node>(&txn, &tables)?;
         }
         self.count(&txn)?;
-        self.ask(|| txn.into_inner().commit())?;
+        self.guarded(|| txn.into_inner().commit())?;
         Base::open(&self.database, &self.poison)
     }
 
-    fn write_table<K: Kept>(
+    fn write_table<K: TableKind>(
         &self,
         txn: &WriteTransaction,
         tables: &Tables,
     ) -> Result<(), StoreError> {
-        let mut stored = Held::new(self.ask(|| txn.open_table(K::TABLE))?, &self.poison);
+        let mut stored = Guarded::new(self.guarded(|| txn.open_table(K::TABLE))?, &self.poison);
         for (key, value) in K::layer(tables).newest() {
             match value {
                 Some(value) => {
                     let sealed = K::encode(value, |bytes| seal(K::TAG, key, bytes));
-                    self.ask(|| stored.insert(&key[..], &sealed[..]).map(drop))?;
+                    self.guarded(|| stored.insert(&key[..], &sealed[..]).map(drop))?;
                 }
-                None => self.ask(|| stored.remove(&key[..]).map(drop))?,
+                None => self.guarded(|| stored.remove(&key[..]).map(drop))?,
             }
         }
         Ok(())
     }
 
     fn count(&self, txn: &WriteTransaction) -> Result<(), StoreError> {
-        let mut table = Held::new(self.ask(|| txn.open_table(NODE))?, &self.poison);
+        let mut table = Guarded::new(self.guarded(|| txn.open_table(NODE))?, &self.poison);
         let key = COUNT.as_bytes();
-        let count = self.ask_all(|| {
+        let count = self.guarded_calls(|| {
             let stored = table.get(key).map_err(|error| self.failed(error))?;
             let bytes = stored
                 .as_ref()
@@ -175,13 +175,13 @@ impl<D: Dir> Inner<D> {
             Ok(bytes.map_or(0, u64::from_le_bytes) + 1)
         })?;
         let sealed = seal(Tag::Node, key, &count.to_le_bytes());
-        self.ask(|| table.insert(key, &sealed[..]).map(drop))
+        self.guarded(|| table.insert(key, &sealed[..]).map(drop))
     }
 
-    /// What a database does that makes pending commits durable when it is dropped: rule 5 planted.
+    /// The planted bug for rule 5: makes pending commits durable when the database is dropped.
     pub(super) fn spill(&self) {
-        if self.shelf().frozen().is_none() {
-            self.shelf().freeze();
+        if self.stack().frozen().is_none() {
+            self.stack().freeze();
         }
         let _ = self.write_frozen();
     }

@@ -1,7 +1,7 @@
-//! The database of one node: opening it, and the doors to its transactions.
+//! A node's database: opening it, and starting batches, views and checkpoints.
 //!
-//! Owns the order of recovery in the store: data files, database, page maps, the log's extents, and only then space
-//! that may be written. Deliberately knows no log: its references are handed in.
+//! Recovery opens the data files, the database, the page maps and the log's extents, in this order. Only then is any
+//! space writable. The caller passes in the log's extents.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,20 +14,20 @@ use redb::{Database, Durability, ReadableTable};
 use super::backend::Backend;
 use super::batch::StateBatch;
 use super::block_sums::BlockSums;
-use super::caught::Held;
 use super::checkpoint::CheckpointPlan;
 use super::defrag::{Defragmenter, Fragmentation};
 use super::error::{Poison, StoreError};
+use super::layer_stack::{Base, LayerStack, Turns};
+use super::panic_guard::Guarded;
 use super::record::{GROUPS, NODE, PAGES, STATE, Tag, corrupt, split, unseal};
 use super::reserve::{Reserve, ReserveConfig, SpaceLevel};
-use super::shelf::{Base, Shelf, Turns};
 use super::view::StateView;
 use crate::disk::{Dir, DiskError, OpenMode};
 use crate::extent_ref::ExtentRef;
 use crate::extents::{DataConfig, DataFiles, PageMap, Pin};
 
 pub(super) const FILE: &str = "state.redb";
-/// A database that is being made: without a valid header redb could not open it after a crash.
+/// The name of a database during its creation: after a crash, redb could not open a file without a valid header.
 const FILE_NEW: &str = "state.new";
 
 /// How a node's state is kept.
@@ -44,7 +44,7 @@ pub struct StateConfig {
 impl Default for StateConfig {
     fn default() -> Self {
         Self {
-            // Each MiB here was three and more resident with a million files: docs/design/storage.md.
+            // With a million files, each MiB here costs at least 3 MiB of resident memory: docs/design/storage.md.
             cache_bytes: 32 << 20,
             data: DataConfig::default(),
             reserve: ReserveConfig::default(),
@@ -59,13 +59,13 @@ pub struct Opened<D: Dir> {
     pub db: StateDb<D>,
     /// One for each of the log's extents, in their order: drop it when its record is *durably* purged or truncated.
     pub pins: Vec<Pin>,
-    /// Lineages with an unreadable page map: their replicas come back under new ids (P1). Until the store is opened
-    /// without any, no space that existed is given out.
+    /// Lineages with an unreadable page map. Their replicas must rejoin under new IDs (P1). No existing space is
+    /// allocated until the store opens without any.
     pub damaged: Vec<Lineage>,
 }
 
-/// Region state and file data of one node. Clones are the same; dropping the last one loses what no checkpoint made
-/// durable, as a crash would.
+/// The region state and file data of one node. Clones share it. Dropping the last one loses all commits since the last
+/// checkpoint, as a crash would.
 pub struct StateDb<D: Dir> {
     pub(super) inner: Arc<Inner<D>>,
 }
@@ -86,12 +86,12 @@ impl<D: Dir> fmt::Debug for StateDb<D> {
 
 pub(super) struct Inner<D: Dir> {
     // Its tables are dropped before the database they belong to.
-    shelf: Mutex<Shelf>,
+    stack: Mutex<LayerStack>,
     /// One batch at a time.
     pub(super) writing: Turns,
     /// One checkpoint at a time.
     pub(super) checkpointing: Turns,
-    pub(super) database: Held<Database>,
+    pub(super) database: Guarded<Database>,
     sealed: Arc<AtomicBool>,
     pub(super) data: Arc<DataFiles<D>>,
     reserve: Arc<Reserve<D>>,
@@ -112,20 +112,20 @@ impl<D: Dir> Drop for Inner<D> {
 }
 
 impl<D: Dir> Inner<D> {
-    pub(super) fn shelf(&self) -> MutexGuard<'_, Shelf> {
-        self.shelf.lock().expect("nothing panics under this lock")
+    pub(super) fn stack(&self) -> MutexGuard<'_, LayerStack> {
+        self.stack.lock().expect("nothing panics under this lock")
     }
 
-    /// Makes a call of the database: its error, or its panic, as ours.
-    pub(super) fn ask<T, E: Into<redb::Error>>(
+    /// Calls redb, and converts its error or panic.
+    pub(super) fn guarded<T, E: Into<redb::Error>>(
         &self,
         call: impl FnOnce() -> Result<T, E>,
     ) -> Result<T, StoreError> {
-        self.poison.ask(call)
+        self.poison.guarded(call)
     }
 
-    /// The same for several calls of which each translates its own errors.
-    pub(super) fn ask_all<T>(
+    /// Guards several calls that convert their own errors.
+    pub(super) fn guarded_calls<T>(
         &self,
         calls: impl FnOnce() -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
@@ -138,12 +138,11 @@ impl<D: Dir> Inner<D> {
 }
 
 impl<D: Dir> StateDb<D> {
-    /// Opens the state of a node as the last durable checkpoint left it, or makes an empty one. `log` is every extent
-    /// that an unpurged record of the log refers to: without them their space would be given out again.
+    /// Opens a node's state as of its last checkpoint, or creates an empty one. `log` lists every extent that an
+    /// unpurged log record refers to, so that its space is not reused.
     ///
     /// # Errors
-    /// `CorruptDatabase`, `CorruptExtent` for a reference of the log that cannot be; failures of the
-    /// disk.
+    /// `CorruptDatabase`; `CorruptExtent` for an invalid reference in the log; I/O errors.
     pub fn open(
         dir: Arc<D>,
         config: StateConfig,
@@ -152,11 +151,11 @@ impl<D: Dir> StateDb<D> {
         Self::open_checked(dir, config, log, BlockSums::default())
     }
 
-    /// The same of a database that was found sound ([`check_database`](super::check_database)): what is not as it was then
-    /// will be noticed.
+    /// Opens a database that [`check_database`](super::check_database) has verified. Reads then detect any block that
+    /// has changed since.
     ///
     /// # Errors
-    /// As of [`open`](Self::open).
+    /// As [`open`](Self::open).
     pub fn open_checked(
         dir: Arc<D>,
         config: StateConfig,
@@ -171,7 +170,7 @@ impl<D: Dir> StateDb<D> {
         )?);
         let (disk, new) = open_file(&*dir)?;
         let reserve = Arc::new(Reserve::open(Arc::clone(&dir), config.reserve)?);
-        data.draw_on(&reserve);
+        data.use_reserve(&reserve);
         let sealed = Arc::new(AtomicBool::new(false));
         let backend = Backend::new(
             disk,
@@ -182,15 +181,15 @@ impl<D: Dir> StateDb<D> {
         );
         let mut builder = redb::Builder::new();
         builder.set_cache_size(config.cache_bytes);
-        let database = poison.ask(|| builder.create_with_backend(backend))?;
-        let database = Held::new(database, &poison);
+        let database = poison.guarded(|| builder.create_with_backend(backend))?;
+        let database = Guarded::new(database, &poison);
         if new {
-            poison.ask(|| make_tables(&database))?;
+            poison.guarded(|| make_tables(&database))?;
             dir.rename(FILE_NEW, FILE)?;
             dir.sync()?;
         }
         let inner = Inner {
-            shelf: Mutex::new(Shelf::new(Base::open(&database, &poison)?)),
+            stack: Mutex::new(LayerStack::new(Base::open(&database, &poison)?)),
             writing: Turns::default(),
             checkpointing: Turns::default(),
             database,
@@ -212,51 +211,51 @@ impl<D: Dir> StateDb<D> {
         })
     }
 
-    /// Begins the one batch there can be; waits for an earlier one to end.
+    /// Begins a batch, after the current one has ended.
     ///
     /// # Errors
-    /// `Poisoned`, failures of the disk.
+    /// `Poisoned`, I/O errors.
     pub fn begin(&self) -> Result<StateBatch<'_, D>, StoreError> {
         StateBatch::begin(&self.inner)
     }
 
-    /// The last commit, durable or not, held as it is until dropped. Space that anybody frees meanwhile is not
-    /// reused before.
+    /// A view of the last commit, durable or not. Space that is freed later is not reused until the view is dropped.
     ///
     /// # Errors
-    /// `Poisoned`, failures of the disk.
+    /// `Poisoned`, I/O errors.
     pub fn view(&self) -> Result<StateView<D>, StoreError> {
         StateView::new(Arc::clone(&self.inner))
     }
 
-    /// Begins a durable commit of what is committed now; waits for an earlier one to end, and for a batch. Commits go on
+    /// Begins a checkpoint of all commits so far, after the current checkpoint and batch have ended. Commits continue
     /// meanwhile.
     ///
     /// # Errors
-    /// `Poisoned`, `CorruptRecord`, failures of the disk.
+    /// `Poisoned`, `CorruptRecord`, I/O errors.
     pub fn prepare_checkpoint(&self) -> Result<CheckpointPlan<D>, StoreError> {
         CheckpointPlan::prepare(Arc::clone(&self.inner))
     }
 
-    /// About how many bytes of state are in memory alone, since the last checkpoint began.
+    /// The approximate bytes of state committed since the last checkpoint began.
     #[must_use]
     pub fn pending_bytes(&self) -> usize {
-        self.inner.shelf().pending_bytes()
+        self.inner.stack().pending_bytes()
     }
 
-    /// Whether the next checkpoint had better wait for more: it would write several pages for each row, and free no space.
+    /// Whether the next checkpoint should wait for more changes: it would write several pages for each row, and free no
+    /// space.
     #[must_use]
     pub fn is_sparse(&self) -> bool {
-        self.inner.shelf().is_sparse()
+        self.inner.stack().is_sparse()
     }
 
-    /// Whether half the room is taken that small overwrites have in memory until a checkpoint writes them.
+    /// Whether small overwrites fill half of the memory that they may use until a checkpoint.
     #[must_use]
     pub fn pages_crowd(&self) -> bool {
         self.inner.data.fresh_bytes() > self.inner.data.fresh_bytes_max() / 2
     }
 
-    /// Why nothing more is to be believed of this store, once a failed write or sync has made that so (P10).
+    /// The failed write or sync that poisoned the store, if any (P10).
     #[must_use]
     pub fn poisoned(&self) -> Option<String> {
         match self.inner.poison.check() {
@@ -286,16 +285,16 @@ impl<D: Dir> StateDb<D> {
     /// How full the disk is.
     ///
     /// # Errors
-    /// Failures of the disk.
+    /// I/O errors.
     pub fn space_level(&self) -> Result<SpaceLevel, StoreError> {
         let usage = self.inner.data.usage();
         Ok(self.inner.reserve.space_level(usage.free - usage.holes)?)
     }
 
-    /// Fills the reserve up, with what data files have free if the disk itself has nothing; true when it is whole.
+    /// Refills the reserve, from free space in the data files if the disk has none. Returns whether it is complete.
     ///
     /// # Errors
-    /// Failures of the disk.
+    /// I/O errors.
     pub fn refill_reserve(&self) -> Result<bool, StoreError> {
         let Inner { reserve, data, .. } = &*self.inner;
         loop {
@@ -304,7 +303,7 @@ impl<D: Dir> StateDb<D> {
                 return Ok(true);
             }
             let usage = data.usage();
-            // A step stays for what comes next.
+            // One step stays free for later writes.
             let spare = usage.free - usage.holes >= 2 * reserve.step();
             // Runs of any length count: the node refuses writes until the reserve is whole.
             if !spare || !reserve.can_reclaim() || data.punch_runs(reserve.step(), 0)? == 0 {
@@ -353,12 +352,12 @@ fn make_tables(database: &Database) -> Result<(), redb::Error> {
 }
 
 impl<D: Dir> Inner<D> {
-    /// Marks what the durable page maps refer to; returns the lineages of those that make no sense.
+    /// Marks the blocks that the durable page maps refer to. Returns the lineages with a corrupt map.
     fn derive_space(&self) -> Result<Vec<Lineage>, StoreError> {
-        let sight = self.shelf().newest();
-        let table = &sight.base.pages.rows;
+        let layer_set = self.stack().newest();
+        let table = &layer_set.base.pages.rows;
         let (mut damaged, mut short) = (Vec::new(), false);
-        self.ask_all(|| {
+        self.guarded_calls(|| {
             for row in table.iter().map_err(|error| self.failed(error))? {
                 let (key, value) = row.map_err(|error| self.failed(error))?;
                 let Some((lineage, chunk)) = split(key.value()) else {

@@ -99,7 +99,7 @@ impl<D: Dir> Defragmenter<D> {
     /// into the page cache, and grows a data file if no free run is long enough.
     ///
     /// # Errors
-    /// `Corrupt`, `Full`, failures of the disk. The chunk is then skipped until its next write or the next start.
+    /// `Corrupt`, `Full`, I/O errors. The chunk is then skipped until its next write or the next start.
     pub fn prepare(&self) -> Result<Option<FragmentedChunk>, StoreError> {
         let inner = &self.0.inner;
         let Some(((lineage, first), last)) = inner.fragmentation.ranges().pop_first() else {
@@ -131,7 +131,7 @@ impl<D: Dir> Defragmenter<D> {
     /// a checkpoint has made the new ones durable (P10).
     ///
     /// # Errors
-    /// `Corrupt`, `Full`, failures of the disk. Nothing has changed then.
+    /// `Corrupt`, `Full`, I/O errors. Nothing has changed then.
     pub fn rewrite(&self, chunk: &FragmentedChunk) -> Result<bool, StoreError> {
         let mut batch = self.0.begin()?;
         let rewritten = batch

@@ -1,7 +1,6 @@
-//! What can go wrong with region state and file data.
+//! Errors of region state and file data.
 //!
-//! Owns the error type and the poison: once an I/O failure has made it unknown what is stored, every later call is
-//! refused (P10). Deliberately knows no host error numbers.
+//! Once an I/O error has left the stored bytes unknown, the store is *poisoned* and every later call fails (P10).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -13,19 +12,19 @@ use thiserror::Error;
 use crate::disk::DiskError;
 use crate::extent_ref::ExtentRef;
 
-/// Why the store could not do what it was asked.
+/// An error of the store.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum StoreError {
-    /// Stored bytes of one replica's state or content are not what was written: the replica comes back under a new
-    /// id (P1), the rest of the store is not concerned.
+    /// One replica's state or file data is corrupt. The replica must rejoin under a new ID (P1); the rest of the store
+    /// is unaffected.
     #[error("{what} of lineage {lineage} is corrupt: replace this replica")]
     Corrupt {
-        /// Whose bytes.
+        /// The replica's lineage.
         lineage: Lineage,
-        /// Which kind, and where.
+        /// The kind and location of the damage.
         what: String,
     },
-    /// A record that belongs to no lineage is not what was written.
+    /// A record that belongs to no lineage is corrupt.
     #[error(
         "the record {0} of the state database is damaged; keep the directory, and restart with an empty one to rebuild from the other nodes, or restore a backup if there are none"
     )]
@@ -35,10 +34,10 @@ pub enum StoreError {
         "the state database is damaged ({0}); keep the directory, and restart with an empty one to rebuild from the other nodes, or restore a backup if there are none"
     )]
     CorruptDatabase(String),
-    /// The bytes of a log record's extent are not what was written.
+    /// A log record's extent is corrupt.
     #[error("the extent at {} of data file {} is corrupt", .0.offset, .0.file)]
     CorruptExtent(ExtentRef),
-    /// Nobody holds this extent any more: its space may hold something else.
+    /// The extent is no longer pinned, so its space may have been reused.
     #[error("the extent at {} of data file {} is held by no log record", .0.offset, .0.file)]
     ExtentGone(ExtentRef),
     /// Rule 4: a durable commit now would be ahead of this node's own log.
@@ -46,34 +45,34 @@ pub enum StoreError {
         "{group} has applied {applied}, its log is synced through {synced}: sync the log first"
     )]
     CheckpointAheadOfLog {
-        /// Which group.
+        /// The group.
         group: GroupId,
         /// The index its state has reached.
         applied: u64,
         /// The index its log is durable through.
         synced: u64,
     },
-    /// An earlier call of this batch failed half way: it can only be dropped.
+    /// An earlier operation of this batch failed halfway. The batch can only be dropped.
     #[error("an operation of this batch failed: drop the batch")]
     BatchFailed,
-    /// What a page map or the log refers to is in no data file.
+    /// A page map or the log refers to blocks that no data file has.
     #[error("a data file (data-*) is missing or truncated")]
     DataShort,
-    /// The disk said no; after anything but `Full` the store is poisoned.
+    /// An I/O error. Any but `Full` poisons the store.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// An earlier failure made it unknown what is stored.
+    /// An earlier failure has left the stored bytes unknown.
     #[error("the store is poisoned: {0}")]
     Poisoned(String),
-    /// The database refused for another reason.
+    /// Any other error of the database.
     #[error("the state database failed: {0}")]
     Database(String),
-    /// A stored value is no valid encoding although its checksum holds.
+    /// A stored value has a valid checksum but cannot be decoded.
     #[error(transparent)]
     Decode(#[from] DecodeError),
 }
 
-/// Set by the first failure after which nobody knows what is stored; never cleared.
+/// Set by the first failure that leaves the stored bytes unknown, and never cleared.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Poison(Arc<Inner>);
 
@@ -85,7 +84,7 @@ struct Inner {
 }
 
 impl Poison {
-    /// Refuses when poisoned.
+    /// Fails if the store is poisoned.
     pub(crate) fn check(&self) -> Result<(), StoreError> {
         match &*self.0.why.lock().expect("no panic happens under this lock") {
             Some(reason) => Err(StoreError::Poisoned(reason.clone())),
@@ -101,8 +100,8 @@ impl Poison {
         StoreError::Disk(error)
     }
 
-    /// A sync has failed: nobody knows what is stored, whatever it says. The kernel says it once (fsync(2)), and a full
-    /// thin pool under the filesystem says `Full`.
+    /// Poisons the store after a failed sync, whatever the error. The kernel reports it only once (fsync(2)), and a
+    /// full thin pool under the filesystem reports `Full`.
     pub(crate) fn sync(&self, doing: &str, error: DiskError) -> StoreError {
         let reason = format!("{doing}: {error}");
         self.set(reason.clone());
@@ -120,7 +119,7 @@ impl Poison {
         }
     }
 
-    /// The database has panicked over what it read.
+    /// Poisons the store after redb has panicked.
     pub(super) fn panicked(&self, what: &str) -> StoreError {
         self.0.panicked.store(true, Ordering::Release);
         let error = StoreError::CorruptDatabase(format!("unrecoverable error: {what}"));
@@ -132,7 +131,7 @@ impl Poison {
         self.0.panicked.load(Ordering::Acquire)
     }
 
-    /// Translates what redb says; it refuses everything after an I/O error, and so do we.
+    /// Converts a redb error. An I/O error poisons the store, since redb rejects all calls after it.
     pub(crate) fn database(&self, error: impl Into<redb::Error>) -> StoreError {
         let error = error.into();
         match &error {
@@ -148,7 +147,7 @@ impl Poison {
                 }
             }
             redb::Error::Corrupted(reason) => StoreError::CorruptDatabase(reason.clone()),
-            // All are made before the file gets its name.
+            // All tables are created before the file gets its name.
             redb::Error::TableDoesNotExist(table) => {
                 StoreError::CorruptDatabase(format!("the table {table} is missing"))
             }

@@ -1,6 +1,6 @@
 //! The key-value store that a region's state machine sees.
 //!
-//! Owns the trait. Deliberately knows no lineage: an implementation adds and strips it.
+//! Keys here have no lineage prefix: the implementation adds and strips it.
 
 use super::error::StoreError;
 
@@ -12,17 +12,17 @@ pub trait RegionKv {
     /// The value of a key.
     ///
     /// # Errors
-    /// `Corrupt` when the stored value is not what was written; failures of the disk.
+    /// `Corrupt` if the value fails its checksum; I/O errors.
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError>;
     /// Sets the value of a key.
     ///
     /// # Errors
-    /// Failures of the disk.
+    /// I/O errors.
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), StoreError>;
     /// Removes a key; one that is absent is no error.
     ///
     /// # Errors
-    /// Failures of the disk.
+    /// I/O errors.
     fn delete(&mut self, key: &[u8]) -> Result<(), StoreError>;
     /// Up to `limit` keys in `from..to` with their values, in order. Go on from the last key with a zero byte
     /// appended.

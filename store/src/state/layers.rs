@@ -1,8 +1,7 @@
-//! Reading through all layers: what a batch has set, what is pending, what is stored.
+//! Reads that merge a batch's own rows, the pending generations and the database.
 //!
-//! Owns the merge: of each key the newest layer that speaks of it is believed, and a scan is in order and as of one
-//! commit. Deliberately changes nothing, and looks at a stored value only when it is asked for: a rotten one must not
-//! keep its key from being deleted.
+//! The newest layer that has a key wins. A scan is ordered and sees one commit. A stored value is verified only when it
+//! is requested, so that a corrupt value does not prevent the deletion of its key.
 
 use std::collections::BTreeSet;
 use std::ops::{Bound, RangeBounds};
@@ -14,12 +13,12 @@ use redb::{AccessGuard, TableDefinition};
 use super::db::Inner;
 use super::error::StoreError;
 use super::kv::Rows;
+use super::layer_stack::{Base, LayerSet, Table};
 use super::pending::{Cursor, Layer, Size, Source, Tables, Value};
 use super::record::{
     Bytes, GROUPS, GroupRecord, LineageRange, NODE, PAGES, STATE, Tag, bounds, corrupt, join,
     split, unseal,
 };
-use super::shelf::{Base, Sight, Table};
 use crate::disk::Dir;
 use crate::extents::PageMap;
 
@@ -27,15 +26,15 @@ use crate::extents::PageMap;
 const AT_ONCE: usize = 64;
 
 /// One of the four tables, in all of its layers.
-pub(super) trait Kept {
-    /// What its values are in memory.
+pub(super) trait TableKind {
+    /// The in-memory type of its values.
     type Value: Clone + Size;
     const TAG: Tag;
     const TABLE: TableDefinition<'static, Bytes, Bytes>;
     fn layer(tables: &Tables) -> &Layer<Self::Value>;
     fn layer_mut(tables: &mut Tables) -> &mut Layer<Self::Value>;
     fn stored(base: &Base) -> &Table;
-    /// From the bytes that were stored.
+    /// Decodes a stored value.
     fn decode(bytes: &[u8]) -> Result<Self::Value, StoreError>;
     /// Calls `take` with the bytes to be stored.
     fn encode<T>(value: &Self::Value, take: impl FnOnce(&[u8]) -> T) -> T;
@@ -46,7 +45,7 @@ macro_rules! plain_table {
         $(#[$doc])*
         pub(super) struct $name;
 
-        impl Kept for $name {
+        impl TableKind for $name {
             type Value = Value;
             const TAG: Tag = Tag::$tag;
             const TABLE: TableDefinition<'static, Bytes, Bytes> = $table;
@@ -78,14 +77,14 @@ plain_table!(
     Groups, groups, Group, GROUPS
 );
 plain_table!(
-    /// The node's own.
+    /// The node's records.
     Node, node, Node, NODE
 );
 
 /// Page maps, decoded.
 pub(super) struct Pages;
 
-impl Kept for Pages {
+impl TableKind for Pages {
     type Value = Arc<PageMap>;
     const TAG: Tag = Tag::Pages;
     const TABLE: TableDefinition<'static, Bytes, Bytes> = PAGES;
@@ -107,12 +106,12 @@ impl Kept for Pages {
 }
 
 /// A row that a scan meets.
-pub(super) enum Found<'t, K: Kept> {
+pub(super) enum Found<'t, K: TableKind> {
     Pending(K::Value),
     Stored(AccessGuard<'t, Bytes>),
 }
 
-impl<K: Kept> Found<'_, K> {
+impl<K: TableKind> Found<'_, K> {
     /// Its value, checked.
     pub(super) fn value(self, key: &[u8]) -> Result<K::Value, StoreError> {
         match self {
@@ -127,7 +126,7 @@ pub(super) type Span = (Bound<Vec<u8>>, Bound<Vec<u8>>);
 
 /// A stored key and its value.
 type Row<'t> = (AccessGuard<'t, Bytes>, AccessGuard<'t, Bytes>);
-/// All rows behind one.
+/// The rows that follow a row.
 type Later<'t> = redb::Range<'t, Bytes, Bytes>;
 
 /// A [`Span`], borrowed.
@@ -168,12 +167,12 @@ pub(super) struct Layers<'a, D: Dir> {
     pub(super) inner: &'a Inner<D>,
     /// What a batch has set so far.
     pub(super) own: Option<&'a Tables>,
-    pub(super) sight: &'a Sight,
+    pub(super) layer_set: &'a LayerSet,
 }
 
 impl<D: Dir> Layers<'_, D> {
     /// The value of a stored key.
-    pub(super) fn get<K: Kept>(&self, key: &[u8]) -> Result<Option<K::Value>, StoreError> {
+    pub(super) fn get<K: TableKind>(&self, key: &[u8]) -> Result<Option<K::Value>, StoreError> {
         if let Some(found) = self.pending::<K, _>(key, Option::clone) {
             return Ok(found);
         }
@@ -181,8 +180,8 @@ impl<D: Dir> Layers<'_, D> {
     }
 
     /// The value of a key in the last checkpoint.
-    fn get_stored<K: Kept>(&self, key: &[u8]) -> Result<Option<K::Value>, StoreError> {
-        let Table { rows, recent, .. } = K::stored(&self.sight.base);
+    fn get_stored<K: TableKind>(&self, key: &[u8]) -> Result<Option<K::Value>, StoreError> {
+        let Table { rows, recent, .. } = K::stored(&self.layer_set.base);
         if let Some(value) = recent.value(key) {
             return K::decode(&value).map(Some);
         }
@@ -190,7 +189,7 @@ impl<D: Dir> Layers<'_, D> {
             return Ok(None);
         }
         let failed = |error| self.inner.failed(error);
-        self.inner.ask_all(|| {
+        self.inner.guarded_calls(|| {
             let Some(stored) = rows.get(key).map_err(failed)? else {
                 // What is asked for next is often a neighbour: the next new inode.
                 let mut later = rows.range::<&[u8]>(key..).map_err(failed)?;
@@ -204,39 +203,43 @@ impl<D: Dir> Layers<'_, D> {
         })
     }
 
-    /// Whether a stored key is there; its value is not looked at.
-    pub(super) fn has<K: Kept>(&self, key: &[u8]) -> Result<bool, StoreError> {
+    /// Whether a key exists. Its value is not verified.
+    pub(super) fn has<K: TableKind>(&self, key: &[u8]) -> Result<bool, StoreError> {
         if let Some(found) = self.pending::<K, _>(key, Option::is_some) {
             return Ok(found);
         }
-        let stored = &K::stored(&self.sight.base).rows;
+        let stored = &K::stored(&self.layer_set.base).rows;
         self.inner
-            .ask(|| Ok::<_, redb::StorageError>(stored.get(key)?.is_some()))
+            .guarded(|| Ok::<_, redb::StorageError>(stored.get(key)?.is_some()))
     }
 
-    /// What the newest of the layers in memory that speaks of a key says; None when all are silent.
-    fn pending<K: Kept, T>(&self, key: &[u8], look: impl Fn(&Option<K::Value>) -> T) -> Option<T> {
+    /// Looks a key up in the in-memory layers, newest first; `None` if none has it.
+    fn pending<K: TableKind, T>(
+        &self,
+        key: &[u8],
+        look: impl Fn(&Option<K::Value>) -> T,
+    ) -> Option<T> {
         let own = self.own.and_then(|own| K::layer(own).get(key, u64::MAX));
         if let Some(found) = own {
             return Some(look(found));
         }
-        self.sight.generations().find_map(|generation| {
+        self.layer_set.generations().find_map(|generation| {
             let tables = generation.read();
-            K::layer(&tables).get(key, self.sight.at).map(&look)
+            K::layer(&tables).get(key, self.layer_set.at).map(&look)
         })
     }
 
-    /// Calls `each` with every key of a span and what is known of it, in order, while it answers true.
-    pub(super) fn visit<K: Kept>(
+    /// Calls `each` for every key of a span, in order, until it returns false.
+    pub(super) fn visit<K: TableKind>(
         &self,
         span: &Span,
         at_once: usize,
         mut each: impl FnMut(&[u8], Found<'_, K>) -> Result<bool, StoreError>,
     ) -> Result<(), StoreError> {
         let at_once = at_once.min(AT_ONCE);
-        let shared = self.sight.generations();
+        let shared = self.layer_set.generations();
         let sources = self.own.map(Source::Own).into_iter();
-        let sources = sources.chain(shared.map(|one| Source::Shared(one, self.sight.at)));
+        let sources = sources.chain(shared.map(|one| Source::Shared(one, self.layer_set.at)));
         let mut cursors: Vec<Cursor<'_, K::Value>> = sources
             .map(|source| Cursor::new(source, K::layer, span.clone(), at_once))
             .collect();
@@ -245,24 +248,26 @@ impl<D: Dir> Layers<'_, D> {
             span.1.as_ref().map(Vec::as_slice),
         );
         let failed = |error| self.inner.failed(error);
-        self.inner.ask_all(|| {
-            let (mut row, mut stored) = K::stored(&self.sight.base).first(range).map_err(failed)?;
+        self.inner.guarded_calls(|| {
+            let (mut row, mut stored) = K::stored(&self.layer_set.base)
+                .first(range)
+                .map_err(failed)?;
             loop {
                 let pending = cursors.iter_mut().filter_map(Cursor::key);
                 let behind = row.as_ref().map(|(key, _)| key.value());
                 let Some(key) = pending.chain(behind).min().map(<[u8]>::to_vec) else {
                     return Ok(());
                 };
-                // The newest layer that has the key is believed, the others step over it.
-                let mut believed: Option<Option<Found<'_, K>>> = None;
+                // The newest layer that has the key wins, and the others skip it.
+                let mut newest: Option<Option<Found<'_, K>>> = None;
                 for cursor in &mut cursors {
                     if cursor.key() == Some(&key[..]) {
                         let value = cursor.step();
-                        believed.get_or_insert_with(|| value.map(Found::Pending));
+                        newest.get_or_insert_with(|| value.map(Found::Pending));
                     }
                 }
                 if let Some((_, value)) = row.take_if(|(stored, _)| stored.value() == key) {
-                    believed.get_or_insert(Some(Found::Stored(value)));
+                    newest.get_or_insert(Some(Found::Stored(value)));
                     row = stored
                         .as_mut()
                         .and_then(Iterator::next)
@@ -270,7 +275,7 @@ impl<D: Dir> Layers<'_, D> {
                         .map_err(failed)?;
                     row = row.filter(|(key, _)| holds(range, key.value()));
                 }
-                if let Some(Some(found)) = believed
+                if let Some(Some(found)) = newest
                     && !each(&key, found)?
                 {
                     return Ok(());
@@ -294,7 +299,7 @@ impl<D: Dir> Layers<'_, D> {
     }
 
     /// Up to `limit` keys, without their lineage; values are not looked at.
-    pub(super) fn keys<K: Kept>(
+    pub(super) fn keys<K: TableKind>(
         &self,
         range: LineageRange<'_>,
         limit: usize,
@@ -316,7 +321,7 @@ impl<D: Dir> Layers<'_, D> {
         lineage: Lineage,
         key: &[u8],
     ) -> Result<Option<Arc<PageMap>>, StoreError> {
-        let (key, recent) = (join(lineage, key), &self.sight.base.pages.recent);
+        let (key, recent) = (join(lineage, key), &self.layer_set.base.pages.recent);
         if let Some(found) = self.pending::<Pages, _>(&key, Option::clone) {
             return Ok(found);
         }
@@ -327,7 +332,7 @@ impl<D: Dir> Layers<'_, D> {
         Ok(stored.inspect(|map| recent.note_map(key, Arc::clone(map))))
     }
 
-    /// What is kept of a group.
+    /// A group's record.
     pub(super) fn group(&self, group: GroupId) -> Result<Option<GroupRecord>, StoreError> {
         let key = GroupRecord::key(group);
         let found = self.get::<Groups>(&key)?;
@@ -362,7 +367,7 @@ impl<D: Dir> Layers<'_, D> {
         Ok(all)
     }
 
-    fn lineages_of<K: Kept>(&self, all: &mut BTreeSet<Lineage>) -> Result<(), StoreError> {
+    fn lineages_of<K: TableKind>(&self, all: &mut BTreeSet<Lineage>) -> Result<(), StoreError> {
         let mut next = Some(0);
         while let Some(from) = next {
             let start = Bound::Included(join(Lineage(from), &[]));

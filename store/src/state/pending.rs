@@ -5,9 +5,8 @@
 //!           │commit   │freeze   │checkpoint
 //!           └────────▶└────────▶└─────────▶ durable
 //! ```
-//! Owns a table's layers: rows whose deletion is a value too, of several commits where a view still looks at an older
-//! one. Log and checkpoints make state durable, so nothing here is ever written but by a checkpoint (P10). Deliberately
-//! knows neither redb nor how a value is stored.
+//! A layer holds the changed rows of one table. A deletion is a tombstone, and a row keeps older versions while views
+//! need them. Only a checkpoint writes these rows to the disk (P10).
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, VecDeque};
@@ -16,18 +15,18 @@ use std::sync::{Arc, RwLock, RwLockReadGuard};
 
 use crate::extents::PageMap;
 
-/// A key as stored, lineage and all; shared, as it is held by a batch, by the pending state and by whoever scans.
+/// A stored key, including its lineage. Batches, the pending state and scans share it.
 pub(super) type Key = Arc<[u8]>;
 /// The bytes of a value, without its checksum.
 pub(super) type Value = Arc<[u8]>;
 
-/// The number of a commit: 1, 2, ... in this life of the store.
+/// The number of a commit, from 1 each time the store is opened.
 pub(super) type Commit = u64;
 
 /// About what a row takes in memory beside its key and value.
 const ROW_BYTES: usize = 96;
 
-/// What is held in a layer.
+/// A value in a layer.
 pub(super) trait Size {
     /// About how many bytes it takes.
     fn size(&self) -> usize;
@@ -45,7 +44,7 @@ impl Size for Arc<PageMap> {
     }
 }
 
-/// The commits that open views look at, with how many do.
+/// The number of open views of each commit.
 pub(super) type Viewed = BTreeMap<Commit, u32>;
 
 #[derive(Debug)]
@@ -77,7 +76,7 @@ impl<V: Size> Row<V> {
             .sum()
     }
 
-    /// Sets the newest version aside for the views that look at it, and forgets what none looks at.
+    /// Adds a version, and drops the older ones that no view needs.
     fn replace(&mut self, new: Version<V>, viewed: &Viewed) {
         assert!(
             new.commit >= self.newest.commit,
@@ -115,7 +114,7 @@ impl<V> Default for Layer<V> {
 }
 
 impl<V: Clone + Size> Layer<V> {
-    /// What this layer says of a key as of a commit: nothing, that it was deleted, or its value.
+    /// A key as of a commit: `None` if this layer lacks it, `Some(None)` if it was deleted.
     pub(super) fn get(&self, key: &[u8], at: Commit) -> Option<&Option<V>> {
         self.rows.get(key)?.at(at)
     }
@@ -151,7 +150,7 @@ impl<V: Clone + Size> Layer<V> {
         }
     }
 
-    /// Puts what an older layer says below what this one says.
+    /// Adds the rows of an older layer that this one lacks.
     fn put_below(&mut self, older: &Self) {
         for (key, row) in &older.rows {
             if !self.rows.contains_key(key) {
@@ -177,7 +176,7 @@ impl Tables {
         self.state.bytes + self.pages.bytes + self.groups.bytes + self.node.bytes
     }
 
-    /// Takes in what a batch has set, as one commit.
+    /// Merges a batch's rows, as one commit.
     pub(super) fn take_in(&mut self, batch: Self, commit: Commit, viewed: &Viewed) {
         self.state.take_in(batch.state, commit, viewed);
         self.pages.take_in(batch.pages, commit, viewed);
@@ -185,7 +184,7 @@ impl Tables {
         self.node.take_in(batch.node, commit, viewed);
     }
 
-    /// Takes in what could not be checkpointed, below everything that came since.
+    /// Merges the rows of a failed checkpoint, below all later commits.
     pub(super) fn put_below(&mut self, older: &Self) {
         self.state.put_below(&older.state);
         self.pages.put_below(&older.pages);
@@ -194,17 +193,17 @@ impl Tables {
     }
 }
 
-/// The commits between two freezes. The last one takes commits; the one before is written by a checkpoint, or was.
+/// The commits between two freezes. The active generation receives commits, and a checkpoint writes the frozen one.
 #[derive(Debug, Default)]
 pub(super) struct Generation(RwLock<Tables>);
 
 impl Generation {
-    /// Its rows, for a moment: commits wait.
+    /// Locks its rows for reading, which blocks commits.
     pub(super) fn read(&self) -> RwLockReadGuard<'_, Tables> {
         self.0.read().expect("nothing panics under this lock")
     }
 
-    /// Changes it.
+    /// Locks its rows and changes them.
     pub(super) fn change<T>(&self, change: impl FnOnce(&mut Tables) -> T) -> T {
         change(&mut self.0.write().expect("nothing panics under this lock"))
     }
@@ -227,7 +226,7 @@ impl Source<'_> {
     }
 }
 
-/// One layer's rows in a range, in order, fetched some at a time: nobody waits for a scan.
+/// Iterates over one layer's rows in a range. It fetches a few at a time, so that a scan does not block commits.
 pub(super) struct Cursor<'a, V> {
     source: Source<'a>,
     layer: fn(&Tables) -> &Layer<V>,
@@ -309,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_keeps_what_views_look_at_and_nothing_else() {
+    fn a_row_keeps_only_the_versions_that_views_need() {
         let mut layer = Layer::default();
         let key: Key = b"key".as_slice().into();
         let viewed = Viewed::from([(2, 1), (5, 1)]);
@@ -334,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_not_be_written_lies_below_what_came_since() {
+    fn rows_of_a_failed_checkpoint_do_not_hide_later_commits() {
         let key = |name: &str| Key::from(name.as_bytes());
         let (mut old, mut new) = (Layer::default(), Layer::default());
         old.set(key("a"), value(1), 1, &Viewed::new());

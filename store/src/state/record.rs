@@ -1,8 +1,7 @@
 //! How keys and values are stored: lineage in front of keys, a checksum in front of values.
 //!
-//! Owns the tables' names and both encodings. A value is `CRC32C (4, little endian) | bytes`, the checksum over (table,
-//! key, bytes): redb does not verify what it reads, so a rotten value, or one found under another key, must be seen
-//! here. Deliberately knows no transaction, and reads no table.
+//! A stored value is `CRC32C (4 bytes, little endian) | bytes`, and the checksum covers the table, key and bytes. redb
+//! does not verify what it reads, so this is what detects a corrupt value, or one under the wrong key.
 
 use std::ops::Bound;
 
@@ -21,7 +20,7 @@ pub(super) const STATE: TableDefinition<'_, Bytes, Bytes> = TableDefinition::new
 pub(super) const PAGES: TableDefinition<'_, Bytes, Bytes> = TableDefinition::new("pages");
 /// Groups: id -> applied index and the node's record.
 pub(super) const GROUPS: TableDefinition<'_, Bytes, Bytes> = TableDefinition::new("groups");
-/// What the node itself remembers: name -> bytes.
+/// The node's own records: name -> bytes.
 pub(super) const NODE: TableDefinition<'_, Bytes, Bytes> = TableDefinition::new("node");
 
 /// Which table a value lives in; part of its checksum.
@@ -91,7 +90,7 @@ pub(super) fn split(stored: &[u8]) -> Option<(Lineage, &[u8])> {
 /// A part of one lineage: its keys from the second up to the third, exclusive; None is the lineage's end.
 pub(super) type LineageRange<'a> = (Lineage, &'a [u8], Option<&'a [u8]>);
 
-/// The stored keys of a range; None when it is empty, which redb would take for a mistake.
+/// The stored keys of a range; `None` if it is empty, which redb does not accept.
 pub(super) fn bounds((lineage, from, to): LineageRange<'_>) -> Option<Span> {
     let start = join(lineage, from);
     let end = match (to, lineage.0.checked_add(1)) {
@@ -103,12 +102,12 @@ pub(super) fn bounds((lineage, from, to): LineageRange<'_>) -> Option<Span> {
     (!empty).then_some((Bound::Included(start), end))
 }
 
-/// What is kept of a group.
+/// The stored record of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupRecord {
     /// The index of the last entry that its state contains (rule 4 compares it with the log); 0 is none.
     pub applied: u64,
-    /// The node's own: applied log id, membership, lineage, descriptor.
+    /// Encoded by the node: applied log ID, membership, lineage and descriptor.
     pub bytes: Vec<u8>,
 }
 
@@ -117,7 +116,7 @@ impl GroupRecord {
         group.0.to_be_bytes()
     }
 
-    /// What is stored of it, before its checksum.
+    /// The stored value, without its checksum.
     pub(super) fn encode(applied: u64, bytes: &[u8]) -> Vec<u8> {
         let mut value = Vec::with_capacity(8 + bytes.len());
         value.extend_from_slice(&applied.to_le_bytes());

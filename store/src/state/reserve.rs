@@ -1,8 +1,7 @@
 //! The part of the disk that is never counted as free, so that a full disk can still be emptied (P10).
 //!
-//! Owns the ballast file, which really occupies the reserve, and the word on how full the disk is. What is refused
-//! below the reserve is decided by others. The database takes from the ballast by itself when it has to grow on a
-//! full disk: a redb that met ENOSPC cannot even commit deletes.
+//! A ballast file occupies the reserve. Callers decide which requests to reject while the disk is full. The database
+//! draws on the ballast when it must grow on a full disk, because after ENOSPC redb cannot even commit deletions.
 
 use std::sync::{Arc, Mutex};
 
@@ -50,7 +49,7 @@ impl ReserveConfig {
     }
 }
 
-/// Whether the disk has room for more than emptying it.
+/// Whether the disk has space for new data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SpaceLevel {
     /// Everything may be written.
@@ -59,13 +58,12 @@ pub enum SpaceLevel {
     Reserve,
 }
 
-/// Who draws on the reserve.
+/// A user of the reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Share {
-    /// The database may take all of it: whatever is freed, it is a commit that frees it.
+    /// The database may use all of it, since freeing any space takes a commit.
     Database,
-    /// File data that was ordered before the disk was seen to be full takes a quarter at most, so that the rest is
-    /// there for the deletes.
+    /// File data that was accepted before the disk was full may use a quarter. The rest is kept for deletions.
     Data,
 }
 
@@ -79,10 +77,10 @@ pub struct Reserve<D: Dir> {
 }
 
 impl<D: Dir> Reserve<D> {
-    /// Opens or makes the ballast, as much of it as there is room for.
+    /// Opens or creates the ballast, as large as the free space allows.
     ///
     /// # Errors
-    /// Failures of the disk other than being full.
+    /// I/O errors other than being full.
     pub fn open(dir: Arc<D>, config: ReserveConfig) -> Result<Self, DiskError> {
         let bytes = config.bytes(dir.space()?.total);
         let step = (bytes / config.steps.max(1))
@@ -111,7 +109,7 @@ impl<D: Dir> Reserve<D> {
     /// Bytes free on the disk beyond the reserve.
     ///
     /// # Errors
-    /// Failures of the disk.
+    /// I/O errors.
     pub fn free_beyond(&self) -> Result<u64, DiskError> {
         Ok(self.dir.space()?.free)
     }
@@ -128,10 +126,10 @@ impl<D: Dir> Reserve<D> {
         self.step
     }
 
-    /// Whether nothing of it was released.
+    /// Whether the ballast has its full size.
     ///
     /// # Errors
-    /// Failures of the disk.
+    /// I/O errors.
     pub fn is_whole(&self) -> Result<bool, DiskError> {
         let ballast = self.ballast.lock().expect("nothing panics under this lock");
         Ok(ballast.len()? >= self.bytes)
@@ -140,12 +138,12 @@ impl<D: Dir> Reserve<D> {
     /// Gives a step of the ballast back to the disk; false when there is none left.
     ///
     /// # Errors
-    /// Failures of the disk.
+    /// I/O errors.
     pub fn release_step(&self) -> Result<bool, DiskError> {
         self.release_above(0)
     }
 
-    /// The same if at least so many bytes stay.
+    /// As [`Self::release_step`], if at least `kept` bytes remain.
     fn release_above(&self, kept: u64) -> Result<bool, DiskError> {
         let ballast = self.ballast.lock().expect("nothing panics under this lock");
         let held = ballast.len()?;
@@ -157,10 +155,10 @@ impl<D: Dir> Reserve<D> {
         Ok(true)
     }
 
-    /// Takes a step back into the ballast; false when it is whole or the disk has too little room.
+    /// Grows the ballast by a step. Returns false if it is complete or the disk has too little space.
     ///
     /// # Errors
-    /// Failures of the disk other than being full.
+    /// I/O errors other than being full.
     pub fn refill_step(&self) -> Result<bool, DiskError> {
         let ballast = self.ballast.lock().expect("nothing panics under this lock");
         let held = ballast.len()?;
@@ -175,11 +173,11 @@ impl<D: Dir> Reserve<D> {
         }
     }
 
-    /// How full the disk is; `free_in_data` is what data files have free inside. It is in the reserve when the ballast
-    /// is not whole or less than a step is free outside it.
+    /// How full the disk is; `free_in_data` is the free space inside the data files. The level is `Reserve` if the
+    /// ballast is incomplete or less than a step is free outside it.
     ///
     /// # Errors
-    /// Failures of the disk.
+    /// I/O errors.
     pub fn space_level(&self, free_in_data: u64) -> Result<SpaceLevel, DiskError> {
         let held = self
             .ballast
@@ -208,7 +206,7 @@ impl<D: Dir> Reserve<D> {
         self.dir.can_punch()
     }
 
-    /// Runs `grow` and, each time it finds the disk full, again with a step less of ballast, as far as the share goes.
+    /// Runs `grow`. Each time it finds the disk full, releases a step of ballast and retries, up to the share.
     pub(crate) fn growing(
         &self,
         share: Share,

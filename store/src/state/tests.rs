@@ -47,8 +47,7 @@ fn checkpoint(db: &StateDb<MemoryDir>) {
         .unwrap();
 }
 
-/// How many seeds a test runs: as the environment says (`POLYFS_SEEDS=from..to`, or how many of them from `POLYFS_SEED`
-/// on), else `default`.
+/// The seeds to run: `POLYFS_SEEDS=from..to`, or a count starting at `POLYFS_SEED`, or else `default`.
 fn seeds(default: u64) -> std::ops::Range<u64> {
     let asked = std::env::var("POLYFS_SEEDS").unwrap_or_default();
     if let Some((from, to)) = asked.split_once("..") {

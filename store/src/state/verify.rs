@@ -1,7 +1,7 @@
-//! Whether what is stored is what was written: asked before a store is used, and in full after a failed sync (P10).
+//! Verifies stored data: the database before each open, and everything after a failed sync (P10).
 //!
-//! Owns the check of the database's own checksums, which redb makes only when told to, and the reading of every value
-//! and page. Changes nothing on the disk: what redb would repair it repairs in memory, and that is corruption found.
+//! redb verifies its own checksums only on request. Nothing here changes the disk: redb's repairs stay in memory, and
+//! count as corruption.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,10 +14,10 @@ use polyfs_schema::planted;
 use redb::StorageBackend;
 
 use super::block_sums::BlockSums;
-use super::caught::{Held, catch};
 use super::db::FILE;
 use super::error::{Poison, StoreError};
 use super::layers::{Node, Pages, State};
+use super::panic_guard::{Guarded, catch};
 use super::record::{Tag, corrupt, split};
 use super::view::StateView;
 use crate::aligned::{AlignedBuffer, BLOCK_BYTES};
@@ -35,7 +35,7 @@ struct Overlay<K: Disk> {
     /// Its length.
     held: u64,
     changed: Mutex<Changed>,
-    /// Of what was read.
+    /// The checksums of the blocks that were read.
     sums: BlockSums,
 }
 
@@ -142,20 +142,21 @@ impl<K: Disk> StorageBackend for Overlay<K> {
     }
 }
 
-/// The check goes by keys, page by page: from a cold disk that took three nodes with 700 MB each 11.2 s, and 5.5 s beside this.
+/// redb's check reads pages in key order. On a cold disk that takes 11.2 s for three nodes with 700 MB each, and 5.5 s
+/// with this read-ahead.
 fn read_ahead(disk: &impl Disk, len: u64) {
     let mut piece = vec![0; COMPARE_BYTES];
     for number in 0..len / COMPARE_BYTES as u64 {
-        // What can't be read the check finds, if it is in use.
+        // The check reports an unreadable block, if it is in use.
         let _ = disk.read_at(number * COMPARE_BYTES as u64, &mut piece);
     }
 }
 
-/// Checks the database's own checksums, as far as there is a database: a rotten key or a lost branch would else be
-/// taken for a name that does not exist. Reads all of it: about a second per GiB. Returns what it holds.
+/// Verifies the database's own checksums, if it exists: a corrupt key or lost branch would otherwise look like a
+/// missing name. Reads the whole file, at about a second per GiB, and returns the checksums of its blocks.
 ///
 /// # Errors
-/// `CorruptDatabase`; failures of the disk.
+/// `CorruptDatabase`; I/O errors.
 pub fn check_database<D: Dir>(dir: &D, cache_bytes: usize) -> Result<BlockSums, StoreError> {
     let mode = OpenMode {
         create: false,
@@ -175,7 +176,7 @@ pub fn check_database<D: Dir>(dir: &D, cache_bytes: usize) -> Result<BlockSums, 
         blocks: BTreeMap::new(),
     });
     let corrupt = |what: String| StoreError::CorruptDatabase(format!("{FILE}: {what}"));
-    // It gets its name when it holds its tables: redb would make an empty one of it.
+    // The file gets its name only once it holds its tables. redb would treat an empty file as a new database.
     if len == 0 {
         return Err(corrupt("it is empty".into()));
     }
@@ -194,25 +195,25 @@ pub fn check_database<D: Dir>(dir: &D, cache_bytes: usize) -> Result<BlockSums, 
         Ok(opened) => opened.map_err(|error| corrupt(error.to_string()))?,
         Err(what) => return Err(corrupt(format!("cannot open it: {what}"))),
     };
-    let mut database = Held::new(opened, &poison);
+    let mut database = Guarded::new(opened, &poison);
     let checked = catch(|| database.check_integrity());
     match checked {
         Ok(Ok(true)) => Ok(sums),
         Ok(Ok(false)) => Err(corrupt("checksum mismatch".into())),
         Ok(Err(error)) => Err(corrupt(error.to_string())),
         Err(what) => {
-            // It is not even dropped any more.
+            // The database must not even be dropped now.
             poison.panicked(&what);
             Err(corrupt(format!("cannot read it: {what}")))
         }
     }
 }
 
-/// Compares what the page cache says of a file with what the disk holds: after a failed sync they may differ, and then
-/// nothing read through the cache is to be trusted (P10). Whole blocks only.
+/// Compares a file's whole blocks in the page cache with those on the disk. After a failed sync they may differ, and
+/// then no buffered read can be trusted (P10).
 ///
 /// # Errors
-/// Failures of the disk.
+/// I/O errors.
 pub fn cache_is_true<D: Dir>(dir: &D, name: &str) -> Result<bool, DiskError> {
     let open = |direct| {
         let mode = OpenMode {
@@ -230,7 +231,7 @@ pub fn cache_is_true<D: Dir>(dir: &D, name: &str) -> Result<bool, DiskError> {
         let bytes =
             usize::try_from(len - offset).map_or(COMPARE_BYTES, |left| left.min(COMPARE_BYTES));
         real.resize_for_read(bytes);
-        // Past the cache first: it is not to be filled by this very reading.
+        // The direct read comes first, so that this comparison does not itself refill the cache.
         direct.read_at(offset, real.as_mut_slice())?;
         cached.read_at(offset, &mut seen[..bytes])?;
         if real.as_slice() != &seen[..bytes] {
@@ -241,7 +242,7 @@ pub fn cache_is_true<D: Dir>(dir: &D, name: &str) -> Result<bool, DiskError> {
     Ok(true)
 }
 
-/// What the disk can't read is as good as damaged, and as little the others' concern.
+/// An unreadable block counts as corruption of its own lineage only.
 fn unreadable(lineage: Lineage, error: StoreError) -> StoreError {
     match error {
         StoreError::Disk(DiskError::Failed(why)) if !planted!("unreadable_ends_node") => {
@@ -253,12 +254,11 @@ fn unreadable(lineage: Lineage, error: StoreError) -> StoreError {
 }
 
 impl<D: Dir> StateView<D> {
-    /// Reads every value and every page there is. What is not as it was written, by lineage. What could not be read is
-    /// read again in the end.
+    /// Verifies every value and page, and returns the damage by lineage. Failed reads are retried at the end.
     ///
     /// # Errors
-    /// `CorruptRecord` for what belongs to no lineage; failures of the disk, also when what could be read can't be any more:
-    /// then it is out of reach, perhaps for a while, and says nothing about what it holds.
+    /// `CorruptRecord` for a record without a lineage; I/O errors, also if a block that was readable no longer is. The
+    /// disk is then unavailable, perhaps temporarily, which proves nothing about its content.
     pub fn verify(&self) -> Result<BTreeMap<Lineage, String>, StoreError> {
         self.groups()?;
         let mut damaged = BTreeMap::new();
@@ -303,7 +303,7 @@ impl<D: Dir> StateView<D> {
         Ok(damaged)
     }
 
-    /// Reads a chunk again that could be read before, if there is one.
+    /// Checks that the disk is available, by rereading a chunk that was readable.
     fn is_in_reach(&self, sound: Option<&(Lineage, Vec<u8>)>) -> Result<(), StoreError> {
         if let Some((lineage, chunk_key)) = sound {
             self.verify_chunk(*lineage, chunk_key)?;

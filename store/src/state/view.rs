@@ -1,7 +1,6 @@
 //! The last commit, pinned: for queries and for sending snapshots (P5).
 //!
-//! Owns the promise that what a view shows stays readable, file data included, however long it is held and whatever is
-//! written meanwhile. Deliberately changes nothing.
+//! Everything that a view shows, including file data, stays readable for as long as the view is held.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,9 +11,9 @@ use polyfs_schema::ids::{GroupId, Lineage};
 use super::db::Inner;
 use super::error::StoreError;
 use super::kv::Rows;
+use super::layer_stack::LayerSet;
 use super::layers::{Layers, Pages, State};
 use super::record::{GroupRecord, join};
-use super::shelf::Sight;
 use crate::disk::Dir;
 use crate::extents::{ChunkPages, PageMap, PageMaps, ReadGuard};
 
@@ -22,7 +21,7 @@ use crate::extents::{ChunkPages, PageMap, PageMaps, ReadGuard};
 /// shows stays in memory or in the database.
 pub struct StateView<D: Dir> {
     // Dropped in this order: the snapshot before the space it refers to.
-    sight: Sight,
+    layer_set: LayerSet,
     _guard: ReadGuard,
     inner: Arc<Inner<D>>,
 }
@@ -30,7 +29,7 @@ pub struct StateView<D: Dir> {
 impl<D: Dir> Drop for StateView<D> {
     fn drop(&mut self) {
         if !std::thread::panicking() {
-            self.inner.shelf().leave(self.sight.at);
+            self.inner.stack().leave(self.layer_set.at);
         }
     }
 }
@@ -38,12 +37,12 @@ impl<D: Dir> Drop for StateView<D> {
 impl<D: Dir> StateView<D> {
     pub(super) fn new(inner: Arc<Inner<D>>) -> Result<Self, StoreError> {
         inner.poison.check()?;
-        // No commit comes between: what the view shows cannot have been retired before it entered.
-        let mut shelf = inner.shelf();
-        let (guard, sight) = (inner.data.enter(), shelf.enter());
-        drop(shelf);
+        // The lock excludes commits, so nothing that the view shows can be retired before it enters its epoch.
+        let mut stack = inner.stack();
+        let (guard, layer_set) = (inner.data.enter(), stack.enter());
+        drop(stack);
         Ok(Self {
-            sight,
+            layer_set,
             _guard: guard,
             inner,
         })
@@ -53,14 +52,14 @@ impl<D: Dir> StateView<D> {
         Layers {
             inner: &self.inner,
             own: None,
-            sight: &self.sight,
+            layer_set: &self.layer_set,
         }
     }
 
     /// The value of a key.
     ///
     /// # Errors
-    /// `Corrupt`, failures of the disk.
+    /// `Corrupt`, I/O errors.
     pub fn get(&self, lineage: Lineage, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         let found = self.layers().get::<State>(&join(lineage, key))?;
         Ok(found.map(|value| value.to_vec()))
@@ -70,7 +69,7 @@ impl<D: Dir> StateView<D> {
     /// from the last key with a zero byte appended.
     ///
     /// # Errors
-    /// `Corrupt`, failures of the disk.
+    /// `Corrupt`, I/O errors.
     pub fn scan(
         &self,
         lineage: Lineage,
@@ -84,7 +83,7 @@ impl<D: Dir> StateView<D> {
     /// Up to `limit` keys from `from` on and below `to` (None: the lineage's end); their values are not looked at.
     ///
     /// # Errors
-    /// Failures of the disk.
+    /// I/O errors.
     pub fn keys(
         &self,
         lineage: Lineage,
@@ -98,7 +97,7 @@ impl<D: Dir> StateView<D> {
     /// The lineages that have keys or chunks here.
     ///
     /// # Errors
-    /// Failures of the disk.
+    /// I/O errors.
     pub fn lineages(&self) -> Result<BTreeSet<Lineage>, StoreError> {
         self.layers().lineages()
     }
@@ -106,7 +105,7 @@ impl<D: Dir> StateView<D> {
     /// Up to `limit` keys of chunks from `from` on and below `to` (None: the lineage's end).
     ///
     /// # Errors
-    /// Failures of the disk.
+    /// I/O errors.
     pub fn chunk_keys(
         &self,
         lineage: Lineage,
@@ -120,7 +119,7 @@ impl<D: Dir> StateView<D> {
     /// The page map of a chunk: which of its pages were ever written.
     ///
     /// # Errors
-    /// `Corrupt`, failures of the disk.
+    /// `Corrupt`, I/O errors.
     pub fn chunk_map(
         &self,
         lineage: Lineage,
@@ -132,7 +131,7 @@ impl<D: Dir> StateView<D> {
     /// Bytes of a chunk, zeros where nothing was written.
     ///
     /// # Errors
-    /// `Corrupt`, failures of the disk.
+    /// `Corrupt`, I/O errors.
     ///
     /// # Panics
     /// When the range leaves the chunk.
@@ -147,18 +146,18 @@ impl<D: Dir> StateView<D> {
         self.chunks(lineage).read(chunk, offset, len)
     }
 
-    /// Reads a chunk whole from the disk, past the cache; false when there is none.
+    /// Verifies a whole chunk on the disk, bypassing the page cache. Returns false if it does not exist.
     ///
     /// # Errors
-    /// `Corrupt`, failures of the disk.
+    /// `Corrupt`, I/O errors.
     pub fn verify_chunk(&self, lineage: Lineage, chunk: &[u8]) -> Result<bool, StoreError> {
         self.chunks(lineage).verify(chunk)
     }
 
-    /// Whether reading these bytes would wait for the disk, as far as one can say.
+    /// Whether reading these bytes would probably block on the disk.
     ///
     /// # Errors
-    /// `Corrupt`, failures of the disk.
+    /// `Corrupt`, I/O errors.
     ///
     /// # Panics
     /// When the range leaves the chunk.
@@ -183,10 +182,10 @@ impl<D: Dir> StateView<D> {
         }
     }
 
-    /// What is kept of a group.
+    /// A group's record.
     ///
     /// # Errors
-    /// `CorruptRecord`, failures of the disk.
+    /// `CorruptRecord`, I/O errors.
     pub fn get_group(&self, group: GroupId) -> Result<Option<GroupRecord>, StoreError> {
         self.layers().group(group)
     }
@@ -194,7 +193,7 @@ impl<D: Dir> StateView<D> {
     /// All groups, in order.
     ///
     /// # Errors
-    /// `CorruptRecord`, failures of the disk.
+    /// `CorruptRecord`, I/O errors.
     pub fn groups(&self) -> Result<Vec<(GroupId, GroupRecord)>, StoreError> {
         self.layers().groups()
     }
@@ -202,7 +201,7 @@ impl<D: Dir> StateView<D> {
     /// A record of the node itself.
     ///
     /// # Errors
-    /// `CorruptRecord`, failures of the disk.
+    /// `CorruptRecord`, I/O errors.
     pub fn get_node(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
         self.layers().node(name)
     }

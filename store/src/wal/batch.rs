@@ -1,7 +1,6 @@
 //! The header of a batch: what goes to disk in one write and one sync.
 //!
-//! Owns the header's format and its checks (docs/format.md). Deliberately knows neither the order of segments nor
-//! what the records mean.
+//! docs/format.md describes the format.
 
 use crc_fast::crc32_iscsi;
 
@@ -15,15 +14,15 @@ pub(crate) const BATCH_HEADER_BYTES: usize = 84;
 pub(crate) const FORMAT_VERSION: u16 = 1;
 pub(crate) const MAGIC: [u8; 8] = *b"PolyFSwb";
 
-/// What a batch says of itself. Segment and offset are where it was written to, so that a misdirected write is no
-/// batch; the life tells recycled content of an earlier log from this one's.
+/// A batch's header. `segment` and `offset` detect a misdirected write, and `life`, the log's generation, detects data
+/// left by an earlier log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BatchHeader {
     pub(crate) segment: SegmentId,
     pub(crate) offset: u64,
     pub(crate) life: u64,
     pub(crate) boot: u64,
-    /// 1, 2, 3, ... through the whole life.
+    /// Consecutive from 1, over the log's whole lifetime.
     pub(crate) sequence: u64,
     /// Every batch up to this one is durable.
     pub(crate) mark: u64,
@@ -39,11 +38,11 @@ pub(crate) struct BatchHeader {
 /// Why a block does not begin with a batch header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HeaderFault {
-    /// Nothing hints at a batch of this log.
+    /// Nothing suggests a batch of this log.
     Foreign,
-    /// Parts look like one of ours, but it does not hold together.
+    /// It resembles a header of this log, but is invalid.
     Damaged,
-    /// A newer version's.
+    /// It has this newer format version.
     Newer(u16),
 }
 
@@ -120,8 +119,8 @@ impl BatchHeader {
         if header.segment != segment || header.offset != offset {
             return Err(HeaderFault::Foreign);
         }
-        let laws = header.floor >= 1 && header.floor <= header.sequence;
-        if laws && header.mark <= header.sequence && header.sequence < u64::MAX {
+        let floor_fits = header.floor >= 1 && header.floor <= header.sequence;
+        if floor_fits && header.mark <= header.sequence && header.sequence < u64::MAX {
             Ok((header, crc))
         } else {
             Err(HeaderFault::Damaged)
@@ -136,7 +135,7 @@ impl BatchHeader {
         self.offset.saturating_add(bytes)
     }
 
-    /// Body length, in the type that slices want.
+    /// The body's length as a `usize`.
     pub(crate) fn body_len(&self) -> usize {
         usize::try_from(self.body_bytes).expect("usize has at least 32 bits")
     }

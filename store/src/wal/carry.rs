@@ -1,8 +1,7 @@
-//! Making room: what still holds the oldest segment is carried forward.
+//! Frees the oldest segment by copying its live records to the end of the log.
 //!
-//! Owns the rule of P10, "when few quiet groups hold the oldest one, what they need is copied forward or purged":
-//! little is copied into the queue, again as new records; much is left, and its holders are named for the node to
-//! purge. A copy counts instead of the original only when it is durable. Deliberately reads no disk itself.
+//! If few live bytes remain, they are queued again as new records. Otherwise the node is asked to purge the groups that
+//! hold them (P10). A copy replaces its original only once it is durable. This module does no I/O.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +14,12 @@ use super::index::{Found, LogIndex, Pressure, Queued, look};
 use super::record::{LogEntry, Record};
 use super::segment::SegmentId;
 
-/// Quiet groups together hold no more than this part of a segment: some hundred entries, each of which may cost a read.
-const QUIET_PART: u64 = 512;
+/// Idle groups together hold at most this fraction of a segment: a few hundred entries, each of which may cost a read.
+const IDLE_PART: u64 = 512;
 
-/// A segment whose content is on its way to the log's end.
+/// A segment whose live records are being copied.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Carrying {
+pub(crate) struct CarryInProgress {
     segment: SegmentId,
     until: Ticket,
 }
@@ -41,10 +40,10 @@ struct Planned {
 }
 
 impl LogIndex {
-    /// How much room the log has.
+    /// How full the log is.
     #[must_use]
     pub fn pressure(&self) -> Pressure {
-        // What waits will take room as well, with some waste at the ends of batches and segments.
+        // Queued records need space too, with some padding at the ends of batches and segments.
         let waiting = 2 * self.queued_bytes() as u64 / self.segment_bytes;
         let waiting = usize::try_from(waiting).unwrap_or(usize::MAX);
         match (self.layout.reusable + self.growable()).saturating_sub(waiting) {
@@ -54,19 +53,19 @@ impl LogIndex {
         }
     }
 
-    /// With this many segments left or fewer it is time to make room: a quarter of a small log, 3 of 16. With one left it is
-    /// full, so no later than that.
+    /// The number of remaining segments at which pressure is high: a quarter of a small log, or 3 of 16. Never below 1,
+    /// at which the log is full.
     fn high(&self) -> usize {
         let least = usize::from(!planted!("full_log_carries_nothing"));
         ((self.segments() + self.growable()) / 4).clamp(least, 3)
     }
 
-    /// The disk has no room for another segment: what there is must do, until [`Self::grow_on`].
+    /// The disk has no space for another segment. The log stops counting on growth until [`Self::grow_on`].
     pub fn stop_growing(&mut self) {
         self.disk_is_full = true;
     }
 
-    /// The disk had room for another segment: it is counted on again.
+    /// A segment was created, so the log may count on growth again.
     pub fn grow_on(&mut self) {
         self.disk_is_full = false;
     }
@@ -76,8 +75,9 @@ impl LogIndex {
         if self.disk_is_full { 0 } else { more }
     }
 
-    /// Up to which index groups would have to be purged for the log not to grow when it begins its next segment; empty while
-    /// it has enough. Those that hold least are carried instead: a member that is away needs no snapshot of them then.
+    /// The index through which each group must be purged so that the log need not grow; empty while it has enough
+    /// segments. The groups with the fewest bytes are carried forward instead, so that an absent member needs no
+    /// snapshot of them.
     #[must_use]
     pub fn in_the_way(&self) -> BTreeMap<GroupId, u64> {
         if self.layout.reusable > self.config.segments_spare || planted!("log_grows_unneeded") {
@@ -87,14 +87,14 @@ impl LogIndex {
         holders.sort_by_key(|(_, bytes, _)| *bytes);
         let heavy = holders.into_iter().skip_while(|(_, bytes, _)| {
             carried += bytes;
-            carried <= self.segment_bytes / QUIET_PART
+            carried <= self.segment_bytes / IDLE_PART
         });
         heavy.map(|(group, _, upto)| (group, upto)).collect()
     }
 
-    /// What to copy so that the oldest segment becomes free; None when there is room, when it is under way, or when it
-    /// would be too much (then [`Self::holders`] are to be purged, or a segment made). Load its stored entries
-    /// and hand both to [`Self::carry`].
+    /// Plans the copies that free the oldest segment. Load the plan's entries, and pass both to [`Self::carry`]. `None`
+    /// if there is enough space, a copy is running, or there is too much to copy: then purge the [`Self::holders`], or
+    /// create a segment.
     #[must_use]
     pub fn plan_carry(&self) -> Option<CarryPlan> {
         let [segment, _, ..] = self.layout.in_use[..] else {
@@ -103,7 +103,7 @@ impl LogIndex {
         let busy = self
             .carrying
             .is_some_and(|carrying| carrying.segment == segment && carrying.until > self.durable);
-        // Cheaper than another segment: little; when there can be no other: up to half.
+        // Copy little while the log can grow instead, and up to half a segment when it cannot.
         let part = if self.growable() > 0 { 16 } else { 2 };
         let bytes = self.live.bytes(segment);
         // Early enough that no segment is made, and no append refused, meanwhile.
@@ -169,14 +169,14 @@ impl LogIndex {
             self.enqueue_copy(record, None);
         }
         let until = self.last_ticket;
-        self.carrying = Some(Carrying {
+        self.carrying = Some(CarryInProgress {
             segment: plan.segment,
             until,
         });
     }
 
     fn enqueue_copy(&mut self, record: Record, append: Option<Ticket>) {
-        let ticket = self.draw_ticket();
+        let ticket = self.next_ticket();
         let incarnation = self.groups[&record.group()].incarnation;
         let append = append.unwrap_or(ticket);
         assert!(

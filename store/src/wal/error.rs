@@ -1,4 +1,4 @@
-//! Why the log could not do what it was asked.
+//! Errors of the log.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,10 +8,10 @@ use thiserror::Error;
 
 use crate::disk::DiskError;
 
-/// What the log says no with.
+/// An error of the log.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum LogError {
-    /// A write or sync failed earlier: nothing the log says is to be trusted until recovery (P10).
+    /// An earlier write or sync failed. The log is unusable until recovery (P10).
     #[error("the log is poisoned by a failed write or sync: restart the node")]
     Poisoned,
     /// Every segment holds records that are still needed.
@@ -20,12 +20,12 @@ pub enum LogError {
     /// The disk failed.
     #[error("the log's disk failed: {0}")]
     Disk(#[from] DiskError),
-    /// Stored bytes are not what was written: a broken promise of the disk.
+    /// Stored bytes are corrupt.
     #[error("segment {segment} is damaged at byte {offset}: {what}")]
     Damaged {
         /// The segment's number.
         segment: u32,
-        /// Where in it, in bytes.
+        /// The offset in it, in bytes.
         offset: u64,
         /// What is wrong.
         what: &'static str,
@@ -43,7 +43,7 @@ pub enum LogError {
     NotFound {
         /// The group.
         group: GroupId,
-        /// The index asked for.
+        /// The requested index.
         index: u64,
     },
     /// The log was written by a later start than this one: the store was rolled back or copied (P1).
@@ -56,7 +56,7 @@ pub enum LogError {
         /// The one that was to be used.
         boot: u64,
     },
-    /// Recovery found damage that may affect any group, so nobody can go on with this log.
+    /// Recovery found damage that may affect any group, so the log cannot be used.
     #[error(
         "the log (log-*) is damaged; keep the directory, and restart with an empty one to rebuild from the other nodes, or restore a backup if there are none"
     )]

@@ -1,8 +1,7 @@
 //! One group's part of the log, in memory.
 //!
-//! Owns which entries there are, where they lie, and the latest vote, committed, purged and birth records. A change
-//! is seen here as soon as it is queued; what it makes superfluous is released only when it is durable. Deliberately
-//! knows neither queue nor disk.
+//! It has the position of each entry, and the latest vote, committed, purge and create records. A change shows here as
+//! soon as it is queued, but the records that it makes obsolete are released only when it is durable.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +24,7 @@ pub(crate) struct Latest {
 }
 
 impl Latest {
-    /// A newer one is durable: it counts instead of the older.
+    /// A newer record is durable, and replaces the older one.
     pub(crate) fn settle(&mut self, at: Position, live: &mut Live) {
         if let Some(old) = self.at.replace(at) {
             live.remove(old);
@@ -37,7 +36,7 @@ impl Latest {
 /// One entry.
 #[derive(Clone, Debug)]
 pub(crate) struct Slot {
-    /// The ticket of its append: tells it from another entry that had the same index.
+    /// The ticket of its append, which distinguishes it from an earlier entry with the same index.
     pub(crate) ticket: Ticket,
     pub(crate) term: u64,
     /// Its size in the log.
@@ -55,7 +54,7 @@ pub(crate) struct Content {
     pub(crate) payload: PayloadRef,
 }
 
-/// What a truncation, purge or destruction makes superfluous once it is durable.
+/// What a truncation, purge or destruction releases once it is durable.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Release {
     pub(crate) live: Live,
@@ -80,7 +79,7 @@ impl Release {
 
 #[derive(Clone, Debug)]
 pub(crate) struct GroupLog {
-    /// The ticket of the record that began it: tells it from an earlier group of the same id.
+    /// The ticket of its first record, which distinguishes it from an earlier group with the same ID.
     pub(crate) incarnation: Ticket,
     pub(crate) created: Latest,
     pub(crate) vote: Latest,
@@ -128,7 +127,7 @@ impl GroupLog {
                 .is_none_or(|purged| purged.checked_add(1) == Some(*first))
     }
 
-    /// Puts an entry at its index; gives back what was there (at recovery: an older copy of the same).
+    /// Inserts an entry. Returns the one that it replaces: during recovery, an older copy of the same entry.
     pub(crate) fn insert(&mut self, entry: &LogEntry, slot: Slot) -> Option<Slot> {
         if let PayloadRef::Extent(synced) = &entry.payload {
             self.extents.insert(entry.index, synced.get());
@@ -153,7 +152,7 @@ impl GroupLog {
         release(&gone, std::mem::replace(&mut self.extents, kept))
     }
 
-    /// Everything it holds.
+    /// Releases all its records.
     pub(crate) fn destroy(mut self) -> Release {
         let mut all = self.truncate(0);
         for latest in [&self.created, &self.vote, &self.committed, &self.purged] {

@@ -1,8 +1,8 @@
-//! The log's memory: what it holds, what waits to be written, and recent entries.
+//! The log's in-memory state: the index of all groups' entries, the write queue and the cache.
 //!
-//! Owns the queue of records, the tickets, the index of all groups' entries and the cache. Everything here is quick
-//! and touches no disk: asynchronous code uses it under a mutex, the writer meets it only in [`LogIndex::take_batch`]
-//! and [`LogIndex::written`]. An append can be read as soon as it is queued, long before it is durable.
+//! Nothing here blocks or does I/O, so asynchronous code uses it under a mutex. The writer is involved only through
+//! [`LogIndex::take_batch`] and [`LogIndex::written`]. An entry is readable as soon as it is queued, before it is
+//! durable.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -12,7 +12,7 @@ use polyfs_schema::ids::GroupId;
 use polyfs_schema::limits::EXTENT_PAYLOAD_BYTES_MIN;
 
 use super::batch::BATCH_HEADER_BYTES;
-use super::carry::Carrying;
+use super::carry::CarryInProgress;
 use super::error::{LogError, Poison};
 use super::group::{Content, GroupLog, Release, Slot};
 use super::live::Live;
@@ -21,15 +21,15 @@ use super::segment::{Position, SegmentId};
 use super::{LogConfig, Ticket};
 use crate::extent_ref::ExtentRef;
 
-/// The order of cached entries is swept of entries that are gone when it has doubled, and not below this length.
+/// The eviction order is swept of removed entries when its length has doubled, and is at least this.
 const CACHE_SWEEP_MIN: usize = 1024;
 
-/// A record that waits to be written, and what its durability brings about.
+/// A record that waits to be written, and what it releases once it is durable.
 #[derive(Debug)]
 pub(crate) struct Queued {
     pub(crate) ticket: Ticket,
     pub(crate) record: Record,
-    /// Which group of that id.
+    /// The incarnation of its group.
     pub(crate) incarnation: Ticket,
     /// For entries: the ticket of the append (a copy that is carried forward has a later ticket of its own).
     pub(crate) append: Ticket,
@@ -57,7 +57,7 @@ impl Batch {
 pub struct Layout {
     /// In use, oldest first; the last is being written.
     pub in_use: Vec<SegmentId>,
-    /// How many can be written into next.
+    /// The number of free segments.
     pub reusable: usize,
 }
 
@@ -91,20 +91,20 @@ pub enum Found {
 /// Where a stored entry is, and what must be found there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Located {
-    /// Whose.
+    /// Its group.
     pub group: GroupId,
     /// Its index.
     pub index: u64,
     /// Its term.
     pub term: u64,
-    /// Where.
+    /// Its position.
     pub at: Position,
 }
 
 /// What the log knows of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupState {
-    /// The latest `Create`; None for a group whose birth this log has not seen (P5).
+    /// The latest `Create`; `None` if this log has not recorded the group's creation (P5).
     pub created: Option<Bytes>,
     /// The latest vote.
     pub vote: Option<Bytes>,
@@ -116,7 +116,7 @@ pub struct GroupState {
     pub entries: Option<Entries>,
 }
 
-/// How an entry stands.
+/// Whether an entry is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
     /// It and all before it are durable, or were purged.
@@ -138,10 +138,10 @@ pub struct Entries {
     pub last_term: u64,
 }
 
-/// How much room there is.
+/// How full the log is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pressure {
-    /// Enough.
+    /// It has enough space.
     None,
     /// Time to snapshot and purge the groups of [`LogIndex::holders`], and to refuse new work of clients.
     High,
@@ -174,9 +174,9 @@ pub struct LogIndex {
     cached_bytes: usize,
     pub(crate) live: Live,
     pub(crate) layout: Layout,
-    /// There was no room for another segment when one was to be made last.
+    /// The last attempt to create a segment found the disk full.
     pub(crate) disk_is_full: bool,
-    pub(crate) carrying: Option<Carrying>,
+    pub(crate) carrying: Option<CarryInProgress>,
     poison: Poison,
 }
 
@@ -209,14 +209,14 @@ impl LogIndex {
         }
     }
 
-    /// Queues a record. It counts at once for reading; it is durable when [`Settled::durable`] has reached the ticket.
+    /// Queues a record. Reads see it at once, and it is durable when [`Settled::durable`] reaches its ticket.
     ///
     /// # Errors
-    /// `Full` for an entry when there is hardly room left; `TooLarge`; `Poisoned`.
+    /// `Full` for an entry when the log is nearly full; `TooLarge`; `Poisoned`.
     ///
     /// # Panics
-    /// When the record breaks Raft's law for logs: an entry that does not follow the last, a purged index touched, a
-    /// payload that belongs into an extent.
+    /// If the record violates an invariant of Raft logs: an entry does not follow the last, a purged index is changed,
+    /// or an inline payload belongs in an extent.
     pub fn push(&mut self, record: Record) -> Result<Ticket, LogError> {
         self.poison.check()?;
         let bytes = record.encoded_bytes();
@@ -282,14 +282,14 @@ impl LogIndex {
         ticket
     }
 
-    pub(crate) fn draw_ticket(&mut self) -> Ticket {
+    pub(crate) fn next_ticket(&mut self) -> Ticket {
         self.last_ticket = Ticket(self.last_ticket.0 + 1);
         self.last_ticket
     }
 
     /// Gives a record its ticket and its effect in memory.
     pub(crate) fn admit(&mut self, record: Record) -> Queued {
-        let ticket = self.draw_ticket();
+        let ticket = self.next_ticket();
         let id = record.group();
         let mut release = Release::default();
         let incarnation = if matches!(record, Record::Destroy { .. }) {
@@ -362,7 +362,8 @@ impl LogIndex {
         });
     }
 
-    /// Drops the oldest cached entries beyond the limit; what is not durable yet stays, as it is nowhere else.
+    /// Evicts the oldest cached entries beyond the limit. Entries that are not durable stay, since they exist nowhere
+    /// else.
     pub(crate) fn evict(&mut self) {
         while self.cached_bytes > self.config.cache_bytes_max {
             let Some(oldest) = self.cache.front().copied() else {
@@ -386,7 +387,7 @@ impl LogIndex {
         }
     }
 
-    /// Drops what is cached of a group's durable entries: nobody will ask for them soon.
+    /// Evicts the durable entries of an idle group.
     pub fn uncache(&mut self, id: GroupId) {
         let group = self.groups.get_mut(&id);
         for slot in group.into_iter().flat_map(|group| group.slots.values_mut()) {
@@ -396,7 +397,7 @@ impl LogIndex {
         }
     }
 
-    /// The entry that a note in the cache's order is about; None when it is gone.
+    /// The cached entry with this key; `None` if it was removed or evicted.
     fn cached_slot(&mut self, key: CacheKey) -> Option<&mut Slot> {
         let slot = self.groups.get_mut(&key.group)?.slots.get_mut(&key.index)?;
         (slot.ticket == key.ticket && slot.cached.is_some()).then_some(slot)
@@ -460,7 +461,7 @@ impl LogIndex {
         }))
     }
 
-    /// Takes note that a batch is durable.
+    /// Records that a batch is durable.
     pub fn written(&mut self, batch: Batch, written: Written) -> Settled {
         assert!(self.in_flight, "one batch is in flight");
         self.in_flight = false;
@@ -500,7 +501,7 @@ impl LogIndex {
                 .is_some_and(|oldest| self.live.bytes(*oldest) == 0)
     }
 
-    /// Gives back a batch that the writer refused with [`LogError::Full`]: it is next again.
+    /// Requeues a batch that the writer refused with [`LogError::Full`], at the front.
     pub fn put_back(&mut self, batch: Batch) {
         assert!(self.in_flight, "one batch is in flight");
         self.in_flight = false;
@@ -519,7 +520,7 @@ impl LogIndex {
         }
     }
 
-    /// Takes note that one record is durable at `at`.
+    /// Records that one record is durable at `at`.
     pub(crate) fn settle(&mut self, item: Queued, at: Position, settled: &mut Settled) {
         assert_eq!(
             item.ticket.0,
@@ -571,7 +572,7 @@ impl LogIndex {
         self.queue_bytes
     }
 
-    /// How far an entry has got.
+    /// Whether an entry is durable, queued or unknown.
     #[must_use]
     pub fn standing(&self, group: GroupId, index: u64, term: u64) -> Standing {
         let Some(log) = self.groups.get(&group) else {
@@ -595,7 +596,7 @@ impl LogIndex {
         Some((slot.term, *index))
     }
 
-    /// Whether something waits that [`Self::take_batch`] would give.
+    /// Whether [`Self::take_batch`] would return a batch.
     #[must_use]
     pub fn has_work(&self) -> bool {
         !self.queue.is_empty() && !self.in_flight
@@ -674,8 +675,8 @@ impl LogIndex {
         }
     }
 
-    /// Whether an entry is still where it was: ask after a load has failed, since a purged entry's segment may have
-    /// been written anew in between.
+    /// Whether an entry is still at its position. Check after a failed load: a purged entry's segment may have been
+    /// reused meanwhile.
     #[must_use]
     pub fn is_current(&self, located: &Located) -> bool {
         self.groups
@@ -754,7 +755,7 @@ pub(crate) fn look(group: GroupId, index: u64, slot: &Slot) -> Found {
             })
         }
         None => {
-            let at = slot.at.expect("what is not durable is cached");
+            let at = slot.at.expect("an entry is cached until it is durable");
             Found::Stored(Located {
                 group,
                 index,

@@ -1,7 +1,7 @@
 //! How much of each segment is still needed.
 //!
-//! Owns the counts that decide when a segment is free: a record counts in its segment from the moment it is durable
-//! until what replaced or voided it is durable. Deliberately does not know which record it was.
+//! A record is *live* from the moment it is durable until the record that replaces or removes it is durable. A segment
+//! without live records is free.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +42,7 @@ impl Live {
         let amount = self
             .0
             .get_mut(&segment)
-            .expect("what is released was counted");
+            .expect("a released record was counted");
         assert!(amount.records >= less.records, "a record is released once");
         assert!(
             amount.bytes >= less.bytes,

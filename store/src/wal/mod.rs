@@ -1,7 +1,7 @@
 //! The node's one write-ahead log, shared by all Raft groups (P10).
 //!
-//! Owns votes, entries, committed and purged log ids, births and ends of replicas, from the moment they are queued
-//! to their recovery after a power cut. Synchronous and without threads; the node brings those.
+//! It stores votes, entries, committed and purged log IDs, and the creation and destruction of replicas. The code is
+//! synchronous, and the node supplies the threads.
 //!
 //! ```text
 //!   node, under a mutex          log lane                      any thread
@@ -10,10 +10,11 @@
 //!      └── read: cached, or located ────────────┴──── load ───────┘
 //! ```
 //!
-//! One batch is in flight at a time. A round of the log lane: [`LogIndex::plan_carry`], load, [`LogIndex::carry`] if there
-//! is a plan; else make and adopt what [`LogWriter::wants_segment`] asks for; then write [`LogIndex::take_batch`], or
-//! after up to 10 ms without one [`LogIndex::take_mark`]. A batch refused with `Full` is put back. Deliberately knows no consensus engine (bytes are opaque), no clock and no
-//! region state; payloads of 64 KiB and more are in extents and only pointed at.
+//! One batch is in flight at a time. In each round the log lane calls [`LogIndex::plan_carry`] and, if there is a plan,
+//! loads it and calls [`LogIndex::carry`]. Otherwise it creates and adopts the segment that
+//! [`LogWriter::wants_segment`] asks for. It then writes [`LogIndex::take_batch`], or [`LogIndex::take_mark`] after up
+//! to 10 ms without a batch. A batch refused with `Full` is put back. Record contents are opaque, and payloads of 64
+//! KiB or more are stored in extents.
 
 mod batch;
 mod carry;
@@ -57,7 +58,7 @@ pub struct Log<D: Dir> {
     pub index: LogIndex,
     /// For the log lane.
     pub writer: LogWriter<D>,
-    /// For whoever needs entries that are not cached.
+    /// Loads entries that are not cached.
     pub reader: LogReader<D>,
 }
 
@@ -70,11 +71,11 @@ pub struct LogConfig {
     pub segments_initial: usize,
     /// Segments a log may grow to (16).
     pub segments_max: usize,
-    /// Fewer than this many reusable ones, and room is made (2).
+    /// With fewer free segments than this, space is reclaimed or added (2).
     pub segments_spare: usize,
     /// The largest batch, in bytes (8 MiB); also the limit of one record.
     pub batch_bytes_max: usize,
-    /// How much of recent durable entries is kept in memory, in bytes (64 MiB).
+    /// The bytes of recent durable entries that are cached (16 MiB).
     pub cache_bytes_max: usize,
 }
 

@@ -1,7 +1,7 @@
 //! Loading entries that are no longer cached.
 //!
-//! Owns the check that what is read is what the index said: the record's CRC, its group, index and term. May be used
-//! from many threads. Deliberately caches nothing.
+//! Each record's CRC, group, index and term are checked against the index. Many threads may read at once, and nothing
+//! is cached here.
 
 use std::sync::Arc;
 
@@ -33,8 +33,8 @@ impl<D: Dir> LogReader<D> {
     /// Loads the stored ones among `found`, keeping their order.
     ///
     /// # Errors
-    /// `Damaged` when the bytes are not the entry: if [`super::LogIndex::is_current`] then still says that it is
-    /// there, the disk has broken its promise; otherwise it was purged meanwhile. `Disk`, `Poisoned`.
+    /// `Damaged` if the bytes are not the entry. That is corruption if [`super::LogIndex::is_current`] still returns
+    /// true; otherwise the entry was purged meanwhile. Also `Disk` and `Poisoned`.
     pub fn load(&self, found: Vec<Found>) -> Result<Vec<LogEntry>, LogError> {
         self.poison.check()?;
         let mut window = None;

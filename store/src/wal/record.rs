@@ -1,7 +1,7 @@
 //! What the log holds: records of all groups, and their encoding.
 //!
-//! Owns the record format (docs/format.md). A record has a header with its own CRC, so that damage to a payload still
-//! says whose payload it was. Deliberately knows no consensus engine: votes, log ids and entry heads are opaque bytes.
+//! docs/format.md describes the format. A record's header has its own CRC, so that a damaged payload can be attributed
+//! to its group. Votes, log IDs and entry heads are opaque bytes.
 
 use bytes::Bytes;
 use crc_fast::crc32_iscsi;
@@ -20,8 +20,7 @@ const EXTENT_BYTES: usize = 20;
 pub struct SyncedExtent(ExtentRef);
 
 impl SyncedExtent {
-    /// Vouches that `extent` was written and that its file's `sync_data` has since succeeded. Only the code that
-    /// saw both happen may say so.
+    /// Asserts that `extent` was written and its file synced since. Only the code that did both may call this.
     #[must_use]
     pub fn after_sync(extent: ExtentRef) -> Self {
         Self(extent)
@@ -64,51 +63,51 @@ pub struct LogEntry {
 pub enum Record {
     /// An entry was appended: the index follows the group's last.
     Entry {
-        /// Whose.
+        /// The group.
         group: GroupId,
-        /// What.
+        /// The entry.
         entry: LogEntry,
     },
     /// The group's vote is now this.
     Vote {
-        /// Whose.
+        /// The group.
         group: GroupId,
         /// The encoded vote.
         bytes: Bytes,
     },
     /// The group's committed log id is at least this.
     Committed {
-        /// Whose.
+        /// The group.
         group: GroupId,
         /// The encoded log id.
         bytes: Bytes,
     },
-    /// Entries from this index on are void.
+    /// Entries from this index on are removed.
     Truncate {
-        /// Whose.
+        /// The group.
         group: GroupId,
-        /// The first void index.
+        /// The first removed index.
         from_index: u64,
     },
     /// Entries up to this index, included, are no longer needed.
     Purge {
-        /// Whose.
+        /// The group.
         group: GroupId,
         /// The last purged index.
         upto_index: u64,
         /// The encoded log id of it.
         bytes: Bytes,
     },
-    /// The group lives on this node; or what is known of its birth has changed.
+    /// The group has a replica on this node, or the record of its creation has changed.
     Create {
-        /// Whose.
+        /// The group.
         group: GroupId,
         /// Encoded: replica id, range, parent.
         bytes: Bytes,
     },
     /// The group is gone from this node, with all its records.
     Destroy {
-        /// Whose.
+        /// The group.
         group: GroupId,
     },
 }
@@ -285,7 +284,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<(Record, usize), RecordFault> {
     Ok((record, used))
 }
 
-/// None when the header, though its CRC is right, is none that this version writes.
+/// `None` if the header has a valid CRC but is not one that this version writes.
 fn assemble(header: &[u8], group: GroupId, head: &[u8], payload: &[u8]) -> Option<Record> {
     let kind = header[4];
     if kind != KIND_ENTRY && (header[5] != PAYLOAD_NONE || !payload.is_empty()) {

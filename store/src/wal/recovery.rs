@@ -1,8 +1,8 @@
-//! From what the segments hold to what the log says.
+//! Recovers the log from its segments (P10).
 //!
-//! Owns P10's Recovery for the log: the mark is the highest found anywhere; a bad batch at or below it, or before a
-//! valid one, is corruption; any other is a torn tail and cut. Replays the rest into a fresh index. Deliberately
-//! decides nothing about replicas: it says which groups may be affected.
+//! The mark is the highest found in any batch. An invalid batch at or below the mark, or before a valid batch, is
+//! corruption. Any other is a torn tail and is discarded. The remaining batches are replayed into a new index. Recovery
+//! reports the groups that may be affected, and leaves their replicas to the caller.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -17,23 +17,23 @@ use super::reader::LogReader;
 use super::record::{self, Record, RecordFault};
 use super::scan::{Place, Scan, body, scan};
 use super::segment::{self, FIRST_BATCH, Files, Found, Position, SegmentId, Window};
-use super::writer::{LogWriter, Tail, Use};
+use super::writer::{LogWriter, SegmentUse, Tail};
 use super::{Log, LogConfig};
 use crate::disk::{Dir, Disk, DiskError};
 use crate::extent_ref::ExtentRef;
 
-/// What recovery thinks of what it found.
+/// The state in which recovery found the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Everything that was ever written is there, as far as can be seen.
+    /// No record is known to be missing.
     Clean,
-    /// The last batch was cut: a power loss does this; it may have been acknowledged all the same (P10).
+    /// The last batch is incomplete, as after a power failure. It may still have been acknowledged (P10).
     TornTail,
-    /// Acknowledged records are damaged or missing: a broken promise of the disk.
+    /// Acknowledged records are damaged or missing.
     Corrupt {
         /// The first bad batch.
         sequence: u64,
-        /// Whose records.
+        /// The groups whose records are affected.
         affected: Affected,
     },
 }
@@ -42,7 +42,7 @@ pub enum Verdict {
 /// damage no longer counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Affected {
-    /// It cannot be told.
+    /// Any group may be affected.
     All,
     /// These and no others.
     Groups(BTreeSet<GroupId>),
@@ -61,7 +61,7 @@ pub struct Recovered {
     pub next_sequence: u64,
     /// Every batch up to this one was known to be durable.
     pub mark: u64,
-    /// The highest boot number in the log; 0 when it is empty: nobody has ever started with it.
+    /// The highest boot number in the log; 0 if it was never started.
     pub boot: u64,
     /// How many segments there are.
     pub segments: usize,
@@ -75,14 +75,14 @@ pub struct Recovery<D: Dir> {
     files: Arc<Files<D::Disk>>,
     poison: Poison,
     tail: Tail,
-    in_use: VecDeque<Use>,
+    in_use: VecDeque<SegmentUse>,
 }
 
 /// Makes a new, empty log of `life` (random, never 0, never used before on this store) in `dir`. When it returns,
 /// the log is durable; when it fails or the power goes, `recover` finds no log or an empty one.
 ///
 /// # Errors
-/// `Config`, also when there is a log already; failures of the disk.
+/// `Config`, also when there is a log already; I/O errors.
 pub fn create<D: Dir>(dir: &D, config: &LogConfig, life: u64) -> Result<(), LogError> {
     config.validate()?;
     if life == 0 {
@@ -101,7 +101,7 @@ pub fn create<D: Dir>(dir: &D, config: &LogConfig, life: u64) -> Result<(), LogE
     Ok(())
 }
 
-/// The same, and opens it. Nothing of it is read: it was written just now, all zeros, and synced.
+/// As [`create`], and opens the log without reading it, since it is known to be all zeros.
 ///
 /// # Errors
 /// As [`create`].
@@ -114,8 +114,7 @@ pub fn begin<D: Dir>(dir: &D, config: &LogConfig, life: u64) -> Result<Recovery<
 /// Reads the log in `dir`, changing nothing; None when there is none.
 ///
 /// # Errors
-/// `Corrupt` when no segment says what log it belongs to; `Newer`; failures of the disk. Damage to what was written is
-/// no error but a [`Verdict`].
+/// `Corrupt` if no segment has a valid header; `Newer`; I/O errors. Damaged batches yield a [`Verdict`], not an error.
 pub fn recover<D: Dir>(dir: &D, config: &LogConfig) -> Result<Option<Recovery<D>>, LogError> {
     config.validate()?;
     let Some(found) = segment::open_all(dir)? else {
@@ -142,7 +141,7 @@ fn replay<D: Dir>(
         all: false,
         chain: Vec::new(),
     };
-    // Segments are numbered without gaps, and a log is written only when those that a creation left out are there.
+    // Segments are numbered without gaps, and an interrupted creation is completed before the first write.
     if !found.damaged.is_empty() || (found.has_gap() && scan.has_trace()) {
         replay.all_bad(0);
     }
@@ -191,7 +190,7 @@ impl Replay {
 
     fn run<K: Disk>(&mut self, scan: &Scan, files: &Files<K>) -> Result<(), LogError> {
         let mut window = Window::new(files, 1 << 20);
-        // Only sound batches say where the log begins: a torn one's floor may be forgotten again with it.
+        // Only valid batches determine the floor: a torn batch may be lost again, together with its floor.
         let floor = scan
             .batches
             .values()
@@ -304,7 +303,7 @@ impl Replay {
     }
 
     fn tail(&self, scan: &Scan) -> Tail {
-        // Numbers go on behind everything seen when the log cannot be trusted as a whole; it won't be written anyway.
+        // Without any valid batch, sequence numbers continue after all that were seen. Such a log is never written.
         let seen = scan
             .batches
             .keys()
@@ -326,12 +325,12 @@ impl Replay {
         )
     }
 
-    fn in_use(&self) -> VecDeque<Use> {
-        let mut uses: VecDeque<Use> = VecDeque::new();
+    fn in_use(&self) -> VecDeque<SegmentUse> {
+        let mut uses: VecDeque<SegmentUse> = VecDeque::new();
         for place in &self.chain {
             let (segment, first_sequence) = (place.header.segment, place.header.sequence);
             if uses.back().is_none_or(|last| last.segment != segment) {
-                uses.push_back(Use {
+                uses.push_back(SegmentUse {
                     segment,
                     first_sequence,
                 });
@@ -368,11 +367,11 @@ fn position(place: &Place, at: usize, bytes: usize) -> Position {
 }
 
 impl<D: Dir> Recovery<D> {
-    /// Goes on with the log: makes durable what was read, completes the segments, and pins the cut with a first batch
-    /// of this boot. If some groups are affected by damage, destroying them comes first.
+    /// Starts the log: syncs what was read, creates missing segments, and fixes the log's end with a first batch of
+    /// this boot. The caller must then destroy any groups that are affected by damage.
     ///
     /// # Errors
-    /// `Corrupt` when all groups may be affected; `BootBehind`; failures of the disk.
+    /// `Corrupt` when all groups may be affected; `BootBehind`; I/O errors.
     pub fn start(self, dir: &D, boot: u64) -> Result<Log<D>, LogError> {
         if matches!(
             self.report.verdict,
@@ -390,7 +389,7 @@ impl<D: Dir> Recovery<D> {
             });
         }
         segment::remove_unfinished(dir)?;
-        // After kill -9 the last batch may have been read from a cache of the disk: synced, it is really there.
+        // After kill -9 the last batch may have been read from the disk's cache, so it must be synced.
         for id in self.files.ids() {
             self.files.disk(id).sync_data()?;
         }
@@ -436,7 +435,7 @@ impl<D: Dir> Recovery<D> {
         (&self.index, reader)
     }
 
-    /// Makes what an interrupted creation left out, if the disk has room.
+    /// Creates the segments that an interrupted creation left out, if the disk has space.
     fn complete(&self, dir: &D) -> Result<(), LogError> {
         let ids = self.files.ids();
         let last = ids.last().map_or(0, |last| last.0);
@@ -446,7 +445,7 @@ impl<D: Dir> Recovery<D> {
         for id in missing.take(wanted.max(gaps)) {
             match segment::make(dir, self.files.shape, &[id]) {
                 Ok(made) => made.into_iter().for_each(|disk| self.files.add(id, disk)),
-                // What a gap later means is damage: no log with one is ever written.
+                // Only trailing segments may be left out: a gap would later count as damage.
                 Err(LogError::Disk(DiskError::Full)) if id.0 > last => {
                     segment::remove_unfinished(dir)?;
                 }

@@ -1,8 +1,7 @@
 //! Finding every batch that the segments hold.
 //!
-//! Owns the first half of recovery: all segments are read to their ends, and wherever a block does not begin a sound
-//! batch the search goes on with the next block, so that nothing valid behind damage is missed. Deliberately draws no
-//! conclusion.
+//! This is the first half of recovery. Every segment is read to its end. If a block does not begin a valid batch, the
+//! search continues at the next block, so that no valid batch after damage is missed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,12 +24,12 @@ pub(crate) struct Place {
     pub(crate) crc: u32,
 }
 
-/// All that was found.
+/// The result of a scan.
 #[derive(Debug, Default)]
 pub(crate) struct Scan {
     /// Sound batches, by sequence.
     pub(crate) batches: BTreeMap<u64, Place>,
-    /// Batches with a sound header over a body that is not.
+    /// Batches with a valid header and an invalid body.
     pub(crate) broken: Vec<Place>,
     /// Blocks that look like a header of ours but are not sound.
     pub(crate) suspects: BTreeSet<(SegmentId, u64)>,

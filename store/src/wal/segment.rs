@@ -1,7 +1,7 @@
 //! Segments: the preallocated files that the log is written into, and buffered reading of them.
 //!
-//! Owns file names, the header block, and how a segment comes to be: written with zeros and synced under a temporary
-//! name, then renamed, so that a file of a segment's name is always whole. Deliberately knows no batch.
+//! A segment is filled with zeros and synced under a temporary name, then renamed. A file with a segment's name is
+//! therefore always complete.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -51,15 +51,15 @@ impl SegmentId {
 /// Where a record is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
-    /// In which segment.
+    /// The segment.
     pub segment: SegmentId,
-    /// Where in it, in bytes.
+    /// The offset in it, in bytes.
     pub offset: u32,
-    /// How long it is, in bytes.
+    /// The length, in bytes.
     pub bytes: u32,
 }
 
-/// What is the same for all segments of a log, from its creation on.
+/// The parameters that all segments of a log share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Shape {
     pub(crate) life: u64,
@@ -121,7 +121,7 @@ impl<K: Disk> Files<K> {
     }
 
     pub(crate) fn disk(&self, id: SegmentId) -> Arc<K> {
-        let disks = self.disks.read().expect("nobody panics under this lock");
+        let disks = self.disks.read().expect("nothing panics under this lock");
         Arc::clone(
             disks
                 .get(&id)
@@ -130,7 +130,7 @@ impl<K: Disk> Files<K> {
     }
 
     pub(crate) fn add(&self, id: SegmentId, disk: K) {
-        let mut disks = self.disks.write().expect("nobody panics under this lock");
+        let mut disks = self.disks.write().expect("nothing panics under this lock");
         assert!(
             disks.insert(id, Arc::new(disk)).is_none(),
             "a segment is made once"
@@ -140,7 +140,7 @@ impl<K: Disk> Files<K> {
     pub(crate) fn ids(&self) -> Vec<SegmentId> {
         self.disks
             .read()
-            .expect("nobody panics under this lock")
+            .expect("nothing panics under this lock")
             .keys()
             .copied()
             .collect()
@@ -150,7 +150,7 @@ impl<K: Disk> Files<K> {
 /// What a data directory holds of a log.
 pub(crate) struct Found<K: Disk> {
     pub(crate) files: Files<K>,
-    /// Segments whose header is damaged. They are made whole before they get their name, so that is no torn write.
+    /// Segments with a damaged header. That is never a torn write, since a segment is complete before it gets its name.
     pub(crate) damaged: Vec<SegmentId>,
 }
 
@@ -167,7 +167,7 @@ impl<K: Disk> Found<K> {
 /// The segment files that are shorter than their headers say, with their proper lengths in bytes.
 ///
 /// # Errors
-/// `Newer`; failures of the disk.
+/// `Newer`; I/O errors.
 pub fn truncated_segments<D: Dir>(dir: &D) -> Result<Vec<(String, u64)>, LogError> {
     let mut truncated = Vec::new();
     let mut block = AlignedBuffer::new(BLOCK_BYTES);
@@ -227,7 +227,7 @@ pub(crate) fn open_all<D: Dir>(dir: &D) -> Result<Option<Found<D::Disk>>, LogErr
         }
         disks.insert(id, Arc::new(disk));
     }
-    // All were made by one creation or by a log that knew the others: differing ones are damage as well.
+    // All segments of a log have the same parameters, so a difference is damage too.
     let Some(shape) = shapes.values().next().copied() else {
         return Err(LogError::Corrupt);
     };
@@ -244,7 +244,7 @@ pub(crate) fn open_all<D: Dir>(dir: &D) -> Result<Option<Found<D::Disk>>, LogErr
     }))
 }
 
-/// Removes what unfinished makings of segments have left.
+/// Removes the temporary files of interrupted segment creations.
 pub(crate) fn remove_unfinished<D: Dir>(dir: &D) -> Result<(), LogError> {
     for name in dir.list()? {
         if name
@@ -292,7 +292,7 @@ fn fill<D: Dir>(dir: &D, shape: Shape, id: SegmentId) -> Result<D::Disk, LogErro
     Ok(disk)
 }
 
-/// Reads stretches of segments through one aligned buffer, a good deal at a time.
+/// Reads ranges of segments through one aligned buffer, with read-ahead.
 pub(crate) struct Window<'a, K: Disk> {
     files: &'a Files<K>,
     ahead_bytes: usize,
@@ -348,30 +348,30 @@ impl<'a, K: Disk> Window<'a, K> {
     }
 }
 
-/// Fills `room` from `start`. A block that can't be read counts as damaged, whatever it was, while its neighbours can: a disk of
-/// which nothing can be read is out of reach, and says nothing of what it holds.
-fn read<K: Disk>(disk: &K, start: u64, room: &mut [u8]) -> Result<(), DiskError> {
-    let Err(error) = disk.read_at(start, room) else {
+/// Fills `buffer` from `start`. An unreadable block counts as damaged if its neighbours are readable. If none is
+/// readable, the disk is unavailable, which proves nothing about its content.
+fn read<K: Disk>(disk: &K, start: u64, buffer: &mut [u8]) -> Result<(), DiskError> {
+    let Err(error) = disk.read_at(start, buffer) else {
         return Ok(());
     };
     if !matches!(error, DiskError::Failed(_)) || planted!("unreadable_log_block_ends_node") {
         return Err(error);
     }
     let mut failed = Vec::new();
-    let blocks = room.len() / BLOCK_BYTES;
+    let blocks = buffer.len() / BLOCK_BYTES;
     for number in 0..blocks {
-        if !read_block(disk, start, room, number)? {
+        if !read_block(disk, start, buffer, number)? {
             failed.push(number);
         }
     }
     if failed.len() == blocks {
         return Err(error);
     }
-    // Once more, now that the disk answers: it may have been away for a moment.
+    // Retry now that the disk responds: the failure may have been temporary.
     for number in failed {
-        if !read_block(disk, start, room, number)? {
-            // What begins like a batch and is none.
-            let block = &mut room[number * BLOCK_BYTES..][..BLOCK_BYTES];
+        if !read_block(disk, start, buffer, number)? {
+            // Make it look like a damaged batch header.
+            let block = &mut buffer[number * BLOCK_BYTES..][..BLOCK_BYTES];
             block.fill(0);
             block[..batch::MAGIC.len()].copy_from_slice(&batch::MAGIC);
         }
@@ -379,15 +379,15 @@ fn read<K: Disk>(disk: &K, start: u64, room: &mut [u8]) -> Result<(), DiskError>
     Ok(())
 }
 
-/// Reads one block of what begins at `start`; false when the disk can't.
+/// Reads one block of the range that begins at `start`. Returns false after an I/O error.
 fn read_block<K: Disk>(
     disk: &K,
     start: u64,
-    room: &mut [u8],
+    buffer: &mut [u8],
     number: usize,
 ) -> Result<bool, DiskError> {
     let at = number * BLOCK_BYTES;
-    match disk.read_at(start + at as u64, &mut room[at..][..BLOCK_BYTES]) {
+    match disk.read_at(start + at as u64, &mut buffer[at..][..BLOCK_BYTES]) {
         Ok(()) => Ok(true),
         Err(DiskError::Failed(_)) => Ok(false),
         Err(error) => Err(error),

@@ -1,8 +1,8 @@
 //! Putting batches on the disk, one at a time.
 //!
-//! Owns the order of segments, sequence numbers, the chain of checksums and the encoding of a batch into one aligned
-//! buffer: one write, one sync. Lives in the log lane alone. Deliberately does not know what records mean: what is
-//! still needed comes with the batch.
+//! The writer keeps the order of segments, the sequence numbers and the chain of checksums. It encodes each batch into
+//! one aligned buffer, for one write and one sync. Only the log lane uses it. Each batch lists the segments that are
+//! still live.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -21,9 +21,9 @@ use super::watermark::Watermark;
 use crate::aligned::{AlignedBuffer, BLOCK_BYTES};
 use crate::disk::{Dir, Disk, DiskError};
 
-/// One stay of a segment in the log.
+/// One period in which a segment is part of the log.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Use {
+pub(crate) struct SegmentUse {
     pub(crate) segment: SegmentId,
     pub(crate) first_sequence: u64,
 }
@@ -45,7 +45,7 @@ pub struct LogWriter<D: Dir> {
     config: LogConfig,
     boot: u64,
     tail: Tail,
-    in_use: VecDeque<Use>,
+    in_use: VecDeque<SegmentUse>,
     free: VecDeque<SegmentId>,
     buffer: AlignedBuffer,
     watermark: Option<Arc<Watermark<D>>>,
@@ -58,7 +58,7 @@ impl<D: Dir> LogWriter<D> {
         config: LogConfig,
         boot: u64,
         tail: Tail,
-        in_use: VecDeque<Use>,
+        in_use: VecDeque<SegmentUse>,
     ) -> Self {
         let used = |id: &SegmentId| in_use.iter().any(|usage| usage.segment == *id);
         let free = files.ids().into_iter().filter(|id| !used(id)).collect();
@@ -96,8 +96,8 @@ impl<D: Dir> LogWriter<D> {
             let dead = self.take_dead(&batch.live);
             dead.into_iter().for_each(|id| self.free.push_front(id));
         }
-        self.find_room(&batch.live)?;
-        // The floor leaves these behind; they are written again only when this very batch is durable.
+        self.find_space(&batch.live)?;
+        // The new floor is past these segments. They are reused only after this batch is durable.
         let dead = self.take_dead(&batch.live);
         let crc = self.finish(batch);
         if let Err(error) = self.put() {
@@ -118,7 +118,7 @@ impl<D: Dir> LogWriter<D> {
         })
     }
 
-    /// Encodes the records behind room for the header; returns where each begins and how long it is.
+    /// Encodes the records after the space for the header, and returns their spans.
     fn encode_body(&mut self, batch: &Batch) -> Vec<Range<usize>> {
         self.buffer.clear();
         self.buffer.resize(BATCH_HEADER_BYTES);
@@ -138,7 +138,7 @@ impl<D: Dir> LogWriter<D> {
     }
 
     /// Moves on to a free segment when the batch does not fit behind the last one.
-    fn find_room(&mut self, live: &[SegmentId]) -> Result<(), LogError> {
+    fn find_space(&mut self, live: &[SegmentId]) -> Result<(), LogError> {
         let bytes = self.buffer.len().next_multiple_of(BLOCK_BYTES) as u64;
         let segment_bytes = self.files.shape.segment_bytes;
         assert!(
@@ -153,7 +153,7 @@ impl<D: Dir> LogWriter<D> {
             !live.contains(&segment),
             "a segment is reused only without live records"
         );
-        self.in_use.push_back(Use {
+        self.in_use.push_back(SegmentUse {
             segment,
             first_sequence: self.tail.sequence + 1,
         });
@@ -175,7 +175,7 @@ impl<D: Dir> LogWriter<D> {
         let sequence = self.tail.sequence + 1;
         let body = &self.buffer.as_slice()[BATCH_HEADER_BYTES..];
         let header = BatchHeader {
-            segment: self.in_use.back().expect("room was found").segment,
+            segment: self.in_use.back().expect("a segment was chosen").segment,
             offset: self.tail.offset,
             life: self.files.shape.life,
             boot: self.boot,
@@ -201,11 +201,11 @@ impl<D: Dir> LogWriter<D> {
         crc
     }
 
-    /// The one write and the one sync. Earlier batches are durable, and so is the segment: this one waits alone.
+    /// Writes and syncs the batch. Earlier batches and the segment are already durable.
     fn put(&self) -> Result<(), DiskError> {
         let disk = self
             .files
-            .disk(self.in_use.back().expect("room was found").segment);
+            .disk(self.in_use.back().expect("a segment was chosen").segment);
         let bytes = self.buffer.as_slice();
         let (start, end) = (self.tail.offset, self.tail.offset + bytes.len() as u64);
         assert!(
@@ -232,7 +232,7 @@ impl<D: Dir> LogWriter<D> {
     }
 
     fn advance(&mut self, crc: u32, spans: &[Range<usize>]) -> Vec<Position> {
-        let segment = self.in_use.back().expect("room was found").segment;
+        let segment = self.in_use.back().expect("a segment was chosen").segment;
         let small = |number: u64| u32::try_from(number).expect("segments are below 4 GiB");
         let place = |span: &Range<usize>| Position {
             segment,
@@ -263,8 +263,8 @@ impl<D: Dir> LogWriter<D> {
         self.tail.sequence
     }
 
-    /// What to make when there are too few spare segments and there may be more; None otherwise. Making takes a while
-    /// and may be done elsewhere; while it is under way, don't ask again.
+    /// The segment to create, if there are too few spares and the log may grow. Creation is slow and may run on another
+    /// thread. Do not call this again until it has finished.
     #[must_use]
     pub fn wants_segment(&self) -> Option<NewSegment> {
         let ids = self.files.ids();
@@ -276,14 +276,14 @@ impl<D: Dir> LogWriter<D> {
         })
     }
 
-    /// Takes a segment that was made into use. The index learns of it with the next batch.
+    /// Adds a created segment to the free ones. The index learns of it with the next batch.
     pub fn adopt(&mut self, made: MadeSegment<D>) {
         self.files.add(made.id, made.disk);
         self.free.push_back(made.id);
     }
 }
 
-/// A segment to be made.
+/// A segment to be created.
 #[derive(Clone, Copy, Debug)]
 pub struct NewSegment {
     id: SegmentId,
@@ -291,15 +291,15 @@ pub struct NewSegment {
 }
 
 impl NewSegment {
-    /// Makes it: writes zeros, syncs, gives it its name.
+    /// Creates it: writes zeros, syncs, and renames it.
     ///
     /// # Errors
-    /// `Disk(Full)` when the disk has no room ([`super::LogIndex::stop_growing`] then, and [`super::LogIndex::grow_on`] once
-    /// one was made); other failures of the disk.
+    /// `Disk(Full)` if the disk has no space: call [`super::LogIndex::stop_growing`], and [`super::LogIndex::grow_on`]
+    /// after a later success. Other I/O errors.
     pub fn make<D: Dir>(self, dir: &D) -> Result<MadeSegment<D>, LogError> {
         let made = segment::make(dir, self.shape, &[self.id]);
         let mut disks = made.inspect_err(|_| {
-            // What could be reserved must not keep the space from others; failing that, the next start does it.
+            // Release any partial allocation. If that fails, the next start does it.
             let _ = segment::remove_unfinished(dir);
         })?;
         let disk = disks.pop().expect("one was asked for");
@@ -307,7 +307,7 @@ impl NewSegment {
     }
 }
 
-/// A segment that was made.
+/// A segment that was created.
 pub struct MadeSegment<D: Dir> {
     id: SegmentId,
     disk: D::Disk,

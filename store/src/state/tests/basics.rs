@@ -93,7 +93,7 @@ fn a_dropped_batch_leaves_neither_bytes_nor_used_space() {
 }
 
 #[test]
-fn a_payload_is_mapped_where_it_lies_and_its_space_goes_with_the_last_who_holds_it() {
+fn a_payload_is_mapped_in_place_and_freed_with_its_last_reference() {
     let (_dir, db) = fresh();
     let bytes: Vec<u8> = (0..100_000_u32).map(|at| (at % 251) as u8).collect();
     let written = db.data().write_extent(&bytes, 4000).unwrap();
@@ -171,7 +171,7 @@ fn dropped_space_waits_for_a_durable_commit() {
 }
 
 #[test]
-fn small_overwrites_reach_the_disk_with_the_checkpoint_and_the_last_of_a_page_alone() {
+fn a_checkpoint_writes_only_the_last_small_overwrite_of_a_page() {
     let (dir, db) = fresh();
     put(&db, ONE, b"chunk", 0, &[b'a'; 4096]);
     checkpoint(&db);
@@ -202,7 +202,7 @@ fn small_overwrites_reach_the_disk_with_the_checkpoint_and_the_last_of_a_page_al
 }
 
 #[test]
-fn what_lies_in_a_hole_is_written_at_once() {
+fn blocks_in_a_hole_are_written_at_once() {
     let (dir, db) = fresh();
     put(&db, ONE, b"chunk", 0, &[1; 4096]);
     // The rest of the file, so that all that is free later was in use before.
@@ -355,9 +355,9 @@ fn a_checkpoint_ahead_of_a_log_is_refused_and_harmless() {
     assert_eq!(done.applied[&GroupId(1)], 4);
 }
 
-/// The kernel says once that it had no room (fsync(2)), and forgets the bytes.
+/// The kernel reports ENOSPC once (fsync(2)), and drops the dirty pages.
 #[test]
-fn a_sync_that_finds_the_disk_full_poisons_as_any_that_fails() {
+fn enospc_from_a_sync_poisons_the_store() {
     let (dir, db) = fresh();
     put(&db, ONE, b"chunk", 0, b"bytes");
     dir.fail_sync_with(1, DiskError::Full);
@@ -367,7 +367,7 @@ fn a_sync_that_finds_the_disk_full_poisons_as_any_that_fails() {
     assert!(matches!(later, Err(StoreError::Poisoned(_))));
 }
 
-/// Space that the filesystem has something to do for first is written past the cache: there a failure shows at once.
+/// Blocks that the filesystem must prepare are written directly, so that a failure shows at once.
 #[test]
 fn a_few_blocks_are_written_through_the_cache_once_this_process_has_written_them() {
     let (dir, db) = fresh();
@@ -452,7 +452,7 @@ fn data_files_follow_each_other_and_punched_space_is_used_again() {
 }
 
 #[test]
-fn what_only_the_log_refers_to_is_kept_over_a_restart() {
+fn extents_of_the_log_survive_a_restart() {
     let (dir, db) = fresh();
     let written = db.data().write_extent(&[7; 70_000], 10).unwrap();
     let extent = written.pin.extent();
@@ -482,7 +482,7 @@ fn what_only_the_log_refers_to_is_kept_over_a_restart() {
 }
 
 #[test]
-fn a_full_disk_says_so_and_can_still_be_emptied() {
+fn a_full_disk_returns_full_and_can_still_be_emptied() {
     let dir = MemoryDir::new(1);
     dir.set_capacity(16 << 20);
     let reserve = ReserveConfig {
@@ -578,9 +578,9 @@ fn short_free_runs_refill_the_reserve() {
     assert_eq!(db.space_level(), Ok(SpaceLevel::Normal));
 }
 
-/// redb asks for as much again as it has, and needs a page.
+/// redb doubles its file when it needs one page.
 #[test]
-fn a_database_that_doubles_needs_no_room_for_that() {
+fn doubling_the_database_file_needs_no_free_space() {
     let dir = MemoryDir::new(1);
     dir.set_capacity(32 << 20);
     let reserve = ReserveConfig {

@@ -1,4 +1,4 @@
-//! Rot: whatever byte of a data page or stored value changes, it is reported and never returned.
+//! Bit rot: any changed byte of a data page or stored value is reported and never returned.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use polyfs_schema::ids::{GroupId, Lineage};
 
 use super::{CONFIG, checkpoint, open};
 use crate::disk::Dir;
-use crate::memory::{Dice, MemoryDir};
+use crate::memory::{MemoryDir, Rng};
 use crate::state::{RegionKv, StateDb, StoreError, check_database};
 
 const LINEAGE: Lineage = Lineage(0x0123_4567_89AB_CDEF);
@@ -41,15 +41,15 @@ fn positions(image: &[u8], needle: &[u8]) -> Vec<usize> {
 
 #[test]
 fn any_rotten_byte_of_a_page_is_reported() {
-    let mut dice = Dice::new(1);
+    let mut rng = Rng::new(1);
     let image = stored().image("data-0000");
     for round in 0..60 {
         let page = round % 5;
         let letter = b'a' + u8::try_from(page).unwrap();
         let start = positions(&image, &[letter; 4096])[0];
         let dir = stored();
-        let bit = u8::try_from(dice.below(8)).unwrap();
-        dir.flip("data-0000", start + dice.below_len(4096), 1 << bit);
+        let bit = u8::try_from(rng.below(8)).unwrap();
+        dir.flip("data-0000", start + rng.below_len(4096), 1 << bit);
         let opened = open(&dir, &[]).unwrap();
         assert_eq!(opened.damaged, []);
         let view = opened.db.view().unwrap();
@@ -92,7 +92,7 @@ fn pages_in_the_wrong_place_are_reported() {
 }
 
 #[test]
-fn a_data_file_that_is_gone_or_has_lost_its_end_is_missed() {
+fn a_missing_or_truncated_data_file_is_reported() {
     for length in [0, 8192] {
         let dir = stored();
         let mut image = dir.image("data-0000");
@@ -107,14 +107,14 @@ fn a_data_file_that_is_gone_or_has_lost_its_end_is_missed() {
 
 #[test]
 fn any_rotten_byte_of_a_value_is_reported() {
-    let mut dice = Dice::new(2);
+    let mut rng = Rng::new(2);
     let image = stored().image("state.redb");
     // With the checksum before it.
     let found = positions(&image, &[b'V'; 300]);
     assert!(!found.is_empty());
     for _ in 0..40 {
         let dir = stored();
-        let at = dice.below_len(304);
+        let at = rng.below_len(304);
         for start in &found {
             dir.flip("state.redb", start - 4 + at, 0x20);
         }
@@ -205,9 +205,9 @@ fn a_rotten_page_map_damages_its_lineage_alone_and_no_old_space_is_given_out() {
     assert_eq!(opened.db.data().usage().used, 15 * 4096);
 }
 
-/// After a failed sync everything is read: a replica is not given up for one read that failed.
+/// After a failed sync everything is verified. One failed read must not cost a replica.
 #[test]
-fn what_could_not_be_read_once_is_read_again() {
+fn verification_retries_a_failed_read() {
     let dir = stored();
     let page = positions(&dir.image("data-0000"), &[b'b'; 4096])[0];
     let verify = || open(&dir, &[]).unwrap().db.view().unwrap().verify();
@@ -217,9 +217,9 @@ fn what_could_not_be_read_once_is_read_again() {
     assert!(verify().unwrap().contains_key(&LINEAGE));
 }
 
-/// A disk that can't be read says nothing about the replicas on it, and may come back.
+/// An unreadable disk proves nothing about its replicas, and may recover.
 #[test]
-fn a_disk_that_gets_out_of_reach_is_not_judged() {
+fn an_unavailable_disk_is_not_reported_as_corrupt() {
     let dir = MemoryDir::new(1);
     let db = open(&dir, &[]).unwrap().db;
     let mut batch = db.begin().unwrap();
@@ -258,7 +258,7 @@ fn write_generation(db: &StateDb<MemoryDir>, generation: u8) {
     checkpoint(db);
 }
 
-/// Reads all keys: the generation that they are of, unless the database says that it is damaged.
+/// Reads all keys and returns their generation, unless the database reports corruption.
 fn generation(db: &StateDb<MemoryDir>) -> Result<u8, StoreError> {
     let view = db.view()?;
     let of = |key: u32| view.get(LINEAGE, &key.to_be_bytes());
@@ -269,8 +269,8 @@ fn generation(db: &StateDb<MemoryDir>) -> Result<u8, StoreError> {
     Ok(first)
 }
 
-/// Whether the database says that it is damaged. Else it holds what was written last: what was damaged was not needed, or
-/// in the cache.
+/// Whether the database reports corruption. Otherwise it must hold the last generation: the damaged block was unused or
+/// cached.
 fn is_noticed(db: &StateDb<MemoryDir>) -> bool {
     match generation(db) {
         Ok(found) => assert_eq!(found, 4),
@@ -280,7 +280,7 @@ fn is_noticed(db: &StateDb<MemoryDir>) -> bool {
     false
 }
 
-/// Something else is in the database, behind its back.
+/// Overwrites part of the database file directly.
 fn replace(dir: &MemoryDir, offset: usize, bytes: &[u8]) {
     let there = &dir.image("state.redb")[offset..][..bytes.len()];
     for (at, (old, new)) in there.iter().zip(bytes).enumerate() {
@@ -288,10 +288,10 @@ fn replace(dir: &MemoryDir, offset: usize, bytes: &[u8]) {
     }
 }
 
-/// A disk that writes a block to another place leaves there what it held before, perhaps a page that was whole once.
+/// A misdirected write leaves the block's old content in place, which may be a valid page.
 #[test]
 fn a_database_block_that_was_written_elsewhere_is_noticed() {
-    let mut dice = Dice::new(3);
+    let mut rng = Rng::new(3);
     let mut noticed = 0;
     for _ in 0..60 {
         let dir = MemoryDir::new(1);
@@ -305,17 +305,17 @@ fn a_database_block_that_was_written_elsewhere_is_noticed() {
         let written: Vec<_> = blocks
             .filter(|block| image[range(*block)] != before[range(*block)])
             .collect();
-        let lost = range(written[dice.below_len(written.len())]);
+        let lost = range(written[rng.below_len(written.len())]);
         replace(&dir, lost.start, &before[lost]);
         noticed += u32::from(is_noticed(&db));
     }
     assert!(noticed > 5, "{noticed}");
 }
 
-/// What a start has found sound is watched from then on.
+/// Blocks that were verified at the start are checked on every later read.
 #[test]
 fn a_database_block_that_was_written_over_is_noticed() {
-    let mut dice = Dice::new(4);
+    let mut rng = Rng::new(4);
     let mut noticed = 0;
     for _ in 0..60 {
         let dir = MemoryDir::new(1);
@@ -325,7 +325,7 @@ fn a_database_block_that_was_written_over_is_noticed() {
         let sums = check_database(&dir, CONFIG.cache_bytes).unwrap();
         let opened = StateDb::open_checked(Arc::new(dir.clone()), CONFIG, &[], sums).unwrap();
         let image = dir.image("state.redb");
-        let mut block = || (1 + dice.below_len(image.len() / 4096 - 1)) * 4096;
+        let mut block = || (1 + rng.below_len(image.len() / 4096 - 1)) * 4096;
         let (from, to) = (block(), block());
         replace(&dir, to, &image[from..from + 4096]);
         noticed += u32::from(is_noticed(&opened.db));

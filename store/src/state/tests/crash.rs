@@ -1,8 +1,8 @@
-//! Power cuts at every boundary: what comes back is what was there, and nothing else.
+//! Power failures at every I/O boundary: recovery restores exactly what was there.
 //!
-//! Each seed is a machine that lives several times. A life opens log and store, compares the store with a plain model
-//! at the index it claims to have applied, replays the rest, compares again, and goes on working at random until the
-//! power goes, or the process ends without a checkpoint and the power goes after that.
+//! Each seed is a machine that boots several times. A boot opens the log and the store, compares the store with a model
+//! at its applied index, replays the log and compares again. It then works at random until the power fails, possibly
+//! after the process has exited without a checkpoint.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use super::toy_log::{Op, ToyLog};
 use super::{open, seeds};
 use crate::disk::DiskError;
 use crate::extents::LogPins;
-use crate::memory::{Dice, MemoryDir};
+use crate::memory::{MemoryDir, Rng};
 use crate::state::{LineageState, RegionKv, StateDb, StateView, StoreError};
 
 const GROUP: GroupId = GroupId(7);
@@ -138,14 +138,14 @@ impl Model {
     }
 }
 
-/// What outlives a power cut: the test's own knowledge.
+/// The test's own state, which survives power failures.
 struct World {
-    dice: Dice,
+    rng: Rng,
     /// Every entry ever appended that may still be in the log, from index 1 on.
     history: Vec<Entry>,
     /// The log was synced through here: these entries may never be lost.
     promised: u64,
-    /// A checkpoint answered Ok with this applied index.
+    /// The applied index of the last successful checkpoint.
     checkpointed: u64,
     purged: u64,
     crashes: u64,
@@ -249,7 +249,7 @@ impl World {
         self.promised = self.promised.max(life.log.synced);
         self.replayed += life.log.last - applied;
         while life.applied < life.log.last {
-            let some = 1 + self.dice.below(4);
+            let some = 1 + self.rng.below(4);
             life.apply(self, some)?;
         }
         life.compare("after replay")?;
@@ -261,8 +261,8 @@ impl World {
             Ok(life) => life,
             Err(end) => return end,
         };
-        for _ in 0..20 + self.dice.below(40) {
-            let done = match self.dice.below(16) {
+        for _ in 0..20 + self.rng.below(40) {
+            let done = match self.rng.below(16) {
                 0..8 => life.append(self),
                 8..11 => life.apply(self, 4),
                 11 => life.log.sync().map_err(cut),
@@ -275,7 +275,7 @@ impl World {
                 return end;
             }
         }
-        let whole = self.dice.below(2) == 0;
+        let whole = self.rng.below(2) == 0;
         match if whole {
             life.compare("at the end")
         } else {
@@ -295,35 +295,35 @@ impl Life {
     }
 
     fn append(&mut self, world: &mut World) -> Result<(), End> {
-        let dice = &mut world.dice;
-        let lineage = dice.below(LINEAGES);
-        let key = u8::try_from(dice.below(KEYS)).unwrap();
-        let chunk = u8::try_from(dice.below(CHUNKS)).unwrap();
+        let rng = &mut world.rng;
+        let lineage = rng.below(LINEAGES);
+        let key = u8::try_from(rng.below(KEYS)).unwrap();
+        let chunk = u8::try_from(rng.below(CHUNKS)).unwrap();
         let mut payload = Vec::new();
         let mut pin = None;
-        let op = match dice.below(46) {
+        let op = match rng.below(46) {
             0..8 => Op::Put {
                 lineage,
                 key,
-                value: noise(dice, 600),
+                value: noise(rng, 600),
             },
             8..10 => Op::Delete { lineage, key },
             10..24 => {
-                let bytes = noise(dice, 10_000);
+                let bytes = noise(rng, 10_000);
                 Op::Small {
                     lineage,
                     chunk,
-                    offset: place(dice, bytes.len()),
+                    offset: place(rng, bytes.len()),
                     bytes,
                 }
             }
             24..33 => {
-                payload = noise(dice, 60_000);
-                let from = u32::try_from(dice.below_len(payload.len()) / 3).unwrap();
-                let offset = place(dice, payload.len());
-                let aligned = dice.below(3) > 0;
+                payload = noise(rng, 60_000);
+                let from = u32::try_from(rng.below_len(payload.len()) / 3).unwrap();
+                let offset = place(rng, payload.len());
+                let aligned = rng.below(3) > 0;
                 let lead = (offset + 4096 * 32 - u64::from(from)) % 4096;
-                let lead = if aligned { lead } else { dice.below(4096) };
+                let lead = if aligned { lead } else { rng.below(4096) };
                 world.aligned += u64::from(aligned);
                 let lead = usize::try_from(lead).unwrap();
                 let written = self.db.data().write_extent(&payload, lead).map_err(power)?;
@@ -340,17 +340,17 @@ impl Life {
                 }
             }
             33..36 => {
-                let len = dice.below_len(20_000);
+                let len = rng.below_len(20_000);
                 Op::Zero {
                     lineage,
                     chunk,
-                    offset: place(dice, len),
+                    offset: place(rng, len),
                     len,
                 }
             }
             36..39 => Op::DeleteChunk { lineage, chunk },
             39..45 => {
-                let [first, more] = [(); 2].map(|()| u32::try_from(dice.below(12)).unwrap());
+                let [first, more] = [(); 2].map(|()| u32::try_from(rng.below(12)).unwrap());
                 Op::Move {
                     lineage,
                     from: chunk,
@@ -368,8 +368,8 @@ impl Life {
         if let Some(pin) = pin {
             self.pins.hold(pin);
         }
-        // What a majority holds is applied, synced here or not.
-        if world.dice.below(2) == 0 {
+        // An entry that a quorum holds is applied, even if it is not synced here.
+        if world.rng.below(2) == 0 {
             self.log.sync().map_err(cut)
         } else {
             Ok(())
@@ -386,7 +386,7 @@ impl Life {
         let entries =
             usize::try_from(entries.start).unwrap()..usize::try_from(entries.end).unwrap();
         let entries = world.history[entries].to_vec();
-        let attempts = 1 + u64::from(world.dice.below(8) == 0);
+        let attempts = 1 + u64::from(world.rng.below(8) == 0);
         for attempt in 1..=attempts {
             let mut batch = self.db.begin().map_err(power)?;
             for entry in &entries {
@@ -403,7 +403,7 @@ impl Life {
                 | Op::DeleteChunk { lineage, .. }
                 | Op::DeleteLineage { lineage }) = entry.op;
                 let mut state = batch.lineage(Lineage(lineage)).map_err(power)?;
-                let at_hand = world.dice.below(2) == 0;
+                let at_hand = world.rng.below(2) == 0;
                 apply_one(&mut state, entry, at_hand).map_err(power)?;
             }
             batch.set_group(GROUP, through, b"record").map_err(power)?;
@@ -419,7 +419,7 @@ impl Life {
     }
 
     fn checkpoint(&mut self, world: &mut World) -> Result<(), End> {
-        let hasty = world.dice.below(2) == 0;
+        let hasty = world.rng.below(2) == 0;
         let plan = self.db.prepare_checkpoint().map_err(power)?;
         if !hasty {
             self.log.sync().map_err(cut)?;
@@ -446,16 +446,16 @@ impl Life {
 
     fn purge(&mut self, world: &mut World) -> Result<(), End> {
         let room = world.checkpointed.saturating_sub(world.purged);
-        let through = world.purged + world.dice.below(room + 1);
+        let through = world.purged + world.rng.below(room + 1);
         let gone = self.log.purge(through).map_err(cut)?;
         world.purged = through;
         self.pins.release(&gone);
         Ok(())
     }
 
-    /// Views that outlive what they show, and work for idle times.
+    /// Opens long-lived views, and does idle-time work.
     fn look_around(&mut self, world: &mut World) -> Result<(), End> {
-        match world.dice.below(5) {
+        match world.rng.below(5) {
             0 => self
                 .views
                 .push((self.db.view().map_err(power)?, self.model.clone())),
@@ -465,9 +465,9 @@ impl Life {
             2 => {
                 let mut batch = self.db.begin().map_err(power)?;
                 let mut state = batch
-                    .lineage(Lineage(world.dice.below(LINEAGES)))
+                    .lineage(Lineage(world.rng.below(LINEAGES)))
                     .map_err(power)?;
-                let chunk = u8::try_from(world.dice.below(CHUNKS)).unwrap();
+                let chunk = u8::try_from(world.rng.below(CHUNKS)).unwrap();
                 state.rewrite_when_fragmented(&[chunk], 2).map_err(power)?;
                 batch.commit().map_err(power)?;
             }
@@ -522,20 +522,20 @@ fn apply_one(
     }
 }
 
-fn noise(dice: &mut Dice, longest: usize) -> Vec<u8> {
-    let len = 1 + dice.below_len(longest);
+fn noise(rng: &mut Rng, longest: usize) -> Vec<u8> {
+    let len = 1 + rng.below_len(longest);
     let mut bytes = Vec::with_capacity(len + 8);
     while bytes.len() < len {
-        bytes.extend_from_slice(&dice.roll().to_le_bytes());
+        bytes.extend_from_slice(&rng.roll().to_le_bytes());
     }
     bytes.truncate(len);
     bytes
 }
 
 /// Somewhere in the span, often at a page's start.
-fn place(dice: &mut Dice, len: usize) -> u64 {
-    let offset = dice.below_len(SPAN - len + 1) as u64;
-    if dice.below(2) == 0 {
+fn place(rng: &mut Rng, len: usize) -> u64 {
+    let offset = rng.below_len(SPAN - len + 1) as u64;
+    if rng.below(2) == 0 {
         offset / 4096 * 4096
     } else {
         offset
@@ -545,7 +545,7 @@ fn place(dice: &mut Dice, len: usize) -> u64 {
 impl World {
     fn new(seed: u64) -> Self {
         Self {
-            dice: Dice::new(seed),
+            rng: Rng::new(seed),
             history: Vec::new(),
             promised: 0,
             checkpointed: 0,
@@ -556,7 +556,7 @@ impl World {
         }
     }
 
-    /// A last life without faults, in which nothing is missing.
+    /// A final boot without faults, in which nothing may be missing.
     fn end(mut self, dir: &MemoryDir) -> Self {
         let life = self
             .begin_life(dir)
@@ -570,18 +570,18 @@ fn run(seed: u64) -> World {
     let mut world = World::new(seed);
     let mut dir = MemoryDir::new(seed);
     for _ in 0..5 {
-        if world.dice.below(3) > 0 {
-            dir.cut_power_after(1 + world.dice.below(300));
+        if world.rng.below(3) > 0 {
+            dir.cut_power_after(1 + world.rng.below(300));
         }
         let end = world.live(&dir);
         world.crashes += u64::from(matches!(end, End::Power));
-        dir = dir.restart(world.dice.roll());
+        dir = dir.restart(world.rng.roll());
     }
     world.end(&dir)
 }
 
 #[test]
-fn what_was_promised_survives_power_cuts_at_any_boundary() {
+fn durable_state_survives_power_cuts_at_any_boundary() {
     let (mut crashes, mut replayed, mut aligned) = (0, 0, 0);
     let seeds = seeds(150);
     let count = seeds.end - seeds.start;
@@ -603,7 +603,7 @@ fn what_was_promised_survives_power_cuts_at_any_boundary() {
 }
 
 #[test]
-fn a_power_cut_at_each_single_boundary_of_a_life_is_survived() {
+fn a_power_cut_at_each_boundary_of_one_boot_is_survived() {
     for seed in [1, 2] {
         let mut cut_after = 1;
         loop {

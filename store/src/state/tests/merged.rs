@@ -1,12 +1,12 @@
-//! Pending over stored state against a plain map: whatever is committed, frozen, thawed, written or viewed meanwhile,
-//! a batch sees the newest and a view what was there when it was made.
+//! Compares the layered state with a plain map. Across commits, freezes, thaws and checkpoints, a batch sees the newest
+//! state and a view the state at its creation.
 
 use std::collections::BTreeMap;
 
 use polyfs_schema::ids::{GroupId, Lineage};
 
 use super::{open, seeds};
-use crate::memory::{Dice, MemoryDir};
+use crate::memory::{MemoryDir, Rng};
 use crate::state::{CheckpointPlan, LineageState, RegionKv, StateDb, StateView, StoreError};
 
 const LINEAGES: u64 = 3;
@@ -23,25 +23,21 @@ struct Model {
     groups: BTreeMap<u64, u64>,
 }
 
-fn key(dice: &mut Dice) -> Vec<u8> {
-    let number = u8::try_from(dice.below(KEYS)).unwrap();
-    // Some are the beginning of others.
-    if dice.below(3) == 0 {
+fn key(rng: &mut Rng) -> Vec<u8> {
+    let number = u8::try_from(rng.below(KEYS)).unwrap();
+    // Some keys are prefixes of others.
+    if rng.below(3) == 0 {
         vec![number]
     } else {
         vec![number, number / 2]
     }
 }
 
-/// A range, open or not, and how much of it.
-fn range(dice: &mut Dice) -> (Vec<u8>, Option<Vec<u8>>, usize) {
-    let from = if dice.below(4) == 0 {
-        vec![]
-    } else {
-        key(dice)
-    };
-    let to = (dice.below(3) > 0).then(|| key(dice));
-    let limit = [0, 1, 2, 7, 64, 65, 1000][dice.below_len(7)];
+/// A random range, possibly unbounded, and a limit.
+fn range(rng: &mut Rng) -> (Vec<u8>, Option<Vec<u8>>, usize) {
+    let from = if rng.below(4) == 0 { vec![] } else { key(rng) };
+    let to = (rng.below(3) > 0).then(|| key(rng));
+    let limit = [0, 1, 2, 7, 64, 65, 1000][rng.below_len(7)];
     (from, to, limit)
 }
 
@@ -80,18 +76,18 @@ impl Model {
         keys.map(|(key, _)| key.clone()).collect()
     }
 
-    fn compare(&self, view: &StateView<MemoryDir>, dice: &mut Dice) {
+    fn compare(&self, view: &StateView<MemoryDir>, rng: &mut Rng) {
         for lineage in 0..LINEAGES {
-            let (from, to, limit) = range(dice);
+            let (from, to, limit) = range(rng);
             let to = to.as_deref();
             let found = view.scan(Lineage(lineage), &from, to, limit).unwrap();
             assert_eq!(found, self.rows(lineage, &from, to, limit));
             let found = view.chunk_keys(Lineage(lineage), &from, to, limit).unwrap();
             assert_eq!(found, self.chunk_keys(lineage, &from, to, limit));
-            let key = key(dice);
+            let key = key(rng);
             let expected = self.values.get(&(lineage, key.clone()));
             assert_eq!(view.get(Lineage(lineage), &key).unwrap().as_ref(), expected);
-            let page = dice.below(4);
+            let page = rng.below(4);
             let chunk = self.chunks.get(&(lineage, key.clone()));
             let expected = chunk.map_or(0, |chunk| chunk[usize::try_from(page).unwrap()]);
             let read = view.read_chunk(Lineage(lineage), &key, page * 4096, 2);
@@ -109,14 +105,14 @@ impl Model {
         &mut self,
         state: &mut LineageState<'_, MemoryDir>,
         lineage: u64,
-        dice: &mut Dice,
+        rng: &mut Rng,
     ) -> Result<(), StoreError> {
-        let key = key(dice);
+        let key = key(rng);
         let entry = (lineage, key.clone());
-        let byte = u8::try_from(1 + dice.below(255)).unwrap();
-        match dice.below(16) {
+        let byte = u8::try_from(1 + rng.below(255)).unwrap();
+        match rng.below(16) {
             0..6 => {
-                let value = vec![byte; dice.below_len(40)];
+                let value = vec![byte; rng.below_len(40)];
                 state.put(&key, &value)?;
                 self.values.insert(entry, value);
             }
@@ -125,7 +121,7 @@ impl Model {
                 self.values.remove(&entry);
             }
             8..11 => {
-                let page = dice.below_len(4);
+                let page = rng.below_len(4);
                 state.write_small(&key, page as u64 * 4096, &[byte; 4096])?;
                 self.chunks.entry(entry).or_default()[page] = byte;
             }
@@ -134,7 +130,7 @@ impl Model {
                 self.chunks.remove(&entry);
             }
             12 => {
-                let (from, to, limit) = range(dice);
+                let (from, to, limit) = range(rng);
                 let (to, limit) = (to.as_deref(), limit.min(30));
                 let gone = self.rows(lineage, &from, to, limit);
                 assert_eq!(state.delete_range(&from, to, limit)?, gone.len());
@@ -143,7 +139,7 @@ impl Model {
                 }
             }
             13 => {
-                let (from, to, limit) = range(dice);
+                let (from, to, limit) = range(rng);
                 let (to, limit) = (to.as_deref(), limit.min(5));
                 let gone = self.chunk_keys(lineage, &from, to, limit);
                 assert_eq!(state.delete_chunks(&from, to, limit)?, gone.len());
@@ -152,7 +148,7 @@ impl Model {
                 }
             }
             _ => {
-                let (from, to, limit) = range(dice);
+                let (from, to, limit) = range(rng);
                 let to = to.unwrap_or_else(|| vec![255; 3]);
                 let rows = state.scan(&from, &to, limit)?;
                 assert_eq!(rows, self.rows(lineage, &from, Some(&to), limit));
@@ -175,42 +171,42 @@ struct Life {
 }
 
 impl Life {
-    fn batch(&mut self, dice: &mut Dice) {
+    fn batch(&mut self, rng: &mut Rng) {
         let mut model = self.model.clone();
         let mut batch = self.db.begin().unwrap();
-        for _ in 0..dice.below(8) {
-            let lineage = dice.below(LINEAGES);
+        for _ in 0..rng.below(8) {
+            let lineage = rng.below(LINEAGES);
             let mut state = batch.lineage(Lineage(lineage)).unwrap();
-            model.change(&mut state, lineage, dice).unwrap();
+            model.change(&mut state, lineage, rng).unwrap();
         }
-        let group = dice.below(GROUPS);
-        if dice.below(5) == 0 {
+        let group = rng.below(GROUPS);
+        if rng.below(5) == 0 {
             batch.delete_group(GroupId(group)).unwrap();
             model.groups.remove(&group);
         } else {
-            let applied = dice.below(1000);
+            let applied = rng.below(1000);
             batch.set_group(GroupId(group), applied, b"kept").unwrap();
             model.groups.insert(group, applied);
         }
-        if dice.below(30) == 0 {
-            let lineage = dice.below(LINEAGES);
+        if rng.below(30) == 0 {
+            let lineage = rng.below(LINEAGES);
             while !batch.delete_lineage(Lineage(lineage), 20).unwrap() {}
             model.values.retain(|key, _| key.0 != lineage);
             model.chunks.retain(|key, _| key.0 != lineage);
         }
-        if dice.below(6) > 0 {
+        if rng.below(6) > 0 {
             batch.commit().unwrap();
             self.model = model;
         }
     }
 
-    fn checkpoint(&mut self, dice: &mut Dice) {
+    fn checkpoint(&mut self, rng: &mut Rng) {
         let Some((plan, model)) = self.plan.take() else {
             self.plan = Some((self.db.prepare_checkpoint().unwrap(), self.model.clone()));
             return;
         };
         let ahead = model.groups.values().any(|applied| *applied > 0);
-        match dice.below(4) {
+        match rng.below(4) {
             0 => drop(plan),
             1 if ahead => assert!(plan.commit(|_| 0).is_err()),
             _ => {
@@ -224,28 +220,28 @@ impl Life {
         self.thawed += 1;
     }
 
-    fn step(&mut self, dice: &mut Dice) {
-        match dice.below(12) {
-            0..5 => self.batch(dice),
-            5..7 => self.checkpoint(dice),
+    fn step(&mut self, rng: &mut Rng) {
+        match rng.below(12) {
+            0..5 => self.batch(rng),
+            5..7 => self.checkpoint(rng),
             7 => {
                 let view = self.db.view().unwrap();
                 self.views.push((view, self.model.clone()));
             }
             8 if !self.views.is_empty() => {
-                self.views.swap_remove(dice.below_len(self.views.len()));
+                self.views.swap_remove(rng.below_len(self.views.len()));
             }
-            9 => self.model.compare(&self.db.view().unwrap(), dice),
+            9 => self.model.compare(&self.db.view().unwrap(), rng),
             _ if !self.views.is_empty() => {
-                let (view, model) = &self.views[dice.below_len(self.views.len())];
-                model.compare(view, dice);
+                let (view, model) = &self.views[rng.below_len(self.views.len())];
+                model.compare(view, rng);
             }
             _ => {}
         }
     }
 
-    /// Everything is let go without a checkpoint: what the last one made durable is there, and no block is lost.
-    fn end(self, dice: &mut Dice) {
+    /// Reopens without a checkpoint: the last checkpoint's state must be there, and no block may leak.
+    fn end(self, rng: &mut Rng) {
         let Self {
             dir,
             db,
@@ -259,7 +255,7 @@ impl Life {
         let view = db.view().unwrap();
         assert_eq!(view.verify().unwrap(), BTreeMap::new());
         for _ in 0..10 {
-            durable.compare(&view, dice);
+            durable.compare(&view, rng);
         }
         let pages = |chunk: &[u8; 4]| chunk.iter().filter(|byte| **byte > 0).count() as u64;
         let pages: u64 = durable.chunks.values().map(pages).sum();
@@ -272,7 +268,7 @@ fn batches_and_views_agree_with_a_plain_map_over_checkpoints() {
     let (mut checkpoints, mut thawed) = (0, 0);
     for seed in seeds(60) {
         let run = || {
-            let mut dice = Dice::new(seed);
+            let mut rng = Rng::new(seed);
             let dir = MemoryDir::new(seed);
             let db = open(&dir, &[]).unwrap().db;
             let mut life = Life {
@@ -286,10 +282,10 @@ fn batches_and_views_agree_with_a_plain_map_over_checkpoints() {
                 thawed: 0,
             };
             for _ in 0..250 {
-                life.step(&mut dice);
+                life.step(&mut rng);
             }
             let counts = (life.checkpoints, life.thawed);
-            life.end(&mut dice);
+            life.end(&mut rng);
             counts
         };
         let done = std::panic::catch_unwind(run);

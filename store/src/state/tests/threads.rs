@@ -1,4 +1,4 @@
-//! Several threads on one store: drivers bring concurrency, the store bears it.
+//! Concurrent use of one store by several threads.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -73,7 +73,7 @@ pub(super) struct ToyLog {
 }
 
 impl ToyLog {
-    /// Reads what is there; the first bad record ends it, and it is cut there.
+    /// Reads the log, and truncates it at the first invalid record.
     pub(super) fn open(dir: &MemoryDir) -> Result<Self, DiskError> {
         let disk = dir.open(
             "toylog",

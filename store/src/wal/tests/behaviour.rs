@@ -1,4 +1,4 @@
-//! What the log does when nothing goes wrong, and when there is no room.
+//! The log's behaviour without faults, and when it is full.
 
 use super::*;
 use crate::wal::{Found, Pressure, Verdict};
@@ -74,7 +74,7 @@ fn entries_beyond_the_cache_are_loaded_from_their_segments() {
 }
 
 #[test]
-fn damage_to_a_stored_entry_is_an_error_not_an_answer() {
+fn a_damaged_entry_is_an_error_and_never_returned() {
     let mut rig = Rig::new(small());
     for index in 1..=20 {
         rig.push(entry(1, index, 3, in_log(1000, 9))).unwrap();
@@ -94,12 +94,12 @@ fn damage_to_a_stored_entry_is_an_error_not_an_answer() {
 }
 
 #[test]
-fn a_reopened_log_says_the_same_and_goes_on() {
+fn a_reopened_log_has_the_same_content_and_continues() {
     let mut rig = Rig::new(small());
-    let mut dice = Dice::new(5);
+    let mut rng = Rng::new(5);
     for _ in 0..10 {
         for _ in 0..40 {
-            random_step(&mut rig, &mut dice).unwrap();
+            random_step(&mut rig, &mut rng).unwrap();
         }
         rig.settle().unwrap();
         let before = rig.says();
@@ -122,7 +122,7 @@ fn an_idle_log_marks_its_end_once() {
 }
 
 #[test]
-fn quiet_groups_are_carried_forward_and_segments_recycled() {
+fn idle_groups_are_carried_forward_and_segments_recycled() {
     let mut rig = Rig::new(LogConfig {
         segments_max: 8,
         ..small()
@@ -194,7 +194,7 @@ fn a_batch_that_fits_nowhere_is_put_back_and_written_later() {
         ..small()
     };
     let mut rig = Rig::new(config);
-    // Nobody makes segments here: only the two first ones exist.
+    // No segments are created here: only the first two exist.
     let write = |rig: &mut Rig| {
         let Log { index, writer, .. } = &mut rig.log;
         let batch = index.take_batch().unwrap().unwrap();
@@ -266,7 +266,7 @@ fn a_log_from_a_later_start_is_refused() {
 
 #[test]
 #[should_panic(expected = "no holes and no overlaps")]
-fn a_hole_in_a_groups_log_is_a_broken_law() {
+fn a_gap_in_a_groups_log_panics() {
     let mut rig = Rig::new(small());
     rig.push(entry(1, 1, 1, PayloadRef::None)).unwrap();
     let _ = rig.push(entry(1, 3, 1, PayloadRef::None));
@@ -274,7 +274,7 @@ fn a_hole_in_a_groups_log_is_a_broken_law() {
 
 #[test]
 #[should_panic(expected = "written once, to an extent")]
-fn a_large_payload_in_the_log_is_a_broken_law() {
+fn a_large_inline_payload_panics() {
     let config = LogConfig {
         segment_bytes: 256 << 10,
         batch_bytes_max: 128 << 10,
@@ -304,7 +304,7 @@ fn the_default_log_works_and_replays() {
 }
 
 #[test]
-fn busy_groups_are_in_the_way_of_a_log_that_would_grow_and_quiet_ones_are_not() {
+fn only_busy_groups_must_be_purged_to_avoid_growth() {
     let mut rig = Rig::new(LogConfig {
         segment_bytes: 64 << 10,
         ..small()
@@ -321,7 +321,7 @@ fn busy_groups_are_in_the_way_of_a_log_that_would_grow_and_quiet_ones_are_not() 
     assert_eq!(rig.log.index.in_the_way(), [(GroupId(1), index - 1)].into());
 }
 
-/// Seed 100 of clusters: a vote held the oldest of three segments, and the log stayed full until the disk had room for a fourth.
+/// A vote in the oldest of three segments must not keep the log full until the disk has space for a fourth.
 #[test]
 fn a_log_that_cannot_grow_carries_what_keeps_it_full() {
     let mut rig = Rig::new(LogConfig {

@@ -3,10 +3,9 @@
 use super::*;
 use crate::wal::Verdict;
 
-/// Runs until the power goes; then what is found must be what was promised, and perhaps some of what came after, in
-/// order.
+/// Runs until the power fails. Recovery must find all acknowledged records, and possibly a prefix of the later ones.
 fn run(seed: u64) -> [u64; 4] {
-    let mut dice = Dice::new(seed);
+    let mut rng = Rng::new(seed);
     let mut config = small();
     if seed % 4 == 3 {
         // So that the power often fails in a batch that begins one segment and leaves another behind. This log is never
@@ -18,10 +17,10 @@ fn run(seed: u64) -> [u64; 4] {
     let mut model = Model::default();
     let mut counts = [0; 4];
     for boot in 1..=6 {
-        dir.cut_power_after(1 + dice.below(120));
-        let (acked, pending, carried) = life(&dir, &config, boot, model, &mut dice);
+        dir.cut_power_after(1 + rng.below(120));
+        let (acked, pending, carried) = life(&dir, &config, boot, model, &mut rng);
         counts[3] += carried;
-        dir = dir.restart(dice.roll());
+        dir = dir.restart(rng.roll());
         let recovery = find(&dir, &config);
         match &recovery.report.verdict {
             Verdict::Clean => counts[0] += 1,
@@ -48,13 +47,13 @@ fn life(
     config: &LogConfig,
     boot: u64,
     model: Model,
-    dice: &mut Dice,
+    rng: &mut Rng,
 ) -> (Model, VecDeque<(Ticket, Record)>, u64) {
     let Ok(mut rig) = Rig::open(dir.clone(), config.clone(), boot, model.clone()) else {
         return (model, VecDeque::new(), 0);
     };
     for step in 0..4000 {
-        if random_step(&mut rig, dice).is_err() {
+        if random_step(&mut rig, rng).is_err() {
             break;
         }
         if step % 16 == 0 {
@@ -73,7 +72,7 @@ fn life(
 }
 
 #[test]
-fn what_was_acknowledged_survives_any_power_cut() {
+fn acknowledged_records_survive_any_power_cut() {
     let mut counts = [0; 4];
     for seed in seeds(1500) {
         let one = std::panic::catch_unwind(|| run(seed));
@@ -99,15 +98,15 @@ fn what_was_acknowledged_survives_any_power_cut() {
 }
 
 #[test]
-fn a_failed_sync_poisons_and_what_was_acknowledged_is_still_there() {
+fn a_failed_sync_poisons_the_log_and_loses_no_acknowledged_record() {
     for seed in 0..200 {
-        let mut dice = Dice::new(seed);
+        let mut rng = Rng::new(seed);
         let mut rig = Rig::new(LogConfig {
             segments_initial: 5,
             ..small()
         });
-        rig.dir.fail_sync_after(1 + dice.below(20));
-        let failed = (0..4000).any(|_| random_step(&mut rig, &mut dice).is_err());
+        rig.dir.fail_sync_after(1 + rng.below(20));
+        let failed = (0..4000).any(|_| random_step(&mut rig, &mut rng).is_err());
         assert!(failed, "a failed sync is no acknowledgement");
         assert_eq!(rig.log.index.push(vote(1, "")), Err(LogError::Poisoned));
         assert!(matches!(

@@ -48,7 +48,7 @@ fn golden_records() -> Vec<Record> {
     ]
 }
 
-/// The log that the golden image shows: three batches of records and their marks.
+/// The log of the golden image: three batches of records and their marks.
 fn written() -> Rig {
     let mut rig = Rig::new(golden_config());
     for (number, record) in golden_records().into_iter().enumerate() {
@@ -79,7 +79,7 @@ fn dir_of(image: &[u8]) -> MemoryDir {
 }
 
 #[test]
-fn version_1_is_read_as_it_was_meant() {
+fn version_1_is_read_correctly() {
     let recovery = find(&dir_of(GOLDEN), &golden_config());
     assert_eq!(recovery.report.verdict, Verdict::Clean);
     let mut model = Model::default();
@@ -95,7 +95,7 @@ fn version_1_is_read_as_it_was_meant() {
 }
 
 #[test]
-fn version_1_is_still_what_is_written() {
+fn version_1_is_still_written() {
     let image = trimmed(written().dir.image("log-0001"));
     if image != GOLDEN {
         let kept = std::env::temp_dir().join("polyfs-written-log-0001");
@@ -109,7 +109,7 @@ fn version_1_is_still_what_is_written() {
 }
 
 #[test]
-fn records_come_back_and_no_beginning_of_one_does() {
+fn records_round_trip_and_their_prefixes_are_rejected() {
     for record in golden_records() {
         let mut buffer = AlignedBuffer::new(1);
         encode(&record, &mut buffer);
@@ -139,7 +139,7 @@ fn a_claimed_length_allocates_nothing() {
 }
 
 #[test]
-fn a_batch_cut_at_any_byte_is_cut_off_whole() {
+fn a_batch_torn_at_any_byte_is_discarded_whole() {
     let mut rig = Rig::new(golden_config());
     rig.push(vote(1, "kept")).unwrap();
     rig.turn().unwrap();
@@ -188,20 +188,20 @@ fn mutated_logs_are_errors_or_verdicts_never_panics() {
     let places = batches(&dir_of(GOLDEN));
     let (mut errors, mut corrupt, mut others) = (0, 0, 0);
     for seed in 0..10_000 {
-        let mut dice = Dice::new(seed);
+        let mut rng = Rng::new(seed);
         let mut image = GOLDEN.to_vec();
-        let place = places[dice.below_len(places.len())];
+        let place = places[rng.below_len(places.len())];
         let start = usize::try_from(place.header.offset).unwrap();
         let length = BATCH_HEADER_BYTES + place.header.body_len();
-        for _ in 0..=dice.below(3) {
-            let at = if dice.below(8) == 0 {
-                dice.below_len(image.len())
+        for _ in 0..=rng.below(3) {
+            let at = if rng.below(8) == 0 {
+                rng.below_len(image.len())
             } else {
-                start + dice.below_len(length)
+                start + rng.below_len(length)
             };
-            image[at] = u8::try_from(dice.below(256)).unwrap();
+            image[at] = u8::try_from(rng.below(256)).unwrap();
         }
-        let fixes = dice.below(3);
+        let fixes = rng.below(3);
         if fixes == 2 && place.header.records > 0 {
             fix_record(&mut image, start + BATCH_HEADER_BYTES);
         }

@@ -17,7 +17,7 @@ use super::{
     SyncedExtent, Ticket, create, recover,
 };
 use crate::extent_ref::ExtentRef;
-use crate::memory::{Dice, MemoryDir};
+use crate::memory::{MemoryDir, Rng};
 
 const LIFE: u64 = 0x1234_5678_9abc_def0;
 
@@ -84,7 +84,7 @@ fn extent(number: u32) -> PayloadRef {
     PayloadRef::Extent(SyncedExtent::after_sync(extent))
 }
 
-/// A log, what it should say now, and what it has promised to say after a crash.
+/// A log, with models of its current and its acknowledged content.
 struct Rig {
     dir: MemoryDir,
     config: LogConfig,
@@ -126,7 +126,7 @@ impl Rig {
         Ok(ticket)
     }
 
-    /// What a driver does in one round: make room, write one batch.
+    /// One round of a driver: reclaims space, and writes one batch.
     fn turn(&mut self) -> Result<Option<Settled>, LogError> {
         let Log {
             index,
@@ -208,21 +208,21 @@ fn report(dir: &MemoryDir, config: &LogConfig) -> Recovered {
     find(dir, config).report
 }
 
-/// One random record that keeps Raft's laws, given what the log says now.
-fn random_record(dice: &mut Dice, now: &Model) -> Record {
-    let id = 1 + dice.below(5);
+/// A random record that is valid for the log's current content.
+fn random_record(rng: &mut Rng, now: &Model) -> Record {
+    let id = 1 + rng.below(5);
     let group = GroupId(id);
     let known = now.0.get(&group).cloned().unwrap_or_default();
-    let text = Bytes::from(format!("value {}", dice.below(1000)));
+    let text = Bytes::from(format!("value {}", rng.below(1000)));
     let last = known.last_index();
-    match dice.below(100) {
+    match rng.below(100) {
         0..8 => Record::Vote { group, bytes: text },
         8..16 => Record::Committed { group, bytes: text },
         16..19 => Record::Create { group, bytes: text },
         19..21 => Record::Destroy { group },
         21..27 if !known.entries.is_empty() => {
             let entries = known.entries.len();
-            let index = known.entries.keys().nth(dice.below_len(entries)).unwrap();
+            let index = known.entries.keys().nth(rng.below_len(entries)).unwrap();
             Record::Truncate {
                 group,
                 from_index: *index,
@@ -231,35 +231,32 @@ fn random_record(dice: &mut Dice, now: &Model) -> Record {
         27..35 if last.is_some() => {
             let first = known.purged.map_or(0, |purged| purged.0);
             // Sometimes beyond the end, as after a snapshot.
-            let upto = first + dice.below(last.unwrap() + 3 - first.min(last.unwrap()));
+            let upto = first + rng.below(last.unwrap() + 3 - first.min(last.unwrap()));
             purge(id, upto.max(first))
         }
         _ => {
-            let payload = match dice.below(8) {
+            let payload = match rng.below(8) {
                 0..2 => PayloadRef::None,
-                2..4 => extent(u32::try_from(dice.below(1 << 20)).unwrap()),
+                2..4 => extent(u32::try_from(rng.below(1 << 20)).unwrap()),
                 _ => {
-                    let limit = if dice.below(8) == 0 { 11_000 } else { 600 };
-                    in_log(
-                        dice.below_len(limit),
-                        u8::try_from(dice.below(256)).unwrap(),
-                    )
+                    let limit = if rng.below(8) == 0 { 11_000 } else { 600 };
+                    in_log(rng.below_len(limit), u8::try_from(rng.below(256)).unwrap())
                 }
             };
-            entry(id, last.map_or(1, |last| last + 1), dice.below(9), payload)
+            entry(id, last.map_or(1, |last| last + 1), rng.below(9), payload)
         }
     }
 }
 
 /// Pushes a random record; when the log is full, purges what holds it.
-fn random_step(rig: &mut Rig, dice: &mut Dice) -> Result<(), LogError> {
-    let record = random_record(dice, &rig.now);
+fn random_step(rig: &mut Rig, rng: &mut Rng) -> Result<(), LogError> {
+    let record = random_record(rng, &rig.now);
     match rig.push(record) {
         Ok(_) => {}
         Err(LogError::Full) => purge_holders(rig)?,
         Err(other) => return Err(other),
     }
-    if dice.below(3) == 0 {
+    if rng.below(3) == 0 {
         match rig.turn() {
             Ok(_) => {}
             Err(LogError::Full) => panic!("the reserve keeps the writer from being stuck"),

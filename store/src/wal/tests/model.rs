@@ -1,4 +1,4 @@
-//! What the log should say: the same records applied to plain maps.
+//! A model of the log: the same records applied to plain maps.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ impl ModelGroup {
     }
 }
 
-/// Groups that hold nothing are not told from groups that are not there.
+/// An empty group equals an absent one.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Model(pub(super) BTreeMap<GroupId, ModelGroup>);
 
@@ -52,7 +52,7 @@ impl Model {
         }
     }
 
-    /// What a log says, entries loaded.
+    /// The content of a log, with its entries loaded.
     pub(super) fn of<D: Dir>(index: &LogIndex, reader: &LogReader<D>) -> Self {
         let mut model = Self::default();
         for id in index.group_ids() {

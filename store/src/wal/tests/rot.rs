@@ -8,10 +8,10 @@ use crate::wal::{Affected, BLOCK_BYTES, Verdict};
 
 /// A log with some history, idle, and the batches it needs.
 fn grown(seed: u64) -> (MemoryDir, LogConfig, Vec<Place>) {
-    let mut dice = Dice::new(seed);
+    let mut rng = Rng::new(seed);
     let mut rig = Rig::new(small());
     for _ in 0..60 {
-        random_step(&mut rig, &mut dice).unwrap();
+        random_step(&mut rig, &mut rng).unwrap();
     }
     rig.settle().unwrap();
     let files = open_all(&rig.dir).unwrap().unwrap().files;
@@ -31,30 +31,26 @@ fn grown(seed: u64) -> (MemoryDir, LogConfig, Vec<Place>) {
 }
 
 /// Flips one bit of the header or the records of a batch; the bytes that no checksum covers are left alone.
-fn flip_in(dir: &MemoryDir, place: &Place, dice: &mut Dice) -> usize {
+fn flip_in(dir: &MemoryDir, place: &Place, rng: &mut Rng) -> usize {
     let bytes = crate::wal::batch::BATCH_HEADER_BYTES + place.header.body_len();
-    let within = dice.below_len(bytes);
+    let within = rng.below_len(bytes);
     let offset = usize::try_from(place.header.offset).unwrap() + within;
-    dir.flip(
-        &place.header.segment.to_string(),
-        offset,
-        1 << dice.below(8),
-    );
+    dir.flip(&place.header.segment.to_string(), offset, 1 << rng.below(8));
     within
 }
 
-/// One that held nothing needed is no loss; any other is damage, which its groups pay for and not the node.
+/// An unreadable block without live records is no loss. Any other costs its groups, but not the node.
 #[test]
 fn an_unreadable_block_does_not_end_the_log() {
     let (mut harmless, mut harmful) = (0, 0);
     for seed in seeds(300) {
         let (dir, config, batches) = grown(seed);
         let sound = recovered_model(&find(&dir, &config));
-        let mut dice = Dice::new(seed);
-        let place = batches[dice.below_len(batches.len())];
+        let mut rng = Rng::new(seed);
+        let place = batches[rng.below_len(batches.len())];
         let segment = place.header.segment.to_string();
         let blocks = dir.image(&segment).len() / BLOCK_BYTES;
-        dir.wear_out(&segment, (1 + dice.below_len(blocks - 1)) * BLOCK_BYTES);
+        dir.wear_out(&segment, (1 + rng.below_len(blocks - 1)) * BLOCK_BYTES);
         let recovery = find(&dir, &config);
         match recovery.report.verdict {
             Verdict::Clean | Verdict::TornTail => {
@@ -80,9 +76,9 @@ fn a_block_that_can_be_read_a_moment_later_is_not_damaged() {
     assert_eq!(recovered_model(&recovery), sound);
 }
 
-/// A disk of which nothing can be read says nothing of what it holds.
+/// A wholly unreadable disk proves nothing about its content.
 #[test]
-fn a_log_out_of_reach_is_not_taken_for_damaged() {
+fn an_unavailable_log_is_not_reported_as_damaged() {
     let (dir, config, batches) = grown(1);
     let segment = batches[0].header.segment.to_string();
     for at in (BLOCK_BYTES..dir.image(&segment).len()).step_by(BLOCK_BYTES) {
@@ -97,9 +93,9 @@ fn a_flipped_bit_below_the_mark_is_corruption_never_a_torn_tail() {
     for seed in seeds(1500) {
         let (dir, config, batches) = grown(seed);
         let sound = recovered_model(&find(&dir, &config));
-        let mut dice = Dice::new(seed);
-        let place = batches[dice.below_len(batches.len())];
-        flip_in(&dir, &place, &mut dice);
+        let mut rng = Rng::new(seed);
+        let place = batches[rng.below_len(batches.len())];
+        flip_in(&dir, &place, &mut rng);
         let recovery = find(&dir, &config);
         if recovery.report.verdict == Verdict::Clean {
             // It hit a record of a group that was destroyed later.
@@ -167,7 +163,7 @@ fn a_flip_in_the_very_last_batch_is_a_torn_tail_if_no_mark_followed() {
         }
         let files = open_all(&rig.dir).unwrap().unwrap().files;
         let last = *scan(&files).unwrap().batches.last_key_value().unwrap().1;
-        flip_in(&rig.dir, &last, &mut Dice::new(seed));
+        flip_in(&rig.dir, &last, &mut Rng::new(seed));
         let report = report(&rig.dir, &rig.config);
         assert_eq!(report.verdict, Verdict::TornTail, "seed {seed}");
         assert_eq!(report.groups[&GroupId(1)].entries.unwrap().last, 3);
@@ -177,7 +173,8 @@ fn a_flip_in_the_very_last_batch_is_a_torn_tail_if_no_mark_followed() {
 
 #[test]
 fn a_lost_segment_and_a_damaged_segment_header_are_corruption() {
-    // Only a later segment can tell of it. A log without its newest is an older log: the state and the leaders tell that.
+    // Only a later segment reveals the loss. A log without its newest segment looks like an older log, which the state
+    // and the leaders detect.
     let spans_two = |batches: &[Place]| {
         batches
             .iter()
@@ -243,7 +240,7 @@ fn any_segment_that_is_missing_below_another_is_corruption_unless_nothing_was_ev
 }
 
 #[test]
-fn a_batch_of_another_life_or_at_another_place_is_none() {
+fn a_batch_of_another_generation_or_position_is_ignored() {
     let mut rig = Rig::new(small());
     rig.push(vote(1, "mine")).unwrap();
     rig.settle().unwrap();

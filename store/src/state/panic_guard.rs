@@ -1,8 +1,8 @@
 //! Panics of the database, caught where they happen.
 //!
-//! Over a damaged file redb panics where it can't go on. Owns the line between such a panic, which is a fault of stored
-//! bytes and therefore a typed error, and a broken law of our own, which ends the process: only calls of redb are inside.
-//! After one nothing of the database is used or even dropped any more. Deliberately knows no table.
+//! redb may panic on a damaged file. Such a panic is a fault of stored bytes and becomes a typed error, while our own
+//! assertions must end the process. So only calls into redb are guarded. After a panic, no redb object is used or even
+//! dropped.
 
 use std::any::Any;
 use std::cell::Cell;
@@ -11,36 +11,36 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use super::error::{Poison, StoreError};
 
 thread_local! {
-    /// How many calls of the database this thread is inside of.
-    static INSIDE: Cell<u32> = const { Cell::new(0) };
+    /// The depth of this thread's guarded calls.
+    static DEPTH: Cell<u32> = const { Cell::new(0) };
 }
 
-/// Whether a panic of this thread, now, is caught and becomes an error: a panic hook has nothing to say of it then.
+/// Whether a panic in this thread would be caught and become an error. A panic hook should not report it then.
 #[must_use]
 pub fn panic_is_caught() -> bool {
-    INSIDE.get() > 0
+    DEPTH.get() > 0
 }
 
-/// Leaves also when unwinding.
-struct Inside;
+/// Decrements the depth, also when unwinding.
+struct DepthGuard;
 
-impl Inside {
+impl DepthGuard {
     fn enter() -> Self {
-        INSIDE.set(INSIDE.get() + 1);
+        DEPTH.set(DEPTH.get() + 1);
         Self
     }
 }
 
-impl Drop for Inside {
+impl Drop for DepthGuard {
     fn drop(&mut self) {
-        INSIDE.set(INSIDE.get() - 1);
+        DEPTH.set(DEPTH.get() - 1);
     }
 }
 
-/// Runs calls of the database; a panic's words if there was one.
+/// Runs calls into redb. Returns the message of a panic as the error.
 pub(super) fn catch<T>(work: impl FnOnce() -> T) -> Result<T, String> {
-    let inside = Inside::enter();
-    // What `work` borrows is given up after a panic: see `Poison::panicked`.
+    let inside = DepthGuard::enter();
+    // Nothing that `work` borrows is used after a panic: see `Poison::panicked`.
     let done = catch_unwind(AssertUnwindSafe(work));
     drop(inside);
     done.map_err(|payload| words(&*payload))
@@ -55,8 +55,8 @@ fn words(payload: &(dyn Any + Send)) -> String {
 }
 
 impl Poison {
-    /// Makes a call of the database: its error, or its panic, as ours.
-    pub(super) fn ask<T, E: Into<redb::Error>>(
+    /// Calls redb, and converts its error or panic.
+    pub(super) fn guarded<T, E: Into<redb::Error>>(
         &self,
         call: impl FnOnce() -> Result<T, E>,
     ) -> Result<T, StoreError> {
@@ -75,13 +75,13 @@ impl Poison {
     }
 }
 
-/// What must be dropped like any call of the database is made; after a panic it is left alone.
-pub(super) struct Held<T> {
+/// A redb object whose drop is guarded like any other call. After a panic it is leaked.
+pub(super) struct Guarded<T> {
     value: Option<T>,
     poison: Poison,
 }
 
-impl<T> Held<T> {
+impl<T> Guarded<T> {
     pub(super) fn new(value: T, poison: &Poison) -> Self {
         Self {
             value: Some(value),
@@ -89,13 +89,13 @@ impl<T> Held<T> {
         }
     }
 
-    /// Takes it out: whoever does sees to its end.
+    /// Unwraps it. The caller must guard its drop.
     pub(super) fn into_inner(mut self) -> T {
         self.value.take().expect("it is taken once")
     }
 }
 
-impl<T> std::ops::Deref for Held<T> {
+impl<T> std::ops::Deref for Guarded<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -103,13 +103,13 @@ impl<T> std::ops::Deref for Held<T> {
     }
 }
 
-impl<T> std::ops::DerefMut for Held<T> {
+impl<T> std::ops::DerefMut for Guarded<T> {
     fn deref_mut(&mut self) -> &mut T {
         self.value.as_mut().expect("it is there until it is taken")
     }
 }
 
-impl<T> Drop for Held<T> {
+impl<T> Drop for Guarded<T> {
     fn drop(&mut self) {
         let Some(value) = self.value.take() else {
             return;
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn what_panics_when_dropped_does_so_inside_and_not_after_a_panic() {
+    fn a_drop_is_guarded_and_skipped_after_a_panic() {
         struct Loud;
         impl Drop for Loud {
             fn drop(&mut self) {
@@ -156,9 +156,9 @@ mod tests {
             }
         }
         let poison = Poison::default();
-        drop(Held::new(Loud, &poison));
+        drop(Guarded::new(Loud, &poison));
         assert!(poison.has_panicked());
-        drop(Held::new(Loud, &poison));
-        std::mem::forget(Held::new(Loud, &poison).into_inner());
+        drop(Guarded::new(Loud, &poison));
+        std::mem::forget(Guarded::new(Loud, &poison).into_inner());
     }
 }

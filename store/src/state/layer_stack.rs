@@ -1,7 +1,6 @@
-//! Which layers there are now, and who may change them.
+//! The current stack of layers, and the locks that serialise its writers.
 //!
-//! Owns the moment: a commit, a view, a freeze and a checkpoint's end each see the layers as a whole. Writers and
-//! checkpoints take turns, each among themselves. Deliberately knows no key.
+//! A commit, a view, a freeze and the end of a checkpoint each see or change the stack atomically.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,23 +8,23 @@ use std::sync::Arc;
 use parking_lot::{Condvar, Mutex};
 use redb::{Database, ReadOnlyTable, ReadableDatabase, ReadableTableMetadata};
 
-use super::caught::Held;
 use super::error::{Poison, StoreError};
+use super::lookup_cache::LookupCache;
+use super::panic_guard::Guarded;
 use super::pending::{Commit, Generation, Tables, Viewed};
-use super::recent::Recent;
 use super::record::{Bytes, GROUPS, NODE, PAGES, STATE};
 
-/// Of so many stored rows, each one that is changed has a page, and soon a branch, to itself.
+/// In a table of this many rows, each changed row dirties its own leaf page, and soon its own branch.
 const MANY_ROWS: u64 = 50_000;
-/// What is pending up to here is replayed in a fraction of a second.
+/// This much pending state is replayed in a fraction of a second.
 const FEW_BYTES: usize = 2 << 20;
 
 /// One table as a checkpoint left it.
 pub(super) struct Table {
-    pub(super) rows: Held<ReadOnlyTable<Bytes, Bytes>>,
-    /// How many.
+    pub(super) rows: Guarded<ReadOnlyTable<Bytes, Bytes>>,
+    /// The number of rows.
     count: u64,
-    pub(super) recent: Recent,
+    pub(super) recent: LookupCache,
 }
 
 /// The tables as a checkpoint left them.
@@ -38,15 +37,15 @@ pub(super) struct Base {
 
 impl Base {
     pub(super) fn open(database: &Database, poison: &Poison) -> Result<Self, StoreError> {
-        let txn = poison.ask(|| database.begin_read())?;
-        let txn = Held::new(txn, poison);
+        let txn = poison.guarded(|| database.begin_read())?;
+        let txn = Guarded::new(txn, poison);
         let open = |table| {
-            let opened = poison.ask(|| txn.open_table(table))?;
-            let rows = Held::new(opened, poison);
+            let opened = poison.guarded(|| txn.open_table(table))?;
+            let rows = Guarded::new(opened, poison);
             Ok::<Table, StoreError>(Table {
-                count: poison.ask(|| rows.len())?,
+                count: poison.guarded(|| rows.len())?,
                 rows,
-                recent: Recent::default(),
+                recent: LookupCache::default(),
             })
         };
         Ok(Self {
@@ -60,29 +59,29 @@ impl Base {
 
 /// The layers as of one commit.
 #[derive(Clone)]
-pub(super) struct Sight {
+pub(super) struct LayerSet {
     pub(super) at: Commit,
     pub(super) active: Arc<Generation>,
     pub(super) frozen: Option<Arc<Generation>>,
     pub(super) base: Arc<Base>,
 }
 
-impl Sight {
-    /// The pending ones, newest first.
+impl LayerSet {
+    /// The pending generations, newest first.
     pub(super) fn generations(&self) -> impl Iterator<Item = &Generation> {
         std::iter::once(&*self.active).chain(self.frozen.as_deref())
     }
 }
 
-/// The layers of today.
-pub(super) struct Shelf {
-    now: Sight,
+/// The current layers.
+pub(super) struct LayerStack {
+    now: LayerSet,
     viewed: Viewed,
 }
 
-impl Shelf {
+impl LayerStack {
     pub(super) fn new(base: Base) -> Self {
-        let now = Sight {
+        let now = LayerSet {
             at: 0,
             active: Arc::default(),
             frozen: None,
@@ -94,16 +93,16 @@ impl Shelf {
         }
     }
 
-    /// For the one writer: what it reads is the newest of everything, until it commits.
-    pub(super) fn newest(&self) -> Sight {
-        Sight {
+    /// The layers for the single writer, which reads the newest version of every row.
+    pub(super) fn newest(&self) -> LayerSet {
+        LayerSet {
             at: Commit::MAX,
             ..self.now.clone()
         }
     }
 
-    /// For a view; to be handed back with [`Self::leave`].
-    pub(super) fn enter(&mut self) -> Sight {
+    /// The layers for a view, which must call [`Self::leave`] when it ends.
+    pub(super) fn enter(&mut self) -> LayerSet {
         *self.viewed.entry(self.now.at).or_default() += 1;
         self.now.clone()
     }
@@ -129,22 +128,22 @@ impl Shelf {
             .change(|tables| tables.take_in(batch, at, viewed));
     }
 
-    /// Begins a new generation over the one there is, which a checkpoint writes.
+    /// Freezes the active generation for a checkpoint, and begins a new one.
     ///
     /// # Panics
-    /// When one is being written already.
-    pub(super) fn freeze(&mut self) -> Sight {
+    /// If a generation is already frozen.
+    pub(super) fn freeze(&mut self) -> LayerSet {
         assert!(
             self.now.frozen.is_none(),
             "one checkpoint is made at a time"
         );
         let frozen = std::mem::take(&mut self.now.active);
-        let sight = Sight {
+        let layer_set = LayerSet {
             active: Arc::clone(&frozen),
             ..self.now.clone()
         };
         self.now.frozen = Some(frozen);
-        sight
+        layer_set
     }
 
     /// The generation that a checkpoint writes.
@@ -160,7 +159,7 @@ impl Shelf {
         }
     }
 
-    /// The frozen generation is durable and in `base`; what nobody needs any more is the caller's to drop.
+    /// The frozen generation is durable and in `base`. Returns the old layers, for the caller to drop outside the lock.
     pub(super) fn settle(&mut self, base: Base) -> (Option<Arc<Generation>>, Arc<Base>) {
         let frozen = self.now.frozen.take();
         assert!(
@@ -187,12 +186,12 @@ impl Shelf {
     }
 }
 
-/// One after the other, on whatever threads. Each commit takes its turn, so the kernel is asked only when somebody waits.
+/// A mutex whose guard is owned and can move between threads. It makes a system call only under contention.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Turns(Arc<(Mutex<bool>, Condvar)>);
 
 impl Turns {
-    /// Waits for its turn, which ends when the answer is dropped.
+    /// Waits for the lock, which is held until the result is dropped.
     pub(super) fn take(&self) -> Turn {
         let (taken, free) = &*self.0;
         let mut taken = taken.lock();
@@ -202,7 +201,7 @@ impl Turns {
     }
 }
 
-/// Somebody's turn.
+/// The guard of a [`Turns`] lock.
 #[derive(Debug)]
 pub(super) struct Turn(Turns);
 

@@ -1,8 +1,7 @@
-//! What was just read of a stored table, so that it is not searched again: each level of a large tree is a miss of the
-//! processor's cache, and one request asks for the same few keys and empty ranges many times.
+//! A cache of recent lookups in a stored table. Each level of a large tree costs a CPU cache miss, and one request
+//! looks up the same few keys and empty ranges many times.
 //!
-//! Owns how much is remembered. It belongs to the tables as one checkpoint left them, which never change, and goes with
-//! them: so nothing here is ever out of date. Deliberately knows nothing pending.
+//! The cache belongs to the immutable tables of one checkpoint and is dropped with them, so it is never stale.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -12,29 +11,29 @@ use parking_lot::Mutex;
 
 use crate::extents::PageMap;
 
-/// So many values, and as many gaps, are remembered; then all are forgotten.
+/// The most values, and the most gaps. The cache is cleared when it is full.
 const COUNT_MAX: usize = 512;
-/// Longer values are not.
+/// Longer values are not cached.
 const VALUE_BYTES_MAX: usize = 256;
 
-/// See the module.
+/// The cache of one table.
 #[derive(Debug, Default)]
-pub(super) struct Recent(Mutex<Known>);
+pub(super) struct LookupCache(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
-    /// Checked already.
+    /// Values whose checksums are verified.
     values: BTreeMap<Vec<u8>, Arc<[u8]>>,
     /// Decoded page maps, of up to 4 KiB: decoding one costs more than reading a page.
     maps: BTreeMap<Vec<u8>, Arc<PageMap>>,
-    /// For a stored key: from where on there is none before it.
+    /// For a stored key, the start of the empty range before it.
     gaps: BTreeMap<Vec<u8>, Vec<u8>>,
-    /// From here on there is none at all.
+    /// No key exists from here on.
     end: Option<Vec<u8>>,
 }
 
-impl Recent {
-    /// The value of a key, if it is remembered.
+impl LookupCache {
+    /// A key's value, if it is cached.
     pub(super) fn value(&self, key: &[u8]) -> Option<Arc<[u8]>> {
         self.0.lock().values.get(key).cloned()
     }
@@ -71,7 +70,7 @@ impl Recent {
         }
     }
 
-    /// The first stored key from `from` on is `next`, a later one, or there is none.
+    /// Records that the first stored key from `from` on is `next`, which is greater, or that there is none.
     pub(super) fn note_gap(&self, from: &[u8], next: Option<&[u8]>) {
         let mut known = self.0.lock();
         if known.gaps.len() >= COUNT_MAX {
@@ -95,8 +94,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gap_reaches_from_where_it_was_looked_for_up_to_the_next_key() {
-        let recent = Recent::default();
+    fn a_gap_spans_from_the_lookup_to_the_next_key() {
+        let recent = LookupCache::default();
         recent.note_gap(b"d", Some(b"g"));
         recent.note_gap(b"x", None);
         let is_empty = |from: &str, to: &str| recent.is_empty(from.as_bytes(), to.as_bytes());
@@ -109,8 +108,8 @@ mod tests {
     }
 
     #[test]
-    fn little_is_remembered() {
-        let recent = Recent::default();
+    fn the_cache_is_bounded() {
+        let recent = LookupCache::default();
         for number in 0..=COUNT_MAX {
             let key = number.to_be_bytes();
             recent.note_value(&key, b"short");
