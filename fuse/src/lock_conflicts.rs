@@ -1,14 +1,9 @@
-//! Confirms a lock conflict before it is reported.
-//!
-//! close(2) does not wait for the RELEASE that frees flock and OFD locks, and its FLUSH does not say whether the descriptor
-//! was the last one. A lock can therefore look held just after its file was closed. If that may be the case, the conflict is
-//! tested again for a short time. A conflict with a local process that has closed nothing is reported at once.
+//! Runs the tests that confirm a lock conflict before it is reported. [`polyfs_client::lock_conflicts`] decides how many.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, mpsc};
-use std::time::Duration;
 
 use parking_lot::Mutex;
+use polyfs_client::lock_conflicts::{ClosingFiles, Confirmation, RETEST_PAUSE};
 use polyfs_driver::ClientHandle;
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
@@ -17,22 +12,6 @@ use polyfs_schema::vfs::{Call, Handle, LockOwner, LockRange, Outcome, Reply};
 
 use crate::activity::Step;
 use crate::requests::{Caller, Requests};
-
-/// How long after a local FLUSH its RELEASE is expected.
-const RELEASE_DELAY: Duration = Duration::from_millis(250);
-/// Pause between two tests of a conflict.
-const PAUSE: Duration = Duration::from_millis(8);
-/// Repeated tests of a conflict whose holder may have closed unnoticed: on another mount, or by munmap(2).
-const RETESTS: u32 = 3;
-
-/// How far an open file that may own locks is from being closed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Closing {
-    /// One of its descriptors was closed at this time.
-    Flushed(Instant),
-    /// Its locks are being freed.
-    Releasing,
-}
 
 /// A lock that a request wants to take or test.
 #[derive(Clone, Copy, Debug)]
@@ -61,8 +40,7 @@ impl Wanted {
 struct Test {
     conflicts: Arc<Conflicts>,
     wanted: Wanted,
-    started: Instant,
-    retests: u32,
+    confirmation: Confirmation,
     /// Covers the pauses between calls.
     _step: Step,
     done: Box<dyn FnOnce(Outcome) + Send>,
@@ -72,7 +50,7 @@ struct Test {
 pub(crate) struct Conflicts {
     client: ClientHandle,
     requests: Arc<Requests>,
-    closing: Mutex<BTreeMap<(Ino, Handle), Closing>>,
+    closing: Mutex<ClosingFiles>,
     paused: mpsc::Sender<(Instant, Test)>,
 }
 
@@ -85,7 +63,7 @@ impl Conflicts {
         let (paused, queue) = mpsc::channel::<(Instant, Test)>();
         let repeat = move || {
             for (since, test) in queue {
-                std::thread::sleep(PAUSE.saturating_sub(test.now().since(since)));
+                std::thread::sleep(RETEST_PAUSE.saturating_sub(test.now().since(since)));
                 test.run();
             }
         };
@@ -102,21 +80,19 @@ impl Conflicts {
 
     /// A descriptor of an open file that may own locks was closed.
     pub(crate) fn flushed(&self, file: (Ino, Handle)) {
-        self.closing
-            .lock()
-            .insert(file, Closing::Flushed(self.client.now()));
+        self.closing.lock().flushed(file, self.client.now());
     }
 
     pub(crate) fn closing_files(&self) -> Vec<(Ino, Handle)> {
-        self.closing.lock().keys().copied().collect()
+        self.closing.lock().files().collect()
     }
 
     pub(crate) fn releasing(&self, file: (Ino, Handle)) {
-        self.closing.lock().insert(file, Closing::Releasing);
+        self.closing.lock().releasing(file);
     }
 
     pub(crate) fn released(&self, file: (Ino, Handle)) {
-        self.closing.lock().remove(&file);
+        self.closing.lock().released(file);
     }
 
     /// Looks for a conflicting lock, as `Call::TestLock` does.
@@ -128,8 +104,7 @@ impl Conflicts {
         let test = Test {
             conflicts: Arc::clone(self),
             wanted,
-            started: self.client.now(),
-            retests: 0,
+            confirmation: Confirmation::new((wanted.ino, wanted.handle), self.client.now()),
             _step: self.requests.activity.begin(),
             done: Box::new(done),
         };
@@ -156,16 +131,6 @@ impl Conflicts {
                 });
             });
     }
-
-    /// The state of the inode's other open file that is closest to being closed.
-    fn closing(&self, wanted: &Wanted) -> Option<Closing> {
-        let all = self.closing.lock();
-        let files = all.range((wanted.ino, Handle(0))..=(wanted.ino, Handle(u64::MAX)));
-        files
-            .filter(|((_, handle), _)| *handle != wanted.handle)
-            .map(|(_, state)| *state)
-            .max()
-    }
 }
 
 impl Test {
@@ -174,14 +139,11 @@ impl Test {
     }
 
     fn run(mut self) {
-        // Sampled first: a release that ends during the test may not show in its result.
-        let closing = self.conflicts.closing(&self.wanted);
-        let release_due = match closing {
-            // Bounded, because other files may keep closing while the real holder stays.
-            Some(Closing::Releasing) => self.now().since(self.started) < RELEASE_DELAY * 4,
-            Some(Closing::Flushed(at)) => self.now().since(at.min(self.started)) < RELEASE_DELAY,
-            None => false,
-        };
+        {
+            let closing = self.conflicts.closing.lock();
+            self.confirmation
+                .begin_test(&closing, self.conflicts.client.now());
+        }
         let Wanted {
             caller,
             ino,
@@ -197,15 +159,12 @@ impl Test {
                 let Ok(Reply::Lock(Some(held))) = outcome else {
                     return (self.done)(outcome);
                 };
-                // A holder on another mount has no process ID here.
-                let is_remote = held.pid == 0;
-                let may_have_closed = (is_remote || closing.is_some())
-                    && self.retests < RETESTS
-                    && self.now().since(self.started) < RELEASE_DELAY;
-                if !may_have_closed && (is_remote || !release_due) {
+                if !self
+                    .confirmation
+                    .should_retest(held.pid, self.conflicts.client.now())
+                {
                     return (self.done)(outcome);
                 }
-                self.retests += 1;
                 // Cannot fail: the thread runs as long as a sender exists.
                 let _ = self.conflicts.paused.clone().send((self.now(), self));
             },

@@ -35,6 +35,7 @@ mod ids;
 mod interrupts;
 pub mod kernel_cache;
 mod links;
+pub mod lock_conflicts;
 pub mod lock_layout;
 mod locks;
 mod metadata;
