@@ -7,6 +7,15 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
+pub mod ballot;
 pub mod congestion;
+pub mod failover;
+pub mod fork_guard;
 pub mod forwarding;
+pub mod history;
+pub mod ids;
+pub mod quiescence;
+#[cfg(test)]
+mod rng;
+pub mod rollback;
 pub mod uplink;

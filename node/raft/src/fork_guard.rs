@@ -1,9 +1,6 @@
-//! Keeps replicas with conflicting [histories](super::history) from exchanging Raft messages.
-//!
-//! Refusal is symmetric, so neither side can depose or overwrite the other. A replica gives way, and is set aside, only when the
-//! leader that it refuses has a quorum without it.
+//! Drives [`polyfs_replication::fork_guard`], which keeps replicas with conflicting [histories](super::history) from exchanging
+//! Raft messages: stores the history, sends announcements, and asks a refused leader to confirm its quorum.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +12,10 @@ use polyfs_net::links::Links;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::OpenRaft;
 use polyfs_net::wire::{AppendHead, Call, Ends, Message, RaftCall, Reply};
+use polyfs_replication::fork_guard::{
+    self, Admission, Comparison, Detected, EntryEvidence, RaftState, has_committed_in,
+    has_quorum_without,
+};
 use polyfs_schema as schema;
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::level::Level;
@@ -23,14 +24,12 @@ use polyfs_schema::node::HistoryRecord;
 pub use polyfs_schema::raft::ForkResponse;
 use polyfs_schema::stored::Stored;
 
-use super::history::{
-    Announcement, Conflict, History, Local, Role, TermStart, are_incompatible, term_of,
-};
+use super::history::{Announcement, Conflict, History, Role};
 use super::log::GroupLog;
 use super::read_index::read_index;
 use super::replica::Replica;
 use super::state::GroupState;
-use super::types::{LogId, Vote, log_id};
+use super::types::{LogId, Vote, log_id, plain_id, plain_vote};
 
 /// [`schema::raft::ForkRequest`] with openraft's types.
 pub type ForkRequest = schema::raft::ForkRequest<OpenRaft>;
@@ -41,18 +40,7 @@ pub struct ForkGuard<R: Runtime> {
     links: Links<R>,
     log: GroupLog<R>,
     state: GroupState<R>,
-    known: Mutex<Known>,
-}
-
-#[derive(Default)]
-struct Known {
-    history: History,
-    /// The connection and role of the last announcement to each peer.
-    announced: BTreeMap<ReplicaId, (u64, Role)>,
-    conflicts: BTreeMap<ReplicaId, Conflict>,
-    /// Leaders that are being asked to confirm their quorum.
-    confirming: BTreeSet<ReplicaId>,
-    is_verified: bool,
+    machine: Mutex<fork_guard::ForkGuard>,
 }
 
 fn record_name(group: GroupId) -> String {
@@ -63,14 +51,16 @@ fn sender_of(vote: Vote) -> ReplicaId {
     ReplicaId(vote.leader_id.voted_for)
 }
 
-/// A replica's vote and commit point, both of the same moment.
-fn raft_state<R: Runtime>(replica: &Replica<R>) -> (Vote, Option<LogId>) {
+fn raft_state<R: Runtime>(replica: &Replica<R>) -> RaftState {
     let metrics = replica.metrics();
     let metrics = metrics.borrow_watched();
-    (
-        metrics.vote,
-        metrics.local_committed.max(metrics.last_applied),
-    )
+    RaftState {
+        vote: plain_vote(metrics.vote),
+        committed: metrics
+            .local_committed
+            .max(metrics.last_applied)
+            .map(plain_id),
+    }
 }
 
 impl<R: Runtime> ForkGuard<R> {
@@ -86,28 +76,27 @@ impl<R: Runtime> ForkGuard<R> {
             links: links.clone(),
             log: GroupLog::new(state.log.clone(), state.group),
             state: state.clone(),
-            known: Mutex::new(Known {
-                history: own.map(|record| record.1).unwrap_or_default(),
-                ..Known::default()
-            }),
+            machine: Mutex::new(fork_guard::ForkGuard::new(
+                own.map(|record| record.1).unwrap_or_default(),
+            )),
         })
     }
 
     /// Whether the replica has won an election or agreed with a leader, since the start and since the last known rollback.
     pub fn is_verified(&self) -> bool {
-        self.known.lock().is_verified
+        self.machine.lock().is_verified()
     }
 
     /// A peer was rolled back, so the group may have forked since the replica was verified.
     pub fn reset_verification(&self) {
-        self.known.lock().is_verified = false;
+        self.machine.lock().reset_verification();
     }
 
     fn save(self: &Arc<Self>) {
         let guard = Arc::clone(self);
         self.state.log.runtime().spawn(async move {
             let latest = |_| {
-                let record = HistoryRecord(guard.id, guard.known.lock().history.clone());
+                let record = HistoryRecord(guard.id, guard.machine.lock().history().clone());
                 Ok(record.to_stored())
             };
             let name = record_name(guard.state.group);
@@ -121,7 +110,8 @@ impl<R: Runtime> ForkGuard<R> {
     pub(super) fn before_call(self: &Arc<Self>, conn: &Conn, ends: Ends, call: &RaftCall) {
         match call {
             RaftCall::Vote(ask) | RaftCall::PreVote(ask) => {
-                self.announce(conn, ends, Role::Candidate { last: ask.last });
+                let last = ask.last.map(plain_id);
+                self.announce(conn, ends, Role::Candidate { last });
             }
             RaftCall::Append(AppendHead { vote, .. })
             | RaftCall::SnapshotBegin {
@@ -134,99 +124,87 @@ impl<R: Runtime> ForkGuard<R> {
     /// To be called before a leader sends entries.
     pub(super) fn before_append(self: &Arc<Self>, conn: &Conn, ends: Ends, vote: Vote) {
         let term = vote.leader_id.term;
-        let mut known = self.known.lock();
-        if !known.history.has(term) {
-            known.is_verified = true;
-            let start = TermStart {
-                nonce: self.state.log.runtime().random(),
-                follows: self.log.last_before_term(term),
-            };
-            known.history.insert(term, start);
+        let mut machine = self.machine.lock();
+        if !machine.knows_term(term) {
+            let nonce = self.state.log.runtime().random();
+            machine.begin_term(term, nonce, self.log.last_before_term(term).map(plain_id));
             self.save();
         }
-        drop(known);
+        drop(machine);
         self.announce(conn, ends, Role::Leader { term });
     }
 
     fn announce(&self, conn: &Conn, ends: Ends, role: Role) {
-        let (mut known, key) = (self.known.lock(), (conn.number(), role));
-        // A candidate repeats it: the voter may have committed more since.
-        let is_sent =
-            matches!(role, Role::Leader { .. }) && known.announced.get(&ends.to) == Some(&key);
-        if is_sent || !conn.peer_knows(Level::RESILIENCE) {
+        let mut machine = self.machine.lock();
+        if !machine.must_announce(ends.to, conn.number(), role)
+            || !conn.peer_knows(Level::RESILIENCE)
+        {
             return;
         }
-        let announcement = Announcement {
-            role,
-            committed: self.state.record().applied,
-            history: known.history.clone(),
-        };
+        let announcement = machine.announcement(role, self.state.record().applied.map(plain_id));
         let message = Message::History { ends, announcement };
         if conn.send(&message, vec![]).is_ok() {
-            known.announced.insert(ends.to, key);
+            machine.announced(ends.to, conn.number(), role);
         }
     }
 
     /// Compares a peer's announcement with `replica`, which this guard belongs to.
     pub fn receive(self: &Arc<Self>, replica: &Replica<R>, from: ReplicaId, peer: &Announcement) {
-        let (vote, committed) = raft_state(replica);
-        let local = Local {
-            term: vote.leader_id.term,
-            committed,
-            last: self.log.last_id().max(committed),
-        };
-        let conflict = self.known.lock().history.conflict(local, peer);
-        if let Some(conflict) = conflict {
-            return self.record_conflict(replica, from, conflict);
-        }
-        let is_current = matches!(peer.role, Role::Leader { term } if term >= local.term);
-        if !is_current || self.conflict_with(from, peer.role).is_some() {
-            return;
-        }
-        let mut known = self.known.lock();
-        if known.history.adopt(&peer.history) {
-            self.save();
-        }
-        if let (Some(last), Role::Leader { term }) = (local.last, peer.role) {
-            let leader = Vote::new_committed(term, from.0);
-            let compare = Arc::clone(self).compare_entry(replica.clone(), leader, last);
-            self.state.log.runtime().spawn(compare);
+        let (own, last) = (raft_state(replica), self.log.last_id().map(plain_id));
+        let comparison = self.machine.lock().compare(own, last, from, peer);
+        match comparison {
+            Comparison::Conflict(detected) => self.report(replica, from, detected),
+            Comparison::Ignored => {}
+            Comparison::Adopted {
+                term,
+                must_save,
+                compare,
+            } => {
+                if must_save {
+                    self.save();
+                }
+                if let Some(last) = compare {
+                    let (leader, last) = (
+                        Vote::new_committed(term, from.0),
+                        log_id(last.term, last.index),
+                    );
+                    let compare = Arc::clone(self).compare_entry(replica.clone(), leader, last);
+                    self.state.log.runtime().spawn(compare);
+                }
+            }
         }
     }
 
-    /// A leader that is restored together with its memory keeps its term and nonce: only the entries differ.
     async fn compare_entry(self: Arc<Self>, replica: Replica<R>, leader: Vote, last: LogId) {
         let request = ForkRequest::CompareEntry(last, self.log.head_checksum(last).await);
         if self.ask(sender_of(leader), request).await == Some(ForkResponse::EntryDiffers(true)) {
             let conflict = Conflict::EntriesDiffer(last.index());
-            self.record_conflict(&replica, sender_of(leader), conflict);
+            let detected = self
+                .machine
+                .lock()
+                .record_conflict(sender_of(leader), conflict);
+            self.report(&replica, sender_of(leader), detected);
             self.resolve(leader, None, conflict);
         }
     }
 
-    fn record_conflict(&self, replica: &Replica<R>, peer: ReplicaId, conflict: Conflict) {
-        if self.known.lock().conflicts.insert(peer, conflict).is_none() {
-            tracing::warn!(group = %self.state.group, %peer, %conflict, "refusing a replica with a conflicting log; a node may have been restored from a snapshot");
+    fn report(&self, replica: &Replica<R>, peer: ReplicaId, detected: Detected) {
+        if detected.is_first {
+            tracing::warn!(group = %self.state.group, %peer, conflict = %detected.conflict, "refusing a replica with a conflicting log; a node may have been restored from a snapshot");
         }
-        // A held replica waits for every vote, and would never get this peer's.
-        if !matches!(conflict, Conflict::LacksCommitted(Role::Leader { .. }, _)) {
+        if detected.ends_hold {
             replica.let_go();
         }
-    }
-
-    fn conflict_with(&self, peer: ReplicaId, role: Role) -> Option<Conflict> {
-        let conflict = self.known.lock().conflicts.get(&peer).copied();
-        conflict.filter(|conflict| conflict.applies_to(role))
     }
 
     /// Whether a Raft request may reach `replica`.
     pub(super) fn admits_call(self: &Arc<Self>, replica: &Replica<R>, call: &RaftCall) -> bool {
         match call {
             RaftCall::Vote(ask) | RaftCall::PreVote(ask) => {
-                let role = Role::Candidate { last: ask.last };
-                let ends = ask.last.zip(raft_state(replica).1);
-                self.conflict_with(sender_of(ask.vote), role).is_none()
-                    && !ends.is_some_and(|(last, ours)| last > ours && are_incompatible(last, ours))
+                let (own, last) = (raft_state(replica), ask.last.map(plain_id));
+                self.machine
+                    .lock()
+                    .admits_candidate(own, sender_of(ask.vote), last)
             }
             RaftCall::Append(head) => self.admits_append(replica, head),
             RaftCall::SnapshotBegin { from_leader, meta }
@@ -246,7 +224,7 @@ impl<R: Runtime> ForkGuard<R> {
         self.admits_leader(replica, head.vote, head.commit, entries.chain(head.prev))
     }
 
-    /// `entries` are ids from the leader's log. They reveal most forks even if the leader is too old to send its history.
+    /// `entries` are IDs from the leader's log.
     fn admits_leader(
         self: &Arc<Self>,
         replica: &Replica<R>,
@@ -254,32 +232,29 @@ impl<R: Runtime> ForkGuard<R> {
         commit: Option<LogId>,
         entries: impl IntoIterator<Item = LogId>,
     ) -> bool {
-        let (peer, term) = (sender_of(leader), leader.leader_id.term);
-        let role = Role::Leader { term };
-        let conflict = self.conflict_with(peer, role).or_else(|| {
-            let (vote, committed) = raft_state(replica);
-            let ours = committed.filter(|_| term >= vote.leader_id.term)?;
-            let mut ids = entries.into_iter().chain(commit);
-            let conflict =
-                if vote.committed && vote.leader_id.term == term && sender_of(vote) != peer {
-                    Conflict::TermReused(term)
-                } else {
-                    ids.find(|id| are_incompatible(*id, ours))?;
-                    Conflict::LacksCommitted(role, ours.index())
-                };
-            self.record_conflict(replica, peer, conflict);
-            Some(conflict)
-        });
-        if let Some(conflict) = conflict {
-            self.resolve(leader, commit, conflict);
-        }
-        self.known.lock().is_verified = conflict.is_none();
-        conflict.is_none()
+        let (own, ids) = (
+            raft_state(replica),
+            entries.into_iter().chain(commit).map(plain_id),
+        );
+        let admission = self
+            .machine
+            .lock()
+            .admit_leader(own, plain_vote(leader), ids);
+        let conflict = match admission {
+            Admission::Admitted => return true,
+            Admission::Refused(conflict) => conflict,
+            Admission::Detected(detected) => {
+                self.report(replica, sender_of(leader), detected);
+                detected.conflict
+            }
+        };
+        self.resolve(leader, commit, conflict);
+        false
     }
 
     /// Has this replica set aside if the refused leader has a quorum. Each refused message repeats the attempt.
     fn resolve(self: &Arc<Self>, leader: Vote, commit: Option<LogId>, conflict: Conflict) {
-        if !self.known.lock().confirming.insert(sender_of(leader)) {
+        if !self.machine.lock().begin_confirmation(sender_of(leader)) {
             return;
         }
         let guard = Arc::clone(self);
@@ -292,7 +267,7 @@ impl<R: Runtime> ForkGuard<R> {
                 log.health()
                     .diverged(group, Some(guard.id), conflict.to_string());
             }
-            guard.known.lock().confirming.remove(&sender_of(leader));
+            guard.machine.lock().end_confirmation(sender_of(leader));
         });
     }
 
@@ -303,16 +278,13 @@ impl<R: Runtime> ForkGuard<R> {
             .is_some_and(|conn| !conn.peer_knows(Level::RESILIENCE))
         {
             // It cannot be asked, but committing in its own term took a quorum.
-            return commit.map(term_of) == Some(leader.leader_id.term);
+            return has_committed_in(leader.leader_id.term, commit.map(plain_id));
         }
         let confirmed = self.ask(peer, ForkRequest::ConfirmQuorum(leader)).await;
         let Some(ForkResponse::Quorum(followers)) = confirmed else {
             return false;
         };
-        // By the membership known here as well: a restored leader may believe that it is still the only voter.
-        let voters = self.state.voters();
-        let follows = |id: &&ReplicaId| **id != self.id && followers.contains(&id.0);
-        2 * voters.iter().filter(follows).count() > voters.len()
+        has_quorum_without(self.id, &self.state.voters(), &followers)
     }
 
     fn conn(&self, peer: ReplicaId) -> Option<Arc<Conn>> {
@@ -334,25 +306,26 @@ impl<R: Runtime> ForkGuard<R> {
 
     /// Handles a follower's request to `replica`.
     pub async fn respond(&self, replica: &Replica<R>, request: ForkRequest) -> ForkResponse {
-        let leads_in = |term| {
+        let led_term = || {
             let metrics = replica.metrics();
             let metrics = metrics.borrow_watched();
-            metrics.state.is_leader() && metrics.current_term == term
+            metrics.state.is_leader().then_some(metrics.current_term)
         };
         match request {
             ForkRequest::CompareEntry(id, theirs) => {
-                let both = self.log.head_checksum(id).await.zip(theirs);
-                let is_forgotten = self.log.last_id() < Some(id)
-                    && self.log.term() == term_of(id)
-                    && leads_in(term_of(id));
-                ForkResponse::EntryDiffers(is_forgotten || both.is_some_and(|(a, b)| a != b))
+                let evidence = EntryEvidence {
+                    checksum: self.log.head_checksum(id).await,
+                    last: self.log.last_id().map(plain_id),
+                    led_term: led_term().filter(|term| *term == self.log.term()),
+                };
+                ForkResponse::EntryDiffers(evidence.differs(plain_id(id), theirs))
             }
             ForkRequest::ConfirmQuorum(vote) => {
                 replica.rouse().await;
                 let term = vote.leader_id.term;
                 let is_confirmed = read_index(replica, Duration::ZERO).await.is_some()
-                    && leads_in(term)
-                    && raft_state(replica).1.map(term_of) == Some(term);
+                    && led_term() == Some(term)
+                    && has_committed_in(term, raft_state(replica).committed);
                 let followers = is_confirmed.then(|| replica.answering());
                 ForkResponse::Quorum(followers.unwrap_or_default())
             }

@@ -20,10 +20,10 @@ use polyfs_store::extent_ref::ExtentRef;
 use polyfs_store::state::StoreError;
 use polyfs_store::wal::{Found, GroupState, LogEntry, LogError, PayloadRef, Record, Standing};
 
-use super::history::term_of;
 use super::log_driver::{SharedLog, StagedEntry, Waiter};
 use super::types::{
     Entry, LogId, Membership, StoredMembership, TypeConfig, Vote, join_entry, log_id, split_entry,
+    term_of,
 };
 
 /// One AppendEntries carries about this many bytes at most: several are on their way at once.

@@ -33,6 +33,7 @@ use polyfs_net::wire::{
     AppendHead, AppendStop, Call, Ends, EntryHead, RaftCall, RaftReply, Reply, TransferRefusal,
     VoteAsk,
 };
+use polyfs_replication::ballot::{Grant, Round};
 use polyfs_schema::codec::DecodeError;
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::limits::{DISTANT, RAFT_ELECTION_MIN, RAFT_HEARTBEAT, REQUEST_DEADLINE};
@@ -46,13 +47,16 @@ use super::confirmations::Confirmations;
 use super::followers::{Followers, PipeId};
 use super::fork_guard::ForkGuard;
 use super::hold::Hold;
+use super::log::GroupLog;
 use super::log_driver::SharedLog;
 use super::pace::Pace;
 use super::replica::Ground;
 use super::snapshot::{Snapshot, SnapshotOf};
 use super::state::GroupState;
 use super::turn::Turn;
-use super::types::{Entry, LogId, TypeConfig, Vote, entry_bytes, join_entry, log_id, split_entry};
+use super::types::{
+    Entry, LogId, Membership, TypeConfig, Vote, entry_bytes, join_entry, log_id, split_entry,
+};
 use super::vacancy::Vacancy;
 
 type Config<R> = TypeConfig<R>;
@@ -163,8 +167,8 @@ pub struct Network<R: Runtime> {
     chain: Arc<Mutex<Chain>>,
     backlogs: Backlogs,
     pub(super) pace: Pace,
-    pub(super) ballot: Arc<Ballot>,
-    pub(super) hold: Arc<Hold>,
+    ballot: Arc<Ballot>,
+    hold: Arc<Hold>,
     fork_guard: Arc<ForkGuard<R>>,
     turn: Arc<Turn<R>>,
     vacancy: Arc<Vacancy>,
@@ -366,6 +370,33 @@ impl<R: Runtime> Network<R> {
             Ok(_) => Err(unreachable_rpc("unexpected response type")),
             Err(why) => Err(unreachable_rpc(&why)),
         }
+    }
+
+    /// Whether a granted vote counts. If either side may have lost acknowledged entries, waits for every voter's vote.
+    async fn counts(&self, ask: &VoteAsk, is_binding: bool, voter_in_doubt: bool) -> bool {
+        let term = ask.vote.leader_id.term;
+        let round = Round { term, is_binding };
+        self.ballot.grant(round, self.ends.to);
+        let grant = Grant {
+            voter_in_doubt,
+            candidate_in_doubt: self.hold.is_on(),
+            is_transfer: ask.transfer,
+        };
+        if !grant.needs_unanimity() {
+            return true;
+        }
+        let log = GroupLog::new(self.log.clone(), self.ends.group);
+        let memberships = log.in_force(&self.state.record().membership).await;
+        let Ok(memberships) = memberships else {
+            return false;
+        };
+        let voters = memberships.iter().flat_map(Membership::voter_ids);
+        let others = voters.map(ReplicaId).filter(|id| *id != self.ends.from);
+        let is_unanimous = self.ballot.unanimity(round, others.collect()).await;
+        if is_unanimous && is_binding {
+            self.hold.end();
+        }
+        is_unanimous
     }
 
     async fn ask_vote(

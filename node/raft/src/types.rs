@@ -16,9 +16,11 @@ pub use polyfs_net::replica::{
     LeaderTerm, LogId, Membership, SnapshotMeta, StoredMembership, Vote, log_id,
 };
 use polyfs_net::runtime::Runtime;
+use polyfs_replication::ids;
 use polyfs_schema::codec::{self, DecodeError};
 pub use polyfs_schema::command::GroupApplied;
 use polyfs_schema::command::{Command, LoggedCommand};
+use polyfs_schema::ids::ReplicaId;
 use polyfs_schema::level::Level;
 use polyfs_schema::node::MembershipRecord;
 use polyfs_schema::split::Split;
@@ -31,6 +33,25 @@ pub struct TypeConfig<R>(PhantomData<fn() -> R>);
 
 /// One log entry in memory.
 pub type Entry = openraft::Entry<LeaderTerm, EntryPayload<GroupCommand, u64, ()>>;
+
+/// The term of an entry.
+pub(crate) fn term_of(id: LogId) -> u64 {
+    id.committed_leader_id().term
+}
+
+/// A log ID as the state machines of [`polyfs_replication`] take it.
+pub(crate) fn plain_id(id: LogId) -> ids::LogId {
+    ids::LogId::new(term_of(id), id.index())
+}
+
+/// A vote as the state machines of [`polyfs_replication`] take it.
+pub(crate) fn plain_vote(vote: Vote) -> ids::Vote {
+    ids::Vote {
+        term: vote.leader_id.term,
+        candidate: ReplicaId(vote.leader_id.voted_for),
+        is_committed: vote.committed,
+    }
+}
 
 /// What a group's log orders: opaque to consensus.
 #[derive(Clone, PartialEq, Eq)]

@@ -2,11 +2,11 @@
 //!
 //! These are plain data. Nothing here instantiates openraft's engine.
 
-pub mod history;
 pub mod holding;
 mod record;
 
 use openraft::impls::leader_id_std::LeaderId;
+pub use polyfs_replication::history;
 
 pub use self::record::ReplicaRecord;
 

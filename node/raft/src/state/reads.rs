@@ -17,9 +17,9 @@ use polyfs_schema::split::Split;
 
 use super::GroupState;
 use super::fetched::{Fetched, Part};
-use crate::history::term_of;
 use crate::holding::Holding;
 use crate::kv::{ViewKv, chunk_key, failed};
+use crate::types::term_of;
 
 /// What a region is, and how it came to be that.
 type Shape = (Descriptor, Option<Split>);

@@ -2,25 +2,24 @@
 //!
 //! Raft identifies an entry by term and index, and assumes that a leader has every committed entry. A voter that was restored from a
 //! snapshot breaks both: it can elect a second leader for a term, or one that lacks committed entries. So each leader records a
-//! random nonce and the entry that its term follows. These records outlive the log. This module does no I/O.
+//! random nonce and the entry that its term follows. These records outlive the log.
 
-use std::collections::BTreeMap;
+use alloc::collections::BTreeMap;
 
 use polyfs_schema::planted;
 use serde::{Deserialize, Serialize};
 
-use crate::replica::{LogId, log_id};
+use crate::ids::LogId;
 
 /// Terms remembered for each group.
 const TERMS_MAX: usize = 64;
 
 /// How a term began. Only its leader creates this record, so all copies are equal unless the term had two leaders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TermStart {
-    /// A random number, which differs between two leaders of one term.
-    pub nonce: u64,
+pub(crate) struct TermStart {
+    pub(crate) nonce: u64,
     /// The leader's last entry of an earlier term; `None` if unknown.
-    pub follows: Option<LogId>,
+    pub(crate) follows: Option<LogId>,
 }
 
 /// The latest terms that had a leader. Any may be missing, which can hide a divergence but never suggests one.
@@ -30,14 +29,14 @@ pub struct History(BTreeMap<u64, TermStart>);
 /// What the sender of an [`Announcement`] is about to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
-    /// It sends appends.
+    /// Send entries or a snapshot.
     Leader {
-        /// Its term.
+        /// The term that it leads.
         term: u64,
     },
-    /// It requests votes.
+    /// Request a vote.
     Candidate {
-        /// Its last log entry.
+        /// The last entry in its log.
         last: Option<LogId>,
     },
 }
@@ -45,64 +44,51 @@ pub enum Role {
 /// What a leader or candidate sends on a connection before its first Raft message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Announcement {
-    /// What the sender is about to do.
-    pub role: Role,
-    /// The last entry that the sender knows to be committed.
-    pub committed: Option<LogId>,
-    /// The sender's history.
-    pub history: History,
+    pub(crate) role: Role,
+    pub(crate) committed: Option<LogId>,
+    pub(crate) history: History,
 }
 
 /// The receiver's own Raft state.
 #[derive(Clone, Copy, Debug)]
-pub struct Local {
-    /// Its current term.
-    pub term: u64,
-    /// The last entry that it knows to be committed.
-    pub committed: Option<LogId>,
-    /// Its last log entry.
-    pub last: Option<LogId>,
+pub(crate) struct Local {
+    pub(crate) term: u64,
+    pub(crate) committed: Option<LogId>,
+    pub(crate) last: Option<LogId>,
 }
 
 /// Why a peer's Raft messages are refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum Conflict {
-    /// The two histories have different records of this term.
+    /// The replicas know different leaders of this term.
     #[error("term {0} has had two leaders")]
     TermReused(u64),
-    /// The committed entries differ at or before this index.
+    /// The replicas have committed different entries at or before this index.
     #[error("the replicas have different entries at or before index {0}")]
     EntriesDiffer(u64),
-    /// Applies to this role only: the peer may catch up later.
+    /// The peer lacks the committed entry at this index. Applies to this role only: the peer may catch up later.
     #[error("the peer lacks entry {1}, which is committed here")]
     LacksCommitted(Role, u64),
 }
 
 impl Conflict {
-    /// Whether the conflict also holds for a peer in `role`.
-    pub fn applies_to(self, role: Role) -> bool {
+    pub(crate) fn applies_to(self, role: Role) -> bool {
         !matches!(self, Self::LacksCommitted(only, _) if only != role)
     }
 }
 
-/// The term of an entry.
-pub fn term_of(id: LogId) -> u64 {
-    id.committed_leader_id().term
-}
-
 /// Whether two ids alone prove that no log holds both entries.
-pub fn are_incompatible(one: LogId, other: LogId) -> bool {
+pub(crate) fn are_incompatible(one: LogId, other: LogId) -> bool {
     History::default().excludes(one.max(other), one.min(other))
 }
 
 impl History {
-    /// Whether the start of `term` is recorded.
-    pub fn has(&self, term: u64) -> bool {
+    pub(crate) fn has(&self, term: u64) -> bool {
         self.0.contains_key(&term)
     }
 
-    /// Records the start of `term`, and drops the oldest record if there are too many.
-    pub fn insert(&mut self, term: u64, start: TermStart) {
+    pub(crate) fn insert(&mut self, term: u64, start: TermStart) {
         self.0.insert(term, start);
         if self.0.len() > TERMS_MAX {
             self.0.pop_first();
@@ -110,7 +96,7 @@ impl History {
     }
 
     /// Copies a leader's records; returns whether anything changed.
-    pub fn adopt(&mut self, leaders: &Self) -> bool {
+    pub(crate) fn adopt(&mut self, leaders: &Self) -> bool {
         let before = self.clone();
         for (term, start) in &leaders.0 {
             self.insert(*term, *start);
@@ -120,26 +106,26 @@ impl History {
 
     /// Whether a log that ends at `tip` certainly does not hold `entry`.
     fn excludes(&self, mut tip: LogId, entry: LogId) -> bool {
-        while term_of(tip) > term_of(entry) && tip.index() > entry.index() {
-            match self.0.get(&term_of(tip)).and_then(|start| start.follows) {
-                Some(earlier) if term_of(earlier) < term_of(tip) => tip = earlier,
+        while tip.term > entry.term && tip.index > entry.index {
+            match self.0.get(&tip.term).and_then(|start| start.follows) {
+                Some(earlier) if earlier.term < tip.term => tip = earlier,
                 Some(_) | None => return false,
             }
         }
-        term_of(tip) != term_of(entry) || tip.index() < entry.index()
+        tip.term != entry.term || tip.index < entry.index
     }
 
     /// Compares a peer with the replica that has this history.
-    pub fn conflict(&self, local: Local, peer: &Announcement) -> Option<Conflict> {
+    pub(crate) fn conflict(&self, local: Local, peer: &Announcement) -> Option<Conflict> {
         if planted!("histories_not_compared") {
             return None;
         }
         // A deposed leader, or a candidate that is behind, may lack committed entries: Raft refuses those.
         let (tip, raft_accepts) = match peer.role {
-            Role::Leader { term } => (log_id(term, u64::MAX), term >= local.term),
+            Role::Leader { term } => (LogId::new(term, u64::MAX), term >= local.term),
             Role::Candidate { last } => (last?, last > local.last),
         };
-        for (term, ours) in self.0.range(..=term_of(tip.min(local.last?))) {
+        for (term, ours) in self.0.range(..=tip.min(local.last?).term) {
             if peer.history.0.get(term).is_some_and(|it| it != ours) {
                 return Some(Conflict::TermReused(*term));
             }
@@ -150,10 +136,10 @@ impl History {
             false => self.excludes(ours, *theirs),
         };
         if let Some(theirs) = peer.committed.filter(is_forked) {
-            return Some(Conflict::EntriesDiffer(theirs.index().min(ours.index())));
+            return Some(Conflict::EntriesDiffer(theirs.index.min(ours.index)));
         }
         (raft_accepts && peer.history.excludes(tip, ours))
-            .then_some(Conflict::LacksCommitted(peer.role, ours.index()))
+            .then_some(Conflict::LacksCommitted(peer.role, ours.index))
     }
 }
 
@@ -165,7 +151,7 @@ mod tests {
     fn history(terms: &[(u64, u64, (u64, u64))]) -> History {
         let mut history = History::default();
         for &(term, nonce, (before, index)) in terms {
-            let follows = Some(log_id(before, index));
+            let follows = Some(LogId::new(before, index));
             history.insert(term, TermStart { nonce, follows });
         }
         history
@@ -175,12 +161,12 @@ mod tests {
     fn compare(role: Role, (term, index): (u64, u64), theirs: History) -> Option<Conflict> {
         let local = Local {
             term: 3,
-            committed: Some(log_id(3, 20)),
-            last: Some(log_id(3, 25)),
+            committed: Some(LogId::new(3, 20)),
+            last: Some(LogId::new(3, 25)),
         };
         let peer = Announcement {
             role,
-            committed: Some(log_id(term, index)),
+            committed: Some(LogId::new(term, index)),
             history: theirs,
         };
         history(&[(3, 33, (1, 10))]).conflict(local, &peer)
@@ -214,7 +200,7 @@ mod tests {
 
     #[test]
     fn a_peer_that_would_overwrite_committed_entries_is_refused_in_that_role() {
-        let last = Some(log_id(4, 30));
+        let last = Some(LogId::new(4, 30));
         for role in [leader(4), Role::Candidate { last }] {
             let found = compare(role, (1, 10), history(&[(4, 44, (3, 19))])).unwrap();
             assert!(found.applies_to(role) && !found.applies_to(leader(5)));

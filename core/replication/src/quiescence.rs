@@ -1,0 +1,353 @@
+//! Decides when an idle group stops its Raft timers, and when it must start them again (docs/design/replication.md).
+//!
+//! A quiescent group sends no heartbeats and holds no elections. Instead, its leader's node sends each peer one *coalesced
+//! heartbeat* that lists the last entry of every such group. Reads and writes do not depend on it: a leader that wakes serves
+//! nothing until a quorum has acknowledged it again.
+//!
+//! | replica | becomes quiescent when | wakes when |
+//! |---|---|---|
+//! | leader | it is idle, and every member has its whole log | a request or a peer's message arrives, or it is partitioned |
+//! | follower | a coalesced heartbeat lists its last entry | those heartbeats stop or omit the entry, or an append arrives |
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use polyfs_schema::ids::{GroupId, NodeId};
+use polyfs_schema::limits::{RAFT_ELECTION_MAX, RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
+use polyfs_schema::time::Instant;
+
+use crate::ids::LogId;
+
+/// Up to this many replicas cost a node little, and serve their first request a round trip sooner if they stay awake.
+const FEW_REPLICAS: usize = 8;
+/// From this many replicas on, reporting them to the master is most of an idle node's work.
+const MANY_REPLICAS: usize = 100;
+/// A replica hibernates after it has been quiescent for this long. Raft then forgets its leader's lease (P2), which has expired
+/// long before.
+pub const HIBERNATE_AFTER: Duration = RAFT_ELECTION_MAX.saturating_mul(3);
+
+/// A replica's Raft state.
+#[derive(Clone, Copy, Debug)]
+pub struct ReplicaStatus {
+    /// Whether it is the leader.
+    pub is_leader: bool,
+    /// Its current term.
+    pub term: u64,
+    /// Whether it has begun to transfer its leadership of that term.
+    pub has_transferred: bool,
+    /// Whether a membership change is in progress.
+    pub is_joint: bool,
+    /// The last entry that it has applied.
+    pub applied: Option<LogId>,
+    /// The index of the last entry in its log.
+    pub last_index: Option<u64>,
+}
+
+/// A leader's view of another member.
+#[derive(Clone, Copy, Debug)]
+pub struct MemberProgress {
+    /// The last entry that the member has acknowledged.
+    pub matched: Option<LogId>,
+    /// The age of the last heartbeat that it has acknowledged.
+    pub heartbeat_age: Option<Duration>,
+}
+
+impl ReplicaStatus {
+    fn has_applied_all(&self) -> bool {
+        self.last_index == self.applied.map(|id| id.index)
+    }
+
+    /// Whether this replica leads, and has nothing left to send to the `others`.
+    pub fn leader_may_quiesce(&self, mut others: impl Iterator<Item = MemberProgress>) -> bool {
+        let is_recent = |age| age < 2 * RAFT_HEARTBEAT;
+        self.is_leader
+            && !self.has_transferred
+            && !self.is_joint
+            && self.applied.is_some()
+            && self.has_applied_all()
+            && others
+                .all(|it| it.matched == self.applied && it.heartbeat_age.is_some_and(is_recent))
+    }
+
+    /// Whether this replica follows, and its log ends with `last` and is applied. A replica that is held back stays awake: it
+    /// campaigns, which wakes its leader.
+    #[must_use]
+    pub fn follower_may_quiesce(&self, last: LogId, is_held_back: bool) -> bool {
+        !self.is_leader
+            && !is_held_back
+            && self.term == last.term
+            && self.applied == Some(last)
+            && self.has_applied_all()
+    }
+
+    /// Whether a quiescent replica may drop its Raft instance, once its log is durable. Raft would forget a leadership transfer.
+    #[must_use]
+    pub fn may_hibernate(&self, quiescent_since: Instant, now: Instant) -> bool {
+        !self.has_transferred
+            && now.since(quiescent_since) >= HIBERNATE_AFTER
+            && self.has_applied_all()
+    }
+}
+
+/// The last entry of each quiescent group that one node leads and another follows. `L` is the log ID of the wire format.
+pub type Heartbeat<L> = BTreeMap<GroupId, L>;
+
+/// The quiescent groups whose leaders are on one peer.
+#[derive(Debug)]
+struct Followed<L> {
+    last_heartbeat: Instant,
+    groups: Heartbeat<L>,
+}
+
+impl<L> Followed<L> {
+    fn is_live(&self, now: Instant) -> bool {
+        now.since(self.last_heartbeat) < RAFT_ELECTION_MIN
+    }
+}
+
+/// The quiescent replicas of one node.
+#[derive(Debug)]
+pub struct Quiescence<L> {
+    replicas: usize,
+    quiescent: usize,
+    /// The groups that this node leads, by the nodes of their followers.
+    led: BTreeMap<NodeId, Heartbeat<L>>,
+    /// The groups that this node follows, by the nodes of their leaders.
+    followed: BTreeMap<NodeId, Followed<L>>,
+}
+
+impl<L> Default for Quiescence<L> {
+    fn default() -> Self {
+        Self {
+            replicas: 0,
+            quiescent: 0,
+            led: BTreeMap::new(),
+            followed: BTreeMap::new(),
+        }
+    }
+}
+
+impl<L: Copy + Eq> Quiescence<L> {
+    /// Sets the number of replicas on the node.
+    pub const fn set_replica_count(&mut self, replicas: usize) {
+        self.replicas = replicas;
+    }
+
+    /// Whether the node has enough replicas for its leaders to quiesce.
+    #[must_use]
+    pub const fn is_worthwhile(&self) -> bool {
+        self.replicas > FEW_REPLICAS
+    }
+
+    /// Whether the node has many replicas, and nine in ten are quiescent.
+    #[must_use]
+    pub const fn is_mostly_quiescent(&self) -> bool {
+        self.replicas >= MANY_REPLICAS && self.quiescent * 10 >= self.replicas * 9
+    }
+
+    /// Lists a group that this node leads in the heartbeats to the nodes of its `followers`.
+    pub fn lead(&mut self, group: GroupId, last: L, followers: &[NodeId]) {
+        for node in followers {
+            self.led.entry(*node).or_default().insert(group, last);
+        }
+    }
+
+    /// Makes a group depend on the heartbeats from the node of its `leader`.
+    pub fn follow(&mut self, group: GroupId, last: L, leader: NodeId) {
+        self.followed_on(leader).groups.insert(group, last);
+    }
+
+    /// Counts a replica whose timers have stopped.
+    pub const fn quiesced(&mut self) {
+        self.quiescent += 1;
+    }
+
+    /// Forgets a quiescent replica whose timers run again.
+    ///
+    /// # Panics
+    /// Without a matching [`Self::quiesced`].
+    pub fn woke(&mut self, group: GroupId) {
+        assert!(self.quiescent > 0, "only a quiescent replica wakes");
+        self.quiescent -= 1;
+        for groups in self.led.values_mut() {
+            groups.remove(&group);
+        }
+        for followed in self.followed.values_mut() {
+            followed.groups.remove(&group);
+        }
+    }
+
+    /// The heartbeat for each peer.
+    pub fn heartbeats(&mut self) -> BTreeMap<NodeId, Heartbeat<L>> {
+        self.led.retain(|_, groups| !groups.is_empty());
+        self.led.clone()
+    }
+
+    /// Records a peer's heartbeat. Returns the groups that must wake, because it no longer lists their last entry.
+    pub fn receive(
+        &mut self,
+        from: NodeId,
+        heartbeat: &Heartbeat<L>,
+        now: Instant,
+    ) -> Vec<GroupId> {
+        let followed = self.followed_on(from);
+        followed.last_heartbeat = now;
+        let is_stale = |(group, last): &(&GroupId, &L)| heartbeat.get(group) != Some(last);
+        followed
+            .groups
+            .iter()
+            .filter(is_stale)
+            .map(|(group, _)| *group)
+            .collect()
+    }
+
+    /// The groups of a peer's heartbeat that are not quiescent here.
+    #[must_use]
+    pub fn still_awake(&self, from: NodeId, mut heartbeat: Heartbeat<L>) -> Heartbeat<L> {
+        if let Some(followed) = self.followed.get(&from) {
+            heartbeat.retain(|group, _| !followed.groups.contains_key(group));
+        }
+        heartbeat
+    }
+
+    /// The groups that must wake, because their leader's node has sent no heartbeat for a whole leader lease.
+    #[must_use]
+    pub fn expired(&self, now: Instant) -> Vec<GroupId> {
+        let expired = self.followed.values().filter(|it| !it.is_live(now));
+        expired.flat_map(|it| it.groups.keys().copied()).collect()
+    }
+
+    /// Whether a quiescent follower's leader still holds its lease. The follower must not vote meanwhile.
+    #[must_use]
+    pub fn has_live_leader(&self, group: GroupId, now: Instant) -> bool {
+        let mut followed = self.followed.values();
+        followed.any(|it| it.groups.contains_key(&group) && it.is_live(now))
+    }
+
+    fn followed_on(&mut self, node: NodeId) -> &mut Followed<L> {
+        self.followed.entry(node).or_insert_with(|| Followed {
+            last_heartbeat: Instant::default(),
+            groups: Heartbeat::new(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rng::Rng;
+
+    const LAST: LogId = LogId::new(3, 20);
+    const IDLE_LEADER: ReplicaStatus = ReplicaStatus {
+        is_leader: true,
+        term: 3,
+        has_transferred: false,
+        is_joint: false,
+        applied: Some(LAST),
+        last_index: Some(20),
+    };
+    const CAUGHT_UP: MemberProgress = MemberProgress {
+        matched: Some(LAST),
+        heartbeat_age: Some(RAFT_HEARTBEAT),
+    };
+
+    #[test]
+    fn a_leader_quiesces_only_with_nothing_left_to_send() {
+        let may = |change: fn(&mut ReplicaStatus, &mut MemberProgress)| {
+            let (mut status, mut member) = (IDLE_LEADER, CAUGHT_UP);
+            change(&mut status, &mut member);
+            status.leader_may_quiesce([CAUGHT_UP, member].into_iter())
+        };
+        assert!(may(|_, _| {}));
+        assert!(!may(|status, _| status.is_leader = false));
+        assert!(!may(|status, _| status.has_transferred = true));
+        assert!(!may(|status, _| status.is_joint = true));
+        assert!(!may(|status, _| status.last_index = Some(21)));
+        assert!(!may(|_, member| member.matched = Some(LogId::new(3, 19))));
+        assert!(!may(
+            |_, member| member.heartbeat_age = Some(RAFT_HEARTBEAT * 2)
+        ));
+        assert!(!may(|_, member| member.heartbeat_age = None));
+    }
+
+    #[test]
+    fn a_follower_quiesces_only_at_its_leaders_last_entry() {
+        let follower = ReplicaStatus {
+            is_leader: false,
+            ..IDLE_LEADER
+        };
+        assert!(follower.follower_may_quiesce(LAST, false));
+        assert!(!follower.follower_may_quiesce(LAST, true));
+        assert!(!follower.follower_may_quiesce(LogId::new(3, 21), false));
+        assert!(
+            !ReplicaStatus {
+                term: 4,
+                ..follower
+            }
+            .follower_may_quiesce(LAST, false)
+        );
+        assert!(!IDLE_LEADER.follower_may_quiesce(LAST, false));
+    }
+
+    #[test]
+    fn hibernation_waits_out_the_lease_and_never_follows_a_transfer() {
+        let (since, due) = (Instant(0), Instant(0) + HIBERNATE_AFTER);
+        let transferred = ReplicaStatus {
+            has_transferred: true,
+            ..IDLE_LEADER
+        };
+        assert!(IDLE_LEADER.may_hibernate(since, due));
+        assert!(!IDLE_LEADER.may_hibernate(Instant(1), due));
+        assert!(!transferred.may_hibernate(since, due));
+    }
+
+    /// One node leads six groups, another follows them, and heartbeats get lost.
+    #[test]
+    fn a_follower_has_a_live_leader_exactly_while_a_recent_heartbeat_lists_it() {
+        let (leader_node, follower_node) = (NodeId(1), NodeId(2));
+        for seed in polyfs_seeds::wanted(0..100) {
+            let (mut rng, mut now) = (Rng::new(seed), Instant(0));
+            let (mut leader, mut follower) = (Quiescence::default(), Quiescence::default());
+            let (mut led, mut delivered) = (Heartbeat::new(), (now, Heartbeat::new()));
+            for step in 0..200_u64 {
+                now = now + RAFT_ELECTION_MIN / 4;
+                let group = GroupId(rng.below(6));
+                if led.remove(&group).is_some() {
+                    leader.woke(group);
+                }
+                if rng.one_in(2) {
+                    leader.lead(group, step, &[follower_node]);
+                    leader.quiesced();
+                    led.insert(group, step);
+                }
+                let heartbeat = leader.heartbeats().remove(&follower_node);
+                assert_eq!(heartbeat.clone().unwrap_or_default(), led, "seed {seed}");
+                if let Some(heartbeat) = heartbeat.filter(|_| rng.one_in(3)) {
+                    delivered = (now, heartbeat.clone());
+                    for stale in follower.receive(leader_node, &heartbeat, now) {
+                        follower.woke(stale);
+                    }
+                    for (group, last) in follower.still_awake(leader_node, heartbeat) {
+                        follower.follow(group, last, leader_node);
+                        follower.quiesced();
+                    }
+                }
+                let is_recent = now.since(delivered.0) < RAFT_ELECTION_MIN;
+                for group in (0..6).map(GroupId) {
+                    let is_listed = is_recent && delivered.1.contains_key(&group);
+                    assert_eq!(
+                        follower.has_live_leader(group, now),
+                        is_listed,
+                        "seed {seed}"
+                    );
+                }
+                for expired in follower.expired(now) {
+                    follower.woke(expired);
+                }
+                let quiescent = if is_recent { delivered.1.len() } else { 0 };
+                assert_eq!(follower.quiescent, quiescent, "seed {seed}");
+            }
+        }
+    }
+}
