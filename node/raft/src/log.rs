@@ -20,7 +20,7 @@ use polyfs_store::extent_ref::ExtentRef;
 use polyfs_store::state::StoreError;
 use polyfs_store::wal::{Found, GroupState, LogEntry, LogError, PayloadRef, Record, Standing};
 
-use super::log_driver::{SharedLog, StagedEntry, Waiter};
+use super::log_driver::{NewEntry, SharedLog, StagedEntry, Waiter};
 use super::types::{
     Entry, LogId, Membership, StoredMembership, TypeConfig, Vote, join_entry, log_id, split_entry,
     term_of,
@@ -30,6 +30,16 @@ use super::types::{
 const APPEND_BYTES_MAX: usize = 1 << 20;
 /// Entries that are read at once for apply.
 const READ_BYTES_MAX: usize = 8 << 20;
+
+/// The entries of a range, as of one moment.
+struct Lookup {
+    /// The entries in the index.
+    found: Vec<Found>,
+    /// The entries after them, which are not in the index yet.
+    staged: Vec<StagedEntry>,
+    /// For each of `found`, its extent's payload if that is cached.
+    bulk: Vec<Option<Bytes>>,
+}
 
 /// The log of one group on this node.
 pub struct GroupLog<R: Runtime> {
@@ -153,7 +163,7 @@ impl<R: Runtime> GroupLog<R> {
 
     /// The checksum of an entry's head; `None` unless the log has a readable entry with that id.
     pub(super) async fn head_checksum(&self, id: LogId) -> Option<u32> {
-        let (found, ..) = self
+        let Lookup { found, .. } = self
             .look(id.index()..id.index().checked_add(1)?, READ_BYTES_MAX)
             .ok()?;
         let reader = self.shared.reader().clone();
@@ -173,7 +183,11 @@ impl<R: Runtime> GroupLog<R> {
     ) -> Result<Vec<Entry>, io::Error> {
         // A purged entry's place may be written anew between looking and loading: then look again.
         for _ in 0..3 {
-            let (found, staged, extents) = self.look(range.clone(), bytes_max)?;
+            let Lookup {
+                found,
+                staged,
+                bulk,
+            } = self.look(range.clone(), bytes_max)?;
             let located: Vec<_> = found
                 .iter()
                 .filter_map(|one| match one {
@@ -192,8 +206,13 @@ impl<R: Runtime> GroupLog<R> {
             };
             match loaded {
                 Ok(entries) => {
-                    let all = self.assemble(entries, staged, extents, bytes_max).await?;
+                    let all = self.assemble(entries, staged, bulk, bytes_max).await?;
                     if let Some(all) = all {
+                        let is_requested = |entry: &Entry| range.contains(&entry.log_id.index());
+                        assert!(
+                            all.iter().all(is_requested),
+                            "a read returns only entries of its range"
+                        );
                         return Ok(all);
                     }
                 }
@@ -213,15 +232,7 @@ impl<R: Runtime> GroupLog<R> {
     }
 
     /// What is known of a range, under the lock: indexed entries, and those still waiting for their payloads.
-    #[expect(
-        clippy::type_complexity,
-        reason = "three lists of one look, taken apart at once"
-    )]
-    fn look(
-        &self,
-        range: Range<u64>,
-        bytes_max: usize,
-    ) -> Result<(Vec<Found>, Vec<StagedEntry>, Vec<Option<Bytes>>), io::Error> {
+    fn look(&self, range: Range<u64>, bytes_max: usize) -> Result<Lookup, io::Error> {
         let books = self.shared.books();
         let known = books
             .index
@@ -261,7 +272,11 @@ impl<R: Runtime> GroupLog<R> {
             books.bulk(self.group, index, term)
         });
         let bulk = bulk.collect();
-        Ok((found, staged, bulk))
+        Ok(Lookup {
+            found,
+            staged,
+            bulk,
+        })
     }
 
     /// Entries with their payloads; none when one of them went meanwhile: look again.
@@ -272,6 +287,11 @@ impl<R: Runtime> GroupLog<R> {
         bulk: Vec<Option<Bytes>>,
         bytes_max: usize,
     ) -> Result<Option<Vec<Entry>>, io::Error> {
+        assert_eq!(
+            stored.len(),
+            bulk.len(),
+            "every entry that was found is loaded"
+        );
         let mut entries = Vec::with_capacity(stored.len() + staged.len());
         let mut bytes = 0;
         for (one, bulk) in stored.into_iter().zip(bulk) {
@@ -320,7 +340,7 @@ impl<R: Runtime> GroupLog<R> {
         let mut memberships = vec![applied.membership().clone()];
         let mut next = applied.log_id().map_or(0, |id| id.index() + 1);
         loop {
-            let (found, _, _) = self.look(next..u64::MAX, READ_BYTES_MAX)?;
+            let Lookup { found, .. } = self.look(next..u64::MAX, READ_BYTES_MAX)?;
             let reader = self.shared.reader().clone();
             let runtime = self.shared.runtime();
             let loaded = runtime.blocking(Lane::Read, move || reader.load(found));
@@ -442,6 +462,13 @@ impl<R: Runtime> RaftLogStorage<TypeConfig<R>> for GroupLog<R> {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        // openraft starts from the saved vote, and saves only greater ones.
+        let (term, saved_term) = (vote.leader_id.term, self.term());
+        assert!(term >= saved_term, "a replica's term never decreases");
+        assert!(
+            vote.committed || term > saved_term,
+            "a replica votes once in a term"
+        );
         let bytes: Bytes = VoteRecord(*vote).to_stored().into();
         let record = Record::Vote {
             group: self.group,
@@ -488,12 +515,13 @@ impl<R: Runtime> RaftLogStorage<TypeConfig<R>> for GroupLog<R> {
     {
         let split = |entry: Entry| {
             let (head, payload) = split_entry(&entry);
-            (
-                entry.log_id.index(),
-                entry.log_id.committed_leader_id().term,
+            let (index, term) = (entry.log_id.index(), term_of(entry.log_id));
+            NewEntry {
+                index,
+                term,
                 head,
                 payload,
-            )
+            }
         };
         let entries = entries.into_iter().map(split).collect();
         let appended = self

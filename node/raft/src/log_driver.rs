@@ -119,6 +119,14 @@ struct Stored<R: Runtime> {
 /// One for each entry of an append, where its payload has an extent.
 type Pins = VecDeque<Option<Pin>>;
 
+/// An entry to be appended.
+pub(super) struct NewEntry {
+    pub(super) index: u64,
+    pub(super) term: u64,
+    pub(super) head: Bytes,
+    pub(super) payload: Bytes,
+}
+
 /// An entry that is not in the index yet.
 #[derive(Clone)]
 pub(super) struct StagedEntry {
@@ -294,13 +302,13 @@ impl<R: Runtime> SharedLog<R> {
     pub(super) fn append(
         &self,
         group: GroupId,
-        entries: Vec<(u64, u64, Bytes, Bytes)>,
+        entries: Vec<NewEntry>,
         waiter: Waiter<R>,
     ) -> Result<(), LogError> {
         let mut books = self.books();
         let large = entries
             .iter()
-            .any(|entry| entry.3.len() >= EXTENT_PAYLOAD_BYTES_MIN);
+            .any(|entry| entry.payload.len() >= EXTENT_PAYLOAD_BYTES_MIN);
         // Behind what waits already.
         if large || books.staged_entries.contains_key(&group) {
             books.stage(group, entries, waiter);
@@ -310,22 +318,21 @@ impl<R: Runtime> SharedLog<R> {
         }
         let mut ticket = books.last_ticket;
         let mut entries = entries.into_iter();
-        while let Some((index, term, head, payload)) = entries.next() {
+        while let Some(entry) = entries.next() {
             if books.is_full() {
                 // It waits, and so does what comes behind it: a full log ends no replica (P10).
-                let rest = std::iter::once((index, term, head, payload)).chain(entries);
+                let rest = std::iter::once(entry).chain(entries);
                 books.stage(group, rest.collect(), waiter);
                 drop(books);
                 self.inner.work.ring();
                 self.inner.bulk_work.ring();
                 return Ok(());
             }
-            let payload = in_log(payload);
             let entry = LogEntry {
-                index,
-                term,
-                head,
-                payload,
+                index: entry.index,
+                term: entry.term,
+                head: entry.head,
+                payload: in_log(entry.payload),
             };
             ticket = books.push(Record::Entry { group, entry })?;
         }
@@ -443,14 +450,14 @@ impl<R: Runtime> SharedLog<R> {
 }
 
 impl<R: Runtime> Books<R> {
-    fn stage(&mut self, group: GroupId, entries: Vec<(u64, u64, Bytes, Bytes)>, waiter: Waiter<R>) {
+    fn stage(&mut self, group: GroupId, entries: Vec<NewEntry>, waiter: Waiter<R>) {
         self.next_stage += 1;
         let stage = self.next_stage;
-        let entry = |(index, term, head, payload)| StagedEntry {
-            index,
-            term,
-            head,
-            payload,
+        let entry = |entry: NewEntry| StagedEntry {
+            index: entry.index,
+            term: entry.term,
+            head: entry.head,
+            payload: entry.payload,
             stage,
         };
         let entries: VecDeque<_> = entries.into_iter().map(entry).collect();
@@ -494,6 +501,11 @@ impl<R: Runtime> Books<R> {
     /// The same for one; false when there is no room for all of it.
     fn index_stored(&mut self, stored: &mut Stored<R>) -> Result<bool, LogError> {
         let group = stored.append.group;
+        assert_eq!(
+            stored.pins.len(),
+            stored.append.entries.len(),
+            "pins and entries advance together"
+        );
         while let Some(entry) = stored.append.entries.front() {
             let here = self.staged_entries.get_mut(&group);
             let current = here.and_then(|here| here.get(&entry.index));
@@ -529,8 +541,14 @@ impl<R: Runtime> Books<R> {
             None => in_log(payload),
             Some(pin) => {
                 let extent = pin.extent();
+                assert_eq!(
+                    extent.bytes as usize,
+                    payload.len(),
+                    "an entry points to the extent of its own payload"
+                );
                 self.keep_bulk(group, index, term, payload);
-                self.pins.insert(extent, pin);
+                let earlier = self.pins.insert(extent, pin);
+                assert!(earlier.is_none(), "an extent belongs to one record");
                 PayloadRef::Extent(SyncedExtent::after_sync(extent))
             }
         };
@@ -721,6 +739,11 @@ impl<R: Runtime> Inner<R> {
     /// Appends go on whose payloads found room. The others wait for it: it ends no replica, and a leader goes on without
     /// this one if it can (P10).
     async fn payloads_written(&self, staged: VecDeque<Staged<R>>, pins: Vec<Option<Pins>>) {
+        assert_eq!(
+            staged.len(),
+            pins.len(),
+            "every staged append is stored or waits"
+        );
         let (mut waiting, mut groups) = (VecDeque::new(), BTreeSet::new());
         let all_stored;
         {

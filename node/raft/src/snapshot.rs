@@ -196,9 +196,24 @@ async fn send_pieces<R: Runtime>(
         let read = network.log.runtime().blocking(Lane::Read, read).await;
         let (read_to, next) = read.map_err(Broken::Source)?;
         cursor = read_to;
-        let Some((pairs, chunks, payload)) = next else {
+        let Some(Piece {
+            pairs,
+            chunks,
+            payload,
+        }) = next
+        else {
             break cursor.pieces;
         };
+        assert!(
+            cursor.pieces > there,
+            "a piece that the receiver has is not sent again"
+        );
+        let listed: usize = chunks.iter().map(|(_, _, bytes)| *bytes as usize).sum();
+        assert_eq!(
+            listed,
+            payload.iter().map(Bytes::len).sum::<usize>(),
+            "a piece's payload holds exactly its chunk ranges"
+        );
         let piece = SnapshotPiece {
             last: meta.last_log_id,
             number: cursor.pieces - 1,
@@ -263,7 +278,13 @@ async fn send_piece<R: Runtime>(
     }
 }
 
-type Piece = (Vec<(Bytes, Bytes)>, Vec<(Bytes, u64, u32)>, Vec<Bytes>);
+/// The content of a [`SnapshotPiece`], and its frame's payload.
+#[derive(Default, PartialEq)]
+struct Piece {
+    pairs: Vec<(Bytes, Bytes)>,
+    chunks: Vec<(Bytes, u64, u32)>,
+    payload: Vec<Bytes>,
+}
 
 /// How far a view has been read: all keys, then all chunks. The same state always falls into the same pieces.
 #[derive(Default)]
@@ -321,7 +342,10 @@ impl Cursor {
                 let pairs = pairs
                     .into_iter()
                     .map(|(key, value)| (key.into(), value.into()));
-                return Ok(Some((pairs.collect(), vec![], vec![])));
+                return Ok(Some(Piece {
+                    pairs: pairs.collect(),
+                    ..Piece::default()
+                }));
             }
             self.in_chunks = true;
             self.from.clear();
@@ -359,7 +383,11 @@ impl Cursor {
                 bytes += PAGE_BYTES;
             }
         }
-        Ok((!chunks.is_empty()).then_some((vec![], chunks, payload)))
+        Ok((!chunks.is_empty()).then_some(Piece {
+            pairs: vec![],
+            chunks,
+            payload,
+        }))
     }
 }
 
@@ -482,6 +510,10 @@ impl<R: Runtime> Stage<R> {
         if staging.pieces != piece.number {
             return Ok(staging.pieces);
         }
+        assert!(
+            !self.closed.load(Ordering::Relaxed),
+            "a destroyed replica stages no snapshot"
+        );
         let _turn = self.state.turn().await;
         let mut batch = self.state.db().begin()?;
         take_in(&mut batch.lineage(staging.lineage)?, &piece, payload)?;

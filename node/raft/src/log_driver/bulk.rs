@@ -125,6 +125,10 @@ impl<R: Runtime> Books<R> {
     /// waiting for room.
     pub(super) fn take_staged(&mut self) -> VecDeque<Staged<R>> {
         let count = self.next_round();
+        assert!(
+            count > 0 || self.staged.is_empty(),
+            "every round takes a staged append"
+        );
         let mut staged: VecDeque<_> = self.staged.drain(..count).collect();
         for append in &mut staged {
             let here = self.staged_entries.get(&append.group);
@@ -183,5 +187,14 @@ impl<R: Runtime> Books<R> {
                 self.bulk_bytes -= old.payload.len();
             }
         }
+        assert_eq!(
+            self.bulk.len(),
+            self.bulk_order.len(),
+            "every cached payload is in the eviction order once"
+        );
+        assert!(
+            self.bulk_bytes <= BULK_BYTES_MAX,
+            "the payload cache is bounded"
+        );
     }
 }

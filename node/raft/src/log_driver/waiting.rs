@@ -154,6 +154,12 @@ impl<R: Runtime> Books<R> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
         }
+        debug_assert!(
+            self.staged_entries
+                .values()
+                .all(|entries| !entries.is_empty()),
+            "only groups with staged entries are listed"
+        );
         let (sender, told) = oneshot::channel();
         if self.staged_entries.is_empty() || self.no_room {
             self.wait(self.last_ticket, Waiter::Told(sender));

@@ -133,7 +133,16 @@ impl Backlog {
         let bytes = append.bytes();
         self.bytes -= bytes;
         self.entries -= append.entries.len();
-        self.all.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        let total = self.all.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        assert!(total >= bytes, "the node's total includes every backlog");
+        assert!(
+            !self.is_empty() || self.bytes == 0,
+            "an empty backlog has no bytes"
+        );
+        assert!(
+            !self.is_empty() || self.entries == 0,
+            "an empty backlog has no entries"
+        );
         Some(append)
     }
 }

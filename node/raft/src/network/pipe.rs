@@ -486,6 +486,14 @@ where
     }
 
     fn send(&mut self, request: &Request<R>) -> Result<(), &'static str> {
+        assert_eq!(
+            request.vote, self.vote,
+            "a stream carries one leadership's appends"
+        );
+        assert!(
+            self.deferred.is_none(),
+            "no append overtakes a deferred one"
+        );
         if falls_silent(&self.log, self.line.ends.group) {
             return Err(DISK_STANDS_STILL);
         }

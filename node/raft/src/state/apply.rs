@@ -70,6 +70,10 @@ impl<R: Runtime> GroupState<R> {
             let ended = self.log.entered(self.group, first.log_id.index()).await;
             let before = ended.map_err(io::Error::other)?;
             let count = entries.partition_point(|(entry, _)| entry.log_id.index() < before);
+            assert!(
+                count > 0,
+                "an entry is applied only after it has left the staging area"
+            );
             let later = entries.split_off(count);
             for (entry, _) in &mut entries {
                 self.find_extent(entry).await?;
@@ -105,6 +109,7 @@ impl<R: Runtime> GroupState<R> {
         while next < entries.len() {
             match self.apply_at_once(&entries[next..next + count]).await {
                 Ok(answers) => {
+                    assert_eq!(answers.len(), count, "every applied entry has one response");
                     (next, count) = (next + count, entries.len() - next - count);
                     for (applied, responder) in answers.into_iter().zip(&mut responders) {
                         if let Some(responder) = responder {
@@ -139,8 +144,18 @@ impl<R: Runtime> GroupState<R> {
         let _turn = self.shared.turn().await;
         self.not_ended()?;
         let mut record = self.record();
+        let before = record.applied;
         let answers = self.commit(entries, &mut record)?;
-        *self.record.lock() = record;
+        assert_eq!(
+            record.applied,
+            entries.last().map(|entry| entry.log_id),
+            "a commit records its last entry as applied"
+        );
+        let replaced = std::mem::replace(&mut *self.record.lock(), record);
+        assert_eq!(
+            replaced.applied, before,
+            "only the holder of the commit lock advances the applied entry"
+        );
         self.shared.mark_changed();
         Ok(answers)
     }

@@ -124,7 +124,12 @@ impl<R: Runtime> SharedState<R> {
         let made = self.inner.runtime.blocking(Lane::Checkpoint, move || {
             plan.commit(|group| synced.get(&group).copied().unwrap_or(0))
         });
-        Ok((made.await?, durable))
+        let made = made.await?;
+        assert!(
+            made.applied.keys().eq(durable.keys()),
+            "exactly the checkpointed groups are reported as durable"
+        );
+        Ok((made, durable))
     }
 
     /// Says what is durable of each replica. One that was removed meanwhile, or has another in its place, is not spoken
