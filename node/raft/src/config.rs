@@ -1,6 +1,6 @@
-//! openraft's settings: those of P2, and the rest.
+//! openraft's configuration, including the settings that P2 requires.
 //!
-//! Owns the one configuration that every group runs with. Deliberately not for users to choose.
+//! Every group uses the same one, and users cannot change it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,9 +9,9 @@ use openraft::{Config, SnapshotPolicy};
 use polyfs_schema::limits;
 use polyfs_schema::planted;
 
-/// So many entries are written under one acknowledgement: with all the log has in it, payloads of just under
-/// [`EXTENT_PAYLOAD_BYTES_MIN`](limits::EXTENT_PAYLOAD_BYTES_MIN) each. The log makes room only for what is committed, and an
-/// append that is longer than the log would never be.
+/// The most entries under one acknowledgement. Each may have an inline payload of almost
+/// [`EXTENT_PAYLOAD_BYTES_MIN`](limits::EXTENT_PAYLOAD_BYTES_MIN). The log can purge only committed entries, so an
+/// append larger than the log would never commit.
 const APPEND_ENTRIES_MAX: u64 = 16;
 
 fn millis(span: Duration) -> u64 {
@@ -21,7 +21,7 @@ fn millis(span: Duration) -> u64 {
 /// The configuration of every group.
 ///
 /// # Panics
-/// When a setting that P2 demands is not as it demands.
+/// If a setting violates P2.
 #[must_use]
 pub fn config() -> Arc<Config> {
     let append_entries_max = if planted!("appends_of_any_length") {
@@ -32,19 +32,20 @@ pub fn config() -> Arc<Config> {
     let config = Config {
         cluster_name: "polyfs".into(),
         heartbeat_interval: millis(limits::RAFT_HEARTBEAT),
-        // A follower stands by its leader for openraft's *maximum* after it last heard of it, and only then waits for a
-        // timeout drawn between the two: an election begins between 1.5 and 2 minima of ours, at most our maximum.
+        // A follower honours its leader's lease for openraft's *maximum* after the last contact, and then waits for a
+        // random timeout between the two. An election therefore begins after 1.5 to 2 times our minimum, which is at
+        // most our maximum.
         election_timeout_min: millis(limits::RAFT_ELECTION_MIN) / 2,
         election_timeout_max: millis(limits::RAFT_ELECTION_MIN),
         enable_leader_restore: Some(planted!("leader_restored")),
         enable_pre_vote: Some(true),
-        // Snapshots are views of the state, not built ahead; what may be purged the node decides after a checkpoint.
+        // Snapshots are views of the state, taken on demand. The node decides what to purge after each checkpoint.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
-        // A snapshot is bounded by its own progress, not by a clock.
+        // A transfer fails when it stops making progress, not after a fixed time.
         install_snapshot_timeout: millis(Duration::from_secs(3600)),
         max_payload_entries: 256,
-        // Statistics that nobody reads: 150 KB for each replica by default.
+        // Unused statistics, which take 150 KB per replica by default.
         log_stage_capacity: Some(1),
         api_batch_capacity: append_entries_max,
         max_append_entries: Some(append_entries_max),
@@ -57,16 +58,16 @@ pub fn config() -> Arc<Config> {
     Arc::new(config)
 }
 
-/// For a leader whose consensus is made anew within one process. P2 forbids a restarted one to go on, for it may have lost entries
-/// that it had sent; this one has lost nothing.
-pub(super) fn config_to_go_on() -> Arc<Config> {
+/// The configuration of a leader that resumes from hibernation. P2 forbids a restarted leader to continue its term,
+/// because it may have lost entries that it had sent. This one has lost nothing.
+pub(super) fn config_to_resume() -> Arc<Config> {
     Arc::new(Config {
         enable_leader_restore: Some(true),
         ..Config::clone(&config())
     })
 }
 
-/// P2: what the protocol rests on.
+/// Asserts the settings that P2 relies on.
 fn assert_protocol(config: &Config) {
     assert!(
         config.enable_leader_restore == Some(false) || planted!("leader_restored"),
@@ -74,15 +75,15 @@ fn assert_protocol(config: &Config) {
     );
     assert!(
         config.enable_pre_vote == Some(true),
-        "a replica asks before it campaigns (P2)"
+        "every campaign begins with a pre-vote (P2)"
     );
     assert!(
         config.allow_log_reversion != Some(true),
-        "a log that went back is a broken promise (P2)"
+        "a follower's log must never go back (P2)"
     );
     assert!(
         config.enable_tick && config.enable_heartbeat && config.enable_elect,
-        "groups elect and hold leaders by themselves"
+        "timers, heartbeats and elections are enabled"
     );
 }
 

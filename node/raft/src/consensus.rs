@@ -1,8 +1,7 @@
-//! A replica's openraft, which is shut down while its group stays quiet, and made anew when it wakes.
+//! A replica's openraft instance, which is shut down while the replica hibernates and recreated when it wakes.
 //!
-//! Owns which instance is the present one, and what is told of the replica meanwhile. An instance keeps up to 2 MB of queues
-//! however little it has to do. Log, state and vote are not openraft's and stay as they are, so for the group nothing has happened:
-//! a leader goes on in its term. When that may be done is [`super::quiet`]'s to say.
+//! An instance keeps up to 2 MB of queues even when idle. The log, state and vote are outside it, so hibernation is
+//! invisible to the group and a leader continues its term. [`super::quiescence`] decides when to hibernate.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,21 +20,21 @@ use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::ReplicaId;
 use polyfs_schema::planted;
 
-use super::config::{config, config_to_go_on};
+use super::config::{config, config_to_resume};
 use super::log::GroupLog;
 use super::network::Networks;
 use super::state::GroupState;
 use super::types::TypeConfig;
 
-/// openraft, as a group uses it.
+/// The openraft instance of a replica.
 pub type Raft<R> = openraft::Raft<TypeConfig<R>, GroupState<R>>;
-/// What consensus tells of a replica.
+/// A replica's Raft metrics.
 pub type Metrics<R> = WatchReceiverOf<TypeConfig<R>, RaftMetrics<TypeConfig<R>>>;
-/// The part of it that changes seldom.
+/// The metrics that rarely change.
 pub type Roles<R> = WatchReceiverOf<TypeConfig<R>, RaftServerMetrics<TypeConfig<R>>>;
 type Failure<R> = Fatal<TypeConfig<R>>;
 
-/// What an instance is made of.
+/// The inputs for creating an instance.
 pub(super) struct Parts<R: Runtime> {
     pub(super) id: ReplicaId,
     pub(super) log: GroupLog<R>,
@@ -49,21 +48,21 @@ impl<R: Runtime> Parts<R> {
         Raft::new(self.id.0, config(), networks, log, state).await
     }
 
-    /// The instance after one that was shelved, once it tells the truth of itself.
-    async fn go_on(&self, led: bool) -> Result<Raft<R>, Failure<R>> {
+    /// Creates the instance after a hibernation, and waits until its metrics are valid.
+    async fn recreate(&self, led: bool) -> Result<Raft<R>, Failure<R>> {
         let (networks, state) = ((self.networks)(), self.state.clone());
-        let config = if led { config_to_go_on() } else { config() };
+        let config = if led { config_to_resume() } else { config() };
         let raft = Raft::new(self.id.0, config, networks, self.log.clone(), state).await?;
         raft.with_raft_state(|_| ()).await?;
         Ok(raft)
     }
 }
 
-/// See the module.
+/// The current instance of a replica.
 pub(super) struct Consensus<R: Runtime> {
     parts: Parts<R>,
-    present: Mutex<Present<R>>,
-    /// Held while an instance is made or shut down: two never run.
+    current: Mutex<Current<R>>,
+    /// Held while an instance is created or shut down, so that two never run at once.
     turn: futures::lock::Mutex<()>,
     beats: AtomicBool,
     /// Dropped when it is closed.
@@ -71,13 +70,13 @@ pub(super) struct Consensus<R: Runtime> {
     closed: Shared<oneshot::Receiver<()>>,
 }
 
-struct Present<R: Runtime> {
+struct Current<R: Runtime> {
     raft: Arc<Raft<R>>,
-    /// While `raft` is shut down for a time: what it told last.
-    shelved: Option<Told<R>>,
+    /// The last metrics, while `raft` is shut down for hibernation.
+    hibernated: Option<LastMetrics<R>>,
 }
 
-type Told<R> = (
+type LastMetrics<R> = (
     WatchSenderOf<TypeConfig<R>, RaftMetrics<TypeConfig<R>>>,
     Metrics<R>,
 );
@@ -86,17 +85,17 @@ impl<R: Runtime> Consensus<R> {
     /// The first instance of this process.
     pub(super) async fn open(parts: Parts<R>) -> Result<Self, Failure<R>> {
         let mut raft = parts.start(parts.log.clone()).await;
-        if raft.is_err() && parts.state.lacks_room() {
-            // Others may make room, once this node runs; what is committed it hears again from a leader.
+        if raft.is_err() && parts.state.lacks_space() {
+            // Space may be freed once the node runs. A leader will send the commit index again.
             raft = parts
                 .start(parts.log.clone().with_committed_unknown())
                 .await;
         }
-        let (raft, shelved) = (Arc::new(raft?), None);
+        let (raft, hibernated) = (Arc::new(raft?), None);
         let (open, closed) = oneshot::channel();
         Ok(Self {
             parts,
-            present: Mutex::new(Present { raft, shelved }),
+            current: Mutex::new(Current { raft, hibernated }),
             turn: futures::lock::Mutex::new(()),
             beats: AtomicBool::new(true),
             open: Mutex::new(Some(open)),
@@ -104,21 +103,21 @@ impl<R: Runtime> Consensus<R> {
         })
     }
 
-    /// The present instance, which is not shelved while this is held. One that is shelved refuses everything.
+    /// The current instance, which cannot hibernate while the result is held. A hibernated one rejects every call.
     pub(super) fn raft(&self) -> Arc<Raft<R>> {
-        Arc::clone(&self.present.lock().raft)
+        Arc::clone(&self.current.lock().raft)
     }
 
     pub(super) fn metrics(&self) -> Metrics<R> {
-        let present = self.present.lock();
-        match &present.shelved {
+        let current = self.current.lock();
+        match &current.hibernated {
             Some((_, last)) => last.clone(),
-            None => present.raft.metrics(),
+            None => current.raft.metrics(),
         }
     }
 
     pub(super) fn is_shelved(&self) -> bool {
-        self.present.lock().shelved.is_some()
+        self.current.lock().hibernated.is_some()
     }
 
     /// Whether a leader sends heartbeats, in this instance and the next.
@@ -127,28 +126,28 @@ impl<R: Runtime> Consensus<R> {
         self.raft().runtime_config().heartbeat(beats);
     }
 
-    /// Shuts the instance down if nobody uses it, and `is_at_rest` by what it tells; whether it did.
-    pub(super) async fn shelve(
+    /// Shuts the instance down if it is unused and its metrics satisfy `is_at_rest`. Returns whether it did.
+    pub(super) async fn hibernate(
         &self,
         is_at_rest: impl FnOnce(&RaftMetrics<TypeConfig<R>>) -> bool,
     ) -> bool {
         let _turn = self.turn.lock().await;
         let raft = {
-            let mut present = self.present.lock();
-            let last = present.raft.metrics().borrow_watched().clone();
-            let is_unused = Arc::strong_count(&present.raft) == 1;
+            let mut current = self.current.lock();
+            let last = current.raft.metrics().borrow_watched().clone();
+            let is_unused = Arc::strong_count(&current.raft) == 1;
             if !(is_unused && last.running_state.is_ok() && is_at_rest(&last)) {
                 return false;
             }
-            present.shelved = Some(TypeConfig::<R>::watch_channel(last));
-            Arc::clone(&present.raft)
+            current.hibernated = Some(TypeConfig::<R>::watch_channel(last));
+            Arc::clone(&current.raft)
         };
         self.shut_down(&raft).await;
         true
     }
 
-    /// Makes an instance if the last was shelved. If that fails the replica has stopped, as when a running one fails.
-    pub(super) async fn unshelve(&self) {
+    /// Recreates a hibernated instance. If that fails, the replica stops, as when a running instance fails.
+    pub(super) async fn resume(&self) {
         if !self.is_shelved() || planted!("shelved_for_ever") {
             return;
         }
@@ -157,14 +156,14 @@ impl<R: Runtime> Consensus<R> {
             return;
         }
         let led = self.metrics().borrow_watched().state.is_leader();
-        let made = Box::pin(self.parts.go_on(led)).await;
-        let mut present = self.present.lock();
-        present.shelved = None;
+        let made = Box::pin(self.parts.recreate(led)).await;
+        let mut current = self.current.lock();
+        current.hibernated = None;
         match made {
             Ok(raft) => {
                 let beats = self.beats.load(Ordering::Acquire);
                 raft.runtime_config().heartbeat(beats);
-                present.raft = Arc::new(raft);
+                current.raft = Arc::new(raft);
                 match led {
                     true => {
                         tracing::debug!(name: LogEvent::LeaderResumed.name(), log = ?self.parts.log, "hibernated leader resumed")
@@ -180,17 +179,17 @@ impl<R: Runtime> Consensus<R> {
         }
     }
 
-    /// Ready from just before it is closed. A call that waits then, for a full disk say, is dropped: openraft would log its end
-    /// as an error.
+    /// Resolves just before the instance is closed. A call that still waits, for example on a full disk, should be
+    /// dropped then, or openraft logs an error.
     pub(super) fn closing(&self) -> impl Future + Unpin + Send + use<R> {
         self.closed.clone()
     }
 
-    /// For good.
+    /// Shuts the instance down permanently.
     pub(super) async fn close(&self) {
         *self.open.lock() = None;
         let _turn = self.turn.lock().await;
-        self.present.lock().shelved = None;
+        self.current.lock().hibernated = None;
         self.shut_down(&self.raft()).await;
     }
 

@@ -48,9 +48,13 @@ async fn drive<R: Runtime>(
             Action::Probe => Input::Probed {
                 seems_exited: links.seems_exited(peer),
             },
-            Action::WaiveLease if replica.vacancy.waive_lease(vote.leader_id.term, now()) => {
+            Action::WaiveLease
+                if replica
+                    .leader_contact
+                    .waive_lease(vote.leader_id.term, now()) =>
+            {
                 replica.wake(Duration::ZERO);
-                let raft = raft.insert(replica.unshelved().await);
+                let raft = raft.insert(replica.resumed_raft().await);
                 // A transfer to the leader itself only ends openraft's lease here. Nothing is sent, and no vote is marked as a transfer.
                 let waiver = TransferLeaderRequest::new(vote, vote.leader_id.voted_for, None);
                 raft.handle_transfer_leader(waiver).await.ok()?.ok()?;

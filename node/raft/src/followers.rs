@@ -1,10 +1,8 @@
-//! Which followers a leader's next commit rests on, and which may hear of its entries a little later.
+//! Decides which followers a leader sends entries to at once, and which get them in delayed batches.
 //!
-//! Owns the order in which a group's followers are relied on. A leader with its own copy needs half of its group besides;
-//! while that half answers promptly the others are sent what comes within [`REST`] in one piece, which costs them, and a
-//! machine they share, a fraction. As soon as an entry is not committed promptly they are sent everything. Nobody is waited
-//! for by name: a commit counts whoever has an entry (P2). Deliberately sends nothing, and knows no membership: who votes is
-//! said with each question.
+//! A quorum is the leader and half of its group. While that half responds promptly, the other followers get the entries
+//! of each [`REST`] period in one request, which costs them much less. As soon as an entry is late to commit, all
+//! followers get everything. A commit still counts any follower that has the entry (P2).
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,47 +10,46 @@ use std::time::Duration;
 use polyfs_schema::ids::ReplicaId;
 use polyfs_schema::time::Instant;
 
-use super::promises::Acknowledged;
+use super::acknowledged::Acknowledged;
 use super::types::Vote;
 
-/// How much later the others may hear.
+/// The longest delay for a follower outside the preferred quorum.
 pub(super) const REST: Duration = Duration::from_millis(8);
-/// An entry that is not committed so long after it went out needs everybody. A runtime whose timers count milliseconds makes
-/// it up to 1 ms more.
+/// An entry that is uncommitted this long after it was sent goes to all followers. Millisecond timers add up to 1 ms.
 const LATE: Duration = Duration::from_millis(2);
-/// A follower is prompt that answered an append, with entries or without, so recently.
+/// A follower is prompt if it has responded to an append, even an empty one, within this time.
 const PROMPT: Duration = Duration::from_millis(100);
-/// One that answers so many times faster than another is relied on before it.
+/// A follower that responds this many times faster than another is preferred to it.
 const FASTER: u32 = 4;
 
-/// The followers that a leader sends entries to, the one it relies on first in front.
+/// The followers that a leader sends entries to, in order of preference.
 #[derive(Debug, Default)]
 pub(super) struct Followers {
-    /// Outlasts the pipes.
+    /// Outlives the streams.
     pub(super) acknowledged: Acknowledged,
-    /// The leadership that is being handed over: its heir needs all of the log at once.
-    pub(super) handed_over: Option<Vote>,
+    /// The leadership that is being transferred. The transfer target needs the whole log at once.
+    pub(super) transferred: Option<Vote>,
     order: Vec<Follower>,
-    pipes: u64,
-    /// What is on its way and not known to be committed: the last index of a request, and when it first went out.
+    streams: u64,
+    /// Requests that are not known to be committed: the last index of each, and when it was first sent.
     unsettled: VecDeque<(u64, Instant)>,
 }
 
-/// Which pipe to a follower: an older one of the same may end after a newer has begun.
+/// Identifies a stream to a follower. An older stream may end after a newer one has begun.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct PipeId(u64);
+pub(super) struct StreamId(u64);
 
 #[derive(Debug)]
 struct Follower {
     id: ReplicaId,
-    pipe: PipeId,
+    stream: StreamId,
     distance: u64,
     answered: Option<Instant>,
-    /// How long its answers take, averaged.
+    /// Its average response time.
     took: Duration,
 }
 
-/// Who votes in a group, and who asks.
+/// A group's voters and its leader.
 #[derive(Clone, Debug)]
 pub(super) struct Electorate {
     pub(super) leader: ReplicaId,
@@ -60,7 +57,7 @@ pub(super) struct Electorate {
 }
 
 impl Electorate {
-    /// How many followers a majority has besides its leader.
+    /// The number of followers that form a quorum with the leader.
     fn followers_needed(&self) -> usize {
         let majority = self.voters.len() / 2 + 1;
         majority - usize::from(self.voters.contains(&self.leader))
@@ -68,26 +65,26 @@ impl Electorate {
 }
 
 impl Followers {
-    /// The leader begins to send to a follower. The nearest comes first: `distance` is counted around the ring of nodes, so
-    /// that the groups that one node leads rely on the same other, and those of different leaders on different ones.
-    pub(super) fn follows(&mut self, id: ReplicaId, distance: u64) -> PipeId {
-        self.pipes += 1;
-        let pipe = PipeId(self.pipes);
+    /// Adds a follower. The nearest is preferred. `distance` is measured around the ring of nodes, so that the groups
+    /// of one leader prefer the same node, and different leaders prefer different nodes.
+    pub(super) fn follows(&mut self, id: ReplicaId, distance: u64) -> StreamId {
+        self.streams += 1;
+        let stream = StreamId(self.streams);
         self.order.retain(|follower| follower.id != id);
         self.order.push(Follower {
             id,
-            pipe,
+            stream,
             distance,
             answered: None,
             took: Duration::ZERO,
         });
         self.order.sort_by_key(|follower| follower.distance);
-        pipe
+        stream
     }
 
-    /// It has answered what it was sent `took` ago.
-    pub(super) fn answered(&mut self, pipe: PipeId, now: Instant, took: Duration) {
-        let Some(place) = self.place(pipe) else {
+    /// Records a response to a request that was sent `took` ago.
+    pub(super) fn answered(&mut self, stream: StreamId, now: Instant, took: Duration) {
+        let Some(place) = self.place(stream) else {
             return;
         };
         let follower = &mut self.order[place];
@@ -101,16 +98,16 @@ impl Followers {
         }
     }
 
-    /// The leader sends to it no more.
-    pub(super) fn left_alone(&mut self, pipe: PipeId) {
-        self.order.retain(|follower| follower.pipe != pipe);
+    /// Removes a stream that has ended.
+    pub(super) fn remove_stream(&mut self, stream: StreamId) {
+        self.order.retain(|follower| follower.stream != stream);
         if self.order.is_empty() {
-            // Another leader's entries may come to stand at these indices.
+            // Another leader may write other entries at these indexes.
             self.unsettled.clear();
         }
     }
 
-    /// Entries up to `last` go out to one of them; those up to `committed` need nobody any more.
+    /// Records that entries up to `last` were sent, and that those up to `committed` are committed.
     pub(super) fn sent(&mut self, last: u64, committed: u64, now: Instant) {
         self.settled(committed);
         let known = self.unsettled.back().map_or(committed, |(index, _)| *index);
@@ -119,8 +116,8 @@ impl Followers {
         }
     }
 
-    /// How long one that rests may rest on until it looks again: as long as nothing that went out, of which everything up
-    /// to `committed` needs nobody, can be late. None when something is.
+    /// How long a delayed follower may wait before it checks again: until an entry after `committed` would be late.
+    /// `None` if one already is.
     pub(super) fn may_rest_for(&mut self, committed: u64, now: Instant) -> Option<Duration> {
         self.settled(committed);
         let oldest = self.unsettled.front().map_or(now, |(_, sent)| *sent);
@@ -138,10 +135,11 @@ impl Followers {
         }
     }
 
-    /// Whether a follower may hear of entries [`REST`] later: the leader and those it relies on before are enough.
-    pub(super) fn may_wait(&self, pipe: PipeId, electorate: &Electorate, now: Instant) -> bool {
+    /// Whether a follower's entries may be delayed by [`REST`], because the preferred followers form a quorum with the
+    /// leader.
+    pub(super) fn may_wait(&self, stream: StreamId, electorate: &Electorate, now: Instant) -> bool {
         let prompt = |follower: &&Follower| follower.answered.is_some_and(|at| now < at + PROMPT);
-        let Some(place) = self.place(pipe) else {
+        let Some(place) = self.place(stream) else {
             return false;
         };
         let before = self.order[..place].iter().filter(prompt);
@@ -149,16 +147,17 @@ impl Followers {
         prompt(&&self.order[place]) && votes.count() >= electorate.followers_needed()
     }
 
-    /// Whether commits need not wait for a voter: those before it make a majority with the leader, and have acknowledged to its
-    /// leadership `vote` all up to `committed`. One that is silent or slow has not, as soon as anything is committed without it.
+    /// Whether commits do not need this voter: the preferred followers form a quorum with the leader, and have
+    /// acknowledged everything up to `committed` to the leadership `vote`. An unreachable or slow one stops counting as
+    /// soon as an entry commits without it.
     pub(super) fn is_spare(
         &self,
-        pipe: PipeId,
+        stream: StreamId,
         electorate: &Electorate,
         vote: Vote,
         committed: u64,
     ) -> bool {
-        let Some(place) = self.place(pipe) else {
+        let Some(place) = self.place(stream) else {
             return false;
         };
         let votes = |follower: &Follower| electorate.voters.contains(&follower.id);
@@ -166,13 +165,15 @@ impl Followers {
             let has = self.acknowledged.by(follower.id, vote);
             votes(follower) && has.is_some_and(|has| has.index() >= committed)
         });
-        self.handed_over != Some(vote)
+        self.transferred != Some(vote)
             && votes(&self.order[place])
             && level.count() >= electorate.followers_needed()
     }
 
-    fn place(&self, pipe: PipeId) -> Option<usize> {
-        self.order.iter().position(|follower| follower.pipe == pipe)
+    fn place(&self, stream: StreamId) -> Option<usize> {
+        self.order
+            .iter()
+            .position(|follower| follower.stream == stream)
     }
 }
 
@@ -186,15 +187,15 @@ mod tests {
 
     const QUICK: Duration = Duration::from_micros(400);
 
-    fn group<const N: usize>(ms: u64) -> (Followers, [PipeId; N]) {
+    fn group<const N: usize>(ms: u64) -> (Followers, [StreamId; N]) {
         let mut followers = Followers::default();
-        let pipes = std::array::from_fn(|n| followers.follows(ReplicaId(n as u64), n as u64));
-        for pipe in pipes {
-            let waits = followers.may_wait(pipe, &electorate(N), at(ms));
+        let streams = std::array::from_fn(|n| followers.follows(ReplicaId(n as u64), n as u64));
+        for stream in streams {
+            let waits = followers.may_wait(stream, &electorate(N), at(ms));
             assert!(!waits, "it has not answered yet");
-            followers.answered(pipe, at(ms), QUICK);
+            followers.answered(stream, at(ms), QUICK);
         }
-        (followers, pipes)
+        (followers, streams)
     }
 
     const LEADER: ReplicaId = ReplicaId(99);
@@ -207,28 +208,32 @@ mod tests {
         }
     }
 
-    fn waiting<const N: usize>(followers: &Followers, pipes: [PipeId; N], ms: u64) -> [bool; N] {
-        pipes.map(|pipe| followers.may_wait(pipe, &electorate(N), at(ms)))
+    fn waiting<const N: usize>(
+        followers: &Followers,
+        streams: [StreamId; N],
+        ms: u64,
+    ) -> [bool; N] {
+        streams.map(|stream| followers.may_wait(stream, &electorate(N), at(ms)))
     }
 
     #[test]
     fn a_leader_relies_on_half_of_its_group_besides_itself() {
-        let (followers, pipes) = group::<1>(0);
-        assert_eq!(waiting(&followers, pipes, 1), [false]);
-        let (followers, pipes) = group::<2>(0);
-        assert_eq!(waiting(&followers, pipes, 1), [false, true]);
-        let (followers, pipes) = group::<3>(0);
-        assert_eq!(waiting(&followers, pipes, 1), [false, false, true]);
-        let (followers, pipes) = group::<4>(0);
-        assert_eq!(waiting(&followers, pipes, 1), [false, false, true, true]);
+        let (followers, streams) = group::<1>(0);
+        assert_eq!(waiting(&followers, streams, 1), [false]);
+        let (followers, streams) = group::<2>(0);
+        assert_eq!(waiting(&followers, streams, 1), [false, true]);
+        let (followers, streams) = group::<3>(0);
+        assert_eq!(waiting(&followers, streams, 1), [false, false, true]);
+        let (followers, streams) = group::<4>(0);
+        assert_eq!(waiting(&followers, streams, 1), [false, false, true, true]);
     }
 
-    /// Two of five are down, or a learner stands in front: each follower that is left is needed.
+    /// Two of five are down, or a learner is preferred: every remaining follower is needed.
     #[test]
     fn only_voters_count_and_all_of_them() {
-        let (followers, pipes) = group::<2>(0);
+        let (followers, streams) = group::<2>(0);
         let wait = |electorate: &Electorate| {
-            let waits = pipes.map(|pipe| followers.may_wait(pipe, electorate, at(1)));
+            let waits = streams.map(|stream| followers.may_wait(stream, electorate, at(1)));
             waits.contains(&true)
         };
         assert!(wait(&electorate(2)));
@@ -242,18 +247,18 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_when_one_that_is_relied_on_is_silent() {
-        let (mut followers, pipes) = group::<2>(0);
-        followers.answered(pipes[1], at(99), QUICK);
-        assert_eq!(waiting(&followers, pipes, 99), [false, true]);
-        assert_eq!(waiting(&followers, pipes, 101), [false, false]);
-        followers.left_alone(pipes[0]);
-        assert_eq!(waiting(&followers, pipes, 99), [false, false]);
+    fn no_follower_is_delayed_when_a_preferred_one_is_unresponsive() {
+        let (mut followers, streams) = group::<2>(0);
+        followers.answered(streams[1], at(99), QUICK);
+        assert_eq!(waiting(&followers, streams, 99), [false, true]);
+        assert_eq!(waiting(&followers, streams, 101), [false, false]);
+        followers.remove_stream(streams[0]);
+        assert_eq!(waiting(&followers, streams, 99), [false, false]);
     }
 
     #[test]
-    fn one_is_spare_while_those_before_it_have_all_that_is_committed() {
-        let (mut followers, pipes) = group::<2>(0);
+    fn a_voter_is_spare_while_the_preferred_ones_have_all_committed_entries() {
+        let (mut followers, streams) = group::<2>(0);
         let vote = Vote::new_committed(1, LEADER.0);
         for id in [0, 1] {
             followers
@@ -261,7 +266,7 @@ mod tests {
                 .note(ReplicaId(id), vote, super::super::types::log_id(1, 7));
         }
         let spare = |voters, vote, committed| {
-            pipes.map(|pipe| followers.is_spare(pipe, &electorate(voters), vote, committed))
+            streams.map(|stream| followers.is_spare(stream, &electorate(voters), vote, committed))
         };
         assert_eq!(spare(2, vote, 7), [false, true]);
         assert_eq!(spare(2, vote, 8), [false, false], "the first lags");
@@ -284,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_rests_on_while_an_entry_is_late() {
+    fn no_follower_is_delayed_while_an_entry_is_late() {
         let (mut followers, _) = group::<2>(0);
         let nothing_under_way = followers.may_rest_for(0, at(1));
         assert_eq!(nothing_under_way, ms(2));
@@ -300,9 +305,9 @@ mod tests {
         assert_eq!(all_is_committed, ms(2));
     }
 
-    /// Who is sent an entry later does not make it younger, and what was committed meanwhile is not awaited.
+    /// Sending an entry again does not reset its age, and a committed entry is not awaited.
     #[test]
-    fn an_entry_ages_from_when_it_first_went_out() {
+    fn an_entry_ages_from_when_it_was_first_sent() {
         let (mut followers, _) = group::<2>(0);
         followers.sent(7, 4, at(10));
         followers.sent(7, 4, at(12));
@@ -312,21 +317,21 @@ mod tests {
     }
 
     #[test]
-    fn what_another_leader_may_overwrite_is_not_awaited() {
-        let (mut followers, pipes) = group::<2>(0);
+    fn entries_that_another_leader_may_overwrite_are_not_awaited() {
+        let (mut followers, streams) = group::<2>(0);
         followers.sent(900, 4, at(10));
-        for pipe in pipes {
-            followers.left_alone(pipe);
+        for stream in streams {
+            followers.remove_stream(stream);
         }
         followers.follows(ReplicaId(0), 0);
         assert_eq!(followers.may_rest_for(5, at(100)), ms(2));
     }
 
     #[test]
-    fn one_that_comes_back_is_relied_on_when_it_has_answered() {
+    fn a_reconnected_follower_is_preferred_once_it_has_responded() {
         let (mut followers, [first, second]) = group::<2>(0);
         let again = followers.follows(ReplicaId(0), 0);
-        followers.left_alone(first);
+        followers.remove_stream(first);
         followers.answered(first, at(1), QUICK);
         assert_eq!(waiting(&followers, [again, second], 1), [false, false]);
         followers.answered(again, at(1), QUICK);
@@ -334,17 +339,21 @@ mod tests {
     }
 
     #[test]
-    fn a_much_faster_one_is_relied_on_instead() {
-        let (mut followers, pipes) = group::<2>(0);
+    fn a_much_faster_follower_becomes_preferred() {
+        let (mut followers, streams) = group::<2>(0);
         for ms in 1..40 {
-            followers.answered(pipes[0], at(ms), QUICK * 3);
-            followers.answered(pipes[1], at(ms), QUICK);
+            followers.answered(streams[0], at(ms), QUICK * 3);
+            followers.answered(streams[1], at(ms), QUICK);
         }
-        assert_eq!(waiting(&followers, pipes, 40), [false, true], "not enough");
+        assert_eq!(
+            waiting(&followers, streams, 40),
+            [false, true],
+            "not enough"
+        );
         for ms in 40..80 {
-            followers.answered(pipes[0], at(ms), QUICK * 6);
-            followers.answered(pipes[1], at(ms), QUICK);
+            followers.answered(streams[0], at(ms), QUICK * 6);
+            followers.answered(streams[1], at(ms), QUICK);
         }
-        assert_eq!(waiting(&followers, pipes, 80), [true, false]);
+        assert_eq!(waiting(&followers, streams, 80), [true, false]);
     }
 }

@@ -1,7 +1,6 @@
-//! Region state as core sees it, over the store.
+//! Adapts the store to the key-value interface of the state machines.
 //!
-//! Owns the two adapters: a batch that an entry is applied in, and a view that queries are answered from. Both show a
-//! replica what it holds, and nothing else. Deliberately knows no record.
+//! Entries are applied in a batch, and queries read a view. Both expose only the keys that the replica holds.
 
 use std::cell::{RefCell, RefMut};
 
@@ -43,15 +42,15 @@ fn is_inode(key: &[u8]) -> bool {
     key.first() == Some(&(Kind::Inode as u8))
 }
 
-/// The first failure that the store told of: what failed in it is not the entry's or query's fault.
+/// The first error of the store. It is a fault of the replica, not of the entry or query.
 #[derive(Default)]
-struct Told(RefCell<Option<StoreError>>);
+struct FirstError(RefCell<Option<StoreError>>);
 
-impl Told {
+impl FirstError {
     fn note(&self, error: StoreError) -> KvError {
-        let mut told = self.0.borrow_mut();
-        if told.is_none() {
-            *told = Some(error.clone());
+        let mut first_error = self.0.borrow_mut();
+        if first_error.is_none() {
+            *first_error = Some(error.clone());
         }
         failed(error)
     }
@@ -59,7 +58,7 @@ impl Told {
 
 /// The state of one replica inside a batch.
 pub struct BatchKv<'b, D: Dir> {
-    told: Told,
+    first_error: FirstError,
     state: RefCell<LineageState<'b, D>>,
     holding: Holding,
     /// Where the log keeps the payload of the entry being applied, if in an extent.
@@ -72,14 +71,14 @@ impl<'b, D: Dir> BatchKv<'b, D> {
     pub fn new(state: LineageState<'b, D>, holding: Holding) -> Self {
         Self {
             holding,
-            told: Told::default(),
+            first_error: FirstError::default(),
             state: RefCell::new(state),
             extent: None,
             inodes: Tally::default(),
         }
     }
 
-    /// Its region is cut down to these places; what it holds then.
+    /// A split has reduced its region to these places. Returns the new holding.
     pub(super) fn cut_to(&mut self, places: Places) -> Holding {
         self.holding = self.holding.cut_to(places);
         self.holding
@@ -92,14 +91,14 @@ impl<'b, D: Dir> BatchKv<'b, D> {
         Some(state)
     }
 
-    /// Changes a key, or its chunk. Another region's would be changed on some of its replicas only.
+    /// Changes a key or its chunk. It must be this region's, or only some of its owner's replicas would change.
     fn change<T>(
         &self,
         key: &[u8],
         change: impl FnOnce(&mut LineageState<'b, D>) -> Result<T, StoreError>,
     ) -> Result<T, KvError> {
         let mut state = self.at(key).expect("a region changes its own keys only");
-        change(&mut state).map_err(|error| self.told.note(error))
+        change(&mut state).map_err(|error| self.first_error.note(error))
     }
 
     /// Takes the batch's change to each volume's usage.
@@ -117,12 +116,12 @@ impl<'b, D: Dir> BatchKv<'b, D> {
         Ok(())
     }
 
-    /// What the store failed with, if it did.
+    /// The store's first error, if any.
     pub(super) fn failure(&self) -> Option<StoreError> {
-        self.told.0.borrow().clone()
+        self.first_error.0.borrow().clone()
     }
 
-    /// Says where the payload of the entry that is applied next lies.
+    /// Sets the extent that holds the next entry's payload.
     pub(super) fn next_entry(&mut self, extent: Option<ExtentRef>) {
         self.extent = extent;
     }
@@ -131,7 +130,7 @@ impl<'b, D: Dir> BatchKv<'b, D> {
 impl<D: Dir> KvRead for BatchKv<'_, D> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
         let found = self.at(key).map_or(Ok(None), |state| state.get(key));
-        found.map_err(|error| self.told.note(error))
+        found.map_err(|error| self.first_error.note(error))
     }
 
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Pair>, KvError> {
@@ -142,7 +141,7 @@ impl<D: Dir> KvRead for BatchKv<'_, D> {
                 state.turn_to(lineage);
                 state.scan(from, end.unwrap_or(to), limit)
             });
-        found.map_err(|error| self.told.note(error))
+        found.map_err(|error| self.first_error.note(error))
     }
 
     fn read_chunk(
@@ -169,7 +168,7 @@ impl<D: Dir> Kv for BatchKv<'_, D> {
     }
 
     fn delete(&mut self, key: &[u8]) -> Result<(), KvError> {
-        // Another region's is absent here.
+        // Another region's key is absent here.
         if self.holding.lineage_of(key).is_none() {
             return Ok(());
         }
@@ -232,12 +231,12 @@ impl<D: Dir> Kv for BatchKv<'_, D> {
     }
 }
 
-/// The applied state of one replica, held still.
+/// A view of one replica's applied state.
 pub struct ViewKv<'v, D: Dir> {
     view: &'v StateView<D>,
     holding: Holding,
     waiting: &'v Waiting,
-    told: Told,
+    first_error: FirstError,
 }
 
 impl<'v, D: Dir> ViewKv<'v, D> {
@@ -246,13 +245,13 @@ impl<'v, D: Dir> ViewKv<'v, D> {
             view,
             holding,
             waiting,
-            told: Told::default(),
+            first_error: FirstError::default(),
         }
     }
 
-    /// What the store failed with, if it did.
+    /// The store's first error, if any.
     pub(super) fn failure(&self) -> Option<StoreError> {
-        self.told.0.borrow().clone()
+        self.first_error.0.borrow().clone()
     }
 
     fn read(&self, key: Vec<u8>, offset: u32, len: u32) -> Result<Option<Bytes>, KvError> {
@@ -266,7 +265,7 @@ impl<'v, D: Dir> ViewKv<'v, D> {
             len: length(len),
         };
         let map = self.view.chunk_map(part.lineage, &part.key);
-        let Some(map) = map.map_err(|error| self.told.note(error))? else {
+        let Some(map) = map.map_err(|error| self.first_error.note(error))? else {
             return Ok(None);
         };
         if let Some(bytes) = self.waiting.take(&part, &map) {
@@ -275,13 +274,13 @@ impl<'v, D: Dir> ViewKv<'v, D> {
         let read = self
             .view
             .read_chunk(part.lineage, &part.key, part.offset, part.len);
-        read.map(Some).map_err(|error| self.told.note(error))
+        read.map(Some).map_err(|error| self.first_error.note(error))
     }
 
     fn verify(&self, key: &[u8]) -> Result<bool, KvError> {
         let lineage = self.holding.lineage_of(key);
         let there = lineage.map_or(Ok(false), |lineage| self.view.verify_chunk(lineage, key));
-        there.map_err(|error| self.told.note(error))
+        there.map_err(|error| self.first_error.note(error))
     }
 }
 
@@ -290,13 +289,13 @@ impl<D: Dir> KvRead for ViewKv<'_, D> {
         let lineage = self.holding.lineage_of(key);
         lineage
             .map_or(Ok(None), |lineage| self.view.get(lineage, key))
-            .map_err(|error| self.told.note(error))
+            .map_err(|error| self.first_error.note(error))
     }
 
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Pair>, KvError> {
         self.holding
             .scan(self.view, (from, Some(to)), limit)
-            .map_err(|error| self.told.note(error))
+            .map_err(|error| self.first_error.note(error))
     }
 
     fn read_chunk(
@@ -320,7 +319,7 @@ impl<D: Dir> KvRead for ViewKv<'_, D> {
         let map = self
             .view
             .chunk_map(lineage, &key)
-            .map_err(|error| self.told.note(error))?;
+            .map_err(|error| self.first_error.note(error))?;
         Ok(map.map(|map| {
             map.pieces().iter().fold(PageMask::NONE, |all, piece| {
                 let pages = piece.pages();

@@ -1,6 +1,6 @@
 //! openraft, given a log, a state machine and a network, and the store that a node keeps them in.
 //!
-//! Owns everything that speaks openraft's types. Deliberately knows no request, session or lease.
+//! This crate has all code that drives openraft. It knows no client request, session or lease.
 //!
 //! ```text
 //!  client_write ─▶ openraft ─append─▶ GroupLog ─▶ SharedLog (all groups, one batch in flight) ─▶ disk
@@ -8,8 +8,10 @@
 //!                     └─apply─▶ GroupState ─▶ state database (durable at the next checkpoint)
 //! ```
 
+mod acknowledged;
 mod alarm;
 mod ballot;
+mod campaign_delay;
 pub mod config;
 mod confirmations;
 pub mod consensus;
@@ -24,27 +26,32 @@ mod hold;
 pub mod identity;
 pub mod inodes;
 pub mod kv;
+mod leader_contact;
 pub mod leading;
 pub mod log;
 pub mod log_driver;
 pub mod machines;
 pub mod network;
 pub mod offline_error;
-pub mod pace;
-mod promises;
-pub mod quiet;
+pub mod quiescence;
+pub mod rate_limit;
 pub mod read_index;
+mod region_size;
 pub mod replica;
 pub mod retired;
-mod scale;
 pub mod sealed_file;
 pub mod snapshot;
 pub mod state;
 pub mod store;
-mod turn;
 pub mod types;
-mod vacancy;
-pub mod witness;
+pub mod vote_observer;
 pub mod zone;
 
 pub use polyfs_net::replica::{history, holding};
+
+/// The former name of [`quiescence`].
+pub use quiescence as quiet;
+/// The former name of [`rate_limit`].
+pub use rate_limit as pace;
+/// The former name of [`vote_observer`].
+pub use vote_observer as witness;

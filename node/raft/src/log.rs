@@ -1,14 +1,14 @@
-//! One group's log, as openraft wants it, over the node's shared log.
+//! One group's log storage for openraft, on top of the node's shared log.
 //!
-//! Owns the translation between entries and records. A vote is durable before it counts; entries are readable before
-//! they are durable, so that replication does not wait for this disk. Deliberately knows nothing of batches.
+//! It translates between entries and log records. A vote is durable before it counts. Entries are readable before they
+//! are durable, so that replication does not wait for this disk.
 
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 
 use bytes::Bytes;
-use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
+use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_schema::ids::{GroupId, ReplicaId};
@@ -26,7 +26,7 @@ use super::types::{
     term_of,
 };
 
-/// One AppendEntries carries about this many bytes at most: several are on their way at once.
+/// The approximate size limit of one AppendEntries request. Several are in flight at once.
 const APPEND_BYTES_MAX: usize = 1 << 20;
 /// Entries that are read at once for apply.
 const READ_BYTES_MAX: usize = 8 << 20;
@@ -96,7 +96,7 @@ impl<R: Runtime> GroupLog<R> {
         }
     }
 
-    /// The same, silent about what was committed: nothing is applied before a leader says so.
+    /// Hides the saved commit index, so that nothing is applied until a leader sends it again.
     #[must_use]
     pub fn with_committed_unknown(mut self) -> Self {
         self.committed_unknown = true;
@@ -105,7 +105,7 @@ impl<R: Runtime> GroupLog<R> {
 
     fn state(&self) -> GroupState {
         self.shared
-            .books()
+            .log_state()
             .index
             .group(self.group)
             .unwrap_or_default()
@@ -138,15 +138,15 @@ impl<R: Runtime> GroupLog<R> {
 
     /// The last entry, durable or not.
     pub(super) fn last_id(&self) -> Option<LogId> {
-        let books = self.shared.books();
-        let staged = books
+        let log_state = self.shared.log_state();
+        let staged = log_state
             .staged_entries
             .get(&self.group)
             .and_then(|all| all.values().next_back());
         let last = staged
             .map(|it| (it.term, it.index))
-            .or_else(|| books.index.last_before_term(self.group, u64::MAX));
-        drop(books);
+            .or_else(|| log_state.index.last_before_term(self.group, u64::MAX));
+        drop(log_state);
         last.map(|(term, index)| log_id(term, index))
             .max(self.purged_id())
     }
@@ -154,7 +154,11 @@ impl<R: Runtime> GroupLog<R> {
     /// The entry that a leader's own entries follow; `None` if it is purged, or `term` is over.
     pub(super) fn last_before_term(&self, term: u64) -> Option<LogId> {
         // None of an earlier term is staged: saving the vote waited for those.
-        let last = self.shared.books().index.last_before_term(self.group, term);
+        let last = self
+            .shared
+            .log_state()
+            .index
+            .last_before_term(self.group, term);
         let last = last
             .map(|(term, index)| log_id(term, index))
             .or_else(|| self.purged_id());
@@ -181,7 +185,7 @@ impl<R: Runtime> GroupLog<R> {
         range: Range<u64>,
         bytes_max: usize,
     ) -> Result<Vec<Entry>, io::Error> {
-        // A purged entry's place may be written anew between looking and loading: then look again.
+        // A purged entry's segment may be reused between the lookup and the load. The lookup is then repeated.
         for _ in 0..3 {
             let Lookup {
                 found,
@@ -219,7 +223,7 @@ impl<R: Runtime> GroupLog<R> {
                 Err(LogError::Damaged { .. })
                     if located
                         .iter()
-                        .any(|one| !self.shared.books().index.is_current(one)) => {}
+                        .any(|one| !self.shared.log_state().index.is_current(one)) => {}
                 Err(error) => {
                     self.shared.health().log_failed(self.group, &error);
                     return Err(io::Error::other(error));
@@ -231,10 +235,10 @@ impl<R: Runtime> GroupLog<R> {
         ))
     }
 
-    /// What is known of a range, under the lock: indexed entries, and those still waiting for their payloads.
+    /// Looks a range up under the lock.
     fn look(&self, range: Range<u64>, bytes_max: usize) -> Result<Lookup, io::Error> {
-        let books = self.shared.books();
-        let known = books
+        let log_state = self.shared.log_state();
+        let known = log_state
             .index
             .group(self.group)
             .and_then(|state| state.entries);
@@ -244,7 +248,7 @@ impl<R: Runtime> GroupLog<R> {
             let start = range.start.max(known.first);
             end = range.end.min(known.last + 1);
             if start < end {
-                let read = books.index.read(self.group, start..end, bytes_max);
+                let read = log_state.index.read(self.group, start..end, bytes_max);
                 found = read.map_err(io::Error::other)?;
             }
             if start < end && (found.len() as u64) < end - start {
@@ -253,7 +257,7 @@ impl<R: Runtime> GroupLog<R> {
         }
         let mut staged = Vec::new();
         if end < range.end
-            && let Some(waiting) = books.staged_entries.get(&self.group)
+            && let Some(waiting) = log_state.staged_entries.get(&self.group)
         {
             let mut bytes = 0;
             for (_, entry) in waiting.range(range) {
@@ -269,7 +273,7 @@ impl<R: Runtime> GroupLog<R> {
                 Found::Cached(entry) => (entry.index, entry.term),
                 Found::Stored(located) => (located.index, located.term),
             };
-            books.bulk(self.group, index, term)
+            log_state.bulk(self.group, index, term)
         });
         let bulk = bulk.collect();
         Ok(Lookup {
@@ -279,7 +283,7 @@ impl<R: Runtime> GroupLog<R> {
         })
     }
 
-    /// Entries with their payloads; none when one of them went meanwhile: look again.
+    /// Joins entries with their payloads. `None` if one was removed meanwhile, and the lookup must be repeated.
     async fn assemble(
         &self,
         stored: Vec<LogEntry>,
@@ -329,8 +333,8 @@ impl<R: Runtime> GroupLog<R> {
         Ok(Some(entries))
     }
 
-    /// The memberships that may be in force: the last one that is known to be committed, and all behind it. `applied` is
-    /// the one of the applied state, which the log may have no more. Reads no payload.
+    /// The memberships that may be in force: the last one that is known to be committed, and all after it. `applied` is
+    /// that of the applied state, whose entry may be purged. Reads no payload.
     ///
     /// # Errors
     /// When the log can't be read.
@@ -362,7 +366,7 @@ impl<R: Runtime> GroupLog<R> {
         }
     }
 
-    /// The payload of an entry; none when the entry is in the log no more: then its extent may be anybody's.
+    /// Loads an entry's payload. `None` if the entry has left the log, so its extent may have been reused.
     async fn load_extent(&self, extent: ExtentRef, of: &LogId) -> Result<Option<Bytes>, io::Error> {
         let data = self.shared.data().clone();
         let read = self
@@ -372,7 +376,7 @@ impl<R: Runtime> GroupLog<R> {
             .await;
         let error = match read {
             Ok(bytes) => return Ok(Some(bytes)),
-            // A block that can't be read costs this replica, not the node nor its next start.
+            // An unreadable block costs this replica, but neither the node nor its next start.
             Err(StoreError::Disk(DiskError::Failed(why))) => {
                 tracing::warn!(group = %self.group, ?extent, why, "disk read failed");
                 StoreError::CorruptExtent(extent)
@@ -381,10 +385,10 @@ impl<R: Runtime> GroupLog<R> {
         };
         let term = of.committed_leader_id().term;
         let gone = {
-            let books = self.shared.books();
-            let known = books.index.group(self.group).unwrap_or_default();
+            let log_state = self.shared.log_state();
+            let known = log_state.index.group(self.group).unwrap_or_default();
             let purged = known.purged.is_some_and(|(index, _)| index >= of.index());
-            let standing = books.index.standing(self.group, of.index(), term);
+            let standing = log_state.index.standing(self.group, of.index(), term);
             purged || standing == Standing::Unknown
         };
         if gone {
@@ -442,7 +446,9 @@ impl<R: Runtime> RaftLogReader<TypeConfig<R>> for GroupLog<R> {
 impl<R: Runtime> RaftLogStorage<TypeConfig<R>> for GroupLog<R> {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig<R>>, io::Error> {
+    async fn get_log_state(
+        &mut self,
+    ) -> Result<openraft::storage::LogState<TypeConfig<R>>, io::Error> {
         let state = self.state();
         let purged = state
             .purged
@@ -451,7 +457,7 @@ impl<R: Runtime> RaftLogStorage<TypeConfig<R>> for GroupLog<R> {
         let last = state
             .entries
             .map(|entries| log_id(entries.last_term, entries.last));
-        Ok(LogState {
+        Ok(openraft::storage::LogState {
             last_purged_log_id: purged,
             last_log_id: last.or(purged),
         })
@@ -477,7 +483,7 @@ impl<R: Runtime> RaftLogStorage<TypeConfig<R>> for GroupLog<R> {
         if planted!("vote_unsynced") {
             return self.shared.push(record).map_err(io::Error::other);
         }
-        // openraft takes a durable vote for the end of every append before it.
+        // openraft assumes that a durable vote implies that all earlier appends are durable.
         let staged = self.shared.staged_first(self.group).await;
         staged.map_err(io::Error::other)?;
         self.shared
@@ -545,9 +551,9 @@ impl<R: Runtime> RaftLogStorage<TypeConfig<R>> for GroupLog<R> {
             return Err(io::Error::other(reason));
         }
         let indexed = {
-            let mut books = self.shared.books();
-            books.unstage(self.group, from_index);
-            let entries = books
+            let mut log_state = self.shared.log_state();
+            log_state.unstage(self.group, from_index);
+            let entries = log_state
                 .index
                 .group(self.group)
                 .and_then(|state| state.entries);
@@ -565,7 +571,7 @@ impl<R: Runtime> RaftLogStorage<TypeConfig<R>> for GroupLog<R> {
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         let index = upto.index();
-        self.shared.books().unstage_upto(self.group, index);
+        self.shared.log_state().unstage_upto(self.group, index);
         let record = Record::Purge {
             group: self.group,
             upto_index: index,

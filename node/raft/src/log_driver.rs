@@ -1,31 +1,29 @@
-//! The node's log in motion: one batch of all groups' records in flight (P10).
+//! Drives the node's shared log, with one batch of all groups' records in flight (P10).
 //!
-//! Owns the tasks that write batches and the payloads that go to extents, and whoever waits for durability. What is
-//! appended can be read at once; replication never waits for this disk. Deliberately knows no group's rules: those
-//! are [`super::log`]'s.
+//! One task writes batches, and another writes large payloads to extents. Appended entries are readable at once, so
+//! replication never waits for this disk. [`super::log`] has the rules of a single group.
 //!
-//! When the log is full an append waits in memory, where it can be read as well, until a checkpoint and the purges after
-//! it have made room: a full log refuses new work of clients, but never ends a replica.
+//! When the log is full, an append waits in memory, where it is readable too, until a checkpoint and its purges have
+//! freed space. A full log rejects new client requests, but never fails a replica.
 //!
 //! ```text
 //!  append ──small──▶ LogIndex ─take_batch─▶ Lane::Log ─written─▶ waiting callbacks
 //!     └──large──▶ staged ─▶ extent written and synced (Lane::Read) ─▶ LogIndex
 //! ```
 
+mod appends;
 mod bulk;
 mod segments;
-mod standstill;
+mod stalls;
 mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::channel::oneshot;
-use openraft::storage::IOFlushed;
 use openraft_rt::{AsyncRuntime, Instant as _, Select2};
 use parking_lot::{Mutex, MutexGuard};
 use polyfs_net::log_event::LogEvent;
@@ -42,9 +40,10 @@ use polyfs_store::wal::{
     SyncedExtent, Ticket, Written,
 };
 
+pub(super) use self::appends::{NewEntry, StagedEntry, Waiter};
+use self::appends::{Pins, Staged, Stored};
 use self::bulk::{in_log, write_extents};
-use self::standstill::For;
-use super::types::TypeConfig;
+use self::stalls::SpaceFor;
 use crate::alarm::Alarm;
 use crate::health::{Health, NodeEnd};
 
@@ -54,7 +53,7 @@ const MARK_AFTER: Duration = Duration::from_millis(10);
 const BULK_BYTES_MAX: usize = 64 << 20;
 /// How long a full log waits before it tries again.
 const FULL_PAUSE: Duration = Duration::from_millis(50);
-/// A full disk is looked at again after this: a try may write much.
+/// The retry interval on a full disk, where each attempt may write much.
 const DISK_FULL_PAUSE: Duration = Duration::from_millis(500);
 
 /// The log of a node, shared by its groups. Cheap to clone.
@@ -74,68 +73,17 @@ struct Inner<R: Runtime> {
     runtime: R,
     dir: Arc<R::Dir>,
     data: Arc<DataFiles<R::Dir>>,
-    books: Mutex<Books<R>>,
+    log_state: Mutex<LogState<R>>,
     writer: Mutex<LogWriter<R::Dir>>,
     reader: LogReader<R::Dir>,
     work: Bell,
     bulk_work: Bell,
     health: Health,
-    tight: Bell,
-    /// A segment is being made.
+    short_of_space: Bell,
+    /// A segment is being created.
     growing: AtomicBool,
     stopped: AtomicBool,
     leaving: AtomicBool,
-}
-
-/// Who waits for a record to be durable.
-pub(super) enum Waiter<R: Runtime> {
-    Flushed(IOFlushed<TypeConfig<R>>),
-    Told(oneshot::Sender<Result<(), LogError>>),
-}
-
-impl<R: Runtime> Waiter<R> {
-    fn tell(self, result: Result<(), LogError>) {
-        match self {
-            Self::Flushed(callback) => callback.io_completed(result.map_err(io::Error::other)),
-            // Whoever asked may have gone.
-            Self::Told(sender) => drop(sender.send(result)),
-        }
-    }
-}
-
-/// An append that waits for its payloads to be in extents.
-struct Staged<R: Runtime> {
-    group: GroupId,
-    entries: VecDeque<StagedEntry>,
-    waiter: Option<Waiter<R>>,
-}
-
-/// An append whose payloads are in extents, one pin or none for each of its entries.
-struct Stored<R: Runtime> {
-    append: Staged<R>,
-    pins: Pins,
-}
-
-/// One for each entry of an append, where its payload has an extent.
-type Pins = VecDeque<Option<Pin>>;
-
-/// An entry to be appended.
-pub(super) struct NewEntry {
-    pub(super) index: u64,
-    pub(super) term: u64,
-    pub(super) head: Bytes,
-    pub(super) payload: Bytes,
-}
-
-/// An entry that is not in the index yet.
-#[derive(Clone)]
-pub(super) struct StagedEntry {
-    pub(super) index: u64,
-    pub(super) term: u64,
-    pub(super) head: Bytes,
-    pub(super) payload: Bytes,
-    /// Which append it came with: a truncated entry's successor has another.
-    stage: u64,
 }
 
 /// A payload that is in an extent and still in memory.
@@ -144,12 +92,12 @@ struct Bulk {
     payload: Bytes,
 }
 
-/// Everything under the one lock.
-pub(super) struct Books<R: Runtime> {
+/// The log's mutable state, under one lock.
+pub(super) struct LogState<R: Runtime> {
     pub(super) index: LogIndex,
     waiting: BTreeMap<Ticket, Vec<Waiter<R>>>,
     staged: VecDeque<Staged<R>>,
-    /// Their payloads are synced: next, as there is room.
+    /// Appends whose payloads are synced, and that wait for space in the log.
     ready: VecDeque<Stored<R>>,
     pub(super) staged_entries: BTreeMap<GroupId, BTreeMap<u64, StagedEntry>>,
     next_stage: u64,
@@ -157,23 +105,23 @@ pub(super) struct Books<R: Runtime> {
     bulk_order: VecDeque<(GroupId, u64)>,
     bulk_bytes: usize,
     pins: BTreeMap<ExtentRef, Pin>,
-    /// Committed indexes and log ids that wait for company, or for their entries.
+    /// Commit indexes and log IDs that wait for the next batch, or for their entries.
     committed: BTreeMap<GroupId, (u64, Bytes)>,
     last_ticket: Ticket,
     writing_since: Option<Instant>,
-    /// What a batch has taken of late.
+    /// The recent average time to write a batch.
     write_time: Duration,
     sync_times: polyfs_schema::metrics::Histogram,
     /// Nothing is carried forward before this.
     carry_from: Instant,
     /// The log is full, and staged entries wait until it is not.
-    no_room: bool,
-    /// Who waits for room on the disk, and since when.
-    no_disk: BTreeMap<(GroupId, For), Instant>,
+    is_out_of_space: bool,
+    /// The groups that wait for free disk space, and since when.
+    disk_waits: BTreeMap<(GroupId, SpaceFor), Instant>,
     failure: Option<LogError>,
 }
 
-impl<R: Runtime> Books<R> {
+impl<R: Runtime> LogState<R> {
     /// Queues a record.
     pub(super) fn push(&mut self, record: Record) -> Result<Ticket, LogError> {
         if let Some(failure) = &self.failure {
@@ -185,13 +133,13 @@ impl<R: Runtime> Books<R> {
 
     fn wait(&mut self, ticket: Ticket, waiter: Waiter<R>) {
         if self.index.durable() >= ticket {
-            waiter.tell(Ok(()));
+            waiter.complete(Ok(()));
         } else {
             self.waiting.entry(ticket).or_default().push(waiter);
         }
     }
 
-    /// Forgets staged entries from an index on.
+    /// Drops staged entries from an index on.
     pub(super) fn unstage(&mut self, group: GroupId, from_index: u64) {
         if let Some(entries) = self.staged_entries.get_mut(&group) {
             entries.split_off(&from_index);
@@ -201,7 +149,7 @@ impl<R: Runtime> Books<R> {
         }
     }
 
-    /// Forgets staged entries up to an index: what is purged needs no place.
+    /// Drops staged entries up to an index: purged entries need not be written.
     pub(super) fn unstage_upto(&mut self, group: GroupId, upto_index: u64) {
         if let Some(entries) = self.staged_entries.get_mut(&group) {
             entries.retain(|index, _| *index > upto_index);
@@ -218,13 +166,13 @@ impl<R: Runtime> Books<R> {
         let ready = std::mem::take(&mut self.ready).into_iter();
         let staged = ready.map(|stored| stored.append).chain(staged);
         for waiter in waiting.chain(staged.filter_map(|staged| staged.waiter)) {
-            waiter.tell(Err(error.clone()));
+            waiter.complete(Err(error.clone()));
         }
     }
 }
 
 impl<R: Runtime> SharedLog<R> {
-    /// Takes a recovered log into use and starts its tasks. `pins` hold the extents that its records refer to.
+    /// Starts the tasks of a recovered log. `pins` hold the extents that its records refer to.
     pub fn start(
         runtime: R,
         dir: Arc<R::Dir>,
@@ -232,7 +180,7 @@ impl<R: Runtime> SharedLog<R> {
         data: Arc<DataFiles<R::Dir>>,
         pins: Vec<Pin>,
     ) -> Self {
-        let books = Books {
+        let log_state = LogState {
             index: log.index,
             waiting: BTreeMap::new(),
             staged: VecDeque::new(),
@@ -249,21 +197,21 @@ impl<R: Runtime> SharedLog<R> {
             write_time: Duration::ZERO,
             sync_times: Default::default(),
             carry_from: Instant::default(),
-            no_room: false,
-            no_disk: BTreeMap::new(),
+            is_out_of_space: false,
+            disk_waits: BTreeMap::new(),
             failure: None,
         };
         let inner = Inner {
             runtime: runtime.clone(),
             dir,
             data,
-            books: Mutex::new(books),
+            log_state: Mutex::new(log_state),
             writer: Mutex::new(log.writer),
             reader: log.reader,
             work: Bell::default(),
             bulk_work: Bell::default(),
             health: Health::default(),
-            tight: Bell::default(),
+            short_of_space: Bell::default(),
             growing: AtomicBool::new(false),
             stopped: AtomicBool::new(false),
             leaving: AtomicBool::new(false),
@@ -276,8 +224,8 @@ impl<R: Runtime> SharedLog<R> {
         shared
     }
 
-    pub(super) fn books(&self) -> MutexGuard<'_, Books<R>> {
-        self.inner.books.lock()
+    pub(super) fn log_state(&self) -> MutexGuard<'_, LogState<R>> {
+        self.inner.log_state.lock()
     }
 
     pub(super) fn reader(&self) -> &LogReader<R::Dir> {
@@ -298,32 +246,32 @@ impl<R: Runtime> SharedLog<R> {
         &self.inner.data
     }
 
-    /// Appends entries of a group: readable when this returns, `waiter` is told when they are durable.
+    /// Appends a group's entries. They are readable when this returns, and `waiter` is notified when they are durable.
     pub(super) fn append(
         &self,
         group: GroupId,
         entries: Vec<NewEntry>,
         waiter: Waiter<R>,
     ) -> Result<(), LogError> {
-        let mut books = self.books();
+        let mut log_state = self.log_state();
         let large = entries
             .iter()
             .any(|entry| entry.payload.len() >= EXTENT_PAYLOAD_BYTES_MIN);
-        // Behind what waits already.
-        if large || books.staged_entries.contains_key(&group) {
-            books.stage(group, entries, waiter);
-            drop(books);
+        // It must not overtake the group's staged entries.
+        if large || log_state.staged_entries.contains_key(&group) {
+            log_state.stage(group, entries, waiter);
+            drop(log_state);
             self.inner.bulk_work.ring();
             return Ok(());
         }
-        let mut ticket = books.last_ticket;
+        let mut ticket = log_state.last_ticket;
         let mut entries = entries.into_iter();
         while let Some(entry) = entries.next() {
-            if books.is_full() {
-                // It waits, and so does what comes behind it: a full log ends no replica (P10).
+            if log_state.is_full() {
+                // This entry and all later ones wait: a full log fails no replica (P10).
                 let rest = std::iter::once(entry).chain(entries);
-                books.stage(group, rest.collect(), waiter);
-                drop(books);
+                log_state.stage(group, rest.collect(), waiter);
+                drop(log_state);
                 self.inner.work.ring();
                 self.inner.bulk_work.ring();
                 return Ok(());
@@ -334,67 +282,67 @@ impl<R: Runtime> SharedLog<R> {
                 head: entry.head,
                 payload: in_log(entry.payload),
             };
-            ticket = books.push(Record::Entry { group, entry })?;
+            ticket = log_state.push(Record::Entry { group, entry })?;
         }
-        books.wait(ticket, waiter);
-        drop(books);
+        log_state.wait(ticket, waiter);
+        drop(log_state);
         self.inner.work.ring();
         Ok(())
     }
 
-    /// Queues a record that nobody waits for.
+    /// Queues a record without waiting for it.
     pub(super) fn push(&self, record: Record) -> Result<(), LogError> {
-        self.books().push(record)?;
+        self.log_state().push(record)?;
         self.inner.work.ring();
         Ok(())
     }
 
     /// Queues a record and waits until it is durable.
     pub async fn push_durably(&self, record: Record) -> Result<(), LogError> {
-        let (sender, told) = oneshot::channel();
+        let (sender, completion) = oneshot::channel();
         {
-            let mut books = self.books();
-            let ticket = books.push(record)?;
-            books.wait(ticket, Waiter::Told(sender));
+            let mut log_state = self.log_state();
+            let ticket = log_state.push(record)?;
+            log_state.wait(ticket, Waiter::Oneshot(sender));
         }
         self.inner.work.ring();
-        told.await.unwrap_or(Err(LogError::Poisoned))
+        completion.await.unwrap_or(Err(LogError::Poisoned))
     }
 
-    /// Queues the end of a group that this node holds no longer, if the log still knows it.
+    /// Queues the destruction of a group that has left this node, if the log still has it.
     ///
     /// # Errors
     /// When the log has failed.
     pub fn forget_group(&self, group: GroupId) -> Result<(), LogError> {
-        let mut books = self.books();
-        books.unstage(group, 0);
-        if books.index.group(group).is_some() {
-            books.push(Record::Destroy { group })?;
+        let mut log_state = self.log_state();
+        log_state.unstage(group, 0);
+        if log_state.index.group(group).is_some() {
+            log_state.push(Record::Destroy { group })?;
             self.inner.work.ring();
         }
         Ok(())
     }
 
-    /// The same, known or not; durable when this returns. What still waits for room does not come after it.
+    /// Destroys a group, even an unknown one, and waits until that is durable. Its staged entries are dropped.
     ///
     /// # Errors
     /// When the log has failed.
     pub async fn forget_group_durably(&self, group: GroupId) -> Result<(), LogError> {
-        self.books().unstage(group, 0);
+        self.log_state().unstage(group, 0);
         self.push_durably(Record::Destroy { group }).await
     }
 
-    /// What a group's replica still waits to have written nobody wants: it speaks no more. What is written stays.
+    /// Drops the staged entries of a replica that is out of service. Its written records stay.
     pub fn give_up(&self, group: GroupId) {
-        self.books().unstage(group, 0);
+        self.log_state().unstage(group, 0);
     }
 
-    /// Notes a group's committed log id, to be written along with something else.
+    /// Records a group's committed log ID, to be written with a later batch.
     pub(super) fn note_committed(&self, group: GroupId, index: u64, bytes: Bytes) {
-        self.books().committed.insert(group, (index, bytes));
+        self.log_state().committed.insert(group, (index, bytes));
     }
 
-    /// The node is about to end: nobody waits for room any more.
+    /// The node is shutting down, so callers stop waiting for free space.
     pub fn leave(&self) {
         self.inner.leaving.store(true, Ordering::Release);
     }
@@ -402,46 +350,46 @@ impl<R: Runtime> SharedLog<R> {
     /// Groups whose entries hold the oldest segment.
     #[must_use]
     pub fn holders(&self) -> Vec<GroupId> {
-        let holders = self.books().index.holders();
+        let holders = self.log_state().index.holders();
         holders.into_iter().map(|(group, ..)| group).collect()
     }
 
-    /// Up to which index groups would have to be purged for the log not to grow; empty while it is not about to.
+    /// The index through which each group must be purged so that the log need not grow; empty unless it is about to.
     #[must_use]
     pub fn in_the_way(&self) -> BTreeMap<GroupId, u64> {
-        self.books().index.in_the_way()
+        self.log_state().index.in_the_way()
     }
 
-    /// Waits until the log needs room: a checkpoint is due; for one task.
+    /// Waits until the log is short of space, so a checkpoint is due. Only one task may wait.
     pub async fn needs_room(&self) {
-        self.inner.tight.rung().await;
+        self.inner.short_of_space.rung().await;
     }
 
-    /// How much room the log has.
+    /// How full the log is.
     #[must_use]
     pub fn pressure(&self) -> Pressure {
-        self.books().index.pressure()
+        self.log_state().index.pressure()
     }
 
-    /// How many files it has.
+    /// The number of its segments.
     pub(super) fn segments(&self) -> usize {
-        self.books().index.segments()
+        self.log_state().index.segments()
     }
 
-    /// Why the log can't go on, once it can't: the node answers nothing more (P10).
+    /// The error that has stopped the log, if any. The node then serves nothing more (P10).
     #[must_use]
     pub fn failure(&self) -> Option<LogError> {
-        self.books().failure.clone()
+        self.log_state().failure.clone()
     }
 
-    /// Whether it is at its end, or close to it.
+    /// Whether the log has stopped, or the node is shutting down.
     #[must_use]
     pub fn is_leaving(&self) -> bool {
         let is = |flag: &AtomicBool| flag.load(Ordering::Acquire);
         is(&self.inner.leaving) || is(&self.inner.stopped)
     }
 
-    /// Ends the tasks; what waits is not written.
+    /// Stops the tasks. Queued records are not written.
     pub fn stop(&self) {
         self.inner.stopped.store(true, Ordering::Release);
         self.inner.work.ring();
@@ -449,7 +397,7 @@ impl<R: Runtime> SharedLog<R> {
     }
 }
 
-impl<R: Runtime> Books<R> {
+impl<R: Runtime> LogState<R> {
     fn stage(&mut self, group: GroupId, entries: Vec<NewEntry>, waiter: Waiter<R>) {
         self.next_stage += 1;
         let stage = self.next_stage;
@@ -476,7 +424,8 @@ impl<R: Runtime> Books<R> {
         self.index.pressure() == Pressure::Full && !planted!("full_log_ends_replica")
     }
 
-    /// Puts appends whose payloads are synced into the index, as far as there is room; true when all are there.
+    /// Moves appends whose payloads are synced into the index, as far as the log has space. Returns whether all were
+    /// moved.
     fn index_ready(&mut self) -> bool {
         while let Some(mut stored) = self.ready.pop_front() {
             match self.index_stored(&mut stored) {
@@ -498,7 +447,7 @@ impl<R: Runtime> Books<R> {
         true
     }
 
-    /// The same for one; false when there is no room for all of it.
+    /// Moves one append into the index. Returns false if the log has no space for all of it.
     fn index_stored(&mut self, stored: &mut Stored<R>) -> Result<bool, LogError> {
         let group = stored.append.group;
         assert_eq!(
@@ -509,7 +458,7 @@ impl<R: Runtime> Books<R> {
         while let Some(entry) = stored.append.entries.front() {
             let here = self.staged_entries.get_mut(&group);
             let current = here.and_then(|here| here.get(&entry.index));
-            // Else truncated or purged meanwhile.
+            // Otherwise it was truncated or purged meanwhile.
             let wanted = current.is_some_and(|current| current.stage == entry.stage);
             if wanted && self.is_full() {
                 return Ok(false);
@@ -571,8 +520,8 @@ impl<R: Runtime> Books<R> {
         }
     }
 
-    /// Queues the committed ids whose entries are in the index. One that overtook its entries, which may wait for their
-    /// payloads or for room, would tell the next start to apply what is not there.
+    /// Queues the committed IDs whose entries are in the index. An ID that overtook its staged entries would make the
+    /// next start apply entries that do not exist.
     fn push_committed(&mut self) -> Result<(), LogError> {
         for (group, (index, bytes)) in std::mem::take(&mut self.committed) {
             let Some(state) = self.index.group(group) else {
@@ -589,7 +538,7 @@ impl<R: Runtime> Books<R> {
         Ok(())
     }
 
-    /// What is to be written next, with the committed ids that wait for company.
+    /// The next batch, including the pending committed IDs.
     fn take_batch(&mut self, alone: bool) -> Result<Option<Batch>, LogError> {
         if self.index.has_work() || alone {
             self.push_committed()?;
@@ -607,9 +556,9 @@ impl<R: Runtime> Books<R> {
             self.pins.remove(extent);
         }
         let later = self.waiting.split_off(&Ticket(settled.durable.0 + 1));
-        let told = std::mem::replace(&mut self.waiting, later);
-        for waiter in told.into_values().flatten() {
-            waiter.tell(Ok(()));
+        let durable = std::mem::replace(&mut self.waiting, later);
+        for waiter in durable.into_values().flatten() {
+            waiter.complete(Ok(()));
         }
     }
 }
@@ -628,11 +577,11 @@ impl<R: Runtime> Inner<R> {
         let mut mark_at = <R::Async as AsyncRuntime>::Instant::now() + MARK_AFTER;
         while !self.stopped.load(Ordering::Acquire) {
             let taken = {
-                let mut books = self.books.lock();
-                let taken = books.take_batch(idle);
-                // One for which there was no room counts from when it was first tried.
-                let since = books.writing_since.unwrap_or(self.runtime.now().mono);
-                books.writing_since = matches!(taken, Ok(Some(_))).then_some(since);
+                let mut log_state = self.log_state.lock();
+                let taken = log_state.take_batch(idle);
+                // A batch that found the log full is timed from its first attempt.
+                let since = log_state.writing_since.unwrap_or(self.runtime.now().mono);
+                log_state.writing_since = matches!(taken, Ok(Some(_))).then_some(since);
                 taken
             };
             match taken {
@@ -655,7 +604,7 @@ impl<R: Runtime> Inner<R> {
                     idle = matches!(waited, Select2::Second(()));
                 }
                 Err(error) => {
-                    self.books.lock().fail(&error);
+                    self.log_state.lock().fail(&error);
                     return self
                         .health
                         .end(NodeEnd::Poisoned(format!("the log: {error}")));
@@ -664,7 +613,7 @@ impl<R: Runtime> Inner<R> {
         }
     }
 
-    /// Writes a batch; false when the log can't go on.
+    /// Writes a batch. Returns false if the log has failed.
     async fn write_one(self: &Arc<Self>, batch: Batch) -> bool {
         let lane = Arc::clone(self);
         let written = self.runtime.blocking(Lane::Log, move || {
@@ -678,18 +627,18 @@ impl<R: Runtime> Inner<R> {
         let outcome = written.await;
         let full = matches!(outcome, Outcome::Full(_));
         {
-            let mut books = self.books.lock();
+            let mut log_state = self.log_state.lock();
             match outcome {
                 Outcome::Written(batch, written) => {
-                    books.end_writing(self.runtime.now().mono);
-                    books.written(batch, written);
-                    if books.index.pressure() > Pressure::None {
-                        self.tight.ring();
+                    log_state.end_writing(self.runtime.now().mono);
+                    log_state.written(batch, written);
+                    if log_state.index.pressure() > Pressure::None {
+                        self.short_of_space.ring();
                     }
                 }
-                Outcome::Full(batch) => books.index.put_back(batch),
+                Outcome::Full(batch) => log_state.index.put_back(batch),
                 Outcome::Failed(error) => {
-                    books.fail(&error);
+                    log_state.fail(&error);
                     self.health
                         .end(NodeEnd::Poisoned(format!("the log: {error}")));
                     return false;
@@ -703,7 +652,7 @@ impl<R: Runtime> Inner<R> {
         true
     }
 
-    /// Writes payloads to extents, and hands their appends on when they are synced (rule 1).
+    /// Writes payloads to extents, and passes their appends on once they are synced (rule 1).
     async fn write_payloads(self: Arc<Self>) {
         loop {
             self.bulk_work.rung().await;
@@ -711,7 +660,7 @@ impl<R: Runtime> Inner<R> {
                 if self.stopped.load(Ordering::Acquire) {
                     return;
                 }
-                let staged = self.books.lock().take_staged();
+                let staged = self.log_state.lock().take_staged();
                 if staged.is_empty() {
                     break;
                 }
@@ -724,9 +673,9 @@ impl<R: Runtime> Inner<R> {
                 match pins {
                     Ok(pins) => self.payloads_written(staged, pins).await,
                     Err(error) => {
-                        let mut books = self.books.lock();
-                        books.staged = staged;
-                        books.fail(&error);
+                        let mut log_state = self.log_state.lock();
+                        log_state.staged = staged;
+                        log_state.fail(&error);
                         let why = format!("a payload could not be stored: {error}");
                         self.health.end(NodeEnd::Poisoned(why));
                         return;
@@ -736,8 +685,8 @@ impl<R: Runtime> Inner<R> {
         }
     }
 
-    /// Appends go on whose payloads found room. The others wait for it: it ends no replica, and a leader goes on without
-    /// this one if it can (P10).
+    /// Passes on the appends whose payloads are stored. The others wait for disk space. That fails no replica, and a
+    /// leader continues without this one if it can (P10).
     async fn payloads_written(&self, staged: VecDeque<Staged<R>>, pins: Vec<Option<Pins>>) {
         assert_eq!(
             staged.len(),
@@ -747,51 +696,52 @@ impl<R: Runtime> Inner<R> {
         let (mut waiting, mut groups) = (VecDeque::new(), BTreeSet::new());
         let all_stored;
         {
-            let mut books = self.books.lock();
+            let mut log_state = self.log_state.lock();
             for (append, pins) in staged.into_iter().zip(pins) {
                 match pins {
-                    Some(pins) => books.ready.push_back(Stored { append, pins }),
+                    Some(pins) => log_state.ready.push_back(Stored { append, pins }),
                     None => waiting.push_back(append),
                 }
             }
             let with_entries = waiting.iter().filter(|append| !append.entries.is_empty());
             groups.extend(with_entries.map(|append| append.group));
-            books.payloads_wait(&groups, self.runtime.now().mono);
-            // Back where barriers are found, before anything else waits: one of them may be the checkpoint's that makes room.
+            log_state.payloads_wait(&groups, self.runtime.now().mono);
+            // Requeued before the next await, so that barriers can be found: one may belong to the checkpoint that
+            // frees space.
             all_stored = waiting.is_empty();
-            waiting.append(&mut books.staged);
-            books.staged = waiting;
+            waiting.append(&mut log_state.staged);
+            log_state.staged = waiting;
         }
         self.enter().await;
         if all_stored {
             return;
         }
         {
-            let mut books = self.books.lock();
-            books.no_room = true;
-            books.refuse_barriers();
+            let mut log_state = self.log_state.lock();
+            log_state.is_out_of_space = true;
+            log_state.refuse_barriers();
         }
         tracing::warn!(name: LogEvent::DiskFull.name(), ?groups, "disk is full; writes are waiting for free space");
-        self.tight.ring();
+        self.short_of_space.ring();
         self.runtime.sleep(DISK_FULL_PAUSE).await;
     }
 
-    /// Puts appends into the index when there is room: not before. A checkpoint and the purges after it make it.
+    /// Moves ready appends into the index, waiting until a checkpoint and its purges have freed space.
     async fn enter(&self) {
         loop {
             {
-                let mut books = self.books.lock();
-                books.no_room = !books.index_ready();
-                if books.no_room {
-                    books.refuse_barriers();
+                let mut log_state = self.log_state.lock();
+                log_state.is_out_of_space = !log_state.index_ready();
+                if log_state.is_out_of_space {
+                    log_state.refuse_barriers();
                 }
                 // The writer also carries forward, and frees what was purged.
                 self.work.ring();
-                if !books.no_room || self.stopped.load(Ordering::Acquire) {
+                if !log_state.is_out_of_space || self.stopped.load(Ordering::Acquire) {
                     return;
                 }
             }
-            self.tight.ring();
+            self.short_of_space.ring();
             self.runtime.sleep(FULL_PAUSE).await;
         }
     }

@@ -1,12 +1,12 @@
-//! What a leader or candidate says to another replica, over the connection of their nodes.
+//! Sends a leader's or candidate's Raft requests over the connection between two nodes.
 //!
-//! Owns the translation of openraft's calls and their deadlines. Deliberately knows no address:
-//! [`Links`] finds the node. Nothing here retries: openraft does, with its own backoff.
+//! It translates openraft's calls and sets their deadlines. [`Links`] finds the node. Nothing here retries: openraft
+//! does, with its own backoff.
 
+mod append_stream;
 mod backlog;
 mod chain;
 pub mod fetch;
-mod pipe;
 
 use std::future::Future;
 use std::io;
@@ -39,25 +39,25 @@ use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::limits::{DISTANT, RAFT_ELECTION_MIN, RAFT_HEARTBEAT, REQUEST_DEADLINE};
 use polyfs_schema::planted;
 
+use self::append_stream::AppendStream;
 pub use self::backlog::Backlogs;
 use self::chain::Chain;
-use self::pipe::Pipe;
 use super::ballot::Ballot;
+use super::campaign_delay::CampaignDelay;
 use super::confirmations::Confirmations;
-use super::followers::{Followers, PipeId};
+use super::followers::{Followers, StreamId};
 use super::fork_guard::ForkGuard;
 use super::hold::Hold;
+use super::leader_contact::LeaderContact;
 use super::log::GroupLog;
 use super::log_driver::SharedLog;
-use super::pace::Pace;
-use super::replica::Ground;
+use super::rate_limit::RateLimiter;
+use super::replica::ReplicaContext;
 use super::snapshot::{Snapshot, SnapshotOf};
 use super::state::GroupState;
-use super::turn::Turn;
 use super::types::{
     Entry, LogId, Membership, TypeConfig, Vote, entry_bytes, join_entry, log_id, split_entry,
 };
-use super::vacancy::Vacancy;
 
 type Config<R> = TypeConfig<R>;
 type Request<R> = AppendEntriesRequest<Config<R>>;
@@ -66,7 +66,7 @@ type AppendItem<R> = Result<StreamAppendResult<Config<R>>, RPCError<Config<R>>>;
 /// An append this large may cost more than asking whether the follower needs it.
 const WORTH_ASKING_BYTES: usize = 256 << 10;
 
-/// Makes a [`Network`] for each other replica of a group.
+/// Creates a [`Network`] for each other replica of a group.
 pub struct Networks<R: Runtime> {
     links: Links<R>,
     log: SharedLog<R>,
@@ -76,34 +76,34 @@ pub struct Networks<R: Runtime> {
     followers: Arc<Mutex<Followers>>,
     chain: Arc<Mutex<Chain>>,
     backlogs: Backlogs,
-    pace: Pace,
+    pace: RateLimiter,
     ballot: Arc<Ballot>,
     hold: Arc<Hold>,
     fork_guard: Arc<ForkGuard<R>>,
-    turn: Arc<Turn<R>>,
-    vacancy: Arc<Vacancy>,
+    campaign_delay: Arc<CampaignDelay<R>>,
+    leader_contact: Arc<LeaderContact>,
     confirmations: Arc<Confirmations>,
 }
 
 impl<R: Runtime> Networks<R> {
-    /// For the replica `me`, which stands on `ground` and whose state is `state`. `hold` says whether it is held
-    /// back, `turn` whether it is to leave campaigns to another; `vacancy` is told of votes and of what it says as a leader.
+    /// The factory for the replica `me`. `hold` and `campaign_delay` restrict its campaigns, and `leader_contact` records its votes and
+    /// its messages as leader.
     #[must_use]
     pub(super) fn new(
-        ground: &Ground<R>,
+        context: &ReplicaContext<R>,
         state: &GroupState<R>,
         fork_guard: &Arc<ForkGuard<R>>,
         me: ReplicaId,
         hold: &Arc<Hold>,
-        turn: &Arc<Turn<R>>,
-        vacancy: &Arc<Vacancy>,
+        campaign_delay: &Arc<CampaignDelay<R>>,
+        leader_contact: &Arc<LeaderContact>,
         confirmations: &Arc<Confirmations>,
     ) -> Self {
         Self {
-            links: ground.links.clone(),
-            log: ground.log.clone(),
-            backlogs: ground.backlogs.clone(),
-            pace: ground.pace.clone(),
+            links: context.links.clone(),
+            log: context.log.clone(),
+            backlogs: context.backlogs.clone(),
+            pace: context.pace.clone(),
             state: state.clone(),
             group: state.group,
             fork_guard: Arc::clone(fork_guard),
@@ -112,8 +112,8 @@ impl<R: Runtime> Networks<R> {
             chain: Arc::default(),
             ballot: Arc::default(),
             hold: Arc::clone(hold),
-            turn: Arc::clone(turn),
-            vacancy: Arc::clone(vacancy),
+            campaign_delay: Arc::clone(campaign_delay),
+            leader_contact: Arc::clone(leader_contact),
             confirmations: Arc::clone(confirmations),
         }
     }
@@ -135,8 +135,8 @@ impl<R: Runtime> Networks<R> {
             ballot: Arc::clone(&self.ballot),
             hold: Arc::clone(&self.hold),
             fork_guard: Arc::clone(&self.fork_guard),
-            turn: Arc::clone(&self.turn),
-            vacancy: Arc::clone(&self.vacancy),
+            campaign_delay: Arc::clone(&self.campaign_delay),
+            leader_contact: Arc::clone(&self.leader_contact),
             confirmations: Arc::clone(&self.confirmations),
             ends,
             heartbeat,
@@ -157,7 +157,7 @@ impl<R: Runtime> RaftNetworkFactory<Config<R>> for Networks<R> {
     }
 }
 
-/// The way from one replica to another.
+/// The route from one replica to another.
 #[derive(Clone)]
 pub struct Network<R: Runtime> {
     pub(super) links: Links<R>,
@@ -166,12 +166,12 @@ pub struct Network<R: Runtime> {
     followers: Arc<Mutex<Followers>>,
     chain: Arc<Mutex<Chain>>,
     backlogs: Backlogs,
-    pub(super) pace: Pace,
+    pub(super) pace: RateLimiter,
     ballot: Arc<Ballot>,
     hold: Arc<Hold>,
     fork_guard: Arc<ForkGuard<R>>,
-    turn: Arc<Turn<R>>,
-    vacancy: Arc<Vacancy>,
+    campaign_delay: Arc<CampaignDelay<R>>,
+    leader_contact: Arc<LeaderContact>,
     confirmations: Arc<Confirmations>,
     pub(super) ends: Ends,
     heartbeat: bool,
@@ -179,12 +179,12 @@ pub struct Network<R: Runtime> {
     applied_at_start: Option<LogId>,
 }
 
-/// Why a node whose disk stands still says nothing.
-const DISK_STANDS_STILL: &str = "disk stalled; giving up leadership";
+/// The error of a leader whose disk is stalled.
+const DISK_STALLED: &str = "disk stalled; giving up leadership";
 
-/// P2: whatever a leader says renews its followers' leases, an append as much as a heartbeat, and its group commits
-/// without its disk. So one whose disk keeps its group from going on falls silent altogether.
-fn falls_silent<R: Runtime>(log: &SharedLog<R>, group: GroupId) -> bool {
+/// Whether a leader must stop sending (P2). Any message renews its followers' leases, and the group can commit without
+/// its disk, so a leader with a stalled disk would never be replaced otherwise.
+fn must_stop_sending<R: Runtime>(log: &SharedLog<R>, group: GroupId) -> bool {
     log.stands_still(group) && !planted!("heartbeats_without_disk")
 }
 
@@ -197,13 +197,13 @@ fn unreachable_rpc<R: Runtime>(why: &str) -> RPCError<Config<R>> {
 }
 
 impl<R: Runtime> Network<R> {
-    /// The connection, if there is one; otherwise one is on its way.
+    /// The connection to the other replica's node. If there is none, dialling begins.
     ///
     /// # Errors
-    /// What keeps it from being there.
+    /// The reason that there is no usable connection.
     pub(super) fn conn(&self) -> Result<Arc<Conn>, &'static str> {
-        if falls_silent(&self.log, self.ends.group) {
-            return Err(DISK_STANDS_STILL);
+        if must_stop_sending(&self.log, self.ends.group) {
+            return Err(DISK_STALLED);
         }
         let node = self.links.node_of(self.ends.group, self.ends.to);
         let node = node.ok_or("the replica's node is unknown")?;
@@ -213,7 +213,7 @@ impl<R: Runtime> Network<R> {
     }
 
     /// Counts the other replica among the followers.
-    fn followed(&self) -> PipeId {
+    fn followed(&self) -> StreamId {
         let Ends { group, to, .. } = self.ends;
         let node = self.links.node_of(group, to).unwrap_or_default();
         let distance = node.0.wrapping_sub(self.links.me().node.0);
@@ -231,7 +231,7 @@ impl<R: Runtime> Network<R> {
         self.fork_guard.before_call(&conn, self.ends, &body);
         if let Some(vote) = body.confirms() {
             let now = self.log.runtime().now().mono;
-            self.vacancy.speaks(vote.leader_id.term, now);
+            self.leader_contact.sends(vote.leader_id.term, now);
         }
         let deadline = deadline + conn.stats().round_trip * 2;
         let is_bulk = matches!(body, RaftCall::SnapshotPiece(_));
@@ -300,7 +300,7 @@ impl<R: Runtime> Network<R> {
         let (now, round_trip) = (self.log.runtime().now().mono, self.round_trip());
         round_trip >= DISTANT
             && self
-                .vacancy
+                .leader_contact
                 .had_contact_since(now - (RAFT_ELECTION_MIN + round_trip * 3))
     }
 
@@ -353,7 +353,7 @@ impl<R: Runtime> Network<R> {
         Ok(())
     }
 
-    /// One question and one answer.
+    /// Sends one append outside a stream.
     async fn append_alone(&self, request: &Request<R>, deadline: Duration) -> AppendItem<R> {
         let (to, vote) = (self.ends.to, request.vote);
         let acknowledged = self.followers.lock().acknowledged.by(to, vote);
@@ -421,7 +421,8 @@ impl<R: Runtime> Network<R> {
             }) => {
                 if binds && (granted || vote == ask.vote) {
                     let now = self.log.runtime().now().mono;
-                    self.vacancy.granted(ask.vote.leader_id.term, silence, now);
+                    self.leader_contact
+                        .granted(ask.vote.leader_id.term, silence, now);
                 }
                 let patience = deadline + self.links.round_trip_in(self.ends.group) * 2;
                 let counts = self.counts(&ask, binds, in_doubt);
@@ -430,12 +431,16 @@ impl<R: Runtime> Network<R> {
                         "this vote counts only in a unanimous election",
                     ));
                 }
-                if !ask.transfer && self.vacancy.lease_resumed(self.log.runtime().now().mono) {
+                if !ask.transfer
+                    && self
+                        .leader_contact
+                        .lease_resumed(self.log.runtime().now().mono)
+                {
                     return Err(unreachable_rpc("the leader is reachable again"));
                 }
                 Ok(VoteResponse::new(
                     vote,
-                    longest_told(last, ask.last),
+                    reported_last(last, ask.last),
                     granted,
                 ))
             }
@@ -445,10 +450,10 @@ impl<R: Runtime> Network<R> {
     }
 }
 
-/// What a candidate hears of a voter's log. After it has heard of a longer one than its own, openraft waits 1.6 s more
-/// before it asks again, for that one to be elected. It need not: its pre-votes disturb nobody, and the longer log may be that
-/// of the leader that has just failed.
-fn longest_told(voter: Option<LogId>, candidate: Option<LogId>) -> Option<LogId> {
+/// The voter's last log ID as reported to openraft, capped at the candidate's. openraft delays its next election by 1.6
+/// s after it sees a longer log, so that the other replica can win. That is needless: pre-votes are harmless, and the
+/// longer log may be that of the failed leader.
+fn reported_last(voter: Option<LogId>, candidate: Option<LogId>) -> Option<LogId> {
     if planted!("longer_log_awaited") {
         return voter;
     }
@@ -463,7 +468,7 @@ fn vote_ask<R: Runtime>(request: &VoteRequest<Config<R>>) -> VoteAsk {
     }
 }
 
-/// The header of a request, and its entries' payloads, to a follower that has acknowledged so far.
+/// Splits a request into its header and its entries' payloads. `acknowledged` is how far the follower has acknowledged.
 fn append_head<R: Runtime>(
     request: &Request<R>,
     acknowledged: Option<LogId>,
@@ -497,10 +502,10 @@ fn append_head<R: Runtime>(
     (head, payloads)
 }
 
-/// The request of a header and a frame's payload.
+/// Joins a header and a frame's payload into a request.
 ///
 /// # Errors
-/// When they do not fit each other.
+/// If they do not match.
 pub fn append_request<R: Runtime>(
     head: AppendHead,
     payload: Bytes,
@@ -513,10 +518,10 @@ pub fn append_request<R: Runtime>(
     })
 }
 
-/// The entries of their heads and a frame's payload, which holds one's after the other's.
+/// Joins entry heads and a frame's payload, which holds their payloads in order.
 ///
 /// # Errors
-/// When they do not fit each other.
+/// If they do not match.
 pub fn join_entries(heads: Vec<EntryHead>, mut payload: Bytes) -> Result<Vec<Entry>, DecodeError> {
     let mut entries = Vec::with_capacity(heads.len());
     for entry in heads {
@@ -567,12 +572,12 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
         S: Stream<Item = Request<R>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
-            // openraft waits out its backoff inside the input: it must be asked even when nothing can be sent.
+            // openraft's backoff runs inside the input stream, so it must be polled even when nothing can be sent.
             let Some(request) = input.next().await else {
                 return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, _>);
             };
             if self.heartbeat {
-                // A stream would be set up and torn down for it.
+                // A heartbeat is not worth a stream.
                 let item = self.send_heartbeat(request).await;
                 return Ok(Box::pin(futures::stream::iter([item])) as BoxStream<'s, _>);
             }
@@ -582,7 +587,7 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
                 let item: AppendItem<R> = Ok(Ok(Some(last)));
                 return Ok(Box::pin(futures::stream::iter([item])) as BoxStream<'s, _>);
             }
-            let pipe = Pipe::open(self, &request, input)?;
+            let pipe = AppendStream::open(self, &request, input)?;
             let items = futures::stream::unfold(pipe, |mut pipe| async move {
                 pipe.next().await.map(|item| (item, pipe))
             });
@@ -604,7 +609,7 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
         request: VoteRequest<Config<R>>,
         option: RPCOption,
     ) -> Result<VoteResponse<Config<R>>, RPCError<Config<R>>> {
-        if self.turn.is_anothers() {
+        if self.campaign_delay.is_yielding() {
             return Err(unreachable_rpc("yielding to another candidate"));
         }
         if self.leader_may_be_late() {
@@ -614,7 +619,7 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
         }
         let answer = self.ask_vote(vote_ask(&request), false, option.hard_ttl());
         let answer = answer.await?;
-        if answer.vote_granted && self.turn.is_overtaken(self.ends.from) {
+        if answer.vote_granted && self.campaign_delay.is_overtaken(self.ends.from) {
             return Err(unreachable_rpc(
                 "another candidate started at the same time",
             ));
@@ -637,10 +642,10 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
         request: TransferLeaderRequest<Config<R>>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Config<R>>, RPCError<Config<R>>> {
-        self.vacancy
-            .hands_over(request.from_leader().leader_id.term);
+        self.leader_contact
+            .transfers(request.from_leader().leader_id.term);
         if !planted!("heir_kept_waiting") {
-            self.followers.lock().handed_over = Some(*request.from_leader());
+            self.followers.lock().transferred = Some(*request.from_leader());
         }
         let body = RaftCall::Transfer {
             from: *request.from_leader(),
@@ -668,9 +673,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_candidate_hears_of_no_longer_log_than_its_own() {
+    fn a_voters_log_is_never_reported_as_longer_than_the_candidates() {
         let (short, long) = (Some(log_id(1, 5)), Some(log_id(2, 3)));
-        assert_eq!(longest_told(long, short), short);
-        assert_eq!(longest_told(short, long), short);
+        assert_eq!(reported_last(long, short), short);
+        assert_eq!(reported_last(short, long), short);
     }
 }

@@ -1,7 +1,7 @@
 //! One replica: a group's log, state and consensus on this node.
 //!
-//! Owns the opening of a replica and what other replicas ask of it. Deliberately knows neither clients nor leaders'
-//! duties: those are the server's.
+//! This module opens a replica and handles the requests of its peers. Client requests and a leader's duties belong to
+//! the server.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,31 +32,31 @@ use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 use thiserror::Error;
 
+use super::acknowledged::has_lost_acknowledged;
+use super::campaign_delay::CampaignDelay;
 use super::confirmations::Confirmations;
 use super::consensus::{Consensus, Metrics, Parts, Raft};
 use super::fork_guard::ForkGuard;
 use super::hold::Hold;
+use super::leader_contact::LeaderContact;
 use super::log::GroupLog;
 use super::log_driver::SharedLog;
 use super::network::{Backlogs, Networks, append_request};
-use super::pace::Pace;
-use super::promises::breaks_promise;
-use super::quiet::{Lull, Quiet};
-use super::snapshot::{ALL_PIECES, Snapshot, SnapshotOf, Stage};
+use super::quiescence::{Quiescent, QuiescentGroups};
+use super::rate_limit::RateLimiter;
+use super::snapshot::{ALL_PIECES, Snapshot, SnapshotOf, SnapshotReceiver};
 use super::state::{GroupState, Machine, ReplicaRecord, SharedState};
-use super::turn::Turn;
 use super::types::{LogId, SnapshotMeta, TypeConfig, Vote};
-use super::vacancy::Vacancy;
-use super::witness::{Granted, Witness};
+use super::vote_observer::{Granted, VoteObserver};
 
-/// An append, and what the leader knows acknowledged.
+/// An append, and how far the leader knows this follower to have acknowledged.
 type Append<R> = (AppendEntriesRequest<TypeConfig<R>>, Option<LogId>);
-/// The way into a stream of appends.
+/// The sending end of a stream of appends.
 pub type AppendSender<R> = mpsc::UnboundedSender<Append<R>>;
 
-/// What every replica of a node stands on. Cheap to clone.
-pub struct Ground<R: Runtime> {
-    /// The world.
+/// The services that all replicas of a node share. Cheap to clone.
+pub struct ReplicaContext<R: Runtime> {
+    /// The clock, executor and source of randomness.
     pub runtime: R,
     /// The node's log.
     pub log: SharedLog<R>,
@@ -64,19 +64,22 @@ pub struct Ground<R: Runtime> {
     pub state: SharedState<R>,
     /// The other nodes.
     pub links: Links<R>,
-    /// What its leaders have not sent them yet.
+    /// The appends that its leaders are holding back.
     pub backlogs: Backlogs,
-    /// How fast they send snapshots.
-    pub pace: Pace,
-    /// Which of its groups are quiet.
-    pub lull: Lull,
-    /// Who is told of votes.
-    pub witness: Witness,
-    /// By then the process before this one had ended.
+    /// The rate limit for sending snapshots.
+    pub pace: RateLimiter,
+    /// Its quiescent replicas.
+    pub lull: QuiescentGroups,
+    /// The observer of granted votes.
+    pub witness: VoteObserver,
+    /// A time by which the previous process had exited.
     pub started: Instant,
 }
 
-impl<R: Runtime> Clone for Ground<R> {
+/// The former name of [`ReplicaContext`].
+pub use ReplicaContext as Ground;
+
+impl<R: Runtime> Clone for ReplicaContext<R> {
     fn clone(&self) -> Self {
         Self {
             runtime: self.runtime.clone(),
@@ -98,21 +101,21 @@ pub struct Replica<R: Runtime> {
     id: ReplicaId,
     pub(super) consensus: Arc<Consensus<R>>,
     state: GroupState<R>,
-    stage: Arc<Stage<R>>,
+    stage: Arc<SnapshotReceiver<R>>,
     runtime: R,
     /// Before this no vote is granted (P2).
     no_votes_before: Instant,
     hold: Arc<Hold>,
     fork_guard: Arc<ForkGuard<R>>,
-    pub(super) turn: Arc<Turn<R>>,
-    pub(super) quiet: Arc<Quiet>,
-    pub(super) vacancy: Arc<Vacancy>,
+    pub(super) campaign_delay: Arc<CampaignDelay<R>>,
+    pub(super) quiet: Arc<Quiescent>,
+    pub(super) leader_contact: Arc<LeaderContact>,
     pub(super) confirmations: Arc<Confirmations>,
     links: Links<R>,
-    /// It has lost what it acknowledged, or is damaged: it says nothing any more (P1).
+    /// It has lost acknowledged entries, or is damaged, and no longer responds (P1).
     broken: Arc<AtomicBool>,
     alone: bool,
-    witness: Witness,
+    witness: VoteObserver,
 }
 
 impl<R: Runtime> Clone for Replica<R> {
@@ -127,9 +130,9 @@ impl<R: Runtime> Clone for Replica<R> {
             no_votes_before: self.no_votes_before,
             hold: Arc::clone(&self.hold),
             fork_guard: Arc::clone(&self.fork_guard),
-            turn: Arc::clone(&self.turn),
+            campaign_delay: Arc::clone(&self.campaign_delay),
             quiet: Arc::clone(&self.quiet),
-            vacancy: Arc::clone(&self.vacancy),
+            leader_contact: Arc::clone(&self.leader_contact),
             confirmations: Arc::clone(&self.confirmations),
             links: self.links.clone(),
             broken: Arc::clone(&self.broken),
@@ -139,38 +142,38 @@ impl<R: Runtime> Clone for Replica<R> {
     }
 }
 
-/// Why a replica does not open.
+/// Why a replica cannot be opened.
 #[derive(Clone, Debug, Error)]
 pub enum OpenError {
-    /// openraft refuses what log and state say.
+    /// openraft rejects its log and state.
     #[error("cannot open replica {replica} of {group}: {why}")]
     Refused {
         /// The group.
         group: GroupId,
         /// The replica.
         replica: ReplicaId,
-        /// In openraft's words.
+        /// openraft's error message.
         why: String,
     },
 }
 
 impl<R: Runtime> Replica<R> {
-    /// Opens a replica whose state is on this node. `newborn` says that it was made by this very process, so that it
-    /// can't have promised anything before.
+    /// Opens a replica whose state is on this node. `is_new` is set if this process created it, so that it has granted
+    /// no earlier lease.
     ///
     /// # Errors
     /// When log and state contradict each other.
     pub async fn open(
-        ground: &Ground<R>,
+        context: &ReplicaContext<R>,
         group: GroupId,
         record: ReplicaRecord,
         machine: Arc<dyn Machine>,
-        newborn: bool,
+        is_new: bool,
     ) -> Result<Self, OpenError> {
         let id = record.replica;
         let state = GroupState::new(
-            ground.state.clone(),
-            ground.log.clone(),
+            context.state.clone(),
+            context.log.clone(),
             group,
             machine,
             record,
@@ -180,27 +183,27 @@ impl<R: Runtime> Replica<R> {
             replica: id,
             why,
         };
-        let mut log = GroupLog::new(ground.log.clone(), group);
+        let mut log = GroupLog::new(context.log.clone(), group);
         let restored = log.restore_term(id, state.record().applied).await;
         restored.map_err(|error| refused(error.to_string()))?;
-        let fork_guard = ForkGuard::open(&ground.links, &state, id);
+        let fork_guard = ForkGuard::open(&context.links, &state, id);
         let hold = Arc::new(Hold::default());
-        let turn = Arc::new(Turn::default());
-        // What the process before has promised runs out while the store is read.
-        let settled = ground.started + RAFT_ELECTION_MAX;
-        if !newborn && !planted!("campaigns_at_start") {
-            // It would be quicker than followers that stand by it yet, and a node that fails at each start would always lead.
-            turn.give_for(settled.since(ground.runtime.now().mono));
+        let campaign_delay = Arc::new(CampaignDelay::default());
+        // The leases that the previous process granted run out while the store is being read.
+        let settled = context.started + RAFT_ELECTION_MAX;
+        if !is_new && !planted!("campaigns_at_start") {
+            // Otherwise it would campaign before the followers that still honour its lease, and a node that fails at
+            // each start would always lead.
+            campaign_delay.delay_by(settled.since(context.runtime.now().mono));
         }
-        let vacancy = Arc::new(Vacancy::new(ground.runtime.now().mono));
+        let leader_contact = Arc::new(LeaderContact::new(context.runtime.now().mono));
         let confirmations = Arc::default();
         let networks = {
             let acks = Arc::clone(&confirmations);
-            let (ground, state) = (ground.clone(), state.clone());
-            let (hold, turn, vacancy) =
-                (Arc::clone(&hold), Arc::clone(&turn), Arc::clone(&vacancy));
-            let guard = Arc::clone(&fork_guard);
-            move || Networks::new(&ground, &state, &guard, id, &hold, &turn, &vacancy, &acks)
+            let (context, state) = (context.clone(), state.clone());
+            let (hold, guard) = (Arc::clone(&hold), Arc::clone(&fork_guard));
+            let (delay, contact) = (Arc::clone(&campaign_delay), Arc::clone(&leader_contact));
+            move || Networks::new(&context, &state, &guard, id, &hold, &delay, &contact, &acks)
         };
         let parts = Parts {
             id,
@@ -219,11 +222,14 @@ impl<R: Runtime> Replica<R> {
             voters.collect::<Vec<_>>()
         });
         let alone = voters.await.is_ok_and(|voters| voters == [id.0]);
-        let now = ground.runtime.now().mono;
-        let guarded = !(newborn || alone || planted!("votes_after_restart"));
+        let now = context.runtime.now().mono;
+        let guarded = !(is_new || alone || planted!("votes_after_restart"));
         let no_votes_before = if guarded { settled } else { now };
-        let runtime = ground.runtime.clone();
-        let stage = Arc::new(Stage::new(ground.state.clone(), runtime.clone()));
+        let runtime = context.runtime.clone();
+        let stage = Arc::new(SnapshotReceiver::new(
+            context.state.clone(),
+            runtime.clone(),
+        ));
         Ok(Self {
             group,
             id,
@@ -234,14 +240,14 @@ impl<R: Runtime> Replica<R> {
             no_votes_before,
             hold,
             fork_guard,
-            turn,
-            vacancy,
+            campaign_delay,
+            leader_contact,
             confirmations,
-            links: ground.links.clone(),
-            quiet: Arc::new(Quiet::new(ground.lull.clone())),
+            links: context.links.clone(),
+            quiet: Arc::new(Quiescent::new(context.lull.clone())),
             broken: Arc::default(),
             alone,
-            witness: ground.witness.clone(),
+            witness: context.witness.clone(),
         })
     }
 
@@ -251,7 +257,7 @@ impl<R: Runtime> Replica<R> {
         self.group
     }
 
-    /// Who it is there.
+    /// Its ID in the group.
     #[must_use]
     pub fn id(&self) -> ReplicaId {
         self.id
@@ -263,13 +269,13 @@ impl<R: Runtime> Replica<R> {
         self.alone
     }
 
-    /// Its consensus. That of a quiet replica may be shelved, and then refuses everything: who has work for it rouses it first.
+    /// Its Raft instance. A hibernated instance rejects every call, so call [`Self::rouse`] first.
     #[must_use]
     pub fn raft(&self) -> Arc<Raft<R>> {
         self.consensus.raft()
     }
 
-    /// What consensus tells of it, also while that is shelved. Changes end when it is shelved, or made anew.
+    /// Its Raft metrics, also during hibernation. The receiver closes when the replica hibernates or resumes.
     #[must_use]
     pub fn metrics(&self) -> Metrics<R> {
         self.consensus.metrics()
@@ -286,19 +292,19 @@ impl<R: Runtime> Replica<R> {
         self.links.round_trip_in(self.group)
     }
 
-    /// Whether it is to send heartbeats when it leads.
+    /// Sets whether it sends heartbeats when it leads.
     pub fn beat(&self, beats: bool) {
         self.consensus.beat(beats);
     }
 
-    /// Whether a majority has answered this leader of late, if it needs any other. One that nobody has answered for so long is
-    /// cut off: others have begun to elect. Consensus does not end its leadership for that.
+    /// Whether a quorum has responded to this leader recently, or it is the only voter. Otherwise it is partitioned and
+    /// the others have begun an election, but openraft does not make it step down.
     #[must_use]
     pub fn hears_majority(&self) -> bool {
-        self.was_answered_within(RAFT_ELECTION_MAX)
+        self.has_quorum_within(RAFT_ELECTION_MAX)
     }
 
-    pub(super) fn was_answered_within(&self, span: Duration) -> bool {
+    pub(super) fn has_quorum_within(&self, span: Duration) -> bool {
         let metrics = self.metrics();
         let metrics = metrics.borrow_watched();
         let mut voters = metrics.membership_config.voter_ids();
@@ -315,12 +321,12 @@ impl<R: Runtime> Replica<R> {
         matches!(&configs[..], [voters] if voters.contains(&member.0))
     }
 
-    /// This leader, and the members that have answered it of late.
+    /// This leader, and the members that have responded recently.
     pub fn answering(&self) -> BTreeSet<u64> {
-        self.answering_within(RAFT_ELECTION_MIN)
+        self.responsive_within(RAFT_ELECTION_MIN)
     }
 
-    fn answering_within(&self, span: Duration) -> BTreeSet<u64> {
+    fn responsive_within(&self, span: Duration) -> BTreeSet<u64> {
         let metrics = self.metrics();
         let metrics = metrics.borrow_watched();
         let all = metrics.heartbeat.iter().flatten();
@@ -328,22 +334,22 @@ impl<R: Runtime> Replica<R> {
         fresh.map(|(id, _)| *id).chain([self.id.0]).collect()
     }
 
-    /// Whether a member has left this leader's last heartbeats unanswered, which a majority has answered. It has one more
-    /// heartbeat's time for that: a leader that was roused has waited for its majority only.
+    /// Whether a member has missed this leader's last heartbeats, which a quorum has acknowledged. It gets one more
+    /// heartbeat interval: a leader that has just woken has waited only for a quorum.
     pub async fn misses(&self, member: ReplicaId) -> bool {
         let patience = RAFT_HEARTBEAT + self.round_trip();
         let lately = RAFT_HEARTBEAT + patience;
         let is_missed = || {
-            self.was_answered_within(lately) && !self.answering_within(lately).contains(&member.0)
+            self.has_quorum_within(lately) && !self.responsive_within(lately).contains(&member.0)
         };
         let mut metrics = self.metrics();
         let answered = async { while is_missed() && metrics.changed().await.is_ok() {} };
         is_missed() && R::Async::timeout(patience, answered).await.is_err()
     }
 
-    /// For so long at least no leader has been confirmed before this one, which leads in `term`.
+    /// A lower bound on the time for which no leader before this one, which leads in `term`, has been confirmed.
     pub fn vacancy_before(&self, term: u64, now: Instant) -> Duration {
-        self.vacancy.before(term, now)
+        self.leader_contact.before(term, now)
     }
 
     pub fn fork_guard(&self) -> &Arc<ForkGuard<R>> {
@@ -356,8 +362,8 @@ impl<R: Runtime> Replica<R> {
         &self.state
     }
 
-    /// P10: it may have lost what it acknowledged, so neither its vote nor its candidacy counts without the votes of all,
-    /// until a leader has brought it level, or it has become one, or [`Self::let_go`].
+    /// Marks a replica that may have lost acknowledged entries (P10). Its vote and its candidacy count only in a
+    /// unanimous election, until it has caught up with a leader, is elected, or [`Self::let_go`] is called.
     pub fn hold_back(&self) {
         self.hold.begin();
     }
@@ -367,7 +373,7 @@ impl<R: Runtime> Replica<R> {
         self.hold.end();
     }
 
-    /// It says nothing any more.
+    /// Stops it from responding and campaigning.
     pub fn fall_silent(&self) {
         self.broken.store(true, Ordering::Release);
         self.raft().runtime_config().elect(false);
@@ -377,9 +383,10 @@ impl<R: Runtime> Replica<R> {
         self.broken.load(Ordering::Acquire)
     }
 
-    /// The answer when an entry is not here. Who has acknowledged it has lost it, and speaks no more (P10).
+    /// The response to an append that follows a missing entry. A replica that had acknowledged the entry has lost data,
+    /// and stops responding (P10).
     fn conflict(&self, missing: LogId, acknowledged: Option<LogId>) -> AppendStop {
-        if !breaks_promise(missing, acknowledged) {
+        if !has_lost_acknowledged(missing, acknowledged) {
             return AppendStop::Conflict(missing);
         }
         if !self.broken.swap(true, Ordering::AcqRel) {
@@ -403,11 +410,11 @@ impl<R: Runtime> Replica<R> {
         self.hold.is_on()
     }
 
-    /// Answers another replica.
+    /// Handles another replica's request.
     pub async fn answer(&self, call: RaftCall, payload: Bytes) -> Reply {
         let is_election =
             matches!(&call, RaftCall::Vote(ask) | RaftCall::PreVote(ask) if !ask.transfer);
-        let is_led = || is_election && self.vacancy.lease_resumed(self.runtime.now().mono);
+        let is_led = || is_election && self.leader_contact.lease_resumed(self.runtime.now().mono);
         if is_led() {
             return Reply::Refused(Refused::Led);
         }
@@ -426,15 +433,15 @@ impl<R: Runtime> Replica<R> {
         }
         if !matches!(call, RaftCall::PreVote(_)) {
             self.wake(RAFT_ELECTION_MIN);
-        } else if self.stands_by_leader(self.runtime.now().mono) {
+        } else if self.honours_lease(self.runtime.now().mono) {
             return Reply::Refused(Refused::Led);
         }
         if let Some(vote) = call.confirms() {
-            self.vacancy
-                .heard_in(vote.leader_id.term, self.runtime.now().mono);
+            self.leader_contact
+                .heard_from(vote.leader_id.term, self.runtime.now().mono);
         }
-        let raft = self.unshelved().await;
-        let asked = self.witness.told();
+        let raft = self.resumed_raft().await;
+        let asked = self.witness.reported();
         let in_doubt = self.hold.is_on() && !planted!("torn_replica_votes");
         let answered = match call {
             RaftCall::Vote(ask) | RaftCall::PreVote(ask)
@@ -446,7 +453,7 @@ impl<R: Runtime> Replica<R> {
                 |_| Err(Refused::Stopping),
                 |response| {
                     if response.vote_granted {
-                        self.witness.tell(&Granted {
+                        self.witness.report(&Granted {
                             group: self.group,
                             replica: self.id,
                             vote: ask.vote,
@@ -461,8 +468,8 @@ impl<R: Runtime> Replica<R> {
                 |_| Err(Refused::Stopping),
                 |response| {
                     if response.vote_granted {
-                        self.turn
-                            .give(ReplicaId(ask.vote.leader_id.voted_for), self.round_trip());
+                        self.campaign_delay
+                            .yield_to(ReplicaId(ask.vote.leader_id.voted_for), self.round_trip());
                     }
                     Ok(self.vote_reply(response, in_doubt))
                 },
@@ -516,28 +523,29 @@ impl<R: Runtime> Replica<R> {
             granted: response.vote_granted,
             last: response.last_log_id,
             in_doubt,
-            silence: self.vacancy.silence(self.runtime.now().mono),
+            silence: self.leader_contact.silence(self.runtime.now().mono),
         }
     }
 
-    /// Bytes that have come of a snapshot on its way here.
+    /// The bytes received of an incomplete snapshot.
     pub fn received_bytes(&self) -> u64 {
         self.stage.received()
     }
 
-    /// What came of a snapshot so far goes: the replica is given up.
+    /// Deletes any incomplete snapshot, because the replica is being destroyed.
     pub async fn drop_staged(&self) {
         self.stage.close().await;
     }
 
-    /// Whether a snapshot has nothing for it. A shelved leader that goes on knows nothing of its followers, and if its log is empty
-    /// openraft has no entry to find out with: it offers each a snapshot, and commits nothing meanwhile.
+    /// Whether it has already applied a snapshot's content. A leader that resumes from hibernation does not know its
+    /// followers' progress. If its log is empty, openraft has no entry to probe with, so it offers each a snapshot and
+    /// commits nothing meanwhile.
     fn has_applied(&self, meta: &SnapshotMeta) -> bool {
         self.state.record().applied >= meta.last_log_id && !planted!("snapshot_for_who_has_it")
     }
 
-    /// A snapshot of less than the log has only tells how far that is committed (Raft, section 7). Installed, it would set back
-    /// how far openraft takes the log to be written.
+    /// A snapshot of a prefix of the log only advances the commit index (Raft, section 7). Installing it would set back
+    /// openraft's record of how far the log is written.
     async fn commit_if_logged(&self, vote: Vote, last: Option<LogId>) -> Result<(), Refused> {
         let logged = self.metrics().borrow_watched().last_log_index;
         if logged > last.map(|id| id.index()) && !planted!("snapshot_behind_log_installed") {
@@ -547,7 +555,7 @@ impl<R: Runtime> Replica<R> {
                 entries: Vec::new(),
                 leader_commit: last,
             };
-            // Another entry there, or a later leader: installing finds out as well.
+            // Installing also detects a conflicting entry or a later leader.
             self.raft()
                 .append_entries(commit)
                 .await
@@ -566,7 +574,7 @@ impl<R: Runtime> Replica<R> {
         self.commit_if_logged(from, last).await?;
         let staged = match self.stage.end(meta.clone(), pieces).await {
             Some(staged) => staged,
-            // openraft hears its leader, and leaves it.
+            // openraft notes its leader, and ignores the snapshot.
             None if self.has_applied(&meta) => SnapshotOf::<R> {
                 meta,
                 snapshot: Snapshot::Known,
@@ -576,11 +584,11 @@ impl<R: Runtime> Replica<R> {
         let lineage = staged.snapshot.staged();
         let installed = self.raft().install_full_snapshot(from, staged).await;
         let response = installed.map_err(|_| Refused::Stopping)?;
-        // openraft answers when it is current, or when it never will be: what is not newer than what is here is left.
+        // openraft has now installed the snapshot, or ignored it because it is not newer than the state.
         if let Some(lineage) = lineage.filter(|lineage| *lineage != self.state.record().lineage) {
             self.stage.forget(lineage);
         }
-        // That another copy of it is already being installed is no reason to say that it is.
+        // Another copy of the snapshot may still be installing, and must not be acknowledged yet.
         if response.vote == from && !may_acknowledge(&self.state, last).await {
             return Err(Refused::Stopping);
         }
@@ -594,7 +602,7 @@ impl<R: Runtime> Replica<R> {
     ) -> Result<RaftReply, Refused> {
         let prev = request.prev_log_id;
         self.hold
-            .leader_says(request.vote.leader_id.term, request.leader_commit);
+            .note_commit(request.vote.leader_id.term, request.leader_commit);
         request.leader_commit = self.state.log.to_apply(self.group, request.leader_commit);
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
         let raft = self.raft();
@@ -611,7 +619,7 @@ impl<R: Runtime> Replica<R> {
         if !may_acknowledge(&self.state, matching).await {
             return Err(Refused::Stopping);
         }
-        if self.hold.is_level(matching) {
+        if self.hold.is_caught_up(matching) {
             self.let_go();
         }
         Ok(RaftReply::Append(match response {
@@ -629,28 +637,28 @@ impl<R: Runtime> Replica<R> {
     #[must_use]
     pub fn open_stream(&self, conn: Arc<Conn>, stream: u64) -> AppendSender<R> {
         let (sender, requests) = mpsc::unbounded();
-        let (hold, vacancy) = (Arc::clone(&self.hold), Arc::clone(&self.vacancy));
+        let (hold, leader_contact) = (Arc::clone(&self.hold), Arc::clone(&self.leader_contact));
         let promised = Arc::new(Mutex::new(None));
-        let told = Arc::clone(&promised);
+        let latest = Arc::clone(&promised);
         let (log, group, follower) = (self.state.log.clone(), self.group, self.clone());
         let requests = requests.map(move |(mut request, acknowledged): Append<R>| {
             follower.wake(RAFT_ELECTION_MIN);
-            vacancy.heard_in(request.vote.leader_id.term, log.runtime().now().mono);
-            hold.leader_says(request.vote.leader_id.term, request.leader_commit);
+            leader_contact.heard_from(request.vote.leader_id.term, log.runtime().now().mono);
+            hold.note_commit(request.vote.leader_id.term, request.leader_commit);
             request.leader_commit = log.to_apply(group, request.leader_commit);
-            let mut promised = told.lock();
+            let mut promised = latest.lock();
             *promised = acknowledged.max(*promised);
             request
         });
         let broken = Arc::clone(&self.broken);
-        let speaks = move |_: &_| std::future::ready(!broken.load(Ordering::Acquire));
+        let is_sound = move |_: &_| std::future::ready(!broken.load(Ordering::Acquire));
 
         let replica = self.clone();
         self.runtime.spawn(async move {
             replica.wake(RAFT_ELECTION_MIN);
             // Held for as long as the stream lasts.
-            let raft = replica.unshelved().await;
-            let mut results = std::pin::pin!(raft.stream_append(requests.take_while(speaks)));
+            let raft = replica.resumed_raft().await;
+            let mut results = std::pin::pin!(raft.stream_append(requests.take_while(is_sound)));
             let mut closing = replica.consensus.closing();
             loop {
                 let result = match select(&mut closing, results.next()).await {
@@ -675,7 +683,7 @@ impl<R: Runtime> Replica<R> {
                 if replica.is_broken() {
                     result = Err(AppendStop::Refused(Refused::Stopping));
                 }
-                if result.is_ok_and(|matching| replica.hold.is_level(matching)) {
+                if result.is_ok_and(|matching| replica.hold.is_caught_up(matching)) {
                     replica.let_go();
                 }
                 let ends = result.is_err();
@@ -691,15 +699,15 @@ impl<R: Runtime> Replica<R> {
         sender
     }
 
-    /// Ends it. Its log and state stay.
+    /// Shuts it down. Its log and state stay.
     pub async fn close(&self) {
-        // No pulse speaks for it any more.
+        // Removes it from the coalesced heartbeats.
         self.wake(Duration::ZERO);
         self.consensus.close().await;
     }
 }
 
-/// P1: what is acknowledged is durable.
+/// Only durable entries are acknowledged (P1).
 async fn may_acknowledge<R: Runtime>(state: &GroupState<R>, matching: Option<LogId>) -> bool {
     match matching {
         Some(id) => state.is_durable(id).await.unwrap_or(false),

@@ -1,7 +1,7 @@
-//! Snapshots: the state of one replica, held still while it is carried to another.
+//! Sends and receives snapshots of a replica's state.
 //!
-//! Owns what openraft takes for a snapshot. Its metadata always belongs to exactly the state it pins: openraft credits
-//! a follower with the metadata it was handed. Deliberately not a file: a view of the state is enough.
+//! A snapshot is a pinned view of the state, not a file. Its metadata always matches that view exactly, because
+//! openraft credits the follower with the metadata that it was given.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -40,7 +40,7 @@ pub type SnapshotOf<R> = openraft::storage::Snapshot<LeaderTerm, u64, (), Snapsh
 pub enum Snapshot<R: Runtime> {
     /// Nowhere: only its metadata counts.
     Known,
-    /// In a view of this node's state; damage to it is reported there.
+    /// In a view of this node's state. Damage is reported to the `Health`.
     Pinned(Arc<StateView<R::Dir>>, Holding, Health),
     /// Received, under a lineage of its own, not yet current (P5).
     Staged(Lineage),
@@ -57,7 +57,7 @@ impl<R: Runtime> Snapshot<R> {
     }
 }
 
-/// The state of a group as of now, with the metadata that belongs to exactly it; `None` while it has applied nothing.
+/// Pins a group's current state, with its matching metadata. `None` if it has applied nothing.
 ///
 /// # Errors
 /// When the state can't be read.
@@ -81,29 +81,28 @@ pub(super) fn pin<R: Runtime>(
     }))
 }
 
-/// So many pieces has who needs none.
+/// The piece count that a receiver reports if it needs no piece.
 pub(super) const ALL_PIECES: u64 = u64::MAX;
-/// How often a broken transfer is taken up again.
+/// The pause before an interrupted transfer resumes.
 const RETRY: Duration = Duration::from_millis(200);
-/// One that was taken up so often at the same piece is given up, and openraft begins with a newer view. A view keeps all space
-/// that is freed after it: a receiver whose disk is full would fill the sender's too.
-const TRIES_IN_VAIN_MAX: u32 = 10;
-/// One piece is answered within this, or asked about again.
+/// A transfer is abandoned after this many retries without progress, and openraft starts again with a newer view. A
+/// view retains all space that is freed after it, so a receiver with a full disk would otherwise fill the sender's too.
+const STALLED_RETRIES_MAX: u32 = 10;
+/// The timeout for one piece.
 const PIECE_DEADLINE: Duration = Duration::from_secs(5);
 /// One more piece is in flight for each such part of the round trip, up to [`PIECES_AHEAD_MAX`].
 const ROUND_TRIP_PER_PIECE: Duration = Duration::from_millis(20);
 const PIECES_AHEAD_MAX: u64 = 5;
 /// A piece that has overtaken its predecessor at the receiver checks for it this often.
 const REORDER_PAUSE: Duration = Duration::from_millis(5);
-/// Pairs in one piece at most ...
+/// The most key-value pairs in one piece.
 const PAIRS_MAX: usize = 256;
-/// ... their bytes, since they travel in a frame's header (one pair is far smaller) ...
+/// Their most bytes, since they travel in a frame's header. One pair is far smaller.
 const PAIR_BYTES_MAX: usize = FRAME_HEADER_BYTES_MAX / 4;
-/// ... and chunk bytes.
+/// The chunk bytes at which a piece is complete.
 const PIECE_BYTES_MAX: usize = 1 << 20;
 
-/// Carries a snapshot to another replica, piece by piece, going on where a break left off, until it is there or openraft
-/// gives it up.
+/// Sends a snapshot piece by piece, resuming after interruptions, until it is installed or openraft cancels it.
 pub(super) async fn send<R: Runtime>(
     network: &mut Network<R>,
     vote: Vote,
@@ -114,15 +113,15 @@ pub(super) async fn send<R: Runtime>(
     let Snapshot::Pinned(view, holding, health) = &snapshot.snapshot else {
         return Err(unreachable("there is nothing to send"));
     };
-    let carried = carry(network, vote, &snapshot.meta, view, *holding, health);
-    match R::Async::select2(cancel, carried).await {
+    let transferred = transfer(network, vote, &snapshot.meta, view, *holding, health);
+    match R::Async::select2(cancel, transferred).await {
         Select2::First(closed) => Err(StreamingError::Closed(closed)),
         Select2::Second(Ok(vote)) => Ok(SnapshotResponse::new(vote)),
         Select2::Second(Err(why)) => Err(unreachable(&why)),
     }
 }
 
-async fn carry<R: Runtime>(
+async fn transfer<R: Runtime>(
     network: &Network<R>,
     vote: Vote,
     meta: &SnapshotMeta,
@@ -130,7 +129,7 @@ async fn carry<R: Runtime>(
     holding: Holding,
     health: &Health,
 ) -> Result<Vote, String> {
-    let (mut reached, mut in_vain) = (0, 0);
+    let (mut reached, mut stalled_retries) = (0, 0);
     loop {
         let begin = RaftCall::SnapshotBegin {
             from_leader: vote,
@@ -139,18 +138,22 @@ async fn carry<R: Runtime>(
         let RaftReply::SnapshotAt(there) = network.ask(begin, vec![], PIECE_DEADLINE).await? else {
             return Err("unexpected response type".into());
         };
-        in_vain = if there > reached { 0 } else { in_vain + 1 };
+        stalled_retries = if there > reached {
+            0
+        } else {
+            stalled_retries + 1
+        };
         reached = reached.max(there);
-        if in_vain > TRIES_IN_VAIN_MAX && !planted!("snapshot_pinned_for_ever") {
+        if stalled_retries > STALLED_RETRIES_MAX && !planted!("snapshot_pinned_for_ever") {
             return Err("snapshot transfer stalled".into());
         }
         match send_pieces(network, vote, meta, view, holding, there).await {
             Ok(vote) => return Ok(vote),
-            Err(Broken::Way(why)) => {
+            Err(TransferError::Peer(why)) => {
                 tracing::info!(name: LogEvent::SnapshotResumed.name(), why, "snapshot transfer interrupted; resuming");
             }
-            Err(Broken::Source(error)) => {
-                // Trying again would read the same bytes: another has to lead, and be the source.
+            Err(TransferError::Source(error)) => {
+                // A retry would read the same bytes. Another replica must lead and be the source.
                 health.source_failed(network.ends.group, &error);
                 return Err(error.to_string());
             }
@@ -159,17 +162,17 @@ async fn carry<R: Runtime>(
     }
 }
 
-/// Why a snapshot did not arrive.
-enum Broken {
-    /// The connection or the receiver.
-    Way(String),
-    /// What is to be sent can't be read.
+/// Why a transfer failed.
+enum TransferError {
+    /// The connection or the receiver failed.
+    Peer(String),
+    /// The local state cannot be read.
     Source(StoreError),
 }
 
-impl From<String> for Broken {
+impl From<String> for TransferError {
     fn from(why: String) -> Self {
-        Self::Way(why)
+        Self::Peer(why)
     }
 }
 
@@ -180,7 +183,7 @@ async fn send_pieces<R: Runtime>(
     view: &Arc<StateView<R::Dir>>,
     holding: Holding,
     there: u64,
-) -> Result<Vote, Broken> {
+) -> Result<Vote, TransferError> {
     let mut cursor = Cursor {
         skip: there,
         ..Cursor::default()
@@ -190,11 +193,11 @@ async fn send_pieces<R: Runtime>(
         if there == ALL_PIECES {
             break there;
         }
-        // Beside the executor, which has heartbeats to send: a piece is a megabyte, and there may be many to pass over.
+        // Off the executor, which has heartbeats to send: a piece is a megabyte, and many may have to be skipped.
         let view = Arc::clone(view);
         let read = move || cursor.read(&view, holding);
         let read = network.log.runtime().blocking(Lane::Read, read).await;
-        let (read_to, next) = read.map_err(Broken::Source)?;
+        let (read_to, next) = read.map_err(TransferError::Source)?;
         cursor = read_to;
         let Some(Piece {
             pairs,
@@ -221,8 +224,8 @@ async fn send_pieces<R: Runtime>(
             chunks,
         };
         let runtime = network.log.runtime();
-        let mut turn = network.pace.book(piece.bytes(), runtime.now().mono);
-        while let Some(pause) = network.pace.pause(&mut turn, runtime.now().mono) {
+        let mut slot = network.pace.reserve(piece.bytes(), runtime.now().mono);
+        while let Some(pause) = network.pace.pause(&mut slot, runtime.now().mono) {
             runtime.sleep(pause).await;
         }
         // The first poll sends it.
@@ -247,7 +250,9 @@ async fn send_pieces<R: Runtime>(
     };
     match network.ask(end, vec![], PIECE_DEADLINE * 4).await? {
         RaftReply::SnapshotDone(vote) => Ok(vote),
-        _ => Err(Broken::Way("the receiver expects a different piece".into())),
+        _ => Err(TransferError::Peer(
+            "the receiver expects a different piece".into(),
+        )),
     }
 }
 
@@ -267,14 +272,16 @@ async fn send_piece<R: Runtime>(
     network: &Network<R>,
     piece: SnapshotPiece,
     payload: Vec<Bytes>,
-) -> Result<(), Broken> {
+) -> Result<(), TransferError> {
     let next = piece.number + 1;
     match network
         .ask(RaftCall::SnapshotPiece(piece), payload, PIECE_DEADLINE)
         .await?
     {
         RaftReply::SnapshotAt(at) if at == next => Ok(()),
-        _ => Err(Broken::Way("the receiver expects a different piece".into())),
+        _ => Err(TransferError::Peer(
+            "the receiver expects a different piece".into(),
+        )),
     }
 }
 
@@ -286,15 +293,15 @@ struct Piece {
     payload: Vec<Bytes>,
 }
 
-/// How far a view has been read: all keys, then all chunks. The same state always falls into the same pieces.
+/// A position in a view: all keys come first, then all chunks. The same state always yields the same pieces.
 #[derive(Default)]
 struct Cursor {
     from: Vec<u8>,
     in_chunks: bool,
     done: bool,
-    /// How many pieces that was.
+    /// The number of pieces so far.
     pieces: u64,
-    /// The receiver has so many: their content is not read.
+    /// The number of pieces that the receiver has. Their data is not read.
     skip: u64,
 }
 
@@ -314,7 +321,7 @@ fn fit(pairs: &mut Vec<(Vec<u8>, Vec<u8>)>) {
 }
 
 impl Cursor {
-    /// The next piece that the receiver lacks, and how far that is.
+    /// Reads the next piece that the receiver lacks, and returns the cursor after it.
     fn read<D: Dir>(
         mut self,
         view: &StateView<D>,
@@ -377,7 +384,7 @@ impl Cursor {
                 }
                 bytes += len;
             }
-            // Written, and all zeros: without a word of it there the reading of a hole would be a loss of data.
+            // The chunk exists and is all zeros. If the receiver lacked it, a read would report data loss.
             if chunks.len() == before && !planted!("empty_chunks_not_sent") {
                 chunks.push((key.into(), 0, 0));
                 bytes += PAGE_BYTES;
@@ -391,10 +398,10 @@ impl Cursor {
     }
 }
 
-/// Puts what a piece and its payload carry into the state; after an error that is of no use.
+/// Writes a piece and its payload into the state. After an error the batch must be dropped.
 ///
 /// # Errors
-/// When they do not fit each other, and failures of the disk.
+/// If the piece and its payload do not match; I/O errors.
 pub fn take_in<D: Dir>(
     state: &mut LineageState<'_, D>,
     piece: &SnapshotPiece,
@@ -414,7 +421,7 @@ pub fn take_in<D: Dir>(
     Ok(())
 }
 
-/// A snapshot on its way in.
+/// A snapshot that is being received.
 #[derive(Debug)]
 pub(super) struct Staging {
     /// The leader that began it.
@@ -425,17 +432,17 @@ pub(super) struct Staging {
 }
 
 /// Receives snapshots for one replica.
-pub(super) struct Stage<R: Runtime> {
+pub(super) struct SnapshotReceiver<R: Runtime> {
     state: SharedState<R>,
     runtime: R,
     staging: futures::lock::Mutex<Option<Staging>>,
-    /// The replica is given up. Changes while the staging is locked.
+    /// The replica is being destroyed. Set under the staging lock.
     closed: AtomicBool,
-    /// Bytes that have come of what is being staged.
+    /// The bytes received of the current snapshot.
     received: AtomicU64,
 }
 
-impl<R: Runtime> Stage<R> {
+impl<R: Runtime> SnapshotReceiver<R> {
     pub(super) fn new(state: SharedState<R>, runtime: R) -> Self {
         Self {
             state,
@@ -446,12 +453,12 @@ impl<R: Runtime> Stage<R> {
         }
     }
 
-    /// Bytes that have come of a snapshot that is not complete.
+    /// The bytes received of an incomplete snapshot.
     pub(super) fn received(&self) -> u64 {
         self.received.load(Ordering::Relaxed)
     }
 
-    /// What came goes, and nothing more is taken.
+    /// Deletes the staged snapshot, and rejects all later ones.
     pub(super) async fn close(&self) {
         let mut staging = self.staging.lock().await;
         self.closed.store(true, Ordering::Relaxed);
@@ -460,7 +467,7 @@ impl<R: Runtime> Stage<R> {
         }
     }
 
-    /// How many pieces of a snapshot are there; another one's are dropped. None when nothing is taken any more.
+    /// Returns how many pieces of this snapshot are staged, and drops those of any other. `None` once closed.
     pub(super) async fn begin(&self, from: Vote, meta: &SnapshotMeta) -> Option<u64> {
         let mut staging = self.staging.lock().await;
         if self.closed.load(Ordering::Relaxed) {
@@ -483,7 +490,7 @@ impl<R: Runtime> Stage<R> {
         Some(staging.get_or_insert_with(fresh).pieces)
     }
 
-    /// Takes the next piece; how many are there now.
+    /// Stores the next piece, and returns how many are staged.
     pub(super) async fn piece(
         &self,
         piece: SnapshotPiece,
@@ -525,12 +532,12 @@ impl<R: Runtime> Stage<R> {
         Ok(staging.pieces)
     }
 
-    /// What was handed over, and is not wanted, goes.
+    /// Deletes a snapshot that was not installed.
     pub(super) fn forget(&self, lineage: Lineage) {
         self.state.sweep_later(lineage);
     }
 
-    /// Hands the snapshot over, if it is complete.
+    /// Takes the snapshot, if it is complete.
     pub(super) async fn end(&self, meta: SnapshotMeta, pieces: u64) -> Option<SnapshotOf<R>> {
         let mut staging = self.staging.lock().await;
         let staged = staging.take_if(|staging| {
@@ -552,9 +559,9 @@ mod tests {
 
     use super::*;
 
-    /// What a receiver has is passed over, not read; what follows must be what it would have been.
+    /// Skipping the pieces that the receiver has must not change the later ones.
     #[test]
-    fn after_a_break_the_next_piece_is_the_same() {
+    fn a_resumed_transfer_yields_the_same_pieces() {
         let mut config = StateConfig::default();
         config.data.file_bytes = 64 << 20;
         config.data.step_bytes = 4 << 20;
@@ -600,7 +607,7 @@ mod tests {
         }
     }
 
-    /// Many large attributes lie side by side: a piece of them must fit a frame, or no replica could ever be added.
+    /// A piece with many large attributes must fit a frame, or no replica could be added.
     #[test]
     fn a_piece_of_large_values_fits_a_frame() {
         let pair = |bytes: usize| (vec![1; 40], vec![2; bytes]);

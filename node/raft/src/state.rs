@@ -1,13 +1,12 @@
-//! The state of all groups on this node, and how entries reach it.
+//! The applied state of all groups on this node, and openraft's state machine on top of it.
 //!
-//! Owns apply: a batch of entries is one commit, in memory, which carries the applied log id and the membership with it;
-//! and, in a file of its own, the checkpoint, which makes commits durable (P10, rules 2 and 4). Deliberately knows no
-//! command: a [`Machine`] does.
+//! A batch of entries is applied in one in-memory commit, together with the applied log ID and the membership. A
+//! checkpoint makes commits durable (P10, rules 2 and 4). A [`Machine`] interprets the commands.
 
 mod apply;
-mod birth;
 mod check;
 mod checkpoint;
+mod children;
 mod defrag;
 mod fetched;
 pub mod gone;
@@ -48,16 +47,16 @@ use super::holding::Holding;
 use super::inodes::Inodes;
 use super::kv::BatchKv;
 use super::log_driver::SharedLog;
-use super::scale::Scale;
+use super::region_size::SizeTracker;
 use super::snapshot::Snapshot;
 use super::types::{
     GroupApplied, GroupCommand, LogId, SnapshotMeta, StoredMembership, TypeConfig, entry_bytes,
 };
 use crate::leading::Leading;
 use crate::store::Room;
-pub use birth::Born;
 pub use check::Checked;
 pub use checkpoint::CheckpointError;
+pub use children::PendingChild;
 pub use defrag::DefragPacer;
 pub use fetched::{Fetched, Part, Waiting};
 pub use gone::Gone;
@@ -66,16 +65,16 @@ pub use reads::ChunkPart;
 pub use replay::{replay, unused_lineage};
 pub use set_aside::SetAside;
 
-/// Entries applied in one commit at most ...
+/// The most entries in one commit.
 const BATCH_ENTRIES_MAX: usize = 256;
-/// ... and their bytes.
+/// The bytes of entries at which a commit is full.
 const BATCH_BYTES_MAX: usize = 8 << 20;
-/// With so many bytes of state in memory alone a checkpoint is made at once ...
+/// This much state in memory triggers a checkpoint at once.
 const PENDING_BYTES_ASK: usize = 32 << 20;
-/// ... and with so many commits wait for it, by such pauses ...
+/// With this much, commits pause for the checkpoint.
 const PENDING_BYTES_MAX: usize = 4 * PENDING_BYTES_ASK;
 const PENDING_PAUSE: Duration = Duration::from_millis(10);
-/// ... but no more than so many: whatever keeps the checkpoint may be waiting for a commit.
+/// The most pauses of one commit: the checkpoint may itself be waiting for a commit.
 const PENDING_PAUSES: u32 = 100;
 
 /// What a group's entries do: a pure function of state and entry.
@@ -83,7 +82,7 @@ pub trait Machine: Send + Sync + 'static {
     /// Applies one command.
     ///
     /// # Errors
-    /// Only when the store fails: the replica stops then. What an entry may not do is an answer, not an error.
+    /// Only if the store fails, which stops the replica. A rejected command is a response, not an error.
     fn apply(&self, kv: &mut dyn Kv, command: &GroupCommand) -> Result<GroupApplied, KvError>;
 
     /// Applies a split whose members are the group's; `None` when it changes nothing.
@@ -95,7 +94,7 @@ pub trait Machine: Send + Sync + 'static {
         Ok(None)
     }
 
-    /// What this group's leader does besides, after nobody has led for `vacancy`; `None` when nothing.
+    /// Creates the leader's own state machine, if the group has one. The group has had no leader for `vacancy`.
     ///
     /// # Errors
     /// When the state can't be read.
@@ -120,30 +119,29 @@ pub struct SharedState<R: Runtime> {
 struct Inner<R: Runtime> {
     runtime: R,
     db: StateDb<R::Dir>,
-    /// Applies take turns with each other and with a checkpoint's beginning; whoever waits does so without holding a
-    /// thread.
+    /// Serialises commits with each other and with the start of a checkpoint, without blocking a thread.
     turn: futures::lock::Mutex<()>,
-    /// Rung when much state is in memory alone.
+    /// Notified when much state is only in memory.
     crowded: Bell,
-    /// Somebody makes checkpoints when it rings.
+    /// A task waits for `crowded` and makes checkpoints.
     relieved: AtomicBool,
-    /// One checkpoint at a time: whoever asks for one is answered when what it means is durable, not when somebody else
-    /// has begun to see to it.
+    /// One checkpoint runs at a time, so that a caller returns only when its changes are durable, not when another
+    /// caller has begun to write them.
     checkpointing: futures::lock::Mutex<()>,
     changed: AtomicBool,
-    /// The disk is full but for the reserve (P10).
+    /// The disk is full except for the reserve (P10).
     reserve_only: AtomicBool,
-    /// ... and was when it had been tried to fill the reserve up.
+    /// It was still full after an attempt to refill the reserve.
     stays_full: AtomicBool,
-    /// The most this node offers for file data, bytes; `u64::MAX`: whatever the disk has.
+    /// The most bytes that this node offers for file data; `u64::MAX` for no limit.
     capacity: AtomicU64,
-    /// What the last checkpoint made durable of each replica: nothing else may be reported to openraft as snapshot.
+    /// Each replica's record as of the last checkpoint. Only this may be reported to openraft as a snapshot.
     durable: Mutex<BTreeMap<GroupId, ReplicaRecord>>,
-    /// Applied indexes that came by snapshot or by birth: no log led there.
+    /// Applied indexes that were reached by a snapshot or a split, and so have no log entries behind them.
     by_snapshot: Mutex<BTreeMap<GroupId, u64>>,
-    /// How many files of the log are noted: fewer at a start are a loss.
+    /// The recorded number of log segments. A start that finds fewer has lost some.
     log_segments: AtomicUsize,
-    nursery: birth::Nursery,
+    pending_children: children::PendingChildren,
 }
 
 impl<R: Runtime> Clone for SharedState<R> {
@@ -155,10 +153,10 @@ impl<R: Runtime> Clone for SharedState<R> {
 }
 
 impl<R: Runtime> SharedState<R> {
-    /// Takes an opened database into use. What it holds now is durable.
+    /// Wraps a database that was just opened, so all its content is durable.
     ///
     /// # Errors
-    /// When what it says of a group can't be read.
+    /// If a group's record cannot be read.
     pub fn new(runtime: R, db: StateDb<R::Dir>) -> Result<Self, StoreError> {
         let mut durable = BTreeMap::new();
         for (group, record) in db.view()?.groups()? {
@@ -178,7 +176,7 @@ impl<R: Runtime> SharedState<R> {
             durable: Mutex::new(durable),
             by_snapshot: Mutex::default(),
             log_segments: AtomicUsize::new(0),
-            nursery: birth::Nursery::default(),
+            pending_children: children::PendingChildren::default(),
         };
         Ok(Self {
             inner: Arc::new(inner),
@@ -189,7 +187,7 @@ impl<R: Runtime> SharedState<R> {
         &self.inner.db
     }
 
-    /// The part of the disk that is kept for times without room.
+    /// The disk space that is reserved for recovering from a full disk.
     pub fn reserve(&self) -> &Reserve<R::Dir> {
         self.inner.db.reserve()
     }
@@ -202,15 +200,14 @@ impl<R: Runtime> SharedState<R> {
         }
     }
 
-    /// Waits until much state is in memory alone: a checkpoint is due; for one task.
+    /// Waits until so much state is only in memory that a checkpoint is due. Only one task may wait.
     pub async fn crowded(&self) {
         self.inner.relieved.store(true, Ordering::Release);
         self.inner.crowded.rung().await;
     }
 
-    /// Waits for the turn to commit: one commit is made at a time, and none while a checkpoint freezes what there is.
-    /// When memory holds far more than it should, the checkpoint that is due goes first; a start, which makes none, does not
-    /// wait for one.
+    /// Takes the commit lock, which also excludes the start of a checkpoint. If far too much state is in memory, it
+    /// first pauses for a checkpoint, except during startup, when none runs.
     pub async fn turn(&self) -> futures::lock::MutexGuard<'_, ()> {
         for _ in 0..PENDING_PAUSES {
             let relieved = self.inner.relieved.load(Ordering::Acquire);
@@ -228,13 +225,13 @@ impl<R: Runtime> SharedState<R> {
         self.inner.capacity.store(bytes, Ordering::Release);
     }
 
-    /// Whether the next checkpoint had better wait for more: see [`StateDb::is_sparse`].
+    /// Whether the next checkpoint should wait for more changes: see [`StateDb::is_sparse`].
     pub fn is_sparse(&self) -> bool {
         self.inner.db.is_sparse() && !self.reserve_only()
     }
 
-    /// Room for file data: what the data files hold free, and what the disk still has, less the reserve; at most what
-    /// the node offers.
+    /// The space for file data: free space in the data files and on the disk, without the reserve, up to the node's
+    /// capacity.
     #[must_use]
     pub fn room(&self) -> Room {
         let usage = self.inner.db.data().usage();
@@ -247,22 +244,23 @@ impl<R: Runtime> SharedState<R> {
         }
     }
 
-    /// Bytes of file data that are kept for the log (or a reader) alone: overwritten or deleted since.
+    /// The bytes of overwritten or deleted file data that only the log or a reader still pins.
     #[must_use]
     pub fn kept_by_log(&self) -> u64 {
         self.inner.db.data().usage().kept
     }
 
-    /// Looks how full the disk is; when it has room again the reserve is filled up first. Cheap while there is room. A
-    /// node that holds all it offers is as full.
+    /// Updates whether the disk is full, after refilling the reserve if possible. Cheap while there is free space. A
+    /// node at its capacity counts as full.
     ///
     /// # Errors
-    /// Failures of the disk.
+    /// I/O errors.
     pub async fn look_at_space(&self) -> Result<(), StoreError> {
         let mut level = self.inner.db.space_level()?;
         let was_full = self.reserve_only();
         if level == SpaceLevel::Reserve {
-            // At once: a checkpoint may be under way, and what is ordered meanwhile must find room in the reserve.
+            // Set before the refill, which may wait for a checkpoint: writes accepted meanwhile would have to fit the
+            // reserve.
             let full = !planted!("reserve_ignored");
             self.inner.reserve_only.store(full, Ordering::Release);
             let db = self.inner.db.clone();
@@ -284,18 +282,18 @@ impl<R: Runtime> SharedState<R> {
         Ok(())
     }
 
-    /// Whether the disk is full but for the reserve: only what frees space is taken (P10).
+    /// Whether the disk is full except for the reserve. Only requests that free space are accepted then (P10).
     #[must_use]
     pub fn reserve_only(&self) -> bool {
         self.inner.reserve_only.load(Ordering::Acquire)
     }
 
-    /// The same, but not for the moment in which the reserve is filled up from what data files have free.
+    /// As [`Self::reserve_only`], but false while the reserve is only being refilled from free space in the data files.
     pub fn stays_full(&self) -> bool {
         self.inner.stays_full.load(Ordering::Acquire)
     }
 
-    /// What is kept of a replica; `None` when the state has no such group.
+    /// A replica's record; `None` if the state has no such group.
     ///
     /// # Errors
     /// When it can't be read.
@@ -306,7 +304,7 @@ impl<R: Runtime> SharedState<R> {
             .transpose()
     }
 
-    /// What is kept of all replicas.
+    /// The records of all replicas.
     ///
     /// # Errors
     /// When it can't be read.
@@ -333,7 +331,7 @@ impl<R: Runtime> SharedState<R> {
         self.write_node(name, bytes)
     }
 
-    /// The same for whoever has the turn.
+    /// As [`Self::set_node`], for a caller that holds the commit lock.
     fn write_node(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
         let mut batch = self.inner.db.begin()?;
         batch.set_node(name, bytes)?;
@@ -383,24 +381,24 @@ impl<R: Runtime> SharedState<R> {
         Ok(())
     }
 
-    /// What the last checkpoint made durable of a replica.
+    /// A replica's record as of the last checkpoint.
     pub(super) fn durable(&self, group: GroupId) -> Option<ReplicaRecord> {
         self.inner.durable.lock().get(&group).cloned()
     }
 
-    /// A replica that never speaks again keeps its state as it is: no log has to lead there.
+    /// Lets checkpoints keep a retired replica's state, although its log may not reach that far.
     pub fn keep_as_is(&self, group: GroupId, record: &ReplicaRecord) {
         let mut kept = self.inner.by_snapshot.lock();
         kept.insert(group, record.applied_index());
     }
 
-    /// Why nothing more is to be believed of the state, if so (P10).
+    /// The failure that poisoned the store, if any (P10).
     #[must_use]
     pub fn poisoned(&self) -> Option<String> {
         self.inner.db.poisoned()
     }
 
-    /// Sets what is kept of a replica, together with its first state. Durable with the next checkpoint.
+    /// Creates a replica's record and initial state. Durable with the next checkpoint.
     ///
     /// # Errors
     /// Failures of the store.
@@ -411,7 +409,7 @@ impl<R: Runtime> SharedState<R> {
         fill: impl FnOnce(&mut dyn Kv) -> Result<(), KvError> + Send,
     ) -> Result<(), CreateError> {
         let _turn = self.turn().await;
-        if self.nursery().has(group) {
+        if self.pending_children().has(group) {
             return Err(CreateError::BeingBorn(group));
         }
         let mut batch = self.inner.db.begin()?;
@@ -426,21 +424,21 @@ impl<R: Runtime> SharedState<R> {
     }
 }
 
-/// Why a replica's first state could not be set.
+/// Why a replica could not be created.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum CreateError {
-    /// The store.
+    /// The store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The state.
+    /// The initial state could not be written.
     #[error(transparent)]
     State(#[from] KvError),
-    /// A split has just made one.
+    /// A split has just created a replica of this group.
     #[error("a split has already created a replica of {0} here")]
     BeingBorn(GroupId),
 }
 
-/// One group's state machine, as openraft wants it.
+/// One group's state machine for openraft.
 pub struct GroupState<R: Runtime> {
     pub(super) shared: SharedState<R>,
     pub(super) log: SharedLog<R>,
@@ -448,12 +446,12 @@ pub struct GroupState<R: Runtime> {
     machine: Arc<dyn Machine>,
     record: Arc<Mutex<ReplicaRecord>>,
     pub(super) inodes: Arc<Inodes>,
-    pub(super) scale: Arc<Scale>,
+    pub(super) scale: Arc<SizeTracker>,
     pub digests: Arc<Digests<R>>,
     shape: Arc<reads::KnownShape>,
     waiting: Arc<Waiting>,
     in_use: Arc<AtomicBool>,
-    lacks_room: Arc<AtomicBool>,
+    lacks_space: Arc<AtomicBool>,
     ended: Arc<AtomicBool>,
 }
 
@@ -471,7 +469,7 @@ impl<R: Runtime> Clone for GroupState<R> {
             shape: Arc::clone(&self.shape),
             waiting: Arc::clone(&self.waiting),
             in_use: Arc::clone(&self.in_use),
-            lacks_room: Arc::clone(&self.lacks_room),
+            lacks_space: Arc::clone(&self.lacks_space),
             ended: Arc::clone(&self.ended),
         }
     }
@@ -499,12 +497,12 @@ impl<R: Runtime> GroupState<R> {
             shape: Arc::default(),
             waiting: Arc::default(),
             in_use: Arc::default(),
-            lacks_room: Arc::default(),
+            lacks_space: Arc::default(),
             ended: Arc::default(),
         }
     }
 
-    /// Who votes in the group, as applied.
+    /// The voters of the applied membership.
     pub fn voters(&self) -> Vec<ReplicaId> {
         let record = self.record.lock();
         record.membership.voter_ids().map(ReplicaId).collect()
@@ -520,25 +518,25 @@ impl<R: Runtime> GroupState<R> {
         self.record.lock().holding()
     }
 
-    /// What is kept of the replica, as applied.
+    /// The replica's current record.
     #[must_use]
     pub fn record(&self) -> ReplicaRecord {
         self.record.lock().clone()
     }
 
-    /// Whether the disk is full but for the reserve.
+    /// Whether the disk is full except for the reserve.
     #[must_use]
     pub fn reserve_only(&self) -> bool {
         self.shared.reserve_only()
     }
 
-    /// Whether new entries would wait for room in the node's log.
+    /// Whether new entries would wait for space in the node's log.
     #[must_use]
     pub fn log_is_full(&self) -> bool {
         self.log.pressure() == Pressure::Full
     }
 
-    /// Whether this node has an entry durably, in its log or as state: what may be acknowledged.
+    /// Whether an entry is durable here, in the log or the state, and so may be acknowledged.
     pub(super) async fn is_durable(&self, id: LogId) -> Result<bool, LogError> {
         let applied = self
             .shared
@@ -550,9 +548,9 @@ impl<R: Runtime> GroupState<R> {
         self.log.is_durable(self.group, id).await
     }
 
-    /// Whether it was not opened for want of room on the disk.
-    pub(super) fn lacks_room(&self) -> bool {
-        self.lacks_room.load(Ordering::Acquire) && !planted!("full_disk_prevents_start")
+    /// Whether it failed to open because the disk is full.
+    pub(super) fn lacks_space(&self) -> bool {
+        self.lacks_space.load(Ordering::Acquire) && !planted!("full_disk_prevents_start")
     }
 
     /// The replica was opened.
@@ -560,14 +558,14 @@ impl<R: Runtime> GroupState<R> {
         self.in_use.store(true, Ordering::Release);
     }
 
-    /// The replica goes for good: what openraft still has to apply, which it may do after it was shut down, must not bring
-    /// its record back.
+    /// Marks the replica as destroyed. openraft may still apply entries after its shutdown, which must not recreate the
+    /// record.
     pub fn end(&self) {
         self.ended.store(true, Ordering::Release);
         self.log.waits_for_disk(self.group, false);
     }
 
-    /// To be asked while one has the turn that the record's deletion takes too.
+    /// Must be called under the commit lock, which the record's deletion takes too.
     fn not_ended(&self) -> io::Result<()> {
         if self.ended.load(Ordering::Acquire) {
             return Err(io::Error::other(REPLICA_DESTROYED));
@@ -575,7 +573,7 @@ impl<R: Runtime> GroupState<R> {
         Ok(())
     }
 
-    /// What the store fails with here concerns the node: nothing is applied any more.
+    /// Reports an error of the store to the node. Nothing more is applied.
     fn failed(&self, error: StoreError) -> io::Error {
         self.log.health().store_failed(self.group, &error);
         io::Error::other(error)
@@ -615,8 +613,8 @@ impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for GroupState<R> {
                 self.digests.blank_applied(self);
             }
         }
-        // openraft's worker outlives its shutdown and goes on with what it was told, until something fails: but the log of
-        // a replica that has ended is gone, or its successor's.
+        // openraft's worker outlives its shutdown and continues until something fails. A destroyed replica's log is
+        // gone, or belongs to its successor.
         self.not_ended()
     }
 
@@ -653,7 +651,7 @@ impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for GroupState<R> {
             self.scale.forget();
             self.shared.mark_changed();
         }
-        // openraft purges the log once this returns: what it replaces must be durable.
+        // openraft purges the log once this returns, so the snapshot must be durable.
         let wanted = || !self.ended.load(Ordering::Acquire) && !self.log.is_leaving();
         self.shared
             .checkpoint_in_time(&self.log, wanted)
@@ -673,7 +671,7 @@ impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for GroupState<R> {
 impl<R: Runtime> RaftSnapshotBuilder<TypeConfig<R>> for GroupState<R> {
     type SnapshotData = Snapshot<R>;
 
-    /// Nothing is built: it tells openraft how far the log may be purged, which is what a checkpoint made durable.
+    /// Builds nothing. It reports the last checkpoint, up to which openraft may purge the log.
     async fn build_snapshot(&mut self) -> Result<super::snapshot::SnapshotOf<R>, io::Error> {
         let durable = self
             .shared

@@ -1,8 +1,7 @@
-//! What openraft is instantiated with.
+//! The types that openraft is instantiated with.
 //!
-//! Owns [`TypeConfig`] and the payload of log entries. An entry is a *head* (encoded once, where it is proposed, and
-//! from then on carried as bytes through wire and log) and a *payload* of bulk bytes beside it that never passes through
-//! a codec. Deliberately knows nothing of what a head says beyond its first byte.
+//! An entry has a *head*, which is encoded once by its proposer and stays bytes on the wire and in the log, and a
+//! *payload* of bulk data that is never encoded. Only a head's first byte is interpreted here.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -53,21 +52,21 @@ pub(crate) fn plain_vote(vote: Vote) -> ids::Vote {
     }
 }
 
-/// What a group's log orders: opaque to consensus.
+/// A command in a group's log. It is opaque to Raft.
 #[derive(Clone, PartialEq, Eq)]
 pub struct GroupCommand {
-    /// The encoded command; its first byte is the version of the encoding, below those of consensus' own entries.
+    /// The encoded command. Its first byte is the encoding's version, which is below the tags of Raft's own entries.
     pub head: Bytes,
-    /// The bytes beside it.
+    /// Its bulk data.
     pub payload: Bytes,
-    /// Where this node's log keeps the payload, if in an extent. Of this node alone: never sent.
+    /// The extent that holds the payload on this node, if any. It is never sent.
     pub extent: Option<ExtentRef>,
 }
 
-/// Heads beginning with this or more are consensus' own entries.
+/// A head that begins with this or more is one of Raft's own entries.
 const HEAD_BLANK: u8 = 0x80;
 const HEAD_MEMBERSHIP: u8 = 0x81;
-/// A head beginning with this is a region's split, which changes what a replica holds and not only what is in it.
+/// A head that begins with this is a split, which changes the set of keys that a replica holds.
 const HEAD_SPLIT: u8 = 0x40;
 /// The version of the encoding of commands.
 const COMMAND_VERSION: u8 = 1;
@@ -127,10 +126,10 @@ impl GroupCommand {
         }
     }
 
-    /// The split that it is, if it is one.
+    /// Decodes a split; `None` for any other command.
     ///
     /// # Errors
-    /// When it says so and is none, or a newer one.
+    /// If it is tagged as a split but is invalid, or of a newer version.
     pub fn split(&self) -> Result<Option<Split>, DecodeError> {
         let bytes = self.head.strip_prefix(&[HEAD_SPLIT]);
         bytes.map(Split::from_stored).transpose()
@@ -160,7 +159,7 @@ pub fn split_entry(entry: &Entry) -> (Bytes, Bytes) {
 /// The entry of a head and a payload.
 ///
 /// # Errors
-/// When the head is none of ours, or carries a payload that does not belong to it.
+/// If the head is invalid, or does not allow a payload.
 pub fn join_entry(id: LogId, head: Bytes, payload: Bytes) -> Result<Entry, DecodeError> {
     let invalid = || DecodeError::Invalid("log entry");
     let payload = match head.first() {
@@ -210,7 +209,7 @@ impl fmt::Display for GroupCommand {
     }
 }
 
-// openraft asks for serde of every payload, but whatever leaves the process goes through `split_entry`.
+// openraft requires serde for every payload, but entries leave the process only through `split_entry`.
 impl Serialize for GroupCommand {
     fn serialize<S: Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
         Err(serde::ser::Error::custom(
@@ -287,7 +286,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_come_back_from_head_and_payload() {
+    fn entries_round_trip_through_head_and_payload() {
         let id = log_id(3, 7);
         let membership = Membership::new_with_defaults(vec![[1, 2].into()], [1, 2, 3]);
         let command = GroupCommand::new(&5_u64, Bytes::from_static(b"bulk"));
@@ -315,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_no_entry() {
+    fn an_invalid_head_is_rejected() {
         for head in [&b""[..], &[HEAD_BLANK, 1], &[HEAD_MEMBERSHIP, 9], &[0xff]] {
             assert!(join_entry(log_id(1, 1), Bytes::from_static(head), Bytes::new()).is_err());
         }

@@ -34,7 +34,7 @@ use polyfs_net::wire::{Message, Refused, Reply};
 use polyfs_raft::consensus::{Metrics, Roles};
 use polyfs_raft::full::FullNodes;
 use polyfs_raft::leading::Leading;
-use polyfs_raft::quiet::SHELVE_AFTER;
+use polyfs_raft::quiescence::HIBERNATE_AFTER;
 use polyfs_raft::replica::Replica;
 use polyfs_raft::state::{Fetched, Machine};
 use polyfs_raft::types::{GroupApplied, GroupCommand};
@@ -317,7 +317,7 @@ async fn due<R: Runtime>(
         runtime.sleep(pause).await;
     } else if replica.is_shelved() {
         replica.woken().await;
-    } else if R::Async::timeout(SHELVE_AFTER, replica.woken())
+    } else if R::Async::timeout(HIBERNATE_AFTER, replica.woken())
         .await
         .is_err()
     {
@@ -352,7 +352,7 @@ impl<R: Runtime> Driver<R> {
             let due = due(&self.replica, &self.runtime, was_quiet, pause);
             let came = R::Async::select3(events.next(), changed, due).await;
             if matches!(came, Select3::Third(Due::Shelving)) {
-                if self.replica.shelve().await {
+                if self.replica.hibernate().await {
                     news = None;
                 }
                 continue;
@@ -362,7 +362,7 @@ impl<R: Runtime> Driver<R> {
                 self.active_at = self.runtime.now().mono;
             }
             if news.is_none() && !(self.replica.is_quiet() && self.replica.is_shelved()) {
-                self.replica.unshelved().await;
+                self.replica.resumed_raft().await;
                 (news, looks) = (Some(self.news()), true);
             }
             if was_quiet && !self.replica.is_quiet() {
@@ -407,7 +407,7 @@ impl<R: Runtime> Driver<R> {
         if is_idle && self.leading.is_some() {
             let group = self.replica.group();
             self.replica
-                .lull_leader(|member| self.links.node_of(group, ReplicaId(member)));
+                .quiesce_leader(|member| self.links.node_of(group, ReplicaId(member)));
         }
     }
 

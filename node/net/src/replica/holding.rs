@@ -1,8 +1,8 @@
-//! Which of a node's stored keys are one replica's (P5).
+//! Maps a replica's keys to the lineages that store them (P5).
 //!
-//! Owns the arithmetic. A replica that came by a snapshot has a lineage for itself. The pieces of a split go on sharing their
-//! parent's for the records of their places, so that no data moves; each has another for what belongs to no place. Either
-//! way a replica sees the same. Deliberately reads nothing by itself.
+//! A replica that was created from a snapshot has a lineage of its own. The regions of a split share their parent's
+//! lineage for the records of their places, so that no data moves. Each has a second lineage for records without a
+//! place. The replica sees the same keys either way.
 
 use polyfs_schema::ids::Lineage;
 use polyfs_schema::key::{self, Kind};
@@ -55,7 +55,7 @@ impl Holding {
         }
     }
 
-    /// What it holds after its region was cut down to `places`.
+    /// Its holding after a split has reduced its region to `places`.
     pub fn cut_to(self, places: Places) -> Self {
         let own = self.share.map_or(self.lineage, |share| share.own);
         let share = Some(Share { places, own });
@@ -117,7 +117,7 @@ impl Holding {
     }
 }
 
-/// Whether one of `all` holds a key of a lineage, and the keys from there on of which the same is true.
+/// Whether any of `all` holds a key of a lineage, and the span of keys from there on with the same result.
 pub fn run_from(all: &[Holding], lineage: Lineage, key: &[u8]) -> (bool, Span) {
     let span = |to| Span {
         lineage,

@@ -16,7 +16,7 @@ pub type LeaderTerm = <LeaderId<u64, u64> as openraft::vote::RaftLeaderId>::Comm
 /// Term and index of a log entry.
 pub type LogId = openraft::LogId<LeaderTerm>;
 
-/// Whom a replica has voted for.
+/// A replica's vote.
 pub type Vote = openraft::impls::Vote<LeaderId<u64, u64>>;
 
 /// Voters and learners, by replica id.

@@ -1,6 +1,6 @@
-//! What a node keeps of each replica beside its state.
+//! The record that a node keeps of each replica, beside its state.
 //!
-//! Owns that record and its versions.
+//! The stored form has two versions.
 
 use polyfs_schema::codec::{self, DecodeError};
 use polyfs_schema::ids::{Lineage, ReplicaId};
@@ -12,23 +12,23 @@ use serde::{Deserialize, Serialize};
 use crate::replica::holding::{Holding, Share};
 use crate::replica::{LogId, SnapshotMeta, StoredMembership};
 
-/// What is kept of a replica beside its state.
+/// A replica's identity, applied position and membership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaRecord {
-    /// Who it is in its group (P1).
+    /// Its ID in its group (P1).
     pub replica: ReplicaId,
-    /// What its keys begin with (P5).
+    /// The prefix of its keys (P5).
     pub lineage: Lineage,
     /// The last entry its state contains.
     pub applied: Option<LogId>,
-    /// The last membership among those.
+    /// The last membership that it has applied.
     pub membership: StoredMembership,
     /// Its part of the lineage, once that is shared with other pieces of a split.
     pub share: Option<Share>,
 }
 
 impl ReplicaRecord {
-    /// A replica that has nothing yet.
+    /// The record of an empty replica.
     #[must_use]
     pub fn blank(replica: ReplicaId, lineage: Lineage) -> Self {
         Self {

@@ -1,6 +1,6 @@
-//! Payloads on their way to disk: large ones to data files, others into the log.
+//! Stores entries' payloads: large ones in data files, others in the log.
 //!
-//! Owns rule 1 of P10 for appends: an extent is synced before the record that points to it.
+//! An extent is synced before the record that points to it (P10, rule 1).
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -17,48 +17,48 @@ use polyfs_store::extents::DataFiles;
 use polyfs_store::state::StoreError;
 use polyfs_store::wal::{LogError, PayloadRef};
 
-use super::{BULK_BYTES_MAX, Books, Bulk, Pins, SharedLog, Staged};
+use super::{BULK_BYTES_MAX, Bulk, LogState, Pins, SharedLog, Staged};
 
-/// So many bytes of payloads share a sync, if there are as many.
+/// At least this many bytes of payloads share a sync, if that many wait.
 const ROUND_BYTES_MIN: usize = 4 << 20;
 
 impl<R: Runtime> SharedLog<R> {
-    /// Forgets the copies in memory of a group's durable entries.
+    /// Evicts a group's durable entries and payloads from memory.
     pub(in super::super) fn uncache(&self, group: GroupId) {
-        let mut books = self.books();
-        books.index.uncache(group);
-        let own = books
+        let mut log_state = self.log_state();
+        log_state.index.uncache(group);
+        let own = log_state
             .bulk
             .extract_if((group, 0)..=(group, u64::MAX), |_, _| true);
         let bytes: usize = own.map(|(_, bulk)| bulk.payload.len()).sum();
-        books.bulk_bytes -= bytes;
-        books.bulk_order.retain(|(of, _)| *of != group);
+        log_state.bulk_bytes -= bytes;
+        log_state.bulk_order.retain(|(of, _)| *of != group);
     }
 
-    /// Waits for the appends of a group whose payloads are still on their way to extents: what is queued next would
-    /// overtake them. Not for those that wait for room: that may take this group's own next purge.
+    /// Waits for a group's staged appends, which the next record would otherwise overtake. It does not wait for free
+    /// space, since that may take this group's own next purge.
     ///
     /// # Errors
     /// When the log has failed.
     pub(in super::super) async fn staged_first(&self, group: GroupId) -> Result<(), LogError> {
-        let told = {
-            let mut books = self.books();
-            let staged = books.staged_entries.contains_key(&group);
-            if !staged || books.no_room || planted!("vote_overtakes_append") {
+        let completion = {
+            let mut log_state = self.log_state();
+            let staged = log_state.staged_entries.contains_key(&group);
+            if !staged || log_state.is_out_of_space || planted!("vote_overtakes_append") {
                 return Ok(());
             }
-            books.barrier()?
+            log_state.barrier()?
         };
         self.inner.bulk_work.ring();
-        match told.await.unwrap_or(Err(LogError::Poisoned)) {
+        match completion.await.unwrap_or(Err(LogError::Poisoned)) {
             Ok(()) | Err(LogError::Full) => Ok(()),
             Err(error) => Err(error),
         }
     }
 }
 
-/// Writes the large payloads of some appends and syncs them; the pins of each, or none of one that has to wait: because the
-/// disk has no room for it, or for what came before it and must stay before it.
+/// Writes and syncs the large payloads of some appends. Returns the pins of each, or `None` if it must wait because the
+/// disk has no space for it or for an append that must precede it.
 pub(super) fn write_extents<R: Runtime, D: polyfs_store::disk::Dir>(
     data: &DataFiles<D>,
     staged: &VecDeque<Staged<R>>,
@@ -103,7 +103,7 @@ pub(super) fn write_extents<R: Runtime, D: polyfs_store::disk::Dir>(
     Ok(written.into_iter().map(|one| one.map(pins)).collect())
 }
 
-/// Where in its page a write begins. An extent with that lead is mapped at apply; any other would be copied.
+/// A write's offset within its page. An extent with that lead is mapped at apply, while any other would be copied.
 fn lead(head: &[u8]) -> usize {
     match LoggedCommand::from_stored(head).map(|logged| logged.command.body) {
         Ok(CommandBody::Data(DataOp::Write { offset, .. })) => offset as usize % PAGE_BYTES,
@@ -111,7 +111,7 @@ fn lead(head: &[u8]) -> usize {
     }
 }
 
-/// A payload as it goes into the log itself.
+/// An inline payload.
 pub(super) fn in_log(payload: Bytes) -> PayloadRef {
     if payload.is_empty() {
         PayloadRef::None
@@ -120,9 +120,9 @@ pub(super) fn in_log(payload: Bytes) -> PayloadRef {
     }
 }
 
-impl<R: Runtime> Books<R> {
-    /// The next of what waits for its payloads' place. What was truncated or purged meanwhile needs none: it must not keep others
-    /// waiting for room.
+impl<R: Runtime> LogState<R> {
+    /// Takes the next round of staged appends. The payloads of truncated or purged entries are dropped, so that they do
+    /// not keep others waiting for space.
     pub(super) fn take_staged(&mut self) -> VecDeque<Staged<R>> {
         let count = self.next_round();
         assert!(
@@ -143,10 +143,10 @@ impl<R: Runtime> Books<R> {
         staged
     }
 
-    /// How many appends share the next sync: half of what waits, so that the disk has the other half while the first is
-    /// acknowledged and its writers send more. All when some find no room: those behind them may make it.
+    /// The number of appends that share the next sync: half of the waiting bytes, so that the disk writes one half
+    /// while the other is acknowledged. All of them if space is short, since a later append may free some.
     fn next_round(&self) -> usize {
-        if self.no_room {
+        if self.is_out_of_space {
             return self.staged.len();
         }
         let bytes = |append: &Staged<R>| {

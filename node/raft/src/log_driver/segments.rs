@@ -1,7 +1,6 @@
-//! Segments for the log to go on in: the oldest one is emptied, or another is made.
+//! Keeps the log supplied with segments, by freeing the oldest or creating another.
 //!
-//! Owns when the driver does either. Deliberately decides neither how much is carried nor how many there may be: the index
-//! and the writer do.
+//! This module decides when. The index and the writer decide how much is copied, and how many segments there may be.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,26 +12,25 @@ use polyfs_store::wal::{Found, NewSegment, Pressure};
 
 use super::{DISK_FULL_PAUSE, Inner};
 
-/// What could not be read is tried again after this: batches wait for each try.
+/// The retry interval after a failed read. Batches wait for each attempt.
 const CARRY_PAUSE: Duration = Duration::from_secs(1);
 
 impl<R: Runtime> Inner<R> {
-    /// P10: what quiet groups still need of the oldest segment is copied to the log's end, so that the segment can be
-    /// written anew.
+    /// Copies the oldest segment's live records to the end of the log, so that the segment can be reused (P10).
     pub(super) async fn carry_forward(self: &Arc<Self>) {
-        let pauses = self.runtime.now().mono < self.books.lock().carry_from;
+        let pauses = self.runtime.now().mono < self.log_state.lock().carry_from;
         if pauses || planted!("nothing_carried_forward") {
             return;
         }
-        let Some(mut plan) = self.books.lock().index.plan_carry() else {
+        let Some(mut plan) = self.log_state.lock().index.plan_carry() else {
             return;
         };
         let found = std::mem::take(&mut plan.found);
-        // Batches wait for this as for a batch before them.
+        // Batches wait for this read, so it counts as a running write.
         let before = {
-            let mut books = self.books.lock();
-            let before = books.writing_since;
-            books.writing_since = before.or(Some(self.runtime.now().mono));
+            let mut log_state = self.log_state.lock();
+            let before = log_state.writing_since;
+            log_state.writing_since = before.or(Some(self.runtime.now().mono));
             before
         };
         let group_of = found.first().and_then(|one| match one {
@@ -44,21 +42,21 @@ impl<R: Runtime> Inner<R> {
             .runtime
             .blocking(Lane::Read, move || reader.load(found))
             .await;
-        let mut books = self.books.lock();
-        books.writing_since = before;
+        let mut log_state = self.log_state.lock();
+        log_state.writing_since = before;
         match loaded {
-            Ok(entries) => books.index.carry(&plan, entries),
-            // Purged meanwhile, or damaged: then whoever reads it says so.
+            Ok(entries) => log_state.index.carry(&plan, entries),
+            // Purged meanwhile, or damaged. The entry's next reader reports damage.
             Err(error) => {
-                books.carry_from = self.runtime.now().mono + CARRY_PAUSE;
+                log_state.carry_from = self.runtime.now().mono + CARRY_PAUSE;
                 tracing::warn!(%error, ?group_of, "cannot copy live log records forward");
             }
         }
     }
 
-    /// Begins to make a spare segment when there are too few.
+    /// Starts creating a spare segment if there are too few.
     pub(super) async fn grow_if_short(self: &Arc<Self>) {
-        // Only batches begin it, one after the other; until the last one that was made is adopted its number is not known.
+        // Only the batch task calls this. The next segment's number is unknown until the previous one is adopted.
         if self.growing.load(Ordering::Acquire) {
             return;
         }
@@ -74,32 +72,32 @@ impl<R: Runtime> Inner<R> {
         }
     }
 
-    /// Makes a spare segment while batches go on: tens of megabytes of zeros, and their sync. While the disk has no room for
-    /// it there may be no batches either, since a full log takes no appends: so this tries again by itself.
+    /// Creates a spare segment, by writing and syncing tens of megabytes of zeros, while batches continue. It retries
+    /// by itself on a full disk, because a full log has no batches to trigger it.
     async fn grow(self: Arc<Self>, segment: NewSegment) {
         while !self.stopped.load(Ordering::Acquire) {
             let lane = Arc::clone(&self);
-            // Not behind a checkpoint: the log may have no other segment left.
+            // Not on the checkpoint lane: the log may have no other segment left.
             let grown = self.runtime.blocking(Lane::Read, move || {
                 let made = segment.make(&*lane.dir);
                 made.map(|made| lane.writer.lock().adopt(made))
             });
             let Err(error) = grown.await else {
-                self.books.lock().index.grow_on();
+                self.log_state.lock().index.grow_on();
                 break;
             };
             tracing::warn!(%error, "cannot grow the log");
-            self.books.lock().index.stop_growing();
+            self.log_state.lock().index.stop_growing();
             self.wait_until_short().await;
         }
         self.growing.store(false, Ordering::Release);
     }
 
-    /// Others may have made room on a full disk after a while. Until the log is short of it again they keep it.
+    /// Waits until the log is short of space again. Until then, any freed disk space is left to other users.
     async fn wait_until_short(&self) {
         loop {
             self.runtime.sleep(DISK_FULL_PAUSE).await;
-            let is_short = self.books.lock().index.pressure() > Pressure::None;
+            let is_short = self.log_state.lock().index.pressure() > Pressure::None;
             if is_short || self.stopped.load(Ordering::Acquire) {
                 return;
             }

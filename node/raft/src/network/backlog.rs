@@ -1,8 +1,8 @@
 //! Bulk data that is held back from a follower while its group commits without it.
 //!
-//! Owns for how long, and how much. All copies leave through the leader's one link: a burst that goes to a majority first is
-//! committed in half the time, and the others get it in the pause behind it
-//! (docs/design/replication.md). Deliberately sends nothing, and does not know who is spare.
+//! All copies leave through the leader's one link. A burst that goes to a quorum first commits in half the time, and
+//! the other followers receive it in the pause that follows (docs/design/replication.md). This module decides how much
+//! is held, and for how long.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,21 +16,21 @@ use polyfs_schema::time::Instant;
 use crate::full::FullNodes;
 use crate::types::{Entry, LogId, entry_bytes};
 
-/// A backlog waits so long for each chunk's worth of bytes in it: a trickle is no burst.
+/// A backlog waits this long for each chunk's worth of bytes, so that a trickle is hardly delayed.
 const WAIT_PER_CHUNK: Duration = Duration::from_millis(128);
-/// ... and so long for an entry that is not committed, [`RAFT_HEARTBEAT`] at most: the more a follower lacks, the later it would
-/// be of help.
+/// The same for an uncommitted entry, up to [`RAFT_HEARTBEAT`]: the more a follower lacks, the later it could help to
+/// commit.
 const PATIENCE_PER_CHUNK: Duration = Duration::from_millis(16);
-/// No more entries than this are taken: where many small ones come, the follower is wanted to step in for a slow one.
+/// The most entries in a backlog. With many small entries, the follower should be ready to replace a slow one.
 const ENTRIES_MAX: u64 = 256;
-/// Appends are joined up to so many bytes.
+/// Appends are merged up to this size.
 const JOINED_BYTES_MAX: usize = 256 << 10;
 
-/// What the backlogs of a node share. Clones are the same.
+/// The state that a node's backlogs share. Clones share it too.
 #[derive(Clone, Debug, Default)]
 pub struct Backlogs {
     bytes: Arc<AtomicUsize>,
-    /// None waits while there are any: a node without room keeps no log for others, and it may be the next leader.
+    /// No backlog waits while a node is full: that node keeps no log for others, and may be the next leader.
     full_nodes: Arc<FullNodes>,
 }
 
@@ -43,7 +43,7 @@ impl Backlogs {
     }
 }
 
-/// What an AppendEntries says, but for who leads.
+/// An AppendEntries request without its vote.
 pub(super) struct Append {
     pub(super) prev: Option<LogId>,
     pub(super) entries: Vec<Entry>,
@@ -60,10 +60,10 @@ impl Append {
     }
 }
 
-/// The appends that one follower has not been sent, in order. It waits from its first one on, and once that is over not again
-/// before it is empty.
+/// The appends that one follower has not been sent, in order. The wait begins with the first append. Once it has ended,
+/// the backlog does not wait again until it has been empty.
 pub(super) struct Backlog {
-    /// With when each came.
+    /// Each with its arrival time.
     appends: VecDeque<(Instant, Append)>,
     bytes: usize,
     entries: usize,
@@ -86,7 +86,7 @@ impl Backlog {
         self.appends.is_empty()
     }
 
-    /// Whether it gives nothing until a [`Self::review`] has said otherwise.
+    /// Whether [`Self::pop`] returns nothing until [`Self::review`] ends the wait.
     pub(super) fn waits(&self) -> bool {
         self.waits
     }
@@ -112,8 +112,8 @@ impl Backlog {
         }
     }
 
-    /// Ends the wait when its time or its room is used up, or the follower is needed: because it is not spare any more, or
-    /// an entry beyond `committed` is late.
+    /// Ends the wait if its time or space is used up, the follower is no longer spare, or an entry after `committed` is
+    /// late.
     pub(super) fn review(&mut self, now: Instant, committed: u64, is_spare: bool) {
         let chunks = self.bytes as f64 / CHUNK_BYTES as f64;
         let wait = WAIT_PER_CHUNK.mul_f64(chunks).min(BACKLOG_WAIT_MAX);
@@ -186,7 +186,7 @@ mod tests {
         backlog
     }
 
-    /// After how many milliseconds it gives something.
+    /// The milliseconds until it releases an append.
     fn wait_of(mut backlog: Backlog, committed: u64, is_spare: bool) -> u64 {
         let gives = |ms: &u64| {
             backlog.review(at(*ms), committed, is_spare);
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn it_waits_the_longer_the_more_it_has_and_less_for_what_is_not_committed() {
+    fn the_wait_grows_with_the_backlog_and_is_shorter_for_uncommitted_entries() {
         let wait = |chunks, committed, is_spare| {
             wait_of(
                 burst(&Backlogs::default(), chunks, MIB),
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn the_backlogs_of_a_node_share_their_room_and_give_it_back() {
+    fn the_backlogs_of_a_node_share_one_budget() {
         let all = Backlogs::default();
         let first = burst(&all, 100, MIB);
         assert_eq!(wait_of(burst(&all, 28, MIB), u64::MAX, true), 0);
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_while_it_is_sent_follows_in_order_and_small_ones_together() {
+    fn later_appends_follow_in_order_and_small_ones_are_merged() {
         let mut backlog = burst(&Backlogs::default(), 1, MIB);
         backlog.review(at(0), 0, false);
         let first = Some(log_id(1, 1));

@@ -155,7 +155,7 @@ impl<R: Runtime> ChainLink<R> {
     /// A chain makes followers lag, which neither a leadership transfer nor a full log or disk can afford.
     fn may_forward(&self) -> bool {
         let network = &self.network;
-        let is_transferring = network.followers.lock().handed_over == Some(self.vote);
+        let is_transferring = network.followers.lock().transferred == Some(self.vote);
         !is_transferring
             && network.links.gate().level() >= Some(Level::ERASURE)
             && self.conn.peer_knows(Level::ERASURE)

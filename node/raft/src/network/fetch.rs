@@ -17,7 +17,7 @@ use polyfs_schema::planted;
 use polyfs_schema::raft::PayloadSource;
 
 use super::append_request;
-use super::pipe::WINDOW;
+use super::append_stream::WINDOW;
 use crate::log::GroupLog;
 use crate::replica::{AppendSender, Replica};
 use crate::types::{LogId, log_id, split_entry};

@@ -1,7 +1,7 @@
-//! Applying what is committed.
+//! Applies committed entries.
 //!
-//! Owns the order in which entries of a batch get into the state, all of a commit or nothing, and the waiting for room: a
-//! full disk ends no replica (P10). Deliberately knows no entry: what one does is its machine's business.
+//! Each commit applies its entries in order and atomically. On a full disk apply waits for space, and the replica does
+//! not fail (P10).
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,17 +16,17 @@ use polyfs_schema::split::Split;
 use polyfs_store::disk::DiskError;
 use polyfs_store::state::StoreError;
 
-use super::birth::{self, Due};
+use super::children::{self, ChildRegion};
 use super::{GroupState, ReplicaRecord};
 use crate::kv::BatchKv;
 use crate::log::GroupLog;
 use crate::types::{Entry, GroupApplied, StoredMembership, TypeConfig, entry_bytes};
 
-/// Why entries were not applied; nothing of them was.
+/// Why a commit failed. None of its entries was applied.
 enum ApplyError {
     /// The disk is full.
-    NoRoom(StoreError),
-    /// They never will be, here.
+    NoSpace(StoreError),
+    /// The replica has failed.
     Failed(io::Error),
 }
 
@@ -36,10 +36,10 @@ impl From<io::Error> for ApplyError {
     }
 }
 
-/// Applying is tried again after this when there was no room.
+/// The retry interval on a full disk.
 const FULL_PAUSE: Duration = Duration::from_millis(500);
 
-/// A group waits for room, until this goes.
+/// Marks a group as waiting for disk space, until it is dropped.
 struct Wait<'s, R: Runtime>(&'s GroupState<R>);
 
 impl<'s, R: Runtime> Wait<'s, R> {
@@ -56,13 +56,14 @@ impl<R: Runtime> Drop for Wait<'_, R> {
 }
 
 impl<R: Runtime> GroupState<R> {
-    /// Applies entries as they get into the log's index: those that are there must not wait for the others, as applying
-    /// them is what makes room.
+    /// Applies entries as they enter the log's index. Those in it must not wait for the others, since applying them is
+    /// what frees space.
     pub(super) async fn apply_batch(
         &self,
         mut entries: Vec<EntryResponder<TypeConfig<R>>>,
     ) -> io::Result<()> {
-        // A follower hears of commits along with the next entries, and its leader waits for those to be logged.
+        // A follower learns of commits together with new entries. Those are logged first, because the leader waits for
+        // them.
         if entries.iter().all(|(_, responder)| responder.is_none()) {
             self.log.runtime().give_way().await;
         }
@@ -84,8 +85,8 @@ impl<R: Runtime> GroupState<R> {
         Ok(())
     }
 
-    /// An entry that others had committed before its payload was stored here was read without its extent: applied as it is,
-    /// its bytes would be written a second time.
+    /// An entry that was committed before its payload was stored here was read without its extent. Applying it like
+    /// that would write its bytes a second time.
     async fn find_extent(&self, entry: &mut Entry) -> io::Result<()> {
         let EntryPayload::Normal(command) = &entry.payload else {
             return Ok(());
@@ -117,15 +118,15 @@ impl<R: Runtime> GroupState<R> {
                         }
                     }
                 }
-                // What comes before the one that finds no room may make it.
-                Err(ApplyError::NoRoom(_)) if count > 1 => count /= 2,
-                // What was ordered is applied when there is room again: a full disk ends no replica (P10).
-                Err(ApplyError::NoRoom(_)) if self.may_wait() => {
+                // The earlier entries may free the space that a later one needs.
+                Err(ApplyError::NoSpace(_)) if count > 1 => count /= 2,
+                // Committed entries are applied once there is space again: a full disk fails no replica (P10).
+                Err(ApplyError::NoSpace(_)) if self.may_wait() => {
                     wait.get_or_insert_with(|| Wait::begin(self));
                     self.log.runtime().sleep(FULL_PAUSE).await;
                 }
-                Err(ApplyError::NoRoom(error)) => {
-                    self.lacks_room.store(true, Ordering::Release);
+                Err(ApplyError::NoSpace(error)) => {
+                    self.lacks_space.store(true, Ordering::Release);
                     return Err(io::Error::other(error));
                 }
                 Err(ApplyError::Failed(error)) => return Err(error),
@@ -134,7 +135,8 @@ impl<R: Runtime> GroupState<R> {
         Ok(())
     }
 
-    /// Whether room may be waited for: not before the replica is in use, when nobody makes it, nor at the end.
+    /// Whether apply may wait for space: not before the replica is open, when nothing can free any, and not during
+    /// shutdown.
     fn may_wait(&self) -> bool {
         let is = |flag: &AtomicBool| flag.load(Ordering::Acquire);
         is(&self.in_use) && !is(&self.ended) && !self.log.is_leaving()
@@ -160,7 +162,7 @@ impl<R: Runtime> GroupState<R> {
         Ok(answers)
     }
 
-    /// One commit of some entries: state, applied id and membership together.
+    /// Commits some entries, together with the applied ID and the membership.
     fn commit(
         &self,
         entries: &[Entry],
@@ -168,7 +170,7 @@ impl<R: Runtime> GroupState<R> {
     ) -> Result<Vec<GroupApplied>, ApplyError> {
         let failed = |error| match error {
             StoreError::Disk(DiskError::Full) if !planted!("full_disk_ends_replica") => {
-                ApplyError::NoRoom(error)
+                ApplyError::NoSpace(error)
             }
             error => ApplyError::Failed(self.failed(error)),
         };
@@ -180,7 +182,7 @@ impl<R: Runtime> GroupState<R> {
         for entry in entries {
             let applied = self.apply_one(&mut kv, entry, record, &mut due);
             if let Some(failure) = kv.failure() {
-                // Damage that a machine overlooked must not become an answer.
+                // Damage that the state machine ignored must not reach a response.
                 return Err(failed(failure));
             }
             answers.push(applied?);
@@ -189,7 +191,7 @@ impl<R: Runtime> GroupState<R> {
         drop(kv);
         let born = due
             .iter()
-            .map(|due| self.give_birth(&mut batch, record, due));
+            .map(|due| self.create_child(&mut batch, record, due));
         let born = born.collect::<Result<Vec<_>, _>>().map_err(failed)?;
         let bytes = record.encode();
         let set = batch.set_group(self.group, record.applied_index(), &bytes);
@@ -197,28 +199,28 @@ impl<R: Runtime> GroupState<R> {
         batch.commit().map_err(failed)?;
         self.inodes.changed(&inodes);
         self.scale.note(entries.iter().map(entry_bytes).sum());
-        for (due, is_born) in due.into_iter().zip(born) {
-            self.announce_birth(record, due, is_born);
+        for (due, is_created) in due.into_iter().zip(born) {
+            self.publish_child(record, due, is_created);
         }
         Ok(answers)
     }
 
-    /// From here on the replica holds less; which regions hold the rest.
+    /// Reduces the replica to its part of a split, and returns the child regions.
     fn split(
         &self,
         kv: &mut BatchKv<'_, R::Dir>,
         split: &Split,
         record: &mut ReplicaRecord,
-    ) -> io::Result<Vec<Due>> {
+    ) -> io::Result<Vec<ChildRegion>> {
         let members = record.membership.membership();
-        if !birth::fits(split, members) {
+        if !children::fits(split, members) {
             return Ok(Vec::new());
         }
         let Some(pieces) = self.machine.split(kv, split).map_err(io::Error::other)? else {
             return Ok(Vec::new());
         };
         record.share = kv.cut_to(pieces.kept).share;
-        let due = |newborn| Due {
+        let due = |newborn| ChildRegion {
             newborn,
             members: members.clone(),
         };
@@ -230,7 +232,7 @@ impl<R: Runtime> GroupState<R> {
         kv: &mut BatchKv<'_, R::Dir>,
         entry: &Entry,
         record: &mut ReplicaRecord,
-        due: &mut Vec<Due>,
+        due: &mut Vec<ChildRegion>,
     ) -> io::Result<GroupApplied> {
         assert!(
             record

@@ -1,6 +1,6 @@
-//! Reading all that a replica holds, a little at a time, for the checksums' sake.
+//! Verifies the checksums of all that a replica holds, in small steps.
 //!
-//! Owns the walk. Each step has a view of its own: one that is held for long keeps space from being used again.
+//! Each step takes its own view, because a long-lived one keeps space from being reused.
 
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_schema::limits::PAGE_BYTES;
@@ -10,7 +10,7 @@ use polyfs_store::state::{StateView, StoreError};
 use super::GroupState;
 use crate::holding::Holding;
 
-/// Of one step.
+/// The most records and chunks in one step.
 const RECORDS: usize = 1024;
 const CHUNKS: usize = 8;
 
@@ -21,11 +21,11 @@ pub struct Checked {
     from: Vec<u8>,
 }
 
-/// How far it is after a step, unless that was the last, and how many bytes that has read.
+/// The position after a step, unless it was the last, and the bytes that it read.
 type Step = (Option<Checked>, u64);
 
 impl<R: Runtime> GroupState<R> {
-    /// One step.
+    /// Verifies the next records or chunks.
     pub async fn check_more(&self, so_far: Checked) -> Result<Step, StoreError> {
         let (view, holding) = (self.shared.db().view()?, self.holding());
         let step = move || step(&view, holding, &so_far);

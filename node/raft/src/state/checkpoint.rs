@@ -1,7 +1,7 @@
-//! The node's checkpoint: what was applied becomes durable.
+//! Checkpoints, which make the applied state durable.
 //!
-//! Owns the order of its halves over log and state (P10, rules 2 and 4), and what may be said of a replica afterwards.
-//! Entries are applied meanwhile. Deliberately does not know when one is due: that is the node's.
+//! The log is synced before the state (P10, rules 2 and 4), while entries continue to be applied. The node decides when
+//! a checkpoint is due.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -18,7 +18,7 @@ use super::{ReplicaRecord, SharedState};
 use crate::log_driver::SharedLog;
 use crate::store::LOG_SEGMENTS;
 
-/// Whoever waits for room looks again after this.
+/// The retry interval while space is short.
 const CHECKPOINT_RETRY: Duration = Duration::from_millis(100);
 
 /// Why state could not be made durable.
@@ -33,7 +33,7 @@ pub enum CheckpointError {
 }
 
 impl CheckpointError {
-    /// Whether it is over when there is room again: others' checkpoints and deletions make it.
+    /// Whether it is temporary: other checkpoints and deletions free the space.
     const fn passes(&self) -> bool {
         matches!(
             self,
@@ -49,7 +49,7 @@ impl<R: Runtime> SharedState<R> {
     async fn note_segments(&self, segments: usize) -> Result<(), StoreError> {
         if segments > self.inner.log_segments.load(Ordering::Acquire) {
             let count = u64::try_from(segments).expect("they are counted in two digits");
-            // A checkpoint is what a crowd of commits waits for: it does not wait for itself.
+            // Not `turn()`, which may pause for a checkpoint: this one would wait for itself.
             let _turn = self.inner.turn.lock().await;
             self.write_node(LOG_SEGMENTS, &count.to_le_bytes())?;
             self.inner.log_segments.store(segments, Ordering::Release);
@@ -57,11 +57,11 @@ impl<R: Runtime> SharedState<R> {
         Ok(())
     }
 
-    /// Makes everything applied so far durable: the log through what was applied (rule 4), data files, then the state.
-    /// Entries are applied meanwhile; they are for the next one. Nothing when nothing has changed.
+    /// Makes everything applied so far durable: first the log (rule 4), then the data files, then the state. Entries
+    /// that are applied meanwhile belong to the next checkpoint. Returns `None` if nothing has changed.
     ///
     /// # Errors
-    /// Failures of log, data files or state; any but a full disk means that this node answers nothing more.
+    /// Errors of the log, data files or state. After any but a full disk, this node serves nothing more.
     pub async fn checkpoint(
         &self,
         log: &SharedLog<R>,
@@ -77,16 +77,16 @@ impl<R: Runtime> SharedState<R> {
             let plan = plan.inspect_err(|_| self.mark_changed())?;
             (plan, self.inner.by_snapshot.lock().clone())
         };
-        // From here on others commit: what this checkpoint holds is frozen, and the log is synced through it.
+        // Commits continue from here on. The checkpoint's content is frozen.
         let made = self.make(plan, by_snapshot, log).await;
-        // What is applied on a majority's word may still wait for room in the log here: then the next one has it.
+        // An entry that a quorum has committed may still wait for space in this log. The next checkpoint then covers
+        // it.
         let (made, durable) = made.inspect_err(|_| self.mark_changed())?;
         self.settle(durable).await?;
         Ok(Some(made))
     }
 
-    /// The same for those who can't go on without it: what passes by itself, above all a lack of room, is waited for while
-    /// `wanted` says so.
+    /// As [`Self::checkpoint`], but retries temporary errors, such as a full disk, while `wanted` returns true.
     ///
     /// # Errors
     /// As [`Self::checkpoint`].
@@ -132,8 +132,7 @@ impl<R: Runtime> SharedState<R> {
         Ok((made, durable))
     }
 
-    /// Says what is durable of each replica. One that was removed meanwhile, or has another in its place, is not spoken
-    /// for by what a checkpoint holds of it.
+    /// Publishes each replica's durable record, except for replicas that were removed or replaced meanwhile.
     async fn settle(
         &self,
         mut durable: BTreeMap<GroupId, ReplicaRecord>,

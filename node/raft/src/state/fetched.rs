@@ -1,8 +1,7 @@
-//! What was read of chunks ahead of the requests that want it.
+//! Chunk data that was prefetched for requests.
 //!
-//! Owns the bytes between the thread that read them and the group's task, which gets them only while the chunk's map says
-//! of every page what it said when they were read. They live as long as the request they were read for. Deliberately
-//! bounded: what finds no room is read again.
+//! A reader thread fetches the bytes. The group's task uses them only if the chunk's page map is unchanged. They live
+//! as long as their request. Memory is bounded: data that does not fit is read again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,7 +11,7 @@ use parking_lot::Mutex;
 use polyfs_schema::ids::Lineage;
 use polyfs_store::extents::PageMap;
 
-/// So many bytes of one group wait at most.
+/// The most prefetched bytes of one group.
 const WAITING_BYTES_MAX: usize = 32 << 20;
 
 /// A range of a chunk.
@@ -24,7 +23,7 @@ pub struct Part {
     pub(crate) len: usize,
 }
 
-/// Bytes that were read by `map`.
+/// Prefetched bytes, and the page map that they were read with.
 #[derive(Debug)]
 pub struct Fetched {
     part: Part,
@@ -33,7 +32,7 @@ pub struct Fetched {
     _room: Room,
 }
 
-/// Taken until it is dropped.
+/// A reservation of memory, released when it is dropped.
 #[derive(Debug)]
 struct Room {
     bytes: usize,
@@ -50,12 +49,12 @@ impl Drop for Room {
 #[derive(Debug, Default)]
 pub struct Waiting {
     taken: Arc<AtomicUsize>,
-    /// Whose requests are being handled.
+    /// The data of the requests that are being handled.
     offered: Mutex<Vec<Fetched>>,
 }
 
 impl Waiting {
-    /// Keeps bytes that were read by `map`, if there is room.
+    /// Keeps bytes that were read with `map`, if they fit.
     pub(crate) fn hold(&self, part: Part, map: Arc<PageMap>, bytes: Bytes) -> Option<Fetched> {
         let room = Room {
             bytes: bytes.len(),
@@ -70,7 +69,7 @@ impl Waiting {
         })
     }
 
-    /// Offers what was read for the requests that are handled next, in the place of what was left from those before.
+    /// Offers the data for the next requests, and drops what earlier ones left.
     pub fn offer(&self, fetched: Vec<Fetched>) {
         *self.offered.lock() = fetched;
     }
@@ -118,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_handed_out_once_and_only_for_the_map_they_were_read_by() {
+    fn prefetched_bytes_are_used_once_and_only_with_their_page_map() {
         let (waiting, map) = (Waiting::default(), PageMap::default());
         let fetched = [
             hold(&waiting, 0, &other_map(), b"gone"),
@@ -133,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn what_finds_no_room_is_not_kept_and_room_comes_back() {
+    fn prefetching_is_bounded_and_releases_its_memory() {
         static HALF: [u8; WAITING_BYTES_MAX / 2] = [0; WAITING_BYTES_MAX / 2];
         let (waiting, map) = (Waiting::default(), PageMap::default());
         let first = hold(&waiting, 0, &map, &HALF).expect("there is room");

@@ -1,7 +1,7 @@
-//! Space that data files have had free for a while goes back to the filesystem (P10).
+//! Returns space that the data files have had free for a while to the filesystem (P10).
 //!
-//! Owns when, and how much. What was free all through a window is not being recycled; some stays for the next burst, since
-//! writing into a hole is slow.
+//! Space that was free throughout a window is not being recycled. Some is kept for the next burst, since writing into a
+//! hole is slow.
 
 use std::time::Duration;
 
@@ -12,25 +12,25 @@ use polyfs_store::state::StoreError;
 
 use super::SharedState;
 
-/// What was not used for so long is spare.
+/// Space that is unused for this long is spare.
 const WINDOW: Duration = Duration::from_secs(15);
-/// Of it stays so much, or this part of what is in use if that is more.
+/// This much stays allocated, or this fraction of the used space if that is more.
 const KEPT_BYTES: u64 = 32 << 20;
 const KEPT_PART: u64 = 32;
 /// A node whose data has not changed in size for this long is idle, and keeps only [`IDLE_KEPT_BYTES`].
 const IDLE_AFTER: Duration = Duration::from_secs(30);
 const IDLE_KEPT_BYTES: u64 = 2 << 20;
-/// Given back at a time: checkpoints wait meanwhile, some 60 ms.
+/// The most bytes punched at a time. Checkpoints wait meanwhile, about 60 ms.
 const STEP_BYTES: u64 = 128 << 20;
-/// The name of the record which says that there may be holes.
+/// The node record that marks the data files as possibly having holes.
 const PUNCHED: &str = "punched";
 
-/// How much has been free, and since when that is watched.
+/// The free space observed in the current window.
 #[derive(Debug, Default)]
 pub struct Spare {
     since: Instant,
     least: u64,
-    /// Yet to be given back.
+    /// The bytes that remain to be punched.
     due: u64,
     used_bytes: u64,
     /// When `used_bytes` last changed.
@@ -49,7 +49,7 @@ impl Spare {
         }
     }
 
-    /// So much is spare now; how much to give back.
+    /// Records the current spare bytes, and returns how many to punch.
     fn look(&mut self, now: Instant, spare: u64) -> u64 {
         (self.least, self.due) = (self.least.min(spare), self.due.min(spare));
         if now.since(self.since) >= WINDOW {
@@ -76,8 +76,8 @@ impl<R: Runtime> SharedState<R> {
         }
     }
 
-    /// A start does not know where holes are, and would count on space that the disk may have given to others. So all that
-    /// could be one is made one.
+    /// At startup the holes are unknown, and the node would count on space that the disk may no longer have. So all
+    /// free space is punched.
     pub async fn recall_holes(&self) -> Result<(), StoreError> {
         match self.get_node(PUNCHED)? {
             Some(_) => self.punch(self.inner.db.data().usage().free).await,
@@ -89,7 +89,7 @@ impl<R: Runtime> SharedState<R> {
         let db = self.inner.db.clone();
         let punch = move || db.data().punch_free(bytes).map(drop);
         match self.inner.runtime.blocking(Lane::Checkpoint, punch).await {
-            // The filesystem can't, now or ever: the space stays where it is.
+            // The filesystem cannot punch holes, now or ever. The space stays allocated.
             Err(StoreError::Disk(DiskError::Full)) => Ok(()),
             punched => punched,
         }
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_stayed_free_for_a_whole_window_is_given_back() {
+    fn only_space_that_stayed_free_for_a_whole_window_is_punched() {
         let given = |spare_at: &dyn Fn(u32, u64) -> u64| {
             let (mut spare, mut given) = (Spare::default(), 0);
             for second in 100..200 {

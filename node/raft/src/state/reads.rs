@@ -1,7 +1,7 @@
 //! Reading the applied state of a group.
 //!
-//! Owns what a failed read makes of the replica, and the question whether a read would wait for the disk: whoever serves
-//! others meanwhile has it fetched first. Deliberately knows nothing of who asks.
+//! A failed read is reported as damage of the replica. Callers that must not block can ask whether a read would wait
+//! for the disk, and prefetch it.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -21,9 +21,9 @@ use crate::holding::Holding;
 use crate::kv::{ViewKv, chunk_key, failed};
 use crate::types::term_of;
 
-/// What a region is, and how it came to be that.
+/// A region's descriptor and its last split.
 type Shape = (Descriptor, Option<Split>);
-/// That changes only together with what a replica holds, and is asked for with every heartbeat.
+/// Cached, because every heartbeat needs it and it changes only with the replica's holding.
 pub(super) type KnownShape = Mutex<Option<(Holding, Shape)>>;
 
 /// A part of a chunk.
@@ -99,13 +99,13 @@ impl<R: Runtime> GroupState<R> {
         self.holding() == holding && self.not_ended().is_ok() && self.shared.poisoned().is_none()
     }
 
-    /// What its region is; `None` of the master's group, and of a replica that has nothing yet.
+    /// Its region's descriptor; `None` for the master group, and for an empty replica.
     #[must_use]
     pub fn descriptor(&self) -> Option<Descriptor> {
         self.shape(|(descriptor, _)| descriptor.clone())
     }
 
-    /// The split that gave its region its epoch, if it is the one that was cut.
+    /// The split that gave its region its epoch, if this region was the parent.
     pub fn last_split(&self) -> Option<Split> {
         self.shape(|(_, split)| split.clone())?
     }
@@ -119,7 +119,7 @@ impl<R: Runtime> GroupState<R> {
         known.as_ref().map(|(_, shape)| take(shape))
     }
 
-    /// Whether reading a part of a chunk would wait for the disk, as far as one can say.
+    /// Whether reading a part of a chunk would probably block on the disk.
     pub fn read_waits(&self, part: &ChunkPart) -> bool {
         let lineage = self.record.lock().lineage;
         let view = self.shared.db().view();
@@ -129,8 +129,8 @@ impl<R: Runtime> GroupState<R> {
         waits.unwrap_or(false)
     }
 
-    /// Reads a part of a chunk for a request that comes next; None when there is nothing to keep. What fails here fails
-    /// again then.
+    /// Prefetches a part of a chunk; `None` if there is nothing to keep. The request repeats a failed read, and reports
+    /// it.
     pub fn fetch(&self, part: &ChunkPart) -> Option<Fetched> {
         let part = Part {
             lineage: self.record.lock().lineage,
@@ -144,7 +144,7 @@ impl<R: Runtime> GroupState<R> {
         self.waiting.hold(part, map, bytes.ok()?)
     }
 
-    /// What was fetched for the requests that are handled next; nothing once they are.
+    /// Offers prefetched data to the next requests. Call it with none afterwards.
     pub fn offer(&self, fetched: Vec<Fetched>) {
         self.waiting.offer(fetched);
     }

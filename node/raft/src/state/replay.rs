@@ -12,7 +12,7 @@ use polyfs_store::state::StateDb;
 use polyfs_store::wal::{LogEntry, PayloadRef, Recovery};
 
 use super::ReplicaRecord;
-use super::birth::{self, Due};
+use super::children::{self, ChildRegion};
 use crate::kv::BatchKv;
 use crate::machines;
 use crate::offline_error::OfflineError;
@@ -107,7 +107,7 @@ fn apply<D: Dir>(
         EntryPayload::Normal(command) => match command.split()? {
             None => drop(machine.apply(&mut kv, &command)?),
             Some(split) => {
-                if birth::fits(&split, record.membership.membership())
+                if children::fits(&split, record.membership.membership())
                     && let Some(pieces) = machine.split(&mut kv, &split)?
                 {
                     record.share = kv.cut_to(pieces.kept).share;
@@ -124,7 +124,7 @@ fn apply<D: Dir>(
     for newborn in children {
         own = unused_lineage(db, own)?;
         let members = record.membership.membership().clone();
-        Due { newborn, members }.create(&mut batch, record, || own)?;
+        ChildRegion { newborn, members }.create(&mut batch, record, || own)?;
     }
     batch.set_group(group, record.applied_index(), &record.encode())?;
     Ok(batch.commit()?)

@@ -1,7 +1,7 @@
-//! Deleting what no replica holds any more, at leisure (P5).
+//! Deletes, in the background, the keys that no replica holds any more (P5).
 //!
-//! Owns the pace. What is held is asked anew at each step, and what is not held once never is again: so a sweep may be broken
-//! off, repeated, or run twice at a time.
+//! Each step checks again which keys are held, and a key that is not held never is again. A sweep may therefore be
+//! interrupted, repeated, or run twice at once.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,7 +26,7 @@ enum Table {
 }
 
 impl<R: Runtime> SharedState<R> {
-    /// Sweeps a lineage beside everything else.
+    /// Sweeps a lineage in the background.
     pub fn sweep_later(&self, lineage: Lineage) {
         let state = self.clone();
         self.inner.runtime.spawn(async move {
@@ -34,8 +34,8 @@ impl<R: Runtime> SharedState<R> {
         });
     }
 
-    /// Lineages that no replica stands on: what a crash left of a snapshot on its way in, of one that was replaced, or of
-    /// a replica that another came for. Only before anything is received.
+    /// The lineages that no replica uses: what a crash left of an incoming snapshot, of a replaced state or of a
+    /// replaced replica. Valid only before any snapshot is received.
     ///
     /// # Errors
     /// When the state can't be read.
@@ -50,7 +50,7 @@ impl<R: Runtime> SharedState<R> {
         Ok(unused)
     }
 
-    /// Lineages that replicas stand on parts of: there may be others that nobody does.
+    /// The lineages that replicas use parts of. Other parts may be unused.
     pub fn shared_lineages(&self) -> Result<BTreeSet<Lineage>, StoreError> {
         let shared = self
             .holdings()?
@@ -70,7 +70,7 @@ impl<R: Runtime> SharedState<R> {
         Ok(records.map(|record| record.holding()).collect())
     }
 
-    /// Deletes what no replica holds of a lineage, a little at a time; false when that failed.
+    /// Deletes the unheld keys of a lineage, in small commits. Returns false if that failed.
     pub async fn sweep(&self, lineage: Lineage) -> bool {
         for table in [Table::Chunks, Table::Records] {
             let mut next = Some(Vec::new());
@@ -92,7 +92,7 @@ impl<R: Runtime> SharedState<R> {
         true
     }
 
-    /// One commit; where to go on, if anything is left.
+    /// Makes one commit, and returns where to continue.
     fn sweep_some(
         &self,
         lineage: Lineage,

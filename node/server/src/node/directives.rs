@@ -162,7 +162,7 @@ impl<R: Runtime> Node<R> {
             return Ok(());
         }
         self.give_way(group, replica).await?;
-        if self.replica(group).is_some() || self.inner.ground.state.nursery().has(group) {
+        if self.replica(group).is_some() || self.inner.ground.state.pending_children().has(group) {
             return Ok(());
         }
         self.create_replica(group, replica, |_| Ok(())).await?;

@@ -25,7 +25,7 @@ impl<R: Runtime> Node<R> {
             self.runtime().rest(RAFT_HEARTBEAT).await;
             if self.runtime().now().mono.since(before) > RAFT_ELECTION_MAX {
                 // It has stood still, and others may lead by now: only who is awake finds that out.
-                let led = self.inner.ground.lull.pulses().into_values();
+                let led = self.inner.ground.lull.heartbeats().into_values();
                 self.wake(led.flat_map(Pulse::into_keys).collect(), RAFT_ELECTION_MIN);
             }
             self.pulse();
@@ -34,10 +34,12 @@ impl<R: Runtime> Node<R> {
 
     fn pulse(&self) {
         let (ground, now) = (&self.inner.ground, self.runtime().now().mono);
-        ground.lull.count_replicas(self.inner.groups.lock().len());
+        ground
+            .lull
+            .set_replica_count(self.inner.groups.lock().len());
         // P2: a node whose disk stands still is to lose its leaders.
         if !ground.log.anything_stands_still() {
-            for (node, pulse) in ground.lull.pulses() {
+            for (node, pulse) in ground.lull.heartbeats() {
                 if let Some(conn) = self.links().to(node) {
                     // Who does not hear it now hears the next, or wakes.
                     let _ = conn.send(&Message::Pulse(pulse), vec![]);
@@ -49,7 +51,7 @@ impl<R: Runtime> Node<R> {
                 }
             }
         }
-        let forsaken = ground.lull.forsaken(now);
+        let forsaken = ground.lull.expired(now);
         if !forsaken.is_empty() && !planted!("quiet_group_never_wakes") {
             tracing::debug!(name: LogEvent::QuiescentGroupsWoken.name(), "waking quiescent groups: their leader's node is unreachable");
             self.wake(forsaken, Duration::ZERO);
@@ -72,17 +74,17 @@ impl<R: Runtime> Node<R> {
 
     /// Whether it has many replicas, and hardly any of them is awake.
     pub(crate) fn is_mostly_quiet(&self) -> bool {
-        self.inner.ground.lull.is_deep()
+        self.inner.ground.lull.is_mostly_quiescent()
     }
 
     /// A node says which quiet groups it leads.
     pub(crate) fn hear_pulse(&self, from: NodeId, pulse: Pulse) {
         let (lull, now) = (&self.inner.ground.lull, self.runtime().now().mono);
         // Their leaders are awake, and will be heard; or they are gone.
-        self.wake(lull.hear(from, &pulse, now), RAFT_ELECTION_MIN);
-        for (group, last) in lull.awake(from, pulse) {
+        self.wake(lull.receive(from, &pulse, now), RAFT_ELECTION_MIN);
+        for (group, last) in lull.still_awake(from, pulse) {
             if let Some(replica) = self.replica(group) {
-                replica.lull_follower(from, last);
+                replica.quiesce_follower(from, last);
             }
         }
     }

@@ -15,7 +15,7 @@ use polyfs_net::log_event::LogEvent;
 use polyfs_net::replica::ReplicaRecord;
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::replica::Replica;
-use polyfs_raft::state::Born;
+use polyfs_raft::state::PendingChild;
 use polyfs_raft::types::GroupCommand;
 use polyfs_schema::ids::{Epoch, GroupId, ReplicaId};
 use polyfs_schema::limits::REQUEST_DEADLINE;
@@ -87,18 +87,21 @@ impl<R: Runtime> Node<R> {
 
     /// Opens what splits give birth to, for as long as the node runs.
     pub(super) async fn attend_births(self) {
-        let nursery = self.inner.ground.state.nursery();
+        let pending_children = self.inner.ground.state.pending_children();
         while !self.is_stopped() {
-            let pause = if nursery.waiting().is_empty() {
+            let pause = if pending_children.waiting().is_empty() {
                 LOOK
             } else {
                 AGAIN
             };
-            if R::Async::timeout(pause, nursery.news()).await.is_ok() {
+            if R::Async::timeout(pause, pending_children.news())
+                .await
+                .is_ok()
+            {
                 self.known().hurry();
             }
             // Not while a directive is carried out for the group: that one may clear its log.
-            let mut born = nursery.waiting();
+            let mut born = pending_children.waiting();
             born.retain(|born| self.inner.busy.lock().insert(born.birth.group));
             if let Err(error) = self.open_born(&born).await {
                 tracing::warn!(%error, "cannot open the child replicas of a split yet");
@@ -109,12 +112,12 @@ impl<R: Runtime> Node<R> {
         }
     }
 
-    async fn open_born(&self, all: &[Born]) -> Result<(), NodeError> {
+    async fn open_born(&self, all: &[PendingChild]) -> Result<(), NodeError> {
         if all.is_empty() {
             return Ok(());
         }
         let mut replicas = BTreeMap::new();
-        for Born { parent, birth } in all {
+        for PendingChild { parent, birth } in all {
             let seats = birth.seats.iter();
             replicas.extend(seats.map(|seat| ((birth.group, seat.new), seat.node)));
             if let Some(record) = self.inner.ground.state.record(birth.group)? {
@@ -143,10 +146,10 @@ impl<R: Runtime> Node<R> {
         Ok(())
     }
 
-    async fn open_one(&self, born: &Born) -> Result<(), NodeError> {
+    async fn open_one(&self, born: &PendingChild) -> Result<(), NodeError> {
         let (ground, group) = (&self.inner.ground, born.birth.group);
         let Some(record) = ground.state.record(group)? else {
-            ground.state.nursery().dismiss(group);
+            ground.state.pending_children().dismiss(group);
             return Ok(());
         };
         let machine = (self.inner.machines)(group);
@@ -155,11 +158,11 @@ impl<R: Runtime> Node<R> {
             Ok(replica) => replica,
             Err(error) => {
                 self.does_not_open(group, error).await?;
-                ground.state.nursery().dismiss(group);
+                ground.state.pending_children().dismiss(group);
                 return Ok(());
             }
         };
-        ground.state.nursery().dismiss(group);
+        ground.state.pending_children().dismiss(group);
         if self.is_stopped() {
             replica.close().await;
             return Ok(());

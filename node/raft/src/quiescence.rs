@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::notify::Bell;
 use polyfs_net::runtime::Runtime;
-pub use polyfs_replication::quiescence::HIBERNATE_AFTER as SHELVE_AFTER;
+pub use polyfs_replication::quiescence::HIBERNATE_AFTER;
 use polyfs_replication::quiescence::{MemberProgress, Quiescence, ReplicaStatus};
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::limits::{RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
@@ -26,62 +26,73 @@ use super::replica::Replica;
 use super::types::{LogId, TypeConfig, plain_id};
 
 /// A coalesced heartbeat: the last entry of each quiescent group that the sender leads.
-pub type Pulse = BTreeMap<GroupId, LogId>;
+pub type CoalescedHeartbeat = BTreeMap<GroupId, LogId>;
+
+/// The former name of [`CoalescedHeartbeat`].
+pub use CoalescedHeartbeat as Pulse;
 
 /// The quiescent replicas of a node. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct Lull(Arc<Mutex<Quiescence<LogId>>>);
+pub struct QuiescentGroups(Arc<Mutex<Quiescence<LogId>>>);
 
-impl Lull {
+/// The former name of [`QuiescentGroups`].
+pub use QuiescentGroups as Lull;
+
+impl QuiescentGroups {
     /// Sets the number of replicas on the node.
-    pub fn count_replicas(&self, replicas: usize) {
+    pub fn set_replica_count(&self, replicas: usize) {
         self.0.lock().set_replica_count(replicas);
     }
 
     /// Whether the node has many replicas, and nine in ten are quiescent.
     #[must_use]
-    pub fn is_deep(&self) -> bool {
+    pub fn is_mostly_quiescent(&self) -> bool {
         self.0.lock().is_mostly_quiescent()
     }
 
     /// The heartbeat for each peer.
     #[must_use]
-    pub fn pulses(&self) -> BTreeMap<NodeId, Pulse> {
+    pub fn heartbeats(&self) -> BTreeMap<NodeId, CoalescedHeartbeat> {
         self.0.lock().heartbeats()
     }
 
     /// Records a peer's heartbeat. Returns the groups that must wake, because it no longer lists their last entry.
-    pub fn hear(&self, from: NodeId, pulse: &Pulse, now: Instant) -> Vec<GroupId> {
-        self.0.lock().receive(from, pulse, now)
+    pub fn receive(
+        &self,
+        from: NodeId,
+        heartbeat: &CoalescedHeartbeat,
+        now: Instant,
+    ) -> Vec<GroupId> {
+        self.0.lock().receive(from, heartbeat, now)
     }
 
     /// The groups of a peer's heartbeat that are not quiescent here.
     #[must_use]
-    pub fn awake(&self, from: NodeId, pulse: Pulse) -> Pulse {
-        self.0.lock().still_awake(from, pulse)
+    pub fn still_awake(&self, from: NodeId, heartbeat: CoalescedHeartbeat) -> CoalescedHeartbeat {
+        self.0.lock().still_awake(from, heartbeat)
     }
 
     /// The groups that must wake, because their leader's node has sent no heartbeat for a whole leader lease.
     #[must_use]
-    pub fn forsaken(&self, now: Instant) -> Vec<GroupId> {
+    pub fn expired(&self, now: Instant) -> Vec<GroupId> {
         self.0.lock().expired(now)
     }
 }
 
-/// Whether one replica is quiet.
+/// Whether one replica is quiescent.
 #[derive(Debug)]
-pub(super) struct Quiet {
-    lull: Lull,
+pub(super) struct Quiescent {
+    groups: QuiescentGroups,
     is_on: AtomicBool,
-    /// When it went quiet last.
+    /// When it last became quiescent.
     since: Mutex<Instant>,
     woken: Bell,
 }
 
-impl Quiet {
-    pub(super) fn new(lull: Lull) -> Self {
+impl Quiescent {
+    pub(super) fn new(groups: QuiescentGroups) -> Self {
         Self {
-            lull,
+            groups,
             is_on: AtomicBool::new(false),
             since: Mutex::default(),
             woken: Bell::default(),
@@ -90,20 +101,20 @@ impl Quiet {
 }
 
 impl<R: Runtime> Replica<R> {
-    /// Whether its clock is stopped.
+    /// Whether it is quiescent: its Raft timers are stopped.
     #[must_use]
     pub fn is_quiet(&self) -> bool {
         self.quiet.is_on.load(Ordering::Acquire)
     }
 
-    /// Waits until it was woken; for one task.
+    /// Waits until it wakes. Only one task may wait.
     pub async fn woken(&self) {
         self.quiet.woken.rung().await;
     }
 
     /// Quiesces a leader, if every member has its whole log and has responded recently. `node_of` locates a member.
-    pub fn lull_leader(&self, node_of: impl Fn(u64) -> Option<NodeId>) {
-        if self.is_quiet() || !self.quiet.lull.0.lock().is_worthwhile() {
+    pub fn quiesce_leader(&self, node_of: impl Fn(u64) -> Option<NodeId>) {
+        if self.is_quiet() || !self.quiet.groups.0.lock().is_worthwhile() {
             return;
         }
         let Some((last, others)) = self.fully_replicated() else {
@@ -121,7 +132,7 @@ impl<R: Runtime> Replica<R> {
         ReplicaStatus {
             is_leader: metrics.state == ServerState::Leader,
             term: metrics.current_term,
-            has_transferred: self.vacancy.has_handed_over(metrics.current_term),
+            has_transferred: self.leader_contact.has_transferred(metrics.current_term),
             is_joint: members.get_joint_config().len() != 1,
             applied: metrics.last_applied.map(plain_id),
             last_index: metrics.last_log_index,
@@ -154,7 +165,7 @@ impl<R: Runtime> Replica<R> {
     }
 
     /// Quiesces a follower, if it has applied exactly the entries up to `last`, which its leader's heartbeat lists.
-    pub fn lull_follower(&self, leader: NodeId, last: LogId) {
+    pub fn quiesce_follower(&self, leader: NodeId, last: LogId) {
         let status = self.status(&self.metrics().borrow_watched());
         if !self.is_quiet() && status.follower_may_quiesce(plain_id(last), self.is_held_back()) {
             self.stop_timers(|node| node.follow(self.group(), last, leader));
@@ -167,7 +178,7 @@ impl<R: Runtime> Replica<R> {
 
     /// The node's lock is held throughout, so that a concurrent [`Self::wake`] restarts the timers after they have stopped.
     fn stop_timers(&self, register: impl FnOnce(&mut Quiescence<LogId>)) {
-        let mut node = self.quiet.lull.0.lock();
+        let mut node = self.quiet.groups.0.lock();
         register(&mut node);
         *self.quiet.since.lock() = self.now();
         if !self.quiet.is_on.swap(true, Ordering::AcqRel) {
@@ -176,9 +187,9 @@ impl<R: Runtime> Replica<R> {
         self.raft().runtime_config().tick(false);
     }
 
-    /// Shelves its consensus and forgets what is cached of its log, if it has been quiet for [`SHELVE_AFTER`] and all that it
-    /// has is applied and durable; whether it did.
-    pub async fn shelve(&self) -> bool {
+    /// Shuts its Raft instance down and evicts its cached entries, if it has been quiescent for [`HIBERNATE_AFTER`] and
+    /// its whole log is applied and durable. Returns whether it did.
+    pub async fn hibernate(&self) -> bool {
         let is_at_rest = |metrics: &RaftMetrics<TypeConfig<R>>| {
             let is_durable = |last| self.state().is_durable(last).now_or_never();
             let since = *self.quiet.since.lock();
@@ -187,63 +198,69 @@ impl<R: Runtime> Replica<R> {
                 && self.status(metrics).may_hibernate(since, self.now())
                 && matches!(metrics.last_applied.and_then(is_durable), Some(Ok(true)))
         };
-        let is_shelved = self.consensus.shelve(is_at_rest).await;
+        let is_shelved = self.consensus.hibernate(is_at_rest).await;
         if is_shelved {
             self.state().log.uncache(self.group());
         }
         is_shelved
     }
 
-    /// Whether its consensus is shelved.
+    /// Whether it is hibernated.
     #[must_use]
     pub fn is_shelved(&self) -> bool {
         self.consensus.is_shelved()
     }
 
-    /// Its consensus, made anew if it was shelved.
-    pub async fn unshelved(&self) -> Arc<Raft<R>> {
+    /// Its Raft instance, which is recreated if it was hibernated.
+    pub async fn resumed_raft(&self) -> Arc<Raft<R>> {
         if self.is_shelved() {
-            // A pulse may have lulled it meanwhile; the new one ticks.
-            self.consensus.unshelve().await;
+            // A heartbeat may have quiesced it again meanwhile, but the new instance's timers run.
+            self.consensus.resume().await;
             self.wake(RAFT_ELECTION_MIN);
             self.raft().runtime_config().elect(!self.is_broken());
         }
         self.raft()
     }
 
-    /// Its clock goes on; whether it was quiet. A follower's time-out is long over: it campaigns after `patience`.
+    /// Restarts its timers, and returns whether it was quiescent. A follower's election timeout has long expired, so it
+    /// campaigns after `patience`.
     pub fn wake(&self, patience: Duration) -> bool {
         if !self.is_quiet() || !self.quiet.is_on.swap(false, Ordering::AcqRel) {
             return false;
         }
-        self.quiet.lull.0.lock().woke(self.group());
-        self.turn.give_for(patience);
+        self.quiet.groups.0.lock().woke(self.group());
+        self.campaign_delay.delay_by(patience);
         self.raft().runtime_config().tick(true);
         self.quiet.woken.ring();
         true
     }
 
-    /// Whether it is quiet under a leader that it has no reason to doubt, or as that leader, who wakes then: consensus would
-    /// take the long silence for one, and promise its vote to anybody.
-    pub(super) fn stands_by_leader(&self, now: Instant) -> bool {
+    /// Whether it must refuse a pre-vote: it is quiescent under a live leader, or is that leader, which wakes. Raft
+    /// itself would take the long silence for an expired lease, and grant any pre-vote.
+    pub(super) fn honours_lease(&self, now: Instant) -> bool {
         if !self.is_quiet() {
             return false;
         }
         if self.is_leader() {
             return self.wake(RAFT_ELECTION_MIN);
         }
-        let has_leader = self.quiet.lull.0.lock().has_live_leader(self.group(), now);
+        let has_leader = self
+            .quiet
+            .groups
+            .0
+            .lock()
+            .has_live_leader(self.group(), now);
         has_leader || !self.wake(Duration::ZERO)
     }
 
-    /// Wakes it for work. A leader is heard by a majority again when this returns, unless that takes long: before that
-    /// consensus refuses what it proposes.
+    /// Wakes it for a request. A leader waits briefly for a quorum to acknowledge it again, since Raft rejects
+    /// proposals until then.
     pub async fn rouse(&self) {
         let slept = self.wake(RAFT_ELECTION_MIN) || self.is_shelved();
         if !slept {
             return;
         }
-        let raft = self.unshelved().await;
+        let raft = self.resumed_raft().await;
         if !raft.is_leader() {
             return;
         }
@@ -251,7 +268,7 @@ impl<R: Runtime> Replica<R> {
         let patience = RAFT_HEARTBEAT + self.round_trip() * 2;
         let heard = async {
             raft.trigger().heartbeat().await.ok()?;
-            while !self.was_answered_within(patience) {
+            while !self.has_quorum_within(patience) {
                 metrics.changed().await.ok()?;
             }
             Some(())

@@ -1,10 +1,9 @@
-//! What followers have acknowledged to a leader, told to each of them, so that one that lost it finds out (P10).
+//! Detects a follower that has lost entries that it acknowledged (P10).
 //!
-//! Owns both ends of that: the leader's memory, and what a follower concludes. Log and state of a replica may go back
-//! without a trace, by a disk that lied or a directory that was put back: only a leader that still knows can tell. It
-//! sends with every append how far this very follower has acknowledged this very leadership; a follower that lacks an
-//! entry at or below that has broken a promise and never speaks again (P1). Deliberately remembers no leadership but
-//! the last: what an earlier one was promised the elections' majorities protect.
+//! A replica's log and state can go back without a trace, if a disk ignored a sync or a directory was restored. Only
+//! the leader can tell. With each append it sends how far this follower has acknowledged this leadership. A follower
+//! that lacks an entry at or below that point has lost data, and must rejoin under a new ID (P1). Only the latest
+//! leadership is tracked: election quorums protect the entries of earlier ones.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +17,7 @@ use super::types::{LogId, Vote};
 pub(super) struct Acknowledged(BTreeMap<ReplicaId, (Vote, LogId)>);
 
 impl Acknowledged {
-    /// A follower has said to the leadership `vote` that its log matches up to there, durably.
+    /// Records that a follower's log durably matches that of the leadership `vote` up to `matching`.
     pub(super) fn note(&mut self, by: ReplicaId, vote: Vote, matching: LogId) {
         let known = self.0.entry(by).or_insert((vote, matching));
         if known.0 == vote {
@@ -35,9 +34,9 @@ impl Acknowledged {
     }
 }
 
-/// Whether a follower that does not have `missing`, and has not turned from the leader who sent it, once told that leader
-/// that it had: nothing of one leadership's own log is ever overwritten by it.
-pub(super) fn breaks_promise(missing: LogId, acknowledged: Option<LogId>) -> bool {
+/// Whether a follower that lacks `missing` has lost an entry that it acknowledged to its current leader. A leader never
+/// overwrites its own log.
+pub(super) fn has_lost_acknowledged(missing: LogId, acknowledged: Option<LogId>) -> bool {
     acknowledged.is_some_and(|acknowledged| missing <= acknowledged)
         && !planted!("lost_promise_kept_quiet")
 }
@@ -48,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_follower_is_held_to_what_it_said_to_this_leadership() {
+    fn acknowledgements_are_tracked_per_leadership() {
         let (one, other) = (ReplicaId(1), ReplicaId(2));
         let (old, new) = (Vote::new_committed(3, 9), Vote::new_committed(4, 9));
         let mut acknowledged = Acknowledged::default();
@@ -66,10 +65,10 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_acknowledged_is_missed() {
-        assert!(!breaks_promise(log_id(3, 8), None));
-        assert!(!breaks_promise(log_id(3, 9), Some(log_id(3, 8))));
-        assert!(breaks_promise(log_id(3, 8), Some(log_id(3, 8))));
-        assert!(breaks_promise(log_id(2, 7), Some(log_id(3, 8))));
+    fn only_an_acknowledged_entry_counts_as_lost() {
+        assert!(!has_lost_acknowledged(log_id(3, 8), None));
+        assert!(!has_lost_acknowledged(log_id(3, 9), Some(log_id(3, 8))));
+        assert!(has_lost_acknowledged(log_id(3, 8), Some(log_id(3, 8))));
+        assert!(has_lost_acknowledged(log_id(2, 7), Some(log_id(3, 8))));
     }
 }

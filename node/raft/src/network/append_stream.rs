@@ -1,7 +1,7 @@
-//! A leader's appends on their way to one follower.
+//! A leader's stream of appends to one follower.
 //!
-//! Owns when each goes out, and what an answer may be taken for. Deliberately does not decide who can wait: that is for
-//! [`Followers`] and [`Backlog`] to say.
+//! It decides when each request is sent, and what a response confirms. [`Followers`] and [`Backlog`] decide whether the
+//! follower can wait.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,32 +28,32 @@ use polyfs_store::wal::Pressure;
 use super::backlog::{Append, Backlog};
 use super::chain::{ChainLink, Delivery};
 use super::{
-    AppendItem, Config, DISK_STANDS_STILL, Network, Request, append_head, falls_silent,
+    AppendItem, Config, DISK_STALLED, Network, Request, append_head, must_stop_sending,
     stream_result, unreachable_rpc,
 };
 use crate::alarm::Alarm;
 use crate::confirmations::Confirmations;
-use crate::followers::{Electorate, Followers, PipeId, REST};
+use crate::followers::{Electorate, Followers, REST, StreamId};
+use crate::leader_contact::LeaderContact;
 use crate::log_driver::SharedLog;
 use crate::state::GroupState;
 use crate::types::{LogId, Vote, entry_bytes};
-use crate::vacancy::Vacancy;
 
-/// An append without entries waits this long for one with, to go along with it: openraft sends one for each commit.
+/// An empty append waits this long to be merged into one with entries. openraft sends one for each commit.
 const HOLD: Duration = Duration::from_millis(5);
 
-/// While entries go out a follower is told no more often than this how far the group has committed: it applies several
-/// at once then. Nobody waits for that but whoever becomes leader.
-const TELL_COMMIT: Duration = Duration::from_millis(5);
+/// While entries flow, a follower gets a new commit index at most this often, and so applies entries in batches. Only a
+/// new leader would wait for that.
+const COMMIT_INTERVAL: Duration = Duration::from_millis(5);
 
-/// How long nothing at all may happen before a pipe looks around.
+/// The timer of a stream that has nothing to wait for.
 const IDLE: Duration = Duration::from_secs(3600);
 
-/// After a request with so many bytes, or entries, the next goes out at once: there may be much to catch up with.
+/// After a request with this many bytes or entries, the next is sent at once: the follower may be catching up.
 const LARGE_BYTES: usize = 256 << 10;
 const MANY_ENTRIES: usize = 64;
 
-/// Requests on their way at a time.
+/// The most requests in flight.
 pub(super) const WINDOW: usize = 32;
 /// A stream with this much unsent waits for a response before it queues more.
 const QUEUED_BYTES_MAX: usize = 4 << 20;
@@ -61,18 +61,18 @@ const QUEUED_BYTES_MAX: usize = 4 << 20;
 const STALLED_CHECKS_MAX: u32 = 5;
 
 /// The sending end of a stream on its connection; closes it when dropped.
-struct Line {
+struct StreamSender {
     conn: Arc<Conn>,
     ends: Ends,
     stream: u64,
 }
 
-impl Line {
+impl StreamSender {
     fn queued(&self) -> usize {
         self.conn.queued_in(Channel::Stream(self.stream))
     }
 
-    /// Leaves room in the connection's queue for the streams of other groups.
+    /// Leaves space in the connection's queue for the streams of other groups.
     fn is_full(&self) -> bool {
         let own = self.queued();
         own >= QUEUED_BYTES_MAX || (own > 0 && self.conn.stats().queued >= SEND_QUEUE_BYTES_MAX / 4)
@@ -102,68 +102,67 @@ impl Line {
     }
 }
 
-impl<R: Runtime, S> Drop for Pipe<R, S> {
+impl<R: Runtime, S> Drop for AppendStream<R, S> {
     fn drop(&mut self) {
-        self.followers.lock().left_alone(self.id);
+        self.followers.lock().remove_stream(self.id);
     }
 }
 
-impl Drop for Line {
+impl Drop for StreamSender {
     fn drop(&mut self) {
         self.conn.close_stream(self.stream);
     }
 }
 
-/// Appends under way: requests go out as they come, results come back in the same order.
-pub(super) struct Pipe<R: Runtime, S> {
-    line: Line,
-    /// The leadership that sends: openraft begins another stream for another.
+/// A pipelined stream of appends. Results arrive in the order of the requests.
+pub(super) struct AppendStream<R: Runtime, S> {
+    sender: StreamSender,
+    /// The sending leadership. openraft opens a new stream for each.
     vote: Vote,
     log: SharedLog<R>,
     state: GroupState<R>,
-    id: PipeId,
+    id: StreamId,
     followers: Arc<Mutex<Followers>>,
-    vacancy: Arc<Vacancy>,
+    leader_contact: Arc<LeaderContact>,
     confirmations: Arc<Confirmations>,
     /// When the stream was last checked for progress.
     checked: <R::Async as AsyncRuntime>::Instant,
     /// Consecutive checks that found none.
     stalled_checks: u32,
     input: Option<S>,
-    /// While requests wait for company, unasked for.
+    /// Set while no input is read, so that entries accumulate into one request.
     resting: Option<Rest<<R::Async as AsyncRuntime>::Instant>>,
     backlog: Backlog,
     chain: ChainLink<R>,
     /// A request that waits for its route. Nothing may overtake it.
     deferred: Option<Request<R>>,
     results: mpsc::UnboundedReceiver<Appended>,
-    /// An entry-less request that waits for company, and until when.
+    /// An empty request that waits to be merged, and its deadline.
     held: Option<(Request<R>, <R::Async as AsyncRuntime>::Instant)>,
-    /// How far the group has committed, as the other end was told last, and when.
-    told: Option<(Option<LogId>, <R::Async as AsyncRuntime>::Instant)>,
-    /// For each request on its way: when it was sent.
+    /// The commit index that was last sent, and when.
+    commit_sent: Option<(Option<LogId>, <R::Async as AsyncRuntime>::Instant)>,
+    /// The send time of each request in flight.
     sent: VecDeque<<R::Async as AsyncRuntime>::Instant>,
-    asks: Asks<<R::Async as AsyncRuntime>::Instant>,
+    probes: PendingProbes<<R::Async as AsyncRuntime>::Instant>,
     alarm: Alarm<R::Async>,
     ready: VecDeque<AppendItem<R>>,
     ended: bool,
 }
 
-/// Requests without entries that openraft waits to see answered, sent as such or not: the ends of their logs, and when each
-/// was made.
-struct Asks<I>(VecDeque<(Option<LogId>, I)>);
+/// The empty requests that openraft expects a response to, sent or not: the log position and creation time of each.
+struct PendingProbes<I>(VecDeque<(Option<LogId>, I)>);
 
-impl<I: PartialOrd> Asks<I> {
-    fn asked(&mut self, end: Option<LogId>, now: I) {
+impl<I: PartialOrd> PendingProbes<I> {
+    fn push(&mut self, end: Option<LogId>, now: I) {
         match self.0.back_mut() {
             Some(last) if last.0 == end => last.1 = now,
             _ => self.0.push_back((end, now)),
         }
     }
 
-    /// An answer matches this far, and confirms the leader up to `reach`: whether openraft may hear it. That takes it for one to
-    /// everything of the same end, also to what was asked since, and lets reads and leases go by that. If it may not, the answer to
-    /// the later request will say as much.
+    /// Whether openraft may see a response that matches up to `matching` and confirms the leader until `reach`.
+    /// openraft credits it to every request with that log position, even a later one, and serves reads and leases on
+    /// that basis. A withheld response is covered by the response to the later request.
     fn answered(&mut self, matching: Option<LogId>, reach: I) -> bool {
         let covered = self
             .0
@@ -179,14 +178,14 @@ impl<I: PartialOrd> Asks<I> {
     }
 }
 
-/// When a pipe that rests looks whether it is needed, and when it ends in any case.
+/// When a delayed stream next checks whether it is needed, and when the delay ends.
 #[derive(Clone, Copy)]
 struct Rest<I> {
     look: I,
     end: I,
 }
 
-impl<R: Runtime, S> Pipe<R, S>
+impl<R: Runtime, S> AppendStream<R, S>
 where
     S: Stream<Item = Request<R>> + OptionalSend + Unpin + 'static,
 {
@@ -202,10 +201,10 @@ where
             .before_append(&conn, network.ends, first.vote);
         let opened = conn.open_stream();
         let (stream, results) = opened.map_err(|why| unreachable_rpc(&why.to_string()))?;
-        let mut pipe = Self {
+        let mut stream_state = Self {
             chain: ChainLink::join(network, &conn, stream, first.vote),
             deferred: None,
-            line: Line {
+            sender: StreamSender {
                 conn,
                 ends: network.ends,
                 stream,
@@ -215,7 +214,7 @@ where
             state: network.state.clone(),
             id: network.followed(),
             followers: Arc::clone(&network.followers),
-            vacancy: Arc::clone(&network.vacancy),
+            leader_contact: Arc::clone(&network.leader_contact),
             confirmations: Arc::clone(&network.confirmations),
             checked: <R::Async as AsyncRuntime>::Instant::now(),
             stalled_checks: 0,
@@ -224,15 +223,15 @@ where
             backlog: Backlog::new(network.backlogs.clone()),
             results,
             held: None,
-            told: None,
+            commit_sent: None,
             sent: VecDeque::new(),
-            asks: Asks(VecDeque::new()),
+            probes: PendingProbes(VecDeque::new()),
             alarm: Alarm::default(),
             ready: VecDeque::new(),
             ended: false,
         };
-        pipe.send(first).map_err(unreachable_rpc)?;
-        Ok(pipe)
+        stream_state.send(first).map_err(unreachable_rpc)?;
+        Ok(stream_state)
     }
 
     /// The next result; none when there will be no more.
@@ -241,7 +240,7 @@ where
             if let Some(item) = self.ready.pop_front() {
                 return Some(item);
             }
-            // The output ends when the input has: else the group has a leader and never commits.
+            // The output must end when the input has, or the group keeps its leader and never commits.
             let all_sent = self.input.is_none() && self.held.is_none() && self.backlog.is_empty();
             if self.ended || (all_sent && self.deferred.is_none() && self.sent.is_empty()) {
                 return None;
@@ -270,11 +269,11 @@ where
         let review = waits.then(|| NowPlus::now_plus(REST));
         let times = [answer_by, held_until, look, review].into_iter().flatten();
         let wake = times.min().unwrap_or_else(|| NowPlus::now_plus(IDLE));
-        let asks = match self.backlog.is_empty() {
+        let wants_input = match self.backlog.is_empty() {
             true => self.has_room() && self.resting.is_none(),
             false => self.backlog.has_room(),
         };
-        let input = self.input.as_mut().filter(|_| asks);
+        let input = self.input.as_mut().filter(|_| wants_input);
         let next_request = async {
             match input {
                 Some(input) => input.next().await,
@@ -302,21 +301,21 @@ where
 
     fn has_room(&self) -> bool {
         self.deferred.is_none()
-            && (self.sent.is_empty() || (self.sent.len() < WINDOW && !self.line.is_full()))
+            && (self.sent.is_empty() || (self.sent.len() < WINDOW && !self.sender.is_full()))
     }
 
     /// A response is late. Failing the stream makes openraft resend, so it stays while bytes or responses flow.
     fn check_progress(&mut self) -> Result<(), &'static str> {
         self.checked = <R::Async as AsyncRuntime>::Instant::now();
-        let is_sending = (self.line.queued() > 0 || self.chain.is_fetching())
-            && self.line.conn.stats().is_responsive();
+        let is_sending = (self.sender.queued() > 0 || self.chain.is_fetching())
+            && self.sender.conn.stats().is_responsive();
         self.stalled_checks = if is_sending {
             0
         } else {
             self.stalled_checks + 1
         };
         if self.stalled_checks >= STALLED_CHECKS_MAX || planted!("appends_time_out_while_sent") {
-            self.chain.suspend(self.line.ends.to);
+            self.chain.suspend(self.sender.ends.to);
             return Err("the follower makes no progress");
         }
         // openraft purges nothing that a stream still needs: one slow follower must not stop the quorum.
@@ -324,7 +323,7 @@ where
             .followers
             .lock()
             .acknowledged
-            .by(self.line.ends.to, self.vote);
+            .by(self.sender.ends.to, self.vote);
         let lags = acknowledged.is_none_or(|id| id.index() < self.state.applied_index());
         if lags && (self.log.pressure() > Pressure::None || self.state.shared.reserve_only()) {
             return Err("the log cannot wait for this follower");
@@ -355,7 +354,7 @@ where
         Ok(())
     }
 
-    /// Whether others make a majority that has all that is committed.
+    /// Whether the other replicas form a quorum that has all committed entries.
     fn is_spare(&self) -> bool {
         let (electorate, committed) = (self.electorate(), self.state.applied_index());
         self.followers
@@ -363,7 +362,8 @@ where
             .is_spare(self.id, &electorate, self.vote, committed)
     }
 
-    /// Bulk data on its way to a majority of others; what is committed already this follower is catching up with.
+    /// Whether the request has uncommitted bulk data that a quorum of others will commit. Committed data is never held
+    /// back: the follower is catching up.
     fn begins_backlog(&self, request: &Request<R>) -> bool {
         let mut bulk = request
             .entries
@@ -382,17 +382,17 @@ where
             let mut followers = self.followers.lock();
             followers.answered(self.id, now, took);
             if let Ok(Some(matching)) = result {
-                let to = self.line.ends.to;
+                let to = self.sender.ends.to;
                 followers.acknowledged.note(to, self.vote, matching);
             }
-            // What openraft takes it for an answer to lets later queries pass as well.
+            // The confirmation is also reused for later reads.
             let mut reach = sent + (ANSWER_REACH - CONFIRMED_FOR);
-            if took >= DISTANT && self.line.conn.stats().round_trip >= DISTANT {
+            if took >= DISTANT && self.sender.conn.stats().round_trip >= DISTANT {
                 // Withholding it would cost most commits a second round trip.
                 self.confirmations.note_provisional(now);
                 reach = sent + took;
             }
-            if !self.asks.answered(result.ok().flatten(), reach) {
+            if !self.probes.answered(result.ok().flatten(), reach) {
                 return Ok(());
             }
         }
@@ -404,10 +404,13 @@ where
     fn requested(&mut self, request: Request<R>) -> Result<(), &'static str> {
         if request.entries.is_empty() {
             let now = <R::Async as AsyncRuntime>::Instant::now();
-            self.asks.asked(request.prev_log_id, now);
+            self.probes.push(request.prev_log_id, now);
         }
         if !self.backlog.is_empty() || self.begins_backlog(&request) {
-            assert_eq!(request.vote, self.vote, "a stream is of one leadership");
+            assert_eq!(
+                request.vote, self.vote,
+                "a stream carries one leadership's appends"
+            );
             let append = Append {
                 prev: request.prev_log_id,
                 entries: request.entries,
@@ -418,20 +421,20 @@ where
         }
         if request.entries.is_empty() {
             let until = <R::Async as AsyncRuntime>::Instant::now_plus(HOLD);
-            // A second one says all that the first did, and must not wait longer.
+            // The second supersedes the first, and keeps its deadline.
             let until = self.held.take().map_or(until, |(_, until)| until);
             self.held = Some((request, until));
             return Ok(());
         }
-        // What was held is answered together with what follows it: an answer says how far the log matches.
+        // The response to this request also covers the held one, since it reports how far the log matches.
         self.held = None;
         let now = <R::Async as AsyncRuntime>::Instant::now();
         self.rest(&request, now);
-        match self.told {
+        match self.commit_sent {
             Some((committed, at))
-                if now < at + TELL_COMMIT && committed < request.leader_commit =>
+                if now < at + COMMIT_INTERVAL && committed < request.leader_commit =>
             {
-                let told_later = Request::<R> {
+                let commit_later = Request::<R> {
                     vote: request.vote,
                     prev_log_id: request.entries.last().map(|entry| entry.log_id),
                     entries: Vec::new(),
@@ -439,15 +442,15 @@ where
                 };
                 let mut request = request;
                 request.leader_commit = committed;
-                // Along with the next entries, if such come soon after its time.
-                self.held = Some((told_later, at + TELL_COMMIT + HOLD));
+                // Sent with the next entries, if they come soon after it is due.
+                self.held = Some((commit_later, at + COMMIT_INTERVAL + HOLD));
                 self.send(&request)
             }
             _ => self.send(&request),
         }
     }
 
-    /// What comes next may wait for company, if the group commits without this follower.
+    /// Delays the next request, if the group commits without this follower.
     fn rest(&mut self, request: &Request<R>, now: <R::Async as AsyncRuntime>::Instant) {
         let many = request.entries.len() >= MANY_ENTRIES;
         if !many && request.entries.iter().map(entry_bytes).sum::<usize>() < LARGE_BYTES {
@@ -455,7 +458,7 @@ where
         }
     }
 
-    /// It waits until `end` at the latest, if the group commits without this follower until it looks again.
+    /// Delays until `end` at most, as long as the group commits without this follower.
     fn rest_until(
         &mut self,
         end: <R::Async as AsyncRuntime>::Instant,
@@ -473,7 +476,7 @@ where
 
     fn electorate(&self) -> Electorate {
         Electorate {
-            leader: self.line.ends.from,
+            leader: self.sender.ends.from,
             voters: self.state.voters(),
         }
     }
@@ -494,12 +497,12 @@ where
             self.deferred.is_none(),
             "no append overtakes a deferred one"
         );
-        if falls_silent(&self.log, self.line.ends.group) {
-            return Err(DISK_STANDS_STILL);
+        if must_stop_sending(&self.log, self.sender.ends.group) {
+            return Err(DISK_STALLED);
         }
         let acknowledged = {
             let followers = self.followers.lock();
-            followers.acknowledged.by(self.line.ends.to, request.vote)
+            followers.acknowledged.by(self.sender.ends.to, request.vote)
         };
         let (head, payload) = append_head(request, acknowledged);
         let mono = self.log.runtime().now().mono;
@@ -519,13 +522,13 @@ where
         };
         let now = <R::Async as AsyncRuntime>::Instant::now();
         if self
-            .told
+            .commit_sent
             .is_none_or(|(committed, _)| committed < request.leader_commit)
         {
-            self.told = Some((request.leader_commit, now));
+            self.commit_sent = Some((request.leader_commit, now));
         }
-        self.vacancy.speaks(self.vote.leader_id.term, mono);
-        self.line
+        self.leader_contact.sends(self.vote.leader_id.term, mono);
+        self.sender
             .send(head, payload, source)
             .map_err(|_| "the send queue is full")?;
         if let Some(last) = request.entries.last() {
@@ -538,7 +541,7 @@ where
     }
 }
 
-/// Instants of openraft's runtime, by distance.
+/// Deadlines in openraft's instant type.
 trait NowPlus: Sized {
     fn now_plus(span: Duration) -> Self;
 }
@@ -551,25 +554,25 @@ impl<I: openraft_rt::Instant> NowPlus for I {
 
 #[cfg(test)]
 mod tests {
-    use super::Asks;
+    use super::PendingProbes;
     use crate::types::log_id;
     use std::collections::VecDeque;
 
-    /// openraft credits an answer to all requests whose end it reaches.
+    /// openraft credits a response to all requests whose log position it reaches.
     #[test]
-    fn an_answer_is_taken_for_one_to_what_was_asked_since() {
+    fn a_response_is_withheld_if_it_would_confirm_a_later_request() {
         let end = |index| Some(log_id(1, index));
-        let mut asks = Asks(VecDeque::new());
-        assert!(asks.answered(end(3), 1), "nothing was asked");
-        asks.asked(end(4), 10);
-        assert!(asks.answered(end(3), 20), "it does not reach so far");
-        assert!(asks.answered(end(4), 20), "it was sent after that");
-        asks.asked(end(5), 30);
-        asks.asked(end(5), 40);
-        asks.asked(end(6), 50);
-        assert!(!asks.answered(end(5), 35), "the second came since");
-        assert!(!asks.answered(end(5), 36), "and still waits");
-        assert!(asks.answered(end(5), 40), "its own answer");
-        assert!(!asks.answered(end(9), 35), "so did the third");
+        let mut probes = PendingProbes(VecDeque::new());
+        assert!(probes.answered(end(3), 1), "nothing was asked");
+        probes.push(end(4), 10);
+        assert!(probes.answered(end(3), 20), "it does not reach so far");
+        assert!(probes.answered(end(4), 20), "it was sent after that");
+        probes.push(end(5), 30);
+        probes.push(end(5), 40);
+        probes.push(end(6), 50);
+        assert!(!probes.answered(end(5), 35), "the second came since");
+        assert!(!probes.answered(end(5), 36), "and still waits");
+        assert!(probes.answered(end(5), 40), "its own answer");
+        assert!(!probes.answered(end(9), 35), "so did the third");
     }
 }

@@ -1,7 +1,7 @@
-//! How large a region is, and where its bytes are.
+//! Measures a region's size, and how it is distributed over places.
 //!
-//! Owns the weighing: a walk over all that a replica holds, beside everything else, when enough has changed. Deliberately no
-//! part of the replicated state: it costs no entry a write.
+//! A background scan reads all of a replica's keys when enough has changed. The result is not replicated, so it costs
+//! no write.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -21,27 +21,27 @@ use super::state::GroupState;
 
 /// Records read at once.
 const AT_ONCE: usize = 1024;
-/// A region is weighed again when entries of this part of its size were applied ...
+/// A region is measured again after entries of this fraction of its size were applied.
 const CHANGED_PART: u64 = 4;
-/// ... or, if any were, after this ...
+/// After any change, it is also measured again at this age, plus [`AGE_PER_RECORD`] for each record.
 const AGE_MIN: Duration = Duration::from_secs(5);
-/// ... and this for each record: some hundred times what reading one takes.
+/// A few hundred times the cost of reading a record.
 const AGE_PER_RECORD: Duration = Duration::from_micros(250);
 
-/// What a weighing found.
+/// The result of a measurement.
 #[derive(Clone, Copy, Debug)]
 pub struct Weighed {
     pub bytes: u64,
     pub is_divisible: bool,
-    /// From then on any change is reason for another.
+    /// From this time on, any change triggers a new measurement.
     old_at: Instant,
 }
 
-/// What is known of one replica.
+/// One replica's latest measurement.
 #[derive(Debug, Default)]
-pub(super) struct Scale {
+pub(super) struct SizeTracker {
     known: Mutex<Known>,
-    /// Bytes of the entries that were applied since the last weighing began.
+    /// The bytes of the entries applied since the last measurement began.
     changed: AtomicU64,
 }
 
@@ -51,18 +51,18 @@ struct Known {
     is_busy: bool,
 }
 
-impl Scale {
+impl SizeTracker {
     pub(super) fn note(&self, entry_bytes: usize) {
         self.changed
             .fetch_add(entry_bytes as u64, Ordering::Relaxed);
     }
 
-    /// The region holds something else now.
+    /// Invalidates the measurement, after a snapshot or split.
     pub(super) fn forget(&self) {
         self.known.lock().last = None;
     }
 
-    /// Whether the caller is to weigh.
+    /// Whether the caller must start a measurement.
     fn begin(&self, now: Instant) -> bool {
         let (mut known, changed) = (self.known.lock(), self.changed.load(Ordering::Relaxed));
         let is_old = |last: Weighed| changed > last.bytes / CHANGED_PART || now >= last.old_at;
@@ -73,7 +73,7 @@ impl Scale {
 }
 
 impl<R: Runtime> GroupState<R> {
-    /// How large it was lately; who asks has it weighed when that is due.
+    /// The latest measurement. Starts another if one is due.
     pub fn weighed(&self) -> Option<Weighed> {
         if self.scale.begin(self.log.runtime().now().mono) {
             let state = self.clone();
@@ -85,7 +85,7 @@ impl<R: Runtime> GroupState<R> {
         self.scale.known.lock().last
     }
 
-    /// The bytes of each of its places now; `None` when they can't be read, or it holds something else meanwhile.
+    /// Measures the bytes of each place. `None` if a read fails, or the state is replaced meanwhile.
     pub async fn weigh(&self) -> Option<Shares> {
         let (view, holding) = (self.shared.db().view().ok()?, self.holding());
         self.scale.changed.store(0, Ordering::Relaxed);

@@ -1,7 +1,7 @@
-//! What a split leaves on this node: the records of new replicas, in the commit that applies it (P5).
+//! Creates the child replicas of a split, in the commit that applies it (P5).
 //!
-//! Owns their first state, and the list of those that wait to be opened. Until a checkpoint has them nothing else knows of
-//! them: after a crash the split is applied again. Deliberately opens none: the node does.
+//! They are then listed until the node opens them. Nothing else knows of them before a checkpoint has made them
+//! durable: after a crash the split is applied again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,33 +19,33 @@ use crate::holding::Share;
 use crate::state::gone;
 use crate::types::{Membership, StoredMembership, log_id};
 
-/// A new group's log begins behind this entry of term 0, which stands for all that it inherits: whoever lacks it gets a
-/// snapshot.
+/// A child's log begins after this entry of term 0, which stands for its inherited state. A replica that lacks it gets
+/// a snapshot.
 const INHERITED: u64 = 1;
 
-/// A replica that has its state, and is not open yet.
+/// A child replica that has its state, and is not open yet.
 #[derive(Clone, Debug)]
-pub struct Born {
-    /// The group that was cut.
+pub struct PendingChild {
+    /// The group that was split.
     pub parent: GroupId,
-    /// Its own group, and where the others of it are.
+    /// Its own group, and the other members.
     pub birth: Birth,
 }
 
-/// All of them.
+/// The child replicas that wait to be opened.
 #[derive(Debug, Default)]
-pub struct Nursery {
-    waiting: Mutex<BTreeMap<GroupId, Born>>,
-    bell: Bell,
+pub struct PendingChildren {
+    waiting: Mutex<BTreeMap<GroupId, PendingChild>>,
+    notify: Bell,
 }
 
-impl Nursery {
-    /// Waits until there may be more; for one task.
+impl PendingChildren {
+    /// Waits until a split has been applied. Only one task may wait.
     pub async fn news(&self) {
-        self.bell.rung().await;
+        self.notify.rung().await;
     }
 
-    pub fn waiting(&self) -> Vec<Born> {
+    pub fn waiting(&self) -> Vec<PendingChild> {
         self.waiting.lock().values().cloned().collect()
     }
 
@@ -53,7 +53,7 @@ impl Nursery {
         self.waiting.lock().contains_key(&group)
     }
 
-    /// It is open, or never will be.
+    /// Removes a child that is open, or never will be.
     pub fn dismiss(&self, group: GroupId) {
         self.waiting.lock().remove(&group);
     }
@@ -70,14 +70,14 @@ pub(super) fn fits(split: &Split, membership: &Membership) -> bool {
     membership.get_joint_config().len() == 1 && split.cuts.iter().all(|(_, birth)| seats_all(birth))
 }
 
-/// A new region, and the members of its parent at the split.
-pub(super) struct Due {
+/// A child region, and the members of its parent at the split.
+pub(super) struct ChildRegion {
     pub(super) newborn: Newborn,
     pub(super) members: Membership,
 }
 
-impl Due {
-    /// Writes the first state of the child replica; see [`GroupState::give_birth`].
+impl ChildRegion {
+    /// Writes the first state of the child replica; see [`GroupState::create_child`].
     pub(super) fn create<D: polyfs_store::disk::Dir>(
         &self,
         batch: &mut StateBatch<'_, D>,
@@ -114,7 +114,7 @@ impl Due {
         seats.find(|seat| seat.old.0 == old).map(|seat| seat.new)
     }
 
-    /// Those who voted in the parent vote here.
+    /// The parent's voters are the child's voters.
     fn membership(&self) -> StoredMembership {
         let new = |old| self.seat_of(old).map(|id| id.0);
         let voters = self.members.voter_ids().filter_map(new).collect();
@@ -125,41 +125,41 @@ impl Due {
 }
 
 impl<R: Runtime> GroupState<R> {
-    /// Writes the first state of a new replica; false when its group has, or had, another one here: that one came by a
-    /// snapshot while `parent` lagged, and is ahead.
-    pub(super) fn give_birth(
+    /// Writes a child replica's initial state. Returns false if its group has, or had, another replica here: that one
+    /// was created from a snapshot while `parent` lagged, and is ahead.
+    pub(super) fn create_child(
         &self,
         batch: &mut StateBatch<'_, R::Dir>,
         parent: &ReplicaRecord,
-        due: &Due,
+        due: &ChildRegion,
     ) -> Result<bool, StoreError> {
         due.create(batch, parent, || Lineage(self.log.runtime().random()))
     }
 
-    /// The commit of a split is made, by who has the turn: with a new replica, or without.
-    pub(super) fn announce_birth(&self, parent: &ReplicaRecord, due: Due, is_born: bool) {
+    /// Publishes a split's result after its commit, under the commit lock. `is_created` is set if the child was created.
+    pub(super) fn publish_child(&self, parent: &ReplicaRecord, due: ChildRegion, is_created: bool) {
         let (shared, birth) = (&self.shared, due.newborn.birth);
         self.inodes.forget();
         self.scale.forget();
-        if is_born {
+        if is_created {
             shared
                 .inner
                 .by_snapshot
                 .lock()
                 .insert(birth.group, INHERITED);
             let (group, parent) = (birth.group, self.group);
-            let mut waiting = shared.nursery().waiting.lock();
-            waiting.insert(group, Born { parent, birth });
+            let mut waiting = shared.pending_children().waiting.lock();
+            waiting.insert(group, PendingChild { parent, birth });
         } else {
             shared.sweep_later(parent.lineage);
         }
-        shared.nursery().bell.ring();
+        shared.pending_children().notify.ring();
     }
 }
 
 impl<R: Runtime> SharedState<R> {
-    /// Replicas that splits have given birth to, and that are not open yet.
-    pub fn nursery(&self) -> &Nursery {
-        &self.inner.nursery
+    /// The child replicas of splits that are not open yet.
+    pub fn pending_children(&self) -> &PendingChildren {
+        &self.inner.pending_children
     }
 }

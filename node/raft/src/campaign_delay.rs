@@ -1,0 +1,67 @@
+//! Delays a replica's campaigns, so that two candidates do not split the vote and wait for another timeout.
+//!
+//! A replica that has granted a pre-vote, or has just started, lets others campaign first. Followers of one leader wait
+//! almost equally long and check their timers in steps, so they would often collide. Among candidates this is only an
+//! optimisation, since a pre-vote is not binding (Raft dissertation, 9.6). After a start, it also honours the lease
+//! that the previous process granted (P2).
+
+use std::time::Duration;
+
+use openraft_rt::{AsyncRuntime, Instant as _};
+use parking_lot::Mutex;
+use polyfs_net::runtime::Runtime;
+use polyfs_schema::ids::ReplicaId;
+use polyfs_schema::planted;
+
+/// A live candidate has requested the vote by then. This covers its sync, and round trips are added.
+const YIELD_TIME: Duration = Duration::from_millis(200);
+
+type Moment<R> = <<R as Runtime>::Async as AsyncRuntime>::Instant;
+
+/// Until when a replica does not campaign, and in whose favour.
+pub(super) struct CampaignDelay<R: Runtime>(Mutex<Option<Delay<R>>>);
+
+struct Delay<R: Runtime> {
+    until: Moment<R>,
+    /// `None` for any replica.
+    to: Option<ReplicaId>,
+}
+
+impl<R: Runtime> Default for CampaignDelay<R> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<R: Runtime> CampaignDelay<R> {
+    /// The replica has granted a pre-vote.
+    pub(super) fn yield_to(&self, to: ReplicaId, round_trip: Duration) {
+        self.extend(YIELD_TIME + round_trip * 3, Some(to));
+    }
+
+    /// Delays its campaigns by at least `span`.
+    pub(super) fn delay_by(&self, span: Duration) {
+        self.extend(span, None);
+    }
+
+    fn extend(&self, span: Duration, to: Option<ReplicaId>) {
+        let (mut delay, until) = (self.0.lock(), Moment::<R>::now() + span);
+        if delay.as_ref().is_none_or(|delay| delay.until <= until) {
+            *delay = Some(Delay { until, to });
+        }
+    }
+
+    /// Whether it must let others campaign first.
+    pub(super) fn is_yielding(&self) -> bool {
+        let delay = self.0.lock();
+        let lasts = |delay: &Delay<R>| Moment::<R>::now() < delay.until;
+        delay.as_ref().is_some_and(lasts) && !planted!("turns_ignored")
+    }
+
+    /// Whether `me`, whose pre-vote is under way, gives up. Of two candidates whose pre-votes have crossed, the higher
+    /// ID continues.
+    pub(super) fn is_overtaken(&self, me: ReplicaId) -> bool {
+        let to = self.0.lock().as_ref().and_then(|delay| delay.to);
+        to > Some(me) && self.is_yielding() && !planted!("crossing_campaigns_go_on")
+    }
+}

@@ -1,0 +1,113 @@
+//! Tracks which groups the disk is stalling, and since when. Their leaders must stop sending (P2).
+//!
+//! A stalled disk stops every group of the node. A full disk stops only the groups that have a write waiting, since the
+//! others may free space.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use polyfs_net::runtime::Runtime;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::planted;
+use polyfs_schema::time::Instant;
+
+use super::{LogState, STALLED_DISK, SharedLog};
+
+/// The write time is a moving average over about this many batches.
+const WRITES_AVERAGED: u32 = 32;
+/// The cap on one sample: a single long stall does not make a slow disk.
+const WRITE_TIME_MAX: Duration = Duration::from_millis(250);
+
+/// What a group needs disk space for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum SpaceFor {
+    Applying,
+    Payload,
+}
+
+impl<R: Runtime> SharedLog<R> {
+    /// Whether a stalled or full disk has kept a group waiting for too long, so that it must not be led from here.
+    #[must_use]
+    pub fn stands_still(&self, group: GroupId) -> bool {
+        let now = self.inner.runtime.now().mono;
+        let log_state = self.log_state();
+        let waiting = log_state.waiting_groups(now);
+        // If the log fills up meanwhile, nothing can purge it, and every group stalls.
+        let all = || log_state.is_full() || planted!("full_disk_stops_every_group");
+        log_state.stalled(now) || waiting.contains(&group) || (!waiting.is_empty() && all())
+    }
+
+    /// Whether any group has waited for too long.
+    #[must_use]
+    pub fn anything_stands_still(&self) -> bool {
+        let now = self.inner.runtime.now().mono;
+        let log_state = self.log_state();
+        log_state.stalled(now) || !log_state.waiting_groups(now).is_empty()
+    }
+
+    /// Whether any group has waited for disk space for too long.
+    pub fn waits_for_room(&self) -> bool {
+        let now = self.inner.runtime.now().mono;
+        !self.log_state().waiting_groups(now).is_empty()
+    }
+
+    pub fn sync_times(&self) -> polyfs_schema::metrics::Histogram {
+        self.log_state().sync_times
+    }
+
+    /// The recent average time to write a batch.
+    pub fn write_time(&self) -> Duration {
+        self.log_state().write_time
+    }
+
+    /// Records whether a group's committed entries wait for disk space. If that lasts, a leader here must be replaced.
+    pub(crate) fn waits_for_disk(&self, group: GroupId, waits: bool) {
+        let now = self.inner.runtime.now().mono;
+        let mut log_state = self.log_state();
+        if waits {
+            log_state
+                .disk_waits
+                .entry((group, SpaceFor::Applying))
+                .or_insert(now);
+        } else {
+            log_state.disk_waits.remove(&(group, SpaceFor::Applying));
+        }
+    }
+}
+
+impl<R: Runtime> LogState<R> {
+    /// Sets the groups whose payloads wait for disk space.
+    pub(super) fn payloads_wait(&mut self, groups: &BTreeSet<GroupId>, now: Instant) {
+        let still =
+            |key: &(GroupId, SpaceFor)| key.1 != SpaceFor::Payload || groups.contains(&key.0);
+        self.disk_waits.retain(|key, _| still(key));
+        for group in groups {
+            self.disk_waits
+                .entry((*group, SpaceFor::Payload))
+                .or_insert(now);
+        }
+    }
+
+    /// Records that a batch is durable.
+    pub(super) fn end_writing(&mut self, now: Instant) {
+        let took = now.since(self.writing_since.take().unwrap_or(now));
+        self.sync_times.observe(took);
+        let sum = self.write_time * (WRITES_AVERAGED - 1) + took.min(WRITE_TIME_MAX);
+        self.write_time = sum / WRITES_AVERAGED;
+    }
+
+    /// Whether the disk has kept a batch waiting for too long.
+    fn stalled(&self, now: Instant) -> bool {
+        self.writing_since
+            .is_some_and(|since| now.since(since) >= STALLED_DISK)
+    }
+
+    /// The groups that have waited for disk space for too long.
+    fn waiting_groups(&self, now: Instant) -> BTreeSet<GroupId> {
+        let too_long = self
+            .disk_waits
+            .iter()
+            .filter(|(_, since)| now.since(**since) >= STALLED_DISK);
+        too_long.map(|((group, _), _)| *group).collect()
+    }
+}
