@@ -196,7 +196,7 @@ fn tests_of(floor: Floor, weather: Option<Weather>) -> Vec<String> {
     match (floor, weather) {
         (Floor::Machine, Some(weather)) => vec![format!("seeds_in_{}", weather.name())],
         (Floor::Machine, None) => vec!["seeds_in_".into()],
-        (Floor::Controller, _) => vec!["regions_split_and_move_by_lawful_steps".into()],
+        (Floor::Controller, _) => vec!["regions_split_and_move_safely".into()],
         (Floor::Node, _) => vec!["seeds".into(), "--exact".into()],
         (Floor::Cluster, _) => vec!["clusters::seeds_".into()],
         (Floor::Sequence, _) => vec!["sequences::seeds_".into()],

@@ -12,6 +12,7 @@
 //! A look is one `survey` of everything, about linear in the number of replicas, and then what `decide` makes of it.
 
 mod absences;
+mod admin;
 mod decide;
 pub mod health;
 mod leaders;
@@ -19,7 +20,6 @@ mod level;
 mod members;
 mod mounts;
 mod moves;
-mod orders;
 mod quorums;
 #[cfg(test)]
 mod sim_tests;
@@ -57,12 +57,15 @@ pub use polyfs_schema::heartbeat::CATCH_UP_ENTRIES;
 /// A node heard within this is alive: it may get replicas and votes.
 pub const ALIVE_WITHIN: Duration = Duration::from_secs(5);
 /// How often the controller looks at everything, and repeats what seems not to have arrived.
-pub const LOOK_EVERY: Duration = Duration::from_secs(1);
+pub const PASS_INTERVAL: Duration = Duration::from_secs(1);
 /// A member that its own node, which is heard, does not report for this long is lost: retired (P1). One that it reports
 /// as suspect for this long counts as lost where the others can do without it (P10).
 pub const LOST_AFTER: Duration = Duration::from_secs(30);
 /// Groups, nodes or mounts that one message lists.
 const NAMED_MAX: usize = 8;
+
+/// The former name of [`PASS_INTERVAL`].
+pub use self::PASS_INTERVAL as LOOK_EVERY;
 
 /// What happens to the controller.
 #[derive(Clone, Debug)]
@@ -97,12 +100,12 @@ pub enum Output {
 /// The machine of one term of one master.
 pub struct Controller {
     since: Instant,
-    next_look: Instant,
-    looks: usize,
+    next_pass: Instant,
+    passes: usize,
     /// When each node reported last, and what, sorted by groups.
-    heard: BTreeMap<NodeId, (Instant, Vec<ReplicaReport>)>,
+    heartbeats: BTreeMap<NodeId, (Instant, Vec<ReplicaReport>)>,
     /// The nodes that have not reported yet, and since when they are known to this master.
-    unheard: BTreeMap<NodeId, Instant>,
+    unreported: BTreeMap<NodeId, Instant>,
     vitals: BTreeMap<NodeId, Vitals>,
     /// Who said in its last report that it leads what.
     claims: BTreeSet<(GroupId, NodeId)>,
@@ -119,26 +122,26 @@ pub struct Controller {
     /// Reported since the last look, and not in the state.
     splits: BTreeMap<GroupId, Split>,
     /// Placed replicas that their nodes do not report, or report as suspect, and since when.
-    ailing: BTreeMap<ReplicaId, (Ailment, Instant)>,
+    faults: BTreeMap<ReplicaId, (ReplicaFault, Instant)>,
     /// Replicas that are being filled: since when that is known, and how many bytes they had then.
-    filling: BTreeMap<ReplicaId, (Instant, u64)>,
+    receiving: BTreeMap<ReplicaId, (Instant, u64)>,
     /// Leaders that were told lately to hand over: when, and to which node.
-    handed: BTreeMap<GroupId, (Instant, NodeId)>,
+    transferred: BTreeMap<GroupId, (Instant, NodeId)>,
     /// The groups of which it was heard lately that they have a new leader, or are the pieces of a split, and when.
     newly_led: BTreeMap<GroupId, Instant>,
     /// When it was heard last that some group has a leader that nobody has asked for: this master is one.
     last_election: Instant,
-    mourning: leaders::Mourning,
+    overdue: leaders::OverduePeriod,
     /// The setting, as of the last look.
     dead_after: Duration,
     /// The nodes that the state has as dead or removed, as of the last look.
-    given_up: BTreeSet<NodeId>,
+    dead_or_removed: BTreeSet<NodeId>,
     outputs: VecDeque<Output>,
 }
 
 /// What is wrong with a replica whose node is there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Ailment {
+enum ReplicaFault {
     /// It is not there: retired.
     Missing,
     /// It serves, from a disk that failed a sync.
@@ -162,10 +165,10 @@ impl Controller {
     pub const fn new(now: Now) -> Self {
         Self {
             since: now.mono,
-            next_look: now.mono,
-            looks: 0,
-            heard: BTreeMap::new(),
-            unheard: BTreeMap::new(),
+            next_pass: now.mono,
+            passes: 0,
+            heartbeats: BTreeMap::new(),
+            unreported: BTreeMap::new(),
             vitals: BTreeMap::new(),
             claims: BTreeSet::new(),
             terms: BTreeMap::new(),
@@ -176,14 +179,14 @@ impl Controller {
             absences: absences::PendingAbsences::NONE,
             weights: BTreeMap::new(),
             splits: BTreeMap::new(),
-            filling: BTreeMap::new(),
-            handed: BTreeMap::new(),
+            receiving: BTreeMap::new(),
+            transferred: BTreeMap::new(),
             newly_led: BTreeMap::new(),
             last_election: now.mono,
-            mourning: leaders::Mourning::NONE,
+            overdue: leaders::OverduePeriod::NONE,
             dead_after: DEAD_AFTER,
-            given_up: BTreeSet::new(),
-            ailing: BTreeMap::new(),
+            dead_or_removed: BTreeSet::new(),
+            faults: BTreeMap::new(),
             outputs: VecDeque::new(),
         }
     }
@@ -192,7 +195,7 @@ impl Controller {
     pub fn handle_input(&mut self, now: Now, state: &MasterState, input: Input) {
         match input {
             Input::Tick => {}
-            Input::MountOverdue => self.mourning.go_on(now.mono),
+            Input::MountOverdue => self.overdue.extend(now.mono),
             Input::Vitals(node, vitals) => self.record_vitals(now, node, vitals),
             Input::SlowUplink(node, rate) => self.uplinks.record(now.mono, node, rate),
             Input::Terms(node, terms) => drop(self.replica_terms.insert(node, terms)),
@@ -200,13 +203,13 @@ impl Controller {
             Input::Unmounted(session) => self.mounts.unmounted(session),
             Input::Report(report) => {
                 if state.nodes.contains_key(&report.node) {
-                    self.hear(now.mono, state, report);
+                    self.record_report(now.mono, state, report);
                 }
             }
         }
-        if now.mono >= self.next_look {
-            self.next_look = now.mono + LOOK_EVERY;
-            self.look(now.mono, state);
+        if now.mono >= self.next_pass {
+            self.next_pass = now.mono + PASS_INTERVAL;
+            self.run_pass(now.mono, state);
             let absences = self.absences.entries(now.wall, state);
             self.outputs
                 .extend(absences.into_iter().map(Output::Propose));
@@ -222,10 +225,10 @@ impl Controller {
         self.vitals.insert(node, vitals);
     }
 
-    fn hear(&mut self, now: Instant, state: &MasterState, report: NodeReport) {
+    fn record_report(&mut self, now: Instant, state: &MasterState, report: NodeReport) {
         let NodeReport { node, mut replicas } = report;
         replicas.sort_by_key(|held| held.group);
-        let before = self.heard.remove(&node).map(|(_, before)| before);
+        let before = self.heartbeats.remove(&node).map(|(_, before)| before);
         let before = before.unwrap_or_default();
         if !led(&before).eq(led(&replicas)) {
             self.note_new_leaders(now, node, &replicas);
@@ -250,16 +253,16 @@ impl Controller {
                 && state.groups.get(&held.group).map(|group| group.epoch) == Some(split.epoch)
                 && self.splits.insert(held.group, split.clone()).is_none()
             {
-                let born = split.cuts.iter().map(|(_, birth)| birth.group);
+                let children = split.cuts.iter().map(|(_, birth)| birth.group);
                 self.newly_led
-                    .extend(born.chain([held.group]).map(|group| (group, now)));
+                    .extend(children.chain([held.group]).map(|group| (group, now)));
                 // Before the next look: other regions find the new ones through the master's map.
                 let (group, split) = (held.group, split.clone());
                 self.outputs
                     .push_back(Output::Propose(Entry::Split { group, split }));
             }
         }
-        self.heard.insert(node, (now, replicas));
+        self.heartbeats.insert(node, (now, replicas));
     }
 
     /// Before the claims of this report are written down.
@@ -271,42 +274,43 @@ impl Controller {
             };
             self.newly_led.insert(held.group, now);
             self.transfers.leader_changed(held.group, node);
-            let heir = self.handed.get(&held.group).map(|(_, heir)| *heir);
+            let target = self.transferred.get(&held.group).map(|(_, target)| *target);
             // The first term is that of a birth.
-            if heir != Some(node) && leader.term > 1 {
+            if target != Some(node) && leader.term > 1 {
                 self.last_election = now;
             }
         }
     }
 
-    fn look(&mut self, now: Instant, state: &MasterState) {
-        self.looks = self.looks.wrapping_add(1);
+    fn run_pass(&mut self, now: Instant, state: &MasterState) {
+        self.passes = self.passes.wrapping_add(1);
         self.dead_after = state.chosen().dead_after;
-        let given_up = state.dead.iter().chain(state.removed.keys());
-        self.given_up = given_up.copied().collect();
-        self.heard.retain(|node, _| state.nodes.contains_key(node));
-        let unheard = state
+        let dead_or_removed = state.dead.iter().chain(state.removed.keys());
+        self.dead_or_removed = dead_or_removed.copied().collect();
+        self.heartbeats
+            .retain(|node, _| state.nodes.contains_key(node));
+        let unreported = state
             .nodes
             .keys()
-            .filter(|node| !self.heard.contains_key(node));
-        let unheard = unheard.map(|node| (*node, now - self.silence(now, *node)));
-        self.unheard = unheard.collect();
+            .filter(|node| !self.heartbeats.contains_key(node));
+        let unreported = unreported.map(|node| (*node, now - self.silence(now, *node)));
+        self.unreported = unreported.collect();
         self.vitals.retain(|node, _| state.nodes.contains_key(node));
         self.replica_terms
             .retain(|node, _| state.nodes.contains_key(node));
         self.transfers.expire(now);
         self.uplinks.expire(now);
         self.mounts.refresh(now, state);
-        self.handed
+        self.transferred
             .retain(|_, (at, _)| now.since(*at) < leaders::COOL_DOWN);
         self.newly_led
-            .retain(|_, at| now.since(*at) < leaders::NEW_FOR);
+            .retain(|_, at| now.since(*at) < leaders::NEW_LEADER_PERIOD);
         let survey = survey::Survey::new(self, now, state, None);
-        let (ailing, filling) = (survey.ailing(), survey.filling());
-        let (outputs, handed) = decide::Plan::new(&survey).decide();
-        (self.ailing, self.filling, self.outputs) = (ailing, filling, outputs.into());
-        for (group, target) in handed {
-            self.handed.insert(group, (now, target));
+        let (faults, receiving) = (survey.faults(), survey.receiving());
+        let (outputs, transferred) = decide::Plan::new(&survey).decide();
+        (self.faults, self.receiving, self.outputs) = (faults, receiving, outputs.into());
+        for (group, target) in transferred {
+            self.transferred.insert(group, (now, target));
             if let Some((leader, ..)) = self.leader(now, group) {
                 self.transfers.record(now, group, leader, target);
             }
@@ -323,16 +327,16 @@ impl Controller {
     /// When to tick at the latest, and why.
     #[must_use]
     pub const fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
-        Some((self.next_look, "look at all groups"))
+        Some((self.next_pass, "run the next pass"))
     }
 
     /// How alive a node is.
     #[must_use]
     pub fn liveness(&self, now: Instant, node: NodeId) -> Liveness {
         let silence = self.silence(now, node);
-        if silence < ALIVE_WITHIN && self.heard.contains_key(&node) {
+        if silence < ALIVE_WITHIN && self.heartbeats.contains_key(&node) {
             Liveness::Alive
-        } else if silence >= self.dead_after || self.given_up.contains(&node) {
+        } else if silence >= self.dead_after || self.dead_or_removed.contains(&node) {
             Liveness::Dead
         } else {
             Liveness::Silent
@@ -341,8 +345,8 @@ impl Controller {
 
     /// For how long a node has not been heard, by this master and since it joined.
     fn silence(&self, now: Instant, node: NodeId) -> Duration {
-        let heard = self.heard.get(&node).map(|(at, _)| at);
-        let since = heard.or_else(|| self.unheard.get(&node));
+        let heartbeats = self.heartbeats.get(&node).map(|(at, _)| at);
+        let since = heartbeats.or_else(|| self.unreported.get(&node));
         since.map_or(Duration::ZERO, |since| now.since(*since))
     }
 
@@ -402,7 +406,7 @@ impl Controller {
         let claims = self.claims.range((group, NodeId(0))..);
         let claims = claims.take_while(|(of, _)| *of == group);
         let fresh = claims.filter_map(|(_, node)| {
-            let (at, replicas) = self.heard.get(node)?;
+            let (at, replicas) = self.heartbeats.get(node)?;
             let mut held = of_group(replicas, group).iter();
             let leader = held.find_map(|held| Some((*node, held.replica, held.leader.as_ref()?)));
             leader.filter(|_| now.since(*at) < ALIVE_WITHIN)
@@ -450,6 +454,9 @@ mod tests {
         };
         let (from, to) = ([ReplicaId(1)].into(), [ReplicaId(2)].into());
         assert!(report(2).may_change(&from, &to));
-        assert!(!report(0).may_change(&from, &to), "it has nothing yet");
+        assert!(
+            !report(0).may_change(&from, &to),
+            "the learner has an empty log"
+        );
     }
 }

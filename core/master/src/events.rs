@@ -11,13 +11,13 @@ pub use polyfs_schema::admin::{Event, Topic};
 /// So many events are kept.
 pub const EVENTS_MAX: usize = 200;
 /// What happens again for the same reason within this is counted, not told.
-const TOLD_ONCE_IN: Duration = Duration::from_secs(60);
+const COALESCE_WINDOW: Duration = Duration::from_secs(60);
 
 /// Adds an event to the ring, whose keys rise.
 pub(super) fn record(ring: &mut BTreeMap<u64, Event>, event: Event) {
     let is_frequent = !matches!(event.topic, Topic::Node | Topic::Operator);
     let latest = ring.values_mut().rev();
-    let mut recent = latest.take_while(|old| is_frequent && event.at < old.at + TOLD_ONCE_IN);
+    let mut recent = latest.take_while(|old| is_frequent && event.at < old.at + COALESCE_WINDOW);
     if let Some(like) = recent.find(|old| old.topic == event.topic && old.why == event.why) {
         like.more = like.more.saturating_add(event.more).saturating_add(1);
         return;
@@ -35,7 +35,7 @@ mod tests {
     use polyfs_schema::time::Timestamp;
 
     #[test]
-    fn a_flood_is_one_event_a_minute_and_the_oldest_go() {
+    fn frequent_events_are_coalesced_and_the_oldest_are_dropped() {
         let event = |seconds, topic| Event {
             at: Timestamp { seconds, nanos: 0 },
             topic,

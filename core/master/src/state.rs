@@ -31,7 +31,7 @@ use polyfs_schema::security::{PublicKey, TokenRecord};
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::volume::{Phase, VolumeEntry};
 
-pub use self::groups::BIRTHS_MAX;
+pub use self::groups::SPLIT_CHILDREN_MAX;
 #[cfg(test)]
 use super::entry::Why;
 use super::entry::{Entry, Reply, Role};
@@ -89,7 +89,7 @@ pub struct MasterState {
 
 /// The founder, as it joins its own cluster.
 #[derive(Clone, Debug)]
-pub struct Founder {
+pub struct BootstrapNode {
     /// Its store.
     pub store: StoreId,
     /// This start.
@@ -104,20 +104,25 @@ pub struct Founder {
     pub capacity: u64,
 }
 
+/// The former name of [`BootstrapNode`].
+pub use self::BootstrapNode as Founder;
+/// The former name of [`SPLIT_CHILDREN_MAX`].
+pub use self::SPLIT_CHILDREN_MAX as BIRTHS_MAX;
+
 impl MasterState {
     /// The state of a cluster that is being founded: the founder as node 1 holds the only replica of group 0 and of the
     /// first regions, which divide the places evenly; the volume "default" has the root inode `root`. A pure function,
     /// so that a founding resumed after a crash founds the same cluster.
     #[must_use]
-    pub fn found(cluster: ClusterId, founder: Founder, root: Ino) -> Self {
-        let Founder {
+    pub fn found(cluster: ClusterId, first_node: BootstrapNode, root: Ino) -> Self {
+        let BootstrapNode {
             store,
             boot,
             process,
             address,
             zone,
             capacity,
-        } = founder;
+        } = first_node;
         let header = Header {
             cluster,
             last_node: NodeId(1),
@@ -298,7 +303,7 @@ impl MasterState {
                 replica,
                 node,
             } => self.restore(group, version, replica, node),
-            Entry::CallOff { group, version } => self.call_off(group, version),
+            Entry::CallOff { group, version } => self.cancel_move(group, version),
             Entry::SetRole {
                 group,
                 replica,
@@ -314,7 +319,7 @@ impl MasterState {
                 epoch,
                 births,
                 by,
-            } => self.draw_split(group, epoch, births, by),
+            } => self.reserve_split(group, epoch, births, by),
             Entry::Split { group, split } => self.split(group, &split),
             Entry::Clone(entry) => clones::apply(self, entry),
             Entry::Volume(entry) => self.change_volume(entry),

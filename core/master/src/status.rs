@@ -81,9 +81,9 @@ impl StatusSource for Controller {
             }
         }
         let line = |(id, node): (&NodeId, &super::state::Node)| {
-            let heard = vitals.get(id).cloned().unwrap_or_default();
-            let known_capacity = if heard.capacity_bytes > 0 {
-                heard.capacity_bytes
+            let heartbeats = vitals.get(id).cloned().unwrap_or_default();
+            let known_capacity = if heartbeats.capacity_bytes > 0 {
+                heartbeats.capacity_bytes
             } else {
                 node.capacity
             };
@@ -96,11 +96,11 @@ impl StatusSource for Controller {
                     Liveness::Dead => NodeState::Dead,
                     Liveness::Silent => NodeState::Silent,
                     Liveness::Alive if node.draining => NodeState::Draining,
-                    Liveness::Alive if heard.log_stalled => NodeState::Stalled,
+                    Liveness::Alive if heartbeats.log_stalled => NodeState::Stalled,
                     Liveness::Alive => NodeState::Alive,
                 },
-                version: heard.version,
-                used_bytes: heard.used_bytes,
+                version: heartbeats.version,
+                used_bytes: heartbeats.used_bytes,
                 capacity_bytes: known_capacity,
                 replicas,
                 leaders,
@@ -148,7 +148,7 @@ fn mrg_members(state: &MasterState, controller: &Controller, now: Instant) -> Ve
 mod tests {
     use super::*;
     use crate::controller::{Input, NodeReport};
-    use crate::state::Founder;
+    use crate::state::BootstrapNode;
     use alloc::string::String;
     use polyfs_schema::ids::StoreId;
     use polyfs_schema::ids::{BootNumber, ClusterId};
@@ -172,8 +172,8 @@ mod tests {
     }
 
     #[test]
-    fn a_master_that_can_not_commit_is_never_ok_and_a_stalled_disk_is_named() {
-        let founder = Founder {
+    fn a_master_that_cannot_commit_is_unavailable_and_disk_faults_are_named() {
+        let first_node = BootstrapNode {
             store: StoreId(1),
             boot: BootNumber(1),
             process: 1,
@@ -181,7 +181,7 @@ mod tests {
             zone: String::new(),
             capacity: 0,
         };
-        let state = MasterState::found(ClusterId(1), founder, Ino(1 << 32));
+        let state = MasterState::found(ClusterId(1), first_node, Ino(1 << 32));
         let now = Now::default();
         let mut controller = Controller::new(now);
         let report = NodeReport {

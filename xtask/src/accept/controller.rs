@@ -17,7 +17,7 @@ pub(super) const LARGE: Line = Line {
     run: large,
 };
 
-const TEST: &str = "a_thousand_nodes_stay_level_and_apart";
+const TEST: &str = "a_thousand_nodes_stay_balanced_across_zones";
 const PLAN_CPU_MAX: Duration = Duration::from_secs(5);
 
 fn large(context: &Context) -> Result<Figure> {

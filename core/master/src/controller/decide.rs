@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use polyfs_schema::ids::{GroupId, NodeId};
 
-use super::survey::{Seen, Survey};
+use super::survey::{GroupSurvey, Survey};
 use super::{Directive, Liveness, Output};
 use crate::entry::Entry;
 use crate::placement::Layout;
@@ -20,7 +20,7 @@ pub(super) struct Plan<'s, 'a> {
     /// Groups that lack a replica and can be given one, by their place in the survey.
     pub(super) lacking: Vec<usize>,
     /// Leaders that are told to hand over, and to which node.
-    pub(super) handed: BTreeMap<GroupId, NodeId>,
+    pub(super) transferred: BTreeMap<GroupId, NodeId>,
     outputs: Vec<Output>,
 }
 
@@ -30,22 +30,22 @@ impl<'s, 'a> Plan<'s, 'a> {
             survey,
             layout: survey.layout(),
             lacking: Vec::new(),
-            handed: BTreeMap::new(),
+            transferred: BTreeMap::new(),
             outputs: Vec::new(),
         }
     }
 
     pub(super) fn decide(mut self) -> (Vec<Output>, BTreeMap<GroupId, NodeId>) {
         let survey = self.survey;
-        self.note_deaths();
-        self.destroy_what_is_not_placed();
-        self.hand_over();
+        self.propose_liveness_changes();
+        self.destroy_unplaced_replicas();
+        self.plan_transfers();
         // While group 0 grows on living nodes nothing else is placed.
         let mut may_place = true;
-        for (index, seen) in survey.groups.iter().enumerate() {
-            self.create_unborn(seen);
-            let grows = self.step(index, seen);
-            if seen.id == GroupId::MASTER {
+        for (index, info) in survey.groups.iter().enumerate() {
+            self.create_missing_children(info);
+            let grows = self.step(index, info);
+            if info.id == GroupId::MASTER {
                 may_place = !(self.place_lacking() || grows);
             }
         }
@@ -53,14 +53,14 @@ impl<'s, 'a> Plan<'s, 'a> {
             self.place_lacking();
             self.begin_moves();
         }
-        self.ask_for_splits();
+        self.request_splits();
         // Last: they raise a group's version, and what was decided on this one would be refused after them.
-        survey.groups.iter().for_each(|seen| self.follow(seen));
+        survey.groups.iter().for_each(|info| self.sync_roles(info));
         for (group, split) in &survey.controller.splits {
             let (group, split) = (*group, split.clone());
             self.propose(Entry::Split { group, split });
         }
-        (self.outputs, self.handed)
+        (self.outputs, self.transferred)
     }
 
     pub(super) fn direct(&mut self, node: NodeId, directive: Directive) {
@@ -71,13 +71,13 @@ impl<'s, 'a> Plan<'s, 'a> {
         self.outputs.push(Output::Propose(entry));
     }
 
-    fn note_deaths(&mut self) {
+    fn propose_liveness_changes(&mut self) {
         let Survey { state, nodes, .. } = self.survey;
-        for seen in nodes
+        for info in nodes
             .iter()
-            .filter(|seen| state.nodes.contains_key(&seen.id))
+            .filter(|info| state.nodes.contains_key(&info.id))
         {
-            let (node, dead) = (seen.id, seen.liveness == Liveness::Dead);
+            let (node, dead) = (info.id, info.liveness == Liveness::Dead);
             if dead != state.dead.contains(&node) {
                 self.propose(Entry::SetDead { node, dead });
             }
@@ -86,7 +86,7 @@ impl<'s, 'a> Plan<'s, 'a> {
 
     /// A replica that its node reports, that is not placed there, and that is of a group's past (a lower id was drawn):
     /// a split's new replicas are reported by their nodes before the split is reported here.
-    fn destroy_what_is_not_placed(&mut self) {
+    fn destroy_unplaced_replicas(&mut self) {
         let survey = self.survey;
         for node in &survey.nodes {
             let reports = node.reports.unwrap_or_default();
@@ -95,21 +95,21 @@ impl<'s, 'a> Plan<'s, 'a> {
             }
             for report in reports {
                 let (group, replica) = (report.group, report.replica);
-                let Ok(index) = survey.groups.binary_search_by_key(&group, |seen| seen.id) else {
+                let Ok(index) = survey.groups.binary_search_by_key(&group, |info| info.id) else {
                     continue;
                 };
-                let seen = &survey.groups[index];
-                let is_placed = seen.group.replicas.contains_key(&replica);
+                let info = &survey.groups[index];
+                let is_placed = info.group.replicas.contains_key(&replica);
                 // During a joint change the old voters alone may have elected a successor, with other members.
-                let is_member = seen.leader.is_none_or(|leader| {
+                let is_member = info.leader.is_none_or(|leader| {
                     leader.report.joint
                         || leader.report.members.iter().any(|m| m.replica == replica)
                 });
                 if !is_placed && !is_member && replica <= survey.state.header.last_replica {
                     self.direct(node.id, Directive::DestroyReplica { group, replica });
-                } else if !is_placed && !report.suspect && seen.is_voter(replica) {
+                } else if !is_placed && !report.suspect && info.is_voter(replica) {
                     // Born late, on a disk that was full: it would keep its successor out for ever.
-                    let (version, node) = (seen.group.version, node.id);
+                    let (version, node) = (info.group.version, node.id);
                     self.propose(Entry::Restore {
                         group,
                         version,
@@ -122,13 +122,13 @@ impl<'s, 'a> Plan<'s, 'a> {
     }
 
     /// The leader's membership is the truth; the state follows it.
-    fn follow(&mut self, seen: &Seen<'_>) {
-        if seen.leader.is_none_or(|leader| leader.report.joint) {
+    fn sync_roles(&mut self, info: &GroupSurvey<'_>) {
+        if info.leader.is_none_or(|leader| leader.report.joint) {
             return;
         }
-        for held in &seen.held {
+        for held in &info.replicas {
             if let Some(member) = held.member.filter(|member| member.role != held.role) {
-                let (group, replica, role) = (seen.id, held.replica, member.role);
+                let (group, replica, role) = (info.id, held.replica, member.role);
                 self.propose(Entry::SetRole {
                     group,
                     replica,

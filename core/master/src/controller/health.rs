@@ -15,8 +15,8 @@ use polyfs_schema::status::MoveLine;
 pub use polyfs_schema::status::{Health, Verdict};
 use polyfs_schema::time::Instant;
 
-use super::survey::{Held, Survey};
-use super::{Ailment, Controller, Liveness, MasterState, NAMED_MAX, abridged};
+use super::survey::{ReplicaSurvey, Survey};
+use super::{Controller, Liveness, MasterState, NAMED_MAX, ReplicaFault, abridged};
 use crate::entry::Role;
 
 /// What one survey tells status.
@@ -51,8 +51,8 @@ impl Survey<'_> {
     /// Names each node that holds the only voter of some group, unless it is the only node.
     fn single_voter_disks(&self) -> Vec<HealthReason> {
         let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
-        for seen in self.groups.iter().filter(|_| self.state.nodes.len() > 1) {
-            let mut voters = seen.held.iter().filter(|held| match seen.leader {
+        for info in self.groups.iter().filter(|_| self.state.nodes.len() > 1) {
+            let mut voters = info.replicas.iter().filter(|held| match info.leader {
                 Some(leader) => held.votes() && leader.voter_count() == 1,
                 None => held.role == Role::Voter,
             });
@@ -75,8 +75,11 @@ impl Survey<'_> {
 
     /// The groups with more voters than there are usable nodes, and the dead nodes that they wait for.
     pub(super) fn awaited_replacements(&self) -> Option<(List<GroupId>, List<NodeId>)> {
-        let waiting = self.groups.iter().filter(|seen| seen.seats > self.usable);
-        let waiting: Vec<_> = waiting.map(|seen| seen.id).collect();
+        let waiting = self
+            .groups
+            .iter()
+            .filter(|info| info.target_voters > self.usable);
+        let waiting: Vec<_> = waiting.map(|info| info.id).collect();
         let dead = self
             .nodes
             .iter()
@@ -88,25 +91,25 @@ impl Survey<'_> {
     pub(super) fn health(&self) -> Health {
         let state = self.state;
         let (mut under_replicated, mut unavailable, mut single_vote, mut suspect) = (0, 0, 0, 0);
-        for seen in &self.groups {
-            let Some(leader) = seen.leader else {
+        for info in &self.groups {
+            let Some(leader) = info.leader else {
                 unavailable += 1;
                 continue;
             };
-            let living = || {
-                seen.held
+            let live = || {
+                info.replicas
                     .iter()
                     .filter(|held| held.votes() && held.serves())
             };
-            let is_suspect = |held: &&Held<'_>| held.ailment == Some(Ailment::Suspect);
-            let (living, unsound) = (living().count(), living().filter(is_suspect).count());
+            let is_suspect = |held: &&ReplicaSurvey<'_>| held.fault == Some(ReplicaFault::Suspect);
+            let (live, unhealthy) = (live().count(), live().filter(is_suspect).count());
             let all = leader.voter_count();
-            suspect += unsound;
-            unavailable += usize::from(living * 2 <= all);
-            let should = seen
-                .seats
-                .max(self.goal(seen.id).min(self.settings.replicas));
-            under_replicated += usize::from(living - unsound < should);
+            suspect += unhealthy;
+            unavailable += usize::from(live * 2 <= all);
+            let should = info
+                .target_voters
+                .max(self.goal(info.id).min(self.settings.replicas));
+            under_replicated += usize::from(live - unhealthy < should);
             single_vote += usize::from(all == 1 && should > 1 && state.nodes.len() > 1);
         }
         let mut reasons = Vec::new();
@@ -130,21 +133,21 @@ impl Survey<'_> {
         if let Some((groups, nodes)) = self.awaited_replacements() {
             reasons.push(HealthReason::NoReplacement { groups, nodes });
         }
-        let mut all_heard = true;
-        for seen in &self.nodes {
-            let is_past = seen.liveness == Liveness::Dead && seen.placed == 0;
-            let node = state.nodes.get(&seen.id);
-            let Some(node) = node.filter(|_| seen.liveness != Liveness::Alive && !is_past) else {
+        let mut all_reachable = true;
+        for info in &self.nodes {
+            let is_past = info.liveness == Liveness::Dead && info.placed == 0;
+            let node = state.nodes.get(&info.id);
+            let Some(node) = node.filter(|_| info.liveness != Liveness::Alive && !is_past) else {
                 continue;
             };
-            let (node, address) = (seen.id, node.address.clone());
+            let (node, address) = (info.id, node.address.clone());
             reasons.push(HealthReason::NodeUnreachable { node, address });
-            all_heard = false;
+            all_reachable = false;
         }
         let verdict = if unavailable > 0 {
             reasons.push(HealthReason::RecoveryHint);
             Verdict::Unavailable
-        } else if under_replicated > 0 || !all_heard {
+        } else if under_replicated > 0 || !all_reachable {
             Verdict::Degraded
         } else {
             Verdict::Ok

@@ -15,28 +15,28 @@ use polyfs_schema::time::Instant;
 
 use super::Directive;
 use super::decide::Plan;
-use super::survey::{Held, Leader, Seen, Survey};
+use super::survey::{GroupSurvey, Leader, ReplicaSurvey, Survey};
 use crate::entry::Entry;
 use crate::events::Topic;
 
 /// A region is handed over for evenness only once in this.
 pub(super) const COOL_DOWN: Duration = Duration::from_secs(20);
 /// A new leader has waited for dead mounts within this, and answered those who waited with it.
-pub(super) const NEW_FOR: Duration = LEASE_TERM.saturating_add(CLIENT_RETRY);
+pub(super) const NEW_LEADER_PERIOD: Duration = LEASE_TERM.saturating_add(CLIENT_RETRY);
 /// All regions have heard within this that the session of a dead mount is over.
-const MOURNED_FOR: Duration = SESSION_TERM.saturating_add(LEASE_TERM);
+const SESSION_END_KNOWN_AFTER: Duration = SESSION_TERM.saturating_add(LEASE_TERM);
 /// Where mounts die all the time, regions are split and handed over all the same after this.
-const MOURNING_MAX: Duration = Duration::from_secs(60);
+const OVERDUE_MAX: Duration = Duration::from_secs(60);
 /// A handing over shows in the reports within this, or has failed.
-const SHOWS_WITHIN: Duration = Duration::from_secs(3);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// From when to when some mount was overdue last, without a break.
-pub(super) struct Mourning(Option<(Instant, Instant)>);
+pub(super) struct OverduePeriod(Option<(Instant, Instant)>);
 
-impl Mourning {
+impl OverduePeriod {
     pub(super) const NONE: Self = Self(None);
 
-    pub(super) fn go_on(&mut self, now: Instant) {
+    pub(super) fn extend(&mut self, now: Instant) {
         self.0 = Some((self.since(now).unwrap_or(now), now));
     }
 
@@ -48,87 +48,88 @@ impl Mourning {
 
     fn holds_back(&self, now: Instant) -> bool {
         self.since(now)
-            .is_some_and(|since| now.since(since) < MOURNING_MAX)
+            .is_some_and(|since| now.since(since) < OVERDUE_MAX)
     }
 }
 
 impl Survey<'_> {
     /// Whether a region of names was split, handed over or has elected just now, or a mount is overdue. Each new leader waits a lease term for a mount
     /// that has died (P8): what can be put off is, or the waits would add up.
-    pub(super) fn may_wait_for_mounts(&self, seen: &Seen<'_>) -> bool {
-        let is_new =
-            self.controller.newly_led.contains_key(&seen.id) || self.heir_awaited(seen).is_some();
-        (is_new || self.controller.mourning.holds_back(self.now)) && seen.has_names()
+    pub(super) fn may_wait_for_mounts(&self, info: &GroupSurvey<'_>) -> bool {
+        let is_new = self.controller.newly_led.contains_key(&info.id)
+            || self.pending_transfer_target(info).is_some();
+        (is_new || self.controller.overdue.holds_back(self.now)) && info.is_metadata()
     }
 
     /// To which node a group was handed so lately that the reports may not show it.
-    fn heir_awaited(&self, seen: &Seen<'_>) -> Option<NodeId> {
-        let (at, node) = self.controller.handed.get(&seen.id)?;
-        (self.now.since(*at) < SHOWS_WITHIN).then_some(*node)
+    fn pending_transfer_target(&self, info: &GroupSurvey<'_>) -> Option<NodeId> {
+        let (at, node) = self.controller.transferred.get(&info.id)?;
+        (self.now.since(*at) < TRANSFER_TIMEOUT).then_some(*node)
     }
 
     /// Whether a region of names may still count on a mount that has died with some leader. A rename needs several regions:
     /// were they handed over one by one, it would wait for that mount in each.
-    fn may_count_on_the_dead(&self, seen: &Seen<'_>) -> bool {
-        self.now.since(self.controller.last_election) < MOURNED_FOR && seen.has_names()
+    fn may_have_dead_leases(&self, info: &GroupSurvey<'_>) -> bool {
+        self.now.since(self.controller.last_election) < SESSION_END_KNOWN_AFTER
+            && info.is_metadata()
     }
 }
 
-impl Seen<'_> {
-    const fn has_names(&self) -> bool {
+impl GroupSurvey<'_> {
+    const fn is_metadata(&self) -> bool {
         matches!(self.group.region, Some((Space::Meta, _)))
     }
 }
 
 impl Plan<'_, '_> {
-    pub(super) fn hand_over(&mut self) {
+    pub(super) fn plan_transfers(&mut self) {
         let survey = self.survey;
         let mut leads = self.leads();
         // How many each node has given or taken for evenness or its uplink in this look.
         let mut turns = vec![0; leads.len()];
         let (limits, pace) = (survey.split_limits(), survey.settings.moves_per_node);
-        let spreads = !survey.is_young() && survey.has_heard_all();
-        for seen in &survey.groups {
-            let Some(leader) = seen.leader.filter(|leader| !leader.report.joint) else {
+        let spreads = !survey.has_only_initial_regions() && survey.has_all_heartbeats();
+        for info in &survey.groups {
+            let Some(leader) = info.leader.filter(|leader| !leader.report.joint) else {
                 continue;
             };
-            if survey.heir_awaited(seen).is_some() {
+            if survey.pending_transfer_target(info).is_some() {
                 continue;
             }
-            let is_fit = |heir: &&Held<'_>| {
-                heir.stays && heir.ailment.is_none() && !survey.nodes[heir.site].is_stalled()
+            let is_fit = |target: &&ReplicaSurvey<'_>| {
+                target.stays && target.fault.is_none() && !survey.nodes[target.site].is_stalled()
             };
             let is_slower =
                 |one: usize, other: usize| survey.nodes[one].is_slow_beside(&survey.nodes[other]);
             let uplinks = &survey.controller.uplinks;
-            let voters = || seen.held.iter().filter(|it| it.votes()).filter(is_fit);
+            let voters = || info.replicas.iter().filter(|it| it.votes()).filter(is_fit);
             let rates = voters().map(|it| uplinks.rate(it.node));
             let fastest = rates.fold(uplinks.rate(leader.node), u64::max);
             // Such a target would pass the leadership on, which could go in a circle.
-            let is_avoided = |target: &Held<'_>| {
+            let is_avoided = |target: &ReplicaSurvey<'_>| {
                 uplinks.should_avoid(target.node, fastest)
                     || voters().any(|other| is_slower(target.site, other.site))
             };
-            let heirs = self.transfer_targets(seen).filter(is_fit);
-            let rank = |heir: &&Held<'_>| {
-                let (from, to) = (leader.site, heir.site);
-                let doubts = self.doubts(seen, heir);
+            let targets = self.transfer_targets(info).filter(is_fit);
+            let rank = |target: &&ReplicaSurvey<'_>| {
+                let (from, to) = (leader.site, target.site);
+                let drawbacks = self.drawbacks(info, target);
                 let disk = (is_slower(to, from), !is_slower(from, to));
-                (doubts, disk, is_avoided(heir), leads[to])
+                (drawbacks, disk, is_avoided(target), leads[to])
             };
-            let Some(heir) = heirs.min_by_key(rank) else {
+            let Some(target) = targets.min_by_key(rank) else {
                 continue;
             };
-            let (from, to, is_region) = (leader.site, heir.site, seen.id != GroupId::MASTER);
+            let (from, to, is_region) = (leader.site, target.site, info.id != GroupId::MASTER);
             // A node without room gives back what it is handed, at the first write.
-            let is_worth_it = !survey.controller.handed.contains_key(&seen.id)
-                && !survey.may_wait_for_mounts(seen)
+            let is_worth_it = !survey.controller.transferred.contains_key(&info.id)
+                && !survey.may_wait_for_mounts(info)
                 && !self.layout.is_full(to);
             let cause = if !survey.nodes[from].is_usable {
                 Cause::LeaderDraining
-            } else if seen
+            } else if info
                 .find(leader.replica)
-                .is_some_and(|own| own.ailment.is_some())
+                .is_some_and(|own| own.fault.is_some())
             {
                 Cause::LeaderSuspect
             } else if survey.nodes[from].is_stalled() {
@@ -137,24 +138,24 @@ impl Plan<'_, '_> {
                 Cause::LeaderSlowDisk
             } else if is_region
                 && uplinks.should_leave(leader.node, fastest)
-                && !is_avoided(heir)
+                && !is_avoided(target)
                 && is_worth_it
-                && !survey.may_count_on_the_dead(seen)
+                && !survey.may_have_dead_leases(info)
                 && turns[from].max(turns[to]) < pace
             {
                 turns[from] += 1;
                 turns[to] += 1;
                 Cause::LeaderSlowUplink
             } else if spreads
-                && !is_avoided(heir)
+                && !is_avoided(target)
                 && is_region
                 && !is_slower(to, from)
                 && leads[from] >= leads[to] + 2
                 && is_worth_it
-                && !survey.may_count_on_the_dead(seen)
+                && !survey.may_have_dead_leases(info)
                 && turns[from].max(turns[to]) < pace
-                && seen.is_settled()
-                && limits.wish(seen).is_none()
+                && info.is_settled()
+                && limits.wanted_split(info).is_none()
             {
                 turns[from] += 1;
                 turns[to] += 1;
@@ -164,27 +165,31 @@ impl Plan<'_, '_> {
             };
             leads[from] -= usize::from(is_region);
             leads[to] += usize::from(is_region);
-            self.transfer(seen, leader, heir, &cause);
+            self.transfer(info, leader, target, &cause);
         }
     }
 
     /// The voters that can take over, except those that have repeatedly failed to.
     pub(super) fn transfer_targets<'g, 'r>(
         &self,
-        seen: &'g Seen<'r>,
-    ) -> impl Iterator<Item = &'g Held<'r>> {
+        info: &'g GroupSurvey<'r>,
+    ) -> impl Iterator<Item = &'g ReplicaSurvey<'r>> {
         let (transfers, now) = (&self.survey.controller.transfers, self.survey.now);
-        seen.heirs()
-            .filter(move |target| !transfers.is_backing_off(now, seen.id, target.node))
+        info.caught_up_followers()
+            .filter(move |target| !transfers.is_backing_off(now, info.id, target.node))
     }
 
     /// What speaks against a transfer target, the gravest first. Targets that did not take over are tried in turn.
-    pub(super) fn doubts(&self, seen: &Seen<'_>, heir: &Held<'_>) -> (bool, Option<Instant>, bool) {
+    pub(super) fn drawbacks(
+        &self,
+        info: &GroupSurvey<'_>,
+        target: &ReplicaSurvey<'_>,
+    ) -> (bool, Option<Instant>, bool) {
         let transfers = &self.survey.controller.transfers;
         (
-            self.survey.nodes[heir.site].is_stalled(),
-            transfers.recent(self.survey.now, seen.id, heir.node),
-            self.layout.is_full(heir.site),
+            self.survey.nodes[target.site].is_stalled(),
+            transfers.recent(self.survey.now, info.id, target.node),
+            self.layout.is_full(target.site),
         )
     }
 
@@ -192,13 +197,15 @@ impl Plan<'_, '_> {
     fn leads(&self) -> Vec<usize> {
         let survey = self.survey;
         let mut leads = vec![0; survey.nodes.len()];
-        for seen in survey
+        for info in survey
             .groups
             .iter()
-            .filter(|seen| seen.id != GroupId::MASTER)
+            .filter(|info| info.id != GroupId::MASTER)
         {
-            let heir = survey.heir_awaited(seen).and_then(|node| survey.site(node));
-            if let Some(site) = heir.or(seen.leader.map(|leader| leader.site)) {
+            let target = survey
+                .pending_transfer_target(info)
+                .and_then(|node| survey.site(node));
+            if let Some(site) = target.or(info.leader.map(|leader| leader.site)) {
                 leads[site] += 1;
             }
         }
@@ -206,17 +213,30 @@ impl Plan<'_, '_> {
     }
 
     /// One handing over at a time, and each is noted: else its heir would count as elected.
-    pub(super) fn direct_transfer(&mut self, seen: &Seen<'_>, leader: Leader<'_>, heir: &Held<'_>) {
-        let (group, to) = (seen.id, heir.replica);
-        if self.survey.heir_awaited(seen).is_none() && !self.handed.contains_key(&group) {
+    pub(super) fn direct_transfer(
+        &mut self,
+        info: &GroupSurvey<'_>,
+        leader: Leader<'_>,
+        target: &ReplicaSurvey<'_>,
+    ) {
+        let (group, to) = (info.id, target.replica);
+        if self.survey.pending_transfer_target(info).is_none()
+            && !self.transferred.contains_key(&group)
+        {
             self.direct(leader.node, Directive::TransferLeader { group, to });
-            self.handed.insert(group, heir.node);
+            self.transferred.insert(group, target.node);
         }
     }
 
-    fn transfer(&mut self, seen: &Seen<'_>, leader: Leader<'_>, heir: &Held<'_>, cause: &Cause) {
-        let (group, from, to) = (seen.id, leader.node, heir.node);
-        self.direct_transfer(seen, leader, heir);
+    fn transfer(
+        &mut self,
+        info: &GroupSurvey<'_>,
+        leader: Leader<'_>,
+        target: &ReplicaSurvey<'_>,
+        cause: &Cause,
+    ) {
+        let (group, from, to) = (info.id, leader.node, target.node);
+        self.direct_transfer(info, leader, target);
         let action = Action::LeaderTransfer { group, from, to };
         self.propose(Entry::event(Topic::Leader, &action, cause));
     }

@@ -18,7 +18,7 @@ use crate::status::{LevelStatus, Vitals};
 
 impl Controller {
     /// What a node says of itself, if it is heard and has not started again since.
-    fn present(&self, now: Instant, state: &MasterState, node: NodeId) -> Option<&Vitals> {
+    fn current_vitals(&self, now: Instant, state: &MasterState, node: NodeId) -> Option<&Vitals> {
         let vitals = self.vitals.get(&node)?;
         let is_latest = vitals.boot >= state.nodes.get(&node)?.boot;
         (is_latest && self.liveness(now, node) == Liveness::Alive).then_some(vitals)
@@ -28,7 +28,7 @@ impl Controller {
     pub(super) fn raise(&self, now: Instant, state: &MasterState) -> Option<Output> {
         let mut reports = BTreeMap::new();
         for node in state.nodes.keys() {
-            reports.insert(*node, self.present(now, state, *node)?);
+            reports.insert(*node, self.current_vitals(now, state, *node)?);
         }
         let newest = reports.values().map(|vitals| vitals.levels.newest);
         let to = match planted!("level_raised_before_all_know_it") {
@@ -70,7 +70,7 @@ impl Controller {
     }
 
     pub(crate) fn level_status(&self, now: Instant, state: &MasterState) -> LevelStatus {
-        let known = |node: &NodeId| Some(self.present(now, state, *node)?.levels.newest);
+        let known = |node: &NodeId| Some(self.current_vitals(now, state, *node)?.levels.newest);
         let newest = state.nodes.keys().filter_map(known);
         let newest = newest.fold(Levels::BUILD.newest, Ord::max);
         let holds_back = |node: &&NodeId| newest > state.level && known(node) <= Some(state.level);

@@ -5,7 +5,7 @@ use alloc::collections::BTreeSet;
 use polyfs_schema::diagnosis::Quorum;
 use polyfs_schema::time::Instant;
 
-use super::survey::{Held, Seen, Survey};
+use super::survey::{GroupSurvey, ReplicaSurvey, Survey};
 use super::{Controller, MasterState};
 
 impl Controller {
@@ -13,18 +13,18 @@ impl Controller {
     #[must_use]
     pub fn quorums(&self, now: Instant, state: &MasterState) -> BTreeSet<Quorum> {
         let survey = Survey::new(self, now, state, None);
-        let is_sound = |held: &Held<'_>| {
+        let is_healthy = |held: &ReplicaSurvey<'_>| {
             held.is_alive()
-                && held.is_near
-                && held.ailment.is_none()
+                && held.is_caught_up
+                && held.fault.is_none()
                 && !survey.nodes[held.site].is_stalled()
         };
-        let quorum = |seen: &Seen<'_>| {
-            let voters = seen
-                .held
+        let quorum = |info: &GroupSurvey<'_>| {
+            let voters = info
+                .replicas
                 .iter()
-                .filter(|held| held.votes() && is_sound(held));
-            let needed = seen.leader.map_or(1, |leader| match leader.report.joint {
+                .filter(|held| held.votes() && is_healthy(held));
+            let needed = info.leader.map_or(1, |leader| match leader.report.joint {
                 // The old voters need a quorum too, and the report does not name them.
                 true => leader.voter_count(),
                 false => leader.voter_count() / 2 + 1,

@@ -7,14 +7,14 @@
 
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "a law is about a few entries, and no other"
+    reason = "each invariant concerns only a few entries"
 )]
 
+mod admin;
 mod elastic;
 mod home_nodes;
 mod large;
 mod leaders;
-mod orders;
 mod voters;
 mod world;
 
@@ -24,7 +24,7 @@ use std::vec;
 
 use polyfs_schema::ids::{BootNumber, StoreId};
 
-use self::world::{CALM, END, World};
+use self::world::{END, FAULTS_END, World};
 use super::*;
 
 fn run(seed: u64) -> Result<usize, String> {
@@ -34,16 +34,16 @@ fn run(seed: u64) -> Result<usize, String> {
         if let Some(broken) = world.broken {
             return Err(format!("step {}: {broken}", world.step));
         }
-        if world.step >= CALM && world.step.is_multiple_of(20) && world.at_goal().is_ok() {
+        if world.step >= FAULTS_END && world.step.is_multiple_of(20) && world.at_goal().is_ok() {
             return Ok(world.state.nodes.len());
         }
     }
     let left = world.at_goal().expect_err("checked above");
-    Err(format!("no goal in the end: {left}"))
+    Err(format!("the target was not reached: {left}"))
 }
 
 #[test]
-fn every_group_grows_and_mends_itself_by_lawful_steps() {
+fn every_group_grows_and_repairs_itself_safely() {
     let (mut failed, mut grew) = (Vec::new(), false);
     for seed in polyfs_seeds::wanted(0..150) {
         match run(seed) {
@@ -60,30 +60,30 @@ fn every_group_grows_and_mends_itself_by_lawful_steps() {
 
 /// P1: what a node has lost and does not report is replaced, and until then counts as no copy.
 #[test]
-fn a_replica_that_its_living_node_has_lost_is_replaced_and_no_copy_meanwhile() {
-    let mut world = calm(3, 3);
+fn a_replica_missing_from_a_live_node_is_not_counted_and_is_replaced() {
+    let mut world = stable(3, 3);
     let lost = world.voters(GroupId(1)).pop_last().expect("three voters");
     world.lost.insert(lost);
     world.created.remove(&lost);
-    let mut copies_lack = false;
+    let mut is_under_replicated = false;
     for _ in 0..400 {
         world.step();
         let health = world.controller.health(world.now().mono, &world.state);
-        copies_lack |= health.under_replicated > 0;
+        is_under_replicated |= health.under_replicated > 0;
     }
-    assert!(copies_lack, "status tells of it");
+    assert!(is_under_replicated, "the status reports it");
     assert_eq!(world.at_goal(), Ok(()));
 }
 
 /// Seed 68: one zone was enough for the one vote, so the second copy waited for a node in another.
 #[test]
-fn two_nodes_in_one_zone_hold_a_copy_each() {
+fn two_nodes_in_one_zone_hold_a_replica_each() {
     let mut world = World::new(1);
     join(&mut world, 2);
     for node in world.state.nodes.values_mut() {
         node.zone = "z".to_string();
     }
-    world.step = CALM;
+    world.step = FAULTS_END;
     (0..400).for_each(|_| world.step());
     assert_eq!(world.at_goal(), Ok(()));
 }
@@ -100,13 +100,13 @@ fn join(world: &mut World, node: u64) {
 }
 
 /// A calm cluster with all its copies.
-fn calm(seed: u64, nodes: u64) -> World {
+fn stable(seed: u64, nodes: u64) -> World {
     let mut world = World::new(seed);
     (2..=nodes).for_each(|node| join(&mut world, node));
-    world.step = CALM;
+    world.step = FAULTS_END;
     while world.at_goal().is_err() {
         world.step();
-        assert!(world.step < END, "as many copies as nodes");
+        assert!(world.step < END, "as many replicas as nodes");
     }
     world
 }
@@ -115,7 +115,7 @@ fn calm(seed: u64, nodes: u64) -> World {
 #[test]
 fn suspect_replicas_serve_and_are_replaced_one_by_one() {
     for count in 1..=3_u64 {
-        let mut world = calm(10 + count, 3);
+        let mut world = stable(10 + count, 3);
         for node in 1..=count {
             world.poison(NodeId(node));
         }
@@ -124,7 +124,7 @@ fn suspect_replicas_serve_and_are_replaced_one_by_one() {
             suspects.len(),
             world.groups.len() * usize::try_from(count).expect("small")
         );
-        let mut told = false;
+        let mut reported = false;
         for _ in 0..2000 {
             world.step();
             assert_eq!(world.broken, None);
@@ -132,9 +132,9 @@ fn suspect_replicas_serve_and_are_replaced_one_by_one() {
                 assert!(world.has_majority(&world.voters(*id)), "{id} is served");
             }
             let health = world.controller.health(world.now().mono, &world.state);
-            told |= health.why.iter().any(|why| why.contains("failed a sync"));
+            reported |= health.why.iter().any(|why| why.contains("failed a sync"));
         }
-        assert!(told, "status tells of it");
+        assert!(reported, "the status reports it");
         assert_eq!(world.at_goal(), Ok(()), "{count} disks");
         assert!(
             world
@@ -148,7 +148,7 @@ fn suspect_replicas_serve_and_are_replaced_one_by_one() {
 /// P10: the old one votes until the new one on another disk is level.
 #[test]
 fn a_suspect_replica_is_replaced_on_another_disk_if_there_is_one() {
-    let mut world = calm(30, 3);
+    let mut world = stable(30, 3);
     join(&mut world, 4);
     world.poison(NodeId(1));
     let mut replaced = false;
@@ -175,9 +175,9 @@ fn a_suspect_replica_is_replaced_on_another_disk_if_there_is_one() {
 /// P10: as long as no healthy majority is there without it, a suspect replica is kept.
 #[test]
 fn a_suspect_replica_stays_while_it_is_needed() {
-    let mut world = calm(20, 3);
+    let mut world = stable(20, 3);
     world.poison(NodeId(2));
-    world.down.insert(NodeId(3), CALM + END);
+    world.down.insert(NodeId(3), FAULTS_END + END);
     let suspects = world.suspect.clone();
     for _ in 0..60 {
         world.step();
@@ -199,7 +199,7 @@ fn a_suspect_replica_stays_while_it_is_needed() {
 #[test]
 fn a_replica_that_is_being_replaced_never_gets_the_only_vote() {
     for pause in 0..30 {
-        let mut world = calm(pause, 2);
+        let mut world = stable(pause, 2);
         world.poison(NodeId(2));
         (0..pause).for_each(|_| world.step());
         world.state.apply(Entry::SetDraining {
@@ -214,8 +214,8 @@ fn a_replica_that_is_being_replaced_never_gets_the_only_vote() {
 
 /// A leader that is cut off from its peers still reaches the master. Its successor has brought in a voter, and dies.
 #[test]
-fn a_deposed_leader_is_not_believed_when_its_successor_is_silent() {
-    let mut world = calm(50, 4);
+fn a_deposed_leader_is_ignored_when_its_successor_is_unreachable() {
+    let mut world = stable(50, 4);
     world.elastic.is_steady = true;
     (0..5).for_each(|_| world.step());
     let group = GroupId(1);
@@ -252,7 +252,10 @@ fn a_deposed_leader_is_not_believed_when_its_successor_is_silent() {
             world.controller.handle_input(now, &world.state, input);
             while let Some(output) = world.controller.poll_output() {
                 let goes = matches!(output, Output::Propose(Entry::Unplace { replica, .. }) if replica == newcomer.0);
-                assert!(!goes, "a voter is given up on the word of a deposed leader");
+                assert!(
+                    !goes,
+                    "a voter is unplaced on the report of a deposed leader"
+                );
             }
         }
     }
@@ -260,32 +263,32 @@ fn a_deposed_leader_is_not_believed_when_its_successor_is_silent() {
 
 /// Nobody has been silent for long before a new master: what fills up to replace a dead node's replicas stays all the same.
 #[test]
-fn a_new_master_keeps_what_replaces_a_dead_nodes_replicas() {
-    let mut world = calm(40, 3);
+fn a_new_master_keeps_the_replacements_of_a_dead_nodes_replicas() {
+    let mut world = stable(40, 3);
     join(&mut world, 4);
     world.down.insert(NodeId(3), u64::MAX);
     for group in world.groups.values_mut() {
         group.last_log += 200_000;
     }
-    let filling = |world: &World| {
+    let receiving = |world: &World| {
         let created = world.created.iter();
         let there = created.filter(|(_, (_, node))| *node == NodeId(4));
         there.map(|(replica, _)| *replica).collect::<Vec<_>>()
     };
-    while filling(&world).len() < world.groups.len() {
+    while receiving(&world).len() < world.groups.len() {
         world.step();
         assert!(world.step < END, "a dead node is replaced");
     }
-    let begun = filling(&world);
+    let begun = receiving(&world);
     world.controller = Controller::new(world.now());
     for _ in 0..60 {
         world.step();
     }
-    assert_eq!(filling(&world), begun);
+    assert_eq!(receiving(&world), begun);
 }
 
 #[test]
-fn a_cluster_of_one_is_degraded_and_says_so() {
+fn a_single_node_is_reported_as_degraded() {
     let mut world = World::new(1);
     world.step();
     world.step();

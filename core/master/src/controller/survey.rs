@@ -14,15 +14,15 @@ use polyfs_schema::status::Vitals;
 use polyfs_schema::time::Instant;
 
 use super::{
-    ALIVE_WITHIN, Ailment, Controller, LeaderReport, Liveness, MemberReport, ReplicaReport, Weight,
-    of_group,
+    ALIVE_WITHIN, Controller, LeaderReport, Liveness, MemberReport, ReplicaFault, ReplicaReport,
+    Weight, of_group,
 };
 use crate::entry::Role;
 use crate::settings::Settings;
 use crate::state::{Group, MasterState, Move};
 
 /// How many voters a group should have: the largest odd number of at most `goal` and of usable nodes (P2).
-pub(super) fn seats(goal: usize, usable: usize) -> usize {
+pub(super) fn target_voter_count(goal: usize, usable: usize) -> usize {
     let most = goal.min(usable).max(1);
     if planted!("voters_even") {
         most
@@ -32,16 +32,16 @@ pub(super) fn seats(goal: usize, usable: usize) -> usize {
 }
 
 /// How many copies: as many as voters, and a learner when there are exactly two nodes (P2).
-pub(super) fn copies(goal: usize, usable: usize) -> usize {
+pub(super) fn target_replica_count(goal: usize, usable: usize) -> usize {
     if usable == 2 {
         goal.min(2)
     } else {
-        seats(goal, usable)
+        target_voter_count(goal, usable)
     }
 }
 
 /// A node, or one that was removed.
-pub(super) struct NodeSeen<'a> {
+pub(super) struct NodeSurvey<'a> {
     pub(super) id: NodeId,
     pub(super) liveness: Liveness,
     /// Neither dead nor draining.
@@ -62,7 +62,7 @@ pub(super) struct NodeSeen<'a> {
     pub(super) leads: usize,
 }
 
-impl NodeSeen<'_> {
+impl NodeSurvey<'_> {
     pub(super) fn is_alive(&self) -> bool {
         self.liveness == Liveness::Alive
     }
@@ -73,16 +73,16 @@ impl NodeSeen<'_> {
 
     /// Whether its disk is slow enough to be felt, and many times slower than the other's: where all are slow, none is.
     pub(super) fn is_slow_beside(&self, other: &Self) -> bool {
-        const FELT: Duration = Duration::from_millis(100);
+        const SLOW_WRITE: Duration = Duration::from_millis(100);
         let (Some(own), Some(other)) = (self.vitals, other.vitals) else {
             return false;
         };
-        own.write_time >= FELT && own.write_time / 4 >= other.write_time
+        own.write_time >= SLOW_WRITE && own.write_time / 4 >= other.write_time
     }
 }
 
 /// A placed replica.
-pub(super) struct Held<'a> {
+pub(super) struct ReplicaSurvey<'a> {
     pub(super) replica: ReplicaId,
     pub(super) node: NodeId,
     /// Its node's place in [`Survey::nodes`].
@@ -95,15 +95,15 @@ pub(super) struct Held<'a> {
     /// As its leader has it.
     pub(super) member: Option<&'a MemberReport>,
     /// A member, and as far as the leader.
-    pub(super) is_near: bool,
-    pub(super) ailment: Option<Ailment>,
+    pub(super) is_caught_up: bool,
+    pub(super) fault: Option<ReplicaFault>,
     /// A suspect replica of the group that its node holds in its place.
     pub(super) suspect_before: Option<ReplicaId>,
     /// Its node is usable, and it is not being moved away.
     pub(super) stays: bool,
 }
 
-impl Held<'_> {
+impl ReplicaSurvey<'_> {
     pub(super) fn is_alive(&self) -> bool {
         self.liveness == Liveness::Alive
     }
@@ -114,12 +114,12 @@ impl Held<'_> {
 
     /// Whether it is there, on a living node.
     pub(super) fn serves(&self) -> bool {
-        self.is_alive() && self.ailment != Some(Ailment::Missing)
+        self.is_alive() && self.fault != Some(ReplicaFault::Missing)
     }
 
     /// Whether it is wanted, and has yet to get what the others have.
-    pub(super) fn is_filling(&self) -> bool {
-        self.stays && self.is_alive() && !self.votes() && !self.is_near
+    pub(super) fn is_catching_up(&self) -> bool {
+        self.stays && self.is_alive() && !self.votes() && !self.is_caught_up
     }
 
     pub(super) fn received_bytes(&self) -> u64 {
@@ -144,52 +144,52 @@ impl Leader<'_> {
 }
 
 /// A group.
-pub(super) struct Seen<'a> {
+pub(super) struct GroupSurvey<'a> {
     pub(super) id: GroupId,
     pub(super) group: &'a Group,
-    pub(super) held: Vec<Held<'a>>,
+    pub(super) replicas: Vec<ReplicaSurvey<'a>>,
     pub(super) leader: Option<Leader<'a>>,
     pub(super) moving: Option<&'a Move>,
     /// The last that was heard, of whatever epoch.
     pub(super) weight: Option<&'a Weight>,
     /// How many voters it should have.
-    pub(super) seats: usize,
+    pub(super) target_voters: usize,
     /// How many replicas it should have.
-    pub(super) copies: usize,
+    pub(super) target_replicas: usize,
 }
 
-impl<'a> Seen<'a> {
-    pub(super) fn find(&self, replica: ReplicaId) -> Option<&Held<'a>> {
-        self.held.iter().find(|held| held.replica == replica)
+impl<'a> GroupSurvey<'a> {
+    pub(super) fn find(&self, replica: ReplicaId) -> Option<&ReplicaSurvey<'a>> {
+        self.replicas.iter().find(|held| held.replica == replica)
     }
 
     pub(super) fn staying(&self) -> usize {
-        self.held.iter().filter(|held| held.stays).count()
+        self.replicas.iter().filter(|held| held.stays).count()
     }
 
     pub(super) fn bytes(&self) -> u64 {
         self.weight.map_or(0, |weight| weight.bytes)
     }
 
-    pub(super) fn is_weighed(&self) -> bool {
+    pub(super) fn is_size_known(&self) -> bool {
         let is_current = |weight: &Weight| weight.epoch == self.group.epoch;
         self.id == GroupId::MASTER || self.weight.is_some_and(is_current)
     }
 
     /// Whether it is led, has the replicas it should have and no others, and the state knows it.
     pub(super) fn is_settled(&self) -> bool {
-        let is_in_place = |held: &Held<'_>| {
+        let is_in_place = |held: &ReplicaSurvey<'_>| {
             held.stays
-                && held.ailment.is_none()
+                && held.fault.is_none()
                 && held.member.is_some_and(|member| member.role == held.role)
-                && !held.is_filling()
+                && !held.is_catching_up()
         };
         self.leader.is_some_and(|leader| {
             !leader.report.joint
-                && leader.voter_count() == self.seats
-                && leader.report.members.len() == self.copies
-        }) && self.held.len() == self.copies
-            && self.held.iter().all(is_in_place)
+                && leader.voter_count() == self.target_voters
+                && leader.report.members.len() == self.target_replicas
+        }) && self.replicas.len() == self.target_replicas
+            && self.replicas.iter().all(is_in_place)
     }
 }
 
@@ -200,9 +200,9 @@ pub(super) struct Survey<'a> {
     pub(super) state: &'a MasterState,
     pub(super) settings: Settings,
     /// By id.
-    pub(super) nodes: Vec<NodeSeen<'a>>,
+    pub(super) nodes: Vec<NodeSurvey<'a>>,
     /// By id: group 0 first.
-    pub(super) groups: Vec<Seen<'a>>,
+    pub(super) groups: Vec<GroupSurvey<'a>>,
     /// How many nodes are neither dead nor draining.
     pub(super) usable: usize,
     /// How many are neither removed nor draining.
@@ -219,13 +219,13 @@ impl<'a> Survey<'a> {
     ) -> Self {
         let mut zones = BTreeMap::new();
         let ids = state.nodes.keys().chain(state.removed.keys());
-        let see = |(index, id): (usize, &NodeId)| {
+        let survey_group = |(index, id): (usize, &NodeId)| {
             let known = state.nodes.get(id);
             let liveness = known.map_or(Liveness::Dead, |_| controller.liveness(now, *id));
             let is_draining = known.is_some_and(|node| node.draining) || without == Some(*id);
             // A node without a named zone is a zone of its own.
             let zone = known.map(|node| &node.zone).filter(|zone| !zone.is_empty());
-            NodeSeen {
+            NodeSurvey {
                 id: *id,
                 liveness,
                 is_usable: liveness != Liveness::Dead && !is_draining,
@@ -233,13 +233,16 @@ impl<'a> Survey<'a> {
                 is_often_away: state.is_often_away(*id),
                 zone: zone.map_or(index, |zone| *zones.entry(zone).or_insert(index)),
                 vitals: controller.vitals.get(id),
-                reports: controller.heard.get(id).map(|(_, reports)| &reports[..]),
+                reports: controller
+                    .heartbeats
+                    .get(id)
+                    .map(|(_, reports)| &reports[..]),
                 placed: 0,
                 found: 0,
                 leads: 0,
             }
         };
-        let mut nodes: Vec<NodeSeen<'a>> = ids.enumerate().map(see).collect();
+        let mut nodes: Vec<NodeSurvey<'a>> = ids.enumerate().map(survey_group).collect();
         nodes.sort_by_key(|node| node.id);
         let mut survey = Self {
             controller,
@@ -252,11 +255,13 @@ impl<'a> Survey<'a> {
             groups: Vec::new(),
         };
         let groups = state.groups.iter();
-        survey.groups = groups.map(|(id, group)| survey.see(*id, group)).collect();
+        survey.groups = groups
+            .map(|(id, group)| survey.survey_group(*id, group))
+            .collect();
         survey
     }
 
-    fn see(&mut self, id: GroupId, group: &'a Group) -> Seen<'a> {
+    fn survey_group(&mut self, id: GroupId, group: &'a Group) -> GroupSurvey<'a> {
         let leader = self.controller.leader(self.now, id);
         let leader =
             leader.filter(|(_, replica, report)| self.is_confirmed(id, group, *replica, report));
@@ -284,7 +289,7 @@ impl<'a> Survey<'a> {
             let member = members.iter().find(|member| member.replica == *replica);
             node.placed += 1;
             node.found += usize::from(report.is_some());
-            held.push(Held {
+            held.push(ReplicaSurvey {
                 replica: *replica,
                 node: placed.node,
                 site,
@@ -292,14 +297,14 @@ impl<'a> Survey<'a> {
                 role: placed.role,
                 report,
                 member,
-                is_near: leader
+                is_caught_up: leader
                     .zip(member)
                     .is_some_and(|(l, m)| l.report.is_near(m.matched)),
-                ailment: match report {
-                    Some(report) => report.suspect.then_some(Ailment::Suspect),
+                fault: match report {
+                    Some(report) => report.suspect.then_some(ReplicaFault::Suspect),
                     // It comes when the suspect one before it can be spared.
                     None if before.is_some() => None,
-                    None => node.reports.map(|_| Ailment::Missing),
+                    None => node.reports.map(|_| ReplicaFault::Missing),
                 },
                 suspect_before: before.map(|there| there.replica),
                 stays: node.is_usable && moving.is_none_or(|moving| moving.from != *replica),
@@ -307,16 +312,16 @@ impl<'a> Survey<'a> {
         }
         let recorded = || held.iter().filter(|held| held.role == Role::Voter).count();
         let voters = leader.map_or_else(recorded, |leader| leader.voter_count());
-        let seats = self.target_voters(id, voters);
-        Seen {
+        let target_voters = self.target_voters(id, voters);
+        GroupSurvey {
             id,
             group,
-            held,
+            replicas: held,
             leader,
             moving,
             weight: self.controller.weights.get(&id),
-            seats,
-            copies: copies(self.goal(id), self.usable).max(seats),
+            target_voters,
+            target_replicas: target_replica_count(self.goal(id), self.usable).max(target_voters),
         }
     }
 
@@ -326,9 +331,9 @@ impl<'a> Survey<'a> {
         let goal = self.goal(group);
         let kept = match planted!("dead_voter_dropped") {
             true => 1,
-            false => (current | 1).min(seats(goal, self.enrolled)),
+            false => (current | 1).min(target_voter_count(goal, self.enrolled)),
         };
-        seats(goal, self.usable).max(kept)
+        target_voter_count(goal, self.usable).max(kept)
     }
 
     /// P2: whether a quorum of a leader's voters has reported to this master, with no later term than the leader's. A
@@ -341,14 +346,14 @@ impl<'a> Survey<'a> {
         report: &LeaderReport,
     ) -> bool {
         let Controller {
-            heard,
+            heartbeats,
             replica_terms,
             ..
         } = self.controller;
         let confirms_on = |node: &NodeId, voter: ReplicaId| match replica_terms.get(node) {
             Some(terms) => terms.get(&voter).is_some_and(|term| *term <= report.term),
             // Below feature level 3 a heartbeat shows only that the replica exists.
-            None => heard.get(node).is_some_and(|(_, replicas)| {
+            None => heartbeats.get(node).is_some_and(|(_, replicas)| {
                 of_group(replicas, id)
                     .iter()
                     .any(|held| held.replica == voter)
@@ -357,7 +362,7 @@ impl<'a> Survey<'a> {
         let confirms = |voter: &ReplicaId| match group.replicas.get(voter) {
             _ if *voter == leader => true,
             Some(placed) => confirms_on(&placed.node, *voter),
-            None => heard.keys().any(|node| confirms_on(node, *voter)),
+            None => heartbeats.keys().any(|node| confirms_on(node, *voter)),
         };
         let voters = report
             .members
@@ -370,7 +375,7 @@ impl<'a> Survey<'a> {
 
     /// A node's place in [`Self::nodes`].
     pub(super) fn site(&self, node: NodeId) -> Option<usize> {
-        self.nodes.binary_search_by_key(&node, |seen| seen.id).ok()
+        self.nodes.binary_search_by_key(&node, |info| info.id).ok()
     }
 
     /// How many voters a group has when there are nodes enough.
@@ -382,45 +387,42 @@ impl<'a> Survey<'a> {
     }
 
     /// Whether the cluster has only the regions that it was founded with.
-    pub(super) fn is_young(&self) -> bool {
+    pub(super) fn has_only_initial_regions(&self) -> bool {
         self.groups.len() <= 1 + 2 * FIRST_REGIONS_PER_KIND as usize
     }
 
     /// Whether this master has led for long enough to have heard all nodes that live.
-    pub(super) fn has_heard_all(&self) -> bool {
+    pub(super) fn has_all_heartbeats(&self) -> bool {
         self.now.since(self.controller.since) >= ALIVE_WITHIN
     }
 
     /// For how long a replica on a living node has had the ailment that it has.
-    pub(super) fn ails_for(&self, held: &Held<'_>) -> Duration {
-        let known = self.controller.ailing.get(&held.replica);
-        let same = known.filter(|(ailment, _)| Some(*ailment) == held.ailment && held.is_alive());
+    pub(super) fn fault_age(&self, held: &ReplicaSurvey<'_>) -> Duration {
+        let known = self.controller.faults.get(&held.replica);
+        let same = known.filter(|(fault, _)| Some(*fault) == held.fault && held.is_alive());
         same.map_or(Duration::ZERO, |(_, since)| self.now.since(*since))
     }
 
     /// What ails, and since when: for the next look.
-    pub(super) fn ailing(&self) -> BTreeMap<ReplicaId, (Ailment, Instant)> {
-        let all = self.groups.iter().flat_map(|seen| &seen.held);
-        let ailing = all.filter(|held| held.is_alive()).filter_map(|held| {
-            Some((
-                held.replica,
-                (held.ailment?, self.now - self.ails_for(held)),
-            ))
+    pub(super) fn faults(&self) -> BTreeMap<ReplicaId, (ReplicaFault, Instant)> {
+        let all = self.groups.iter().flat_map(|info| &info.replicas);
+        let faults = all.filter(|held| held.is_alive()).filter_map(|held| {
+            Some((held.replica, (held.fault?, self.now - self.fault_age(held))))
         });
-        ailing.collect()
+        faults.collect()
     }
 
     /// What receives a snapshot, since when, and how much it had then: for the next look.
-    pub(super) fn filling(&self) -> BTreeMap<ReplicaId, (Instant, u64)> {
-        let all = self.groups.iter().flat_map(|seen| &seen.held);
-        let filling = all.filter(|held| held.received_bytes() > 0).map(|held| {
-            let known = self.controller.filling.get(&held.replica).copied();
+    pub(super) fn receiving(&self) -> BTreeMap<ReplicaId, (Instant, u64)> {
+        let all = self.groups.iter().flat_map(|info| &info.replicas);
+        let receiving = all.filter(|held| held.received_bytes() > 0).map(|held| {
+            let known = self.controller.receiving.get(&held.replica).copied();
             let known = known.filter(|(_, had)| *had <= held.received_bytes());
             (
                 held.replica,
                 known.unwrap_or((self.now, held.received_bytes())),
             )
         });
-        filling.collect()
+        receiving.collect()
     }
 }

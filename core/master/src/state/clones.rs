@@ -212,7 +212,7 @@ fn replace(
 mod tests {
     use alloc::vec::Vec;
 
-    use super::super::tests::founded;
+    use super::super::tests::bootstrapped;
     use super::*;
     use crate::entry::Entry;
     use polyfs_schema::place::Salt;
@@ -294,7 +294,7 @@ mod tests {
 
     #[test]
     fn a_clone_keeps_every_snapshot_that_it_may_borrow_from() {
-        let state = &mut founded();
+        let state = &mut bootstrapped();
         let first = snapshot(state, FIRST);
         let child = start(state, "child", first, None).unwrap();
         assert_eq!(
@@ -324,7 +324,7 @@ mod tests {
 
     #[test]
     fn a_restore_moves_the_name_and_tokens_of_an_unmounted_volume() {
-        let (state, key) = (&mut founded(), PublicKey([1; 32]));
+        let (state, key) = (&mut bootstrapped(), PublicKey([1; 32]));
         let token = NewToken {
             key,
             issuer: key,

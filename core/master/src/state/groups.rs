@@ -16,13 +16,16 @@ use crate::entry::{Reply, Role, Why};
 use crate::events::Topic;
 
 /// New regions that one split makes at most.
-pub const BIRTHS_MAX: usize = 16;
+pub const SPLIT_CHILDREN_MAX: usize = 16;
 
 impl MasterState {
     /// Gives a group the next version of the map.
     fn touch(&mut self, id: GroupId) -> &mut Group {
         self.header.map_version += 1;
-        let group = self.groups.get_mut(&id).expect("it was looked up");
+        let group = self
+            .groups
+            .get_mut(&id)
+            .expect("the caller has looked the group up");
         group.version = self.header.map_version;
         group
     }
@@ -82,8 +85,8 @@ impl MasterState {
         };
         let is_late = known.version != decided_on && !planted!("late_move_applied");
         let leaves = instead_of.and_then(|from| Some((from, known.replicas.get(&from)?.node)));
-        let is_there = known.replicas.values().any(|placed| placed.node == node);
-        if is_late || is_there || instead_of.is_some() != leaves.is_some() {
+        let has_replica = known.replicas.values().any(|placed| placed.node == node);
+        if is_late || has_replica || instead_of.is_some() != leaves.is_some() {
             return Reply::NotFound;
         }
         let Reply::Placed(to) = self.place(group, node) else {
@@ -128,7 +131,7 @@ impl MasterState {
         Reply::Done
     }
 
-    pub(super) fn call_off(&mut self, group: GroupId, decided_on: u64) -> Reply {
+    pub(super) fn cancel_move(&mut self, group: GroupId, decided_on: u64) -> Reply {
         let version = self.groups.get(&group).map(|known| known.version);
         if version != Some(decided_on) || self.moves.remove(&group).is_none() {
             return Reply::NotFound;
@@ -142,7 +145,7 @@ impl MasterState {
         Reply::Done
     }
 
-    pub(super) fn draw_split(
+    pub(super) fn reserve_split(
         &mut self,
         id: GroupId,
         epoch: Epoch,
@@ -157,12 +160,12 @@ impl MasterState {
         if known.is_split_drawn() {
             return Reply::SplitDrawn(known.split.clone());
         }
-        let olds = known.replicas.clone();
+        let parent_replicas = known.replicas.clone();
         let mut births = Vec::new();
-        for _ in 0..usize::from(count).clamp(1, BIRTHS_MAX) {
+        for _ in 0..usize::from(count).clamp(1, SPLIT_CHILDREN_MAX) {
             self.header.last_group.0 += 1;
             let group = self.header.last_group;
-            let seats = olds.iter().map(|(old, placed)| Seat {
+            let seats = parent_replicas.iter().map(|(old, placed)| Seat {
                 old: *old,
                 new: self.next_replica(),
                 node: placed.node,
@@ -170,7 +173,10 @@ impl MasterState {
             let seats = seats.collect();
             births.push(Birth { group, seats });
         }
-        let known = self.groups.get_mut(&id).expect("it was looked up");
+        let known = self
+            .groups
+            .get_mut(&id)
+            .expect("the caller has looked the group up");
         known.split.clone_from(&births);
         let cause = match by {
             Measure::Size => Cause::RegionSize,
@@ -190,11 +196,11 @@ impl MasterState {
         }
         let region = parent.region.filter(|_| split.epoch == parent.epoch);
         let pieces = region.and_then(|(space, places)| Some((space, split.pieces(places)?)));
-        let Some((space, (kept, born))) = pieces else {
+        let Some((space, (kept, children))) = pieces else {
             return Reply::NotFound;
         };
         let is_new = |birth: &Birth| !self.groups.contains_key(&birth.group);
-        if !born
+        if !children
             .iter()
             .all(|(_, birth)| is_new(birth) && !birth.seats.is_empty())
         {
@@ -208,7 +214,7 @@ impl MasterState {
             let (node, role) = (seat.node, old.map_or(Role::Voter, |old| old.role));
             (seat.new, Replica { node, role })
         };
-        for (places, birth) in &born {
+        for (places, birth) in &children {
             let child = Group {
                 region: Some((space, *places)),
                 epoch: split.next_epoch(),
@@ -220,7 +226,7 @@ impl MasterState {
         }
         let action = Action::RegionSplit {
             group: id,
-            count: born.len() + 1,
+            count: children.len() + 1,
         };
         self.record_event(Topic::Split, &action, &Cause::MasterRequest);
         Reply::Done

@@ -7,8 +7,8 @@ use polyfs_schema::place::Place;
 
 use super::*;
 
-pub(super) fn founded() -> MasterState {
-    let founder = Founder {
+pub(super) fn bootstrapped() -> MasterState {
+    let first_node = BootstrapNode {
         store: StoreId(1),
         boot: BootNumber(1),
         process: 1,
@@ -16,7 +16,7 @@ pub(super) fn founded() -> MasterState {
         zone: String::new(),
         capacity: 1,
     };
-    MasterState::found(ClusterId(9), founder, Ino(77))
+    MasterState::found(ClusterId(9), first_node, Ino(77))
 }
 
 fn join(store: u128, boot: u64, process: u128) -> Entry {
@@ -39,8 +39,8 @@ fn session(read_only: bool, nonce: u64) -> Entry {
 }
 
 #[test]
-fn a_store_stays_the_same_node_and_a_copy_of_it_comes_back_empty() {
-    let mut state = founded();
+fn a_store_keeps_its_node_id_and_a_copy_of_it_is_refused() {
+    let mut state = bootstrapped();
     assert_eq!(state.apply(join(2, 1, 5)), Reply::Joined(NodeId(2)));
     assert_eq!(
         state.apply(join(2, 1, 5)),
@@ -62,8 +62,8 @@ fn a_store_stays_the_same_node_and_a_copy_of_it_comes_back_empty() {
 }
 
 #[test]
-fn replicas_are_placed_once_per_node_under_ids_that_never_return() {
-    let mut state = founded();
+fn replicas_are_placed_once_per_node_and_ids_are_never_reused() {
+    let mut state = bootstrapped();
     state.apply(join(2, 1, 5));
     let place = Entry::Place {
         group: GroupId(1),
@@ -89,7 +89,7 @@ fn replicas_are_placed_once_per_node_under_ids_that_never_return() {
 
 #[test]
 fn a_split_tiles_the_places_and_map_readers_fetch_only_changes() {
-    let mut state = founded();
+    let mut state = bootstrapped();
     let (version, all) = state.map_since(0);
     assert_eq!(all.len(), 4);
     let draw = Entry::DrawSplit {
@@ -124,22 +124,25 @@ fn a_split_tiles_the_places_and_map_readers_fetch_only_changes() {
     let groups: Vec<GroupId> = changed.iter().map(|line| line.group).collect();
     assert_eq!(groups, vec![GroupId(1), GroupId(5), GroupId(6)]);
     let copies = changed.iter().map(|line| line.replicas.len());
-    assert!(copies.eq([2, 1, 1]), "born where the region was then");
+    assert!(
+        copies.eq([2, 1, 1]),
+        "the children are placed where the region was at the split"
+    );
 }
 
 #[test]
-fn writing_or_dissolving_the_first_in_the_log_wins() {
+fn the_first_of_a_write_and_a_dissolution_wins() {
     let other = Entry::Dissolve {
         in_favour_of: ClusterId(4),
     };
-    let mut state = founded();
+    let mut state = bootstrapped();
     assert!(matches!(state.apply(session(true, 1)), Reply::Session(..)));
     assert_eq!(state.apply(other.clone()), Reply::Dissolved(ClusterId(4)));
     assert_eq!(
         state.apply(session(false, 2)),
         Reply::Dissolved(ClusterId(4))
     );
-    let mut state = founded();
+    let mut state = bootstrapped();
     let reply = state.apply(session(false, 1));
     assert_eq!(
         state.apply(session(false, 1)),
@@ -151,7 +154,7 @@ fn writing_or_dissolving_the_first_in_the_log_wins() {
 
 #[test]
 fn a_removed_store_never_joins_again_and_its_cluster_never_dissolves() {
-    let mut state = founded();
+    let mut state = bootstrapped();
     state.apply(join(2, 1, 5));
     assert_eq!(state.apply(Entry::Remove { node: NodeId(2) }), Reply::Done);
     assert_eq!(state.apply(join(2, 2, 6)), Reply::Removed);
@@ -162,8 +165,8 @@ fn a_removed_store_never_joins_again_and_its_cluster_never_dissolves() {
 }
 
 #[test]
-fn of_two_drains_that_were_judged_together_the_second_is_refused() {
-    let mut state = founded();
+fn the_second_of_two_concurrent_drains_is_refused() {
+    let mut state = bootstrapped();
     (2..=4).for_each(|store| drop(state.apply(join(store, 1, 5))));
     let drain = |node| Entry::Drain {
         node: NodeId(node),
@@ -194,7 +197,7 @@ fn many_entries_are_packed_in_few_that_can_be_decoded() {
 /// As it was written when a group had at most one split drawn, and never had one.
 #[test]
 fn a_group_of_an_older_data_directory_is_read() {
-    let group = founded().groups[&GroupId(1)].clone();
+    let group = bootstrapped().groups[&GroupId(1)].clone();
     let none: Option<(GroupId, Vec<(ReplicaId, ReplicaId)>)> = None;
     let old = (
         group.region,
@@ -210,8 +213,8 @@ fn a_group_of_an_older_data_directory_is_read() {
 }
 
 #[test]
-fn the_pieces_make_the_whole_again() {
-    let mut state = founded();
+fn the_state_is_restored_from_its_pieces() {
+    let mut state = bootstrapped();
     state.apply(join(2, 1, 5));
     state.apply(session(false, 1));
     state.apply(Entry::Set {

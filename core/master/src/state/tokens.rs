@@ -154,7 +154,7 @@ pub fn list(state: &MasterState) -> Vec<TokenLine> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::founded;
+    use super::super::tests::bootstrapped;
     use super::*;
 
     const KEY: PublicKey = PublicKey([1; 32]);
@@ -179,7 +179,7 @@ mod tests {
 
     #[test]
     fn a_session_belongs_to_the_token_that_opened_it() {
-        let state = &mut founded();
+        let state = &mut bootstrapped();
         assert_eq!(open(state, KEY, 1), None);
         issue(state, KEY);
         issue(state, OTHER);
@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn revocation_ends_sessions_and_outlasts_a_duplicate_creation() {
-        let state = &mut founded();
+        let state = &mut bootstrapped();
         issue(state, KEY);
         let session = open(state, KEY, 1).unwrap();
         revoke(state, KEY, Timestamp::default());
@@ -213,7 +213,7 @@ mod tests {
 
     #[test]
     fn a_token_does_not_open_a_later_volume_of_the_same_name() {
-        let state = &mut founded();
+        let state = &mut bootstrapped();
         issue(state, KEY);
         state.volumes.get_mut("default").unwrap().id.0 += 1;
         assert_eq!(open(state, KEY, 1), None);

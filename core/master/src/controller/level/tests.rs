@@ -10,10 +10,10 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::time::Now;
 
 use super::super::mounts::RECONNECT_GRACE;
-use super::super::{ALIVE_WITHIN, Input, LOOK_EVERY, MountInfo, NodeReport};
+use super::super::{ALIVE_WITHIN, Input, MountInfo, NodeReport, PASS_INTERVAL};
 use super::*;
 use crate::entry::Reply;
-use crate::state::{Founder, Piece};
+use crate::state::{BootstrapNode, Piece};
 
 const OLD: Level = Level::FIRST;
 const NEW: Level = Levels::BUILD.newest;
@@ -27,7 +27,7 @@ struct Mixed {
 impl Mixed {
     /// As a release left it that knew of no levels.
     fn new() -> Self {
-        let founder = Founder {
+        let first_node = BootstrapNode {
             store: StoreId(1),
             boot: BootNumber(1),
             process: 0,
@@ -35,7 +35,7 @@ impl Mixed {
             zone: String::new(),
             capacity: 1,
         };
-        let state = MasterState::found(ClusterId(1), founder, Ino(1));
+        let state = MasterState::found(ClusterId(1), first_node, Ino(1));
         let pieces = state.pieces();
         let pieces = pieces.filter(|piece| !matches!(piece, Piece::Level(_)));
         let mut mixed = Self {
@@ -75,8 +75,8 @@ impl Mixed {
     }
 
     /// The raise that the next look proposes.
-    fn look(&mut self) -> Option<Entry> {
-        self.now.mono = self.now.mono + LOOK_EVERY;
+    fn run_pass(&mut self) -> Option<Entry> {
+        self.now.mono = self.now.mono + PASS_INTERVAL;
         let controller = &mut self.controller;
         controller.handle_input(self.now, &self.state, Input::Tick);
         core::iter::from_fn(|| controller.poll_output()).find_map(|output| match output {
@@ -90,13 +90,13 @@ impl Mixed {
         status.held_back_by.iter().map(|node| node.0).collect()
     }
 
-    fn all_know_it(&mut self) -> Entry {
-        self.with_new_nodes().expect("all know it")
+    fn raise_with_new_nodes(&mut self) -> Entry {
+        self.with_new_nodes().expect("all nodes support it")
     }
 
     fn with_new_nodes(&mut self) -> Option<Entry> {
         (1..=3).for_each(|node| self.report(node, 1, NEW));
-        self.look()
+        self.run_pass()
     }
 
     fn open_session(&mut self) -> SessionId {
@@ -116,41 +116,47 @@ impl Mixed {
 }
 
 #[test]
-fn the_level_is_raised_when_all_nodes_know_it_and_no_sooner() {
+fn the_level_is_raised_only_when_all_nodes_support_it() {
     let mut mixed = Mixed::new();
     mixed.report(1, 1, NEW);
     mixed.report(2, 1, OLD);
-    assert_eq!((mixed.look(), mixed.held_back_by()), (None, [2, 3].into()));
+    assert_eq!(
+        (mixed.run_pass(), mixed.held_back_by()),
+        (None, [2, 3].into())
+    );
     mixed.report(3, 1, NEW);
-    assert_eq!(mixed.look(), None, "an old node holds it back");
+    assert_eq!(mixed.run_pass(), None, "an old node holds it back");
     assert_eq!(mixed.held_back_by(), [2]);
 
     mixed.now.mono = mixed.now.mono + ALIVE_WITHIN;
     mixed.report(1, 1, NEW);
     mixed.report(2, 1, NEW);
-    assert_eq!(mixed.look(), None, "a silent node holds it back");
+    assert_eq!(mixed.run_pass(), None, "an unreachable node holds it back");
     assert_eq!(mixed.held_back_by(), [3]);
 
-    let raise = mixed.all_know_it();
+    let raise = mixed.raise_with_new_nodes();
     let twice = [raise.clone(), raise].into();
     assert_eq!(mixed.state.apply_all(mixed.now.wall, twice), Reply::Done);
     assert_eq!((mixed.state.level, mixed.state.events.len()), (NEW, 1));
-    assert_eq!((mixed.look(), mixed.held_back_by()), (None, Vec::new()));
+    assert_eq!((mixed.run_pass(), mixed.held_back_by()), (None, Vec::new()));
     let stored = MasterState::from_pieces(mixed.state.pieces());
     assert_eq!(stored, Some(mixed.state));
 }
 
 #[test]
-fn a_start_between_report_and_commit_undoes_the_raise() {
+fn a_restart_between_report_and_commit_invalidates_the_raise() {
     for (node, boot) in [(3, 2), (4, 1)] {
         let mut mixed = Mixed::new();
-        let raise = mixed.all_know_it();
+        let raise = mixed.raise_with_new_nodes();
         mixed.start(node, boot);
         mixed.state.apply(raise);
-        assert_eq!(mixed.state.level, OLD, "nobody knows what has started");
-        assert_eq!((mixed.look(), mixed.held_back_by()), (None, [node].into()));
+        assert_eq!(mixed.state.level, OLD, "the restarted node may be old");
+        assert_eq!(
+            (mixed.run_pass(), mixed.held_back_by()),
+            (None, [node].into())
+        );
         mixed.report(node, boot, NEW);
-        let raise = mixed.look().expect("all know it");
+        let raise = mixed.run_pass().expect("all nodes support it");
         mixed.state.apply(raise);
         assert_eq!(mixed.state.level, NEW);
     }
@@ -162,18 +168,18 @@ fn a_dead_node_holds_the_level_back_until_it_is_removed() {
     mixed.state.apply(Entry::SetDead { node, dead: true });
     mixed.report(1, 1, NEW);
     mixed.report(2, 1, NEW);
-    assert_eq!(mixed.look(), None);
+    assert_eq!(mixed.run_pass(), None);
     mixed.state.apply(Entry::Remove { node });
-    assert!(mixed.look().is_some());
+    assert!(mixed.run_pass().is_some());
 }
 
 #[test]
 fn the_level_is_never_lowered() {
     let mut mixed = Mixed::new();
-    let raise = mixed.all_know_it();
+    let raise = mixed.raise_with_new_nodes();
     mixed.state.apply(raise);
     (1..=3).for_each(|node| mixed.report(node, 1, OLD));
-    assert_eq!(mixed.look(), None);
+    assert_eq!(mixed.run_pass(), None);
     let known_by = (1..=3).map(|node| (NodeId(node), BootNumber(1))).collect();
     mixed.state.apply(Entry::Raise { to: OLD, known_by });
     assert_eq!(mixed.state.level, NEW);
@@ -185,13 +191,13 @@ fn an_old_mount_limits_the_level_and_is_named_until_it_unmounts() {
     let (session, new) = (mixed.open_session(), mixed.open_session());
     mixed.renew(session, Level::SPLITS);
     mixed.renew(new, NEW);
-    let raise = mixed.all_know_it();
+    let raise = mixed.raise_with_new_nodes();
     mixed.state.apply(raise);
     assert_eq!(mixed.state.level, Level::SPLITS);
     assert_eq!(mixed.with_new_nodes(), None);
     let level = mixed.controller.level_status(mixed.now.mono, &mixed.state);
     let text = mixed.controller.old_mounts(&mixed.state, &level);
-    let text = text.expect("status names it");
+    let text = text.expect("the status names the mount");
     assert!(
         text.released_text()
             .ends_with(&format!(": session {session} from host-2")),
@@ -231,7 +237,7 @@ fn an_old_mount_whose_session_expired_gets_time_to_reconnect() {
 #[test]
 fn a_session_opened_after_the_decision_fails_the_second_check() {
     let mut mixed = Mixed::new();
-    mixed.all_know_it();
+    mixed.raise_with_new_nodes();
     assert!(mixed.controller.mounts_support(&mixed.state, NEW));
     mixed.open_session();
     assert!(!mixed.controller.mounts_support(&mixed.state, NEW));

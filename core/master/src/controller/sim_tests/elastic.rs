@@ -14,8 +14,8 @@ use polyfs_schema::limits::SESSION_TERM;
 use polyfs_schema::place::Place;
 
 use super::super::*;
-use super::world::{CALM, END, Group, STEP, World};
-use super::{calm, join};
+use super::world::{END, FAULTS_END, Group, STEP, World};
+use super::{join, stable};
 use crate::entry::{Reply, Why};
 use crate::events::Topic;
 
@@ -60,24 +60,24 @@ impl Content {
     /// Cuts it evenly; what each new region holds.
     pub(super) fn cut(&mut self, births: Vec<Birth>) -> Vec<(Birth, Self)> {
         let (space, places) = self.region.expect("only regions are split");
-        let pieces = u32::try_from(births.len() + 1).expect("a few");
+        let pieces = u32::try_from(births.len() + 1).expect("the count has a small bound");
         let step = (places.end - places.start) / pieces;
         let starts = (1..).map(|piece| Place(places.start + piece * step));
         let (epoch, cuts) = (self.epoch, starts.zip(births).collect());
         let split = Split { epoch, cuts };
-        let (kept, born) = split.pieces(places).expect("the cuts are inside");
+        let (kept, children) = split.pieces(places).expect("the cuts are inside");
         let piece = |places| Self {
             bytes: self.bytes / u64::from(pieces),
             load: self.load / pieces,
             ..Self::new(Some((space, places)), split.next_epoch())
         };
-        let born = born
+        let children = children
             .into_iter()
             .map(|(at, birth)| (birth.clone(), piece(at)));
-        let born = born.collect();
+        let children = children.collect();
         *self = piece(kept);
         self.last_split = Some(split);
-        born
+        children
     }
 }
 
@@ -88,7 +88,7 @@ pub(super) struct Elastic {
     /// No leader is replaced without a reason.
     pub(super) is_steady: bool,
     /// Members that a split has not given birth to on their nodes.
-    pub(super) unborn: BTreeSet<ReplicaId>,
+    pub(super) missing_children: BTreeSet<ReplicaId>,
     pub(super) capacities: BTreeMap<NodeId, u64>,
     pub(super) stalled: BTreeSet<NodeId>,
     /// Nodes that the master hears, and no leader does.
@@ -150,24 +150,25 @@ impl World {
         if !self.elastic.has_faults {
             return;
         }
-        let pick = usize::try_from(self.draw.below(self.groups.len() as u64)).expect("a few");
+        let pick = usize::try_from(self.rng.below(self.groups.len() as u64))
+            .expect("the count has a small bound");
         let group = self.groups.keys().nth(pick).expect("below the length").0;
-        let node = NodeId(1 + self.draw.below(self.state.nodes.len() as u64));
+        let node = NodeId(1 + self.rng.below(self.state.nodes.len() as u64));
         let is_data = matches!(self.content(group).region, Some((Space::Data, _)));
-        match self.draw.below(400) {
+        match self.rng.below(400) {
             0..=19 if self.groups.len() < 24 => {
                 let most = if is_data {
                     3 * REGION_SIZE
                 } else {
                     REGION_SIZE / 16
                 };
-                self.content(group).bytes += self.draw.below(most) * group.min(1);
+                self.content(group).bytes += self.rng.below(most) * group.min(1);
             }
             20 => self.content(group).load = 25_000,
             21 => self.content(group).bytes /= 4,
             22 => {
                 let name = ["replicas", "master_replicas"][pick % 2];
-                let value = 3 + 2 * self.draw.below(2);
+                let value = 3 + 2 * self.rng.below(2);
                 self.set(name, value);
             }
             23 => self.set("moves_per_node", 1 + pick % 4),
@@ -184,9 +185,9 @@ impl World {
     }
 
     /// Steps that an output is later than others: it may be an earlier master's by then.
-    pub(super) fn straggles(&mut self) -> u64 {
-        match self.elastic.has_faults && self.draw.below(10) == 0 {
-            true => self.draw.below(40),
+    pub(super) fn extra_delay(&mut self) -> u64 {
+        match self.elastic.has_faults && self.rng.below(10) == 0 {
+            true => self.rng.below(40),
             false => 0,
         }
     }
@@ -274,11 +275,11 @@ impl World {
                 }
             }
             (Entry::Unplace { group, replica, .. }, Reply::Done) => {
-                let is_sound = self.up(replica) && !self.suspect.contains(&replica);
+                let is_healthy = self.up(replica) && !self.suspect.contains(&replica);
                 let moving = moves.get(&group).filter(|moving| moving.from == replica);
                 let voters = self.voters(group);
                 let is_awaited = moving.is_some_and(|moving| !voters.contains(&moving.to));
-                if is_sound && is_awaited && voters.contains(&replica) {
+                if is_healthy && is_awaited && voters.contains(&replica) {
                     self.broken = Some(format!(
                         "{group}: {replica} went before its successor had caught up"
                     ));
@@ -292,8 +293,8 @@ impl World {
     /// As a leader does: only with seats for exactly its members, and perhaps in fewer pieces.
     pub(super) fn split(&mut self, id: GroupId, epoch: Epoch, mut births: Vec<Birth>) {
         let parent = self.groups.get_mut(&id).expect("there");
-        let olds = births[0].seats.iter().map(|seat| &seat.old);
-        if parent.content.epoch != epoch || !olds.eq(parent.members.keys()) {
+        let parent_replicas = births[0].seats.iter().map(|seat| &seat.old);
+        if parent.content.epoch != epoch || !parent_replicas.eq(parent.members.keys()) {
             return;
         }
         if self.state.groups[&id].epoch != epoch {
@@ -301,14 +302,16 @@ impl World {
                 "{id} splits again before the master knows of the last time"
             ));
         }
-        births.truncate(1 + usize::try_from(self.draw.below(16)).expect("a few"));
+        births.truncate(
+            1 + usize::try_from(self.rng.below(16)).expect("the count has a small bound"),
+        );
         let (members, leader) = (parent.members.clone(), parent.leader);
         for (birth, content) in parent.content.cut(births) {
             for seat in &birth.seats {
-                if self.up(seat.old) && self.draw.below(6) > 0 {
+                if self.up(seat.old) && self.rng.below(6) > 0 {
                     self.created.insert(seat.new, (birth.group, seat.node));
                 } else {
-                    self.elastic.unborn.insert(seat.new);
+                    self.elastic.missing_children.insert(seat.new);
                 }
             }
             let seats = birth.seats.iter();
@@ -329,8 +332,13 @@ impl World {
         }
     }
 
-    pub(super) fn create_unborn(&mut self, node: NodeId, group: GroupId, replica: ReplicaId) {
-        if !self.created.contains_key(&replica) && self.elastic.unborn.remove(&replica) {
+    pub(super) fn create_missing_children(
+        &mut self,
+        node: NodeId,
+        group: GroupId,
+        replica: ReplicaId,
+    ) {
+        if !self.created.contains_key(&replica) && self.elastic.missing_children.remove(&replica) {
             self.created.insert(replica, (group, node));
             let is_led = self.groups[&group].leader.is_some();
             self.elastic.seen.insert(if is_led {
@@ -376,7 +384,7 @@ impl World {
 
     /// Goes on until it has been at rest for a while.
     pub(super) fn settle(&mut self) -> Result<(), String> {
-        self.settle_within(END - CALM)
+        self.settle_within(END - FAULTS_END)
     }
 
     fn settle_within(&mut self, steps: u64) -> Result<(), String> {
@@ -395,7 +403,7 @@ impl World {
                 return Ok(());
             }
         }
-        Err(format!("no rest in the end: {:?}", self.at_rest()))
+        Err(format!("no convergence: {:?}", self.at_rest()))
     }
 
     /// By how much the emptiest usable node is below the fullest, in percent.
@@ -417,8 +425,8 @@ fn run(seed: u64) -> Result<BTreeSet<&'static str>, String> {
         "dead_after",
         ["1m", "5m"][usize::from(seed.is_multiple_of(2))],
     );
-    world.step = CALM - 1500;
-    while world.step < CALM {
+    world.step = FAULTS_END - 1500;
+    while world.step < FAULTS_END {
         world.step();
         if let Some(broken) = world.broken {
             return Err(format!("step {}: {broken}", world.step));
@@ -428,12 +436,12 @@ fn run(seed: u64) -> Result<BTreeSet<&'static str>, String> {
     world.elastic.stalled.clear();
     // Every replica may be suspect by now, and is replaced at the pace that is set.
     let turns = world.created.len() / world.state.chosen().moves_per_node;
-    world.settle_within(END - CALM + STEPS_PER_TURN * turns as u64)?;
+    world.settle_within(END - FAULTS_END + STEPS_PER_TURN * turns as u64)?;
     Ok(world.elastic.seen)
 }
 
 #[test]
-fn regions_split_and_move_by_lawful_steps() {
+fn regions_split_and_move_safely() {
     let (mut failed, mut seen) = (Vec::new(), BTreeSet::new());
     let seeds = polyfs_seeds::wanted(0..USUAL_SEEDS);
     for seed in seeds.clone() {
@@ -460,7 +468,7 @@ fn regions_split_and_move_by_lawful_steps() {
 /// Seeds 513 and 783: a member that was never born was taken out, made blank and brought in again, and the word to make it
 /// came once more. Seed 160: 85 groups of five, nearly all suspect, with one move at a time.
 #[test]
-fn worlds_that_raised_false_alarms_hold() {
+fn seeds_with_rare_but_valid_histories_pass() {
     for seed in [160, 513, 783] {
         assert_eq!(run(seed).map(drop), Ok(()), "seed {seed}");
     }
@@ -468,7 +476,7 @@ fn worlds_that_raised_false_alarms_hold() {
 
 /// A calm cluster whose two data regions have grown to `size` times the limit together, and were split.
 pub(super) fn filled(seed: u64, nodes: u64, size: u64) -> World {
-    let mut world = calm(seed, nodes);
+    let mut world = stable(seed, nodes);
     world.elastic.is_steady = true;
     world.set("region_size", REGION_SIZE);
     (3..=4).for_each(|group| world.content(group).bytes = size * REGION_SIZE / 2);
@@ -498,20 +506,20 @@ fn new_nodes_take_their_share_of_bytes_and_leaders_and_then_nothing_moves() {
         world.controller = Controller::new(world.now());
         (0..100).for_each(|_| world.step());
         assert_eq!(world.elastic.moves, moves, "seed {seed}");
-        let told = |topic| {
+        let reported = |topic| {
             world
                 .state
                 .events
                 .values()
                 .any(|event| event.topic == topic)
         };
-        assert!(told(Topic::Split) && told(Topic::Move) && told(Topic::Leader));
+        assert!(reported(Topic::Split) && reported(Topic::Move) && reported(Topic::Leader));
     }
 }
 
 #[test]
-fn a_cluster_that_holds_next_to_nothing_stays_as_it_is() {
-    let mut world = calm(1, 3);
+fn a_nearly_empty_cluster_moves_nothing() {
+    let mut world = stable(1, 3);
     world.elastic.is_steady = true;
     world.content(3).bytes = 30 << 20;
     world.content(4).bytes = 30 << 20;
@@ -523,7 +531,7 @@ fn a_cluster_that_holds_next_to_nothing_stays_as_it_is() {
 }
 
 #[test]
-fn leaders_leave_a_node_whose_disk_stands_still() {
+fn leaders_leave_a_node_whose_disk_is_stalled() {
     let mut world = filled(2, 3, 8);
     assert!(world.leads()[1] > 0);
     world.elastic.stalled.insert(NodeId(2));
@@ -532,7 +540,7 @@ fn leaders_leave_a_node_whose_disk_stands_still() {
 }
 
 #[test]
-fn a_leader_that_does_not_reach_one_heir_is_named_the_other() {
+fn a_leader_that_cannot_reach_one_target_is_given_the_other() {
     for unreached in [1, 3] {
         let mut world = filled(2, 3, 8);
         (0..200).for_each(|_| world.step());
@@ -545,7 +553,7 @@ fn a_leader_that_does_not_reach_one_heir_is_named_the_other() {
 }
 
 #[test]
-fn evenness_gives_a_full_node_nothing_to_lead() {
+fn balancing_transfers_no_leadership_to_a_full_node() {
     let (mut world, node) = (filled(2, 3, 8), NodeId(2));
     world.elastic.stalled.insert(node);
     (0..60).for_each(|_| world.step());
@@ -570,9 +578,12 @@ fn regions_that_are_all_too_large_are_not_split_all_at_once() {
         world.groups.len() - count
     });
     let most = births.max().expect("some steps");
-    assert!(most <= 40, "{most} regions were born at once");
+    assert!(most <= 40, "{most} regions were created at once");
     assert_eq!(world.settle(), Ok(()));
-    assert!(world.groups.len() > 6 * before, "nothing to show");
+    assert!(
+        world.groups.len() > 6 * before,
+        "the scenario did not occur"
+    );
 }
 
 #[test]
@@ -588,7 +599,7 @@ fn leaders_leave_a_slow_node_unless_all_are_slow() {
     (0..100).for_each(|_| world.step());
     for _ in 0..200 {
         world.step();
-        assert_eq!(world.leads()[1], 0, "evenness gives it none back");
+        assert_eq!(world.leads()[1], 0, "balancing returns no leader to it");
     }
     world.elastic.write_times.clear();
     (0..200).for_each(|_| world.step());
@@ -597,7 +608,7 @@ fn leaders_leave_a_slow_node_unless_all_are_slow() {
 
 /// The next copy would be filled from it.
 #[test]
-fn a_suspect_leader_hands_over_though_it_cannot_be_spared() {
+fn a_suspect_leader_transfers_leadership_even_if_its_vote_is_needed() {
     let mut world = filled(2, 3, 8);
     (0..200).for_each(|_| world.step());
     assert!(world.leads()[1] > 0);
@@ -608,7 +619,7 @@ fn a_suspect_leader_hands_over_though_it_cannot_be_spared() {
 }
 
 #[test]
-fn a_full_node_gets_nothing_and_gives_until_it_has_room() {
+fn a_full_node_sheds_replicas_until_it_has_free_space() {
     let mut world = filled(3, 4, 8);
     let used = world.vitals(NodeId(2)).used_bytes;
     world.elastic.capacities = BTreeMap::from([(NodeId(2), used), (NodeId(5), 0)]);
@@ -621,7 +632,7 @@ fn a_full_node_gets_nothing_and_gives_until_it_has_room() {
 
 /// With real processes a node kept 119 MiB of deleted files for good, and was full for it.
 #[test]
-fn a_voter_that_waits_for_room_is_moved_however_little_its_region_weighs() {
+fn a_voter_without_free_space_is_moved_however_small_its_region_is() {
     let mut world = filled(3, 4, 8);
     (0..200).for_each(|_| world.step());
     let (node, mut placed) = (NodeId(2), world.created.iter());
@@ -633,13 +644,16 @@ fn a_voter_that_waits_for_room_is_moved_however_little_its_region_weighs() {
     world.elastic.capacities.insert(node, 0);
     (0..300).for_each(|_| world.step());
     assert_eq!(world.broken, None);
-    assert!(!world.created.contains_key(&replica), "it is still there");
+    assert!(
+        !world.created.contains_key(&replica),
+        "the replica was not moved"
+    );
     assert_eq!(world.voters(group).len(), 3);
 }
 
 /// Nodes that are level fill up together.
 #[test]
-fn a_voter_that_waits_for_room_is_moved_though_another_group_waits_on_a_node_beside_it() {
+fn a_voter_without_free_space_is_moved_while_a_peer_is_stalled_by_another_group() {
     let mut world = filled(3, 5, 8);
     (0..200).for_each(|_| world.step());
     let group = *world.groups.keys().last().expect("one");
@@ -655,13 +669,13 @@ fn a_voter_that_waits_for_room_is_moved_though_another_group_waits_on_a_node_bes
     }
     (0..300).for_each(|_| world.step());
     assert_eq!(world.broken, None);
-    let is_there = world.created.contains_key(&followers[0]);
-    assert!(!is_there, "it is still there");
+    let has_replica = world.created.contains_key(&followers[0]);
+    assert!(!has_replica, "the replica was not moved");
 }
 
 /// Cluster seeds 431 and 459: a node had died with its mount, and each heir waited for that mount again.
 #[test]
-fn no_region_of_names_is_handed_over_for_evenness_soon_after_an_election() {
+fn no_metadata_leader_is_rebalanced_soon_after_an_election() {
     let (mut world, node) = (filled(1, 3, 8), NodeId(1));
     (0..50).for_each(|_| world.step());
     for (replica, (id, at)) in &world.created {
@@ -674,14 +688,22 @@ fn no_region_of_names_is_handed_over_for_evenness_soon_after_an_election() {
         world.step();
     }
     let space = |id: &GroupId| world.state.groups[id].region.map(|(space, _)| space);
-    let handed: Vec<_> = world.controller.handed.keys().filter_map(space).collect();
-    assert!(handed.contains(&Space::Data), "nothing to show");
-    assert!(!handed.contains(&Space::Meta), "handed over at once");
+    let transferred: Vec<_> = world
+        .controller
+        .transferred
+        .keys()
+        .filter_map(space)
+        .collect();
+    assert!(
+        transferred.contains(&Space::Data),
+        "the scenario did not occur"
+    );
+    assert!(!transferred.contains(&Space::Meta), "transferred too early");
 }
 
 /// Cluster seed 372: a call waited for an election in one region, and then in another for a mount that had died 8 s before.
 #[test]
-fn no_region_of_names_is_split_while_a_mount_is_overdue_unless_one_always_is() {
+fn overdue_mounts_postpone_metadata_splits_for_a_limited_time() {
     let mut world = filled(1, 3, 2);
     world.content(1).bytes = REGION_SIZE / 8;
     let epoch = world.content(1).epoch;

@@ -75,7 +75,7 @@ fn brief_congestion_and_similar_uplinks_move_no_leader() {
     }
     for _ in 0..100 {
         for node in 1..=3 {
-            let rate = (6 + world.draw.below(15)) * MBIT;
+            let rate = (6 + world.rng.below(15)) * MBIT;
             world.elastic.uplinks.insert(NodeId(node), rate);
         }
         world.run(3);
@@ -88,7 +88,7 @@ fn leaders_come_to_rest_with_any_mix_of_disks_and_uplinks() {
     for seed in polyfs_seeds::wanted(0..20) {
         let mut world = balanced(seed);
         for node in (1..=3).map(NodeId) {
-            let (rate, millis) = (MBIT << world.draw.below(7), 50 << world.draw.below(4));
+            let (rate, millis) = (MBIT << world.rng.below(7), 50 << world.rng.below(4));
             world.elastic.uplinks.insert(node, rate);
             world
                 .elastic

@@ -18,7 +18,7 @@ use super::super::*;
 use super::elastic::Content;
 use crate::join::Rng;
 use crate::placement::scatter_width_max;
-use crate::state::Founder;
+use crate::state::BootstrapNode;
 
 const ZONES: u64 = 10;
 const TIB: u64 = 1 << 40;
@@ -40,7 +40,7 @@ struct Node {
 /// What it took to come to rest.
 #[derive(Debug, Default)]
 struct Effort {
-    looks: usize,
+    passes: usize,
     replicas_placed: usize,
     /// Of the looks that placed any: the plan.
     planning: Duration,
@@ -50,7 +50,7 @@ struct Effort {
 }
 
 struct Cluster {
-    draw: Rng,
+    rng: Rng,
     now: Now,
     state: MasterState,
     controller: Controller,
@@ -67,7 +67,7 @@ fn cpu() -> Duration {
 
 impl Cluster {
     fn new() -> Self {
-        let founder = Founder {
+        let first_node = BootstrapNode {
             store: StoreId(1),
             boot: BootNumber(1),
             process: 0,
@@ -75,14 +75,14 @@ impl Cluster {
             zone: "z1".to_string(),
             capacity: 0,
         };
-        let state = MasterState::found(ClusterId(1), founder, Ino(1));
-        let mut founder = Node {
+        let state = MasterState::found(ClusterId(1), first_node, Ino(1));
+        let mut first_node = Node {
             capacity: TIB,
             ..Node::default()
         };
         let groups = state.groups.iter().map(|(id, group)| {
             let leader = *group.replicas.keys().next().expect("one replica");
-            founder.held.insert(leader, *id);
+            first_node.held.insert(leader, *id);
             let members = BTreeMap::from([(leader, Role::Voter)]);
             let content = Content::new(group.region, group.epoch);
             (
@@ -96,11 +96,11 @@ impl Cluster {
             )
         });
         Self {
-            draw: Rng::new(1),
+            rng: Rng::new(1),
             now: Now::default(),
             controller: Controller::new(Now::default()),
             groups: groups.collect(),
-            nodes: BTreeMap::from([(NodeId(1), founder)]),
+            nodes: BTreeMap::from([(NodeId(1), first_node)]),
             state,
         }
     }
@@ -113,7 +113,7 @@ impl Cluster {
     fn grow_to(&mut self, nodes: u64) {
         let mut joins = Vec::new();
         for id in self.nodes.len() as u64 + 1..=nodes {
-            let capacity = TIB + TIB / 2 * self.draw.below(3);
+            let capacity = TIB + TIB / 2 * self.rng.below(3);
             self.nodes.insert(
                 NodeId(id),
                 Node {
@@ -138,7 +138,7 @@ impl Cluster {
         for (id, group) in &mut self.groups {
             if let Some((Space::Data, places)) = self.state.groups[id].region {
                 let part = u64::from(places.end - places.start) * gibs / 2;
-                group.content.bytes = part * (95 + self.draw.below(11)) / 100;
+                group.content.bytes = part * (95 + self.rng.below(11)) / 100;
             }
         }
     }
@@ -194,7 +194,7 @@ impl Cluster {
         }
     }
 
-    fn obey(&mut self, node: NodeId, directive: Directive) {
+    fn execute(&mut self, node: NodeId, directive: Directive) {
         let held = &mut self.nodes.get_mut(&node).expect("a node").held;
         let groups = &mut self.groups;
         match directive {
@@ -212,14 +212,17 @@ impl Cluster {
                 group
                     .members
                     .extend(voters.iter().map(|voter| (*voter, Role::Voter)));
-                assert!(voters.contains(&group.leader), "a leader hands over first");
+                assert!(
+                    voters.contains(&group.leader),
+                    "a leader transfers its leadership first"
+                );
             }
             Directive::TransferLeader { group, to } => {
                 let group = of(groups, group);
                 (group.leader, group.term) = (to, group.term + 1);
             }
             Directive::Split { group, births, .. } => self.split(group, births),
-            Directive::CreateUnborn { .. } => panic!("all are born here"),
+            Directive::CreateUnborn { .. } => panic!("no child replica is missed here"),
         }
     }
 
@@ -258,24 +261,24 @@ impl Cluster {
         node.is_down = true;
         for group in node.held.values().copied().collect::<Vec<_>>() {
             let mut placed = self.state.groups[&group].replicas.iter();
-            let heir = placed.find(|(_, placed)| !self.nodes[&placed.node].is_down);
+            let target = placed.find(|(_, placed)| !self.nodes[&placed.node].is_down);
             let group = of(&mut self.groups, group);
-            (group.leader, group.term) = (*heir.expect("in another zone").0, group.term + 1);
+            (group.leader, group.term) = (*target.expect("in another zone").0, group.term + 1);
         }
     }
 
     /// One look, and all that follows from it; whether it wanted more than other leaders.
     fn step(&mut self, effort: &mut Effort) -> bool {
-        self.now.mono = self.now.mono + 2 * LOOK_EVERY;
+        self.now.mono = self.now.mono + 2 * PASS_INTERVAL;
         // All reports come before the look.
-        self.controller.next_look = self.now.mono + LOOK_EVERY;
+        self.controller.next_pass = self.now.mono + PASS_INTERVAL;
         self.report();
-        self.controller.next_look = self.now.mono;
+        self.controller.next_pass = self.now.mono;
         let before = cpu();
         self.controller
             .handle_input(self.now, &self.state, Input::Tick);
         let took = cpu() - before;
-        (effort.cpu, effort.looks) = (effort.cpu + took, effort.looks + 1);
+        (effort.cpu, effort.passes) = (effort.cpu + took, effort.passes + 1);
         effort.slowest = effort.slowest.max(took);
         let (mut entries, mut is_busy) = (Vec::new(), false);
         let mut received: BTreeMap<NodeId, usize> = BTreeMap::new();
@@ -290,7 +293,7 @@ impl Cluster {
             }
             match output {
                 Output::Propose(entry) => entries.push(entry),
-                Output::Direct(node, directive) => self.obey(node, directive),
+                Output::Direct(node, directive) => self.execute(node, directive),
             }
         }
         effort.replicas_placed += received.values().sum::<usize>();
@@ -325,7 +328,7 @@ impl Cluster {
         let (mut effort, mut idle) = (Effort::default(), 0);
         while idle < 3 {
             idle = if self.step(&mut effort) { 0 } else { idle + 1 };
-            assert!(effort.looks < 2000, "it comes to rest");
+            assert!(effort.passes < 2000, "the cluster converges");
         }
         effort
     }
@@ -342,13 +345,13 @@ impl Cluster {
                 "{id}"
             );
             for node in nodes() {
-                partners[usize::try_from(node.0).expect("a few")]
+                partners[usize::try_from(node.0).expect("the count has a small bound")]
                     .extend(nodes().filter(|n| *n != node));
             }
         }
         let width = partners.iter().map(BTreeSet::len).max().expect("nodes");
-        let living = self.nodes.values().filter(|node| !node.is_down);
-        let fills: Vec<f64> = living
+        let live = self.nodes.values().filter(|node| !node.is_down);
+        let fills: Vec<f64> = live
             .map(|node| self.used(node) as f64 / node.capacity as f64)
             .collect();
         let most = fills.iter().copied().fold(0.0, f64::max);
@@ -399,18 +402,18 @@ fn live(nodes: u64, pace: &str) -> Effort {
 }
 
 #[test]
-fn a_hundred_nodes_stay_level_and_apart() {
+fn a_hundred_nodes_stay_balanced_across_zones() {
     live(100, "16");
 }
 
 /// The acceptance line `controller-large` reads the last line.
 #[test]
 #[ignore = "a minute or more; cargo xtask accept runs it"]
-fn a_thousand_nodes_stay_level_and_apart() {
+fn a_thousand_nodes_stay_balanced_across_zones() {
     let effort = live(1000, "1024");
     let (plan, all) = (effort.planning.as_millis(), effort.cpu.as_millis());
     println!(
         "planned with {plan} ms of CPU; {} replicas moved in {} looks of {all} ms together",
-        effort.replicas_placed, effort.looks
+        effort.replicas_placed, effort.passes
     );
 }

@@ -2,7 +2,7 @@
 
 use super::super::*;
 use super::world::World;
-use super::{calm, join};
+use super::{join, stable};
 use crate::events::Topic;
 
 /// The nodes of a group's leader and of its other voters.
@@ -14,7 +14,7 @@ pub(super) fn nodes_of(world: &World, group: GroupId) -> (NodeId, Vec<NodeId>) {
 }
 
 pub(super) fn steady(seed: u64, nodes: u64) -> World {
-    let mut world = calm(seed, nodes);
+    let mut world = stable(seed, nodes);
     world.elastic.is_steady = true;
     world.run(20);
     world

@@ -5,11 +5,11 @@ use std::format;
 use super::super::health::Verdict;
 use super::super::*;
 use super::world::World;
-use super::{calm, join};
+use super::{join, stable};
 
 /// A cluster with a voter of every group on every node, of which those in `dead` are past `dead_after`.
 fn with_dead(nodes: u64, dead: &[u64]) -> World {
-    let mut world = calm(nodes, nodes);
+    let mut world = stable(nodes, nodes);
     world.set("replicas", nodes);
     world.set("dead_after", "30s");
     assert_eq!(world.settle(), Ok(()));
@@ -98,7 +98,7 @@ fn a_drain_waits_when_its_replacement_dies() {
 
 #[test]
 fn a_drain_that_must_wait_for_a_dead_node_is_accepted_with_a_warning() {
-    let mut world = calm(1, 6);
+    let mut world = stable(1, 6);
     world.set("dead_after", "30s");
     world.down.insert(NodeId(2), u64::MAX);
     world.run(200);
@@ -126,7 +126,7 @@ fn removing_a_dead_one_of_three_warns_and_status_names_the_last_voter() {
 
 #[test]
 fn the_master_group_shrinks_when_its_dead_member_is_removed() {
-    let mut world = calm(1, 5);
+    let mut world = stable(1, 5);
     world.set("dead_after", "30s");
     world.down.insert(NodeId(2), u64::MAX);
     assert_eq!(world.settle(), Ok(()));
@@ -141,7 +141,7 @@ fn quorums_count_neither_dead_voters_nor_learners() {
     for (mut world, expected) in [
         (with_dead(3, &[]), (3, 2)),
         (with_dead(5, &[5]), (4, 3)),
-        (calm(2, 2), (1, 1)),
+        (stable(2, 2), (1, 1)),
     ] {
         world.run(20);
         let quorums = world.controller.quorums(world.now().mono, &world.state);

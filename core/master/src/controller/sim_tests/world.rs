@@ -6,13 +6,13 @@ use std::string::{String, ToString};
 use polyfs_schema::ids::{BootNumber, ClusterId, StoreId};
 use polyfs_schema::place::Ino;
 
-use super::super::survey::{copies, seats};
+use super::super::survey::{target_replica_count, target_voter_count};
 use super::super::*;
 use super::elastic::{Content, Elastic};
 use crate::join::Rng;
-use crate::state::Founder;
+use crate::state::BootstrapNode;
 
-pub(super) const CALM: u64 = 2500;
+pub(super) const FAULTS_END: u64 = 2500;
 pub(super) const END: u64 = 6000;
 pub(super) const STEP: Duration = Duration::from_secs(2);
 
@@ -44,7 +44,7 @@ impl Group {
 }
 
 pub(super) struct World {
-    pub(super) draw: Rng,
+    pub(super) rng: Rng,
     pub(super) step: u64,
     pub(super) state: MasterState,
     pub(super) controller: Controller,
@@ -69,7 +69,7 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn new(seed: u64) -> Self {
-        let founder = Founder {
+        let first_node = BootstrapNode {
             store: StoreId(1),
             boot: BootNumber(1),
             process: 0,
@@ -77,7 +77,7 @@ impl World {
             zone: String::new(),
             capacity: 1,
         };
-        let state = MasterState::found(ClusterId(1), founder, Ino(1));
+        let state = MasterState::found(ClusterId(1), first_node, Ino(1));
         let (mut groups, mut created) = (BTreeMap::new(), BTreeMap::new());
         for (id, group) in &state.groups {
             let replica = *group.replicas.keys().next().expect("one replica");
@@ -95,7 +95,7 @@ impl World {
             );
         }
         Self {
-            draw: Rng::new(seed),
+            rng: Rng::new(seed),
             step: 0,
             state,
             controller: Controller::new(Now::default()),
@@ -149,10 +149,10 @@ impl World {
 
     fn faults(&mut self) {
         let nodes = self.state.nodes.len() as u64;
-        let pick = NodeId(1 + self.draw.below(nodes));
-        match self.draw.below(300) {
+        let pick = NodeId(1 + self.rng.below(nodes));
+        match self.rng.below(300) {
             0..=2 if nodes < 7 => {
-                let zone = format!("z{}", self.draw.below(3));
+                let zone = format!("z{}", self.rng.below(3));
                 self.state.apply(Entry::Join {
                     store: StoreId(u128::from(nodes) + 1),
                     boot: BootNumber(1),
@@ -163,11 +163,11 @@ impl World {
                 });
             }
             3..=5 => {
-                let until = self.step + self.draw.below(40);
+                let until = self.step + self.rng.below(40);
                 self.down.entry(pick).or_insert(until);
             }
             6 if self.usable().len() > 1 => {
-                let draining = self.draw.below(2) == 0;
+                let draining = self.rng.below(2) == 0;
                 self.state.apply(Entry::SetDraining {
                     node: pick,
                     draining,
@@ -183,7 +183,7 @@ impl World {
             }
             // One replica, while all others of its group live.
             11..=13 if self.down.is_empty() && self.at_goal().is_ok() => {
-                let pick = self.draw.below(self.created.len() as u64);
+                let pick = self.rng.below(self.created.len() as u64);
                 let pick = usize::try_from(pick).expect("small");
                 let (replica, (group, _)) =
                     self.created.iter().nth(pick).expect("below the length");
@@ -196,9 +196,9 @@ impl World {
             // The disk under a node fails a sync; however many have.
             14..=16 => self.poison(pick),
             17..=19 => {
-                let nth = usize::try_from(self.draw.below(self.groups.len() as u64));
+                let nth = usize::try_from(self.rng.below(self.groups.len() as u64));
                 let group = self.groups.keys().nth(nth.expect("small")).copied();
-                let until = self.step + self.draw.below(120);
+                let until = self.step + self.rng.below(120);
                 self.depose(group.expect("below the length"), until);
             }
             8..=10 => self.controller = Controller::new(self.now()),
@@ -265,8 +265,8 @@ impl World {
 
     pub(super) fn step(&mut self) {
         self.step += 1;
-        let mourning = self.down.values().any(|until| *until == u64::MAX);
-        if self.step < CALM && !(mourning && self.at_goal().is_err()) {
+        let has_dead_node = self.down.values().any(|until| *until == u64::MAX);
+        if self.step < FAULTS_END && !(has_dead_node && self.at_goal().is_err()) {
             self.faults();
             self.elastic_faults();
         }
@@ -278,7 +278,7 @@ impl World {
         while let Some(entry) = self.late.first_entry().filter(|e| e.key().0 <= step) {
             match entry.remove() {
                 Output::Propose(entry) => self.commit(entry),
-                Output::Direct(node, directive) => self.obey(node, directive),
+                Output::Direct(node, directive) => self.execute(node, directive),
             }
         }
     }
@@ -289,13 +289,13 @@ impl World {
             let alive = self.has_majority(&voters);
             let ups: BTreeSet<_> = self.groups[&id].members.keys().copied().collect();
             let ups: BTreeSet<_> = ups.into_iter().filter(|r| self.up(*r)).collect();
-            let grown = self.draw.below(5);
-            let pick = self.draw.below(8);
+            let grown = self.rng.below(5);
+            let pick = self.rng.below(8);
             let group = self.groups.get_mut(&id).expect("there");
             let leads = |r: ReplicaId| alive && ups.contains(&r) && voters.contains(&r);
             if !group.leader.is_some_and(leads) || pick == 0 && !self.elastic.is_steady {
-                let heir = voters.iter().copied().filter(|v| leads(*v));
-                group.leader = heir.max_by_key(|v| (group.members[v].1, v.0 ^ pick));
+                let target = voters.iter().copied().filter(|v| leads(*v));
+                group.leader = target.max_by_key(|v| (group.members[v].1, v.0 ^ pick));
                 group.term += 1;
             }
             if group.leader.is_some() {
@@ -314,7 +314,7 @@ impl World {
     pub(super) fn report(&mut self) {
         let nodes: Vec<NodeId> = self.state.nodes.keys().copied().collect();
         for node in nodes {
-            if self.down.contains_key(&node) || self.draw.below(10) == 0 {
+            if self.down.contains_key(&node) || self.rng.below(10) == 0 {
                 continue;
             }
             let here = self.created.iter().filter(|(_, (_, at))| *at == node);
@@ -347,16 +347,16 @@ impl World {
             while let Some(output) = self.controller.poll_output() {
                 self.check_decision(&output);
                 self.check_voters_are_kept(&output);
-                if self.draw.below(10) > 0 {
+                if self.rng.below(10) > 0 {
                     self.numbers += 1;
-                    let at = self.step + self.draw.below(4) + self.straggles();
+                    let at = self.step + self.rng.below(4) + self.extra_delay();
                     self.late.insert((at, self.numbers), output);
                 }
             }
         }
     }
 
-    fn obey(&mut self, node: NodeId, directive: Directive) {
+    fn execute(&mut self, node: NodeId, directive: Directive) {
         if self.down.contains_key(&node) {
             return;
         }
@@ -368,17 +368,17 @@ impl World {
             Directive::CreateReplica { group, replica } => {
                 let placed = self.state.groups[&group].replicas.contains_key(&replica);
                 // A node refuses what the master no longer has placed: it asks when it starts the replica.
-                if self.elastic.unborn.contains(&replica)
+                if self.elastic.missing_children.contains(&replica)
                     && self.groups[&group].members.contains_key(&replica)
                 {
                     self.broken = Some(format!(
-                        "{replica} of {group} is created, and may yet be born"
+                        "{replica} of {group} is created although a split may still create it"
                     ));
                 }
                 if placed && !self.lost.contains(&replica) {
-                    self.make_way(group, node, replica);
+                    self.destroy_suspect_predecessor(group, node, replica);
                     // A birth that comes now finds it there, and gives way.
-                    self.elastic.unborn.remove(&replica);
+                    self.elastic.missing_children.remove(&replica);
                     self.created.insert(replica, (group, node));
                 }
             }
@@ -428,7 +428,7 @@ impl World {
                 ..
             } if leads(self, group) => self.split(group, epoch, births),
             Directive::CreateUnborn { group, replica, .. } => {
-                self.create_unborn(node, group, replica)
+                self.create_missing_children(node, group, replica)
             }
             Directive::AddLearner { .. }
             | Directive::Split { .. }
@@ -452,7 +452,7 @@ impl World {
     }
 
     /// A suspect replica ends when its node is told to hold another of its group. Nobody who is alive is outvoted by that.
-    fn make_way(&mut self, group: GroupId, node: NodeId, next: ReplicaId) {
+    fn destroy_suspect_predecessor(&mut self, group: GroupId, node: NodeId, next: ReplicaId) {
         let old = self.created.iter().find(|(replica, (of, at))| {
             (*of, *at) == (group, node) && **replica < next && self.suspect.contains(replica)
         });
@@ -528,7 +528,10 @@ impl World {
             }
             let goal = self.goal(*id);
             let on_usable = placed.values().all(|placed| usable.contains(&placed.node));
-            let (seats, copies) = (seats(goal, usable.len()), copies(goal, usable.len()));
+            let (seats, copies) = (
+                target_voter_count(goal, usable.len()),
+                target_replica_count(goal, usable.len()),
+            );
             let recorded: BTreeSet<ReplicaId> = placed
                 .iter()
                 .filter(|(_, r)| r.role == Role::Voter)

@@ -71,7 +71,7 @@ pub(super) fn measure(cluster: &mut Cluster) {
 fn heartbeats(cluster: &mut Cluster, old: &MasterState) {
     let (now, state, controller) = (cluster.now, &cluster.state, &mut cluster.controller);
     let reports: Vec<NodeReport> = controller
-        .heard
+        .heartbeats
         .iter()
         .map(|(node, (_, it))| NodeReport {
             node: *node,
@@ -130,7 +130,7 @@ fn heartbeats(cluster: &mut Cluster, old: &MasterState) {
 fn whole_state(cluster: &mut Cluster) {
     let (now, state, controller) = (cluster.now.mono, &cluster.state, &mut cluster.controller);
     cost("controller pass at rest", |_| {
-        controller.look(now, state);
+        controller.run_pass(now, state);
         0
     });
     let store = |state: &MasterState| state.pieces().map(|it| it.to_stored()).collect::<Vec<_>>();

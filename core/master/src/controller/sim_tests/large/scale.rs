@@ -113,7 +113,7 @@ fn join_and_die(nodes: u64) {
 
 #[test]
 #[ignore = "minutes; cargo xtask nightly scale runs it"]
-fn ten_thousand_nodes_stay_level_and_apart() {
+fn ten_thousand_nodes_stay_balanced_across_zones() {
     let nodes: u64 =
         std::env::var("POLYFS_NODES").map_or(10_000, |it| it.parse().expect("a number"));
     assert!(

@@ -10,7 +10,7 @@ use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::messages::{AdminRefusal, RefusalReason};
 use polyfs_schema::time::Instant;
 
-use super::survey::{Held, Seen, Survey, copies, seats};
+use super::survey::{GroupSurvey, ReplicaSurvey, Survey, target_replica_count, target_voter_count};
 use super::{Controller, Liveness, abridged};
 use crate::entry::{Entry, Role};
 use crate::operator::Order;
@@ -72,7 +72,10 @@ impl Controller {
                 warning =
                     awaited.map(|(groups, nodes)| RefusalReason::NoReplacement { groups, nodes });
                 let others_min = if *force { 1 } else { survey.settings.replicas };
-                let (node, others_min) = (*node, u8::try_from(others_min).expect("a few"));
+                let (node, others_min) = (
+                    *node,
+                    u8::try_from(others_min).expect("the count has a small bound"),
+                );
                 (
                     Entry::Drain { node, others_min },
                     survey.lost_by_drain(node)?,
@@ -120,20 +123,20 @@ impl Survey<'_> {
         let mut losses = Vec::from_iter(self.too_few_without(node));
         let mut layout = self.layout();
         layout.rules.pace = usize::MAX;
-        let mut homeless = Vec::new();
-        for (load, seen) in self.groups.iter().enumerate() {
-            let is_there = seen.held.iter().any(|held| held.node == node);
+        let mut unplaceable = Vec::new();
+        for (load, info) in self.groups.iter().enumerate() {
+            let has_replica = info.replicas.iter().any(|held| held.node == node);
             // A voter that waits for a dead node only causes a warning.
-            let placeable = copies(self.goal(seen.id), self.usable);
-            if is_there && seen.leader.is_some() && seen.staying() < placeable {
+            let placeable = target_replica_count(self.goal(info.id), self.usable);
+            if has_replica && info.leader.is_some() && info.staying() < placeable {
                 match layout.pick(load, None) {
                     Some(to) => layout.add(load, to),
-                    None => homeless.push(seen.id),
+                    None => unplaceable.push(info.id),
                 }
             }
         }
-        if !homeless.is_empty() {
-            let groups = abridged(homeless);
+        if !unplaceable.is_empty() {
+            let groups = abridged(unplaceable);
             losses.push(RefusalReason::NoSpace { groups, node });
         }
         Ok(losses)
@@ -141,8 +144,8 @@ impl Survey<'_> {
 
     /// What follows if the other nodes are fewer than the copies.
     fn too_few_without(&self, node: NodeId) -> Option<RefusalReason> {
-        let others = self.nodes.iter().filter(|seen| seen.id != node);
-        let others = others.filter(|seen| seen.is_usable).count();
+        let others = self.nodes.iter().filter(|info| info.id != node);
+        let others = others.filter(|info| info.is_usable).count();
         let replicas = self.settings.replicas;
         (others < replicas).then_some(match others {
             ..3 => RefusalReason::NoRedundancy {
@@ -161,7 +164,9 @@ impl Survey<'_> {
     /// A warning if removing a dead node leaves groups with fewer voters than the setting `replicas`.
     fn shrinks_without_dead(&self, node: NodeId) -> Option<RefusalReason> {
         let removed = &self.nodes[self.site(node)?];
-        let shrinks = |seen: &Seen<'_>| seen.seats > seats(self.goal(seen.id), self.enrolled - 1);
+        let shrinks = |info: &GroupSurvey<'_>| {
+            info.target_voters > target_voter_count(self.goal(info.id), self.enrolled - 1)
+        };
         let warns = removed.is_enrolled && !removed.is_usable && self.groups.iter().any(shrinks);
         self.too_few_without(node).filter(|_| warns)
     }
@@ -170,8 +175,9 @@ impl Survey<'_> {
         if self.state.nodes.len() == 1 {
             return Err(RefusalReason::OnlyNode { node });
         }
-        let is_there = |seen: &&Seen<'_>| seen.held.iter().any(|held| held.node == node);
-        let there: Vec<&Seen<'_>> = self.groups.iter().filter(is_there).collect();
+        let has_replica =
+            |info: &&GroupSurvey<'_>| info.replicas.iter().any(|held| held.node == node);
+        let there: Vec<&GroupSurvey<'_>> = self.groups.iter().filter(has_replica).collect();
         let mut losses = Vec::new();
         if !there.is_empty() && self.controller.liveness(self.now, node) == Liveness::Alive {
             let count = there.len();
@@ -182,10 +188,10 @@ impl Survey<'_> {
             .site(node)
             .is_some_and(|site| self.nodes[site].is_usable);
         losses.extend(self.too_few_without(node).filter(|_| is_counted));
-        let needy = there.iter().filter(|seen| seen.needs(node));
-        let needy: Vec<GroupId> = needy.map(|seen| seen.id).collect();
-        if let Some(first) = needy.first().copied() {
-            let groups = abridged(needy);
+        let dependent = there.iter().filter(|info| info.needs(node));
+        let dependent: Vec<GroupId> = dependent.map(|info| info.id).collect();
+        if let Some(first) = dependent.first().copied() {
+            let groups = abridged(dependent);
             losses.push(match first == GroupId::MASTER {
                 true => RefusalReason::LosesMasterQuorum { node, groups },
                 false => RefusalReason::LosesQuorum { node, groups },
@@ -195,14 +201,14 @@ impl Survey<'_> {
     }
 }
 
-impl Seen<'_> {
+impl GroupSurvey<'_> {
     /// Whether a node has a vote, and the living voters on the others are no majority.
     fn needs(&self, node: NodeId) -> bool {
-        let votes = |held: &&Held<'_>| match self.leader {
+        let votes = |held: &&ReplicaSurvey<'_>| match self.leader {
             Some(_) => held.votes(),
             None => held.role == Role::Voter,
         };
-        let voters = || self.held.iter().filter(votes);
+        let voters = || self.replicas.iter().filter(votes);
         let all = self
             .leader
             .map_or(voters().count(), |leader| leader.voter_count());

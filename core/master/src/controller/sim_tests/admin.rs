@@ -59,7 +59,7 @@ impl World {
 }
 
 #[track_caller]
-fn says(text: Option<String>, what: &str) {
+fn assert_contains(text: Option<String>, what: &str) {
     assert!(
         text.as_ref().is_some_and(|text| text.contains(what)),
         "{text:?}"
@@ -69,10 +69,10 @@ fn says(text: Option<String>, what: &str) {
 #[test]
 fn a_node_is_drained_and_then_removed() {
     let mut world = filled(1, 4, 4);
-    says(world.remove(2, false).err(), "drain it first");
-    says(world.drain(9, false).err(), "no node n9");
+    assert_contains(world.remove(2, false).err(), "drain it first");
+    assert_contains(world.drain(9, false).err(), "no node n9");
     assert_eq!(world.drain(2, false), Ok(String::new()));
-    says(
+    assert_contains(
         world.drain(3, false).err(),
         "only 2 usable nodes remain for 3 copies",
     );
@@ -84,7 +84,7 @@ fn a_node_is_drained_and_then_removed() {
         shown |= drained.any(|line| line.from == Some(NodeId(2)) && line.bytes_left > 0);
         assert!(world.step < 2 * super::END, "it ends");
     }
-    assert!(shown, "status tells of it");
+    assert!(shown, "the status reports it");
     let line = &world.status().nodes[1];
     assert_eq!(
         (line.state, line.replicas, line.leaders),
@@ -94,24 +94,24 @@ fn a_node_is_drained_and_then_removed() {
     assert_eq!(world.remove(2, false), Ok(String::new()), "a repeat");
     let status = world.status();
     assert_eq!((status.health, status.nodes.len()), (Verdict::Ok, 3));
-    says(world.drain(3, true).ok(), "only 2 usable nodes");
+    assert_contains(world.drain(3, true).ok(), "only 2 usable nodes");
     assert!(world.state.nodes[&NodeId(3)].draining);
 }
 
 #[test]
-fn a_drain_is_refused_when_the_others_have_no_room() {
+fn a_drain_is_refused_when_the_others_have_no_free_space() {
     let mut world = filled(2, 4, 4);
     let used = world.vitals(NodeId(3)).used_bytes;
     world.elastic.capacities.insert(NodeId(3), used + used / 8);
-    says(world.drain(2, false).err(), "has room for g");
+    assert_contains(world.drain(2, false).err(), "has room for g");
 }
 
 #[test]
-fn a_silent_node_that_is_removed_is_replaced_at_once_unless_it_is_needed() {
+fn a_removed_unreachable_node_is_replaced_at_once_unless_it_is_needed() {
     let mut world = filled(3, 5, 4);
     world.kill(2);
     world.kill(3);
-    says(world.remove(2, false).err(), "no living majority");
+    assert_contains(world.remove(2, false).err(), "no living majority");
     world.down.remove(&NodeId(3));
     (0..4).for_each(|_| world.step());
     assert_eq!(world.remove(2, false), Ok(String::new()));
@@ -123,16 +123,16 @@ fn a_silent_node_that_is_removed_is_replaced_at_once_unless_it_is_needed() {
 
 /// It may come back, and two nodes have one vote between them.
 #[test]
-fn a_silent_one_of_three_is_removed_only_when_another_has_joined() {
+fn an_unreachable_one_of_three_is_removed_only_when_another_has_joined() {
     let mut world = filled(3, 3, 4);
     world.kill(2);
-    says(world.remove(2, false).err(), "only 2 usable nodes remain");
+    assert_contains(world.remove(2, false).err(), "only 2 usable nodes remain");
     super::join(&mut world, 4);
     assert_eq!(world.remove(2, false), Ok(String::new()));
 }
 
 #[test]
-fn a_dead_node_that_holds_nothing_is_shown_and_degrades_nothing_under_the_next_master_too() {
+fn an_empty_dead_node_is_listed_but_does_not_degrade_even_after_a_failover() {
     let mut world = filled(4, 4, 2);
     world.set("dead_after", "20s");
     world.kill(2);
@@ -148,16 +148,16 @@ fn a_dead_node_that_holds_nothing_is_shown_and_degrades_nothing_under_the_next_m
     assert_eq!(world.settle(), Ok(()));
     assert!(world.unevenness() <= 10, "it is used again");
     let events = world.state.events.values();
-    let told: Vec<&str> = events
+    let reported: Vec<&str> = events
         .map(|event| &event.what[..])
         .filter(|what| what.starts_with("n2 "))
         .collect();
-    assert_eq!(told, ["n2 is given up for dead", "n2 is back"]);
+    assert_eq!(reported, ["n2 is given up for dead", "n2 is back"]);
 }
 
 /// A drain right after a join was refused, for the newcomer had no room as far as anybody knew.
 #[test]
-fn orders_wait_for_the_first_word_of_who_has_joined_but_not_for_ever() {
+fn admin_commands_wait_briefly_for_a_new_nodes_first_heartbeat() {
     let mut world = filled(1, 3, 4);
     let can_judge = |world: &World| world.controller.can_judge(world.now().mono, &world.state);
     world.status();
