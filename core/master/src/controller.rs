@@ -1,15 +1,15 @@
-//! The controller: what the master does so that every group has its replicas (DESIGN section 4, P2).
+//! The controller decides how each group reaches its target replicas (P2).
 //!
-//! Owns liveness by reports and the decision of the next step for each group. All progress is derived from the
-//! replicated state and the reports, so the next leader goes on where this one stopped. Deliberately carries nothing
-//! out: proposals go to group 0, directives to nodes, and both may be lost or come twice.
+//! It tracks liveness by heartbeats and chooses each group's next step. All progress follows from the replicated state and the
+//! heartbeats, so a new master continues where the last one stopped. It performs no I/O: it outputs proposals for the master
+//! group and directives for nodes, and both may be lost or duplicated.
 //!
-//! One primitive grows, shrinks and repairs: place a replica (proposal), create it and add it as a learner
-//! (directives), and when it has caught up change the voters to the wanted set in one joint change (directive); what is
-//! no member any more is unplaced (proposal) and destroyed (directive). A move is the same, with a replica marked as
-//! leaving.
+//! Growing, shrinking and repairing use the same steps. A replica is placed (a proposal), then created and added as a learner
+//! (directives). Once it has caught up, one joint change makes the wanted set the voters. A former member is unplaced (a
+//! proposal) and destroyed (a directive). A move also marks one replica as leaving.
 //!
-//! A look is one `survey` of everything, about linear in the number of replicas, and then what `decide` makes of it.
+//! Each pass builds a `survey` of the cluster, in time about linear in the number of replicas, and `decide` turns it into
+//! outputs.
 
 mod absences;
 mod admin;
@@ -54,29 +54,29 @@ use super::entry::Entry;
 use super::state::MasterState;
 pub use polyfs_schema::heartbeat::CATCH_UP_ENTRIES;
 
-/// A node heard within this is alive: it may get replicas and votes.
+/// A node with a heartbeat this recent is alive: it may get replicas and votes.
 pub const ALIVE_WITHIN: Duration = Duration::from_secs(5);
-/// How often the controller looks at everything, and repeats what seems not to have arrived.
+/// The time between two passes. Each pass repeats the outputs that have had no effect yet.
 pub const PASS_INTERVAL: Duration = Duration::from_secs(1);
-/// A member that its own node, which is heard, does not report for this long is lost: retired (P1). One that it reports
-/// as suspect for this long counts as lost where the others can do without it (P10).
+/// A member is lost once its live node has not reported it for this long (P1). So is one that has been suspect for this long,
+/// if its group has a quorum without it (P10).
 pub const LOST_AFTER: Duration = Duration::from_secs(30);
-/// Groups, nodes or mounts that one message lists.
+/// The most groups, nodes or mounts that one message lists.
 const NAMED_MAX: usize = 8;
 
 /// The former name of [`PASS_INTERVAL`].
 pub use self::PASS_INTERVAL as LOOK_EVERY;
 
-/// What happens to the controller.
+/// An input of the controller.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// Time passed, or the state changed.
     Tick,
-    /// What a node says of itself; before its report.
+    /// The node-level figures of a heartbeat. They precede its report.
     Vitals(NodeId, Vitals),
     /// A node's heartbeat.
     Report(NodeReport),
-    /// Some mount has missed a renewal; said again and again until its session is over.
+    /// A mount has missed a renewal. Repeated until its session ends.
     MountOverdue,
     /// The terms of a node's replicas; before its report. Nodes send them from feature level 3 on.
     Terms(NodeId, ReplicaTerms),
@@ -88,28 +88,28 @@ pub enum Input {
     SlowUplink(NodeId, u64),
 }
 
-/// What the controller wants. Either may be lost; it comes again while it is still needed.
+/// An output of the controller. It may be lost, and is repeated while it is needed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Output {
-    /// Propose to group 0.
+    /// Propose an entry to the master group.
     Propose(Entry),
-    /// Tell a node.
+    /// Send a directive to a node.
     Direct(NodeId, Directive),
 }
 
-/// The machine of one term of one master.
+/// The controller of one master, for one term.
 pub struct Controller {
     since: Instant,
     next_pass: Instant,
     passes: usize,
-    /// When each node reported last, and what, sorted by groups.
+    /// The time of each node's last heartbeat, and its replicas sorted by group.
     heartbeats: BTreeMap<NodeId, (Instant, Vec<ReplicaReport>)>,
-    /// The nodes that have not reported yet, and since when they are known to this master.
+    /// The nodes without a heartbeat so far, and when this master first knew of them.
     unreported: BTreeMap<NodeId, Instant>,
     vitals: BTreeMap<NodeId, Vitals>,
-    /// Who said in its last report that it leads what.
+    /// The groups that each node led in its last heartbeat.
     claims: BTreeSet<(GroupId, NodeId)>,
-    /// The highest in which each group was said to be led.
+    /// The highest term in which each group has reported a leader.
     terms: BTreeMap<GroupId, u64>,
     /// From each node's last heartbeat.
     replica_terms: BTreeMap<NodeId, ReplicaTerms>,
@@ -117,50 +117,50 @@ pub struct Controller {
     mounts: mounts::Mounts,
     uplinks: uplinks::Uplinks,
     absences: absences::PendingAbsences,
-    /// The last that was heard of each region's size: a new leader takes a while to weigh it.
+    /// Each region's last reported size. A new leader takes a while to measure it.
     weights: BTreeMap<GroupId, Weight>,
-    /// Reported since the last look, and not in the state.
+    /// Splits that were reported since the last pass and are not in the state.
     splits: BTreeMap<GroupId, Split>,
-    /// Placed replicas that their nodes do not report, or report as suspect, and since when.
+    /// Placed replicas that are missing or suspect, and since when.
     faults: BTreeMap<ReplicaId, (ReplicaFault, Instant)>,
-    /// Replicas that are being filled: since when that is known, and how many bytes they had then.
+    /// Replicas that are receiving a snapshot: when that was first reported, and the bytes received by then.
     receiving: BTreeMap<ReplicaId, (Instant, u64)>,
-    /// Leaders that were told lately to hand over: when, and to which node.
+    /// Recent requests to transfer leadership: their time and target.
     transferred: BTreeMap<GroupId, (Instant, NodeId)>,
-    /// The groups of which it was heard lately that they have a new leader, or are the pieces of a split, and when.
+    /// The groups that have recently got a new leader or been split, and when.
     newly_led: BTreeMap<GroupId, Instant>,
-    /// When it was heard last that some group has a leader that nobody has asked for: this master is one.
+    /// When a group last got a leader other than by a requested transfer. This master's own election counts.
     last_election: Instant,
     overdue: leaders::OverduePeriod,
-    /// The setting, as of the last look.
+    /// The setting, as of the last pass.
     dead_after: Duration,
-    /// The nodes that the state has as dead or removed, as of the last look.
+    /// The nodes that are marked dead or removed, as of the last pass.
     dead_or_removed: BTreeSet<NodeId>,
     outputs: VecDeque<Output>,
 }
 
-/// What is wrong with a replica whose node is there.
+/// A fault of a replica on a live node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ReplicaFault {
-    /// It is not there: retired.
+    /// Its node does not report it, because it was retired.
     Missing,
-    /// It serves, from a disk that failed a sync.
+    /// It serves requests from a disk that failed a sync.
     Suspect,
 }
 
-/// How alive a node is, by its heartbeats.
+/// A node's liveness, according to its heartbeats.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Liveness {
-    /// Heard lately.
+    /// It has sent a heartbeat recently.
     Alive,
-    /// Not heard lately, or not since this master leads.
+    /// It has sent no heartbeat recently, or none to this master.
     Silent,
-    /// Unheard for `dead_after`, or removed: its replicas are replaced as far as other nodes can take them.
+    /// It has been unreachable for `dead_after`, or was removed. Its replicas are replaced if other nodes can take them.
     Dead,
 }
 
 impl Controller {
-    /// A new master's: it has heard nobody and counts every silence from now.
+    /// Creates the controller of a new master. It measures the time without a heartbeat from `now`.
     #[must_use]
     pub const fn new(now: Now) -> Self {
         Self {
@@ -191,7 +191,7 @@ impl Controller {
         }
     }
 
-    /// One input, with the state as applied; then drain [`Self::poll_output`].
+    /// Handles one input against the applied state. Drain [`Self::poll_output`] afterwards.
     pub fn handle_input(&mut self, now: Now, state: &MasterState, input: Input) {
         match input {
             Input::Tick => {}
@@ -256,7 +256,7 @@ impl Controller {
                 let children = split.cuts.iter().map(|(_, birth)| birth.group);
                 self.newly_led
                     .extend(children.chain([held.group]).map(|group| (group, now)));
-                // Before the next look: other regions find the new ones through the master's map.
+                // This cannot wait for the next pass: other regions find the children through the master's map.
                 let (group, split) = (held.group, split.clone());
                 self.outputs
                     .push_back(Output::Propose(Entry::Split { group, split }));
@@ -265,7 +265,7 @@ impl Controller {
         self.heartbeats.insert(node, (now, replicas));
     }
 
-    /// Before the claims of this report are written down.
+    /// Must run before this report's claims are recorded.
     fn note_new_leaders(&mut self, now: Instant, node: NodeId, replicas: &[ReplicaReport]) {
         for held in replicas.iter().filter(|_| !planted!("elected_hands_over")) {
             let is_new = |_: &&LeaderReport| !self.claims.contains(&(held.group, node));
@@ -275,7 +275,7 @@ impl Controller {
             self.newly_led.insert(held.group, now);
             self.transfers.leader_changed(held.group, node);
             let target = self.transferred.get(&held.group).map(|(_, target)| *target);
-            // The first term is that of a birth.
+            // A split's child has its first leader without an election.
             if target != Some(node) && leader.term > 1 {
                 self.last_election = now;
             }
@@ -319,18 +319,18 @@ impl Controller {
         self.outputs.extend(self.raise(now, state));
     }
 
-    /// The next thing to do. What was not fetched before the next look is decided anew.
+    /// The next output. The next pass discards those that were not fetched.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
-    /// When to tick at the latest, and why.
+    /// The deadline for the next tick, and its purpose.
     #[must_use]
     pub const fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         Some((self.next_pass, "run the next pass"))
     }
 
-    /// How alive a node is.
+    /// A node's liveness.
     #[must_use]
     pub fn liveness(&self, now: Instant, node: NodeId) -> Liveness {
         let silence = self.silence(now, node);
@@ -343,7 +343,7 @@ impl Controller {
         }
     }
 
-    /// For how long a node has not been heard, by this master and since it joined.
+    /// The time since a node's last heartbeat, or since this master first knew of it.
     fn silence(&self, now: Instant, node: NodeId) -> Duration {
         let heartbeats = self.heartbeats.get(&node).map(|(at, _)| at);
         let since = heartbeats.or_else(|| self.unreported.get(&node));
@@ -377,7 +377,7 @@ impl Controller {
         notes
     }
 
-    /// What each node said last of itself.
+    /// The figures in each node's last heartbeat.
     #[must_use]
     pub const fn vitals(&self) -> &BTreeMap<NodeId, Vitals> {
         &self.vitals
@@ -395,8 +395,8 @@ impl Controller {
             .fold(0, u64::saturating_add)
     }
 
-    /// The fresh report of a group's leader, of the highest term that was ever heard: one that was deposed knows nothing of
-    /// the members that came after it, also when its successor has died.
+    /// The recent report of a group's leader, if it has the highest term ever reported. A deposed leader does not know the
+    /// members that were added after it, so it is ignored even if its successor has died.
     #[must_use]
     pub fn leader(
         &self,
@@ -422,13 +422,13 @@ fn abridged<T>(items: Vec<T>) -> List<T> {
     List::abridged(items, NAMED_MAX)
 }
 
-/// The groups that are led by these.
+/// The groups that these replicas lead.
 fn led(replicas: &[ReplicaReport]) -> impl Iterator<Item = GroupId> {
     let leaders = replicas.iter().filter(|held| held.leader.is_some());
     leaders.map(|held| held.group)
 }
 
-/// Those of one group, out of reports that are sorted by groups.
+/// The reports of one group. `replicas` must be sorted by group.
 fn of_group(replicas: &[ReplicaReport], group: GroupId) -> &[ReplicaReport] {
     let rest = &replicas[replicas.partition_point(|held| held.group < group)..];
     &rest[..rest.iter().take_while(|held| held.group == group).count()]

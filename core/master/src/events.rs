@@ -1,19 +1,18 @@
-//! What the master did, and why: the last of it, in plain words.
+//! The master's event log: a bounded ring of its recent actions and their causes.
 //!
-//! Owns the ring and its bound, and that what happens many times in a minute is told once. It is part of the replicated
-//! state, so the next master knows it too. Deliberately is read by no decision.
+//! It is part of the replicated state, so it survives a failover. No decision depends on it.
 
 use alloc::collections::BTreeMap;
 use core::time::Duration;
 
 pub use polyfs_schema::admin::{Event, Topic};
 
-/// So many events are kept.
+/// The number of events that are kept.
 pub const EVENTS_MAX: usize = 200;
-/// What happens again for the same reason within this is counted, not told.
+/// A frequent event with the same topic and cause within this time is counted instead of recorded.
 const COALESCE_WINDOW: Duration = Duration::from_secs(60);
 
-/// Adds an event to the ring, whose keys rise.
+/// Appends an event to the ring, which is keyed by sequence number.
 pub(super) fn record(ring: &mut BTreeMap<u64, Event>, event: Event) {
     let is_frequent = !matches!(event.topic, Topic::Node | Topic::Operator);
     let latest = ring.values_mut().rev();

@@ -1,7 +1,7 @@
-//! The replicated state of group 0: who is there, which regions exist, who mounts what.
+//! The replicated state of the master group: nodes, regions, volumes and sessions.
 //!
-//! Owns [`MasterState`] and what each [`Entry`] does to it: a pure function, the same on every replica. Stored and
-//! sent as pieces, one per thing ([`Piece`]). Deliberately knows no liveness: heartbeats are not replicated.
+//! Applying an [`Entry`] to the [`MasterState`] is deterministic. The state is stored and sent as one [`Piece`] per record.
+//! Heartbeats are not replicated.
 
 mod clones;
 mod groups;
@@ -43,21 +43,21 @@ use crate::volume::Catalog;
 
 /// The longest name, address, zone or setting, in bytes.
 pub const TEXT_BYTES_MAX: usize = 512;
-/// Nodes, volumes, sessions and settings, each.
+/// The most entries in each of the tables of nodes, volumes, sessions and settings.
 pub const TABLE_MAX: usize = 65_536;
 /// A node with this many recent absences is often away.
 pub const OFTEN_AWAY_ABSENCES: usize = 3;
 
-/// The whole state.
+/// The replicated state of the master group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MasterState {
-    /// What is one of its kind.
+    /// The cluster ID, ID counters and other singletons.
     pub header: Header,
-    /// What the cluster may use. Beside the header, whose stored form has no room for it.
+    /// The feature level. It is separate because the header's stored format has no field for it.
     pub level: Level,
     /// All nodes that joined and were not removed.
     pub nodes: BTreeMap<NodeId, Node>,
-    /// Group 0 and all regions.
+    /// The master group and all regions.
     pub groups: BTreeMap<GroupId, Group>,
     /// The volumes that can be mounted, by name.
     pub volumes: BTreeMap<String, Volume>,
@@ -65,42 +65,42 @@ pub struct MasterState {
     pub catalog: Catalog,
     /// The snapshots of all volumes.
     pub snapshots: SnapshotCatalog,
-    /// Alive, and over but not forgotten.
+    /// Live sessions, and ended ones that some region has yet to clean up.
     pub sessions: BTreeMap<SessionId, Session>,
-    /// By name.
+    /// The settings that were set, by name.
     pub settings: BTreeMap<String, String>,
     /// Volume tokens, by their keys.
     pub tokens: BTreeMap<PublicKey, TokenRecord>,
-    /// Moves under way: one of a group at most.
+    /// Moves in progress, at most one per group.
     pub moves: BTreeMap<GroupId, Move>,
     /// Mirrors and their locks.
     pub mirrors: MirrorTable,
-    /// Nodes that a master has given up, and none has heard since.
+    /// Nodes that were marked dead and have sent no heartbeat since.
     pub dead: BTreeSet<NodeId>,
     /// When the recent long absences of nodes ended, oldest first.
     pub absences: BTreeMap<NodeId, Vec<Timestamp>>,
-    /// Nodes that are none any more. Replicas may still be placed on them.
+    /// Removed nodes. Replicas may still be placed on them.
     pub removed: BTreeMap<NodeId, StoreId>,
-    /// What was done lately, by rising numbers.
+    /// Recent events, by sequence number.
     pub events: BTreeMap<u64, Event>,
     /// The time of the entries that are being applied, if they have one; `None` between two applies.
     applying_at: Option<Timestamp>,
 }
 
-/// The founder, as it joins its own cluster.
+/// The node that bootstraps a cluster.
 #[derive(Clone, Debug)]
 pub struct BootstrapNode {
-    /// Its store.
+    /// The ID of its data directory.
     pub store: StoreId,
-    /// This start.
+    /// The store's current boot number.
     pub boot: BootNumber,
-    /// This process.
+    /// A random process ID.
     pub process: u128,
-    /// Where it listens.
+    /// Its advertised address.
     pub address: String,
     /// Its failure domain.
     pub zone: String,
-    /// Bytes it offers.
+    /// Its capacity in bytes.
     pub capacity: u64,
 }
 
@@ -110,9 +110,9 @@ pub use self::BootstrapNode as Founder;
 pub use self::SPLIT_CHILDREN_MAX as BIRTHS_MAX;
 
 impl MasterState {
-    /// The state of a cluster that is being founded: the founder as node 1 holds the only replica of group 0 and of the
-    /// first regions, which divide the places evenly; the volume "default" has the root inode `root`. A pure function,
-    /// so that a founding resumed after a crash founds the same cluster.
+    /// The state at bootstrap. Node 1 holds the only replica of the master group and of the initial regions, which divide the
+    /// places evenly. The volume "default" has the root inode `root`. The result is deterministic, so a bootstrap that resumes
+    /// after a crash creates the same cluster.
     #[must_use]
     pub fn found(cluster: ClusterId, first_node: BootstrapNode, root: Ino) -> Self {
         let BootstrapNode {
@@ -189,7 +189,7 @@ impl MasterState {
         }
     }
 
-    /// The settings that hold.
+    /// The effective settings.
     #[must_use]
     pub fn chosen(&self) -> Settings {
         Settings::of(&self.settings)
@@ -219,8 +219,8 @@ impl MasterState {
         self.header.last_replica
     }
 
-    /// One entry, in the order of group 0's log. It has no time, and so leaves no event. What an [`Entry::All`] holds is for
-    /// [`Self::apply_all`].
+    /// Applies the next entry of the log. It has no time, so it records no event. Use [`Self::apply_all`] for the contents of
+    /// an [`Entry::All`].
     pub fn apply(&mut self, entry: Entry) -> Reply {
         let reply = self.apply_entry(entry);
         snapshots::settle(self);
@@ -230,7 +230,7 @@ impl MasterState {
         reply
     }
 
-    /// What an [`Entry::All`] holds, each by itself; the answer is that of the last.
+    /// Applies the contents of an [`Entry::All`] one by one, and returns the last result.
     pub fn apply_all(&mut self, at: Timestamp, entries: Vec<Entry>) -> Reply {
         self.applying_at = Some(at);
         let mut reply = Reply::Done;
@@ -362,7 +362,7 @@ impl MasterState {
         }
     }
 
-    /// P3: only a cluster that never had a second node, removed since or not.
+    /// P3: only a cluster that has never had a second node may dissolve.
     fn dissolve(&mut self, in_favour_of: ClusterId) -> Reply {
         if let Some(other) = self.header.dissolved {
             return Reply::Dissolved(other);
@@ -374,7 +374,8 @@ impl MasterState {
         Reply::Dissolved(in_favour_of)
     }
 
-    /// P1: the same store gets the same answer; an older start, or a second process of the same one, is a copy.
+    /// P1: a known store keeps its node ID. An older boot number, or a second process with the same one, reveals a copy of the
+    /// store.
     fn join(&mut self, new: Node) -> Reply {
         if let Some(other) = self.header.dissolved {
             return Reply::Dissolved(other);
@@ -544,7 +545,7 @@ impl MasterState {
         Reply::Done
     }
 
-    /// The lines of the region map that changed after version `since` (0: all), and the version they bring it to.
+    /// The current version of the region map, and the lines that changed after version `since`; 0 selects all.
     #[must_use]
     pub fn map_since(&self, since: u64) -> (u64, Vec<RegionLine>) {
         let changed = self
@@ -570,14 +571,14 @@ impl MasterState {
         (self.header.map_version, lines.collect())
     }
 
-    /// Where every node listens.
+    /// The advertised address of every node.
     pub fn addresses(&self) -> impl Iterator<Item = (NodeId, &str)> {
         self.nodes
             .iter()
             .map(|(id, node)| (*id, node.address.as_str()))
     }
 
-    /// The whole state, piece by piece.
+    /// The whole state as records.
     pub fn pieces(&self) -> impl Iterator<Item = Piece> + '_ {
         let header = core::iter::once(Piece::Header(self.header.clone()));
         let nodes = self.nodes.iter().map(|(id, v)| Piece::Node(*id, v.clone()));
@@ -692,10 +693,10 @@ impl MasterState {
         Some(state)
     }
 
-    /// The laws of the state.
+    /// Checks the invariants of the state.
     ///
     /// # Panics
-    /// When one is broken.
+    /// If one is violated.
     pub fn check_invariants(&self) {
         for space in [Space::Meta, Space::Data] {
             let mut parts: Vec<Places> = self

@@ -1,7 +1,6 @@
-//! How the cluster is doing, in numbers and sentences: what `polyfs status` shows.
+//! Builds the response to `polyfs status` from the replicated state and the heartbeats.
 //!
-//! Owns the answer's shape and its making from state and reports. Deliberately decides nothing: the verdict is
-//! [`health`](super::controller::health)'s.
+//! It extends the [`health`](super::controller::health) of the groups by that of the disks and the master.
 
 use alloc::vec::Vec;
 
@@ -18,7 +17,7 @@ use polyfs_schema::time::Instant;
 use super::controller::{Controller, Liveness};
 use super::state::MasterState;
 
-/// A status lists so many moves at most.
+/// The most moves that a status lists.
 pub const MOVES_SHOWN_MAX: usize = 4096;
 
 /// The problems of a node's disk.
@@ -123,7 +122,7 @@ impl StatusSource for Controller {
     }
 }
 
-/// The nodes with a vote in group 0, as its leader reported, or else as the state has it.
+/// The nodes with a voter of the master group, as its leader reported them, or else as the state has them.
 fn mrg_members(state: &MasterState, controller: &Controller, now: Instant) -> Vec<NodeId> {
     let Some(group) = state.groups.get(&GroupId::MASTER) else {
         return Vec::new();
@@ -155,7 +154,7 @@ mod tests {
     use polyfs_schema::place::Ino;
     use polyfs_schema::time::Now;
 
-    /// A region of three replicas refuses what two of them have no room for, one of two what one has not.
+    /// A write fails if two of three replicas are full, or one of two.
     #[test]
     fn mounts_are_warned_before_half_of_a_regions_replicas_can_be_full() {
         let with_free = |free| Vitals {

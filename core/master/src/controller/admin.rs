@@ -1,7 +1,6 @@
-//! Whether an operator's order may be carried out.
+//! Decides whether an admin command is safe.
 //!
-//! Owns the checks that need heartbeats, and the words for what would be lost. Deliberately proposes nothing: it says
-//! which entry it takes.
+//! These are the checks that need heartbeats. The result is the entry to propose, or the reasons for a refusal.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -101,11 +100,12 @@ impl Controller {
         Err(AdminRefusal(losses))
     }
 
-    /// Whether this master knows enough of the nodes to judge an order: it has heard them all, or had time to.
+    /// Whether this master can check an admin command: it has a heartbeat of every node, or has waited long enough for one.
     #[must_use]
     pub fn can_judge(&self, now: Instant, state: &MasterState) -> bool {
         let is_settled = now.since(self.since) >= super::ALIVE_WITHIN;
-        // Who has been silent for less has only just joined: a drain would be refused for want of it.
+        // A node that was added more recently may still send its first heartbeat. Without it, a drain could be wrongly
+        // refused.
         let is_known = |node: &NodeId| {
             self.liveness(now, *node) != Liveness::Silent
                 || is_settled && self.silence(now, *node) >= super::ALIVE_WITHIN
@@ -115,7 +115,7 @@ impl Controller {
 }
 
 impl Survey<'_> {
-    /// Of a survey that has the node as draining: every replica on it is given a place, on trial.
+    /// The risks of a drain, found by a trial placement of the node's replicas. The survey must treat the node as draining.
     fn lost_by_drain(&self, node: NodeId) -> Result<Vec<RefusalReason>, RefusalReason> {
         if self.usable == 0 {
             return Err(RefusalReason::LastUsableNode { node });
@@ -142,7 +142,7 @@ impl Survey<'_> {
         Ok(losses)
     }
 
-    /// What follows if the other nodes are fewer than the copies.
+    /// The risk if fewer nodes than the setting `replicas` would remain.
     fn too_few_without(&self, node: NodeId) -> Option<RefusalReason> {
         let others = self.nodes.iter().filter(|info| info.id != node);
         let others = others.filter(|info| info.is_usable).count();
@@ -183,7 +183,7 @@ impl Survey<'_> {
             let count = there.len();
             losses.push(RefusalReason::HoldsReplicas { node, count });
         }
-        // One that is dead or draining is done without already.
+        // A dead or draining node is already not counted.
         let is_counted = self
             .site(node)
             .is_some_and(|site| self.nodes[site].is_usable);
@@ -202,7 +202,7 @@ impl Survey<'_> {
 }
 
 impl GroupSurvey<'_> {
-    /// Whether a node has a vote, and the living voters on the others are no majority.
+    /// Whether `node` has a voter, and the live voters on other nodes are not a quorum.
     fn needs(&self, node: NodeId) -> bool {
         let votes = |held: &&ReplicaSurvey<'_>| match self.leader {
             Some(_) => held.votes(),

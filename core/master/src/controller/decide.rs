@@ -1,7 +1,7 @@
-//! One look, from the survey to the outputs.
+//! Turns a survey into the outputs of one pass.
 //!
-//! Owns the order: what is decided first gets the nodes' turns for sending and receiving. Group 0 comes first, then
-//! repairs, then drains, then zones and full nodes, and balance last.
+//! The order matters, because earlier decisions use up the nodes' limits on concurrent moves: the master group, repairs,
+//! drains, zones and full nodes, and balancing last.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -13,13 +13,13 @@ use super::{Directive, Liveness, Output};
 use crate::entry::Entry;
 use crate::placement::Layout;
 
-/// What has been decided so far in a look.
+/// The decisions of a pass so far.
 pub(super) struct Plan<'s, 'a> {
     pub(super) survey: &'s Survey<'a>,
     pub(super) layout: Layout,
-    /// Groups that lack a replica and can be given one, by their place in the survey.
+    /// The survey indexes of the groups that lack a replica and can be given one.
     pub(super) lacking: Vec<usize>,
-    /// Leaders that are told to hand over, and to which node.
+    /// The leadership transfers requested in this pass, with their targets.
     pub(super) transferred: BTreeMap<GroupId, NodeId>,
     outputs: Vec<Output>,
 }
@@ -40,7 +40,7 @@ impl<'s, 'a> Plan<'s, 'a> {
         self.propose_liveness_changes();
         self.destroy_unplaced_replicas();
         self.plan_transfers();
-        // While group 0 grows on living nodes nothing else is placed.
+        // Nothing else is placed while the master group grows on live nodes.
         let mut may_place = true;
         for (index, info) in survey.groups.iter().enumerate() {
             self.create_missing_children(info);
@@ -54,7 +54,7 @@ impl<'s, 'a> Plan<'s, 'a> {
             self.begin_moves();
         }
         self.request_splits();
-        // Last: they raise a group's version, and what was decided on this one would be refused after them.
+        // These come last: they raise a group's version, which invalidates the decisions made on the current one.
         survey.groups.iter().for_each(|info| self.sync_roles(info));
         for (group, split) in &survey.controller.splits {
             let (group, split) = (*group, split.clone());
@@ -84,8 +84,8 @@ impl<'s, 'a> Plan<'s, 'a> {
         }
     }
 
-    /// A replica that its node reports, that is not placed there, and that is of a group's past (a lower id was drawn):
-    /// a split's new replicas are reported by their nodes before the split is reported here.
+    /// Destroys reported replicas that are neither placed nor members. Their group and ID must be known, because nodes report
+    /// a split's children before the master has recorded the split.
     fn destroy_unplaced_replicas(&mut self) {
         let survey = self.survey;
         for node in &survey.nodes {
@@ -108,7 +108,7 @@ impl<'s, 'a> Plan<'s, 'a> {
                 if !is_placed && !is_member && replica <= survey.state.header.last_replica {
                     self.direct(node.id, Directive::DestroyReplica { group, replica });
                 } else if !is_placed && !report.suspect && info.is_voter(replica) {
-                    // Born late, on a disk that was full: it would keep its successor out for ever.
+                    // A split's child that was created late, on a full disk. It would block its successor forever.
                     let (version, node) = (info.group.version, node.id);
                     self.propose(Entry::Restore {
                         group,
@@ -121,7 +121,7 @@ impl<'s, 'a> Plan<'s, 'a> {
         }
     }
 
-    /// The leader's membership is the truth; the state follows it.
+    /// Updates the roles in the state from the leader's membership, which is authoritative.
     fn sync_roles(&mut self, info: &GroupSurvey<'_>) {
         if info.leader.is_none_or(|leader| leader.report.joint) {
             return;

@@ -1,10 +1,9 @@
-//! What status says: is everything served, and does everything have its copies?
+//! Computes the cluster's health from a survey.
 //!
-//! A group without a living majority of its voters, or whose leader is not heard, is unavailable. A group with fewer
-//! living voters than it should have, the setting `replicas` at the least, is under-replicated, also in a cluster that has not
-//! so many nodes: a cluster of one node is `degraded: one copy` by design, and says so. A node that is not heard degrades,
-//! until it is dead and holds nothing. A replica that its own node does not report (retired) is no living copy; one whose
-//! disk failed a sync (suspect) serves, and is no copy to rely on.
+//! A group is unavailable if it has no reachable leader or no quorum. It is under-replicated if it has fewer live voters than
+//! its target, which is at least the setting `replicas` however few nodes there are: a single node is always degraded. An
+//! unreachable node degrades the cluster until it is dead and holds no replica. A replica that its node does not report is not
+//! live. A suspect one counts towards the quorum, but not towards redundancy.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -19,7 +18,7 @@ use super::survey::{ReplicaSurvey, Survey};
 use super::{Controller, Liveness, MasterState, NAMED_MAX, ReplicaFault, abridged};
 use crate::entry::Role;
 
-/// What one survey tells status.
+/// The parts of the status that come from one survey.
 pub(crate) struct Overview {
     pub(crate) health: Health,
     /// Replicas placed on each node, and regions led by it.
@@ -40,7 +39,7 @@ impl Controller {
         }
     }
 
-    /// The health of the cluster as this master sees it; a new master sees little until the nodes have reported.
+    /// The cluster's health. A new master knows little until the nodes have sent heartbeats.
     #[must_use]
     pub fn health(&self, now: Instant, state: &MasterState) -> Health {
         Survey::new(self, now, state, None).health()

@@ -1,7 +1,7 @@
-//! Which node leads what.
+//! Plans leadership transfers.
 //!
-//! Owns that leaders leave suspect replicas and draining, stalled and slow nodes, and that they are spread: a region is handed over when the node of
-//! one of its voters leads two fewer. Deliberately leaves the first regions together, which is faster while they are all.
+//! Leaders leave suspect replicas, and draining, stalled and slow nodes. For balance, a region's leadership moves to a voter
+//! whose node leads at least two regions fewer. Until the first split the regions keep one leader node, which is faster.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -19,18 +19,18 @@ use super::survey::{GroupSurvey, Leader, ReplicaSurvey, Survey};
 use crate::entry::Entry;
 use crate::events::Topic;
 
-/// A region is handed over for evenness only once in this.
+/// The least time between two transfers of a region for balance.
 pub(super) const COOL_DOWN: Duration = Duration::from_secs(20);
-/// A new leader has waited for dead mounts within this, and answered those who waited with it.
+/// Within this time, a new leader has waited out the leases of dead mounts and responded to the delayed requests.
 pub(super) const NEW_LEADER_PERIOD: Duration = LEASE_TERM.saturating_add(CLIENT_RETRY);
-/// All regions have heard within this that the session of a dead mount is over.
+/// Within this time, every region has recorded the end of a dead mount's session.
 const SESSION_END_KNOWN_AFTER: Duration = SESSION_TERM.saturating_add(LEASE_TERM);
-/// Where mounts die all the time, regions are split and handed over all the same after this.
+/// The longest that overdue mounts can postpone splits and transfers.
 const OVERDUE_MAX: Duration = Duration::from_secs(60);
-/// A handing over shows in the reports within this, or has failed.
+/// A transfer has failed if heartbeats do not show it within this time.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// From when to when some mount was overdue last, without a break.
+/// The start and end of the latest continuous period with an overdue mount.
 pub(super) struct OverduePeriod(Option<(Instant, Instant)>);
 
 impl OverduePeriod {
@@ -40,7 +40,7 @@ impl OverduePeriod {
         self.0 = Some((self.since(now).unwrap_or(now), now));
     }
 
-    /// It lasts until the regions have heard of the session's end.
+    /// The start of the period, which lasts until the regions have recorded the session's end.
     fn since(&self, now: Instant) -> Option<Instant> {
         let (since, last) = self.0?;
         (now.since(last) <= LEASE_TERM).then_some(since)
@@ -53,22 +53,22 @@ impl OverduePeriod {
 }
 
 impl Survey<'_> {
-    /// Whether a region of names was split, handed over or has elected just now, or a mount is overdue. Each new leader waits a lease term for a mount
-    /// that has died (P8): what can be put off is, or the waits would add up.
+    /// Whether this is a metadata region with a new or pending leader, or a mount is overdue. Each new leader waits one lease
+    /// term for a dead mount (P8), so optional changes are postponed, or the waits would add up.
     pub(super) fn may_wait_for_mounts(&self, info: &GroupSurvey<'_>) -> bool {
         let is_new = self.controller.newly_led.contains_key(&info.id)
             || self.pending_transfer_target(info).is_some();
         (is_new || self.controller.overdue.holds_back(self.now)) && info.is_metadata()
     }
 
-    /// To which node a group was handed so lately that the reports may not show it.
+    /// The target of a transfer that is too recent to show in heartbeats.
     fn pending_transfer_target(&self, info: &GroupSurvey<'_>) -> Option<NodeId> {
         let (at, node) = self.controller.transferred.get(&info.id)?;
         (self.now.since(*at) < TRANSFER_TIMEOUT).then_some(*node)
     }
 
-    /// Whether a region of names may still count on a mount that has died with some leader. A rename needs several regions:
-    /// were they handed over one by one, it would wait for that mount in each.
+    /// Whether a metadata region may still have leases of a mount that died together with a leader. A rename involves several
+    /// regions: if they were transferred one by one, it would wait for that mount in each.
     fn may_have_dead_leases(&self, info: &GroupSurvey<'_>) -> bool {
         self.now.since(self.controller.last_election) < SESSION_END_KNOWN_AFTER
             && info.is_metadata()
@@ -85,7 +85,7 @@ impl Plan<'_, '_> {
     pub(super) fn plan_transfers(&mut self) {
         let survey = self.survey;
         let mut leads = self.leads();
-        // How many each node has given or taken for evenness or its uplink in this look.
+        // The transfers from or to each node in this pass, for balance or uplinks.
         let mut turns = vec![0; leads.len()];
         let (limits, pace) = (survey.split_limits(), survey.settings.moves_per_node);
         let spreads = !survey.has_only_initial_regions() && survey.has_all_heartbeats();
@@ -121,7 +121,7 @@ impl Plan<'_, '_> {
                 continue;
             };
             let (from, to, is_region) = (leader.site, target.site, info.id != GroupId::MASTER);
-            // A node without room gives back what it is handed, at the first write.
+            // A full node would give the leadership back at the first write.
             let is_worth_it = !survey.controller.transferred.contains_key(&info.id)
                 && !survey.may_wait_for_mounts(info)
                 && !self.layout.is_full(to);
@@ -179,7 +179,7 @@ impl Plan<'_, '_> {
             .filter(move |target| !transfers.is_backing_off(now, info.id, target.node))
     }
 
-    /// What speaks against a transfer target, the gravest first. Targets that did not take over are tried in turn.
+    /// The drawbacks of a transfer target, the most serious first. Targets that did not take over are tried in turn.
     pub(super) fn drawbacks(
         &self,
         info: &GroupSurvey<'_>,
@@ -212,7 +212,7 @@ impl Plan<'_, '_> {
         leads
     }
 
-    /// One handing over at a time, and each is noted: else its heir would count as elected.
+    /// Requests at most one transfer of a group at a time. It is recorded, or the new leader would count as elected.
     pub(super) fn direct_transfer(
         &mut self,
         info: &GroupSurvey<'_>,

@@ -1,6 +1,6 @@
-//! When the cluster's feature level is raised: as soon as every node and every mount is known to support a higher one.
+//! Raises the feature level once every node and every mount is known to support a higher one.
 //!
-//! Owns what holds it back. An unreachable node does, also a dead one: it may return with the release it had.
+//! An unreachable node holds the level back, even a dead one, since it may return with its old release.
 
 use alloc::collections::BTreeMap;
 use alloc::string::ToString as _;
@@ -17,14 +17,14 @@ use crate::state::MasterState;
 use crate::status::{LevelStatus, Vitals};
 
 impl Controller {
-    /// What a node says of itself, if it is heard and has not started again since.
+    /// A node's last vitals, if it is alive and has not restarted since.
     fn current_vitals(&self, now: Instant, state: &MasterState, node: NodeId) -> Option<&Vitals> {
         let vitals = self.vitals.get(&node)?;
         let is_latest = vitals.boot >= state.nodes.get(&node)?.boot;
         (is_latest && self.liveness(now, node) == Liveness::Alive).then_some(vitals)
     }
 
-    /// The proposal of the highest level that all know, if the cluster is below it.
+    /// Proposes the highest level that all nodes and mounts support, if the cluster is below it.
     pub(super) fn raise(&self, now: Instant, state: &MasterState) -> Option<Output> {
         let mut reports = BTreeMap::new();
         for node in state.nodes.keys() {

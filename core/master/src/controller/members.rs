@@ -1,7 +1,7 @@
-//! The next step of one group towards the members that it should have.
+//! Plans one group's next step towards its target membership.
 //!
-//! Owns who votes, what is brought in and what goes, and that no step costs a group its majority. Deliberately chooses no
-//! node: it only says that a group lacks a replica.
+//! It chooses the voters, and the learners to add and remove. No step may cost the group its quorum. It only notes that a
+//! group lacks a replica: `moves` chooses the node.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -15,7 +15,7 @@ use super::{Directive, LOST_AFTER, Liveness, ReplicaFault};
 use crate::entry::{Entry, Role};
 
 impl Plan<'_, '_> {
-    /// One group's next step; whether it is growing on living nodes.
+    /// Plans a group's next step. Returns whether the group is growing on live nodes.
     pub(super) fn step(&mut self, index: usize, info: &GroupSurvey<'_>) -> bool {
         let Some(leader) = info.leader.filter(|_| !info.is_settled()) else {
             return false;
@@ -27,7 +27,7 @@ impl Plan<'_, '_> {
         let voters = leader.report.voters();
         self.replace_lost_replicas(info, leader);
         if leader.report.joint {
-            // Repeating the wish makes a leader finish what another left behind.
+            // Repeating the directive makes a new leader finish its predecessor's joint change.
             if voters.len() % 2 == 1 {
                 self.direct_voters(info, leader, voters);
             }
@@ -48,14 +48,14 @@ impl Plan<'_, '_> {
         self.add_learners(info, leader)
     }
 
-    /// Whether it has ailed for too long to get well.
+    /// Whether a replica has been faulty for too long to recover.
     fn is_lost(&self, held: &ReplicaSurvey<'_>) -> bool {
         self.survey.fault_age(held) >= LOST_AFTER && !planted!("lost_replica_kept")
     }
 
-    /// A member that is lost on a living node is no longer placed there: another takes its place, under another id (P1).
-    /// It stays a member until that one has caught up. One at a time: what is placed anew mends the group first. What
-    /// is lost before it became one goes as well. A leader that is suspect hands over, and is replaced when it leads no more.
+    /// Unplaces one lost replica on a live node, so that another is placed under a new ID (P1). It stays a member until its
+    /// replacement has caught up, and no second one is unplaced before that. A lost replica that never became a member is
+    /// unplaced too. A suspect leader first transfers its leadership.
     fn replace_lost_replicas(&mut self, info: &GroupSurvey<'_>, leader: Leader<'_>) {
         let lost: Vec<&ReplicaSurvey<'_>> = info
             .replicas
@@ -74,7 +74,7 @@ impl Plan<'_, '_> {
         let replaceable = lost
             .iter()
             .filter(|held| should_replace(info, leader, held));
-        // The leader last: whoever takes over from it should be sound.
+        // The leader goes last, so that its successor is healthy.
         let replaceable = replaceable.map(|held| held.replica);
         let Some(replica) = replaceable.min_by_key(|replica| *replica == leader.replica) else {
             return;
@@ -82,7 +82,7 @@ impl Plan<'_, '_> {
         let rank =
             |target: &&ReplicaSurvey<'_>| (target.fault.is_some(), self.drawbacks(info, target));
         let target = self.transfer_targets(info).min_by_key(rank);
-        // A successor is filled from the leader: one that meets its own damage then would be the second vote to go.
+        // The leader sends the replacement's snapshot. If it met its own damage then, the group would lose a second voter.
         let is_bad_source = info
             .find(leader.replica)
             .is_some_and(|own| own.fault.is_some())
@@ -105,15 +105,15 @@ impl Plan<'_, '_> {
         });
     }
 
-    /// Who should vote: caught-up, living replicas that stay, as many as there are seats; else [`partly_replaced`]. What is neither
-    /// silent nor suspect comes first; then the leader before others, voters before learners, new zones before known ones.
+    /// The target voters: live, caught-up replicas that stay, or [`partly_replaced`] if there are too few. It prefers replicas
+    /// that are reachable and not suspect, then the leader, then current voters, then new zones.
     fn wanted_voters(&self, info: &GroupSurvey<'_>, leader: Leader<'_>) -> BTreeSet<ReplicaId> {
         let (current, target_voters) = (leader.report.voters(), info.target_voters);
         let is_suspect = |held: &ReplicaSurvey<'_>| held.fault == Some(ReplicaFault::Suspect);
-        // Who votes alone has nobody to take its place, unless a sound learner is there.
+        // A suspect sole voter is replaced as soon as a healthy learner exists.
         let is_settled =
             |held: &ReplicaSurvey<'_>| held.stays && !(target_voters == 1 && is_suspect(held));
-        // Nothing to mend: a voter that is silent for a while keeps its seat.
+        // No change is needed: a briefly unreachable voter keeps its vote.
         if current.len() == target_voters
             && current
                 .iter()
@@ -123,10 +123,10 @@ impl Plan<'_, '_> {
         }
         let is_healthy = |held: &ReplicaSurvey<'_>| held.is_alive() && held.is_caught_up;
         let is_fit = |held: &&ReplicaSurvey<'_>| {
-            // The word to end it may be on its way already, or follow before this is carried out: with it the whole
-            // group would end.
+            // A directive to destroy it may take effect before this change, or soon after. If it were the only voter, the
+            // group would be lost.
             let may_end = target_voters == 1 && may_be_replaced(info, leader, held);
-            // A silent voter may keep its seat, but nobody silent or behind gets one.
+            // An unreachable voter may keep its vote, but no unreachable or lagging replica gets one.
             held.stays
                 && (held.votes() || is_healthy(held))
                 && (!may_end || planted!("only_vote_for_who_goes"))
@@ -159,7 +159,7 @@ impl Plan<'_, '_> {
         }
     }
 
-    /// A leader that is to go hands over first (20 ms instead of 240), when somebody who stays can take over.
+    /// Changes the voters. A leader that leaves first transfers its leadership if it can, which takes 20 ms instead of 240.
     fn change_voters(
         &mut self,
         info: &GroupSurvey<'_>,
@@ -196,7 +196,7 @@ impl Plan<'_, '_> {
         );
     }
 
-    /// Learners that are not needed go: those that don't stay, and those beyond the wanted copies.
+    /// Removes the learners that are leaving or exceed the target number of replicas.
     fn remove_extras(&mut self, info: &GroupSurvey<'_>, leader: Leader<'_>) {
         let (group, voters) = (info.id, leader.voter_count());
         let is_staying_voter =
@@ -217,7 +217,7 @@ impl Plan<'_, '_> {
         if let Some(moving) = info.moving.filter(|_| planted!("moved_before_caught_up")) {
             self.unplace(info, moving.from);
         }
-        // A learner nobody placed: left behind by an unplacing that came too early.
+        // Learners that were unplaced before they were added.
         for member in &leader.report.members {
             let replica = member.replica;
             if member.role == Role::Learner && !info.group.replicas.contains_key(&replica) {
@@ -226,14 +226,14 @@ impl Plan<'_, '_> {
         }
     }
 
-    /// Brings placed replicas into the group; whether any is on its way.
+    /// Creates placed replicas and adds them as learners. Returns whether any is still catching up.
     fn add_learners(&mut self, info: &GroupSurvey<'_>, leader: Leader<'_>) -> bool {
         let mut grows = false;
         for held in &info.replicas {
             if !held.stays || !held.is_alive() || held.votes() {
                 continue;
             }
-            // Where a suspect replica is it ends for the new one: not while it is needed.
+            // Creating it destroys the suspect replica on its node, so that must not be needed for the quorum.
             if held
                 .suspect_before
                 .is_some_and(|old| !can_spare(info, leader, old))
@@ -241,7 +241,7 @@ impl Plan<'_, '_> {
                 continue;
             }
             let (group, replica, node) = (info.id, held.replica, held.node);
-            // A member that never was there is a split's, and may yet be born.
+            // A member that its node does not report may be a split's child that the node has yet to create.
             let may_be_split_child = held.member.is_some() && info.group.epoch > Epoch(1);
             if held.report.is_none() && !may_be_split_child {
                 self.direct(node, Directive::CreateReplica { group, replica });
@@ -262,7 +262,7 @@ impl Plan<'_, '_> {
 }
 
 impl<'a> GroupSurvey<'a> {
-    /// Who can take over from the leader at once: voters that are alive, and as far as it.
+    /// The followers that can take over at once: live voters that have caught up.
     pub(super) fn caught_up_followers(&self) -> impl Iterator<Item = &ReplicaSurvey<'a>> {
         let leader = self.leader.map(|leader| leader.replica);
         let followers = self
@@ -272,7 +272,7 @@ impl<'a> GroupSurvey<'a> {
         followers.filter(|held| held.votes() && held.is_caught_up && held.is_alive())
     }
 
-    /// Whether a replica, placed or not, has a vote that no change under way takes from it.
+    /// Whether a replica, placed or not, is a voter that no change in progress removes.
     pub(super) fn is_voter(&self, replica: ReplicaId) -> bool {
         self.leader
             .is_some_and(|leader| leader.report.voters().contains(&replica))
@@ -310,7 +310,7 @@ fn partly_replaced(info: &GroupSurvey<'_>, current: BTreeSet<ReplicaId>) -> BTre
     }
 }
 
-/// Whether it is replaced if it stays as it is.
+/// Whether a replica must be replaced if its fault persists.
 fn should_replace(info: &GroupSurvey<'_>, leader: Leader<'_>, held: &ReplicaSurvey<'_>) -> bool {
     match held.fault {
         None => false,
@@ -319,7 +319,7 @@ fn should_replace(info: &GroupSurvey<'_>, leader: Leader<'_>, held: &ReplicaSurv
     }
 }
 
-/// Whether it is, or would be if no voter were silent or behind: that changes from one report to the next.
+/// Like [`should_replace`], but assuming that unreachable and lagging voters recover, as they may by the next heartbeat.
 fn may_be_replaced(info: &GroupSurvey<'_>, leader: Leader<'_>, held: &ReplicaSurvey<'_>) -> bool {
     let may_serve = |other: &&ReplicaSurvey<'_>| {
         other.replica != held.replica
@@ -331,7 +331,7 @@ fn may_be_replaced(info: &GroupSurvey<'_>, leader: Leader<'_>, held: &ReplicaSur
     should_replace(info, leader, held) || held.fault.is_some() && others * 2 > leader.voter_count()
 }
 
-/// P10: whether a healthy majority of the voters is there without this replica: alive, and as far as the leader.
+/// P10: whether the other live, caught-up voters form a quorum.
 fn can_spare(info: &GroupSurvey<'_>, leader: Leader<'_>, replica: ReplicaId) -> bool {
     let others = info.replicas.iter().filter(|held| held.replica != replica);
     let healthy = others.filter(|held| held.votes() && held.is_caught_up && held.serves());

@@ -1,7 +1,7 @@
 //! The feature levels that mounts support, as one master has learned them from their handshakes.
 //!
-//! Owns which mounts hold the level back. Nothing here is replicated, because an older release could not read it: a live
-//! session that this master has not heard from counts as old until it renews or ends.
+//! They are not replicated, because an older release could not read them. A live session that has not contacted this master
+//! counts as old until it renews or ends.
 
 use alloc::collections::BTreeMap;
 use alloc::format;

@@ -1,7 +1,7 @@
-//! New replicas: those that groups lack, and those that take over from others.
+//! Plans new replicas: those that groups lack, and the destinations of moves.
 //!
-//! Owns what [`placement`](crate::placement) is told and what becomes of its choices, when a move is called off,
-//! and what status shows of replicas on their way.
+//! It builds the input of [`placement`](crate::placement) and proposes its choices, cancels moves, and lists those in progress
+//! for the status.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -17,9 +17,9 @@ use crate::entry::{Entry, Why};
 use crate::placement::{GroupInfo, Layout, NodeInfo, PlannedMove, Rules, scatter_width_max};
 use crate::status::{MOVES_SHOWN_MAX, MoveLine, Vitals};
 
-/// Nodes that differ by less than this part of `region_size` are level.
+/// Nodes that differ by less than this fraction of `region_size` are balanced.
 const LEVEL_PART: u64 = 16;
-/// A node that is silent for less than this is waited for, when all others are worse places.
+/// Placement waits this long for an unreachable node if all others are worse choices.
 const AWAITED_FOR: Duration = Duration::from_secs(15);
 
 impl NodeSurvey<'_> {
@@ -47,7 +47,7 @@ impl NodeSurvey<'_> {
 }
 
 impl GroupSurvey<'_> {
-    /// Why it has a replica coming, or needs one, and which that replaces.
+    /// Why the group gets or needs a new replica, and the replica that it replaces.
     fn why(&self) -> (Why, Option<&ReplicaSurvey<'_>>) {
         if let Some(moving) = self.moving {
             return (moving.why, self.find(moving.from));
@@ -63,7 +63,7 @@ impl GroupSurvey<'_> {
 }
 
 impl Survey<'_> {
-    /// How much is where, with all that is under way as done.
+    /// The placement of all replicas, counting moves in progress as finished.
     pub(super) fn layout(&self) -> Layout {
         let site = |node: &NodeSurvey<'_>| node.site(self.controller.silence(self.now, node.id));
         let mut sites: Vec<NodeInfo> = self.nodes.iter().map(site).collect();
@@ -78,7 +78,7 @@ impl Survey<'_> {
                 if let Some(leader) = info.leader.filter(|_| held.is_catching_up()) {
                     let remaining = info.bytes().saturating_sub(held.received_bytes());
                     site.spare_bytes = site.spare_bytes.saturating_sub(remaining);
-                    // One that a full node can't take keeps nobody else waiting.
+                    // A replica that a full node cannot receive does not count against the limits on moves.
                     let moving = usize::from(!site.is_full);
                     site.receiving += moving;
                     sites[leader.site].sending += moving;
@@ -115,7 +115,7 @@ impl Survey<'_> {
         Layout::new(rules, sites, loads)
     }
 
-    /// The replicas that are on their way: being filled, or of a move that is not over.
+    /// The replicas that are catching up, or are the destination of an unfinished move.
     pub(super) fn move_lines(&self) -> Vec<MoveLine> {
         let led = self.groups.iter().filter(|info| info.leader.is_some());
         let all = led.flat_map(|info| info.replicas.iter().map(move |held| (info, held)));
@@ -155,7 +155,7 @@ impl Survey<'_> {
 }
 
 impl Plan<'_, '_> {
-    /// Gives each group that lacks a replica one, those with the fewest living copies first; whether any got one.
+    /// Places a replica for each group that lacks one, those with the fewest live voters first. Returns whether it placed any.
     pub(super) fn place_lacking(&mut self) -> bool {
         let groups = &self.survey.groups;
         let mut lacking = core::mem::take(&mut self.lacking);
@@ -174,7 +174,7 @@ impl Plan<'_, '_> {
         has_placed
     }
 
-    /// The moves that no group needs for its copies.
+    /// Starts the moves for zones, full nodes and balance.
     pub(super) fn begin_moves(&mut self) {
         if !self.survey.has_all_heartbeats() {
             return;
@@ -195,7 +195,7 @@ impl Plan<'_, '_> {
         }
     }
 
-    /// Another place for a replica that can't catch up, because its node is full.
+    /// Another node for a replica that cannot catch up because its node is full.
     fn divert(&self, load: usize) -> Option<PlannedMove> {
         let info = &self.survey.groups[load];
         let is_stuck = |held: &&ReplicaSurvey<'_>| {
@@ -214,10 +214,10 @@ impl Plan<'_, '_> {
         })
     }
 
-    /// Whether the log of a member waits, and the others can do without it. It may hold much more than the region weighs by
-    /// now: the deletes and splits that would make room are behind what waits for room.
+    /// Whether this member's log is stalled and all other members are healthy. It may hold much more than the region's current
+    /// size, because the deletes and splits that would free space are queued behind the stalled entry.
     fn lags_alone(&self, info: &GroupSurvey<'_>, held: &ReplicaSurvey<'_>) -> bool {
-        // A node is stalled when any of its groups waits: the log tells whether this one does.
+        // A node is stalled if any of its groups is. The log position shows whether this group is affected.
         let waits = |held: &ReplicaSurvey<'_>| {
             let ends = info.leader.zip(held.member);
             self.survey.nodes[held.site].is_stalled()
@@ -257,7 +257,8 @@ impl Plan<'_, '_> {
         });
     }
 
-    /// Ends a move whose old replica still votes, when the new one can't take over or the group needs both; whether it does.
+    /// Cancels a move whose source still votes, if the destination cannot take over or the group needs both. Returns whether
+    /// it did.
     pub(super) fn cancel_move(&mut self, info: &GroupSurvey<'_>) -> bool {
         let ends = info
             .moving

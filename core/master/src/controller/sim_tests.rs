@@ -1,9 +1,9 @@
-//! The controller, simulated: nodes join, drain, fall silent and die; masters change; proposals, directives and
-//! reports are lost and late; deposed leaders go on reporting.
+//! Simulates the controller. Nodes join, drain, become unreachable and die; the master fails over; proposals, directives and
+//! heartbeats are lost and delayed; deposed leaders keep reporting.
 //!
-//! Laws: voters are odd, nobody votes who has not caught up, a change leaves a living majority, replicas of a group are
-//! on distinct nodes (the state's own law), and after the faults everything has its goal. Only an admin command
-//! lowers the number of voters, and no healthy voter is unplaced on the report of a deposed leader.
+//! Invariants: the number of voters is odd, only caught-up replicas become voters, every change leaves a quorum, and a group's
+//! replicas are on distinct nodes. Only an admin command lowers the number of voters, and no healthy voter is unplaced on the
+//! report of a deposed leader. After the faults, every group reaches its target.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -58,7 +58,7 @@ fn every_group_grows_and_repairs_itself_safely() {
     assert!(grew, "some worlds grow");
 }
 
-/// P1: what a node has lost and does not report is replaced, and until then counts as no copy.
+/// P1: a replica that its node no longer reports is replaced, and does not count as live meanwhile.
 #[test]
 fn a_replica_missing_from_a_live_node_is_not_counted_and_is_replaced() {
     let mut world = stable(3, 3);
@@ -75,7 +75,7 @@ fn a_replica_missing_from_a_live_node_is_not_counted_and_is_replaced() {
     assert_eq!(world.at_goal(), Ok(()));
 }
 
-/// Seed 68: one zone was enough for the one vote, so the second copy waited for a node in another.
+/// One zone suffices for the only voter, but the learner must not wait for a node in another zone.
 #[test]
 fn two_nodes_in_one_zone_hold_a_replica_each() {
     let mut world = World::new(1);
@@ -99,7 +99,7 @@ fn join(world: &mut World, node: u64) {
     });
 }
 
-/// A calm cluster with all its copies.
+/// A fully replicated cluster without faults.
 fn stable(seed: u64, nodes: u64) -> World {
     let mut world = World::new(seed);
     (2..=nodes).for_each(|node| join(&mut world, node));
@@ -111,7 +111,7 @@ fn stable(seed: u64, nodes: u64) -> World {
     world
 }
 
-/// P10: what stands on a disk that failed a sync is replaced one by one, on whatever number of disks, and serves meanwhile.
+/// P10: replicas on a disk that failed a sync keep serving, and are replaced one at a time, however many disks are affected.
 #[test]
 fn suspect_replicas_serve_and_are_replaced_one_by_one() {
     for count in 1..=3_u64 {
@@ -145,7 +145,7 @@ fn suspect_replicas_serve_and_are_replaced_one_by_one() {
     }
 }
 
-/// P10: the old one votes until the new one on another disk is level.
+/// P10: the old replica votes until the new one on another disk has caught up.
 #[test]
 fn a_suspect_replica_is_replaced_on_another_disk_if_there_is_one() {
     let mut world = stable(30, 3);
@@ -172,7 +172,7 @@ fn a_suspect_replica_is_replaced_on_another_disk_if_there_is_one() {
     assert!(placed.into_iter().all(|placed| placed.node != NodeId(1)));
 }
 
-/// P10: as long as no healthy majority is there without it, a suspect replica is kept.
+/// P10: a suspect replica is kept while the healthy voters are not a quorum.
 #[test]
 fn a_suspect_replica_stays_while_it_is_needed() {
     let mut world = stable(20, 3);
@@ -194,8 +194,8 @@ fn a_suspect_replica_stays_while_it_is_needed() {
     assert_eq!(world.at_goal(), Ok(()));
 }
 
-/// Seeds 186 and 604: the voter's node is drained just when the suspect learner is replaced. That one got the only vote, and
-/// was ended for its successor.
+/// The voter's node is drained while the suspect learner is being replaced. That learner is about to be destroyed, so it must
+/// not become the only voter.
 #[test]
 fn a_replica_that_is_being_replaced_never_gets_the_only_vote() {
     for pause in 0..30 {
@@ -212,7 +212,7 @@ fn a_replica_that_is_being_replaced_never_gets_the_only_vote() {
     }
 }
 
-/// A leader that is cut off from its peers still reaches the master. Its successor has brought in a voter, and dies.
+/// A leader that is partitioned from its peers still reaches the master. Its successor adds a voter, and dies.
 #[test]
 fn a_deposed_leader_is_ignored_when_its_successor_is_unreachable() {
     let mut world = stable(50, 4);
@@ -261,7 +261,7 @@ fn a_deposed_leader_is_ignored_when_its_successor_is_unreachable() {
     }
 }
 
-/// Nobody has been silent for long before a new master: what fills up to replace a dead node's replicas stays all the same.
+/// A new master has seen no node unreachable for long, but must keep the learners that replace a dead node's replicas.
 #[test]
 fn a_new_master_keeps_the_replacements_of_a_dead_nodes_replicas() {
     let mut world = stable(40, 3);

@@ -1,7 +1,6 @@
-//! Which regions are split, and in how many pieces (P5).
+//! Decides which regions are split, and into how many parts (P5).
 //!
-//! Owns the limits, and the help for a replica that a split has passed over. Deliberately knows no place to cut at: the
-//! region's leader does.
+//! It also recreates a child replica that a node missed during a split. The region's leader chooses the split points.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -17,23 +16,24 @@ use super::{Directive, Measure, ReplicaFault};
 use crate::entry::{Entry, Role};
 use crate::state::SPLIT_CHILDREN_MAX;
 
-/// A meta region is split at this part of `region_size`: its bytes are many small records.
+/// A metadata region is split at this fraction of `region_size`, because it consists of many small records.
 const META_PART: u64 = 32;
-/// Where there is something to balance a node's share is cut in so many pieces, none below this part of `region_size`.
+/// If there are more nodes than replicas, a node's share is split into this many regions, none below this fraction of
+/// `region_size`.
 const PIECES_PER_NODE: u64 = 16;
-/// With so many replicas a node, on average, nothing is split by load any more: nothing ever merges.
+/// At this average number of replicas per node, splits by load stop, because regions never merge.
 const BUSY_REPLICAS_MAX: usize = 256;
-/// ... and with so many nothing at all: a heartbeat names them all.
+/// At this average all splits stop, because a heartbeat lists every replica.
 const REPLICAS_MAX: usize = 8192;
-/// New regions that a split by load makes at most: what is hot now may be cold soon.
+/// The most children of a split by load, which may be temporary.
 const LOAD_CHILDREN_MAX: usize = 3;
-/// A node with so many replicas of groups that have only just got a leader takes part in no split: each costs it an election,
-/// and those who call wait behind all of them. Nodes that are set to bear more moves at a time bear as many of these.
+/// A node takes part in no split while this many of its groups have a new leader: each costs an election, which delays
+/// requests. A higher `moves_per_node` raises the limit.
 const UNSETTLED_MAX: usize = 16;
-/// A replica that a split should have made is waited for so long.
+/// How long a node may take to create a split's child replica by itself.
 const MISSING_CHILD_AFTER: Duration = Duration::from_secs(2);
 
-/// Above what a region is split.
+/// The thresholds for splitting a region.
 pub(super) struct Limits {
     data_bytes: u64,
     meta_bytes: u64,
@@ -44,7 +44,7 @@ pub(super) struct Limits {
 }
 
 impl Limits {
-    /// By what a region should be split, and how many new ones that should give.
+    /// Whether a region should be split by size or by load, and its number of children.
     pub(super) fn wanted_split(&self, info: &GroupSurvey<'_>) -> Option<(Measure, usize)> {
         let (space, _) = info.group.region?;
         let weight = info.leader?.report.weight;
@@ -92,12 +92,12 @@ impl Survey<'_> {
         }
     }
 
-    /// For each node, its replicas of groups that were born or have got a new leader just now.
+    /// For each node, the number of its replicas whose groups are new or have a new leader.
     fn unsettled(&self) -> Vec<usize> {
         let mut counts = vec![0; self.nodes.len()];
         for info in &self.groups {
             let pieces = match self.controller.splits.get(&info.id) {
-                // The state does not have the new ones yet.
+                // The state does not have the children yet.
                 Some(split) => 1 + split.cuts.len(),
                 None => usize::from(self.controller.newly_led.contains_key(&info.id)),
             };
@@ -110,13 +110,13 @@ impl Survey<'_> {
 }
 
 impl Plan<'_, '_> {
-    /// First the ids are drawn; in a later look the leader is told.
+    /// Reserves the children's IDs in one pass, and directs the leader to split in a later one.
     pub(super) fn request_splits(&mut self) {
         let survey = self.survey;
         if survey.state.level < Level::SPLITS {
             return;
         }
-        // A new master has weighed too little to know a node's share.
+        // A new master knows too few region sizes to compute a node's share.
         if !survey.has_all_heartbeats() && survey.groups.iter().any(|info| !info.is_size_known()) {
             return;
         }
@@ -160,7 +160,7 @@ impl Plan<'_, '_> {
         }
     }
 
-    /// Also without a leader: the group may need this very replica to elect one.
+    /// Creates child replicas that a split left out, even without a leader: the group may need them to elect one.
     pub(super) fn create_missing_children(&mut self, info: &GroupSurvey<'_>) {
         let Some(region) = info.group.region.filter(|_| info.group.epoch > Epoch(1)) else {
             return;

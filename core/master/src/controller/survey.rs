@@ -1,7 +1,7 @@
-//! State and reports, put side by side for one look.
+//! Joins the replicated state and the heartbeats for one pass of the controller.
 //!
-//! Owns what is so: which node is usable, which replica is there, is a member, stays. Everything is looked up once here,
-//! so that a look is about linear in the number of replicas. Deliberately decides nothing.
+//! It records which nodes are usable, and which replicas exist, are members and stay. Each fact is looked up once, so a pass
+//! is about linear in the number of replicas. It makes no decisions.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -21,7 +21,7 @@ use crate::entry::Role;
 use crate::settings::Settings;
 use crate::state::{Group, MasterState, Move};
 
-/// How many voters a group should have: the largest odd number of at most `goal` and of usable nodes (P2).
+/// A group's target number of voters: the largest odd number that exceeds neither `goal` nor the usable nodes (P2).
 pub(super) fn target_voter_count(goal: usize, usable: usize) -> usize {
     let most = goal.min(usable).max(1);
     if planted!("voters_even") {
@@ -31,7 +31,7 @@ pub(super) fn target_voter_count(goal: usize, usable: usize) -> usize {
     }
 }
 
-/// How many copies: as many as voters, and a learner when there are exactly two nodes (P2).
+/// A group's target number of replicas: its voters, plus a learner if there are exactly two nodes (P2).
 pub(super) fn target_replica_count(goal: usize, usable: usize) -> usize {
     if usable == 2 {
         goal.min(2)
@@ -40,7 +40,7 @@ pub(super) fn target_replica_count(goal: usize, usable: usize) -> usize {
     }
 }
 
-/// A node, or one that was removed.
+/// A current or removed node.
 pub(super) struct NodeSurvey<'a> {
     pub(super) id: NodeId,
     pub(super) liveness: Liveness,
@@ -52,11 +52,11 @@ pub(super) struct NodeSurvey<'a> {
     /// The same number for all nodes of a zone.
     pub(super) zone: usize,
     pub(super) vitals: Option<&'a Vitals>,
-    /// What it reported last, if it ever has.
+    /// The replicas in its last heartbeat, if it has sent one.
     pub(super) reports: Option<&'a [ReplicaReport]>,
     /// Replicas placed on it.
     pub(super) placed: usize,
-    /// Those of them that it reports.
+    /// The placed replicas that it reports.
     pub(super) found: usize,
     /// Regions that it leads.
     pub(super) leads: usize,
@@ -71,7 +71,7 @@ impl NodeSurvey<'_> {
         self.vitals.is_some_and(|vitals| vitals.log_stalled)
     }
 
-    /// Whether its disk is slow enough to be felt, and many times slower than the other's: where all are slow, none is.
+    /// Whether its disk is noticeably slow, and several times slower than the other node's.
     pub(super) fn is_slow_beside(&self, other: &Self) -> bool {
         const SLOW_WRITE: Duration = Duration::from_millis(100);
         let (Some(own), Some(other)) = (self.vitals, other.vitals) else {
@@ -85,19 +85,19 @@ impl NodeSurvey<'_> {
 pub(super) struct ReplicaSurvey<'a> {
     pub(super) replica: ReplicaId,
     pub(super) node: NodeId,
-    /// Its node's place in [`Survey::nodes`].
+    /// Its node's index in [`Survey::nodes`].
     pub(super) site: usize,
     pub(super) liveness: Liveness,
-    /// As the state has it.
+    /// Its role in the replicated state.
     pub(super) role: Role,
-    /// As its node has it.
+    /// Its node's report of it.
     pub(super) report: Option<&'a ReplicaReport>,
-    /// As its leader has it.
+    /// Its leader's report of it.
     pub(super) member: Option<&'a MemberReport>,
-    /// A member, and as far as the leader.
+    /// Whether it is a member and has caught up with the leader.
     pub(super) is_caught_up: bool,
     pub(super) fault: Option<ReplicaFault>,
-    /// A suspect replica of the group that its node holds in its place.
+    /// The suspect replica that it will replace on the same node.
     pub(super) suspect_before: Option<ReplicaId>,
     /// Its node is usable, and it is not being moved away.
     pub(super) stays: bool,
@@ -112,12 +112,12 @@ impl ReplicaSurvey<'_> {
         self.member.is_some_and(|member| member.role == Role::Voter)
     }
 
-    /// Whether it is there, on a living node.
+    /// Whether it exists on a live node.
     pub(super) fn serves(&self) -> bool {
         self.is_alive() && self.fault != Some(ReplicaFault::Missing)
     }
 
-    /// Whether it is wanted, and has yet to get what the others have.
+    /// Whether it stays and still has to catch up.
     pub(super) fn is_catching_up(&self) -> bool {
         self.stays && self.is_alive() && !self.votes() && !self.is_caught_up
     }
@@ -150,7 +150,7 @@ pub(super) struct GroupSurvey<'a> {
     pub(super) replicas: Vec<ReplicaSurvey<'a>>,
     pub(super) leader: Option<Leader<'a>>,
     pub(super) moving: Option<&'a Move>,
-    /// The last that was heard, of whatever epoch.
+    /// Its last reported size, of any epoch.
     pub(super) weight: Option<&'a Weight>,
     /// How many voters it should have.
     pub(super) target_voters: usize,
@@ -176,7 +176,7 @@ impl<'a> GroupSurvey<'a> {
         self.id == GroupId::MASTER || self.weight.is_some_and(is_current)
     }
 
-    /// Whether it is led, has the replicas it should have and no others, and the state knows it.
+    /// Whether it has a leader and exactly its target replicas, and the state has their current roles.
     pub(super) fn is_settled(&self) -> bool {
         let is_in_place = |held: &ReplicaSurvey<'_>| {
             held.stays
@@ -193,15 +193,15 @@ impl<'a> GroupSurvey<'a> {
     }
 }
 
-/// Everything.
+/// All nodes and groups.
 pub(super) struct Survey<'a> {
     pub(super) controller: &'a Controller,
     pub(super) now: Instant,
     pub(super) state: &'a MasterState,
     pub(super) settings: Settings,
-    /// By id.
+    /// Sorted by ID.
     pub(super) nodes: Vec<NodeSurvey<'a>>,
-    /// By id: group 0 first.
+    /// Sorted by ID, so the master group is first.
     pub(super) groups: Vec<GroupSurvey<'a>>,
     /// How many nodes are neither dead nor draining.
     pub(super) usable: usize,
@@ -210,7 +210,7 @@ pub(super) struct Survey<'a> {
 }
 
 impl<'a> Survey<'a> {
-    /// As things are, or as they would be if the node `without` were draining.
+    /// Surveys the cluster, treating the node `without` as draining.
     pub(super) fn new(
         controller: &'a Controller,
         now: Instant,
@@ -302,7 +302,7 @@ impl<'a> Survey<'a> {
                     .is_some_and(|(l, m)| l.report.is_near(m.matched)),
                 fault: match report {
                     Some(report) => report.suspect.then_some(ReplicaFault::Suspect),
-                    // It comes when the suspect one before it can be spared.
+                    // It is created once the group has a quorum without its suspect predecessor.
                     None if before.is_some() => None,
                     None => node.reports.map(|_| ReplicaFault::Missing),
                 },
@@ -373,12 +373,12 @@ impl<'a> Survey<'a> {
         voters.filter(confirms).nth(half).is_some() || planted!("unconfirmed_leader_believed")
     }
 
-    /// A node's place in [`Self::nodes`].
+    /// A node's index in [`Self::nodes`].
     pub(super) fn site(&self, node: NodeId) -> Option<usize> {
         self.nodes.binary_search_by_key(&node, |info| info.id).ok()
     }
 
-    /// How many voters a group has when there are nodes enough.
+    /// The configured number of voters of a group.
     pub(super) fn goal(&self, group: GroupId) -> usize {
         match group == GroupId::MASTER {
             true => self.settings.master_replicas,
@@ -386,24 +386,24 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// Whether the cluster has only the regions that it was founded with.
+    /// Whether no region has been split since bootstrap.
     pub(super) fn has_only_initial_regions(&self) -> bool {
         self.groups.len() <= 1 + 2 * FIRST_REGIONS_PER_KIND as usize
     }
 
-    /// Whether this master has led for long enough to have heard all nodes that live.
+    /// Whether this master has led for long enough to have a heartbeat of every live node.
     pub(super) fn has_all_heartbeats(&self) -> bool {
         self.now.since(self.controller.since) >= ALIVE_WITHIN
     }
 
-    /// For how long a replica on a living node has had the ailment that it has.
+    /// How long a replica on a live node has had its current fault.
     pub(super) fn fault_age(&self, held: &ReplicaSurvey<'_>) -> Duration {
         let known = self.controller.faults.get(&held.replica);
         let same = known.filter(|(fault, _)| Some(*fault) == held.fault && held.is_alive());
         same.map_or(Duration::ZERO, |(_, since)| self.now.since(*since))
     }
 
-    /// What ails, and since when: for the next look.
+    /// The faulty replicas and the start of each fault, for the next pass.
     pub(super) fn faults(&self) -> BTreeMap<ReplicaId, (ReplicaFault, Instant)> {
         let all = self.groups.iter().flat_map(|info| &info.replicas);
         let faults = all.filter(|held| held.is_alive()).filter_map(|held| {
@@ -412,7 +412,7 @@ impl<'a> Survey<'a> {
         faults.collect()
     }
 
-    /// What receives a snapshot, since when, and how much it had then: for the next look.
+    /// The replicas that are receiving a snapshot, with the time and bytes of their first report, for the next pass.
     pub(super) fn receiving(&self) -> BTreeMap<ReplicaId, (Instant, u64)> {
         let all = self.groups.iter().flat_map(|info| &info.replicas);
         let receiving = all.filter(|held| held.received_bytes() > 0).map(|held| {

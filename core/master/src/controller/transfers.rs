@@ -1,7 +1,7 @@
 //! Leadership transfers that were requested and have not happened.
 //!
-//! Owns the backoff for a transfer target that does not take over, for example because the master reaches it and the
-//! leader does not. Choosing among the remaining targets is up to `leaders`.
+//! A target that does not take over, for example because only the master reaches it, is retried with backoff. `leaders`
+//! chooses among the remaining targets.
 
 use alloc::collections::BTreeMap;
 use core::time::Duration;

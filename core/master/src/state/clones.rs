@@ -1,4 +1,4 @@
-//! What the entries of clones and restores do to the master's volumes, snapshots and tokens.
+//! Applies the entries of clones and restores to the master's volumes, snapshots and tokens.
 
 use alloc::collections::BTreeSet;
 use alloc::format;

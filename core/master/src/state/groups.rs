@@ -1,7 +1,7 @@
-//! What entries do to groups: replicas placed, moved and unplaced, regions split.
+//! Applies the entries that place, move and unplace replicas and split regions.
 //!
-//! Owns that a decision counts only on the version of the group it was made on: two masters' decisions, or a master's
-//! own late ones, never mix.
+//! A decision applies only to the version of the group that it was made on, so those of two masters, or delayed ones, never
+//! mix.
 
 use alloc::vec::Vec;
 
@@ -15,7 +15,7 @@ use super::{Group, MasterState, Move, Replica};
 use crate::entry::{Reply, Role, Why};
 use crate::events::Topic;
 
-/// New regions that one split makes at most.
+/// The most child regions of one split.
 pub const SPLIT_CHILDREN_MAX: usize = 16;
 
 impl MasterState {
@@ -186,7 +186,7 @@ impl MasterState {
         Reply::SplitDrawn(births)
     }
 
-    /// Goes by the report alone: the ids may have been drawn anew since, and replicas may have come and gone.
+    /// Relies only on the report: since the split, other IDs may have been reserved and the replicas may have changed.
     pub(super) fn split(&mut self, id: GroupId, split: &Split) -> Reply {
         let Some(parent) = self.groups.get(&id).cloned() else {
             return Reply::NotFound;

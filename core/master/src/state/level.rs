@@ -1,7 +1,7 @@
-//! What raises the cluster's feature level.
+//! Applies the entry that raises the feature level.
 //!
-//! Owns the check that the reports it was decided on still hold. A node knows other levels only after a start, and each
-//! start is an entry: it comes before the raise and undoes it, or after it and is refused.
+//! The heartbeats that the raise was decided on must still be valid. A node's supported levels change only at a restart, and
+//! each restart is an entry: before the raise it invalidates the raise, and after it an old node is refused.
 
 use alloc::collections::BTreeMap;
 

@@ -1,6 +1,7 @@
-//! What entries do to the standing of nodes: given up for dead, back again, drained, removed.
+//! Applies the entries that mark nodes dead or alive, and drain or remove them.
 //!
-//! Owns the checks that need no heartbeat, made here because two orders may have been judged on the same state.
+//! The checks that need no heartbeats are repeated here, because two admin commands may have been checked against the same
+//! state.
 
 use alloc::vec::Vec;
 
@@ -75,7 +76,7 @@ impl MasterState {
         self.set_draining(node, true)
     }
 
-    /// Its replicas stay placed until others have taken their seats, as a dead node's do.
+    /// The node's replicas stay placed until they are replaced, like those of a dead node.
     pub(super) fn remove(&mut self, id: NodeId) -> Reply {
         if self.removed.contains_key(&id) {
             return Reply::Done;

@@ -1,4 +1,4 @@
-//! What entries of group 0 do, case by case.
+//! Tests of single entries of the master group.
 
 use std::string::ToString;
 use std::vec;
@@ -107,7 +107,7 @@ fn a_split_tiles_the_places_and_map_readers_fetch_only_changes() {
     let Reply::SplitDrawn(births) = drawn.clone() else {
         panic!("drawn")
     };
-    // The report comes when the region has another replica, and other ids are drawn.
+    // The report arrives after the region has gained a replica and other IDs were reserved.
     state.apply(join(2, 1, 5));
     let (group, node) = (GroupId(1), NodeId(2));
     state.apply(Entry::Place { group, node });
@@ -194,7 +194,7 @@ fn many_entries_are_packed_in_few_that_can_be_decoded() {
     assert!(unpacked.eq(entries));
 }
 
-/// As it was written when a group had at most one split drawn, and never had one.
+/// The encoding from when a group could have only one split reserved; this group has none.
 #[test]
 fn a_group_of_an_older_data_directory_is_read() {
     let group = bootstrapped().groups[&GroupId(1)].clone();

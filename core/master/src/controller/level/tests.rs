@@ -1,4 +1,4 @@
-//! A cluster of three nodes at the first level, and what they report.
+//! Tests of raising the level in a cluster of three nodes.
 
 use alloc::format;
 use std::string::{String, ToString};
@@ -25,7 +25,7 @@ struct Mixed {
 }
 
 impl Mixed {
-    /// As a release left it that knew of no levels.
+    /// The state as a release without feature levels wrote it.
     fn new() -> Self {
         let first_node = BootstrapNode {
             store: StoreId(1),
@@ -74,7 +74,7 @@ impl Mixed {
         }
     }
 
-    /// The raise that the next look proposes.
+    /// The raise that the next pass proposes.
     fn run_pass(&mut self) -> Option<Entry> {
         self.now.mono = self.now.mono + PASS_INTERVAL;
         let controller = &mut self.controller;

@@ -1,4 +1,4 @@
-//! What operators order, in the toy cluster: what is refused, and what follows from the rest.
+//! Admin commands in the model cluster: their refusals and their effects.
 
 use std::string::String;
 
@@ -11,7 +11,7 @@ use crate::operator::Order;
 use crate::status::{ClusterStatus, NodeState};
 
 impl World {
-    /// When every node that is up has just been heard: reports get lost.
+    /// The status after a heartbeat of every running node, which may take several steps.
     fn status(&mut self) -> ClusterStatus {
         (0..8).for_each(|_| self.report());
         ClusterStatus::new(
@@ -28,7 +28,7 @@ impl World {
         self.controller.health(self.now().mono, &self.state)
     }
 
-    /// What is lost, or why it is refused.
+    /// Returns the command's warnings, or its refusal.
     fn order(&mut self, order: Order) -> Result<String, String> {
         self.status();
         let (entry, losses) = self
@@ -121,7 +121,7 @@ fn a_removed_unreachable_node_is_replaced_at_once_unless_it_is_needed() {
     assert_eq!(world.health().verdict, Verdict::Ok);
 }
 
-/// It may come back, and two nodes have one vote between them.
+/// The node may return, and two nodes would have only one voter.
 #[test]
 fn an_unreachable_one_of_three_is_removed_only_when_another_has_joined() {
     let mut world = filled(3, 3, 4);
@@ -155,7 +155,7 @@ fn an_empty_dead_node_is_listed_but_does_not_degrade_even_after_a_failover() {
     assert_eq!(reported, ["n2 is given up for dead", "n2 is back"]);
 }
 
-/// A drain right after a join was refused, for the newcomer had no room as far as anybody knew.
+/// Until its first heartbeat a new node seems to have no free space, so a drain would be refused.
 #[test]
 fn admin_commands_wait_briefly_for_a_new_nodes_first_heartbeat() {
     let mut world = filled(1, 3, 4);

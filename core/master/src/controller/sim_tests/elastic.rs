@@ -1,9 +1,9 @@
-//! The toy cluster with content: regions grow and split, replicas move, settings change, and what earlier masters have
-//! said arrives long after.
+//! Adds data to the model cluster: regions grow and split, replicas move, settings change, and the outputs of former masters
+//! arrive much later.
 //!
-//! More laws: a move's old replica is not given up before the new one has caught up; moves never add to what stays; a new
-//! replica comes into a zone of its own while there are zones enough. In the end the master knows every region, none is
-//! too large, and nodes and leaders are level.
+//! Further invariants: a move's source stays until its destination has caught up, moves never increase the number of staying
+//! replicas, and a new replica gets its own zone if there are enough. In the end the master knows every region, none is too
+//! large, and bytes and leaders are balanced.
 
 use std::format;
 use std::string::{String, ToString};
@@ -20,14 +20,14 @@ use crate::entry::{Reply, Why};
 use crate::events::Topic;
 
 pub(super) const REGION_SIZE: u64 = 1 << 20;
-/// Of a node for which nothing else is said.
+/// The default capacity of a node.
 const CAPACITY: u64 = 1 << 30;
-/// What one more replica to copy adds to the time until all is at rest, with several nodes copying side by side.
+/// The steps that each further replica to copy adds to convergence, with several nodes copying in parallel.
 const STEPS_PER_TURN: u64 = 10;
-/// So many worlds meet everything that should happen.
+/// This many seeds cover every expected situation.
 const USUAL_SEEDS: u64 = 40;
 
-/// What a group holds.
+/// The data of a group.
 #[derive(Clone)]
 pub(super) struct Content {
     region: Option<(Space, Places)>,
@@ -57,7 +57,7 @@ impl Content {
         })
     }
 
-    /// Cuts it evenly; what each new region holds.
+    /// Splits it evenly, and returns the data of each child.
     pub(super) fn cut(&mut self, births: Vec<Birth>) -> Vec<(Birth, Self)> {
         let (space, places) = self.region.expect("only regions are split");
         let pieces = u32::try_from(births.len() + 1).expect("the count has a small bound");
@@ -81,25 +81,25 @@ impl Content {
     }
 }
 
-/// Disks, births and moves of a world.
+/// The state of disks, splits and moves.
 #[derive(Default)]
 pub(super) struct Elastic {
     has_faults: bool,
     /// No leader is replaced without a reason.
     pub(super) is_steady: bool,
-    /// Members that a split has not given birth to on their nodes.
+    /// Child replicas that their nodes have not created yet.
     pub(super) missing_children: BTreeSet<ReplicaId>,
     pub(super) capacities: BTreeMap<NodeId, u64>,
     pub(super) stalled: BTreeSet<NodeId>,
-    /// Nodes that the master hears, and no leader does.
+    /// Nodes that the master reaches, but no leader does.
     pub(super) unreached: BTreeSet<NodeId>,
-    /// Replicas whose next entry finds no room.
+    /// Replicas without free space for their next entry.
     pub(super) stuck: BTreeSet<ReplicaId>,
     pub(super) write_times: BTreeMap<NodeId, Duration>,
     /// The bytes per second of the nodes that report a slow uplink.
     pub(super) uplinks: BTreeMap<NodeId, u64>,
     pub(super) versions: BTreeMap<NodeId, String>,
-    /// What has happened, of all that should.
+    /// The expected situations that have occurred.
     seen: BTreeSet<&'static str>,
     /// Moves that have begun.
     pub(super) moves: usize,
@@ -184,7 +184,7 @@ impl World {
         }
     }
 
-    /// Steps that an output is later than others: it may be an earlier master's by then.
+    /// The extra delay of an output in steps. The master may fail over meanwhile.
     pub(super) fn extra_delay(&mut self) -> u64 {
         match self.elastic.has_faults && self.rng.below(10) == 0 {
             true => self.rng.below(40),
@@ -212,7 +212,7 @@ impl World {
         }
     }
 
-    /// By what the master knew when it decided.
+    /// Checks an output against what the master knew when it decided.
     pub(super) fn check_decision(&mut self, output: &Output) {
         let Output::Propose(Entry::Add {
             group,
@@ -290,7 +290,7 @@ impl World {
         }
     }
 
-    /// As a leader does: only with seats for exactly its members, and perhaps in fewer pieces.
+    /// Splits like a real leader: only if the children's replicas match its members, and possibly into fewer parts.
     pub(super) fn split(&mut self, id: GroupId, epoch: Epoch, mut births: Vec<Birth>) {
         let parent = self.groups.get_mut(&id).expect("there");
         let parent_replicas = births[0].seats.iter().map(|seat| &seat.old);
@@ -382,7 +382,7 @@ impl World {
         }
     }
 
-    /// Goes on until it has been at rest for a while.
+    /// Runs until nothing has changed for a while.
     pub(super) fn settle(&mut self) -> Result<(), String> {
         self.settle_within(END - FAULTS_END)
     }
@@ -458,15 +458,15 @@ fn regions_split_and_move_safely() {
     let others = ["called off", "unborn", "unborn, and needed"];
     for wanted in whys.iter().chain(&others) {
         let is_met = seen.contains(wanted);
-        // `cargo xtask sim` adds these up, and judges the sums.
+        // `cargo xtask sim` sums these marks and checks the totals.
         std::println!("\nmark {} {wanted}", u8::from(is_met));
         let are_few = seeds.end - seeds.start < USUAL_SEEDS;
         assert!(is_met || are_few, "in no world: {wanted}");
     }
 }
 
-/// Seeds 513 and 783: a member that was never born was taken out, made blank and brought in again, and the word to make it
-/// came once more. Seed 160: 85 groups of five, nearly all suspect, with one move at a time.
+/// Seeds 513 and 783: a child replica that was never created is removed and added again empty, and its creation is then
+/// repeated. Seed 160: 85 groups of five, nearly all suspect, with one move at a time.
 #[test]
 fn seeds_with_rare_but_valid_histories_pass() {
     for seed in [160, 513, 783] {
@@ -474,7 +474,7 @@ fn seeds_with_rare_but_valid_histories_pass() {
     }
 }
 
-/// A calm cluster whose two data regions have grown to `size` times the limit together, and were split.
+/// A cluster without faults whose two data regions have together grown to `size` times the limit, and were split.
 pub(super) fn filled(seed: u64, nodes: u64, size: u64) -> World {
     let mut world = stable(seed, nodes);
     world.elastic.is_steady = true;
@@ -566,7 +566,7 @@ fn balancing_transfers_no_leadership_to_a_full_node() {
     assert!(world.leads()[1] > 0);
 }
 
-/// With real processes a call waited 3.3 s while 5 regions became 190.
+/// Each split costs elections, so many at once delay requests for seconds.
 #[test]
 fn regions_that_are_all_too_large_are_not_split_all_at_once() {
     let mut world = filled(5, 3, 30);
@@ -606,7 +606,7 @@ fn leaders_leave_a_slow_node_unless_all_are_slow() {
     assert!(world.leads()[1] > 0);
 }
 
-/// The next copy would be filled from it.
+/// The leader would otherwise send the next replica's snapshot.
 #[test]
 fn a_suspect_leader_transfers_leadership_even_if_its_vote_is_needed() {
     let mut world = filled(2, 3, 8);
@@ -630,7 +630,7 @@ fn a_full_node_sheds_replicas_until_it_has_free_space() {
     assert_eq!(world.vitals(NodeId(5)).used_bytes, 0);
 }
 
-/// With real processes a node kept 119 MiB of deleted files for good, and was full for it.
+/// Otherwise the node keeps the data of deleted files, and stays full.
 #[test]
 fn a_voter_without_free_space_is_moved_however_small_its_region_is() {
     let mut world = filled(3, 4, 8);
@@ -651,7 +651,7 @@ fn a_voter_without_free_space_is_moved_however_small_its_region_is() {
     assert_eq!(world.voters(group).len(), 3);
 }
 
-/// Nodes that are level fill up together.
+/// Balanced nodes fill up together.
 #[test]
 fn a_voter_without_free_space_is_moved_while_a_peer_is_stalled_by_another_group() {
     let mut world = filled(3, 5, 8);
@@ -673,7 +673,7 @@ fn a_voter_without_free_space_is_moved_while_a_peer_is_stalled_by_another_group(
     assert!(!has_replica, "the replica was not moved");
 }
 
-/// Cluster seeds 431 and 459: a node had died with its mount, and each heir waited for that mount again.
+/// If a node dies with its mount, each new leader waits for that mount again.
 #[test]
 fn no_metadata_leader_is_rebalanced_soon_after_an_election() {
     let (mut world, node) = (filled(1, 3, 8), NodeId(1));
@@ -701,7 +701,7 @@ fn no_metadata_leader_is_rebalanced_soon_after_an_election() {
     assert!(!transferred.contains(&Space::Meta), "transferred too early");
 }
 
-/// Cluster seed 372: a call waited for an election in one region, and then in another for a mount that had died 8 s before.
+/// Otherwise a request can wait for an election in one region, and then for a dead mount in another.
 #[test]
 fn overdue_mounts_postpone_metadata_splits_for_a_limited_time() {
     let mut world = filled(1, 3, 2);

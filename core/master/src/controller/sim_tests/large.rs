@@ -1,9 +1,9 @@
-//! The controller alone before many nodes in ten zones, with disks of three sizes: the cluster grows from its founding,
-//! nodes join, die and fill. Nothing is lost or late here, and a replica is filled in one step.
+//! The controller with many nodes in ten zones, and disks of three sizes. The cluster grows from bootstrap, and nodes join,
+//! die and fill up. No message is lost or delayed, and a replica catches up in one step.
 //!
-//! Laws, after every step: no region has two staying replicas in a zone, and no node receives more than its pace. At each
-//! rest: all copies are there, no node has more partners than its bound, and the fullest and the emptiest differ by at
-//! most a tenth.
+//! Invariants after every step: no region has two staying replicas in a zone, and no node exceeds its limit on moves. After
+//! convergence: all replicas exist, no node exceeds its bound on partners, and the fullest and the emptiest differ by at most
+//! a tenth.
 
 mod costs;
 mod scale;
@@ -37,14 +37,14 @@ struct Node {
     held: BTreeMap<ReplicaId, GroupId>,
 }
 
-/// What it took to come to rest.
+/// The cost of converging.
 #[derive(Debug, Default)]
 struct Effort {
     passes: usize,
     replicas_placed: usize,
-    /// Of the looks that placed any: the plan.
+    /// The CPU time of the passes that placed replicas.
     planning: Duration,
-    /// Of all looks, those too that only saw it carried out.
+    /// The CPU time of all passes.
     cpu: Duration,
     slowest: Duration,
 }
@@ -255,7 +255,7 @@ impl Cluster {
         }
     }
 
-    /// Its groups elect others.
+    /// Kills a node. Its groups elect other leaders.
     fn kill(&mut self, id: NodeId) {
         let node = self.nodes.get_mut(&id).expect("a node");
         node.is_down = true;
@@ -267,10 +267,10 @@ impl Cluster {
         }
     }
 
-    /// One look, and all that follows from it; whether it wanted more than other leaders.
+    /// Runs one pass and its effects. Returns whether it requested anything but leadership transfers.
     fn step(&mut self, effort: &mut Effort) -> bool {
         self.now.mono = self.now.mono + 2 * PASS_INTERVAL;
-        // All reports come before the look.
+        // All heartbeats precede the pass.
         self.controller.next_pass = self.now.mono + PASS_INTERVAL;
         self.report();
         self.controller.next_pass = self.now.mono;
@@ -333,7 +333,7 @@ impl Cluster {
         effort
     }
 
-    /// Comes to rest, and checks the laws of that.
+    /// Converges, and checks the invariants of a converged cluster.
     fn rest(&mut self, after: &str) -> Effort {
         let effort = self.settle();
         let mut partners = vec![BTreeSet::new(); self.nodes.len() + 1];
@@ -370,7 +370,7 @@ fn of(groups: &mut BTreeMap<GroupId, Group>, id: GroupId) -> &mut Group {
     groups.get_mut(&id).expect("a group")
 }
 
-/// A cluster's life, up to a hundred regions a node; what it took when its last tenth of nodes joined.
+/// Grows a cluster to a hundred regions per node. Returns the cost of adding the last tenth of its nodes.
 fn live(nodes: u64, pace: &str) -> Effort {
     let mut cluster = Cluster::new();
     cluster.set("moves_per_node", pace);
@@ -406,7 +406,7 @@ fn a_hundred_nodes_stay_balanced_across_zones() {
     live(100, "16");
 }
 
-/// The acceptance line `controller-large` reads the last line.
+/// The acceptance test `controller-large` reads the last line of the output.
 #[test]
 #[ignore = "a minute or more; cargo xtask accept runs it"]
 fn a_thousand_nodes_stay_balanced_across_zones() {

@@ -1,4 +1,4 @@
-//! A toy cluster around the controller: groups with a toy consensus, and nodes that report and obey.
+//! A model cluster for the controller: groups with simplified consensus, and nodes that send heartbeats and follow directives.
 
 use std::format;
 use std::string::{String, ToString};
@@ -17,7 +17,7 @@ pub(super) const END: u64 = 6000;
 pub(super) const STEP: Duration = Duration::from_secs(2);
 
 pub(super) struct Group {
-    /// Role and how far each member's log is.
+    /// Each member's role and last log index.
     pub(super) members: BTreeMap<ReplicaId, (Role, u64)>,
     pub(super) leader: Option<ReplicaId>,
     pub(super) term: u64,
@@ -49,11 +49,11 @@ pub(super) struct World {
     pub(super) state: MasterState,
     pub(super) controller: Controller,
     pub(super) groups: BTreeMap<GroupId, Group>,
-    /// Where each replica that was created is.
+    /// The group and node of each existing replica.
     pub(super) created: BTreeMap<ReplicaId, (GroupId, NodeId)>,
-    /// Damaged: these never speak again, whatever their nodes are told (P1).
+    /// Damaged replicas, which never run again whatever the directives (P1).
     pub(super) lost: BTreeSet<ReplicaId>,
-    /// A sync failed under these: they serve, and are replaced (P10).
+    /// Replicas whose disk failed a sync. They serve until they are replaced (P10).
     pub(super) suspect: BTreeSet<ReplicaId>,
     /// Former leaders that are partitioned from their groups until this step, and the stale report they keep sending.
     deposed: BTreeMap<ReplicaId, (u64, LeaderReport)>,
@@ -173,7 +173,7 @@ impl World {
                     draining,
                 });
             }
-            // For good, when everything can bear it.
+            // A permanent failure, only when every group can survive it.
             7 if self.step > 300
                 && self.down.is_empty()
                 && self.at_goal().is_ok()
@@ -181,7 +181,7 @@ impl World {
             {
                 self.down.insert(pick, u64::MAX);
             }
-            // One replica, while all others of its group live.
+            // The loss of one replica, while all others of its group are alive.
             11..=13 if self.down.is_empty() && self.at_goal().is_ok() => {
                 let pick = self.rng.below(self.created.len() as u64);
                 let pick = usize::try_from(pick).expect("small");
@@ -193,7 +193,7 @@ impl World {
                     self.created.remove(&replica);
                 }
             }
-            // The disk under a node fails a sync; however many have.
+            // A node's disk fails a sync, regardless of other faults.
             14..=16 => self.poison(pick),
             17..=19 => {
                 let nth = usize::try_from(self.rng.below(self.groups.len() as u64));
@@ -377,7 +377,7 @@ impl World {
                 }
                 if placed && !self.lost.contains(&replica) {
                     self.destroy_suspect_predecessor(group, node, replica);
-                    // A birth that comes now finds it there, and gives way.
+                    // A split that arrives later finds the replica and keeps it.
                     self.elastic.missing_children.remove(&replica);
                     self.created.insert(replica, (group, node));
                 }
@@ -438,7 +438,7 @@ impl World {
         }
     }
 
-    /// Every replica there that is not its group's only voter is suspect from now on.
+    /// Makes every replica on the node suspect, except the sole voters.
     pub(super) fn poison(&mut self, node: NodeId) {
         let here = self.created.iter().filter(|(_, (_, at))| *at == node);
         let here: Vec<_> = here
@@ -451,7 +451,7 @@ impl World {
         }
     }
 
-    /// A suspect replica ends when its node is told to hold another of its group. Nobody who is alive is outvoted by that.
+    /// Creating a replica destroys the suspect one of its group on that node. That must not cost the group its quorum.
     fn destroy_suspect_predecessor(&mut self, group: GroupId, node: NodeId, next: ReplicaId) {
         let old = self.created.iter().find(|(replica, (of, at))| {
             (*of, *at) == (group, node) && **replica < next && self.suspect.contains(replica)
@@ -481,7 +481,7 @@ impl World {
                 self.broken = Some(format!("{id}: {voter} votes and holds {matched}"));
             }
         }
-        // Consensus lets a change through only with both majorities.
+        // A joint change needs a quorum of both configurations.
         if !self.has_majority(voters) || !self.has_majority(&self.voters(id)) {
             return;
         }
@@ -542,7 +542,7 @@ impl World {
                 || !on_usable
                 || recorded != voters
                 || voters.iter().any(|voter| !self.created.contains_key(voter))
-                // Who is alone was verified in place, and nobody can take its seat.
+                // A sole replica is verified in place, since no other can replace it.
                 || (copies > 1 && voters.iter().any(|voter| self.suspect.contains(voter)))
                 || self.groups[id].members.len() != copies
             {
