@@ -1,6 +1,4 @@
-//! The configuration file: a TOML table whose keys are the flags' names.
-//!
-//! Owns how it becomes flags, and what is said of one that can't. Which flags there are is the arguments' business.
+//! Translates a configuration file into flags. The file is a TOML table whose keys are the names of flags.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -11,7 +9,7 @@ use std::sync::OnceLock;
 use anyhow::{Context as _, bail};
 use clap::Arg;
 
-/// No file of flags comes near; what never ends is not read to its end.
+/// Far above any real configuration. It bounds the read of an endless file such as `/dev/zero`.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The text of a file that can be read only once, such as a pipe.
@@ -28,7 +26,7 @@ pub fn flags_not_typed(
     flags_of_text(file, &read(file)?, command, typed)
 }
 
-/// The same of what the file says.
+/// Like [`flags_not_typed`], for a file that has already been read.
 pub fn flags_of_text(
     file: &Path,
     text: &str,
@@ -42,13 +40,15 @@ pub fn flags_of_text(
             file.display()
         )
     })?;
-    let chosen = chosen(command, typed);
+    let selected = selected_command(command, typed);
     let mut flags = Vec::new();
     for (key, value) in &table {
         let key = &key.replace('_', "-");
-        // The global ones, and those of the command that runs.
-        let here = own(command, key).or_else(|| own(chosen, key));
-        let anywhere = here.clone().or_else(|| below(command, key));
+        // Global flags, and those of the selected subcommand.
+        let here = find_flag(command, key).or_else(|| find_flag(selected, key));
+        let anywhere = here
+            .clone()
+            .or_else(|| find_flag_in_subcommands(command, key));
         let argument = match anywhere {
             Some(argument) if key != "config" => argument,
             _ => bail!(
@@ -57,10 +57,10 @@ pub fn flags_of_text(
             ),
         };
         let wrong = || format!("{} has an invalid value for {key}", file.display());
-        let made = flag(&argument, key, value).with_context(wrong)?;
+        let generated = flag(&argument, key, value).with_context(wrong)?;
         // One file may serve several commands: flags of the others are not for this one.
         if here.is_some() && !is_typed(typed, key) {
-            flags.extend(made);
+            flags.extend(generated);
         }
     }
     Ok(flags)
@@ -75,8 +75,8 @@ fn syntax_hint(text: &str) -> String {
     }
 }
 
-/// The command that the words choose: a word may choose one below the last.
-fn chosen<'c>(command: &'c clap::Command, typed: &[OsString]) -> &'c clap::Command {
+/// The innermost subcommand that the command line selects.
+fn selected_command<'c>(command: &'c clap::Command, typed: &[OsString]) -> &'c clap::Command {
     let words = before_operands(typed).filter_map(|word| word.to_str());
     words.fold(command, |at, word| at.find_subcommand(word).unwrap_or(at))
 }
@@ -86,7 +86,7 @@ pub fn before_operands(typed: &[OsString]) -> impl Iterator<Item = &OsString> {
     typed.iter().take_while(|word| *word != "--")
 }
 
-fn own(command: &clap::Command, key: &str) -> Option<Arg> {
+fn find_flag(command: &clap::Command, key: &str) -> Option<Arg> {
     // In a file, `wait` is the duration of `polyfs mount`.
     if (command.get_name(), key) == ("drain", "wait") {
         return None;
@@ -96,19 +96,21 @@ fn own(command: &clap::Command, key: &str) -> Option<Arg> {
     found.cloned()
 }
 
-fn below(command: &clap::Command, key: &str) -> Option<Arg> {
+fn find_flag_in_subcommands(command: &clap::Command, key: &str) -> Option<Arg> {
     let mut commands = command.get_subcommands();
-    commands.find_map(|command| own(command, key).or_else(|| below(command, key)))
+    commands.find_map(|command| {
+        find_flag(command, key).or_else(|| find_flag_in_subcommands(command, key))
+    })
 }
 
 fn read(file: &Path) -> anyhow::Result<String> {
     if let Ok(text) = std::env::var(PIPED_VARIABLE) {
         return Ok(text);
     }
-    let unread = || format!("cannot read the configuration file {}", file.display());
+    let context = || format!("cannot read the configuration file {}", file.display());
     let mut text = String::new();
-    let opened = File::open(file).with_context(unread)?;
-    if opened.metadata().with_context(unread)?.is_dir() {
+    let opened = File::open(file).with_context(context)?;
+    if opened.metadata().with_context(context)?.is_dir() {
         bail!("the configuration file {} is a directory", file.display());
     }
     let mut limited = opened.take(FILE_BYTES_MAX + 1);
@@ -119,7 +121,7 @@ fn read(file: &Path) -> anyhow::Result<String> {
             file.display()
         );
     }
-    read.with_context(unread)?;
+    read.with_context(context)?;
     if !file.is_file() {
         PIPED.get_or_init(|| text.clone());
     }
@@ -189,8 +191,8 @@ mod tests {
     #[test]
     fn a_byte_order_mark_crlf_and_spaces_are_accepted() {
         let text = "\u{feff} capacity\t=  '1.5T' \r\n\r\njoin_only=true\r\n";
-        let made = flags(text.as_bytes(), &["polyfs", "node"]).unwrap();
-        assert_eq!(made, ["--capacity=1.5T", "--join-only"]);
+        let generated = flags(text.as_bytes(), &["polyfs", "node"]).unwrap();
+        assert_eq!(generated, ["--capacity=1.5T", "--join-only"]);
     }
 
     #[test]
@@ -211,25 +213,25 @@ mod tests {
             ("data", "TOML"),
             ("capacity = 10G", "need quotes"),
             ("expect =\u{a0}3", "line 1 has a non-ASCII space"),
-            // A flag of another command is looked at all the same.
+            // The flags of other commands are validated too.
             ("daemon = \"no\"", "daemon"),
         ] {
             let error = flags(line.as_bytes(), &node).expect_err(line);
             assert!(error.contains(word), "{line}: {error}");
         }
         let good = "data = \"/d\"\njoin-only = true\nwaypoint = [\"a:1\", \"b:2\"]\ndaemon = true\nexpect = 3\n";
-        let made = flags(good.as_bytes(), &node).expect("all are right");
+        let generated = flags(good.as_bytes(), &node).expect("all are right");
         let wanted = [
             "--data=/d",
             "--expect=3",
             "--join-only",
             "--waypoint=a:1,b:2",
         ];
-        assert_eq!(made, wanted.map(OsString::from));
+        assert_eq!(generated, wanted.map(OsString::from));
     }
 
     #[test]
-    fn what_is_no_text_or_never_ends_is_refused() {
+    fn binary_and_endless_files_are_refused() {
         let command = Invocation::command();
         let endless = flags_not_typed(Path::new("/dev/zero"), &command, &[]);
         assert!(

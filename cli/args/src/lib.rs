@@ -1,6 +1,7 @@
-//! The commands and flags that people type.
+//! The command line of `polyfs`: commands, flags, help texts and the configuration file.
 //!
-//! Owns their names and their help. What a configuration file says is added as flags that were not typed.
+//! The doc comments of variants and fields are the help texts. A configuration file supplies the flags that the command line
+//! lacks.
 
 pub mod briefcase_options;
 pub mod configuration;
@@ -29,7 +30,7 @@ use crate::mount_options::{CacheOptions, MountOptions};
 use crate::security_options::{CredentialOptions, SecretCommand, Secure, TokenCommand};
 use crate::volume_options::{MountTree, VolumeCommand};
 
-/// What was asked for.
+/// A parsed command line.
 #[derive(Parser, Debug)]
 #[command(
     name = "polyfs",
@@ -140,7 +141,7 @@ pub enum Command {
     ManPages { directory: PathBuf },
 }
 
-/// As many nodes may run in one process.
+/// The most nodes that may run in one process.
 pub const NODES_MAX: u16 = 64;
 
 /// `polyfs up`.
@@ -158,18 +159,18 @@ pub struct Up {
     pub mounting: MountOptions,
     /// Let other machines join: run the waypoint at this address and the nodes at the ports after it [default: only
     /// this process].
-    #[arg(long, value_name = "ADDR", value_parser = values::listening_here)]
+    #[arg(long, value_name = "ADDR", value_parser = values::listen_socket_address)]
     pub listen: Option<SocketAddr>,
     /// Serve the web console, /metrics and /healthz at HOST or HOST:PORT [default port: 7780].
     #[arg(long, value_name = "ADDR", env = "POLYFS_HTTP", value_parser = values::http_listen)]
     pub http: Option<String>,
 }
 
-/// `polyfs node`. Not derived: a flag that comes from the environment would make every order an attempt to run one.
+/// `polyfs node`. Parsed by hand: with the derive, a flag from the environment would turn every admin command into a run.
 #[derive(Debug)]
 pub enum Node {
     Run(NodeOptions),
-    Order(NodeCommand),
+    Admin(NodeCommand),
 }
 
 impl Args for Node {
@@ -187,7 +188,7 @@ impl Args for Node {
 impl FromArgMatches for Node {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         match matches.subcommand() {
-            Some(_) => NodeCommand::from_arg_matches(matches).map(Self::Order),
+            Some(_) => NodeCommand::from_arg_matches(matches).map(Self::Admin),
             None => NodeOptions::from_arg_matches(matches).map(Self::Run),
         }
     }
@@ -202,7 +203,7 @@ pub enum NodeCommand {
     /// Move all replicas off a node without downtime; `polyfs status` shows the progress.
     Drain(Drain),
     /// Let a drained node hold replicas again.
-    Undrain(OfNode),
+    Undrain(NodeTarget),
     /// Permanently remove a drained or unreachable node. Its data directory cannot rejoin.
     Remove(Forcible),
     /// Delete the diverged replicas that a node has set aside, and free their space.
@@ -215,9 +216,9 @@ pub enum NodeCommand {
     },
 }
 
-/// An order about a node.
+/// The target of an admin command about a node.
 #[derive(Args, Debug)]
-pub struct OfNode {
+pub struct NodeTarget {
     /// The node ID from `polyfs status`, such as n3 or 3.
     #[arg(value_parser = values::node)]
     pub id: NodeId,
@@ -229,7 +230,7 @@ pub struct OfNode {
 #[derive(Args, Debug)]
 pub struct Drain {
     #[command(flatten)]
-    pub of: OfNode,
+    pub of: NodeTarget,
     /// Proceed even if replicas or data are lost, and report the loss.
     #[arg(long)]
     pub force: bool,
@@ -251,11 +252,11 @@ pub struct Doctor {
     pub common: CommonOptions,
 }
 
-/// An order about a node that may be refused.
+/// An admin command about a node, whose safety check `--force` overrides.
 #[derive(Args, Debug)]
 pub struct Forcible {
     #[command(flatten)]
-    pub of: OfNode,
+    pub of: NodeTarget,
     /// Proceed even if replicas or data are lost, and report the loss.
     #[arg(long)]
     pub force: bool,
@@ -285,7 +286,7 @@ pub enum SettingsCommand {
     },
 }
 
-/// `polyfs node`, to run one.
+/// `polyfs node` without a subcommand.
 #[derive(Args, Debug)]
 pub struct NodeOptions {
     /// Where to keep data: a directory on a local disk.
@@ -453,7 +454,7 @@ pub struct Status {
     pub watch: bool,
 }
 
-/// Whom a command asks, and how it answers.
+/// The flags that all commands which query a cluster share.
 #[derive(Args, Debug)]
 pub struct CommonOptions {
     #[command(flatten)]
@@ -498,7 +499,7 @@ const fn version() -> &'static str {
 /// Parses the command line, with the configuration file's flags added.
 pub fn parse(typed: Vec<OsString>) -> Result<Invocation, clap::Error> {
     let invocation = Invocation::try_parse_from(&typed);
-    // What a command cannot do without may be in the file.
+    // The file may supply a required argument.
     if let Err(error) = &invocation
         && error.kind() != ErrorKind::MissingRequiredArgument
     {
@@ -518,7 +519,7 @@ pub fn parse(typed: Vec<OsString>) -> Result<Invocation, clap::Error> {
             return Err(Invocation::command().error(ErrorKind::InvalidValue, message));
         }
     }
-    // All that was typed is well formed: what is not is in the file.
+    // The command line is valid, so any error comes from the file.
     Invocation::try_parse_from(&all).map_err(|error| match error.kind() {
         ErrorKind::MissingRequiredArgument => error,
         kind => {
@@ -529,7 +530,7 @@ pub fn parse(typed: Vec<OsString>) -> Result<Invocation, clap::Error> {
     })
 }
 
-/// The configuration file that is named, however incomplete the rest is.
+/// The value of `--config`, even if the rest of the command line is incomplete.
 fn file_of(typed: &[OsString]) -> Option<PathBuf> {
     let lenient = Invocation::command().ignore_errors(true);
     let matches = lenient.try_get_matches_from(typed).ok()?;
@@ -537,7 +538,7 @@ fn file_of(typed: &[OsString]) -> Option<PathBuf> {
     levels.find_map(|at: &ArgMatches| at.get_one::<PathBuf>("config").cloned())
 }
 
-/// The script for a shell.
+/// The completion script for a shell.
 pub fn completions(shell: Shell) -> String {
     let mut script = Vec::new();
     let mut command = Invocation::command();
@@ -559,13 +560,13 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_mountpoint_is_wrong_usage() {
+    fn a_missing_mountpoint_is_a_usage_error() {
         let error = parse_words(&["polyfs", "up"]).expect_err("no mountpoint");
         assert_eq!(error.exit_code(), 2);
     }
 
     #[test]
-    fn wrong_values_are_wrong_usage_and_the_flag_is_named() {
+    fn an_invalid_value_is_a_usage_error_that_names_the_flag() {
         let node = [
             "polyfs",
             "node",
@@ -599,7 +600,7 @@ mod tests {
     }
 
     #[test]
-    fn an_order_about_a_node_needs_none_of_the_flags_that_run_one() {
+    fn node_admin_commands_need_no_run_flags() {
         for id in ["n3", "3"] {
             let words = [
                 "polyfs",
@@ -613,7 +614,7 @@ mod tests {
             let Command::Node(node) = parse_words(&words).expect("well formed").command else {
                 panic!("node was asked for")
             };
-            let Node::Order(NodeCommand::Drain(drain)) = node else {
+            let Node::Admin(NodeCommand::Drain(drain)) = node else {
                 panic!("drain was asked for")
             };
             assert!(drain.force && drain.of.id == NodeId(3));
@@ -633,17 +634,17 @@ mod tests {
 
     /// As `POLYFS_WAYPOINT` does; but a test can't set a variable, so one that is always there stands in.
     #[test]
-    fn an_order_stays_one_when_the_environment_gives_a_flag_for_running_a_node() {
+    fn a_run_flag_in_the_environment_does_not_affect_admin_commands() {
         let from_path = |node: clap::Command| node.mut_arg("mount", |flag| flag.env("PATH"));
         let command = Invocation::command().mut_subcommand("node", from_path);
         let matches = command.try_get_matches_from(["polyfs", "node", "drain", "3"]);
         let invocation = Invocation::from_arg_matches(&matches.expect("well formed"));
         let command = invocation.expect("nothing is missing").command;
-        assert!(matches!(command, Command::Node(Node::Order(_))));
+        assert!(matches!(command, Command::Node(Node::Admin(_))));
     }
 
     #[test]
-    fn what_is_typed_wins_over_the_file() {
+    fn the_command_line_overrides_the_file() {
         let dir = std::env::temp_dir().join(format!("polyfs-args-{}", std::process::id()));
         std::fs::create_dir_all(&dir).expect("a directory for the test");
         let file = dir.join("polyfs.toml");
@@ -663,7 +664,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_may_bring_what_a_command_cannot_do_without() {
+    fn the_file_can_supply_required_arguments() {
         let dir = std::env::temp_dir().join(format!("polyfs-args-all-{}", std::process::id()));
         std::fs::create_dir_all(&dir).expect("a directory for the test");
         let file = dir.join("node.toml");
@@ -679,11 +680,11 @@ mod tests {
             };
             assert_eq!(node.listen, "10.0.0.1:7791");
         }
-        // The file of a node serves an order about one, too.
-        let order = parse_words(&["polyfs", "node", "undrain", "n1", "--config", name]);
+        // A node's file also works for admin commands.
+        let admin = parse_words(&["polyfs", "node", "undrain", "n1", "--config", name]);
         assert!(matches!(
-            order.expect("well formed").command,
-            Command::Node(Node::Order(_))
+            admin.expect("well formed").command,
+            Command::Node(Node::Admin(_))
         ));
         std::fs::write(&file, "data = \"/d\"\n").expect("a file");
         let error = parse_words(&["polyfs", "node", "--config", name]).expect_err("no address");

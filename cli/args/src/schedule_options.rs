@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn a_bad_schedule_names_its_fault() {
-        for (text, says) in [
+        for (text, expected) in [
             ("", "INTERVAL:COUNT"),
             ("hourly", "INTERVAL:COUNT"),
             ("1h:7d", "INTERVAL:COUNT"),
@@ -101,7 +101,7 @@ mod tests {
             ("1h:1,60m:2", "twice"),
         ] {
             let error = schedule(text).expect_err(text);
-            assert!(error.contains(says), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 }

@@ -1,7 +1,6 @@
-//! What may follow a flag: addresses, zones, sizes.
+//! Parsers for the values of flags: addresses, zones, capacities and log filters.
 //!
-//! Owns the limits and what is said of a value beyond them; the parser of the arguments names the flag and ends with the
-//! code for wrong usage. Deliberately asks nothing of the machine: that an address can be had is found out later.
+//! They check syntax and bounds only, and do not inspect the machine. clap adds the flag's name to their errors.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -23,9 +22,9 @@ const HTTP_PORT: u16 = 7780;
 const HOST_BYTES_MAX: usize = 253;
 /// The longest zone, in bytes.
 const ZONE_BYTES_MAX: usize = 64;
-/// The least that a node may offer, in bytes: some steps by which data files grow.
+/// The smallest capacity, in bytes: a few of the steps by which data files grow.
 const CAPACITY_BYTES_MIN: u64 = 256 << 20;
-/// The most, in bytes: no disk comes near.
+/// The largest capacity, in bytes.
 const CAPACITY_BYTES_MAX: u64 = 1 << 60;
 
 /// A duration, or `None` for `never`.
@@ -40,29 +39,29 @@ pub fn duration_or_never(text: &str) -> Result<Option<Duration>, String> {
 
 /// `HOST[:PORT]` of a waypoint to connect to.
 pub fn waypoint_address(text: &str) -> Result<String, String> {
-    dialled(&with_port(text, WAYPOINT_PORT)?)
+    peer_address(&with_port(text, WAYPOINT_PORT)?)
 }
 
 /// `HOST[:PORT]` of a node to connect to.
 pub fn node_address(text: &str) -> Result<String, String> {
-    dialled(&with_port(text, NODE_PORT)?)
+    peer_address(&with_port(text, NODE_PORT)?)
 }
 
 /// `HOST[:PORT]` for a waypoint to listen at.
 pub fn waypoint_listen(text: &str) -> Result<String, String> {
-    listening(&with_port(text, WAYPOINT_PORT)?)
+    listen_address(&with_port(text, WAYPOINT_PORT)?)
 }
 
 /// `HOST[:PORT]` for a node to listen at.
 pub fn node_listen(text: &str) -> Result<String, String> {
-    listening(&with_port(text, NODE_PORT)?)
+    listen_address(&with_port(text, NODE_PORT)?)
 }
 
 /// `HOST[:PORT]` to serve HTTP at. As in other exporters, `:PORT` means all interfaces.
 pub fn http_listen(text: &str) -> Result<String, String> {
     match text.trim().rsplit_once(':') {
-        Some(("", port)) => listening(&format!("0.0.0.0:{port}")),
-        _ => listening(&with_port(text, HTTP_PORT)?),
+        Some(("", port)) => listen_address(&format!("0.0.0.0:{port}")),
+        _ => listen_address(&with_port(text, HTTP_PORT)?),
     }
 }
 
@@ -93,13 +92,13 @@ pub fn with_port(text: &str, port: u16) -> Result<String, String> {
 }
 
 /// `HOST:PORT` of this machine, to listen at.
-pub fn listening(text: &str) -> Result<String, String> {
+pub fn listen_address(text: &str) -> Result<String, String> {
     split(text)?;
     Ok(text.to_owned())
 }
 
 /// `ADDRESS:PORT` of this machine, the first of several ports to listen at.
-pub fn listening_here(text: &str) -> Result<SocketAddr, String> {
+pub fn listen_socket_address(text: &str) -> Result<SocketAddr, String> {
     let text = &with_port(text, WAYPOINT_PORT)?;
     let host = split(text)?;
     text.parse().map_err(|_| {
@@ -107,8 +106,8 @@ pub fn listening_here(text: &str) -> Result<SocketAddr, String> {
     })
 }
 
-/// `HOST:PORT` that somebody dials.
-pub fn dialled(text: &str) -> Result<String, String> {
+/// `HOST:PORT` to connect to.
+pub fn peer_address(text: &str) -> Result<String, String> {
     if text.is_empty() {
         return Err("it is empty; use HOST:PORT, remove a stray comma, or unset the empty environment variable".into());
     }
@@ -121,7 +120,7 @@ pub fn dialled(text: &str) -> Result<String, String> {
     }
 }
 
-/// The host of an address; what is wrong with it if anything.
+/// Validates `HOST:PORT`, and returns the host.
 fn split(text: &str) -> Result<&str, String> {
     let Some((host, port)) = text.rsplit_once(':') else {
         return Err("it has no port; use HOST:PORT, such as 10.0.0.11:7791".into());
@@ -149,8 +148,8 @@ fn split(text: &str) -> Result<&str, String> {
     if host.contains(':') {
         return Err("an IPv6 address is written in brackets: [ADDRESS]:PORT".into());
     }
-    let in_names = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
-    if host.is_empty() || host.len() > HOST_BYTES_MAX || !host.chars().all(in_names) {
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+    if host.is_empty() || host.len() > HOST_BYTES_MAX || !host.chars().all(is_name_char) {
         return Err(format!(
             "invalid host {host:?}; use HOST:PORT, with an IP address or a name of letters, digits, dots and hyphens"
         ));
@@ -158,10 +157,10 @@ fn split(text: &str) -> Result<&str, String> {
     Ok(host)
 }
 
-/// The words for levels.
+/// The names of log levels.
 const LEVELS: [&str; 6] = ["error", "warn", "info", "debug", "trace", "off"];
 
-/// A log filter. A word that is no level would be taken for the only part of the program that may log.
+/// A log filter. Rejects a bare word that is not a level: it would be read as the only target that may log.
 pub fn log_filter(text: &str) -> Result<String, String> {
     let parts = text.split(',').map(str::trim);
     let mut words = parts.filter(|part| !part.is_empty() && !part.contains(['=', '[']));
@@ -177,7 +176,7 @@ pub fn log_filter(text: &str) -> Result<String, String> {
     }
 }
 
-/// Who asks for more than a build has gets all that it has.
+/// Lowers the levels in `filter` to `most`, the most verbose level that is compiled in.
 fn at_most(most: LevelFilter, filter: &str) -> String {
     let lowered = filter.split(',').map(str::trim).map(|part| {
         let (of, level) = part.split_at(part.rfind('=').map_or(0, |at| at + 1));
@@ -189,7 +188,7 @@ fn at_most(most: LevelFilter, filter: &str) -> String {
     lowered.collect::<Vec<_>>().join(",")
 }
 
-/// A node of a cluster, with or without its letter.
+/// A node ID, with or without the leading `n`.
 pub fn node(text: &str) -> Result<NodeId, String> {
     let text = text.trim();
     let number = text.strip_prefix(['n', 'N']).unwrap_or(text).parse();
@@ -209,7 +208,7 @@ pub fn zone(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// Bytes that a node offers, as people write them.
+/// The space that a node offers, in bytes.
 pub fn capacity(text: &str) -> Result<u64, String> {
     let bytes = units::size(text)?;
     if bytes < CAPACITY_BYTES_MIN {
@@ -240,7 +239,7 @@ mod tests {
         assert_eq!(node_address("n1").as_deref(), Ok("n1:7791"));
         assert_eq!(node_listen("::").as_deref(), Ok("[::]:7791"));
         assert_eq!(waypoint_listen("0.0.0.0").as_deref(), Ok("0.0.0.0:7790"));
-        assert_eq!(listening_here("::1").unwrap().port(), 7790);
+        assert_eq!(listen_socket_address("::1").unwrap().port(), 7790);
         for bad in [
             "",
             "7790",
@@ -266,7 +265,7 @@ mod tests {
     #[test]
     fn addresses_have_a_host_and_a_port() {
         for good in ["10.0.0.11:7791", "w1:7790", "[::1]:7790", "a-b.example_c:1"] {
-            assert_eq!(dialled(good).as_deref(), Ok(good));
+            assert_eq!(peer_address(good).as_deref(), Ok(good));
         }
         for bad in [
             "",
@@ -285,25 +284,25 @@ mod tests {
             "0.0.0.0:7790",
             "[::]:7790",
         ] {
-            assert!(dialled(bad).is_err(), "{bad:?}");
+            assert!(peer_address(bad).is_err(), "{bad:?}");
         }
         let long = format!("{}:7790", "x".repeat(254));
-        assert!(dialled(&long).is_err());
-        assert!(listening("0.0.0.0:7790").is_ok());
-        assert!(listening("0.0.0.0:0").is_err());
-        assert!(listening_here("[::1]:7790").is_ok());
-        let name = listening_here("localhost:7790").expect_err("a host name");
+        assert!(peer_address(&long).is_err());
+        assert!(listen_address("0.0.0.0:7790").is_ok());
+        assert!(listen_address("0.0.0.0:0").is_err());
+        assert!(listen_socket_address("[::1]:7790").is_ok());
+        let name = listen_socket_address("localhost:7790").expect_err("a host name");
         assert!(name.contains("an IP address of this machine"), "{name}");
     }
 
     #[test]
-    fn a_level_that_a_build_lacks_is_its_finest() {
-        let asked = "DEBUG,polyfs=trace,openraft=warn";
+    fn levels_are_lowered_to_the_compiled_maximum() {
+        let filter = "DEBUG,polyfs=trace,openraft=warn";
         assert_eq!(
-            at_most(LevelFilter::INFO, asked),
+            at_most(LevelFilter::INFO, filter),
             "info,polyfs=info,openraft=warn"
         );
-        assert_eq!(at_most(LevelFilter::TRACE, asked), asked);
+        assert_eq!(at_most(LevelFilter::TRACE, filter), filter);
     }
 
     #[test]

@@ -5,21 +5,21 @@ use std::path::{Path, PathBuf};
 
 use polyfs_cli_support::output::usage;
 
-/// Where the data of another node than the first lie.
+/// The subdirectory of an additional node of `polyfs up --nodes`. `number` counts from 0.
 pub(crate) fn node_directory(number: u16) -> String {
     format!("node-{}", number + 1)
 }
 
-/// Where data is kept: as asked, else the system's place for root and the user's own for others (XDG).
-pub(crate) fn data_dir(asked: Option<&Path>) -> anyhow::Result<PathBuf> {
-    if let Some(asked) = asked {
-        return Ok(asked.to_path_buf());
+/// `--data` if it is given, else `/var/lib/polyfs` for root and the XDG data directory for other users.
+pub(crate) fn data_dir(given: Option<&Path>) -> anyhow::Result<PathBuf> {
+    if let Some(given) = given {
+        return Ok(given.to_path_buf());
     }
     let is_root = std::fs::metadata("/proc/self")?.uid() == 0;
     if is_root {
         return Ok(PathBuf::from("/var/lib/polyfs"));
     }
-    // What is relative is to be ignored, says the XDG Base Directory Specification: it would mean another place tomorrow.
+    // The XDG Base Directory Specification requires relative paths to be ignored.
     let absolute = |name| {
         let path = std::env::var_os(name).map(PathBuf::from);
         path.filter(|path| path.is_absolute())

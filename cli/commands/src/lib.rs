@@ -109,7 +109,7 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
     match invocation.command {
         Command::Up(options) => up::run(&options)?,
         Command::Node(Node::Run(options)) => node::run(&options)?,
-        Command::Node(Node::Order(command)) => operator::node(&command)?,
+        Command::Node(Node::Admin(command)) => operator::node(&command)?,
         Command::Volume(command) => volume::run(&command)?,
         Command::Snapshot(command) => snapshot::run(&command)?,
         Command::Settings(command) => operator::settings(&command)?,

@@ -1,6 +1,4 @@
-//! Logs: `tracing` events as lines on stderr, or in a file.
-//!
-//! Owns where they go, and that a warning which repeats itself is not all that can be read: see [`rate_limit`].
+//! Writes `tracing` events to stderr or a file. Repeated warnings are limited by [`rate_limit`].
 
 mod escaping;
 mod rate_limit;
@@ -14,8 +12,9 @@ use tracing_subscriber::EnvFilter;
 
 use rate_limit::LogRateLimiter;
 
-/// What is logged unless asked otherwise. A change of voters that the next leader has to finish is no error, nor is it one
-/// that a replica which has ended applies no more; why a living one doesn't, openraft's core says once more.
+/// The default filter. It disables two openraft targets that log expected events as errors: a membership change that the
+/// next leader has to finish, and a stopped replica that no longer applies entries. openraft's core also logs why a running
+/// replica stops applying.
 const DEFAULT: &str = "warn,polyfs_docker=info,openraft=error,openraft::raft::api::management=off,openraft::core::sm::worker=off";
 
 /// `filter` without fuser's warnings about unsupported requests, which contain file names.
@@ -29,11 +28,11 @@ fn or_default(filter: Option<&str>) -> &str {
         .unwrap_or(DEFAULT)
 }
 
-/// Starts logging. An empty filter is none: a variable of the environment may be set to nothing.
+/// Starts logging. An empty filter, as from an empty environment variable, selects the default.
 pub(crate) fn start(filter: Option<&str>, file: Option<&Path>) -> anyhow::Result<()> {
-    let filter = EnvFilter::try_new(polyfs_net::log_filter::expand(or_default(filter)))?;
-    // What can't be written is not said: stderr may be a terminal that has gone, or a file on a full disk, and to say so there
-    // would end the process.
+    let filter = EnvFilter::try_new(or_default(filter))?;
+    // Ignore write errors: stderr may be a closed terminal or a file on a full disk, and reporting the error there would
+    // panic.
     let lines = tracing_subscriber::fmt()
         .fmt_fields(escaping::EscapedFields)
         .with_ansi(false)

@@ -1,6 +1,4 @@
-//! `polyfs node`: this machine's part of a cluster.
-//!
-//! Owns the order of a node's life, with a mount in the same process if one is wanted.
+//! `polyfs node`: runs one node, optionally with a waypoint and a mount in the same process.
 
 use polyfs_args::NodeOptions;
 use polyfs_args::values;
@@ -15,7 +13,7 @@ use crate::http::Http;
 use crate::listen::{is_unspecified, warn_if_open};
 use crate::{cluster, mount, path_checks, waypoint};
 
-/// Runs until told to stop.
+/// Runs until a signal arrives or the node fails.
 pub(crate) fn run(options: &NodeOptions) -> anyhow::Result<()> {
     if is_unspecified(&options.listen) && options.advertise.is_none() {
         return Err(usage(format!(
@@ -24,7 +22,7 @@ pub(crate) fn run(options: &NodeOptions) -> anyhow::Result<()> {
         )));
     }
     if let Some(mountpoint) = &options.mount {
-        // What is wrong with the mountpoint is said before anything is started.
+        // Report a bad mount point before starting the node.
         polyfs_fuse::check(mountpoint)?;
         path_checks::check(&options.data, mountpoint)?;
     }
@@ -66,7 +64,7 @@ async fn serve(options: &NodeOptions) -> anyhow::Result<()> {
     };
     http.attach(std::slice::from_ref(&running));
     signals::announce("ready", &running.handle().address())?;
-    let result = until_end(&mut *running, options, &mut end).await;
+    let result = run_until_stopped(&mut *running, options, &mut end).await;
     running.stop().await;
     result
 }
@@ -89,8 +87,8 @@ fn classify(error: anyhow::Error) -> anyhow::Error {
     }
 }
 
-/// The cluster needs this node, whoever unmounts what it mounts besides.
-async fn until_end(
+/// Serves `--mount`, if given. The node keeps running after an external unmount.
+async fn run_until_stopped(
     running: &mut dyn RunningNode,
     options: &NodeOptions,
     end: &mut signals::ShutdownSignals,
@@ -107,6 +105,6 @@ async fn until_end(
     tokio::select! {
         biased;
         () = end.wait() => Ok(()),
-        why = running.ended() => Err(why),
+        reason = running.ended() => Err(reason),
     }
 }

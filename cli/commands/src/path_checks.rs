@@ -1,14 +1,14 @@
-//! Where data is kept and where the filesystem is mounted: never one inside the other.
+//! Checks that data directories and mount points do not contain each other.
 //!
-//! A data directory inside a mount of its own would need the mount to serve the mount; a mount inside a data directory
-//! would lie among a node's files. Owns the comparison of the real paths.
+//! A node whose data is inside its own mount would deadlock. A mount inside a data directory would be among the node's
+//! files.
 
 use std::path::Path;
 
 use polyfs_cli_support::output::usage;
 use polyfs_cli_support::paths::real;
 
-/// Refuses a data directory inside a PolyFS mount, its own or another: a node would need what it is to serve.
+/// Refuses a data directory inside any PolyFS mount.
 pub(crate) fn check_data(data: &Path) -> anyhow::Result<()> {
     match polyfs_fuse::polyfs_around(&real(data)) {
         None => Ok(()),
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neither_lies_inside_the_other() {
+    fn nested_data_and_mount_paths_are_refused() {
         let dir = std::env::temp_dir().join(format!("polyfs-apart-{}", std::process::id()));
         let (data, point) = (dir.join("data"), dir.join("m"));
         std::fs::create_dir_all(&data).expect("a directory for the test");
@@ -55,7 +55,7 @@ mod tests {
         assert!(check(&data, &point).is_ok());
         assert!(
             check(&dir.join("m2"), &point).is_ok(),
-            "a name that begins alike"
+            "a shared name prefix is not nesting"
         );
         assert!(check(&point, &point).is_err());
         assert!(check(&point.join("not/yet/there"), &point).is_err());

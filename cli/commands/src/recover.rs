@@ -1,6 +1,6 @@
 //! `polyfs recover`: rebuilds a cluster from the data directories of its stopped survivors.
 //!
-//! Owns the checks that come before any change, and the exchange of reports between machines.
+//! All checks run before any change. Survivors on different machines exchange reports through files.
 
 mod preview;
 

@@ -1,6 +1,6 @@
 //! `polyfs scrub`: every node verifies its checksums, then the replicas of each group are compared.
 //!
-//! Owns the progress bar, both presentations and the exit code: 1 when something is damaged, has diverged, or was not checked.
+//! The exit code is 1 if anything is damaged, has diverged, or was not checked.
 
 mod shards;
 
@@ -221,13 +221,13 @@ mod tests {
             set_aside: vec![NodeId(3)],
         };
         diverged.diverged.insert(GroupId(2), divergence);
-        for (comparison, says) in [
+        for (comparison, expected) in [
             (unchecked, "not compared: g2"),
             (diverged, "n1, n2 versus n3"),
         ] {
             let text = report_text(&scrubs, &comparison);
             assert!(
-                text.contains(says) && !text.contains("all is well"),
+                text.contains(expected) && !text.contains("all is well"),
                 "{text}"
             );
             assert_eq!(report_json(&scrubs, &comparison)["clean"], false);
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_read_is_not_called_well() {
+    fn unread_data_is_not_reported_as_healthy() {
         let mut scrubs = Scrubs::from([(NodeId(1), Some(ScrubStatus::default()))]);
         assert!(for_people(&scrubs).ends_with("all is well"));
         scrubs.insert(NodeId(2), None);

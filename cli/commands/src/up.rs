@@ -1,7 +1,6 @@
-//! `polyfs up`: a filesystem of its own, in one process.
+//! `polyfs up`: a whole cluster and its mount in one process.
 //!
-//! Owns the order of coming up and going down: data directory, node, founding, client, mount, and back. Run again on the
-//! same data it resumes.
+//! It opens the data directories, starts a waypoint and the nodes, and mounts. With existing data it resumes the cluster.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -21,21 +20,21 @@ use crate::http::Http;
 use crate::listen::warn_if_open;
 use crate::{cluster, mount, path_checks};
 
-/// Runs until told to stop.
+/// Runs until a signal or an unmount.
 pub(crate) fn run(options: &Up) -> anyhow::Result<()> {
-    // What is wrong with the command is said before anything is asked of the machine.
+    // Report usage errors before inspecting the machine.
     let addresses = Addresses::of(options)?;
     addresses.node(options.nodes - 1)?;
     polyfs_fuse::check(&options.mountpoint)?;
     let data = data_dir(options.data.as_deref())?;
     path_checks::check(&data, &options.mountpoint)?;
     path_checks::check_data(&data)?;
-    // Raft, the peers and the client share one thread: two were slower.
+    // Raft, the peer connections and the client share one thread, which is faster than two.
     cluster::block_on(up(options, &addresses, &data))
 }
 
 async fn up(options: &Up, addresses: &Addresses, data: &Path) -> anyhow::Result<()> {
-    none_is_left_out(data, options.nodes)?;
+    check_node_count(data, options.nodes)?;
     let runtime = TokioRuntime::new();
     if options.listen.is_some() {
         runtime.keep_log_apart();
@@ -67,8 +66,8 @@ async fn up(options: &Up, addresses: &Addresses, data: &Path) -> anyhow::Result<
     result.map(|_| ())
 }
 
-/// A directory that held more nodes has their replicas: the first alone is no majority, and would wait for them.
-fn none_is_left_out(data: &Path, nodes: u16) -> anyhow::Result<()> {
+/// Refuses to start fewer nodes than the directory holds: they might never reach a quorum.
+fn check_node_count(data: &Path, nodes: u16) -> anyhow::Result<()> {
     let others = (nodes..NODES_MAX).map(|number| (number + 1, data.join(node_directory(number))));
     let mut left = others.filter(|(_, directory)| directory.is_dir());
     match left.next_back() {
@@ -80,7 +79,7 @@ fn none_is_left_out(data: &Path, nodes: u16) -> anyhow::Result<()> {
     }
 }
 
-/// The first node's data lie in the directory itself, so that it can go on alone; those of the others below it.
+/// The first node's data is in `data` itself, so that it can also run alone. The others use subdirectories.
 async fn start_nodes(
     runtime: &TokioRuntime,
     options: &Up,
@@ -96,12 +95,12 @@ async fn start_nodes(
         opened.push(node::open(runtime, &data, &addresses.node(number)?, None).await?);
     }
     let is_new = !opened.iter().any(|node| node.is_member());
-    // Where no other machine can have part of the cluster nobody else can be founding: the only waypoint does not answer yet.
+    // Without `--listen` no other machine can be bootstrapping, so the waypoint's start-up delay can be skipped.
     if is_new && options.listen.is_none() {
         opened[0].bootstrap_alone()?;
     }
     let waypoint = serve_waypoint(runtime, options.listen).await?;
-    // Members first: it is they who let in one whose data were lost.
+    // Start the members first: they admit the nodes that have lost their data.
     let (members, fresh): (Vec<_>, Vec<_>) = opened.into_iter().partition(|node| node.is_member());
     let mut nodes = Vec::new();
     for node in members.into_iter().chain(fresh) {
@@ -111,7 +110,7 @@ async fn start_nodes(
             zone: node.zone(None)?,
             capacity: 0,
             expect: 1,
-            // Another machine may know the cluster that this one has lost: the first asks before it founds.
+            // Only the first node of a new cluster may bootstrap, and only if the waypoint knows no cluster.
             join_only: !(is_new && nodes.is_empty()),
         };
         nodes.push(node.serve(joining).await?);
@@ -119,8 +118,8 @@ async fn start_nodes(
     Ok(nodes)
 }
 
-/// Where `--listen` says, else where this machine's other commands look. When something else is there, as another
-/// `polyfs up` is, they must be told.
+/// Serves at `--listen`, or else at the default local address. If that is taken, as by another `polyfs up`, picks a free
+/// port and logs it.
 async fn serve_waypoint(
     runtime: &TokioRuntime,
     listen: Option<SocketAddr>,
@@ -139,7 +138,7 @@ async fn serve_waypoint(
     Ok(address)
 }
 
-/// Where nodes listen: on loopback at any port, or at the ports after that of `--listen`.
+/// The addresses of the nodes: free ports on loopback, or the ports after that of `--listen`.
 struct Addresses {
     listen: Option<SocketAddr>,
 }

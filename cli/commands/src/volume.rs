@@ -438,7 +438,7 @@ fn to_table(Listing { volumes, settings }: &Listing) -> String {
     table.to_string()
 }
 
-/// The lines of `polyfs status`, each after a newline. Empty if there is only `default` and it has room.
+/// The lines of `polyfs status`, each after a newline. Empty if there is only `default` and it is below its quota.
 pub(crate) fn status_text(volumes: &[VolumeInfo]) -> String {
     let (live, removed): (Vec<_>, Vec<_>) = volumes.iter().partition(|it| it.is_live());
     let mut text = String::new();

@@ -1,4 +1,4 @@
-//! `polyfs waypoint`: the discovery service, and the word that a lost cluster won't come back.
+//! `polyfs waypoint`: runs the discovery service, or makes it forget a lost cluster.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ use polyfs_schema::waypoint::{Answer, Request};
 use crate::cluster;
 use crate::listen::warn_if_open;
 
-/// Serves until told to stop, or forgets.
+/// Serves until a signal arrives, or runs `forget`.
 pub(crate) fn run(options: &WaypointOptions) -> anyhow::Result<()> {
     match (&options.command, &options.listen) {
         (Some(WaypointCommand::Forget(forget)), _) => cluster::block_on(forget_at(forget)),
@@ -92,8 +92,7 @@ fn is_unlisted(own: &str, listed: &[String]) -> bool {
         .is_ok_and(|own| listed.iter().all(|other| differs(own, other)))
 }
 
-/// Where a waypoint keeps what it knows, and the right to be the only one there: of two that write the same file, one would
-/// forget its cluster.
+/// Opens and locks a waypoint's state file. Two waypoints that shared one would overwrite each other's clusters.
 fn state_file(path: &Path) -> anyhow::Result<((Arc<TokioDir>, String), Lock)> {
     let name = path.file_name().and_then(|name| name.to_str());
     let name = name.with_context(|| format!("{} is not a file path", path.display()))?;
@@ -116,8 +115,8 @@ fn state_file(path: &Path) -> anyhow::Result<((Arc<TokioDir>, String), Lock)> {
 }
 
 async fn forget_at(options: &Forget) -> anyhow::Result<()> {
-    let drawn = u128::from_str_radix(options.cluster.trim_start_matches("0x"), 16);
-    let cluster = drawn.map_err(|_| {
+    let parsed = u128::from_str_radix(options.cluster.trim_start_matches("0x"), 16);
+    let cluster = parsed.map_err(|_| {
         usage(format!(
             "invalid cluster ID {}; expected the hexadecimal number from the node's log",
             options.cluster
@@ -130,18 +129,20 @@ async fn forget_at(options: &Forget) -> anyhow::Result<()> {
     }
     let runtime = TokioRuntime::new();
     let (mut forgot, mut unknown, mut failed) = (false, Vec::new(), Vec::new());
-    // One that is down must not keep the others from being told.
+    // An unreachable waypoint must not keep the request from the others.
     for waypoint in &options.waypoint {
-        match tell(&runtime, waypoint, ClusterId(cluster)).await {
+        match send_forget(&runtime, waypoint, ClusterId(cluster)).await {
             Ok(()) => {
                 forgot = true;
                 output::print(&format!("forgotten by {waypoint}"))?;
             }
-            Err(Untold::Unknown) => unknown.push(format!("{waypoint} {}", Untold::Unknown)),
-            Err(untold) => failed.push(format!("{waypoint} {untold}")),
+            Err(ForgetError::Unknown) => {
+                unknown.push(format!("{waypoint} {}", ForgetError::Unknown))
+            }
+            Err(error) => failed.push(format!("{waypoint} {error}")),
         }
     }
-    // Those that know it not have perhaps been told before.
+    // A waypoint that does not know the cluster may have forgotten it in an earlier run.
     if !forgot {
         failed.append(&mut unknown);
     }
@@ -149,19 +150,19 @@ async fn forget_at(options: &Forget) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Why a waypoint did not forget.
+/// Why a waypoint did not forget a cluster.
 #[derive(Debug)]
-enum Untold {
+enum ForgetError {
     Unknown,
-    Heard(Vec<String>),
+    StillActive(Vec<String>),
     Failed(String),
 }
 
-impl Display for Untold {
+impl Display for ForgetError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Unknown => write!(f, "knows no such cluster"),
-            Self::Heard(addresses) => write!(
+            Self::StillActive(addresses) => write!(
                 f,
                 "had contact with its nodes within the last minute, at {}; stop them, and try again a minute later",
                 addresses.join(", ")
@@ -171,13 +172,17 @@ impl Display for Untold {
     }
 }
 
-async fn tell(runtime: &TokioRuntime, waypoint: &str, cluster: ClusterId) -> Result<(), Untold> {
+async fn send_forget(
+    runtime: &TokioRuntime,
+    waypoint: &str,
+    cluster: ClusterId,
+) -> Result<(), ForgetError> {
     match ask(runtime, waypoint, Request::Forget(cluster)).await {
         Ok(reply) => match reply.answer {
             Answer::Done => Ok(()),
-            Answer::Members { addresses, .. } => Err(Untold::Heard(addresses)),
-            _ => Err(Untold::Unknown),
+            Answer::Members { addresses, .. } => Err(ForgetError::StillActive(addresses)),
+            _ => Err(ForgetError::Unknown),
         },
-        Err(error) => Err(Untold::Failed(error.to_string())),
+        Err(error) => Err(ForgetError::Failed(error.to_string())),
     }
 }

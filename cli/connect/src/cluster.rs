@@ -1,6 +1,4 @@
-//! Reaching a cluster from a process that is no node of it.
-//!
-//! Owns the executor of such a process and what it is told on the command line. How a cluster is found is node's.
+//! Finds a cluster and connects to it, from a process that is not one of its nodes.
 
 use std::time::Duration;
 
@@ -12,10 +10,10 @@ use polyfs_node::waypoint::{self, AskError};
 use polyfs_runtime_tokio::{TokioRuntime, avoidable_delays, wait_for_lookups};
 use polyfs_schema::waypoint::Request;
 
-/// A cluster as such a process reaches it.
+/// This process's connections to a cluster.
 pub type ClusterAccess = Access<TokioRuntime>;
 
-/// Where `polyfs up` can be asked by this machine's other commands, and where these look when nothing is named.
+/// The default waypoint of `polyfs up`. Other commands try it when no cluster is named.
 pub const LOCAL_WAYPOINT: &str = "127.0.0.1:7790";
 
 /// How long a failed search waits for name lookups that are still in flight.
@@ -36,14 +34,14 @@ pub fn reach(address: ClusterAddress) -> LocalBoxFuture<'static, Result<ClusterA
     Box::pin(async move { find(&address).await })
 }
 
-async fn find(named: &ClusterAddress) -> Result<ClusterAccess, FindError> {
+async fn find(address: &ClusterAddress) -> Result<ClusterAccess, FindError> {
     let runtime = TokioRuntime::new();
-    let finder = if !named.nodes.is_empty() {
-        Finder::nodes(runtime.clone(), named.nodes.clone())
-    } else if named.waypoints.is_empty() && is_up(&runtime).await {
+    let finder = if !address.nodes.is_empty() {
+        Finder::nodes(runtime.clone(), address.nodes.clone())
+    } else if address.waypoints.is_empty() && is_up(&runtime).await {
         Finder::waypoints(runtime.clone(), vec![LOCAL_WAYPOINT.to_owned()])
     } else {
-        Finder::waypoints(runtime.clone(), named.waypoints.clone())
+        Finder::waypoints(runtime.clone(), address.waypoints.clone())
     };
     loop {
         let known = avoidable_delays();
@@ -64,6 +62,9 @@ async fn find(named: &ClusterAddress) -> Result<ClusterAccess, FindError> {
 }
 
 async fn is_up(runtime: &TokioRuntime) -> bool {
-    let asked = waypoint::ask(runtime, LOCAL_WAYPOINT, Request::Where);
-    matches!(asked.await, Ok(_) | Err(AskError::Net(NetError::Denied(_))))
+    let response = waypoint::ask(runtime, LOCAL_WAYPOINT, Request::Where);
+    matches!(
+        response.await,
+        Ok(_) | Err(AskError::Net(NetError::Denied(_)))
+    )
 }

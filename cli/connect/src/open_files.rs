@@ -1,7 +1,7 @@
-//! How many files this process may have open: as many as the machine lets it.
+//! Raises the limit on open files.
 //!
-//! A node keeps two for each GiB of file data, and one for each connection. Most systems begin with 1024, for the sake of
-//! programs that use select(2), and let a process raise that itself.
+//! A node keeps two files open per GiB of file data, and one per connection. Most systems set a soft limit of 1024 for
+//! programs that use select(2).
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
@@ -19,7 +19,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_is_raised_as_far_as_the_machine_allows() {
+    fn the_soft_limit_is_raised_to_the_hard_limit() {
         let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).expect("it has a limit");
         setrlimit(Resource::RLIMIT_NOFILE, 64.min(hard), hard).expect("it may be lowered");
         raise_limit();

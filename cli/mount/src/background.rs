@@ -1,8 +1,7 @@
-//! The way into the background: the same command in a child, whose first line says that it is mounted.
+//! `--daemon`: runs the same command in a child process, and waits for its `mounted` line.
 //!
-//! Owns the bond between the two. Until it is mounted the child ends with its parent, and what it says on stderr is the
-//! parent's to tell, kept in memory of the kernel's that has no name (memfd_create(2)); after that it has neither parent,
-//! terminal nor working directory.
+//! Until then the child exits with its parent, and its stderr goes to a memfd that the parent prints after a failure. Once
+//! mounted, the child detaches from its parent, terminal and working directory.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Seek as _};
@@ -17,26 +16,27 @@ use nix::sys::signal::Signal;
 use nix::unistd::{dup2_stderr, getppid};
 use polyfs_cli_support::output::{self, USAGE};
 
-/// Set for the child that serves, to its parent's id: it has the same arguments and configuration file, and must start no
-/// child of its own.
+/// Holds the parent's process ID in the child. The child has the same arguments and configuration file, and must not start
+/// another child.
 const IN_BACKGROUND: &str = "POLYFS_IN_BACKGROUND";
 
-/// Whether this process is the one that serves.
+/// Whether this process is the background child.
 pub fn is_child() -> bool {
     std::env::var_os(IN_BACKGROUND).is_some()
 }
 
-/// Starts the same command as a child of its own process group and waits until it says that it is mounted.
+/// Starts the same command in a new process group, and waits until it has mounted.
 pub fn start() -> anyhow::Result<()> {
     start_with_input(Stdio::null())
 }
 
 /// Like [`start`], with `stdin` for the child.
 pub fn start_with_input(stdin: Stdio) -> anyhow::Result<()> {
-    let said = memfd_create(c"polyfs-mount", MFdFlags::MFD_CLOEXEC);
-    let said = File::from(said.context("cannot allocate a buffer for the mount process's output")?);
-    let child = start_child(stdin, said.try_clone()?)?;
-    wait_mounted(child, said)
+    let stderr = memfd_create(c"polyfs-mount", MFdFlags::MFD_CLOEXEC);
+    let stderr =
+        File::from(stderr.context("cannot allocate a buffer for the mount process's output")?);
+    let child = start_child(stdin, stderr.try_clone()?)?;
+    wait_mounted(child, stderr)
 }
 
 /// The path of this binary. It keeps the symbolic links of the command line, because an upgrade may redirect them.
@@ -69,8 +69,8 @@ fn start_child(stdin: Stdio, stderr: File) -> anyhow::Result<Child> {
     child.context("cannot start the mount process")
 }
 
-fn wait_mounted(mut child: Child, mut said: File) -> anyhow::Result<()> {
-    let stdout = child.stdout.take().expect("it was asked for");
+fn wait_mounted(mut child: Child, mut stderr: File) -> anyhow::Result<()> {
+    let stdout = child.stdout.take().expect("stdout is piped");
     let mut line = String::new();
     BufReader::new(stdout).read_line(&mut line)?;
     if line.starts_with("mounted ") {
@@ -78,8 +78,8 @@ fn wait_mounted(mut child: Child, mut said: File) -> anyhow::Result<()> {
     }
     let status = child.wait()?;
     let mut bytes = Vec::new();
-    said.rewind()?;
-    said.read_to_end(&mut bytes)?;
+    stderr.rewind()?;
+    stderr.read_to_end(&mut bytes)?;
     let text = String::from_utf8_lossy(&bytes);
     // The last line is the error; the lines before it are the log.
     let text = match text.trim().rsplit_once('\n') {
@@ -99,8 +99,8 @@ fn wait_mounted(mut child: Child, mut said: File) -> anyhow::Result<()> {
     bail!("{}", text.to_owned())
 }
 
-/// A parent that is interrupted takes the child with it.
-pub fn stay_with_parent() -> anyhow::Result<()> {
+/// Makes the child exit when its parent does.
+pub fn exit_with_parent() -> anyhow::Result<()> {
     set_pdeathsig(Signal::SIGTERM)?;
     let parent = std::env::var(IN_BACKGROUND).unwrap_or_default();
     ensure!(
@@ -110,7 +110,7 @@ pub fn stay_with_parent() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// It is mounted: nobody is listened to, written to or stood on any more. Logs go where --log-file says.
+/// Detaches from the parent and the terminal after mounting. From then on, logs go only to `--log-file`.
 pub fn detach() -> anyhow::Result<()> {
     set_pdeathsig(None)?;
     leave_terminal()

@@ -18,14 +18,14 @@ use crate::config::ClientSettings;
 use crate::shutdown::ShutdownSocket;
 use crate::{reporter, unmount};
 
-/// The volume that every cluster is founded with.
+/// The volume that is created when a cluster bootstraps.
 const VOLUME: &str = "default";
-/// How often is looked whether somebody unmounted the filesystem from outside.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// ... and while somebody waits for that.
-const LOOK_SOON: Duration = Duration::from_millis(20);
-/// Who waits for a cluster says so this often.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// How often to check for an external unmount.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The same, while `polyfs umount` is waiting.
+const POLL_INTERVAL_AWAITED: Duration = Duration::from_millis(20);
+/// How often to warn while the cluster has no quorum.
+const WARN_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The node that a mount shares its process with.
 pub struct HostNode<'a> {
@@ -45,16 +45,16 @@ pub struct NodeExit {
     pub is_planned: bool,
 }
 
-/// How a mount came to its end.
+/// Why a mount ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ended {
-    /// This process was told to end.
+    /// The process received a shutdown signal.
     Signalled,
-    /// Somebody unmounted it from outside.
+    /// Another process unmounted the filesystem.
     Unmounted,
 }
 
-/// An unmount from outside could not save everything. A node in the same process keeps running.
+/// An external unmount could not save all writes. A node in the same process keeps running.
 #[derive(Debug)]
 pub struct UnmountedWithLoss(anyhow::Error);
 
@@ -64,7 +64,7 @@ impl std::fmt::Display for UnmountedWithLoss {
     }
 }
 
-/// Mounts a cluster by a node of this process, until the end of either.
+/// Mounts the default volume through `node`, and serves it until the mount or the node ends.
 #[inline(never)]
 pub fn run<'a>(
     node: HostNode<'a>,
@@ -84,7 +84,7 @@ async fn mount_and_serve(
     let HostNode {
         access,
         store_report,
-        ended: mut over,
+        ended: mut node_ended,
     } = node;
     let config = ClientConfig {
         volume: VOLUME.into(),
@@ -100,9 +100,9 @@ async fn mount_and_serve(
         tokio::select! {
             biased;
             () = end.wait() => return Ok(Ended::Signalled),
-            why = &mut over => return Err(why.reason),
+            exit = &mut node_ended => return Err(exit.reason),
             opened = &mut opening => break opened?,
-            () = tokio::time::sleep(PATIENCE) => tracing::warn!(
+            () = tokio::time::sleep(WARN_INTERVAL) => tracing::warn!(
                 "not mounted yet: the cluster has no quorum; start the nodes that polyfs status lists as unreachable"
             ),
         }
@@ -110,7 +110,7 @@ async fn mount_and_serve(
     settings.apply(&client);
     reporter::start_inside(&client, &access, store_report, VOLUME, mountpoint);
     let mounted = mount(client, root, mountpoint).await?;
-    serve(mounted, over, end).await
+    serve(mounted, node_ended, end).await
 }
 
 async fn mount(
@@ -120,25 +120,23 @@ async fn mount(
 ) -> anyhow::Result<Mounted> {
     let path = mountpoint.to_path_buf();
     let options = polyfs_fuse::Options { read_only: false };
-    let made = spawn_blocking(move || {
+    let mounting = spawn_blocking(move || {
         let mounted = Mounted::new(client, root, &path, &options)?;
-        // It answers: only then it is called mounted.
+        // Report success only once the mount responds.
         std::fs::metadata(mounted.path())
             .map(|_| mounted)
             .map_err(anyhow::Error::from)
     });
-    made.await?
+    mounting.await?
 }
 
-/// Says that it is mounted and waits for the end: a signal, or an unmount from outside.
-///
-/// `over` completes with the reason when what it stands on has ended.
+/// Announces the mount, and serves it until a signal, an external unmount, or the end of the node.
 async fn serve(
     mut mounted: Mounted,
-    mut over: LocalBoxFuture<'_, NodeExit>,
-    told: &mut ShutdownSignals,
+    mut node_ended: LocalBoxFuture<'_, NodeExit>,
+    signals: &mut ShutdownSignals,
 ) -> anyhow::Result<Ended> {
-    // Until this is dropped whoever unmounts waits.
+    // `polyfs umount` waits until this is dropped.
     let mut shutdown = mounted.device().and_then(ShutdownSocket::open);
     signals::announce("mounted", &mounted.path().display().to_string())?;
     let end = loop {
@@ -151,10 +149,10 @@ async fn serve(
         };
         tokio::select! {
             biased;
-            () = told.wait() => break Ok(Ended::Signalled),
-            why = &mut over => break Err(why),
+            () = signals.wait() => break Ok(Ended::Signalled),
+            exit = &mut node_ended => break Err(exit),
             () = accept => {}
-            () = tokio::time::sleep(if awaited { LOOK_SOON } else { LOOK_EVERY }) => {
+            () = tokio::time::sleep(if awaited { POLL_INTERVAL_AWAITED } else { POLL_INTERVAL }) => {
                 if mounted.is_gone() {
                     break Ok(Ended::Unmounted);
                 }
@@ -175,7 +173,7 @@ async fn serve(
         }
         shutdown.notify_saving().await;
     }
-    let unmounted = unmount::unmount(mounted, told).await;
+    let unmounted = unmount::unmount(mounted, signals).await;
     if let (Some(shutdown), Err(error)) = (&mut shutdown, &unmounted) {
         shutdown.notify_failed(&error.to_string()).await;
     }

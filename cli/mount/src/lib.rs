@@ -24,12 +24,12 @@ pub mod worker;
 
 pub use crate::config::{ClientSettings, MountConfig};
 
-/// Whether this process only starts the one that serves.
+/// Whether this process only starts a background child. `daemon` is [`MountConfig::daemon`].
 pub fn goes_to_background(daemon: bool) -> bool {
     daemon && !background::is_child() && !worker::is_worker()
 }
 
-/// Runs until told to stop, or until it is mounted when it goes on in the background.
+/// Runs until the mount ends. With `--daemon`, returns once the filesystem is mounted.
 #[inline(never)]
 pub fn run(options: &MountConfig) -> anyhow::Result<()> {
     if worker::is_worker() {
@@ -39,9 +39,9 @@ pub fn run(options: &MountConfig) -> anyhow::Result<()> {
         return background::start();
     }
     if background::is_child() {
-        background::stay_with_parent()?;
+        background::exit_with_parent()?;
     }
-    // What is wrong with the mountpoint is said before anybody is looked for.
+    // Report a bad mount point before contacting the cluster.
     polyfs_fuse::check(&options.mountpoint)?;
     disk_cache::check(options)?;
     keeper::run(options)

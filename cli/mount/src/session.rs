@@ -25,11 +25,11 @@ use polyfs_schema::volume::VolumeError;
 use crate::config::MountConfig;
 use crate::token;
 
-/// A master that does not answer by then is not there.
+/// After this long, the master counts as unreachable.
 const MASTER_DEADLINE: Duration = Duration::from_secs(4);
 
-/// Between two tries.
-const PAUSE: Duration = Duration::from_millis(500);
+/// The delay between connection attempts.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// A snapshot from before a restore is mounted from the volume that the restore replaced, which a token cannot look up.
 pub(crate) async fn client_config(
@@ -100,23 +100,23 @@ pub(crate) async fn open_session(
     }
 }
 
-/// Tries until somebody answers or the time is over; says why it waits, and again when that changes.
+/// Retries until it connects or `end` has passed. Logs the error whenever it changes.
 pub(crate) async fn reach(
-    named: &ClusterAddress,
+    address: &ClusterAddress,
     end: Instant,
 ) -> Result<ClusterAccess, FindError> {
-    let mut told = String::new();
+    let mut last_logged = String::new();
     loop {
-        let error = match cluster::reach(named.clone()).await {
+        let error = match cluster::reach(address.clone()).await {
             denied @ Err(FindError::Denied { .. }) => return denied,
             Err(error) if Instant::now() < end => error.to_string(),
             done => return done,
         };
-        if error != told {
+        if error != last_logged {
             tracing::warn!("waiting: {error}");
-            told = error;
+            last_logged = error;
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 

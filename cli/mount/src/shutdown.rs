@@ -1,8 +1,9 @@
-//! How `polyfs umount` waits until the mount has saved everything.
+//! Lets `polyfs umount` wait for a mount's write-back.
 //!
-//! The kernel lets go of a FUSE filesystem without waiting for its process. So whoever serves a mount listens at a socket named
-//! after the mount's device, says one byte there when it begins to save the rest, and closes it when all is saved, or after an
-//! error message. Who finds nobody listening does not wait: the mount's process is gone, or in a container's network of its own.
+//! The kernel unmounts a FUSE filesystem without waiting for its process. So that process listens at an abstract socket
+//! named after the mount's device. It sends one byte when the final write-back starts, and closes the connection when that
+//! has finished, after an error message if it failed. If there is no listener, `polyfs umount` does not wait: the process
+//! has exited, or is in another network namespace.
 
 use std::io::{ErrorKind, Read as _};
 use std::os::linux::net::SocketAddrExt as _;
@@ -15,23 +16,22 @@ use nix::unistd::geteuid;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{UnixListener, UnixStream};
 
-/// Who waits longer is told for what.
-const SOON: Duration = Duration::from_secs(2);
+/// How often a waiting `polyfs umount` logs the reason, and how long sending it an error may take.
+const NOTICE_INTERVAL: Duration = Duration::from_secs(2);
 
 fn address(device: &str) -> std::io::Result<SocketAddr> {
     SocketAddr::from_abstract_name(format!("polyfs-mount-{device}"))
 }
 
-/// Where a mount's process is waited for.
+/// The listening side of the socket, with its waiting `polyfs umount` processes.
 pub struct ShutdownSocket {
-    /// Until the mount is gone.
+    /// `None` once the filesystem is unmounted.
     listener: Option<UnixListener>,
     waiting: Vec<UnixStream>,
 }
 
 impl ShutdownSocket {
-    /// Opens the door of a mount; without one nobody waits. There is none for a moment when a mount that has just gone had
-    /// the same device.
+    /// Listens for the mount with this device. Fails briefly if a mount that has just ended had the same device.
     pub fn open(device: &str) -> Option<Self> {
         let listen = || {
             let listener = StdListener::bind_addr(&address(device)?)?;
@@ -47,12 +47,12 @@ impl ShutdownSocket {
         })
     }
 
-    /// The mount is gone: nobody comes any more, and the next one may be given its device's number.
+    /// Stops listening after the unmount, because the next mount may reuse the device number.
     pub fn close(&mut self) {
         self.listener = None;
     }
 
-    /// Somebody begins to wait.
+    /// Accepts one waiter.
     pub async fn accept(&mut self) {
         let accepted = match &self.listener {
             Some(listener) => listener.accept().await.ok(),
@@ -64,31 +64,32 @@ impl ShutdownSocket {
         }
     }
 
-    /// Whether somebody waits, and has not gone meanwhile.
+    /// Drops the waiters that have disconnected, and returns whether any remain.
     pub fn has_waiters(&mut self) -> bool {
-        let stays = |stream: &mut UnixStream| {
+        let is_connected = |stream: &mut UnixStream| {
             let read = stream.try_read(&mut [0]);
             read.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
         };
-        self.waiting.retain_mut(stays);
+        self.waiting.retain_mut(is_connected);
         !self.waiting.is_empty()
     }
 
-    /// Saving has failed: `polyfs umount` fails with the same message.
+    /// Reports a failed write-back. `polyfs umount` fails with the same message.
     pub async fn notify_failed(&mut self, message: &str) {
         for stream in &mut self.waiting {
-            // Anybody can connect, and the message names files.
+            // Any local user can connect, and the message contains file names.
             let peer = stream.peer_cred().map(|peer| peer.uid());
             if peer.is_ok_and(|uid| uid == 0 || uid == geteuid().as_raw()) {
-                let _ = tokio::time::timeout(SOON, stream.write_all(message.as_bytes())).await;
+                let _ = tokio::time::timeout(NOTICE_INTERVAL, stream.write_all(message.as_bytes()))
+                    .await;
             }
         }
     }
 
-    /// Nobody uses the mount any more: what follows is saving.
+    /// Reports that the filesystem is no longer in use, and that the final write-back has started.
     pub async fn notify_saving(&self) {
         for stream in &self.waiting {
-            // Who has gone needs no answer.
+            // The waiter may have disconnected.
             if stream.writable().await.is_ok() {
                 let _ = stream.try_write(&[0]);
             }
@@ -96,15 +97,15 @@ impl ShutdownSocket {
     }
 }
 
-/// Unmounts, and waits until everything is saved unless that is not to be waited for.
+/// Unmounts. Unless `lazy` is set, waits until all buffered writes are saved.
 pub fn unmount(mountpoint: &Path, lazy: bool) -> anyhow::Result<()> {
     if lazy {
         return Ok(polyfs_fuse::unmount(mountpoint, lazy)?);
     }
     let device = polyfs_fuse::device(mountpoint)?;
-    let waits = knock(&device);
+    let connection = connect(&device);
     polyfs_fuse::unmount(mountpoint, lazy)?;
-    match waits {
+    match connection {
         Some(stream) => wait(stream, &device),
         None => Ok(()),
     }
@@ -112,14 +113,14 @@ pub fn unmount(mountpoint: &Path, lazy: bool) -> anyhow::Result<()> {
 
 /// Waits until the mount's process closes the stream.
 fn wait(mut stream: StdStream, device: &str) -> anyhow::Result<()> {
-    stream.set_read_timeout(Some(SOON))?;
+    stream.set_read_timeout(Some(NOTICE_INTERVAL))?;
     let mut received = Vec::new();
     loop {
         match stream.read_to_end(&mut received) {
             Err(error)
                 if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) =>
             {
-                tracing::warn!("{}", awaited(!received.is_empty(), device));
+                tracing::warn!("{}", wait_reason(!received.is_empty(), device));
             }
             Ok(_) | Err(_) => break,
         }
@@ -129,13 +130,13 @@ fn wait(mut stream: StdStream, device: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What is waited for.
-fn awaited(is_saving: bool, device: &str) -> String {
+/// The reason why `polyfs umount` is still waiting.
+fn wait_reason(is_saving: bool, device: &str) -> String {
     if is_saving {
         return "unmounted; buffered writes are still being saved".into();
     }
     match polyfs_fuse::mounts_of(device) {
-        // Mounted since it was looked who else uses it.
+        // It was mounted there after the check for other mounts.
         Some(places) => {
             format!("unmounted here, but the same filesystem is still mounted at {places}")
         }
@@ -143,9 +144,9 @@ fn awaited(is_saving: bool, device: &str) -> String {
     }
 }
 
-fn knock(device: &str) -> Option<StdStream> {
+fn connect(device: &str) -> Option<StdStream> {
     let stream = StdStream::connect_addr(&address(device).ok()?).ok()?;
-    // Anybody can listen under any name.
+    // Any local user can bind an abstract socket name.
     let owner = getsockopt(&stream, PeerCredentials).ok()?.uid();
     (owner == 0 || owner == geteuid().as_raw()).then_some(stream)
 }
@@ -154,16 +155,16 @@ fn knock(device: &str) -> Option<StdStream> {
 mod tests {
     use super::*;
 
-    /// A mount that is gone may have much to save, or a cluster that does not answer.
+    /// The previous mount's process may still be writing back, or waiting for an unreachable cluster.
     #[tokio::test]
-    async fn the_next_mount_of_a_device_has_its_own_door() {
+    async fn the_next_mount_of_a_device_gets_its_own_socket() {
         let device = format!("test-{}", std::process::id());
-        let mut gone = ShutdownSocket::open(&device).expect("nobody has it");
-        let _waits = knock(&device).expect("it is open");
-        gone.accept().await;
+        let mut previous = ShutdownSocket::open(&device).expect("the name is unused");
+        let _waiter = connect(&device).expect("it is open");
+        previous.accept().await;
         assert!(ShutdownSocket::open(&device).is_none());
-        gone.close();
+        previous.close();
         let mut next = ShutdownSocket::open(&device).expect("it is free");
-        assert!(gone.has_waiters() && !next.has_waiters());
+        assert!(previous.has_waiters() && !next.has_waiters());
     }
 }

@@ -1,6 +1,6 @@
-//! What people and programs read: answers on stdout, errors on stderr.
+//! Prints results to stdout and errors to stderr, and maps errors to exit codes.
 //!
-//! Owns their form, and the exit code of an error. A reader that has gone (`| head -1`) is no failure.
+//! A closed stdout, as after `| head -1`, is not an error.
 
 use std::io::{ErrorKind, Write as _};
 use std::process::ExitCode;
@@ -10,7 +10,7 @@ use polyfs_schema::escape::{escaped, needs_escape};
 
 use crate::progress;
 
-/// The command was not given what it needs, or what contradicts itself: exit code 2.
+/// Missing or conflicting arguments. The exit code is 2.
 #[derive(Debug)]
 pub struct Usage(pub String);
 
@@ -25,7 +25,7 @@ impl std::error::Error for Usage {}
 /// The exit code for wrong usage, the same as the argument parser's.
 pub const USAGE: u8 = 2;
 
-/// Wrong usage, as an error.
+/// Creates a usage error.
 pub fn usage(text: impl Into<String>) -> anyhow::Error {
     Usage(text.into()).into()
 }
@@ -35,7 +35,7 @@ pub fn print(text: &str) -> anyhow::Result<()> {
     print_to_reader(text).map(drop)
 }
 
-/// Prints a line to stdout; whether anybody reads it.
+/// Prints a line to stdout. Returns `false` if the reader has closed it.
 pub fn print_to_reader(text: &str) -> anyhow::Result<bool> {
     write_line(&printable(text))
 }
@@ -74,7 +74,7 @@ fn write_line(text: &str) -> anyhow::Result<bool> {
     }
 }
 
-/// Says what went wrong; the exit code.
+/// Prints an error, and returns its exit code.
 pub fn fail(error: &anyhow::Error) -> ExitCode {
     notice(&format!("polyfs: {}", escaped(&explain(error))));
     if is_usage(error) {
@@ -88,7 +88,7 @@ pub fn is_usage(error: &anyhow::Error) -> bool {
     error.is::<Usage>() || matches!(error.downcast_ref(), Some(FindError::NobodyToAsk))
 }
 
-/// An error and its causes, each said once: many name their cause themselves.
+/// Joins an error and its causes. Skips a cause that an outer message already includes.
 pub fn explain(error: &anyhow::Error) -> String {
     let mut text = String::new();
     for cause in error.chain() {
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
     use anyhow::Context as _;
 
-    /// As most of ours: it names its cause, and has it as its source.
+    /// An error that both prints its cause and returns it as its source.
     #[derive(Debug)]
     struct Outer(std::fmt::Error);
 
@@ -133,17 +133,17 @@ mod tests {
     }
 
     #[test]
-    fn a_cause_is_said_once() {
+    fn a_cause_is_printed_once() {
         let cause = std::fmt::Error;
-        let said = cause.to_string();
+        let message = cause.to_string();
         let error = anyhow::Error::new(Outer(cause)).context("at start");
         let text = explain(&error);
-        assert_eq!(text.matches(&said).count(), 1, "{text}");
+        assert_eq!(text.matches(&message).count(), 1, "{text}");
         assert!(text.starts_with("at start: the file is damaged"), "{text}");
     }
 
     #[test]
-    fn wrong_usage_is_known_behind_what_was_being_done() {
+    fn a_usage_error_is_recognised_behind_context() {
         let failed: anyhow::Result<()> = Err(usage("give --listen"));
         let error = failed.context("the waypoint").expect_err("it failed");
         assert!(is_usage(&error));

@@ -1,7 +1,7 @@
-//! What the system tells a running command, and the lines that say it is up.
+//! Shutdown signals and readiness notification.
 //!
-//! Owns the signals that end it: Ctrl-C, SIGTERM, and SIGHUP of a terminal that is closed, unless it was started to outlive
-//! that (nohup(1)). A command listens once, from its start on: what arrives at any time ends it.
+//! SIGINT and SIGTERM shut a command down. So does SIGHUP, unless it was ignored at the start, as under nohup(1). A command
+//! installs its handlers once, so no signal is missed between two waits.
 
 use polyfs_schema::escape::escaped;
 use sd_notify::NotifyState;
@@ -9,14 +9,14 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::output;
 
-/// The signals that end a command.
+/// The signals that shut a command down.
 pub struct ShutdownSignals {
     interrupt: Signal,
     terminate: Signal,
     hang_up: Option<Signal>,
 }
 
-/// Listens for them from now on.
+/// Installs the signal handlers.
 pub fn listen() -> anyhow::Result<ShutdownSignals> {
     let hang_up = (!ignores_hang_up()).then(|| signal(SignalKind::hangup()));
     Ok(ShutdownSignals {
@@ -27,7 +27,7 @@ pub fn listen() -> anyhow::Result<ShutdownSignals> {
 }
 
 impl ShutdownSignals {
-    /// Waits for one of them. Those that came since it was made count.
+    /// Waits for a signal. One that has arrived since [`listen`] counts.
     pub async fn wait(&mut self) {
         let hang_up = async {
             match &mut self.hang_up {
@@ -43,13 +43,13 @@ impl ShutdownSignals {
     }
 }
 
-/// Whether SIGHUP, the first signal, was ignored when this process was started.
+/// Whether SIGHUP, which is signal 1, was ignored when this process started.
 fn ignores_hang_up() -> bool {
     let stat = procfs::process::Process::myself().and_then(|process| process.stat());
     stat.is_ok_and(|stat| stat.sigignore & 1 == 1)
 }
 
-/// A line on stdout that programs wait for; systemd is told as well, if it has asked (sd_notify(3)).
+/// Prints the line that scripts wait for, such as `ready ADDRESS`, and notifies systemd (sd_notify(3)).
 pub fn announce(word: &str, what: &str) -> anyhow::Result<()> {
     output::print(&format!("{word} {}", escaped(what)))?;
     if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {

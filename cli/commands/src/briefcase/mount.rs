@@ -21,7 +21,7 @@ pub(super) fn run(options: &BriefcaseMount) -> anyhow::Result<()> {
     polyfs_fuse::check(&options.mountpoint)?;
     check_disjoint(&location.path, &options.mountpoint)?;
     if background::is_child() {
-        background::stay_with_parent()?;
+        background::exit_with_parent()?;
     } else if options.daemon {
         let (reader, mut writer) = std::io::pipe()?;
         writer.write_all(passphrase::obtain(location)?.as_bytes())?;

@@ -1,7 +1,6 @@
-//! Warnings and errors of one kind are written once in a while, with a count of those left out.
+//! Limits the rate of repeated warnings and errors, and counts the suppressed ones.
 //!
-//! What goes wrong often goes wrong a thousand times. Two events are of one kind when they come from the same line of
-//! code and say the same but for numbers. Owns the counting; how an event looks is the inner format's.
+//! Two events are of the same kind if they come from the same source line and their messages differ only in digits.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -14,22 +13,22 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
-/// One of a kind is written at most this often.
-const EVERY: Duration = Duration::from_secs(10);
-/// Kinds kept apart; beyond that all are forgotten, and each may be written again.
+/// Each kind is logged at most this often.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// The number of kinds that are tracked. When it is exceeded, the table is cleared.
 const KINDS_MAX: usize = 1024;
 
-/// A format that leaves out repetitions.
+/// Wraps an event format, and suppresses repetitions.
 pub(super) struct LogRateLimiter<F> {
     inner: F,
-    seen: Mutex<Seen>,
+    history: Mutex<History>,
 }
 
 impl<F> LogRateLimiter<F> {
     pub(super) fn new(inner: F) -> Self {
         Self {
             inner,
-            seen: Mutex::default(),
+            history: Mutex::default(),
         }
     }
 }
@@ -53,30 +52,30 @@ where
             return self.inner.format_event(context, writer, event);
         }
         let mut kind = Kind {
-            place: (metadata.file().unwrap_or_default(), metadata.line()),
+            location: (metadata.file().unwrap_or_default(), metadata.line()),
             message: String::new(),
         };
         event.record(&mut kind);
-        let left_out = {
-            let mut seen = self.seen.lock().expect("nothing panics under this lock");
-            seen.admit(kind, Instant::now())
+        let suppressed = {
+            let mut history = self.history.lock().expect("nothing panics under this lock");
+            history.admit(kind, Instant::now())
         };
-        // Nothing written is no line.
-        let Some(left_out) = left_out else {
+        // Writing nothing suppresses the line.
+        let Some(suppressed) = suppressed else {
             return Ok(());
         };
         self.inner.format_event(context, writer.by_ref(), event)?;
-        if left_out > 0 {
-            writeln!(writer, "    ({left_out} similar messages suppressed)")?;
+        if suppressed > 0 {
+            writeln!(writer, "    ({suppressed} similar messages suppressed)")?;
         }
         Ok(())
     }
 }
 
-/// What makes two events the same.
+/// The key that identifies repetitions of an event.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Kind {
-    place: (&'static str, Option<u32>),
+    location: (&'static str, Option<u32>),
     message: String,
 }
 
@@ -89,20 +88,20 @@ impl Visit for Kind {
     }
 }
 
-/// When one of a kind was written last, and how many were not since.
+/// For each kind, when it was last logged and how many events were suppressed since.
 #[derive(Default)]
-struct Seen(HashMap<Kind, (Instant, u64)>);
+struct History(HashMap<Kind, (Instant, u64)>);
 
-impl Seen {
-    /// How many were left out before this one, or nothing when it is left out itself.
+impl History {
+    /// Returns the number of events suppressed before this one, or `None` if this one is suppressed too.
     fn admit(&mut self, kind: Kind, now: Instant) -> Option<u64> {
-        if let Some((written, left_out)) = self.0.get_mut(&kind) {
-            if now.duration_since(*written) < EVERY {
-                *left_out += 1;
+        if let Some((written, suppressed)) = self.0.get_mut(&kind) {
+            if now.duration_since(*written) < INTERVAL {
+                *suppressed += 1;
                 return None;
             }
             *written = now;
-            return Some(std::mem::take(left_out));
+            return Some(std::mem::take(suppressed));
         }
         if self.0.len() >= KINDS_MAX {
             self.0.clear();
@@ -120,30 +119,33 @@ mod tests {
 
     fn kind(message: &str) -> Kind {
         Kind {
-            place: ("a.rs", Some(1)),
+            location: ("a.rs", Some(1)),
             message: message.to_owned(),
         }
     }
 
     #[test]
-    fn one_in_ten_seconds_and_a_count() {
-        let (mut seen, start) = (Seen::default(), Instant::now());
-        assert_eq!(seen.admit(kind("a"), start), Some(0));
+    fn repetitions_are_suppressed_and_counted() {
+        let (mut history, start) = (History::default(), Instant::now());
+        assert_eq!(history.admit(kind("a"), start), Some(0));
         for ms in 1..120 {
             let at = start + Duration::from_millis(ms * 83);
-            assert_eq!(seen.admit(kind("a"), at), None);
+            assert_eq!(history.admit(kind("a"), at), None);
         }
-        assert_eq!(seen.admit(kind("b"), start + EVERY / 2), Some(0));
-        assert_eq!(seen.admit(kind("a"), start + EVERY), Some(119));
-        assert_eq!(seen.admit(kind("a"), start + EVERY + EVERY / 2), None);
+        assert_eq!(history.admit(kind("b"), start + INTERVAL / 2), Some(0));
+        assert_eq!(history.admit(kind("a"), start + INTERVAL), Some(119));
+        assert_eq!(
+            history.admit(kind("a"), start + INTERVAL + INTERVAL / 2),
+            None
+        );
     }
 
     #[test]
     fn many_kinds_take_bounded_memory() {
-        let (mut seen, now) = (Seen::default(), Instant::now());
+        let (mut history, now) = (History::default(), Instant::now());
         for number in 0..10_000 {
-            assert_eq!(seen.admit(kind(&format!("{number}")), now), Some(0));
-            assert!(seen.0.len() <= KINDS_MAX);
+            assert_eq!(history.admit(kind(&format!("{number}")), now), Some(0));
+            assert!(history.0.len() <= KINDS_MAX);
         }
     }
 
@@ -162,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn warnings_that_differ_in_numbers_are_one_line_and_others_are_not_touched() {
+    fn only_warnings_that_differ_in_digits_are_merged() {
         let lines = Lines::default();
         let out = lines.clone();
         let subscriber = tracing_subscriber::fmt()
