@@ -2,6 +2,7 @@
 
 mod escaping;
 mod rate_limit;
+mod targets;
 
 use std::fs::File;
 use std::path::Path;
@@ -30,7 +31,7 @@ fn or_default(filter: Option<&str>) -> &str {
 
 /// Starts logging. An empty filter, as from an empty environment variable, selects the default.
 pub(crate) fn start(filter: Option<&str>, file: Option<&Path>) -> anyhow::Result<()> {
-    let filter = EnvFilter::try_new(or_default(filter))?;
+    let filter = EnvFilter::try_new(targets::translate(or_default(filter)))?;
     // Ignore write errors: stderr may be a closed terminal or a file on a full disk, and reporting the error there would
     // panic.
     let lines = tracing_subscriber::fmt()

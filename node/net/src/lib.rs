@@ -9,7 +9,6 @@ pub mod frame;
 pub mod handshake;
 pub mod links;
 pub mod log_event;
-pub mod log_filter;
 pub mod notify;
 pub mod replica;
 pub mod runtime;
