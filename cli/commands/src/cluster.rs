@@ -4,7 +4,7 @@ use polyfs_args::Cluster;
 pub(crate) use polyfs_connect::cluster::ClusterAccess;
 use polyfs_connect::cluster::{self, ClusterAddress};
 pub(crate) use polyfs_connect::executor::block_on;
-use polyfs_node::find::FindError;
+use polyfs_net::find::FindError;
 
 pub(crate) fn address(flags: &Cluster) -> ClusterAddress {
     ClusterAddress {

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jiff::Timestamp;
 use polyfs_args::security_options::Console;
 use polyfs_cli_support::output::{self, usage};
-use polyfs_node::find::FindError;
+use polyfs_net::find::FindError;
 use polyfs_runtime_tokio::Credentials;
 use serde_json::json;
 

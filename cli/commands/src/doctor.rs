@@ -14,7 +14,7 @@ pub(crate) mod tolerance;
 use std::process::ExitCode;
 
 use polyfs_args::{Cluster, Doctor};
-use polyfs_node::find::FindError;
+use polyfs_net::find::FindError;
 use polyfs_schema::escape::escaped;
 use serde_json::{Value, json};
 

@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
+use polyfs_access::status::{Known, look};
+use polyfs_access::volume::erasure;
 use polyfs_args::CommonOptions;
 use polyfs_cli_support::format;
 use polyfs_cli_support::{output, progress};
 use polyfs_master::status::NodeState;
-use polyfs_node::status::{Known, look};
-use polyfs_node::volume::erasure;
 use polyfs_schema::ids::NodeId;
 
 use crate::cluster;

@@ -1,8 +1,8 @@
 //! The sealed blocks in `polyfs status`.
 
+use polyfs_access::shard_health;
+use polyfs_access::status::Known;
 use polyfs_cli_support::format::bytes;
-use polyfs_node::shard_health;
-use polyfs_node::status::Known;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::shard_health::ErasureStatus;

@@ -6,10 +6,10 @@
 use std::process::ExitCode;
 
 use indicatif::ProgressBar;
+use polyfs_access::fsck::{Coverage, Progress, Report};
 use polyfs_args::CommonOptions;
 use polyfs_cli_support::{output, progress};
 use polyfs_connect::checks;
-use polyfs_node::fsck::{Coverage, Progress, Report};
 use polyfs_region::audit::Finding;
 use polyfs_schema::escape::escaped;
 use polyfs_schema::place::Ino;

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use parking_lot::Mutex;
+use polyfs_access::volume::{self, history};
 use polyfs_cli_support::format::utc;
 use polyfs_cli_support::output;
 use polyfs_console::{Fetch, Resource, Source};
 use polyfs_daemon::handle::NodeHandle;
 use polyfs_daemon::node::RunningNode;
-use polyfs_node::volume::{self, history};
 use polyfs_runtime_tokio::Credentials;
 use polyfs_schema::volume::Phase;
 use serde_json::{Value, json};

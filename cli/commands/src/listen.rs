@@ -1,6 +1,6 @@
 //! Checks of the addresses that nodes and waypoints listen at.
 
-use polyfs_node::runtime::Net as _;
+use polyfs_net::runtime::Net as _;
 use polyfs_runtime_tokio::SocketNet;
 use polyfs_schema::security::TlsMode;
 

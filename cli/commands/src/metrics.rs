@@ -9,12 +9,12 @@ mod series;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use polyfs_access::metrics::HISTORY_STEPS;
+use polyfs_access::{mirrors, volume};
 use polyfs_connect::metrics::{clock, request};
 use polyfs_daemon::handle::NodeHandle;
 use polyfs_master::mirrors::{MirrorReply, MirrorRequest};
-use polyfs_node::metrics::HISTORY_STEPS;
-use polyfs_node::wire::{Call, Reply};
-use polyfs_node::{mirrors, volume};
+use polyfs_net::wire::{Call, Reply};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};

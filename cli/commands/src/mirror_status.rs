@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use polyfs_access::mirrors;
+use polyfs_access::status::Known;
 use polyfs_cli_support::format::table;
 use polyfs_cli_support::format::utc;
 use polyfs_master::mirrors::{MirrorInfo, MirrorMode, MirrorReply, MirrorRequest};
-use polyfs_node::mirrors;
-use polyfs_node::status::Known;
 use polyfs_schema::escape::escaped;
 use polyfs_schema::level::Level;
 use serde_json::{Value, json};

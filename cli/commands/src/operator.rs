@@ -110,7 +110,7 @@ pub(crate) fn events(options: &CommonOptions) -> anyhow::Result<()> {
 fn ask(options: &CommonOptions, request: &Request) -> anyhow::Result<Answer> {
     cluster::block_on(async {
         let access = cluster::reach(&options.cluster).await?;
-        let answer = polyfs_node::status::operate(&access, request).await;
+        let answer = polyfs_access::status::operate(&access, request).await;
         answer.context(
             "cannot reach the master; run `polyfs status` for the cause. It is safe to retry this command",
         )

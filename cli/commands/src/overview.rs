@@ -1,8 +1,8 @@
 //! The console's data: the status, with what may fail now, problems and their fixes, and events.
 
+use polyfs_access::status::Known;
 use polyfs_master::events::Event;
 use polyfs_master::operator::{Answer, Request};
-use polyfs_node::status::Known;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use serde_json::{Value, json};
 

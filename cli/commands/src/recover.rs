@@ -14,7 +14,7 @@ use anyhow::{Context as _, bail, ensure};
 use polyfs_args::recovery_options::Recover as Options;
 use polyfs_cli_support::{output, progress};
 use polyfs_daemon::offline;
-use polyfs_node::links::cluster_at;
+use polyfs_net::links::cluster_at;
 use polyfs_recovery::{self as recovery, HeldShards, Inventory, Loss, Plan};
 use polyfs_runtime_tokio::{TokioDir, TokioRuntime, lock_data_dir};
 
@@ -196,7 +196,7 @@ async fn check_unreachable(plan: &Plan, loss: &Loss) -> anyhow::Result<()> {
         probes.spawn(async move { (cluster_at(&runtime, &address).await, node, address) });
     }
     for (response, node, address) in probes.join_all().await {
-        if let Err(polyfs_node::runtime::NetError::Denied(reason)) = response {
+        if let Err(polyfs_net::runtime::NetError::Denied(reason)) = response {
             anyhow::bail!(
                 "cannot check whether {node} is still running at {address}: {reason}. Nothing was changed"
             );

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use polyfs_access::status::{Known, look};
 use polyfs_args::Forcible;
 use polyfs_cli_support::output;
 use polyfs_daemon::offline;
-use polyfs_node::status::{Known, look};
 use polyfs_runtime_tokio::lock_data_dir;
 use serde_json::json;
 
@@ -27,7 +27,7 @@ pub(crate) fn release(Forcible { of, force }: &Forcible) -> anyhow::Result<()> {
                 "some regions are unavailable, so a set-aside replica may be their last; see `polyfs status`, or add --force"
             ),
         }
-        let released = polyfs_node::rollback::release(&access, node).await;
+        let released = polyfs_access::rollback::release(&access, node).await;
         released.map_err(|why| anyhow!("cannot release the set-aside replicas of {node}: {why}"))
     })?;
     output::print(&match (of.common.json, count) {

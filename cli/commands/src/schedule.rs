@@ -1,11 +1,11 @@
 //! `polyfs snapshot schedule`: sets and shows schedules.
 
+use polyfs_access::snapshot;
+use polyfs_access::volume;
 use polyfs_args::schedule_options::ScheduleOptions;
 use polyfs_cli_support::format::table;
 use polyfs_cli_support::format::utc;
 use polyfs_cli_support::output;
-use polyfs_node::snapshot::admin;
-use polyfs_node::volume;
 use polyfs_schema::schedule::Interval;
 use polyfs_schema::snapshot::SnapshotInfo;
 use serde_json::{Value, json};
@@ -38,7 +38,7 @@ pub(crate) async fn execute(
         if schedule.is_empty() && name.is_none() {
             continue;
         }
-        let (name, snapshots) = (&found.record.name, admin::list(access, found.id).await?);
+        let (name, snapshots) = (&found.record.name, snapshot::list(access, found.id).await?);
         for (interval, keep) in &schedule {
             let (count, latest) = taken(&snapshots, *interval);
             rows.push(json!({ "volume": name, "every_seconds": interval.0, "keep": keep, "snapshots": count, "latest": latest }));

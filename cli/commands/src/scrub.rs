@@ -8,12 +8,12 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use indicatif::{HumanBytes, ProgressBar};
+use polyfs_access::scrub::{self, Comparison, Divergence, Scrubs};
+use polyfs_access::status::{self, Known};
+use polyfs_access::volume::erasure;
 use polyfs_args::CommonOptions;
 use polyfs_cli_support::{output, progress};
 use polyfs_connect::checks;
-use polyfs_node::scrub::{self, Comparison, Divergence, Scrubs};
-use polyfs_node::status::{self, Known};
-use polyfs_node::volume::erasure;
 use polyfs_schema::ids::{GroupId, NodeId};
 use serde_json::{Value, json};
 
@@ -206,7 +206,7 @@ fn for_people(scrubs: &Scrubs) -> String {
 
 #[cfg(test)]
 mod tests {
-    use polyfs_node::node::ScrubStatus;
+    use polyfs_schema::scrub::ScrubStatus;
 
     use super::*;
 

@@ -5,13 +5,13 @@ use std::fmt;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
+use polyfs_access::security;
+use polyfs_access::status::{Known, look};
 use polyfs_args::security_options::Secure;
 use polyfs_cli_support::output::usage;
 use polyfs_master::status::NodeState;
-use polyfs_node::runtime::Net as _;
-use polyfs_node::security::admin;
-use polyfs_node::status::{Known, look};
-use polyfs_node::waypoint;
+use polyfs_net::runtime::Net as _;
+use polyfs_net::waypoint;
 use polyfs_runtime_tokio::{Credentials, SocketNet};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::security::{SecurityReport, TlsMode};
@@ -110,7 +110,7 @@ impl Survey {
         let is_open = SocketNet.tls_mode() == TlsMode::Off;
         let reports = match is_open {
             true => BTreeMap::new(),
-            false => admin::survey(access, nodes, false, timeout).await,
+            false => security::survey(access, nodes, false, timeout).await,
         };
         Self { is_open, reports }
     }
@@ -221,7 +221,7 @@ async fn secure(options: &Secure) -> anyhow::Result<()> {
     }
     // From here on, every handshake of this process tells the peer to enforce TLS.
     SocketNet.enforce_tls()?;
-    let mut reports = admin::survey(&access, nodes.clone(), true, SECURE_TIMEOUT).await;
+    let mut reports = security::survey(&access, nodes.clone(), true, SECURE_TIMEOUT).await;
     reports.retain(|_, report| report.mode == TlsMode::Enforced);
     let missing = nodes.iter().filter(|node| !reports.contains_key(node));
     let mut unconfirmed: Vec<_> = missing.map(ToString::to_string).collect();

@@ -1,13 +1,13 @@
 //! `polyfs snapshot`: runs the commands and prints their results.
 
+use polyfs_access::snapshot;
+use polyfs_access::volume::history::{self, Found};
+use polyfs_access::volume::{self, clones};
 use polyfs_args::CommonOptions;
 use polyfs_args::snapshot_options::{SnapshotCommand, SnapshotTarget};
 use polyfs_cli_support::format::table;
 use polyfs_cli_support::format::utc;
 use polyfs_master::volume::replaced_name;
-use polyfs_node::snapshot::admin;
-use polyfs_node::volume::history::{self, Found};
-use polyfs_node::volume::{self, clones};
 use polyfs_schema::snapshot::{Holder, SnapshotError};
 use polyfs_schema::volume::Phase;
 use serde_json::{Value, json};
@@ -57,7 +57,7 @@ async fn create(
     }
     let created = Found {
         volume: volume.clone(),
-        snapshot: admin::create(access, source.id, name).await?,
+        snapshot: snapshot::create(access, source.id, name).await?,
     };
     Ok((
         json!({ "done": true, "snapshot": to_json(&created) }),
@@ -103,7 +103,7 @@ async fn remove(
 ) -> Outcome {
     let access = &cluster::reach(&common.cluster).await?;
     let found = history::find(access, &volume::find(access, volume).await?, name).await?;
-    admin::remove(access, found.snapshot.id).await?;
+    snapshot::remove(access, found.snapshot.id).await?;
     let mut text = format!("removed snapshot {name} of volume {volume}");
     if clone_count(&found) > 0 {
         text += "; its space is freed once the volumes cloned or restored from it are purged";

@@ -7,14 +7,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use comfy_table::{Cell, CellAlignment};
+use polyfs_access::status::{Headless, Known, look};
 use polyfs_args::{CommonOptions, Status};
 use polyfs_cli_support::format::{bytes, table};
 use polyfs_cli_support::output;
 use polyfs_master::controller::health::Verdict;
 use polyfs_master::entry::Why;
 use polyfs_master::status::{ClusterStatus, LevelStatus, MoveLine, NodeLine, NodeState};
-use polyfs_node::find::FindError;
-use polyfs_node::status::{Headless, Known, look};
+use polyfs_net::find::FindError;
 use polyfs_schema::escape::escaped;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::messages::HealthReason;

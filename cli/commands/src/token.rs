@@ -1,13 +1,13 @@
 //! `polyfs token`.
 
 use anyhow::{Context as _, bail};
+use polyfs_access::security;
 use polyfs_args::CommonOptions;
 use polyfs_args::security_options::TokenCommand;
 use polyfs_cli_support::format::table;
 use polyfs_cli_support::format::utc;
 use polyfs_cli_support::output::{self, usage};
-use polyfs_node::runtime::Net as _;
-use polyfs_node::security::admin::{self};
+use polyfs_net::runtime::Net as _;
 use polyfs_runtime_tokio::{Credentials, SocketNet};
 use polyfs_schema::security::{NewToken, TlsMode, TokenLine, TokenRequest, TokenResponse};
 use serde_json::{Value, json};
@@ -41,7 +41,7 @@ async fn create(volume: &str, read_only: bool, options: &CommonOptions) -> anyho
         volume: volume.to_owned(),
         read_only,
     };
-    admin::request(&access, TokenRequest::Create(new)).await?;
+    security::request(&access, TokenRequest::Create(new)).await?;
     if secure::Survey::of_all(&access).await.mode() <= Some(TlsMode::Optional) {
         output::notice(
             "warning: tokens restrict nothing while the cluster accepts plaintext; run `polyfs secure`",
@@ -60,7 +60,7 @@ async fn create(volume: &str, read_only: bool, options: &CommonOptions) -> anyho
 }
 
 async fn fetch(access: &ClusterAccess) -> anyhow::Result<Vec<TokenLine>> {
-    match admin::request(access, TokenRequest::List).await? {
+    match security::request(access, TokenRequest::List).await? {
         TokenResponse::List(lines) => Ok(lines),
         _ => bail!("unexpected response from the master"),
     }
@@ -124,7 +124,7 @@ async fn revoke(id: &str, options: &CommonOptions) -> anyhow::Result<()> {
     let lines = fetch(&access).await?;
     let line = lines.iter().find(|line| line.key.to_string() == id);
     let line = line.with_context(|| format!("there is no token {id}; see `polyfs token list`"))?;
-    admin::revoke(&access, line.key).await?;
+    security::revoke(&access, line.key).await?;
     print(
         options,
         &json!({ "done": true, "id": id }),

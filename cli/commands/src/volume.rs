@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
+use polyfs_access::volume;
+use polyfs_access::volume::clones::{self, CloneError, Overrides, Progress};
+use polyfs_access::volume::erasure::{self, ErasureError};
 use polyfs_args::CommonOptions;
 use polyfs_args::volume_options::{
     CloneVolume, Create, ErasureAfter, Limits, Modes, VolumeCommand, bare_name,
@@ -11,9 +14,6 @@ use polyfs_args::volume_options::{
 use polyfs_cli_support::format::utc;
 use polyfs_cli_support::format::{bytes, table};
 use polyfs_cli_support::output::{self, usage};
-use polyfs_node::volume;
-use polyfs_node::volume::clones::{self, CloneError, Overrides, Progress};
-use polyfs_node::volume::erasure::{self, ErasureError};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::snapshot::SnapshotError;
 use polyfs_schema::volume::{Phase, Quota, Setting, VolumeError, VolumeInfo, VolumeSettings};

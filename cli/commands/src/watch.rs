@@ -7,9 +7,9 @@ mod report;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use polyfs_access::feed::Feed;
 use polyfs_args::Watch;
 use polyfs_cli_support::{output, signals};
-use polyfs_node::feed::Feed;
 use polyfs_region::change_feed::{Batch, Rescan};
 
 use self::cursor_file::CursorFile;

@@ -11,7 +11,7 @@ use polyfs_args::{Forget, NodeOptions, WaypointCommand, WaypointOptions};
 use polyfs_cli_support::output::{self, usage};
 use polyfs_cli_support::signals;
 use polyfs_daemon::waypoint::{persist_tls_mode, serve};
-use polyfs_node::waypoint::ask;
+use polyfs_net::waypoint::ask;
 use polyfs_runtime_tokio::{Lock, TokioDir, TokioRuntime, lock_file};
 use polyfs_schema::ids::ClusterId;
 use polyfs_schema::waypoint::{Answer, Request};

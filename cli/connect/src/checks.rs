@@ -1,8 +1,8 @@
 //! The cluster-wide checks of `polyfs fsck` and `polyfs scrub`, whose work grows with the size of the filesystem.
 
 use futures::future::LocalBoxFuture;
-use polyfs_node::fsck::{self, Coverage, FsckError, Progress, Report};
-use polyfs_node::scrub::{self, Comparison};
+use polyfs_access::fsck::{self, Coverage, FsckError, Progress, Report};
+use polyfs_access::scrub::{self, Comparison};
 use polyfs_schema::status::ClusterStatus;
 
 use crate::cluster::ClusterAccess;

@@ -2,7 +2,7 @@
 
 use futures::future::LocalBoxFuture;
 use polyfs_client::{ClientConfig, ImportError};
-use polyfs_node::client::{self, ClientHandle, OpenClientError};
+use polyfs_driver::{ClientHandle, OpenClientError};
 use polyfs_schema::place::Ino;
 
 use crate::cluster::ClusterAccess;
@@ -13,13 +13,13 @@ pub type Opening = LocalBoxFuture<'static, Result<(ClientHandle, Ino), OpenClien
 /// Opens a session on a volume.
 #[inline(never)]
 pub fn open(access: ClusterAccess, config: ClientConfig) -> Opening {
-    Box::pin(client::open_through(access, config))
+    Box::pin(polyfs_driver::open_through(access, config))
 }
 
 /// Opens a read-only session on the snapshot `name` of a volume.
 #[inline(never)]
 pub fn open_snapshot(access: ClusterAccess, config: ClientConfig, name: String) -> Opening {
-    Box::pin(async move { client::open_snapshot(access, config, &name).await })
+    Box::pin(async move { polyfs_driver::open_snapshot(access, config, &name).await })
 }
 
 /// Resumes the session of a suspended client from its exported `record`.
@@ -29,5 +29,5 @@ pub fn import(
     config: ClientConfig,
     record: &[u8],
 ) -> Result<(ClientHandle, Ino), ImportError> {
-    client::import_through(access, config, record)
+    polyfs_driver::import_through(access, config, record)
 }

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
-use polyfs_node::access::Access;
-use polyfs_node::find::{FindError, Finder};
-use polyfs_node::runtime::NetError;
-use polyfs_node::waypoint::{self, AskError};
+use polyfs_access::Access;
+use polyfs_net::find::{FindError, Finder};
+use polyfs_net::runtime::NetError;
+use polyfs_net::waypoint::{self, AskError};
 use polyfs_runtime_tokio::{TokioRuntime, avoidable_delays, wait_for_lookups};
 use polyfs_schema::waypoint::Request;
 

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
-use polyfs_node::wire::{Call, Reply};
+use polyfs_net::wire::{Call, Reply};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Level;
 use tokio::time::timeout;

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use polyfs_node::find::{FindError, Finder};
-use polyfs_node::runtime::Net as _;
+use polyfs_net::find::{FindError, Finder};
+use polyfs_net::runtime::Net as _;
 use polyfs_runtime_tokio::{Credentials, TokioRuntime};
 use polyfs_schema::security::TlsMode;
 

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
-use polyfs_node::Runtime as _;
-use polyfs_node::access::Access;
-use polyfs_node::metrics::{Clock, Counters, sync_times};
-use polyfs_node::node::Node;
+use polyfs_access::Access;
+use polyfs_access::metrics::Clock;
+use polyfs_net::Runtime as _;
 use polyfs_runtime_tokio::TokioRuntime;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::metrics::{Histogram, MountReport, MountReports};
+pub use polyfs_server::metrics::REQUESTS;
+use polyfs_server::metrics::{Counters, sync_times};
+use polyfs_server::node::Node;
 
 /// A shared handle of a running node.
 pub trait NodeHandle: Send + Sync {

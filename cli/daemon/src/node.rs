@@ -7,16 +7,17 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, bail};
 use futures::future::LocalBoxFuture;
-use polyfs_node::founding::{self, Founding};
-use polyfs_node::join::{Broken, Joined, join};
-pub use polyfs_node::join::{JoinConfig, JoinError};
-use polyfs_node::node::Node;
-use polyfs_node::runtime::{Listener as _, Net};
-use polyfs_node::store::{Store, StoreConfig};
-use polyfs_node::{Runtime as _, identity, machines};
+use polyfs_net::Runtime as _;
+use polyfs_net::runtime::{Listener as _, Net};
+use polyfs_raft::store::{Store, StoreConfig};
+use polyfs_raft::{identity, machines};
 use polyfs_runtime_tokio::{Lock, TokioDir, TokioRuntime, lock_data_dir};
 use polyfs_schema::ids::{ClusterId, NodeId};
 use polyfs_schema::level::Level;
+use polyfs_server::founding::{self, Founding};
+use polyfs_server::join::{Broken, Joined, join};
+pub use polyfs_server::join::{JoinConfig, JoinError};
+use polyfs_server::node::Node;
 use polyfs_store::disk::Dir as _;
 
 use crate::credentials;
@@ -25,7 +26,7 @@ use crate::handle::{self, NodeHandle};
 /// The bytes that a new node writes immediately: the log's first files and the reserve.
 const FREE_BYTES_MIN: u64 = 768 << 20;
 
-type TokioListener = <<TokioRuntime as polyfs_node::Runtime>::Net as Net>::Listener;
+type TokioListener = <<TokioRuntime as polyfs_net::Runtime>::Net as Net>::Listener;
 
 /// A node that has opened its data directory and listens, but has not contacted its cluster.
 pub trait OpenedNode {
@@ -190,7 +191,7 @@ impl OpenedNode for Opened {
     }
 
     fn zone(&self, given: Option<&str>) -> anyhow::Result<String> {
-        polyfs_node::zone::remember(&self.store, given).with_context(|| describe(&self.data))
+        polyfs_raft::zone::remember(&self.store, given).with_context(|| describe(&self.data))
     }
 
     fn is_member(&self) -> bool {

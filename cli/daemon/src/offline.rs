@@ -6,14 +6,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
-pub use polyfs_node::offline::rebuild::plan_with_shards;
-use polyfs_node::offline::salvage::Salvage;
-pub use polyfs_node::offline::salvage::Sink;
-use polyfs_node::offline::{Image, OfflineError, held_shards, rebuild};
-use polyfs_node::store::{Store, StoreConfig};
+use polyfs_raft::offline_error::OfflineError;
+use polyfs_raft::store::{Store, StoreConfig};
 use polyfs_recovery::{HeldShards, Inventory, Plan};
 use polyfs_runtime_tokio::{ReadOnlyDir, ReadOnlyFile, TokioDir, TokioRuntime};
 use polyfs_schema::level::Level;
+pub use polyfs_server::offline::rebuild::plan_with_shards;
+use polyfs_server::offline::salvage::Salvage;
+pub use polyfs_server::offline::salvage::Sink;
+use polyfs_server::offline::{Image, held_shards, rebuild};
 
 /// The content of a stopped node's data directory.
 pub struct NodeImage(Image<ReadOnlyFile>);

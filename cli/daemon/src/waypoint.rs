@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
-use polyfs_node::waypoint;
-pub use polyfs_node::waypoint::WaypointError;
 use polyfs_runtime_tokio::{TokioDir, TokioRuntime};
+use polyfs_server::waypoint;
+pub use polyfs_server::waypoint::WaypointError;
 
 use crate::credentials;
 

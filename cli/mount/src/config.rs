@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use polyfs_connect::cluster::ClusterAddress;
-use polyfs_node::client::ClientHandle;
+use polyfs_driver::ClientHandle;
 
 /// What `polyfs mount` mounts, and how.
 #[derive(Debug)]

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use polyfs_node::client::{ClientHandle, disk_cache};
+use polyfs_driver::{ClientHandle, disk_cache};
 use polyfs_runtime_tokio::{CacheDirectory, DiskCache};
 use polyfs_schema::ids::ClusterId;
 use tokio::task::spawn_blocking;

@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use polyfs_access::metrics::{COMMAND_BYTES_MAX, label};
 use polyfs_connect::cluster::ClusterAccess;
 use polyfs_connect::metrics::{clock, request};
-use polyfs_node::Runtime as _;
-use polyfs_node::client::{ClientHandle, meter};
-use polyfs_node::metrics::{COMMAND_BYTES_MAX, label};
-use polyfs_node::wire::{Call, Reply};
+use polyfs_driver::{ClientHandle, meter};
+use polyfs_net::Runtime as _;
+use polyfs_net::wire::{Call, Reply};
 use polyfs_schema::metrics::{MountLabels, MountReport, MountSample};
 
 use crate::config::MountConfig;

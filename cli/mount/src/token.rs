@@ -1,9 +1,9 @@
 //! A mount's use of its token.
 
 use anyhow::{bail, ensure};
+use polyfs_access::security::{self, TokenError};
 use polyfs_client::ClientConfig;
 use polyfs_connect::cluster::ClusterAccess;
-use polyfs_node::security::admin::{self, TokenError};
 use polyfs_runtime_tokio::{Credentials, Token};
 use polyfs_schema::security::{TokenRequest, TokenResponse};
 
@@ -24,7 +24,7 @@ pub(crate) async fn check(access: &ClusterAccess, config: &ClientConfig) -> anyh
         own.volume,
         config.volume
     );
-    match admin::request(
+    match security::request(
         access,
         TokenRequest::Rights {
             token,

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::bail;
 use polyfs_cli_support::signals::ShutdownSignals;
+use polyfs_driver::ClientHandle;
 use polyfs_fuse::Mounted;
-use polyfs_node::client::ClientHandle;
 use polyfs_schema::escape::escaped;
 use polyfs_schema::limits::CALL_DEADLINE;
 use tokio::task::spawn_blocking;

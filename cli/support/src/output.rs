@@ -5,7 +5,7 @@
 use std::io::{ErrorKind, Write as _};
 use std::process::ExitCode;
 
-use polyfs_node::find::FindError;
+use polyfs_net::find::FindError;
 use polyfs_schema::escape::{escaped, needs_escape};
 
 use crate::progress;

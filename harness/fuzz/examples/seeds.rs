@@ -9,11 +9,12 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use polyfs_fuzz::{fold, play, samples, values};
 use polyfs_model::script::Script;
-use polyfs_node::frame;
-use polyfs_node::raft::types::{GroupCommand, Membership, Vote, log_id};
-use polyfs_node::wire::{
+use polyfs_net::frame;
+use polyfs_net::replica::{Membership, Vote, log_id};
+use polyfs_net::wire::{
     AppendHead, Dialler, Ends, EntryHead, Hello, Message, SnapshotPiece, WIRE_VERSION,
 };
+use polyfs_raft::types::GroupCommand;
 use polyfs_schema::codec;
 use polyfs_schema::ids::{ClusterId, GroupId, ReplicaId};
 use polyfs_schema::level::{Level, Levels};

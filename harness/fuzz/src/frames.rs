@@ -3,12 +3,12 @@
 //! A fuzzer would never guess the checksums, so each stream is read twice: unchanged, and with its checksums fixed.
 
 use bytes::{Bytes, BytesMut};
-use polyfs_node::conn::Reassembler;
-use polyfs_node::frame::{self, Decoder, FrameError, PREFIX_BYTES, Prefix};
-use polyfs_node::raft::network::join_entries;
-use polyfs_node::raft::types::{join_entry, split_entry};
-use polyfs_node::runtime::Frame;
-use polyfs_node::wire::{Call, Message, RaftCall};
+use polyfs_net::conn::Reassembler;
+use polyfs_net::frame::{self, Decoder, FrameError, PREFIX_BYTES, Prefix};
+use polyfs_net::runtime::Frame;
+use polyfs_net::wire::{Call, Message, RaftCall};
+use polyfs_raft::network::join_entries;
+use polyfs_raft::types::{join_entry, split_entry};
 
 /// The size of the pieces in which a stream arrives. A reader must accept any.
 const PIECE_BYTES: usize = 7;

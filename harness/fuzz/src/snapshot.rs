@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use polyfs_node::raft::snapshot::take_in;
-use polyfs_node::wire::SnapshotPiece;
+use polyfs_net::wire::SnapshotPiece;
+use polyfs_raft::snapshot::take_in;
 use polyfs_schema::codec;
 use polyfs_schema::ids::Lineage;
 use polyfs_store::extents::DataConfig;

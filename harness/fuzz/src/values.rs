@@ -7,17 +7,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crc_fast::crc32_iscsi;
 use polyfs_decoders::{self as decoders, Decoder};
-use polyfs_node::heartbeat::{Heard, Heartbeat};
-use polyfs_node::identity::StoreIdentity;
-use polyfs_node::node::Peers;
-use polyfs_node::raft::history::History;
-use polyfs_node::raft::state::{ReplicaRecord, SetAside};
-use polyfs_node::raft::types::{Membership, SnapshotMeta, Vote};
-use polyfs_node::retired::Marked;
-use polyfs_node::rollback::Ledger;
-use polyfs_node::wire::{Call, Message, RaftCall, RaftReply, Reply, SnapshotPiece};
+use polyfs_net::replica::ReplicaRecord;
+use polyfs_net::replica::history::History;
+use polyfs_net::replica::{Membership, SnapshotMeta, Vote};
+use polyfs_net::wire::{Call, Message, RaftCall, RaftReply, Reply, SnapshotPiece};
+use polyfs_raft::identity::StoreIdentity;
+use polyfs_raft::retired::Marked;
+use polyfs_raft::state::SetAside;
 use polyfs_schema::ids::{ClusterId, GroupId, Lineage, ReplicaId};
+use polyfs_schema::node::Peers;
+use polyfs_schema::rollback::Ledger;
 use polyfs_schema::time::Timestamp;
+use polyfs_server::heartbeat::{Heard, Heartbeat};
 use polyfs_store::extents::PageMap;
 
 /// The decoders of node and store; core has its own list.

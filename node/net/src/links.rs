@@ -54,6 +54,9 @@ impl<R: Runtime> Clone for Links<R> {
 
 struct Inner<R: Runtime> {
     runtime: R,
+    /// Always [`Links::spawn_dial`]. Through a pointer, the tasks of connections are compiled only in the crate that
+    /// creates the links, and not again in each crate that sends a request, which may be unoptimised.
+    spawn_dial: fn(&Links<R>, NodeId, String),
     cluster: ClusterId,
     me: Option<NodeIdentity>,
     gate: Gate,
@@ -118,6 +121,7 @@ impl<R: Runtime> Links<R> {
     fn with(runtime: R, cluster: ClusterId, me: Option<NodeIdentity>, known: Levels) -> Self {
         let inner = Inner {
             runtime,
+            spawn_dial: Self::spawn_dial,
             cluster,
             me,
             gate: Gate::new(known),
@@ -405,6 +409,10 @@ impl<R: Runtime> Links<R> {
             return;
         }
         peer.dialling = true;
+        (self.inner.spawn_dial)(self, node, address);
+    }
+
+    fn spawn_dial(&self, node: NodeId, address: String) {
         let links = self.clone();
         self.inner.runtime.spawn(async move {
             let dialled = R::Async::timeout(

@@ -8,14 +8,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use polyfs_access::snapshot;
 use polyfs_cli_support::{output, signals};
 use polyfs_client::ClientConfig;
 use polyfs_connect::client::{self, Opening};
 use polyfs_connect::cluster::{self, ClusterAccess, ClusterAddress};
 use polyfs_connect::open_files;
 use polyfs_mirror::{Remote, TreePath};
-use polyfs_node::runtime::Runtime as _;
-use polyfs_node::snapshot::admin as snapshots;
+use polyfs_net::runtime::Runtime as _;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::place::Ino;
 use polyfs_schema::time::Instant;
@@ -141,7 +141,7 @@ impl Connection {
         paths: &BTreeSet<TreePath>,
         work: impl FnOnce() -> T,
     ) -> anyhow::Result<T> {
-        let snapshot = self.block_on(snapshots::create_temporary(&self.access, self.volume))?;
+        let snapshot = self.block_on(snapshot::create_temporary(&self.access, self.volume))?;
         let config = ClientConfig {
             read_only: true,
             ..self.config.clone()
@@ -155,7 +155,7 @@ impl Connection {
         self.tree.thaw();
         session.close();
         // If this fails, the master removes the snapshot once it is unused.
-        let _ = self.block_on(snapshots::remove(&self.access, snapshot.id));
+        let _ = self.block_on(snapshot::remove(&self.access, snapshot.id));
         Ok(result?)
     }
 }

@@ -1,13 +1,13 @@
 //! `polyfs mirror --forget`.
 
 use anyhow::bail;
+use polyfs_access::status::operate;
+use polyfs_access::volume;
 use polyfs_cli_support::output;
 use polyfs_connect::cluster::{self, ClusterAccess};
 use polyfs_connect::executor;
 use polyfs_master::mirrors::{MirrorReply, MirrorRequest};
 use polyfs_master::operator::{Answer, Request};
-use polyfs_node::status::operate;
-use polyfs_node::volume;
 use polyfs_remotes::Target;
 use polyfs_schema::escape::escaped;
 use serde_json::json;

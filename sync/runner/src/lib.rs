@@ -20,6 +20,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
+use polyfs_access::volume;
 use polyfs_cli_support::output::{self, usage};
 use polyfs_cli_support::paths;
 use polyfs_connect::cluster;
@@ -30,7 +31,6 @@ use polyfs_mirror::undelete::{self, Undeleted};
 use polyfs_mirror::{
     Attributes, Base, CONTROL_DIR, Engine, Journal, Options, Remote, Scope, TreePath,
 };
-use polyfs_node::volume;
 use polyfs_remotes::{Settings, Target};
 use polyfs_schema::volume::{VolumeError, VolumeOptions};
 

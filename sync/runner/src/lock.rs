@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use parking_lot::{Condvar, Mutex};
+use polyfs_access::mirrors;
 use polyfs_connect::cluster::ClusterAccess;
 use polyfs_master::mirrors::{
     LOCK_TERM, LockAction, MIRRORS_MAX, MirrorInfo, MirrorKey, MirrorMode, MirrorRecord,
@@ -12,8 +13,7 @@ use polyfs_master::mirrors::{
     Tenure,
 };
 use polyfs_mirror::{Remote, identity};
-use polyfs_node::mirrors;
-use polyfs_node::runtime::Runtime as _;
+use polyfs_net::runtime::Runtime as _;
 use polyfs_schema::level::Level;
 use polyfs_schema::time::Instant;
 

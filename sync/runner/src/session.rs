@@ -4,8 +4,8 @@ use std::io::{self, ErrorKind};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::{Duration, Instant};
 
+use polyfs_driver::ClientHandle;
 use polyfs_mirror::TreePath;
-use polyfs_node::client::ClientHandle;
 use polyfs_schema::attr::{Attr, FileKind, Name};
 use polyfs_schema::error::FsError;
 use polyfs_schema::limits::CALL_DEADLINE;

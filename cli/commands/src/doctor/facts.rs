@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use polyfs_access::diagnosis::{self, Response};
+use polyfs_access::status::Known;
 use polyfs_master::status::{ClusterStatus, NodeState};
-use polyfs_node::diagnosis::{self, Response};
-use polyfs_node::status::Known;
 use polyfs_schema::diagnosis::{Diagnosis, Quorum};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};

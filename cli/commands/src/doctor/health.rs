@@ -1,7 +1,7 @@
 //! Gives each problem that `polyfs status` reports its fix.
 
+use polyfs_access::status::Known;
 use polyfs_master::status::NodeState;
-use polyfs_node::status::Known;
 use polyfs_schema::messages::HealthReason;
 use serde_json::Value;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use polyfs_node::diagnosis::Response;
-use polyfs_node::waypoint;
+use polyfs_access::diagnosis::Response;
+use polyfs_net::waypoint;
 use polyfs_runtime_tokio::TokioRuntime;
 use polyfs_schema::diagnosis::Quorum;
 use polyfs_schema::ids::NodeId;

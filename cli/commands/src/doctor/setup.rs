@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use polyfs_access::status::Known;
 use polyfs_master::status::ClusterStatus;
-use polyfs_node::status::Known;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Levels;
 use polyfs_schema::time::Timestamp;

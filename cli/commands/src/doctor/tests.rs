@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use polyfs_node::diagnosis::Response;
-use polyfs_node::status::{Headless, Known};
+use polyfs_access::diagnosis::Response;
+use polyfs_access::status::{Headless, Known};
 use polyfs_schema::diagnosis::{Diagnosis, Quorum};
 use polyfs_schema::ids::{ClusterId, NodeId};
 use polyfs_schema::level::Levels;

@@ -46,9 +46,7 @@ where
         event: &Event<'_>,
     ) -> fmt::Result {
         let metadata = event.metadata();
-        if *metadata.level() > Level::WARN
-            || metadata.target() == polyfs_node::client::LOSS_LOG_TARGET
-        {
+        if *metadata.level() > Level::WARN || metadata.target() == polyfs_driver::LOSS_LOG_TARGET {
             return self.inner.format_event(context, writer, event);
         }
         let mut kind = Kind {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use polyfs_node::metrics::HISTORY_STEP;
+use polyfs_access::metrics::HISTORY_STEP;
 use polyfs_schema::metrics::{Load, LockUse, MountReport};
 use polyfs_schema::vfs::LockKind;
 use serde_json::{Value, json};

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use polyfs_daemon::handle::NodeHandle;
-use polyfs_node::metrics::REQUESTS;
+use polyfs_daemon::handle::{NodeHandle, REQUESTS};
 use polyfs_schema::metrics::{MountReport, OPERATIONS};
 use polyfs_schema::mirror::MirrorInfo;
 use polyfs_schema::shard_health::ErasureStatus;
