@@ -30,6 +30,7 @@ const MOVED: &[(&str, &str)] = &[
     ("polyfs_node::security::handshake", "polyfs_net::handshake"),
     ("polyfs_node::raft", "polyfs_raft"),
     ("polyfs_node::health", "polyfs_raft::health"),
+    ("polyfs_node::raft::quiet", "polyfs_raft::quiescence"),
     ("polyfs_node::store", "polyfs_raft::store"),
     ("polyfs_node", "polyfs_server"),
     ("polyfs_node::waypoint::service", "polyfs_server::waypoint"),
