@@ -160,6 +160,12 @@ impl<R: Runtime> Access<R> {
         matches!(self.inner.stand, Stand::Inside(_)).then(|| self.links().me().node)
     }
 
+    /// Whether the node of this process was stopped, so that no request can succeed any more.
+    #[must_use]
+    pub fn is_stopped(&self) -> bool {
+        matches!(&self.inner.stand, Stand::Inside(node) if node.is_stopped())
+    }
+
     /// The node of this process, if it is `node`.
     pub(crate) fn here(&self, node: NodeId) -> Option<&dyn LocalNode<R>> {
         match &self.inner.stand {

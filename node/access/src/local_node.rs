@@ -33,6 +33,8 @@ pub trait LocalNode<R: Runtime>: Send + Sync + 'static {
     fn master(&self, request: MasterRequest, answer: Answerer);
     /// Passes a request to the node's shard store.
     fn shard(&self, request: ShardRequest, payload: Bytes, answer: Answerer);
+    /// Whether it was stopped.
+    fn is_stopped(&self) -> bool;
     /// The members and leaders that it knows.
     fn members(&self) -> Members;
     /// Sends the next heartbeat to the master without delay.

@@ -17,8 +17,8 @@ mod snapshot;
 mod statfs;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -371,10 +371,15 @@ fn start<R: Runtime>(
         statfs: Statfs::default(),
         bell: Bell::default(),
         session: AtomicU64::new(SessionId::CLUSTER.0),
+        is_abandoned: AtomicBool::new(false),
     });
-    access.runtime().spawn(Arc::clone(&driver).keep_time());
+    let handle = ClientHandle(Arc::new(Arc::clone(&driver)));
+    let handles = Arc::downgrade(&handle.0);
+    access
+        .runtime()
+        .spawn(Arc::clone(&driver).keep_time(handles));
     driver.feed(Input::Tick);
-    ClientHandle(Arc::new(driver))
+    handle
 }
 
 struct Inner {
@@ -407,6 +412,8 @@ struct Driver<R: Runtime> {
     bell: Bell,
     /// The session that nodes know this mount by.
     session: AtomicU64,
+    /// The node has stopped and the client has no user. Retries would keep both alive forever.
+    is_abandoned: AtomicBool,
 }
 
 /// What is to be done once the machine's lock is free.
@@ -463,6 +470,7 @@ impl<R: Runtime> Driver<R> {
             }
             Deed::Suspended(done, result) => done(result),
             Deed::Report(notice) => self.losses.report(&notice),
+            Deed::Do(_) if self.is_abandoned.load(Ordering::Acquire) => {}
             Deed::Do(output) => self.carry_out(output),
         }
     }
@@ -602,7 +610,7 @@ impl<R: Runtime> Driver<R> {
     }
 
     /// Ticks the machine when it wants to be.
-    async fn keep_time(self: Arc<Self>) {
+    async fn keep_time(self: Arc<Self>, handles: Weak<dyn Calls>) {
         let mut sample_at = Instant::default();
         loop {
             let now = self.access.runtime().now().mono;
@@ -614,6 +622,12 @@ impl<R: Runtime> Driver<R> {
                 let mut inner = self.inner.lock();
                 if inner.over {
                     return;
+                }
+                let is_unused = handles.strong_count() == 0
+                    && inner.waiting.is_empty()
+                    && inner.gone.is_empty();
+                if is_unused && self.access.is_stopped() {
+                    return self.is_abandoned.store(true, Ordering::Release);
                 }
                 inner.armed = inner.client.poll_timeout().map(|(at, _)| at);
                 inner.armed.map_or(IDLE, |at| at.since(now).min(IDLE))

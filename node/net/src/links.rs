@@ -7,11 +7,12 @@ mod gate;
 mod plaintext;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::channel::oneshot;
+use futures::future::{AbortHandle, abortable};
 use openraft_rt::AsyncRuntime;
 use parking_lot::Mutex;
 use polyfs_master::controller::MountInfo;
@@ -65,6 +66,10 @@ struct Inner<R: Runtime> {
     peers: Mutex<BTreeMap<NodeId, PeerLink>>,
     replicas: Mutex<BTreeMap<(GroupId, ReplicaId), NodeId>>,
     incoming: Mutex<Option<Arc<dyn Incoming>>>,
+    /// The connections of processes that are not nodes.
+    mounts: Mutex<Vec<Weak<Conn>>>,
+    /// The tasks that accept connections.
+    listeners: Mutex<Vec<AbortHandle>>,
     next_number: AtomicU64,
     stopped: AtomicBool,
     /// The highest node id that anybody of the cluster has come with, or has refused this node with.
@@ -130,6 +135,8 @@ impl<R: Runtime> Links<R> {
             peers: Mutex::default(),
             replicas: Mutex::default(),
             incoming: Mutex::new(None),
+            mounts: Mutex::default(),
+            listeners: Mutex::default(),
             next_number: AtomicU64::new(1),
             stopped: AtomicBool::new(false),
             highest_met: AtomicU64::new(0),
@@ -515,7 +522,7 @@ impl<R: Runtime> Links<R> {
     /// Accepts connections until the listener fails or the links are stopped.
     pub fn serve(&self, mut listener: <R::Net as Net>::Listener) {
         let links = self.clone();
-        self.inner.runtime.spawn(async move {
+        let (accepting, handle) = abortable(async move {
             let waiting = Arc::new(());
             while !links.inner.stopped.load(Ordering::Acquire) {
                 match listener.accept().await {
@@ -545,6 +552,10 @@ impl<R: Runtime> Links<R> {
                 }
             }
         });
+        self.inner.listeners.lock().push(handle);
+        self.inner
+            .runtime
+            .spawn(async move { accepting.await.unwrap_or_default() });
     }
 
     async fn greet(
@@ -662,6 +673,9 @@ impl<R: Runtime> Links<R> {
             negotiated,
         );
         let Peer::Node(identity) = peer else {
+            let mut mounts = self.inner.mounts.lock();
+            mounts.retain(|conn| conn.strong_count() > 0);
+            mounts.push(Arc::downgrade(&conn));
             return Some(conn);
         };
         // Closed only when nothing is locked: whoever waits for an answer over it hears at once, and asks for another way.
@@ -679,7 +693,15 @@ impl<R: Runtime> Links<R> {
         Some(conn)
     }
 
-    /// Ends all connections and makes no more.
+    /// Closes the connections that mounts and tools have made. [`Self::stop`] leaves them open for the last responses.
+    pub fn close_mounts(&self) {
+        let mounts = std::mem::take(&mut *self.inner.mounts.lock());
+        for conn in mounts.iter().filter_map(Weak::upgrade) {
+            conn.close();
+        }
+    }
+
+    /// Closes the listeners and the connections to nodes, and makes no new connections.
     pub fn stop(&self) {
         self.inner.stopped.store(true, Ordering::Release);
         let mut peers = self.inner.peers.lock();
@@ -691,7 +713,11 @@ impl<R: Runtime> Links<R> {
         for conn in conns {
             conn.close();
         }
-        *self.inner.incoming.lock() = None;
+        let listeners = std::mem::take(&mut *self.inner.listeners.lock());
+        listeners.iter().for_each(AbortHandle::abort);
+        // Dropped without the lock: this may be the last reference to the node.
+        let incoming = self.inner.incoming.lock().take();
+        drop(incoming);
     }
 }
 

@@ -119,6 +119,8 @@ pub(super) struct LogState<R: Runtime> {
     /// The groups that wait for free disk space, and since when.
     disk_waits: BTreeMap<(GroupId, SpaceFor), Instant>,
     failure: Option<LogError>,
+    /// The writers have stopped. Waiters are dropped, since no write would complete them.
+    is_stopped: bool,
 }
 
 impl<R: Runtime> LogState<R> {
@@ -134,7 +136,7 @@ impl<R: Runtime> LogState<R> {
     fn wait(&mut self, ticket: Ticket, waiter: Waiter<R>) {
         if self.index.durable() >= ticket {
             waiter.complete(Ok(()));
-        } else {
+        } else if !self.is_stopped {
             self.waiting.entry(ticket).or_default().push(waiter);
         }
     }
@@ -156,6 +158,15 @@ impl<R: Runtime> LogState<R> {
             if entries.is_empty() {
                 self.staged_entries.remove(&group);
             }
+        }
+    }
+
+    fn drop_waiters(&mut self) {
+        self.is_stopped = true;
+        self.waiting.clear();
+        let ready = self.ready.iter_mut().map(|stored| &mut stored.append);
+        for append in ready.chain(&mut self.staged) {
+            append.waiter = None;
         }
     }
 
@@ -200,6 +211,7 @@ impl<R: Runtime> SharedLog<R> {
             is_out_of_space: false,
             disk_waits: BTreeMap::new(),
             failure: None,
+            is_stopped: false,
         };
         let inner = Inner {
             runtime: runtime.clone(),
@@ -392,6 +404,7 @@ impl<R: Runtime> SharedLog<R> {
     /// Stops the tasks. Queued records are not written.
     pub fn stop(&self) {
         self.inner.stopped.store(true, Ordering::Release);
+        self.log_state().drop_waiters();
         self.inner.work.ring();
         self.inner.bulk_work.ring();
     }
@@ -416,7 +429,7 @@ impl<R: Runtime> LogState<R> {
         self.staged.push_back(Staged {
             group,
             entries,
-            waiter: Some(waiter),
+            waiter: (!self.is_stopped).then_some(waiter),
         });
     }
 

@@ -2,20 +2,22 @@
 
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::CompareResponse;
+use polyfs_raft::health::Health;
 use polyfs_schema::scrub::{CompareRequest, Step};
 
-use crate::node::Node;
+use crate::groups::Groups;
 
 /// `None` if the node has no replica that can do it.
 pub(crate) async fn respond<R: Runtime>(
-    node: &Node<R>,
+    health: &Health,
+    groups: &Groups<R>,
     request: CompareRequest,
 ) -> Option<CompareResponse> {
     let CompareRequest::Replica { group, token, step } = request else {
-        let groups = node.groups().into_iter().map(|it| it.replica().group());
+        let groups = groups.all().into_iter().map(|it| it.replica().group());
         return Some(CompareResponse::Groups(groups.collect()));
     };
-    let replica = node.replica(group)?;
+    let replica = groups.replica(group)?;
     let state = replica.state();
     match step {
         Step::Begin => state
@@ -36,7 +38,7 @@ pub(crate) async fn respond<R: Runtime>(
         }
         Step::SetAside(id, index) if id == replica.id() && state.voters() != [id] => {
             let reason = format!("scrub found that it differs from the quorum at index {index}");
-            node.health().diverged(group, Some(id), reason);
+            health.diverged(group, Some(id), reason);
             Some(CompareResponse::Accepted)
         }
         Step::Barrier | Step::SetAside(..) => None,

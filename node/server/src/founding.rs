@@ -43,11 +43,11 @@ pub(crate) const FOUNDED: &str = "founded";
 /// # Errors
 /// As [`found`].
 pub async fn found_once<R: Runtime>(node: &Node<R>, founding: &Founding) -> Result<(), NodeError> {
-    if node.note(FOUNDED)?.is_some() {
+    if node.parts.context.read_record(FOUNDED)?.is_some() {
         return Ok(());
     }
     found(node, founding).await?;
-    node.set_note(FOUNDED, &[1]).await?;
+    node.parts.context.write_record(FOUNDED, &[1]).await?;
     node.checkpoint().await
 }
 

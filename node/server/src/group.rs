@@ -49,9 +49,9 @@ use polyfs_schema::time::Instant;
 
 use self::load::Load;
 use self::reads::Reads;
-use crate::metrics::NodeMetrics;
+use crate::node_metrics::NodeMetrics;
+use crate::quotas::Quotas;
 use crate::router::Router;
-use crate::volume::quotas::Quotas;
 
 /// Requests of one group that wait for answers at a time; more are refused.
 const ASKERS_MAX: usize = 4096;
@@ -100,6 +100,17 @@ enum Event {
     Stop,
 }
 
+/// The parts of a node that its groups use.
+#[derive(Clone)]
+pub(crate) struct GroupServices<R: Runtime> {
+    pub(crate) links: Links<R>,
+    pub(crate) sessions: Arc<Sessions>,
+    pub(crate) full_nodes: Arc<FullNodes>,
+    pub(crate) quotas: Arc<Quotas>,
+    pub(crate) router: Router<R>,
+    pub(crate) metrics: Arc<NodeMetrics>,
+}
+
 /// A group on this node. Cheap to clone.
 pub struct Group<R: Runtime> {
     runtime: R,
@@ -134,13 +145,16 @@ impl<R: Runtime> Group<R> {
         runtime: &R,
         replica: Replica<R>,
         machine: Arc<dyn Machine>,
-        links: Links<R>,
-        sessions: Arc<Sessions>,
-        full_nodes: Arc<FullNodes>,
-        quotas: Arc<Quotas>,
-        router: Router<R>,
-        metrics: Arc<NodeMetrics>,
+        services: GroupServices<R>,
     ) -> Self {
+        let GroupServices {
+            links,
+            sessions,
+            full_nodes,
+            quotas,
+            router,
+            metrics,
+        } = services;
         let (inbox, events) = mpsc::unbounded();
         let stirred = Arc::default();
         let driver = Driver {

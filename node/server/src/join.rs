@@ -33,7 +33,7 @@ use polyfs_schema::waypoint::Claim;
 use polyfs_store::disk::{Dir, DiskError};
 use thiserror::Error;
 
-use crate::heartbeat::leader_report;
+use crate::groups::leader_report;
 use crate::node::Node;
 use crate::standing::Standing;
 
@@ -193,7 +193,8 @@ impl<R: Runtime> Joined<R> {
         };
         let runtime = self.driver.runtime.clone();
         runtime.spawn(standing.watch(tell));
-        runtime.spawn(self.driver.stay(node, self.peers));
+        let context = Arc::clone(&node.parts.context);
+        context.spawn(self.driver.stay(node, self.peers));
         Broken(told)
     }
 }
@@ -329,7 +330,7 @@ impl<R: Runtime> Driver<R> {
         let mut said = BTreeSet::new();
         introduce(&node, peers);
         let (runtime, inbox, watched) = (self.runtime.clone(), self.inbox.clone(), node.clone());
-        self.runtime.spawn(async move {
+        node.parts.context.spawn(async move {
             while !watched.is_stopped() {
                 let led = watched
                     .replica(GroupId::MASTER)

@@ -1,6 +1,6 @@
 //! Serves the clients and tools in a node's own process.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -9,15 +9,16 @@ use polyfs_net::conn::Answerer;
 use polyfs_net::links::Links;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::sessions::Sessions;
-use polyfs_net::wire::{Members, Reply};
+use polyfs_net::wire::{Members, Refused, Reply};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::lease::LeaseFrame;
 use polyfs_schema::master_rpc::MasterRequest;
 use polyfs_schema::request::Request;
 use polyfs_schema::shard::ShardRequest;
 
+use crate::context::Context;
 use crate::node::Node;
-use crate::{diagnosis, shard};
+use crate::parts::Parts;
 
 impl<R: Runtime> LocalNode<R> for Node<R> {
     fn runtime(&self) -> &R {
@@ -45,7 +46,11 @@ impl<R: Runtime> LocalNode<R> for Node<R> {
     }
 
     fn shard(&self, request: ShardRequest, payload: Bytes, answer: Answerer) {
-        shard::service::serve(self, request, payload, answer);
+        self.parts.shards.serve(request, payload, answer);
+    }
+
+    fn is_stopped(&self) -> bool {
+        Self::is_stopped(self)
     }
 
     fn members(&self) -> Members {
@@ -53,10 +58,91 @@ impl<R: Runtime> LocalNode<R> for Node<R> {
     }
 
     fn heartbeat_now(&self) {
-        self.known().hurry();
+        self.parts.master_client.contact().hurry();
     }
 
     fn diagnose(&self, probe: Vec<NodeId>) -> BoxFuture<'_, Reply> {
-        Box::pin(diagnosis::respond(self.clone(), probe))
+        self.parts.diagnose(probe)
+    }
+}
+
+/// The node as its own components reach it. This handle does not keep the node alive.
+pub(crate) struct WeakNode<R: Runtime> {
+    pub(crate) parts: Weak<Parts<R>>,
+    pub(crate) context: Arc<Context<R>>,
+    pub(crate) sessions: Arc<Sessions>,
+}
+
+impl<R: Runtime> WeakNode<R> {
+    fn upgrade(&self) -> Option<Node<R>> {
+        Some(Node {
+            parts: self.parts.upgrade()?,
+        })
+    }
+
+    /// Passes `answer` to `call`, or refuses the call if the node is gone.
+    fn forward(&self, answer: Answerer, call: impl FnOnce(Node<R>, Answerer)) {
+        match self.upgrade() {
+            Some(node) => call(node, answer),
+            None => answer(Reply::Refused(Refused::Stopping), Bytes::new()),
+        }
+    }
+}
+
+impl<R: Runtime> LocalNode<R> for WeakNode<R> {
+    fn runtime(&self) -> &R {
+        self.context.runtime()
+    }
+
+    fn links(&self) -> &Links<R> {
+        self.context.links()
+    }
+
+    fn sessions(&self) -> &Arc<Sessions> {
+        &self.sessions
+    }
+
+    fn request(&self, request: Request, payload: Bytes, answer: Answerer) {
+        self.forward(answer, |node, answer| {
+            node.request(request, payload, answer)
+        });
+    }
+
+    fn renew_leases(&self, frame: &LeaseFrame, answer: Answerer) {
+        self.forward(answer, |node, answer| node.renew_leases(frame, answer));
+    }
+
+    fn master(&self, request: MasterRequest, answer: Answerer) {
+        self.forward(answer, |node, answer| node.master(request, answer));
+    }
+
+    fn shard(&self, request: ShardRequest, payload: Bytes, answer: Answerer) {
+        self.forward(answer, |node, answer| node.shard(request, payload, answer));
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.context.is_stopped()
+    }
+
+    fn members(&self) -> Members {
+        let gone = || Members {
+            addresses: self.links().addresses(),
+            master: None,
+            unled: Default::default(),
+        };
+        self.upgrade().map_or_else(gone, |node| node.members())
+    }
+
+    fn heartbeat_now(&self) {
+        if let Some(node) = self.upgrade() {
+            node.heartbeat_now();
+        }
+    }
+
+    fn diagnose(&self, probe: Vec<NodeId>) -> BoxFuture<'_, Reply> {
+        match self.upgrade() {
+            Some(node) => node.parts.diagnose(probe),
+            None => Box::pin(std::future::ready(Reply::Refused(Refused::Stopping))),
+        }
     }
 }

@@ -11,7 +11,6 @@ use futures::channel::oneshot;
 use futures::future::{join_all, select_all};
 use openraft_rt::AsyncRuntime as _;
 use parking_lot::Mutex;
-use polyfs_access::Access;
 use polyfs_access::shard::ShardClient;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
@@ -29,7 +28,9 @@ use polyfs_schema::time::Timestamp;
 use polyfs_schema::txn::{Decision, TxnReply, TxnRequest};
 use polyfs_schema::volume::VolumeOp;
 
-use crate::node::Node;
+use crate::context::Context;
+use crate::groups::Groups;
+use crate::master_client::MasterClient;
 
 /// How often a region is asked before the question is given up.
 const TRIES: u32 = 4;
@@ -40,29 +41,27 @@ const PAUSE: core::time::Duration = core::time::Duration::from_millis(100);
 const READ_DEADLINE: core::time::Duration = core::time::Duration::from_secs(4);
 
 /// What a node knows of where regions are. Cheap to clone.
+#[derive(Clone)]
 pub struct Router<R: Runtime> {
-    node: Node<R>,
+    context: Arc<Context<R>>,
+    groups: Arc<Groups<R>>,
+    master_client: Arc<MasterClient<R>>,
     shards: ShardClient<R>,
     lines: Arc<Mutex<Vec<RegionLine>>>,
 }
 
-impl<R: Runtime> Clone for Router<R> {
-    fn clone(&self) -> Self {
-        Self {
-            node: self.node.clone(),
-            shards: self.shards.clone(),
-            lines: Arc::clone(&self.lines),
-        }
-    }
-}
-
 impl<R: Runtime> Router<R> {
-    /// A router that knows nothing yet.
-    #[must_use]
-    pub fn new(node: Node<R>) -> Self {
+    pub(crate) fn with(
+        context: &Arc<Context<R>>,
+        groups: &Arc<Groups<R>>,
+        master_client: &Arc<MasterClient<R>>,
+        shards: ShardClient<R>,
+    ) -> Self {
         Self {
-            shards: ShardClient::new(Access::inside(node.clone())),
-            node,
+            context: Arc::clone(context),
+            groups: Arc::clone(groups),
+            master_client: Arc::clone(master_client),
+            shards,
             lines: Arc::default(),
         }
     }
@@ -229,24 +228,25 @@ impl<R: Runtime> Router<R> {
                 .or_else(|| line.replicas.first().map(|held| held.node))?;
             let body = body(line.places);
             let asked = self.put_to_leader(target, &line, &body);
-            let (answer, payload) = R::Async::timeout(self.node.links().deadline(deadline), asked)
-                .await
-                .ok()
-                .unzip();
+            let (answer, payload) =
+                R::Async::timeout(self.context.links().deadline(deadline), asked)
+                    .await
+                    .ok()
+                    .unzip();
             match answer {
                 Some(Answer::Refused(Refusal::NotLeader {
                     leader: Some((node, _)),
                 })) => {
                     self.note_leader(&line, node);
                 }
-                Some(Answer::Refused(Refusal::Busy)) => self.node.runtime().sleep(PAUSE).await,
+                Some(Answer::Refused(Refusal::Busy)) => self.context.runtime().sleep(PAUSE).await,
                 Some(Answer::Refused(_)) | None => {
                     // Meanwhile: the master may be gone with that leader.
                     let router = self.clone();
-                    self.node
+                    self.context
                         .runtime()
                         .spawn(async move { router.fetch().await });
-                    self.node.runtime().sleep(PAUSE).await;
+                    self.context.runtime().sleep(PAUSE).await;
                 }
                 Some(answer) => return Some((answer, payload?, line.places)),
             }
@@ -263,7 +263,7 @@ impl<R: Runtime> Router<R> {
     ) -> (Answer, Bytes) {
         let ask = |node: NodeId| async move {
             if node != last {
-                self.node.runtime().sleep(PAUSE).await;
+                self.context.runtime().sleep(PAUSE).await;
             }
             loop {
                 let (answer, payload) = self.put(node, line, body.clone()).await.unzip();
@@ -277,7 +277,7 @@ impl<R: Runtime> Router<R> {
                         Refusal::NotLeader { .. } | Refusal::NoRegion | Refusal::Unavailable(_),
                     ))
                     | None => {
-                        self.node.runtime().sleep(PAUSE).await;
+                        self.context.runtime().sleep(PAUSE).await;
                     }
                     Some(answer) => {
                         self.note_leader(line, node);
@@ -309,15 +309,15 @@ impl<R: Runtime> Router<R> {
             aside: Aside::default(),
         };
         let request = Request { header, body };
-        let node = self.node.clone();
+
         let reply = async move {
-            if target == node.identity().node {
+            if target == self.context.identity().node {
                 let (answered, wait) = oneshot::channel();
                 let answer = move |reply, payload: Bytes| drop(answered.send((reply, payload)));
-                node.request(request, Bytes::new(), Box::new(answer));
+                self.groups.request(request, Bytes::new(), Box::new(answer));
                 wait.await.ok()
             } else {
-                let conn = node.links().reach(target).await?;
+                let conn = self.context.links().reach(target).await?;
                 conn.call(Call::Request(request), vec![]).await.ok()
             }
         };
@@ -352,7 +352,8 @@ impl<R: Runtime> Router<R> {
 
     /// Asks the master for the map; without an answer the old one stays.
     pub(crate) async fn fetch(&self) {
-        if let Some(MasterReply::Map { lines, .. }) = self.node.ask_master(MasterRequest::Map).await
+        if let Some(MasterReply::Map { lines, .. }) =
+            self.master_client.ask_master(MasterRequest::Map).await
         {
             *self.lines.lock() = lines;
         }

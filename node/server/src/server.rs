@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+
 use polyfs_net::conn::{Conn, Incoming, Peer};
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::replica::LogId;
@@ -24,12 +25,9 @@ use polyfs_schema::planted;
 use polyfs_schema::security::Principal;
 
 use crate::compare;
-use crate::diagnosis;
-use crate::metrics;
+use crate::gateway::{Gateway, TokenCall};
 use crate::node::Node;
 use crate::rollback::quarantine;
-use crate::security::gateway::{Gateway, TokenCall};
-use crate::shard;
 
 /// From its first forwarded append on, a stream passes through a fetcher.
 type AppendStream<R> = (AppendSender<R>, Replica<R>, Option<Fetcher<R>>);
@@ -47,7 +45,7 @@ impl<R: Runtime> Server<R> {
     #[must_use]
     pub fn new(node: Node<R>) -> Self {
         Self {
-            gateway: Gateway::new(node.clone()),
+            gateway: node.parts.gateway(),
             node,
             streams: Mutex::default(),
         }
@@ -209,15 +207,17 @@ impl<R: Runtime> Server<R> {
                 });
             }
             Call::Master(request) => self.master_call(from, id, request),
-            Call::ReportMount(_) | Call::MountReports => {
-                from.reply(id, metrics::respond(&self.node, from, body), Bytes::new())
-            }
+            Call::ReportMount(_) | Call::MountReports => from.reply(
+                id,
+                self.node
+                    .metrics()
+                    .respond(self.node.runtime().now().mono, from, body),
+                Bytes::new(),
+            ),
             Call::Scrub { begin } => {
                 from.reply(id, Reply::Scrub(self.node.scrub(begin)), Bytes::new())
             }
-            Call::Diagnose { probe } => {
-                self.reply_later(from, id, diagnosis::respond(self.node.clone(), probe))
-            }
+            Call::Diagnose { probe } => self.reply_later(from, id, self.node.parts.diagnose(probe)),
             Call::Fork { ends, request } => match self.replica(from, &ends) {
                 Ok(replica) => self.reply_later(from, id, async move {
                     Reply::Fork(replica.fork_guard().respond(&replica, request).await)
@@ -228,13 +228,15 @@ impl<R: Runtime> Server<R> {
             Call::Compare(request) => {
                 let node = self.node.clone();
                 self.reply_later(from, id, async move {
-                    Reply::Compare(compare::respond(&node, request).await)
+                    Reply::Compare(
+                        compare::respond(node.health(), &node.parts.groups, request).await,
+                    )
                 });
             }
             Call::ReleaseSetAside => {
                 let node = self.node.clone();
                 self.reply_later(from, id, async move {
-                    let released = quarantine::release_here(&node).await;
+                    let released = quarantine::release_here(&node.parts.rollback).await;
                     Reply::Released(released.map_err(|error| error.to_string()))
                 });
             }
@@ -245,7 +247,7 @@ impl<R: Runtime> Server<R> {
                     Reply::Security(links.security(enforce).await)
                 });
             }
-            Call::Shard(it) => shard::service::serve_peer(&self.node, from, id, it, payload),
+            Call::Shard(it) => self.node.parts.shards.serve_peer(from, id, it, payload),
             Call::CheckPosition(_) => self.cluster_call(from, id, body),
             Call::Members => {
                 let level = self.node.links().gate().announcement(from);
@@ -284,8 +286,12 @@ impl<R: Runtime> Server<R> {
         if from.peer() != Peer::Mount {
             return self.node.master(request, answer);
         }
-        match self.node.master_service().zip(from.mount_info().get()) {
-            Some((master, mount)) => master.request_as(None, mount.clone(), request, answer),
+        match from.mount_info().get() {
+            Some(mount) => self
+                .node
+                .parts
+                .master
+                .request_as(None, mount.clone(), request, answer),
             None => answer(Reply::NotMaster { leader: None }, Bytes::new()),
         }
     }
@@ -297,24 +303,34 @@ impl<R: Runtime> Server<R> {
         };
         let reply = match body {
             Call::Heartbeat(heartbeat) if heartbeat.report.node == peer.node => {
-                Reply::Heard(self.node.hear(heartbeat, None, None))
+                Reply::Heard(self.node.parts.heartbeats.receive(heartbeat, None, None))
             }
             Call::HeartbeatWithTerms(heartbeat, terms) if heartbeat.report.node == peer.node => {
-                Reply::Heard(self.node.hear(heartbeat, Some(terms), None))
+                Reply::Heard(
+                    self.node
+                        .parts
+                        .heartbeats
+                        .receive(heartbeat, Some(terms), None),
+                )
             }
             Call::HeartbeatWithUplink(heartbeat, terms, rate)
                 if heartbeat.report.node == peer.node =>
             {
-                Reply::Heard(self.node.hear(heartbeat, Some(terms), Some(rate)))
+                Reply::Heard(
+                    self.node
+                        .parts
+                        .heartbeats
+                        .receive(heartbeat, Some(terms), Some(rate)),
+                )
             }
             Call::CheckPosition(seen) => {
-                Reply::Position(self.node.rollback().check(&self.node, peer.node, seen))
+                Reply::Position(self.node.parts.rollback.check(peer.node, seen))
             }
             Call::SealPlan(plan) => {
-                Reply::ShardReport(crate::shard_health::exchange::respond(&self.node, plan))
+                Reply::ShardReport(self.node.parts.shard_reporter.respond(plan))
             }
             Call::Direct(directives) => {
-                self.node.told_by_master(directives);
+                self.node.parts.directives.receive(directives);
                 Reply::Directed
             }
             Call::EndSessions {
@@ -369,7 +385,7 @@ impl<R: Runtime> Incoming for Server<R> {
             }
             Message::Pulse(pulse) => {
                 if let Peer::Node(peer) = from.peer() {
-                    self.node.hear_pulse(peer.node, pulse);
+                    self.node.parts.pulses.receive(peer.node, pulse);
                 }
             }
             Message::History { ends, announcement } => {
@@ -382,13 +398,16 @@ impl<R: Runtime> Incoming for Server<R> {
             Message::Alerts(alerts) => {
                 if let Peer::Node(peer) = from.peer() {
                     let now = self.node.runtime().now().mono;
-                    self.node.rollback().receive_alerts(peer.node, alerts, now);
+                    self.node
+                        .parts
+                        .rollback
+                        .receive_alerts(peer.node, alerts, now);
                 }
             }
             Message::Full => {
                 if let Peer::Node(peer) = from.peer() {
                     let now = self.node.runtime().now().mono;
-                    self.node.full_nodes().note(peer.node, now);
+                    self.node.parts.full_nodes.note(peer.node, now);
                 }
             }
             Message::Reply { .. }

@@ -7,13 +7,9 @@
 //! a node refuses it is none: the one of before refuses the true ones as well.
 
 use futures::channel::oneshot;
-use openraft_rt::watch::WatchReceiver;
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_raft::identity;
-use polyfs_raft::machines;
-use polyfs_schema::ids::GroupId;
 use polyfs_schema::master_rpc::{Joiner, MasterReply, MasterRequest};
-use polyfs_schema::planted;
 
 use crate::join::{JoinError, LOOK_EVERY};
 use crate::node::Node;
@@ -30,7 +26,7 @@ impl<R: Runtime> Standing<R> {
         let mut announced = false;
         while !self.node.is_stopped() {
             if let Some(successor) = self.node.links().successor() {
-                let dir = self.node.dir();
+                let dir = self.node.parts.context.dir();
                 let mark = move || identity::fence(&*dir, successor);
                 if let Err(error) = self.node.runtime().blocking(Lane::Checkpoint, mark).await {
                     tracing::warn!(%error, "cannot record that this node is fenced out");
@@ -43,12 +39,19 @@ impl<R: Runtime> Standing<R> {
             };
             let refusal = refusal
                 .or_else(|| self.node.links().gate().left_out().map(JoinError::Level))
-                .or_else(|| self.node.known().is_removed().then_some(JoinError::Removed))
+                .or_else(|| {
+                    self.node
+                        .parts
+                        .master_client
+                        .contact()
+                        .is_removed()
+                        .then_some(JoinError::Removed)
+                })
                 .or_else(|| self.node.is_of_before().then_some(JoinError::ComeBackEmpty));
             if let Some(refusal) = refusal {
                 // A removed store needs no mark: the master refuses each of its starts.
                 if matches!(refusal, JoinError::ComeBackEmpty) {
-                    self.node.disown().await;
+                    self.disown().await;
                 }
                 // Whoever started this node may have gone.
                 let _ = tell.send(refusal);
@@ -60,7 +63,7 @@ impl<R: Runtime> Standing<R> {
 
     /// The master hears of this start of the store; why it refuses it, if it does.
     async fn announce(&self, announced: &mut bool) -> Option<JoinError> {
-        self.node.greet_partners();
+        self.greet_partners();
         let request = MasterRequest::Join(self.joiner.clone());
         match self.node.ask_master(request).await {
             Some(MasterReply::Joined(node)) if node == self.node.identity().node => {
@@ -74,52 +77,28 @@ impl<R: Runtime> Standing<R> {
             _ => None,
         }
     }
-}
 
-impl<R: Runtime> Node<R> {
     /// Whoever shares a group with this node hears of this start, and from then on not of an earlier one. If this is a copy
     /// whose original still runs, that one must not go on committing with one voter while this one elects with another.
     fn greet_partners(&self) {
-        for group in self.groups() {
-            let members = self.links().replicas_of(group.replica().group());
+        for group in self.node.groups() {
+            let members = self.node.links().replicas_of(group.replica().group());
             let others = members
                 .into_iter()
-                .filter(|(_, node)| *node != self.identity().node);
-            others.for_each(|(_, node)| drop(self.links().to(node)));
+                .filter(|(_, node)| *node != self.node.identity().node);
+            others.for_each(|(_, node)| drop(self.node.links().to(node)));
         }
     }
 
     /// Each start has a higher boot number: without a mark a later one would pass.
     async fn disown(&self) {
-        let dir = self.dir();
+        let dir = self.node.parts.context.dir();
         let written = self
+            .node
             .runtime()
             .blocking(Lane::Checkpoint, move || identity::disown(&*dir));
         if let Err(error) = written.await {
             tracing::warn!(%error, "cannot record that this store must not be reused");
         }
-    }
-
-    /// P1: whether this node is master by its own vote alone, and a member has come whose id it never gave.
-    #[must_use]
-    pub fn is_of_before(&self) -> bool {
-        let highest = self.links().highest_met();
-        let Some(replica) = self.replica(GroupId::MASTER) else {
-            return false;
-        };
-        let rules_alone = {
-            let metrics = replica.metrics();
-            let metrics = metrics.borrow_watched();
-            let mut voters = metrics.membership_config.voter_ids();
-            // All it ever ordered is applied: the first thing a leader orders comes after everything before it.
-            replica.is_leader()
-                && voters.all(|voter| voter == replica.id().0)
-                && metrics
-                    .last_applied
-                    .is_some_and(|applied| applied.leader_id.term == metrics.current_term)
-        };
-        let read = rules_alone.then(|| replica.state().read(machines::master_state));
-        let is_of_before = matches!(read, Some(Ok(state)) if state.header.last_node < highest);
-        is_of_before && !planted!("old_self_reigns")
     }
 }

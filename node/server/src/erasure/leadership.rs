@@ -17,15 +17,15 @@ use polyfs_schema::request::{
 };
 use polyfs_schema::time::Timestamp;
 
+use crate::erasure::context::ErasureContext;
 use crate::group::Group;
-use crate::node::Node;
 
 /// Keeps a region without a quorum from holding up the others.
 const COMMIT_DEADLINE: Duration = Duration::from_secs(20);
 
 /// This node's leadership of a data region.
 pub(super) struct Leadership<R: Runtime> {
-    pub(super) node: Node<R>,
+    pub(super) node: Arc<ErasureContext<R>>,
     pub(super) id: GroupId,
     pub(super) term: u64,
     epoch: Epoch,
@@ -44,10 +44,10 @@ fn led<R: Runtime>(group: &Group<R>) -> Option<(u64, Epoch)> {
 }
 
 impl<R: Runtime> Leadership<R> {
-    pub(super) fn of(node: &Node<R>, group: &Group<R>) -> Option<Self> {
+    pub(super) fn of(node: &Arc<ErasureContext<R>>, group: &Group<R>) -> Option<Self> {
         let (term, epoch) = led(group)?;
         Some(Self {
-            node: node.clone(),
+            node: Arc::clone(node),
             id: group.replica().group(),
             term,
             epoch,
@@ -58,6 +58,7 @@ impl<R: Runtime> Leadership<R> {
     /// The group, while this leadership lasts.
     fn group(&self) -> Option<Group<R>> {
         self.node
+            .groups
             .group(self.id)
             .filter(|it| led(it) == Some((self.term, self.epoch)))
     }
@@ -80,7 +81,7 @@ impl<R: Runtime> Leadership<R> {
     {
         let group = self.group()?;
         let work = move || group.replica().state().read_intact(read);
-        let found = self.node.runtime().blocking(Lane::Read, work).await;
+        let found = self.node.context.runtime().blocking(Lane::Read, work).await;
         self.group().and(found)
     }
 

@@ -2,6 +2,7 @@
 //!
 //! The rules are in [`polyfs_region::erasure`]. Scans and probes bypass the Raft groups, so quiescent ones stay so.
 
+pub(crate) mod context;
 mod leadership;
 mod region;
 pub(crate) mod scheduler;

@@ -7,7 +7,8 @@ use futures::future::join_all;
 use openraft_rt::AsyncRuntime as _;
 use parking_lot::Mutex;
 use polyfs_net::runtime::Runtime;
-use polyfs_region::erasure::{self, Outcome, Pacer, Priority, Roster, Schedule, Surveyor, Task};
+use polyfs_region::erasure;
+use polyfs_region::erasure::{Outcome, Pacer, Priority, Roster, Schedule, Surveyor, Task};
 use polyfs_schema::time::{Instant, Now};
 
 use super::leadership::Leadership;
@@ -35,7 +36,7 @@ impl<R: Runtime> LedRegion<R> {
     }
 
     fn now(&self) -> Now {
-        self.leader.node.runtime().now()
+        self.leader.node.context.runtime().now()
     }
 
     pub(super) fn is_led(&self) -> bool {
@@ -55,10 +56,7 @@ impl<R: Runtime> LedRegion<R> {
 
     /// Updates the report and the rank if they may be outdated.
     pub(super) async fn refresh(&mut self, roster: &Roster) {
-        let (now, requests) = (
-            self.now(),
-            self.leader.node.seal_exchange().scrub_requests(),
-        );
+        let (now, requests) = (self.now(), self.leader.node.seal_exchange.scrub_requests());
         if std::mem::replace(&mut self.scrub_requests, requests) != requests {
             self.schedule.probe_all_at(now.mono);
         }
@@ -86,7 +84,7 @@ impl<R: Runtime> LedRegion<R> {
             missing: self.schedule.missing().clone(),
             now: self.now().wall,
             batch,
-            seed: self.leader.node.runtime().random(),
+            seed: self.leader.node.context.runtime().random(),
         };
         let survey = self
             .leader
@@ -96,10 +94,7 @@ impl<R: Runtime> LedRegion<R> {
             .scanned(self.now().mono, roster, index, &survey);
         let (tasks, missing) = (survey.tasks.len(), self.schedule.missing().len());
         tracing::debug!(%group, tasks, missing, shards = ?survey.report.shards, "scanned sealed blocks");
-        self.leader
-            .node
-            .seal_exchange()
-            .publish(group, survey.report);
+        self.leader.node.seal_exchange.publish(group, survey.report);
         Some(survey.tasks)
     }
 
@@ -114,7 +109,7 @@ impl<R: Runtime> LedRegion<R> {
             .await;
         let mut probes = Vec::new();
         for (node, ids) in expected.unwrap_or_default() {
-            let router = self.leader.node.router();
+            let router = &self.leader.node.router;
             probes.push(async move {
                 let probe = router.shards().probe(node, ids.clone(), false);
                 let states = R::Async::timeout(PROBE_DEADLINE, probe).await.ok()?.ok()?;
@@ -145,7 +140,7 @@ impl<R: Runtime> LedRegion<R> {
             let began = self.now().mono;
             // A drain relies on this: no shard is assigned by an expired or outdated plan.
             let is_current = node
-                .seal_exchange()
+                .seal_exchange
                 .plan(began)
                 .is_some_and(|it| roster.agrees_with(&it));
             if !is_current || !self.is_led() || self.leader.has_proposal_in_flight() {
@@ -156,7 +151,7 @@ impl<R: Runtime> LedRegion<R> {
             if blocks > 0 {
                 let elapsed = self.now().mono.since(began);
                 let pause = self.pacer.lock().finished(blocks, outcome, elapsed);
-                node.runtime().sleep(pause).await;
+                node.context.runtime().sleep(pause).await;
                 if self.pacer.lock().batch() < blocks {
                     break;
                 }

@@ -14,14 +14,14 @@ use polyfs_schema::ids::GroupId;
 
 use super::leadership::Leadership;
 use super::region::LedRegion;
-use crate::node::Node;
+use crate::erasure::context::ErasureContext;
 
 const TICK: Duration = Duration::from_secs(1);
 /// The turns that run at a time. Each holds one batch of blocks in memory.
 const TURNS_MAX: usize = 2;
 
 struct Scheduler<R: Runtime> {
-    node: Node<R>,
+    node: Arc<ErasureContext<R>>,
     roster: Roster,
     pacer: Arc<Mutex<Pacer>>,
     waiting: BTreeMap<GroupId, LedRegion<R>>,
@@ -31,24 +31,24 @@ struct Scheduler<R: Runtime> {
 }
 
 /// Runs until the node stops. Without a plan from the master, it reads and sends nothing.
-pub(crate) async fn run<R: Runtime>(node: Node<R>) {
+pub(crate) async fn run<R: Runtime>(node: Arc<ErasureContext<R>>) {
     let (finished, mut returns) = mpsc::unbounded();
     let mut scheduler = Scheduler {
-        node: node.clone(),
+        node: Arc::clone(&node),
         roster: Roster::default(),
         pacer: Arc::default(),
         waiting: BTreeMap::new(),
         running: BTreeMap::new(),
         finished,
     };
-    while !node.is_stopped() {
-        let woken = R::Async::select2(returns.next(), node.runtime().rest(TICK)).await;
+    while !node.context.is_stopped() {
+        let woken = R::Async::select2(returns.next(), node.context.runtime().rest(TICK)).await;
         if let Select2::First(Some((group, region))) = woken {
             scheduler.running.remove(&group);
             scheduler.waiting.insert(group, region);
         }
-        let now = node.runtime().now().mono;
-        if let Some(plan) = node.seal_exchange().plan(now) {
+        let now = node.context.runtime().now().mono;
+        if let Some(plan) = node.seal_exchange.plan(now) {
             scheduler.roster.update(now, plan);
             scheduler.follow_leaderships();
             for region in scheduler.waiting.values_mut() {
@@ -62,7 +62,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 impl<R: Runtime> Scheduler<R> {
     fn follow_leaderships(&mut self) {
         self.waiting.retain(|_, it| it.is_led());
-        for group in self.node.groups() {
+        for group in self.node.groups.all() {
             let id = group.replica().group();
             let is_known = self.waiting.contains_key(&id) || self.running.contains_key(&id);
             if !is_known && let Some(leader) = Leadership::of(&self.node, &group) {
@@ -73,7 +73,7 @@ impl<R: Runtime> Scheduler<R> {
     }
 
     fn start_turns(&mut self) {
-        let now = self.node.runtime().now().mono;
+        let now = self.node.context.runtime().now().mono;
         let waiting = self.waiting.values().map(LedRegion::shards);
         let led_shards: u64 = waiting.chain(self.running.values().copied()).sum();
         while self.running.len() < TURNS_MAX {
@@ -87,7 +87,7 @@ impl<R: Runtime> Scheduler<R> {
             let mut region = self.waiting.remove(&id).expect("it was just ranked");
             self.running.insert(id, region.shards());
             let (roster, finished) = (self.roster.clone(), self.finished.clone());
-            self.node.runtime().spawn(async move {
+            self.node.context.runtime().spawn(async move {
                 region.take_turn(&roster, led_shards).await;
                 drop(finished.unbounded_send((id, region)));
             });

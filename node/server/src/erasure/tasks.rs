@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use futures::future::join_all;
 use polyfs_net::runtime::{Lane, Runtime};
-use polyfs_region::erasure::{self, Outcome, Placement, Task};
-use polyfs_region::sealed;
+use polyfs_region::erasure::{Outcome, Placement, Task};
+use polyfs_region::{erasure, sealed};
 use polyfs_schema::erasure::{AttemptId, ErasureOp, ErasureReply, Layout, Replacement, ShardId};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::request::ChunkName;
@@ -62,7 +62,10 @@ async fn begin<R: Runtime>(
 /// Shards share `move_rate` with replicas.
 async fn throttle<R: Runtime>(leader: &Leadership<R>, layout: &Layout, shards: usize) {
     let (node, bytes) = (&leader.node, layout.shard_bytes() as usize * shards);
-    node.pace().admit(node.runtime(), bytes).await;
+    node.context
+        .pace()
+        .admit(node.context.runtime(), bytes)
+        .await;
 }
 
 async fn seal<R: Runtime>(
@@ -104,7 +107,7 @@ async fn store<R: Runtime>(
     shards: Vec<Bytes>,
     targets: Vec<(ShardId, NodeId)>,
 ) -> Option<()> {
-    let router = leader.node.router();
+    let router = &leader.node.router;
     let mut puts = Vec::new();
     for &(id, node) in &targets {
         let index = usize::from(id.index);
@@ -130,7 +133,7 @@ async fn fetch<R: Runtime>(
     chunk: ChunkName,
     layout: &Layout,
 ) -> Option<Bytes> {
-    let router = leader.node.router();
+    let router = &leader.node.router;
     let block = router.shards().fetch_block(chunk, layout).await;
     block
         .inspect_err(|error| tracing::debug!(?chunk, %error, "cannot read a block to repair it"))
@@ -168,7 +171,12 @@ async fn rebuild<R: Runtime>(
     let Replacement { chunk, targets, .. } = replacement;
     let block = fetch(leader, chunk, &layout).await?;
     let encode = move || (erasure::rebuild(&layout, &block), layout);
-    let (shards, layout) = leader.node.runtime().blocking(Lane::Read, encode).await;
+    let (shards, layout) = leader
+        .node
+        .context
+        .runtime()
+        .blocking(Lane::Read, encode)
+        .await;
     let targets = targets
         .into_iter()
         .map(|(index, node)| {

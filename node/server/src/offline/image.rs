@@ -29,7 +29,8 @@ use polyfs_store::state::{Opened, StateDb, StateView, StoreError, check_database
 use polyfs_store::wal::{self, Affected, LogError, Recovery, Verdict};
 
 use super::OfflineError;
-use crate::node::PEERS;
+use crate::level::LEVEL;
+use crate::peers::PEERS;
 
 /// Missing data files are padded up to about this file number.
 const DATA_FILES_MAX: usize = 20_000;
@@ -92,7 +93,7 @@ impl<K: Disk> Image<K> {
         let extents = log.as_ref().map_or(&[][..], |log| &log.report.extents);
         let (opened, is_padded) = open_state(&dir, config, extents)?;
         let before = opened.db.view()?;
-        let level = match before.get_node(crate::node::LEVEL)? {
+        let level = match before.get_node(LEVEL)? {
             Some(bytes) => Stored::from_stored(&bytes)?,
             None => Level::FIRST,
         };

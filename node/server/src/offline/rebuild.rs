@@ -32,7 +32,7 @@ use polyfs_store::wal::{self, Log, Record, Recovery};
 use super::OfflineError;
 use super::image::{last_applied, records, set_aside};
 use crate::founding;
-use crate::node::PEERS;
+use crate::peers::PEERS;
 
 /// The node record that holds the cluster ID of the last plan whose step 2 is durable.
 const RECOVERED: &str = "recovered";

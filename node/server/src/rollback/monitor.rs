@@ -14,23 +14,28 @@ use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Message, Reply};
 use polyfs_raft::replica::Replica;
 use polyfs_raft::store::WATERMARK;
-use polyfs_replication::rollback::{self, RollbackMonitor};
+use polyfs_replication::rollback;
+use polyfs_replication::rollback::RollbackMonitor;
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::{RAFT_ELECTION_MIN, RAFT_HEARTBEAT, REQUEST_DEADLINE};
 pub use polyfs_schema::rollback::PositionReport;
-use polyfs_schema::stored::Stored;
+use polyfs_schema::stored::Stored as _;
 use polyfs_schema::time::Instant;
 use polyfs_store::state::StoreError;
 use polyfs_store::wal::Watermark;
 
 use super::{Alerts, Ledger, LogPosition};
-use crate::node::{Node, NodeError};
+use crate::context::Context;
+use crate::error::NodeError;
+use crate::groups::Groups;
 
 const SAVE_EVERY: Duration = Duration::from_millis(500);
 
 /// The monitor of one node.
 pub(crate) struct Monitor<R: Runtime> {
+    pub(super) context: Arc<Context<R>>,
+    pub(super) groups: Arc<Groups<R>>,
     watermark: Arc<Watermark<R::Dir>>,
     /// The last batch that this process found in the log.
     recovered: u64,
@@ -38,8 +43,15 @@ pub(crate) struct Monitor<R: Runtime> {
 }
 
 impl<R: Runtime> Monitor<R> {
-    pub(crate) fn new(watermark: Arc<Watermark<R::Dir>>, recovered: u64) -> Self {
+    pub(crate) fn new(
+        context: &Arc<Context<R>>,
+        groups: &Arc<Groups<R>>,
+        watermark: Arc<Watermark<R::Dir>>,
+        recovered: u64,
+    ) -> Self {
         Self {
+            context: Arc::clone(context),
+            groups: Arc::clone(groups),
             watermark,
             recovered,
             state: Mutex::default(),
@@ -47,17 +59,19 @@ impl<R: Runtime> Monitor<R> {
     }
 
     /// To be called when the replicas are open, before the node talks to peers.
-    pub(crate) fn start(&self, node: &Node<R>, lost_tail: bool) -> Result<(), NodeError> {
+    pub(crate) fn start(self: &Arc<Self>, lost_tail: bool) -> Result<(), NodeError> {
         let mut state = self.state.lock();
-        if let Some(bytes) = node.note(Ledger::NAME)? {
+        if let Some(bytes) = self.context.read_record(Ledger::NAME)? {
             state.restore(Ledger::decode(&bytes).map_err(StoreError::from)?);
         }
-        self.begin_run(node, &mut state, lost_tail);
-        let (saver, poller) = (node.clone(), node.clone());
-        node.runtime()
-            .spawn(async move { saver.rollback().save_often(&saver).await });
-        node.runtime()
-            .spawn(async move { poller.rollback().poll_often(&poller).await });
+        self.begin_run(&mut state, lost_tail);
+        let (saver, poller) = (Arc::clone(self), Arc::clone(self));
+        self.context
+            .runtime()
+            .spawn(async move { saver.save_often().await });
+        self.context
+            .runtime()
+            .spawn(async move { poller.poll_often().await });
         Ok(())
     }
 
@@ -67,10 +81,13 @@ impl<R: Runtime> Monitor<R> {
             .map_or(self.recovered, |it| it.sequence)
     }
 
-    fn begin_run(&self, node: &Node<R>, state: &mut RollbackMonitor, hold_all: bool) {
-        let (boot, run) = (node.identity().boot.0, node.runtime().random());
+    fn begin_run(&self, state: &mut RollbackMonitor, hold_all: bool) {
+        let (boot, run) = (
+            self.context.identity().boot.0,
+            self.context.runtime().random(),
+        );
         state.begin_run(boot, run, self.sequence());
-        for group in node.groups() {
+        for group in self.groups.all() {
             let replica = group.replica();
             if hold_all || state.is_held(replica.group(), replica.id()) {
                 state.hold(replica.group(), replica.id());
@@ -94,55 +111,54 @@ impl<R: Runtime> Monitor<R> {
     }
 
     /// Checks the position that `peer` remembers of this node.
-    pub(crate) fn check(
-        &self,
-        node: &Node<R>,
-        peer: NodeId,
-        seen: Option<LogPosition>,
-    ) -> PositionReport {
+    pub(crate) fn check(&self, peer: NodeId, seen: Option<LogPosition>) -> PositionReport {
         let mut state = self.state.lock();
         let verdict = state.check(seen, self.sequence());
         if verdict == rollback::Verdict::NewLoss {
             tracing::warn!(name: LogEvent::RollbackDetected.name(), %peer, "this node was rolled back: a peer saw it acknowledge writes that it no longer has. Until its replicas catch up, elections need every voter: start all other nodes, or if one is lost, stop this node and run `polyfs recover`");
-            self.begin_run(node, &mut state, true);
+            self.begin_run(&mut state, true);
         }
         state.report(verdict, self.sequence())
     }
 
-    async fn save_often(&self, node: &Node<R>) {
+    async fn save_often(&self) {
         let mut saved = None;
-        while !node.is_stopped() {
+        while !self.context.is_stopped() {
             let latest = Some((self.state.lock().ledger().clone(), self.watermark.get()));
             if latest != saved {
-                match self.save(node).await {
+                match self.save().await {
                     Ok(()) => saved = latest,
                     Err(error) => tracing::info!(%error, "cannot save log positions yet"),
                 }
             }
-            node.runtime().rest(SAVE_EVERY).await;
+            self.context.runtime().rest(SAVE_EVERY).await;
         }
     }
 
-    async fn save(&self, node: &Node<R>) -> Result<(), NodeError> {
+    async fn save(&self) -> Result<(), NodeError> {
         let ledger = self.state.lock().ledger().clone();
-        node.set_note(Ledger::NAME, &ledger.to_stored()).await?;
+        self.context
+            .write_record(Ledger::NAME, &ledger.to_stored())
+            .await?;
         if let Some(batch) = self.watermark.get() {
-            node.set_note(WATERMARK, &batch.encode()).await?;
+            self.context
+                .write_record(WATERMARK, &batch.encode())
+                .await?;
         }
         if !self.state.lock().is_run_durable() {
-            node.checkpoint().await?;
+            self.context.checkpoint().await?;
             self.state.lock().checkpointed(&ledger);
         }
         Ok(())
     }
 
-    async fn poll_often(&self, node: &Node<R>) {
-        let links = node.links();
-        while !node.is_stopped() {
+    async fn poll_often(self: &Arc<Self>) {
+        let links = self.context.links();
+        while !self.context.is_stopped() {
             self.state
                 .lock()
-                .retain_held(|group, id| stays_held(node, group, id));
-            let alerts = self.own_alerts(node);
+                .retain_held(|group, id| self.stays_held(group, id));
+            let alerts = self.own_alerts();
             let broadcasts = self.state.lock().should_broadcast(alerts);
             for peer in links
                 .addresses()
@@ -157,14 +173,14 @@ impl<R: Runtime> Monitor<R> {
                     // To every peer, since any may become master. A lost one is repeated, or the old one expires.
                     let _ = conn.send(&Message::Alerts(alerts), vec![]);
                 }
-                self.poll(node, peer, conn);
+                self.poll(peer, conn);
             }
-            node.runtime().rest(RAFT_HEARTBEAT).await;
+            self.context.runtime().rest(RAFT_HEARTBEAT).await;
         }
     }
 
     /// Asks for a peer's position on a new connection and after writes. An idle cluster sends nothing.
-    fn poll(&self, node: &Node<R>, peer: NodeId, conn: Arc<Conn>) {
+    fn poll(self: &Arc<Self>, peer: NodeId, conn: Arc<Conn>) {
         let poll = self
             .state
             .lock()
@@ -172,28 +188,28 @@ impl<R: Runtime> Monitor<R> {
         let Some(poll) = poll else {
             return;
         };
-        let asker = node.clone();
-        node.runtime().spawn(async move {
+        let asker = Arc::clone(self);
+        self.context.runtime().spawn(async move {
             let asked = conn.call(Call::CheckPosition(poll.seen), vec![]);
-            let reply = R::Async::timeout(asker.links().deadline(REQUEST_DEADLINE), asked).await;
+            let reply = R::Async::timeout(asker.context.links().deadline(REQUEST_DEADLINE), asked).await;
             let report = match reply {
                 Ok(Ok((Reply::Position(report), _))) => Some(report),
                 _ => None,
             };
-            let mut state = asker.rollback().state.lock();
+            let mut state = asker.state.lock();
             if state.end_poll(poll, report) {
                 tracing::warn!(%peer, "a peer was rolled back and has lost writes that it acknowledged");
-                for group in asker.groups() {
+                for group in asker.groups.all() {
                     group.replica().fork_guard().reset_verification();
                 }
             }
         });
     }
 
-    fn own_alerts(&self, node: &Node<R>) -> Alerts {
+    fn own_alerts(&self) -> Alerts {
         let (now, refused) = (
-            node.runtime().now().mono,
-            node.health().last_leader_refusal(),
+            self.context.runtime().now().mono,
+            self.context.health().last_leader_refusal(),
         );
         self.state.lock().own_alerts(refused, now)
     }
@@ -203,9 +219,9 @@ impl<R: Runtime> Monitor<R> {
     }
 
     /// Adds all nodes' alerts to the master's status.
-    pub(crate) fn annotate(&self, node: &Node<R>, mut status: ClusterStatus) -> ClusterStatus {
-        let now = node.runtime().now().mono;
-        self.receive_alerts(node.identity().node, self.own_alerts(node), now);
+    pub(crate) fn annotate(&self, mut status: ClusterStatus) -> ClusterStatus {
+        let now = self.context.runtime().now().mono;
+        self.receive_alerts(self.context.identity().node, self.own_alerts(), now);
         for (node, alerts) in self.state.lock().current_alerts(now) {
             for reason in alerts.reasons(node) {
                 status.add_reason(Verdict::Degraded, &reason);
@@ -213,15 +229,15 @@ impl<R: Runtime> Monitor<R> {
         }
         status
     }
-}
 
-/// Whether a replica is still held. One that already leads a quorum is released: it has no leader to catch up with.
-fn stays_held<R: Runtime>(node: &Node<R>, group: GroupId, id: ReplicaId) -> bool {
-    let Some(replica) = node.replica(group).filter(|it| it.id() == id) else {
-        return node.is_stopped();
-    };
-    if replica.is_leader() && replica.hears_majority() {
-        replica.let_go();
+    /// Whether a replica is still held. One that already leads a quorum is released: it has no leader to catch up with.
+    fn stays_held(&self, group: GroupId, id: ReplicaId) -> bool {
+        let Some(replica) = self.groups.replica(group).filter(|it| it.id() == id) else {
+            return self.context.is_stopped();
+        };
+        if replica.is_leader() && replica.hears_majority() {
+            replica.let_go();
+        }
+        replica.is_held_back()
     }
-    replica.is_held_back()
 }

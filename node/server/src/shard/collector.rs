@@ -4,22 +4,23 @@
 //! regions' release counters, which wakes no Raft group.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use polyfs_net::runtime::Runtime;
 use polyfs_region::erasure::CheckedRegions;
-use polyfs_schema::erasure::{ErasureQuery, ErasureReply, Ownership, ShardId};
+use polyfs_schema::erasure::{Ownership, ShardId};
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::master_rpc::RegionLine;
 use polyfs_schema::place::{Place, Places};
 use polyfs_schema::planted;
-use polyfs_schema::request::{Answer, DataQuery, DataReply, RequestBody, Space};
+use polyfs_schema::request::Space;
 use polyfs_schema::shard::ReleaseCount;
 use polyfs_store::state::StoreError;
 
 use super::table;
-use crate::node::Node;
+use crate::shard::service::ShardService;
 
 /// The pause between two rounds.
 const ROUND_PAUSE: Duration = Duration::from_secs(5);
@@ -32,56 +33,58 @@ const BATCH: usize = 512;
 const BATCH_PAUSE: Duration = Duration::from_millis(20);
 
 /// Collects garbage until the node stops. A node without shards sends nothing.
-pub(crate) async fn run<R: Runtime>(node: Node<R>) {
+pub(crate) async fn run<R: Runtime>(service: Arc<ShardService<R>>) {
     let mut checked = CheckedRegions::default();
     for round in (0..FULL_CHECK_ROUNDS).cycle() {
-        node.runtime().rest(ROUND_PAUSE).await;
-        if node.is_stopped() || planted!("shard_gc_skipped") {
+        service.context.runtime().rest(ROUND_PAUSE).await;
+        if service.context.is_stopped() || planted!("shard_gc_skipped") {
             return;
         }
         if round == 0 {
             checked = CheckedRegions::default();
         }
-        if let Err(error) = run_round(&node, &mut checked, round).await {
+        if let Err(error) = run_round(&service, &mut checked, round).await {
             tracing::info!(%error, "cannot collect shards");
         }
     }
 }
 
 async fn run_round<R: Runtime>(
-    node: &Node<R>,
+    service: &ShardService<R>,
     checked: &mut CheckedRegions,
     round: usize,
 ) -> Result<(), StoreError> {
-    let stored = node.shards().begin_round().await;
+    let stored = service.store.begin_round().await;
     for place in BTreeSet::from_iter(stored.iter().map(|id| id.chunk.place())) {
         checked.stored(place);
     }
-    let regions = owning_regions(node).await?;
-    let counts = poll(node, &regions, round).await;
+    let regions = owning_regions(service).await?;
+    let counts = poll(service, &regions, round).await;
     let mut is_map_stale = false;
     for region in regions {
         match counts.get(&region.group).copied() {
             None => is_map_stale |= round.is_multiple_of(MAP_ROUNDS),
             Some(count) if count.epoch > region.epoch => is_map_stale = true,
             Some(count) => {
-                if checked.is_due(region.group, count) && check(node, region.places).await? {
+                if checked.is_due(region.group, count) && check(service, region.places).await? {
                     checked.checked(region.group, region.places, count);
                 }
             }
         }
     }
     if is_map_stale {
-        node.router().fetch().await;
+        service.router.fetch().await;
     }
     Ok(())
 }
 
 /// The regions that have shards here, according to the node's map.
-async fn owning_regions<R: Runtime>(node: &Node<R>) -> Result<Vec<RegionLine>, StoreError> {
+async fn owning_regions<R: Runtime>(
+    service: &ShardService<R>,
+) -> Result<Vec<RegionLine>, StoreError> {
     let (mut regions, mut from) = (Vec::new(), Vec::new());
-    while let Some(id) = node.shards().list_from(&from, 1)?.pop() {
-        let Some(region) = node.router().line(Space::Data, id.chunk.place()).await else {
+    while let Some(id) = service.store.list_from(&from, 1)?.pop() {
+        let Some(region) = service.router.line(Space::Data, id.chunk.place()).await else {
             break;
         };
         from = table::first_key(Place(region.places.end));
@@ -92,7 +95,7 @@ async fn owning_regions<R: Runtime>(node: &Node<R>) -> Result<Vec<RegionLine>, S
 
 /// Reads the counters with one request per node. Replicas take turns, so a lagging one delays collection by one round.
 async fn poll<R: Runtime>(
-    node: &Node<R>,
+    service: &ShardService<R>,
     regions: &[RegionLine],
     round: usize,
 ) -> BTreeMap<GroupId, ReleaseCount> {
@@ -105,7 +108,7 @@ async fn poll<R: Runtime>(
                 .push(region.group);
         }
     }
-    let router = node.router();
+    let router = &service.router;
     let polls: Vec<_> = by_node
         .into_iter()
         .map(|(peer, groups)| router.shards().releases(peer, groups))
@@ -114,15 +117,15 @@ async fn poll<R: Runtime>(
 }
 
 /// Deletes the released shards of one region. Returns whether it has decided on all of them.
-async fn check<R: Runtime>(node: &Node<R>, places: Places) -> Result<bool, StoreError> {
+async fn check<R: Runtime>(service: &ShardService<R>, places: Places) -> Result<bool, StoreError> {
     let mut from = table::first_key(Place(places.start));
-    while !node.is_stopped() {
-        let mut ids = node.shards().list_from(&from, BATCH)?;
+    while !service.context.is_stopped() {
+        let mut ids = service.store.list_from(&from, BATCH)?;
         ids.retain(|id| places.contains(id.chunk.place()));
         let Some(&last) = ids.last() else {
             return Ok(true);
         };
-        let Some(states) = owners(node, &ids).await else {
+        let Some(states) = service.owners(&ids).await else {
             break;
         };
         let released: Vec<ShardId> = ids
@@ -140,29 +143,13 @@ async fn check<R: Runtime>(node: &Node<R>, places: Places) -> Result<bool, Store
             "checked the owners of shards"
         );
         if !released.is_empty() {
-            node.shards().collect(&released).await?;
+            service.store.collect(&released).await?;
         }
         if states.contains(&Ownership::Elsewhere) {
             break;
         }
         from = table::key_after(last);
-        node.runtime().sleep(BATCH_PAUSE).await;
+        service.context.runtime().sleep(BATCH_PAUSE).await;
     }
     Ok(false)
-}
-
-/// Asks the first shard's region about all of them, in a linearizable read.
-pub(super) async fn owners<R: Runtime>(node: &Node<R>, ids: &[ShardId]) -> Option<Vec<Ownership>> {
-    let query = ErasureQuery::Owners {
-        shards: ids.to_vec(),
-    };
-    let body = |_| RequestBody::DataQuery(DataQuery::Erasure(query.clone()));
-    match node.router().ask(Space::Data, query.place(), body).await?.0 {
-        Answer::Data(Ok(DataReply::Erasure(ErasureReply::Owners { shards, .. })))
-            if shards.len() == ids.len() =>
-        {
-            Some(shards)
-        }
-        _ => None,
-    }
 }

@@ -1,0 +1,250 @@
+//! The table of the groups on this node, and the dispatch of requests to them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use openraft::ServerState;
+use openraft_rt::watch::WatchReceiver as _;
+use parking_lot::{Mutex, MutexGuard};
+use polyfs_master::controller::{LeaderReport, MemberReport};
+use polyfs_master::entry::Role;
+use polyfs_net::conn::Answerer;
+use polyfs_net::runtime::Runtime;
+use polyfs_net::wire::Reply;
+use polyfs_raft::machines;
+use polyfs_raft::replica::Replica;
+use polyfs_schema::ids::{Epoch, GroupId, NodeId, ReplicaId, SessionId};
+use polyfs_schema::lease::LeaseFrame;
+use polyfs_schema::planted;
+use polyfs_schema::request::{Answer, Assertion, Refusal, Request, Space};
+
+use crate::context::Context;
+use crate::group::{AllOf, Group};
+
+/// What the leader of a group knows of it; `None` when this replica does not lead.
+pub(crate) fn leader_report<R: Runtime>(replica: &Replica<R>) -> Option<LeaderReport> {
+    let metrics = replica.metrics();
+    let metrics = metrics.borrow_watched();
+    if metrics.state != ServerState::Leader || metrics.running_state.is_err() {
+        return None;
+    }
+    let last_log = metrics.last_log_index.unwrap_or(0);
+    // A joint change is over when its end is committed: until then a crash brings it back, and with it the need for those who go.
+    let committed = metrics.committed_membership_config.membership();
+    let is_ending =
+        committed.get_joint_config().len() > 1 && !planted!("change_over_when_appended");
+    let membership = match is_ending {
+        true => committed,
+        false => metrics.membership_config.membership(),
+    };
+    let configs = membership.get_joint_config();
+    // Of a joint change the wish counts: whoever finishes it goes there.
+    let voters = configs.last()?;
+    let matched = |id: u64| {
+        if id == replica.id().0 {
+            return last_log;
+        }
+        let of = metrics.replication.as_ref().and_then(|all| all.get(&id));
+        of.and_then(Option::as_ref).map_or(0, |id| id.index())
+    };
+    let members = membership.nodes().map(|(id, ())| MemberReport {
+        replica: ReplicaId(*id),
+        role: if voters.contains(id) {
+            Role::Voter
+        } else {
+            Role::Learner
+        },
+        matched: matched(*id),
+    });
+    Some(LeaderReport {
+        term: metrics.current_term,
+        last_log,
+        joint: configs.len() > 1,
+        members: members.collect(),
+        weight: None,
+    })
+}
+
+/// The groups that have a replica on this node.
+pub(crate) struct Groups<R: Runtime> {
+    context: Arc<Context<R>>,
+    table: Mutex<BTreeMap<GroupId, Group<R>>>,
+    /// The groups for which a directive, a split or a deletion is running.
+    busy: Mutex<BTreeSet<GroupId>>,
+}
+
+impl<R: Runtime> Groups<R> {
+    pub(crate) fn new(context: &Arc<Context<R>>) -> Arc<Self> {
+        Arc::new(Self {
+            context: Arc::clone(context),
+            table: Mutex::default(),
+            busy: Mutex::default(),
+        })
+    }
+
+    /// Locks the table. The guard must not be held across an await.
+    pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, Group<R>>> {
+        self.table.lock()
+    }
+
+    /// Reserves a group for one change to its replica. Returns false if another change is running.
+    pub(crate) fn reserve(&self, group: GroupId) -> bool {
+        self.busy.lock().insert(group)
+    }
+
+    /// Ends a reservation.
+    pub(crate) fn release(&self, group: GroupId) {
+        self.busy.lock().remove(&group);
+    }
+
+    /// The replica of a group here.
+    pub(crate) fn replica(&self, group: GroupId) -> Option<Replica<R>> {
+        self.group(group).map(|group| group.replica().clone())
+    }
+
+    /// A group that has a replica here.
+    pub(crate) fn group(&self, group: GroupId) -> Option<Group<R>> {
+        self.lock().get(&group).cloned()
+    }
+
+    /// All groups that have replicas here.
+    pub(crate) fn all(&self) -> Vec<Group<R>> {
+        self.lock().values().cloned().collect()
+    }
+
+    /// Puts a request to the region it names; `answer` is called once.
+    pub(crate) fn request(&self, request: Request, payload: Bytes, answer: Answerer) {
+        match self.group(request.header.group) {
+            Some(group) => group.request(request, payload, answer),
+            None => answer(
+                Reply::Answer(Answer::Refused(Refusal::NoRegion)),
+                Bytes::new(),
+            ),
+        }
+    }
+
+    /// A mount's lease frame: the answer says which of the regions led here confirm it (P8).
+    pub(crate) fn renew_leases(&self, frame: &LeaseFrame, answer: Answerer) {
+        let now = self.context.runtime().now().mono;
+        // All others may stay quiet.
+        let is_concerned = |group: &&Group<R>| {
+            let replica = group.replica();
+
+            (frame.regions.contains(&replica.group()) || group.hears_all_frames(now))
+                && replica
+                    .state()
+                    .descriptor()
+                    .is_none_or(|region| region.space == Space::Meta)
+                && replica.is_leader()
+        };
+        let groups: Vec<_> = self.lock().values().filter(is_concerned).cloned().collect();
+        let confirmed = Arc::new(Mutex::new(Vec::new()));
+        let heard = Arc::clone(&confirmed);
+        let done = move |_| {
+            let by = core::mem::take(&mut *confirmed.lock());
+            answer(Reply::LeasesRenewed(by), Bytes::new());
+        };
+        let all = AllOf::new(groups.len(), Box::new(done));
+        for group in groups {
+            let (all, heard) = (Arc::clone(&all), Arc::clone(&heard));
+            let part = move |reply, _: Bytes| {
+                if let Reply::LeasesRenewed(by) = reply {
+                    heard.lock().extend(by);
+                }
+                all.lock().part(true);
+            };
+            let of_it = |assertion: &&Assertion| assertion.to.group == group.replica().group();
+            let assertion = frame.assertions.iter().find(of_it).cloned();
+            group.renew(frame.session, frame.renewal, assertion, Box::new(part));
+        }
+    }
+
+    /// Sessions are over: a region led here hears it. Those that it holds to be over by now, and so every region that is
+    /// cut off it after `epoch`.
+    pub(crate) fn end_sessions(
+        &self,
+        group: GroupId,
+        epoch: Epoch,
+        sessions: &[SessionId],
+    ) -> Vec<SessionId> {
+        let Some(group) = self.group(group) else {
+            return Vec::new();
+        };
+        // What is applied here is committed, whoever leads.
+        let over = group.replica().state().read(|state| {
+            let is_over = |session: &&SessionId| polyfs_region::is_over(state, **session);
+            let mut over = Vec::new();
+            if polyfs_region::descriptor(state)?.epoch > epoch {
+                return Ok(over);
+            }
+            for session in sessions {
+                if is_over(&session)? {
+                    over.push(*session);
+                }
+            }
+            Ok(over)
+        });
+        let over = over.unwrap_or_default();
+        for session in sessions.iter().filter(|session| !over.contains(session)) {
+            group.session_over(*session);
+        }
+        over
+    }
+
+    /// The node that leads a group which has a replica here, as far as that one knows.
+    pub(crate) fn leader_of(&self, group: GroupId) -> Option<NodeId> {
+        let replica = self.replica(group)?;
+        let leader = replica.metrics().borrow_watched().current_leader?;
+        if leader == replica.id().0 {
+            // The vote still names one that has been stopped, or has left the group.
+            return replica.is_leader().then(|| self.context.identity().node);
+        }
+        self.context.links().node_of(group, ReplicaId(leader))
+    }
+
+    /// Whether others may elect a leader, and change the members, without this one hearing of it: on its word the master would
+    /// destroy the replicas that it does not know. A quiet leader asks nobody, so connections speak for it.
+    pub(crate) fn is_partitioned(&self, leader: &Replica<R>) -> bool {
+        if leader.hears_majority() || planted!("cut_off_leader_reports") {
+            return false;
+        }
+        let members = Arc::clone(&leader.metrics().borrow_watched().membership_config);
+        let is_reached = |voter: &u64| {
+            let node = self
+                .context
+                .links()
+                .node_of(leader.group(), ReplicaId(*voter));
+            *voter == leader.id().0 || node.is_some_and(|node| self.context.links().reaches(node))
+        };
+        members.voter_ids().filter(is_reached).count() * 2 <= members.voter_ids().count()
+    }
+
+    /// P1: whether this node is master by its own vote alone, and a member has come whose id it never gave.
+    pub(crate) fn is_restored_sole_master(&self) -> bool {
+        let highest = self.context.links().highest_met();
+        let Some(replica) = self.replica(GroupId::MASTER) else {
+            return false;
+        };
+        let rules_alone = {
+            let metrics = replica.metrics();
+            let metrics = metrics.borrow_watched();
+            let mut voters = metrics.membership_config.voter_ids();
+            // All it ever ordered is applied: the first thing a leader orders comes after everything before it.
+            replica.is_leader()
+                && voters.all(|voter| voter == replica.id().0)
+                && metrics
+                    .last_applied
+                    .is_some_and(|applied| applied.leader_id.term == metrics.current_term)
+        };
+        let read = rules_alone.then(|| replica.state().read(machines::master_state));
+        let is_of_before = matches!(read, Some(Ok(state)) if state.header.last_node < highest);
+        is_of_before && !planted!("old_self_reigns")
+    }
+
+    pub(crate) fn first_replica_from(&self, first: GroupId) -> Option<Replica<R>> {
+        let groups = self.lock();
+        let (_, group) = groups.range(first..).next()?;
+        Some(group.replica().clone())
+    }
+}

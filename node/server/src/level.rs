@@ -1,0 +1,39 @@
+//! What a node keeps of its cluster's feature level.
+//!
+//! Owns the record by which a release that does not know the level refuses the data directory, before it opens a replica
+//! and without anybody's help. Deliberately raises nothing: the master does.
+
+use polyfs_net::runtime::Runtime;
+use polyfs_schema::level::Level;
+use polyfs_schema::stored::Stored;
+use polyfs_store::state::StoreError;
+
+use crate::context::Context;
+use crate::error::NodeError;
+
+/// The name of the record. Its form is for ever: any release must be able to read it.
+pub(crate) const LEVEL: &str = "level";
+
+/// Loads the saved level, and fails if this release does not know it.
+pub(crate) fn load<R: Runtime>(context: &Context<R>) -> Result<(), NodeError> {
+    let Some(bytes) = context.read_record(LEVEL)? else {
+        return Ok(());
+    };
+    let level = Stored::from_stored(&bytes).map_err(StoreError::from)?;
+    let gate = context.links().gate();
+    gate.known().check(level)?;
+    gate.raise(level);
+    Ok(())
+}
+
+/// The master names the level; durable with the next checkpoint.
+pub(crate) async fn learn<R: Runtime>(context: &Context<R>, level: Level) {
+    let gate = context.links().gate();
+    if gate.check(level).is_err() || !gate.raise(level) {
+        return;
+    }
+    let bytes = level.to_stored();
+    if let Err(error) = context.write_record(LEVEL, &bytes).await {
+        tracing::warn!(%error, "cannot save the feature level");
+    }
+}

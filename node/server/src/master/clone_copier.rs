@@ -1,0 +1,83 @@
+//! The master's task for an unfinished clone: it copies the tree, seals it and records that.
+
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use polyfs_master::entry::Entry;
+use polyfs_master::volume::{CopyRequest, Sweep, TreeCopy};
+use polyfs_net::runtime::Runtime;
+use polyfs_schema::error::FsError;
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::place::Places;
+use polyfs_schema::request::MetaReply;
+use polyfs_schema::snapshot::VolumeEra;
+use polyfs_schema::volume::CloneEntry;
+
+use crate::master::leader::MasterLeader;
+
+/// The pause before a failed request is repeated.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// Runs until the clone is finished or removed, or this node is no longer the master.
+pub(super) async fn run<R: Runtime>(
+    master: &MasterLeader<R>,
+    id: VolumeId,
+    origin: VolumeEra,
+) -> Option<()> {
+    let (mut copy, mut in_flight) = (
+        TreeCopy::new(origin, origin.volume.root(), id),
+        FuturesUnordered::new(),
+    );
+    loop {
+        while let Some(request) = copy.poll_request() {
+            in_flight.push(send(master, request));
+        }
+        let Some((request, response)) = in_flight.next().await else {
+            break;
+        };
+        if let Some((Err(error), _)) = &response
+            && *error != FsError::ReadOnly
+        {
+            tracing::warn!(clone = %id, %error, "cannot copy part of a snapshot; retrying");
+        }
+        copy.on_reply(request, response);
+        is_wanted(master, id)?;
+    }
+    let state = master.state()?;
+    let mut seal = state.catalog.import_seal(state.header.last_volume);
+    seal.open.remove(&id);
+    let mut sweep = Sweep::seal(seal);
+    while let Some(op) = sweep.operation() {
+        is_wanted(master, id)?;
+        match master.router.volume_op(op).await {
+            Some((reply, held)) => sweep.advance(&reply, held),
+            None => master.context.runtime().sleep(RETRY_PAUSE).await,
+        }
+    }
+    master
+        .propose_dated(&[Entry::Clone(CloneEntry::Copied(id, copy.into_borrowed()))])
+        .await
+        .map(drop)
+}
+
+fn is_wanted<R: Runtime>(master: &MasterLeader<R>, id: VolumeId) -> Option<()> {
+    master.steering(|_, _| ())?;
+    let is_copying = master
+        .state()?
+        .catalog
+        .copying()
+        .any(|(other, _)| other == id);
+    (is_copying && !master.context.is_stopped()).then_some(())
+}
+
+async fn send<R: Runtime>(
+    master: &MasterLeader<R>,
+    request: CopyRequest,
+) -> (u64, Option<(Result<MetaReply, FsError>, Places)>) {
+    let response = master.router.bulk_meta(request.place, request.body).await;
+    if !matches!(response, Some((Ok(_), _))) {
+        master.context.runtime().sleep(RETRY_PAUSE).await;
+    }
+    (request.id, response)
+}

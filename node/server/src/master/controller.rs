@@ -1,0 +1,247 @@
+//! The master's controller at work: heartbeats in, proposals and directives out.
+//!
+//! Owns what one leadership of group 0 knows of the nodes (nothing of it replicated: each master rebuilds it from
+//! heartbeats) and the spreading of the ends of sessions. Deliberately knows no rule of placement: core's controller
+//! does.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use polyfs_master::controller::{Directive, Input, Output, ReplicaTerms};
+use polyfs_master::entry::{Entry, Reply as Applied};
+use polyfs_master::operator::{Answer, Order};
+use polyfs_master::status::ClusterStatus;
+use polyfs_net::runtime::Runtime;
+use polyfs_net::wire::Call;
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::level::Level;
+use polyfs_schema::messages::{AdminRefusal, RefusalReason};
+
+use super::shards;
+use super::steering::STEER_EVERY;
+use crate::context::Context;
+use crate::heartbeat::{Heard, Heartbeat};
+use crate::master::leader::MasterLeader;
+use crate::master::steering::Steering;
+use crate::master_client::MasterClient;
+use crate::replicas::directives::Directives;
+use crate::rollback::Monitor;
+use crate::shard_health::ShardReporter;
+
+/// Drives the master's controller.
+pub(crate) struct ControllerDriver<R: Runtime> {
+    context: Arc<Context<R>>,
+    master_client: Arc<MasterClient<R>>,
+    rollback: Arc<Monitor<R>>,
+    directives: Arc<Directives<R>>,
+    shard_reporter: Arc<ShardReporter<R>>,
+    leader: Arc<MasterLeader<R>>,
+    proposing: AtomicBool,
+    /// The feature level to which the outstanding proposal may raise the cluster.
+    raising: Mutex<Option<Level>>,
+}
+
+impl<R: Runtime> ControllerDriver<R> {
+    pub(crate) fn new(
+        context: &Arc<Context<R>>,
+        master_client: &Arc<MasterClient<R>>,
+        rollback: &Arc<Monitor<R>>,
+        directives: &Arc<Directives<R>>,
+        shard_reporter: &Arc<ShardReporter<R>>,
+        leader: &Arc<MasterLeader<R>>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            context: Arc::clone(context),
+            master_client: Arc::clone(master_client),
+            rollback: Arc::clone(rollback),
+            directives: Arc::clone(directives),
+            shard_reporter: Arc::clone(shard_reporter),
+            leader: Arc::clone(leader),
+            proposing: AtomicBool::new(false),
+            raising: Mutex::default(),
+        })
+    }
+
+    /// See [`Self::announce_raise`].
+    pub(super) fn announced_raise(&self) -> Option<Level> {
+        *self.raising.lock()
+    }
+
+    /// A node's heartbeat; `None` when this node does not lead group 0.
+    pub(super) fn on_heartbeat(
+        &self,
+        heartbeat: Heartbeat,
+        terms: Option<ReplicaTerms>,
+        slow_uplink: Option<u64>,
+    ) -> Option<Heard> {
+        let state = self.leader.state()?;
+        let me = self.context.identity().node;
+        let node = heartbeat.report.node;
+        let peers = self.leader.steering(|steering, now| {
+            let peers = steering
+                .peers
+                .update_for(&state, &heartbeat.report, heartbeat.knows);
+            if let Some(rate) = slow_uplink {
+                let input = Input::SlowUplink(node, rate);
+                steering.controller.handle_input(now, &state, input);
+            }
+            let vitals = Input::Vitals(node, heartbeat.vitals);
+            steering.controller.handle_input(now, &state, vitals);
+            if let Some(terms) = terms {
+                steering
+                    .controller
+                    .handle_input(now, &state, Input::Terms(node, terms));
+            }
+            let input = Input::Report(heartbeat.report);
+            steering.controller.handle_input(now, &state, input);
+            peers
+        })?;
+        let version = state.header.map_version;
+        Some(Heard {
+            master: Some(me),
+            version,
+            peers,
+            move_rate: Some(state.chosen().move_rate),
+            is_removed: state.removed.contains_key(&node),
+            level: Some(state.level),
+        })
+    }
+
+    /// Whether every mount, as of now, supports `level`.
+    fn mounts_support(&self, level: Level) -> Option<bool> {
+        let state = self.leader.state()?;
+        self.leader
+            .steering(|steering, _| steering.controller.mounts_support(&state, level))
+    }
+
+    pub(super) fn cluster_status(&self, commits: bool) -> Option<ClusterStatus> {
+        let state = self.leader.state()?;
+        let me = self.context.identity().node;
+        self.leader
+            .steering(|steering, now| {
+                ClusterStatus::new(me, &state, &steering.controller, commits, now.mono)
+            })
+            .map(|status| self.rollback.annotate(status))
+            .and_then(|status| shards::annotate(&self.leader, status))
+    }
+
+    /// Carries out an operator's order, or says why not. `None` also while this master is too new to judge it.
+    pub(super) async fn admin_command(&self, order: &Order) -> Option<Answer> {
+        let state = self.leader.state()?;
+        let judged = self.leader.steering(|Steering { controller, .. }, now| {
+            let can_judge = controller.can_judge(now.mono, &state);
+            can_judge.then(|| controller.judge(now.mono, &state, order))
+        })??;
+        let mut risks = shards::risks(&self.leader, order)?;
+        if matches!(order, Order::Remove { force: false, .. }) && !risks.is_empty() {
+            risks.push(
+                judged
+                    .err()
+                    .unwrap_or_else(|| RefusalReason::ForceRequired.released_text()),
+            );
+            return Some(Answer::Refused(risks.join(AdminRefusal::SEPARATOR)));
+        }
+        let (entry, mut losses) = match judged {
+            Ok(allowed) => allowed,
+            Err(why) => return Some(Answer::Refused(why)),
+        };
+        losses.extend(risks);
+        tracing::info!(?order, ?losses, "admin command");
+        Some(match self.leader.propose_dated(&[entry]).await? {
+            Applied::Done => Answer::Done { losses },
+            _ => Answer::Refused(RefusalReason::ClusterChanged.released_text()),
+        })
+    }
+
+    /// Does what the controller wants, for as long as the node runs.
+    pub(crate) async fn run(self: Arc<Self>) {
+        while !self.context.is_stopped() {
+            self.context.runtime().rest(STEER_EVERY).await;
+            let Some(outputs) = self.poll_outputs() else {
+                continue;
+            };
+            shards::poll(&self.leader, &self.shard_reporter);
+            let mut directives: BTreeMap<NodeId, Vec<Directive>> = BTreeMap::new();
+            let mut entries = Vec::new();
+            for output in outputs {
+                match output {
+                    Output::Propose(entry) => entries.push(entry),
+                    Output::Direct(node, directive) => {
+                        directives.entry(node).or_default().push(directive);
+                    }
+                }
+            }
+            for (node, directives) in directives {
+                self.send_directives(node, directives);
+            }
+            if !entries.is_empty() {
+                self.propose_all(entries);
+            }
+        }
+    }
+
+    fn poll_outputs(&self) -> Option<Vec<Output>> {
+        let state = self.leader.state()?;
+        let input = match self.leader.is_any_mount_overdue()? {
+            true => Input::MountOverdue,
+            false => Input::Tick,
+        };
+        self.leader.steering(|steering, now| {
+            steering.controller.handle_input(now, &state, input);
+            std::iter::from_fn(|| steering.controller.poll_output()).collect()
+        })
+    }
+
+    /// What is lost on the way comes again.
+    fn send_directives(self: &Arc<Self>, node: NodeId, directives: Vec<Directive>) {
+        tracing::info!(%node, ?directives, "directing");
+        if node == self.context.identity().node {
+            return self.directives.start(directives);
+        }
+        let master = Arc::clone(self);
+        self.context.runtime().spawn(async move {
+            master
+                .master_client
+                .ask_node(node, Call::Direct(directives))
+                .await;
+        });
+    }
+
+    /// As one entry, and no more before these are through: without a majority they wait for one.
+    fn propose_all(self: &Arc<Self>, mut entries: Vec<Entry>) {
+        if !self.begin_proposing() {
+            return;
+        }
+        entries.retain(|entry| {
+            let Entry::Raise { to, .. } = entry else {
+                return true;
+            };
+            // In this order: a session that the check misses finds the raise announced.
+            self.announce_raise(*to);
+            self.mounts_support(*to) == Some(true)
+        });
+        let master = Arc::clone(self);
+        self.context.runtime().spawn(async move {
+            tracing::info!(?entries, "proposing");
+            master.leader.propose_dated(&entries).await;
+            master.end_proposing();
+        });
+    }
+
+    /// Whether the caller may propose for the controller; then it says when it is through.
+    fn begin_proposing(&self) -> bool {
+        !self.proposing.swap(true, Ordering::AcqRel)
+    }
+
+    /// Until [`Self::end_proposing`], mounts that do not support `level` get no session.
+    fn announce_raise(&self, level: Level) {
+        *self.raising.lock() = Some(level);
+    }
+
+    fn end_proposing(&self) {
+        *self.raising.lock() = None;
+        self.proposing.store(false, Ordering::Release);
+    }
+}

@@ -1,0 +1,231 @@
+//! Reads and proposals on behalf of the leader of group 0, and the volatile state of its term.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use openraft_rt::AsyncRuntime as _;
+use openraft_rt::watch::WatchReceiver as _;
+use parking_lot::Mutex;
+use polyfs_master::controller::Input as ControllerInput;
+use polyfs_master::entry::{Entry, Reply as Applied};
+use polyfs_master::sessions::{Input, Sessions};
+use polyfs_master::state::MasterState;
+use polyfs_net::replica::LogId;
+use polyfs_net::runtime::Runtime;
+use polyfs_raft::machines;
+use polyfs_raft::read_index::read_index;
+use polyfs_raft::replica::Replica;
+use polyfs_raft::types::{GroupApplied, GroupCommand};
+use polyfs_schema::ids::{GroupId, NodeId, SessionId};
+use polyfs_schema::time::{Instant, Now};
+use polyfs_schema::vfs::FsStats;
+use polyfs_schema::{codec, planted};
+
+use crate::context::Context;
+use crate::groups::Groups;
+use crate::master::steering::Steering;
+use crate::master_client::MasterClient;
+use crate::router::Router;
+
+/// A commit that takes longer, when somebody asks how the cluster is, is none. Well below the asker's own patience.
+const COMMIT_PATIENCE: core::time::Duration = core::time::Duration::from_millis(600);
+
+/// The lives are looked at several times a second. Who has not done so for this long was away: asleep, stopped or cut off.
+const AWAY: core::time::Duration = core::time::Duration::from_secs(3);
+
+/// The lives of sessions under one leadership of group 0.
+struct Term {
+    term: u64,
+    seen: Instant,
+    sessions: Sessions,
+    next_token: u64,
+    steering: Steering,
+}
+
+/// The state of the master on one node, and its access to group 0. The master's services use it as their context.
+pub(crate) struct MasterLeader<R: Runtime> {
+    pub(super) context: Arc<Context<R>>,
+    pub(super) groups: Arc<Groups<R>>,
+    pub(super) master_client: Arc<MasterClient<R>>,
+    pub(super) router: Router<R>,
+    pub(super) mounts: Arc<polyfs_net::sessions::Sessions>,
+    term: Mutex<Option<Term>>,
+    /// The state as of an applied entry, so that it is not decoded for each heartbeat.
+    decoded: Mutex<Option<(LogId, Arc<MasterState>)>>,
+}
+
+impl<R: Runtime> MasterLeader<R> {
+    pub(crate) fn new(
+        context: &Arc<Context<R>>,
+        groups: &Arc<Groups<R>>,
+        master_client: &Arc<MasterClient<R>>,
+        router: &Router<R>,
+        mounts: &Arc<polyfs_net::sessions::Sessions>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            context: Arc::clone(context),
+            groups: Arc::clone(groups),
+            master_client: Arc::clone(master_client),
+            router: router.clone(),
+            mounts: Arc::clone(mounts),
+            term: Mutex::default(),
+            decoded: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn context(&self) -> &Context<R> {
+        &self.context
+    }
+
+    pub(crate) fn client(&self) -> &MasterClient<R> {
+        &self.master_client
+    }
+
+    fn replica(&self) -> Option<Replica<R>> {
+        self.groups.replica(GroupId::MASTER)
+    }
+
+    pub(crate) fn state(&self) -> Option<Arc<MasterState>> {
+        let replica = self.replica()?;
+        // Read before the state: that may only be newer.
+        let applied = replica.state().record().applied?;
+        if let Some((of, state)) = &*self.decoded.lock()
+            && *of == applied
+        {
+            return Some(Arc::clone(state));
+        }
+        let state = Arc::new(replica.state().read(machines::master_state).ok()?);
+        *self.decoded.lock() = Some((applied, Arc::clone(&state)));
+        Some(state)
+    }
+
+    /// What this leadership knows of the nodes; `None` when this node does not lead.
+    pub(crate) fn steering<T>(&self, use_it: impl FnOnce(&mut Steering, Now) -> T) -> Option<T> {
+        self.under_term(|term, now| use_it(&mut term.steering, now))
+    }
+
+    pub(super) async fn propose(&self, entry: Entry) -> Option<Applied> {
+        let raft = self.replica()?.raft();
+        let written = raft
+            .client_write(GroupCommand::of(&entry, Bytes::new()))
+            .await
+            .ok()?;
+        match written.data {
+            GroupApplied::Master(reply) => codec::decode("master reply", &reply).ok(),
+            GroupApplied::Nothing | GroupApplied::Region(_) => None,
+        }
+    }
+
+    /// Proposes entries together, with the time that their events get; the answer is that of the last.
+    pub(super) async fn propose_dated(&self, entries: &[Entry]) -> Option<Applied> {
+        let mut applied = None;
+        for all in Entry::pack(self.context.runtime().now().wall, entries) {
+            applied = Some(self.propose(all).await?);
+        }
+        applied
+    }
+
+    /// Whether group 0 commits an entry, one that changes nothing, in time. That the others hear this leader does not say
+    /// that they can write.
+    pub(super) async fn commits(&self) -> bool {
+        let nobody = Entry::ForgetSession {
+            session: SessionId::CLUSTER,
+        };
+        let round_trip = self.replica().map(|replica| replica.round_trip());
+        let patience = COMMIT_PATIENCE + round_trip.unwrap_or_default() * 2;
+        let committed = R::Async::timeout(patience, self.propose(nobody)).await;
+        matches!(committed, Ok(Some(_)))
+    }
+
+    pub(super) async fn read_index(&self) -> Option<()> {
+        read_index(&self.replica()?, core::time::Duration::ZERO).await
+    }
+
+    /// `None` when this node does not lead.
+    pub(super) fn is_any_mount_overdue(&self) -> Option<bool> {
+        self.with_sessions(|sessions, now, _| sessions.is_any_overdue(now.mono))
+    }
+
+    /// The lives of the present leadership; a new one gives everybody a whole new life.
+    pub(super) fn with_sessions<T>(
+        &self,
+        use_them: impl FnOnce(&mut Sessions, Now, u64) -> T,
+    ) -> Option<T> {
+        self.under_term(|term, now| {
+            term.next_token += 1;
+            use_them(&mut term.sessions, now, term.next_token)
+        })
+    }
+
+    fn under_term<T>(&self, use_it: impl FnOnce(&mut Term, Now) -> T) -> Option<T> {
+        let replica = self.replica()?;
+        let (leads, term) = {
+            let metrics = replica.metrics();
+            let metrics = metrics.borrow_watched();
+            let leads = metrics.state == openraft::ServerState::Leader;
+            let settled = metrics.last_applied.map(|id| id.committed_leader_id().term)
+                == Some(metrics.current_term);
+            (leads && settled, metrics.current_term)
+        };
+        let mut held = self.term.lock();
+        if !leads {
+            *held = None;
+            return None;
+        }
+        // Who hears nobody holds that against nobody. It is as if it had been away.
+        if !replica.hears_majority() && !planted!("cut_off_master_judges") {
+            return None;
+        }
+        let now = self.context.runtime().now();
+        if held.as_ref().is_none_or(|held| held.term != term) {
+            let state = self.state()?;
+            let living = state.sessions.iter().filter(|(_, session)| !session.ended);
+            let sessions = Sessions::new(term, living.map(|(id, _)| *id), now);
+            *held = Some(Term {
+                term,
+                seen: now.mono,
+                sessions,
+                next_token: 0,
+                steering: Steering::new(now),
+            });
+        }
+        let term = held.as_mut()?;
+        if now.mono.since(term.seen) >= AWAY {
+            term.sessions.handle_input(now, Input::WasAway);
+            // The nodes' silence counts from now on, too: else all others would be dead until they are heard.
+            term.steering = Steering::new(now);
+        }
+        term.seen = now.mono;
+        Some(use_it(term, now))
+    }
+
+    /// The end of a session was applied.
+    pub(super) fn stop_renewing(&self, session: SessionId) -> Option<()> {
+        self.with_sessions(|sessions, now, _| sessions.handle_input(now, Input::Ended(session)))
+    }
+
+    /// Passes an input to the controller; `None` when this node does not lead.
+    pub(super) fn notify_controller(&self, input: ControllerInput) -> Option<()> {
+        let state = self.state()?;
+        self.steering(|steering, now| steering.controller.handle_input(now, &state, input))
+    }
+
+    /// The node that leads a group, by heartbeats.
+    pub(super) fn reported_leader(&self, group: GroupId) -> Option<NodeId> {
+        self.steering(|steering, now| {
+            let leader = steering.controller.leader(now.mono, group);
+            leader.map(|(node, _, _)| node)
+        })?
+    }
+
+    pub(super) fn cluster_stats(&self) -> Option<FsStats> {
+        let state = self.state()?;
+        self.steering(|steering, now| steering.stats(now, &state))?
+    }
+
+    /// Whether what mounts have not saved yet may find no room.
+    pub(super) fn is_low_on_space(&self) -> Option<bool> {
+        let replicas = self.state()?.chosen().replicas;
+        self.steering(|steering, now| steering.is_low_on_space(now, replicas))
+    }
+}

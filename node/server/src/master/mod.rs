@@ -1,0 +1,361 @@
+//! The master at work: what mounts ask of the leader of group 0.
+//!
+//! Owns the service: sessions opened, renewed and closed, the region map, the room in the cluster. A renewal is answered
+//! only after a read index of group 0 (P8). Deliberately knows no rule of placement or of lives: core does.
+
+mod clone_copier;
+pub(crate) mod controller;
+mod cuts;
+pub(crate) mod leader;
+mod mirrors;
+pub(crate) mod session_ends;
+pub(crate) mod shards;
+mod snapshot_cleanup;
+mod snapshot_schedules;
+mod snapshots;
+mod steering;
+mod tokens;
+mod volume_view;
+mod volumes;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use polyfs_master::controller::{Input as ControllerInput, MountInfo, ReplicaTerms};
+use polyfs_master::entry::{Entry, Reply as Applied};
+use polyfs_master::operator::{Answer, Request};
+use polyfs_master::sessions::{Input, Output};
+use polyfs_master::settings;
+use polyfs_net::conn::Answerer;
+use polyfs_net::runtime::Runtime;
+use polyfs_net::wire::Reply;
+use polyfs_schema::heartbeat::{Heard, Heartbeat};
+use polyfs_schema::ids::{Renewal, SessionId};
+use polyfs_schema::level::Levels;
+use polyfs_schema::master_rpc::{Joiner, MasterReply, MasterRequest, RegionLine};
+use polyfs_schema::planted;
+use polyfs_schema::security::{PublicKey, TokenEntry};
+use polyfs_schema::snapshot::SnapshotRequest;
+use polyfs_schema::volume::VolumeRequest;
+
+use crate::context::Context;
+use crate::groups::Groups;
+use crate::master::controller::ControllerDriver;
+use crate::master::leader::MasterLeader;
+use crate::master::session_ends::SessionEnds;
+use crate::master_client::LocalMaster;
+
+/// How often lives are looked at.
+const LOOK_EVERY: core::time::Duration = core::time::Duration::from_millis(500);
+
+/// The master service of one node. It serves requests while the node leads group 0.
+pub struct Master<R: Runtime> {
+    context: Arc<Context<R>>,
+    groups: Arc<Groups<R>>,
+    leader: Arc<MasterLeader<R>>,
+    controller: Arc<ControllerDriver<R>>,
+    ends: Arc<SessionEnds<R>>,
+}
+
+impl<R: Runtime> Master<R> {
+    pub(crate) fn new(
+        context: &Arc<Context<R>>,
+        groups: &Arc<Groups<R>>,
+        leader: &Arc<MasterLeader<R>>,
+        controller: &Arc<ControllerDriver<R>>,
+        ends: &Arc<SessionEnds<R>>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            context: Arc::clone(context),
+            groups: Arc::clone(groups),
+            leader: Arc::clone(leader),
+            controller: Arc::clone(controller),
+            ends: Arc::clone(ends),
+        })
+    }
+
+    /// Starts the background tasks.
+    pub(crate) fn spawn_tasks(self: &Arc<Self>) {
+        self.context.spawn(Arc::clone(self).expire_sessions());
+        self.context.spawn(Arc::clone(&self.controller).run());
+        self.context
+            .spawn(volumes::maintain(Arc::clone(&self.leader)));
+    }
+
+    /// The state that the services share.
+    pub(crate) fn leader(&self) -> &Arc<MasterLeader<R>> {
+        &self.leader
+    }
+
+    /// Answers a request, or says who leads.
+    pub fn request(self: &Arc<Self>, request: MasterRequest, answer: Answerer) {
+        // A mount inside a node's process needs no limit of its own: the node holds the level back.
+        let (newest, address) = (Levels::BUILD.newest, String::new());
+        self.request_as(None, MountInfo { newest, address }, request, answer);
+    }
+
+    /// As [`Self::request`], from a process that is not a node. A session that it opens belongs to `token`.
+    pub(crate) fn request_as(
+        self: &Arc<Self>,
+        token: Option<PublicKey>,
+        mount: MountInfo,
+        request: MasterRequest,
+        answer: Answerer,
+    ) {
+        let master = Arc::clone(self);
+        self.context.runtime().spawn(async move {
+            let reply = match master.reply(token, mount, request).await {
+                Some(reply) => Reply::Master(reply),
+                None => Reply::NotMaster {
+                    leader: master.leader.client().master_node(),
+                },
+            };
+            answer(reply, Bytes::new());
+        });
+    }
+
+    /// `None` when this node does not lead.
+    async fn reply(
+        self: &Arc<Self>,
+        token: Option<PublicKey>,
+        mount: MountInfo,
+        request: MasterRequest,
+    ) -> Option<MasterReply> {
+        match request {
+            MasterRequest::OpenSession {
+                volume,
+                read_only,
+                nonce,
+            } => {
+                if let Some(token) = token {
+                    // An invalid token must not cause log entries. Below level 4 there is no valid one.
+                    self.leader.read_index().await?;
+                    if polyfs_master::state::tokens::rights(&*self.leader.state()?, token, None)
+                        .is_none()
+                    {
+                        return Some(MasterReply::NoVolume);
+                    }
+                }
+                let entry = match token {
+                    Some(token) => Entry::Token(TokenEntry::OpenSession {
+                        token,
+                        volume,
+                        read_only,
+                        nonce,
+                    }),
+                    None => Entry::CreateSession {
+                        volume,
+                        read_only,
+                        nonce,
+                    },
+                };
+                match self.leader.propose(entry).await? {
+                    Applied::Session(session, root) => {
+                        self.leader.with_sessions(|sessions, now, _| {
+                            sessions.handle_input(now, Input::Created(session));
+                        })?;
+                        let renewal = self.admit(session, mount).await?;
+                        Some(snapshots::opened(
+                            &*self.leader.state()?,
+                            session,
+                            renewal,
+                            root,
+                        ))
+                    }
+                    Applied::NotFound => Some(MasterReply::NoVolume),
+                    other => {
+                        tracing::warn!(?other, "cannot open a session");
+                        None
+                    }
+                }
+            }
+            MasterRequest::Renew { session, .. } => {
+                volumes::note_host(&self.leader, session, &mount.address);
+                self.leader
+                    .notify_controller(ControllerInput::Mount(session, mount))?;
+                Some(match self.renew(session).await? {
+                    Some(renewal) => MasterReply::Renewed {
+                        renewal,
+                        map: self.leader.state()?.header.map_version,
+                        low_on_space: self.leader.is_low_on_space()?
+                            || volumes::is_near_quota(&self.leader, session),
+                    },
+                    None => MasterReply::SessionOver,
+                })
+            }
+            MasterRequest::CloseSession { session } => {
+                self.end(session).await?;
+                let state = self.leader.state()?;
+                self.leader
+                    .steering(|steering, _| steering.cuts.close(session, &state));
+                self.leader
+                    .notify_controller(ControllerInput::Unmounted(session));
+                Some(MasterReply::Closed)
+            }
+            MasterRequest::Map => {
+                self.leader.read_index().await?;
+                let (version, mut lines) = self.leader.state()?.map_since(0);
+                for line in &mut lines {
+                    self.add_leader(line);
+                }
+                Some(MasterReply::Map { version, lines })
+            }
+            MasterRequest::Stats => Some(MasterReply::Stats(self.leader.cluster_stats()?)),
+            MasterRequest::Status => {
+                self.leader.read_index().await?;
+                let commits = self.leader.commits().await;
+                Some(MasterReply::Status(
+                    self.controller.cluster_status(commits)?,
+                ))
+            }
+            MasterRequest::Join(joiner) => self.join(joiner).await,
+            MasterRequest::Operator(request) => {
+                self.operate(request).await.map(MasterReply::Operator)
+            }
+        }
+    }
+
+    /// The first renewal of a new session. A mount that a concurrent raise leaves behind gets none, so it never has unsaved
+    /// writes: it retries, and the next handshake tells it to upgrade. Later raises see the session and wait for it.
+    async fn admit(self: &Arc<Self>, session: SessionId, mount: MountInfo) -> Option<Renewal> {
+        let newest = mount.newest;
+        volumes::note_host(&self.leader, session, &mount.address);
+        self.leader
+            .notify_controller(ControllerInput::Mount(session, mount))?;
+        let announced = self.controller.announced_raise();
+        // Its read index also covers a raise that has finished, or that an earlier master proposed.
+        let renewal = self.renew(session).await??;
+        let is_supported = announced <= Some(newest) && self.leader.state()?.level <= newest;
+        (is_supported || planted!("session_opened_during_raise")).then_some(renewal)
+    }
+
+    async fn operate(self: &Arc<Self>, request: Request) -> Option<Answer> {
+        // Usage reports, statfs and acknowledgements are frequent, and need no confirmed leadership.
+        if !matches!(
+            request,
+            Request::Volume(VolumeRequest::Report(_) | VolumeRequest::Stats { .. })
+                | Request::Snapshot(SnapshotRequest::Ack { .. })
+        ) {
+            self.leader.read_index().await?;
+        }
+        let state = self.leader.state()?;
+        match request {
+            Request::Volume(request) => volumes::respond(&self.leader, request)
+                .await
+                .map(Answer::Volume),
+            Request::Snapshot(request) => snapshots::respond(&self.leader, request)
+                .await
+                .map(Answer::Snapshot),
+            Request::Settings => Some(Answer::Settings(settings::lines(&state.settings))),
+            Request::Mirror(request) => mirrors::respond(&self.leader, request).await,
+            Request::Events => Some(Answer::Events(state.events.values().cloned().collect())),
+            Request::Token(request) => tokens::respond(&self.leader, &state, request).await,
+            Request::Order(order) => self.controller.admin_command(&order).await,
+        }
+    }
+
+    /// A store joins, or has started again (P1); asked twice, it is told the same.
+    async fn join(&self, joiner: Joiner) -> Option<MasterReply> {
+        let Joiner {
+            store,
+            boot,
+            process,
+            address,
+            zone,
+            capacity,
+        } = joiner;
+        let entry = Entry::Join {
+            store,
+            boot,
+            process,
+            address,
+            zone,
+            capacity,
+        };
+        match self.leader.propose_dated(&[entry]).await? {
+            Applied::Removed => Some(MasterReply::Removed),
+            Applied::Joined(node) => Some(MasterReply::Joined(node)),
+            Applied::ComeBackEmpty => Some(MasterReply::ComeBackEmpty),
+            other => {
+                tracing::warn!(?other, "join request failed");
+                None
+            }
+        }
+    }
+
+    fn add_leader(&self, line: &mut RegionLine) {
+        let reported = self.leader.reported_leader(line.group);
+        line.leader = reported.or_else(|| self.groups.leader_of(line.group));
+    }
+
+    /// A renewal's number once leadership is confirmed; the inner `None` when the session is over.
+    async fn renew(self: &Arc<Self>, session: SessionId) -> Option<Option<Renewal>> {
+        let renewed = self.leader.with_sessions(|sessions, now, token| {
+            sessions.handle_input(now, Input::Renew { session, token });
+            let mut mine = None;
+            let mut others = Vec::new();
+            while let Some(output) = sessions.poll_output() {
+                match output {
+                    Output::Renewed { token: of, renewal } if of == token => mine = Some(renewal),
+                    Output::ProposeEnd(session) => others.push(session),
+                    Output::Renewed { .. } | Output::Over { .. } => {}
+                }
+            }
+            (mine, others)
+        })?;
+        let (mine, ended) = renewed;
+        for session in ended {
+            self.end(session).await;
+        }
+        self.leader.read_index().await?;
+        Some(mine)
+    }
+
+    /// Ends a session: in group 0 first, then in every region.
+    async fn end(self: &Arc<Self>, session: SessionId) -> Option<()> {
+        self.leader.propose(Entry::EndSession { session }).await?;
+        self.leader.stop_renewing(session);
+        let ends = Arc::clone(&self.ends);
+        self.context
+            .runtime()
+            .spawn(async move { ends.propagate().await });
+        Some(())
+    }
+
+    async fn expire_sessions(self: Arc<Self>) {
+        while !self.context.is_stopped() {
+            self.context.runtime().rest(LOOK_EVERY).await;
+            let over = self.leader.with_sessions(|sessions, now, _| {
+                sessions.handle_input(now, Input::Tick);
+                let outputs = std::iter::from_fn(|| sessions.poll_output());
+                let ends = outputs.filter_map(|output| match output {
+                    Output::ProposeEnd(session) => Some(session),
+                    Output::Renewed { .. } | Output::Over { .. } => None,
+                });
+                ends.collect::<Vec<_>>()
+            });
+            if over.is_none() {
+                continue;
+            }
+            for session in over.unwrap_or_default() {
+                self.end(session).await;
+            }
+            self.ends.propagate().await;
+        }
+    }
+}
+
+impl<R: Runtime> LocalMaster for Master<R> {
+    fn handle_request(self: Arc<Self>, request: MasterRequest, answer: Answerer) {
+        self.request(request, answer);
+    }
+
+    fn handle_heartbeat(
+        &self,
+        heartbeat: Heartbeat,
+        terms: Option<ReplicaTerms>,
+        slow_uplink: Option<u64>,
+    ) -> Option<Heard> {
+        self.controller.on_heartbeat(heartbeat, terms, slow_uplink)
+    }
+}

@@ -1,0 +1,116 @@
+//! The master's side: it polls the nodes, and adds sealed blocks to status and to the checks of admin commands.
+
+use std::sync::Arc;
+
+use openraft_rt::watch::WatchReceiver as _;
+use polyfs_master::operator::Order;
+use polyfs_master::shards::{Holders, holders};
+use polyfs_master::state::MasterState;
+use polyfs_master::status::ClusterStatus;
+use polyfs_net::runtime::Runtime;
+use polyfs_net::wire::{Call, Reply};
+use polyfs_schema::diagnosis::Quorum;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::shard_health::ErasureStatus;
+use polyfs_schema::time::Instant;
+
+use crate::master::leader::MasterLeader;
+use crate::master::steering::Steering;
+use crate::shard_health::ShardReporter;
+
+/// Sends the plans if they are due. `None` if they are not, or this node is not the master.
+pub(super) fn poll<R: Runtime>(
+    master: &Arc<MasterLeader<R>>,
+    reporter: &Arc<ShardReporter<R>>,
+) -> Option<()> {
+    let (state, replica) = (master.state()?, master.groups.replica(GroupId::MASTER)?);
+    let term = replica.metrics().borrow_watched().current_term;
+    let (sent, plans) = master.steering(
+        |Steering {
+             shards, controller, ..
+         },
+         now| {
+            let now = now.mono;
+            // Until a new master has had every heartbeat, its plans would make blocks too narrow.
+            let is_due = shards.is_poll_due(now, &state) && controller.can_judge(now, &state);
+            is_due.then(|| {
+                (
+                    now,
+                    shards.plans((term, now), &state, &holders(now, &state, controller)),
+                )
+            })
+        },
+    )??;
+    for (node, plan) in plans {
+        let (owned, reporter) = (Arc::clone(master), Arc::clone(reporter));
+        master.context.runtime().spawn(async move {
+            let report = match node == owned.context.identity().node {
+                true => reporter.respond(plan),
+                false => match owned
+                    .master_client
+                    .ask_node(node, Call::SealPlan(plan))
+                    .await
+                {
+                    Some(Reply::ShardReport(report)) => report,
+                    _ => return,
+                },
+            };
+            tracing::debug!(%node, regions = report.len(), "received a shard report");
+            owned.steering(|steering, _| steering.shards.receive(sent, report));
+        });
+    }
+    Some(())
+}
+
+/// `None` if this node is not the master; the default if the cluster has never used erasure coding.
+fn read<R: Runtime, T: Default>(
+    master: &MasterLeader<R>,
+    read: impl FnOnce(&Steering, Instant, &MasterState, &Holders) -> T,
+) -> Option<T> {
+    let state = master.state()?;
+    if state.catalog.erasure_policies().is_none() {
+        return Some(T::default());
+    }
+    master.steering(|steering, now| {
+        let holders = holders(now.mono, &state, &steering.controller);
+        read(steering, now.mono, &state, &holders)
+    })
+}
+
+pub(super) fn status<R: Runtime>(master: &MasterLeader<R>) -> Option<Option<ErasureStatus>> {
+    read(master, |steering, now, state, holders| {
+        let groups = steering.controller.quorums(now, state);
+        Some(steering.shards.status(now, state, holders, &groups))
+    })
+}
+
+pub(crate) fn quorums<R: Runtime>(master: &MasterLeader<R>) -> Option<Vec<Quorum>> {
+    read(master, |steering, now, state, holders| {
+        steering.shards.quorums(now, state, holders)
+    })
+}
+
+pub(super) fn annotate<R: Runtime>(
+    master: &MasterLeader<R>,
+    mut status: ClusterStatus,
+) -> Option<ClusterStatus> {
+    let problems = read(master, |steering, now, state, holders| {
+        steering.shards.problems(now, state, holders)
+    })?;
+    for (verdict, why) in problems {
+        status.health = status.health.max(verdict);
+        status.why.push(why);
+    }
+    Some(status)
+}
+
+/// What a removal would lose, or the warning for a drain.
+pub(super) fn risks<R: Runtime>(master: &MasterLeader<R>, order: &Order) -> Option<Vec<String>> {
+    read(master, |steering, now, state, holders| match order {
+        Order::Remove { node, .. } => steering.shards.lost_by_removal(now, state, holders, *node),
+        Order::Drain { node, .. } => {
+            Vec::from_iter(steering.shards.drain_warning(state, holders, *node))
+        }
+        Order::Undrain { .. } | Order::Set { .. } => Vec::new(),
+    })
+}

@@ -1,0 +1,86 @@
+//! Carries out the [`Scheduler`]'s decisions on the master.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{join, join_all};
+use polyfs_master::entry::Entry;
+use polyfs_master::events::Topic;
+use polyfs_master::snapshot::Scheduler;
+use polyfs_net::runtime::Runtime;
+use polyfs_schema::messages::{Action, Cause, Name};
+use polyfs_schema::snapshot::{SnapshotEntry, SnapshotError, SnapshotReply};
+use polyfs_schema::time::Timestamp;
+
+use super::snapshots::{create, propose};
+use crate::master::leader::MasterLeader;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Starts running the schedules, if there are any. Returns whether it did.
+pub(super) fn start_if_needed<R: Runtime>(master: &Arc<MasterLeader<R>>) -> bool {
+    let is_needed = master
+        .state()
+        .is_some_and(|it| !it.catalog.schedules().is_empty());
+    if is_needed {
+        master.context.spawn(run(Arc::clone(master)));
+    }
+    is_needed
+}
+
+async fn run<R: Runtime>(master: Arc<MasterLeader<R>>) {
+    let mut scheduler = Scheduler::default();
+    while !master.context.is_stopped() {
+        match turn(&master, &mut scheduler).await {
+            Some(true) => continue,
+            Some(false) => {}
+            None => scheduler = Scheduler::default(),
+        }
+        master.context.runtime().rest(CHECK_INTERVAL).await;
+    }
+}
+
+/// Returns whether a snapshot is still in progress, or `None` if this node is not the master.
+async fn turn<R: Runtime>(
+    master: &Arc<MasterLeader<R>>,
+    scheduler: &mut Scheduler,
+) -> Option<bool> {
+    let (now, state) = (master.steering(|_, now| now)?, master.state()?);
+    let due = scheduler.due(now, &date(now.wall), &state.catalog, &state.snapshots);
+    let expired = Scheduler::expired(&state.catalog, &state.snapshots).into_iter();
+    let removals = join_all(expired.map(|id| propose(master, SnapshotEntry::Remove(id))));
+    let (replies, _) = join(
+        join_all(due.iter().map(|new| create(master, new))),
+        removals,
+    )
+    .await;
+    let mut is_busy = false;
+    for (new, reply) in due.iter().zip(replies) {
+        let SnapshotReply::Snapshot(result) = reply? else {
+            is_busy = true;
+            continue;
+        };
+        if scheduler.finished(now.mono, new.volume, result.as_ref().err())
+            && let Err(error) = result
+        {
+            report(master, &state.catalog.get(new.volume)?.name, &error).await;
+        }
+    }
+    Some(is_busy)
+}
+
+async fn report<R: Runtime>(master: &MasterLeader<R>, volume: &str, error: &SnapshotError) {
+    tracing::warn!(volume, %error, "scheduled snapshot failed; retrying");
+    let volume = Name(volume.into());
+    let action = Action::ScheduledSnapshotFailed { volume };
+    let event = Entry::event(Topic::Operator, &action, &Cause::Other(error.to_string()));
+    master.propose_dated(&[event]).await;
+}
+
+/// The basic format of ISO 8601, since a name cannot contain colons.
+fn date(at: Timestamp) -> String {
+    jiff::Timestamp::from_second(at.seconds).map_or_else(
+        |_| at.seconds.to_string(),
+        |time| time.to_string().replace(['-', ':'], ""),
+    )
+}

@@ -1,0 +1,98 @@
+//! The volatile state of one master. Nothing here is replicated: each master rebuilds it from heartbeats.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use polyfs_master::controller::{Controller, Liveness};
+use polyfs_master::mirrors::MirrorLocks;
+use polyfs_master::peers::PeerIndex;
+use polyfs_master::shards::ShardLedger;
+use polyfs_master::state::MasterState;
+use polyfs_master::status::Vitals;
+use polyfs_master::status::is_low_on_space;
+use polyfs_schema::ids::{GroupId, NodeId, SessionId};
+use polyfs_schema::time::{Instant, Now};
+use polyfs_schema::vfs::FsStats;
+
+use crate::master::cuts::Cuts;
+use crate::master::volume_view::VolumeView;
+
+/// How often the controller is asked what is to be done.
+pub(super) const STEER_EVERY: Duration = Duration::from_millis(250);
+
+/// Above this many nodes, session renewals share one check of free space per [`STEER_EVERY`].
+const SPACE_CHECK_NODES_MAX: usize = 64;
+
+/// What one leadership knows of the nodes.
+pub(crate) struct Steering {
+    pub(crate) mirrors: MirrorLocks,
+    pub(crate) controller: Controller,
+    pub(crate) volumes: VolumeView,
+    pub(crate) shards: ShardLedger,
+    pub(crate) cuts: Cuts,
+    /// Which regions hold an ended session to be over.
+    pub(super) over_at: BTreeMap<SessionId, BTreeSet<GroupId>>,
+    pub(super) peers: PeerIndex,
+    /// The time and result of the last check of free space.
+    space_check: Option<(Instant, bool)>,
+}
+
+impl Steering {
+    pub(crate) fn new(now: Now) -> Self {
+        Self {
+            mirrors: MirrorLocks::new(now),
+            controller: Controller::new(now),
+            volumes: VolumeView::default(),
+            shards: ShardLedger::default(),
+            cuts: Cuts::default(),
+            over_at: BTreeMap::new(),
+            peers: PeerIndex::default(),
+            space_check: None,
+        }
+    }
+
+    pub(super) fn is_low_on_space(&mut self, now: Now, replicas: usize) -> bool {
+        if let Some((at, is_low)) = self.space_check
+            && now.mono.since(at) < STEER_EVERY
+            && self.controller.vitals().len() > SPACE_CHECK_NODES_MAX
+        {
+            return is_low;
+        }
+        let is_low = is_low_on_space(self.heard(now), replicas);
+        self.space_check = Some((now.mono, is_low));
+        is_low
+    }
+
+    /// The vitals of all nodes that live.
+    fn heard(&self, now: Now) -> impl Iterator<Item = &Vitals> {
+        let alive =
+            move |node: &NodeId| self.controller.liveness(now.mono, *node) == Liveness::Alive;
+        let heard = self
+            .controller
+            .vitals()
+            .iter()
+            .filter(move |(node, _)| alive(node));
+        heard.map(|(_, vitals)| vitals)
+    }
+
+    /// Space for file data: that of all nodes heard, divided by the copies each byte has.
+    pub(super) fn stats(&self, now: Now, state: &MasterState) -> Option<FsStats> {
+        let (mut total, mut used, mut inodes) = (0, 0, 0);
+        for vitals in self.heard(now) {
+            inodes += vitals.inodes;
+            total += vitals.capacity_bytes;
+            used += vitals.used_bytes.min(vitals.capacity_bytes);
+        }
+        let copies = u64::try_from(state.chosen().replicas.min(state.nodes.len())).ok()?;
+        // A sealed block counts with its length, whatever its shards take. New data is replicated.
+        let (sealed, stored) = self.shards.bytes(state);
+        (total > 0).then(|| FsStats {
+            // Nodes report file data plus free space, which leaves out what metadata occupies.
+            bytes_total: ((total - stored.min(used)) / copies.max(1))
+                .saturating_add(sealed)
+                .saturating_add(self.controller.metadata_bytes(state)),
+            bytes_free: (total - used) / copies.max(1),
+            inodes_used: inodes,
+        })
+    }
+}

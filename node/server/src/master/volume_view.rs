@@ -1,0 +1,82 @@
+//! The volatile state of one master's volumes: their usage, their mounts and their running copies.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use polyfs_master::state::MasterState;
+use polyfs_master::volume::UsageLedger;
+use polyfs_schema::ids::{SessionId, VolumeId};
+use polyfs_schema::request::Space;
+use polyfs_schema::volume::{VolumeError, VolumeInfo, VolumeRecord, VolumeReply};
+
+pub(super) type Changed = Result<(VolumeId, VolumeRecord), VolumeError>;
+
+/// What one master knows about volumes beyond the replicated state.
+#[derive(Default)]
+pub(crate) struct VolumeView {
+    pub(super) ledger: UsageLedger,
+    /// The version of the region map that the ledger has.
+    map_version: u64,
+    pub(super) hosts: BTreeMap<SessionId, String>,
+    /// The clones that have a copier.
+    pub(super) copying: BTreeSet<VolumeId>,
+}
+
+impl VolumeView {
+    pub(super) fn follow(&mut self, state: &MasterState) {
+        if self.map_version < state.header.map_version {
+            self.map_version = state.header.map_version;
+            let groups = state.groups.iter();
+            let meta = groups.filter(|(_, group)| matches!(group.region, Some((Space::Meta, _))));
+            self.ledger
+                .set_regions(meta.map(|(id, group)| (*id, group.epoch)).collect());
+        }
+    }
+
+    pub(crate) fn host(&self, session: SessionId) -> &str {
+        self.hosts
+            .get(&session)
+            .map_or("an unknown host", String::as_str)
+    }
+
+    fn mounts(&self, state: &MasterState, volume: VolumeId) -> Vec<String> {
+        let live = state
+            .sessions
+            .iter()
+            .filter(|(_, it)| it.volume == volume && !it.ended);
+        let hosts = live.map(|(id, _)| self.host(*id));
+        BTreeSet::from_iter(hosts)
+            .into_iter()
+            .map(String::from)
+            .collect()
+    }
+
+    fn describe(&self, state: &MasterState, id: VolumeId, record: &VolumeRecord) -> VolumeInfo {
+        VolumeInfo {
+            id,
+            record: record.clone(),
+            usage: self.ledger.total(id),
+            mounts: self.mounts(state, id),
+        }
+    }
+
+    pub(super) fn list(&self, state: &MasterState, name: Option<&str>) -> VolumeReply {
+        let wanted = state
+            .catalog
+            .iter()
+            .filter(|(_, it)| name.is_none_or(|name| it.name == name));
+        VolumeReply::Volumes(
+            wanted
+                .map(|(id, it)| self.describe(state, id, it))
+                .collect(),
+        )
+    }
+
+    pub(super) fn changed(&self, state: &MasterState, mut result: Changed) -> VolumeReply {
+        if let Err(VolumeError::Mounted { name, hosts }) = &mut result
+            && let Some(volume) = state.volumes.get(name)
+        {
+            *hosts = self.mounts(state, volume.id);
+        }
+        VolumeReply::Changed(result.map(|(id, record)| self.describe(state, id, &record)))
+    }
+}

@@ -1,0 +1,295 @@
+//! The master's side of volumes: it answers requests, and finishes creations and purges in the background.
+//!
+//! Throughout, `None` means that the caller must retry, usually because this node is not the master.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use polyfs_master::entry::{Entry, Reply};
+use polyfs_master::state::MasterState;
+use polyfs_master::volume::{Expiry, Sweep};
+use polyfs_net::runtime::Runtime;
+use polyfs_schema::ids::{SessionId, VolumeId};
+use polyfs_schema::time::Instant;
+use polyfs_schema::volume::{
+    Phase, VolumeChange, VolumeEntry, VolumeError, VolumeRecord, VolumeReply, VolumeRequest,
+    VolumeStats,
+};
+
+use super::volume_view::Changed;
+use crate::master::leader::MasterLeader;
+use crate::master::volume_view::VolumeView;
+
+/// The time between checks for unfinished work.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+fn with_view<R: Runtime, T>(
+    master: &MasterLeader<R>,
+    read: impl FnOnce(&mut VolumeView, &MasterState, Instant) -> T,
+) -> Option<T> {
+    let state = master.state()?;
+    master.steering(|steering, now| {
+        steering.volumes.follow(&state);
+        read(&mut steering.volumes, &state, now.mono)
+    })
+}
+
+/// Records the host of a session's mount. A peer without a network address runs on the master's host.
+pub(super) fn note_host<R: Runtime>(master: &MasterLeader<R>, session: SessionId, peer: &str) {
+    let own = master.context.address();
+    let host = match peer.parse::<SocketAddr>() {
+        Ok(address) => address.ip().to_canonical().to_string(),
+        Err(_) => own
+            .rsplit_once(':')
+            .map_or(&own[..], |(host, _)| host)
+            .to_owned(),
+    };
+    with_view(master, |view, _, _| view.hosts.insert(session, host));
+}
+
+/// Whether a session's volume is so close to its quota that buffered writes may not fit.
+pub(super) fn is_near_quota<R: Runtime>(master: &MasterLeader<R>, session: SessionId) -> bool {
+    let is_low = with_view(master, |view, state, now| {
+        let volume = state.sessions.get(&session)?.volume;
+        let quota = state.catalog.get(volume)?.quota;
+        quota.bytes?;
+        Some(
+            quota.is_low(
+                view.ledger
+                    .is_settled(now)
+                    .then(|| view.ledger.total(volume)),
+            ),
+        )
+    });
+    is_low.flatten() == Some(true)
+}
+
+pub(super) async fn respond<R: Runtime>(
+    master: &Arc<MasterLeader<R>>,
+    request: VolumeRequest,
+) -> Option<VolumeReply> {
+    if master.state()?.level < request.level() {
+        return None;
+    }
+    match request {
+        VolumeRequest::List => with_view(master, |view, state, now| {
+            view.ledger.is_settled(now).then(|| view.list(state, None))
+        })?,
+        VolumeRequest::Find(name) => {
+            with_view(master, |view, state, _| view.list(state, Some(&name)))
+        }
+        VolumeRequest::Propose(entry) => {
+            let is_change = matches!(entry, VolumeEntry::Change { .. });
+            let result = match propose(master, entry).await? {
+                // An unfinished clone accepts new options, but only its copier activates it.
+                Ok((id, record))
+                    if is_change && master.state()?.catalog.clones().contains_key(&id) =>
+                {
+                    Ok((id, record))
+                }
+                Ok((id, record)) if record.phase == Phase::Creating => {
+                    activate(master, id, &record).await?
+                }
+                result => result,
+            };
+            with_view(master, |view, state, _| view.changed(state, result))
+        }
+        VolumeRequest::Settings(session) => with_view(master, |_, state, _| {
+            let ids = match session {
+                Some(session) => Vec::from_iter(state.sessions.get(&session).map(|it| it.volume)),
+                None => state.catalog.iter().map(|(id, _)| id).collect(),
+            };
+            VolumeReply::Settings(
+                ids.into_iter()
+                    .map(|id| (id, state.catalog.settings(id)))
+                    .collect(),
+            )
+        }),
+        VolumeRequest::Clone(entry) => {
+            let Reply::VolumeChanged(result) = master.propose_dated(&[Entry::Clone(entry)]).await?
+            else {
+                return None;
+            };
+            start_copiers(master);
+            with_view(master, |view, state, _| view.changed(state, result))
+        }
+        VolumeRequest::Schedules => Some(VolumeReply::Schedules(
+            master.state()?.catalog.schedules().clone(),
+        )),
+        VolumeRequest::ErasurePolicies => Some(VolumeReply::ErasurePolicies(
+            master
+                .state()?
+                .catalog
+                .erasure_policies()
+                .cloned()
+                .unwrap_or_default(),
+        )),
+        VolumeRequest::ErasureStatus => {
+            super::shards::status(master).map(VolumeReply::ErasureStatus)
+        }
+        VolumeRequest::Clones => Some(VolumeReply::Clones(
+            master.state()?.catalog.clones().clone(),
+        )),
+        VolumeRequest::Stats { session } => stats(master, session),
+        VolumeRequest::Report(report) => with_view(master, |view, state, now| {
+            let last = state.header.last_volume;
+            VolumeReply::Quotas(view.ledger.report(now, report, &state.catalog, last))
+        }),
+    }
+}
+
+/// Without a quota, `default` shows the whole cluster.
+fn stats<R: Runtime>(master: &MasterLeader<R>, session: SessionId) -> Option<VolumeReply> {
+    let cluster = master.cluster_stats()?;
+    with_view(master, |view, state, now| {
+        let volume = state.sessions.get(&session)?.volume;
+        let quota = state.catalog.get(volume)?.quota;
+        if state.catalog.get(volume)?.name == polyfs_master::volume::DEFAULT_NAME
+            && !quota.is_limited()
+        {
+            return Some(VolumeReply::ClusterStats(cluster));
+        }
+        let stats = VolumeStats {
+            quota,
+            usage: view.ledger.total(volume),
+            cluster_free: cluster.bytes_free,
+        };
+        view.ledger
+            .is_settled(now)
+            .then_some(VolumeReply::Stats(stats))
+    })?
+}
+
+async fn propose<R: Runtime>(master: &MasterLeader<R>, entry: VolumeEntry) -> Option<Changed> {
+    match master.propose_dated(&[Entry::Volume(entry)]).await? {
+        Reply::VolumeChanged(result) => Some(result),
+        _ => None,
+    }
+}
+
+async fn change<R: Runtime>(
+    master: &MasterLeader<R>,
+    id: VolumeId,
+    record: &VolumeRecord,
+    change: VolumeChange,
+) -> Option<Changed> {
+    let revision = record.revision;
+    propose(
+        master,
+        VolumeEntry::Change {
+            id,
+            revision,
+            change,
+        },
+    )
+    .await
+}
+
+async fn activate<R: Runtime>(
+    master: &MasterLeader<R>,
+    id: VolumeId,
+    record: &VolumeRecord,
+) -> Option<Changed> {
+    if master.state()?.catalog.clones().contains_key(&id) {
+        return Some(Err(VolumeError::Exists(record.name.clone())));
+    }
+    run(master, &mut Sweep::create(id, record.root)).await?;
+    change(master, id, record, VolumeChange::Activate).await
+}
+
+/// Continues a sweep until it ends or an operation fails.
+async fn run<R: Runtime>(master: &MasterLeader<R>, sweep: &mut Sweep) -> Option<()> {
+    while let Some(op) = sweep.operation() {
+        master.steering(|_, _| ())?;
+        let (reply, held) = master.router.volume_op(op).await?;
+        sweep.advance(&reply, held);
+    }
+    Some(())
+}
+
+/// Starts a task for each unfinished clone that has none.
+fn start_copiers<R: Runtime>(master: &Arc<MasterLeader<R>>) {
+    let new = with_view(master, |view, state, _| {
+        Vec::from_iter(
+            state
+                .catalog
+                .copying()
+                .filter(|(id, _)| view.copying.insert(*id)),
+        )
+    });
+    for (id, clone) in new.into_iter().flatten() {
+        let owned = Arc::clone(master);
+        master.context.runtime().spawn(async move {
+            super::clone_copier::run(&owned, id, clone.origin).await;
+            with_view(&owned, |view, _, _| view.copying.remove(&id));
+        });
+    }
+}
+
+/// Finishes interrupted creations, and purges removed volumes. Runs until the node stops.
+pub(super) async fn maintain<R: Runtime>(master: Arc<MasterLeader<R>>) {
+    let (mut expiry, mut purge) = (Expiry::default(), None);
+    let (mut has_cleaner, mut has_scheduler) = (false, false);
+    while !master.context.is_stopped() {
+        master.context.runtime().rest(CHECK_INTERVAL).await;
+        if master.steering(|_, _| ()).is_some() {
+            start_copiers(&master);
+            has_cleaner = has_cleaner || super::snapshot_cleanup::start_if_needed(&master);
+            has_scheduler = has_scheduler || super::snapshot_schedules::start_if_needed(&master);
+            maintain_once(&master, &mut expiry, &mut purge).await;
+        }
+    }
+}
+
+async fn maintain_once<R: Runtime>(
+    master: &MasterLeader<R>,
+    expiry: &mut Expiry,
+    purge: &mut Option<(BTreeSet<VolumeId>, Sweep)>,
+) -> Option<()> {
+    with_view(master, |view, state, _| {
+        view.hosts.retain(|id, _| state.sessions.contains_key(id))
+    })?;
+    let (state, now) = (master.state()?, master.context.runtime().now());
+    let mut due = BTreeSet::new();
+    for (id, record) in state.catalog.iter() {
+        let has_expired = expiry.is_due(now, id, record);
+        match record.phase {
+            Phase::Creating => drop(activate(master, id, record).await),
+            Phase::Removed { .. } if has_expired => {
+                drop(change(master, id, record, VolumeChange::Purge).await)
+            }
+            // Regions that have not entered the newest era would purge held snapshots too.
+            Phase::Purging if !state.snapshots.table(id).is_swept() => {}
+            // The master forgets a session once every region refuses it.
+            Phase::Purging if state.sessions.values().all(|it| it.volume != id) => {
+                due.insert(id);
+            }
+            Phase::Ready | Phase::Removed { .. } | Phase::Purging => {}
+        }
+    }
+    if due.is_empty() {
+        return None;
+    }
+    let is_unsealed = |id: &VolumeId| {
+        state
+            .catalog
+            .clones()
+            .get(id)
+            .is_some_and(|it| !it.is_copied)
+    };
+    if purge.is_none() && due.iter().any(is_unsealed) {
+        run(
+            master,
+            &mut Sweep::seal(state.catalog.import_seal(state.header.last_volume)),
+        )
+        .await?;
+    }
+    let (_, sweep) = purge.get_or_insert_with(|| (due.clone(), Sweep::purge(&due)));
+    run(master, sweep).await?;
+    for id in purge.take()?.0 {
+        change(master, id, state.catalog.get(id)?, VolumeChange::Forget).await;
+    }
+    Some(())
+}

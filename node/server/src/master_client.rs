@@ -1,0 +1,249 @@
+//! Finds the master on behalf of a node, and sends requests to it.
+
+use core::time::Duration;
+use std::sync::{Arc, OnceLock, Weak};
+
+use bytes::Bytes;
+use futures::channel::oneshot;
+use openraft_rt::AsyncRuntime as _;
+use openraft_rt::watch::WatchReceiver as _;
+use parking_lot::Mutex;
+use polyfs_master::controller::ReplicaTerms;
+use polyfs_net::conn::Answerer;
+use polyfs_net::notify::Bell;
+use polyfs_net::runtime::Runtime;
+use polyfs_net::wire::{Call, Members, Reply};
+use polyfs_schema::heartbeat::{Heard, Heartbeat};
+use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
+use polyfs_schema::limits::REQUEST_DEADLINE;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::time::Instant;
+
+use crate::context::Context;
+use crate::group::Group;
+use crate::groups::Groups;
+
+/// Redirects followed for one question to the master.
+pub(crate) const REDIRECTS_MAX: usize = 4;
+
+/// A node whose heartbeats were not taken in for this long takes what comes from the master for old news.
+const IN_TOUCH: Duration = Duration::from_secs(2);
+
+/// What a node knows of the master and from it.
+#[derive(Default)]
+pub(crate) struct Known(Mutex<Facts>, Bell);
+
+#[derive(Default)]
+struct Facts {
+    master: Option<NodeId>,
+    version: u64,
+    /// When the last heartbeat went out that the master took in.
+    taken: Option<Instant>,
+    is_removed: bool,
+}
+
+impl Known {
+    /// There is news for the master: the next heartbeat does not wait.
+    pub(crate) fn hurry(&self) {
+        self.1.ring();
+    }
+
+    /// Waits for [`Self::hurry`].
+    pub(crate) async fn hurried(&self) {
+        self.1.rung().await;
+    }
+
+    fn master(&self) -> Option<NodeId> {
+        self.0.lock().master
+    }
+
+    pub(crate) fn set_master(&self, master: Option<NodeId>) {
+        self.0.lock().master = master;
+    }
+
+    pub(crate) fn version(&self) -> u64 {
+        self.0.lock().version
+    }
+
+    pub(crate) fn raise_version(&self, version: u64) {
+        let mut known = self.0.lock();
+        known.version = known.version.max(version);
+    }
+
+    /// Whether the master has said that this node is none any more.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.0.lock().is_removed
+    }
+
+    pub(crate) fn note_orders(&self, heard: &Heard) {
+        self.0.lock().is_removed |= heard.is_removed;
+    }
+
+    pub(crate) fn note_taken(&self, now: Instant) {
+        self.0.lock().taken = Some(now);
+    }
+
+    pub(crate) fn in_touch(&self, now: Instant) -> bool {
+        let taken = self.0.lock().taken;
+        taken.is_some_and(|taken| now.since(taken) <= IN_TOUCH)
+    }
+}
+
+/// A node's client of the master.
+pub(crate) struct MasterClient<R: Runtime> {
+    context: Arc<Context<R>>,
+    groups: Arc<Groups<R>>,
+    contact: Known,
+    /// Weak, because the master service holds this client.
+    local: OnceLock<Weak<dyn LocalMaster>>,
+}
+
+impl<R: Runtime> MasterClient<R> {
+    pub(crate) fn new(context: &Arc<Context<R>>, groups: &Arc<Groups<R>>) -> Arc<Self> {
+        Arc::new(Self {
+            context: Arc::clone(context),
+            groups: Arc::clone(groups),
+            contact: Known::default(),
+            local: OnceLock::new(),
+        })
+    }
+
+    /// The state of the node's contact with the master.
+    pub(crate) fn contact(&self) -> &Known {
+        &self.contact
+    }
+
+    /// Registers the master service of this node.
+    pub(crate) fn set_local(&self, master: Weak<dyn LocalMaster>) {
+        self.local.get_or_init(|| master);
+    }
+
+    /// The master service of this node; `None` before it has started.
+    pub(crate) fn local(&self) -> Option<Arc<dyn LocalMaster>> {
+        self.local.get()?.upgrade()
+    }
+
+    /// Passes a request to the master service of this node; `answer` is called once.
+    pub(crate) fn ask_local(&self, request: MasterRequest, answer: Answerer) {
+        match self.local() {
+            Some(master) => master.handle_request(request, answer),
+            None => answer(Reply::NotMaster { leader: None }, Bytes::new()),
+        }
+    }
+
+    /// The node that leads group 0, as far as this one knows: by its own replica, else by what it was told last.
+    pub(crate) fn master_node(&self) -> Option<NodeId> {
+        // That it was master itself is old news when its replica does not say so.
+        let told = || {
+            self.contact()
+                .master()
+                .filter(|node| *node != self.context.identity().node)
+        };
+        self.groups.leader_of(GroupId::MASTER).or_else(told)
+    }
+
+    /// Some node that may know who the master is: a member of group 0 if any is known.
+    pub(crate) fn guess_master(&self) -> Option<NodeId> {
+        let me = self.context.identity().node;
+        let members = self.context.links().replicas_of(GroupId::MASTER);
+        let mut nodes: Vec<NodeId> = members.into_iter().map(|(_, node)| node).collect();
+        let drawn = self.context.runtime().random();
+        // Now and then anybody: all members known here may be gone.
+        if nodes.is_empty() || drawn.is_multiple_of(4) {
+            nodes = self.context.links().addresses().into_keys().collect();
+        }
+        nodes.retain(|node| *node != me);
+        let count = u64::try_from(nodes.len()).ok().filter(|count| *count > 0)?;
+        let pick = usize::try_from((drawn >> 8) % count).expect("below a usize");
+        Some(nodes[pick])
+    }
+
+    /// Asks another node; `None` when it does not answer in time.
+    pub(crate) async fn ask_node(&self, node: NodeId, call: Call) -> Option<Reply> {
+        let asked = async {
+            let conn = self.context.links().reach(node).await?;
+            let (reply, _) = conn.call(call, vec![]).await.ok()?;
+            Some(reply)
+        };
+        R::Async::timeout(self.context.links().deadline(REQUEST_DEADLINE), asked)
+            .await
+            .ok()?
+    }
+
+    /// Asks the master, wherever it is; `None` when it can't be found or does not answer in time.
+    pub(crate) async fn ask_master(&self, request: MasterRequest) -> Option<MasterReply> {
+        let me = self.context.identity().node;
+        let mut target = self.master_node();
+        for _ in 0..REDIRECTS_MAX {
+            let node = target.or_else(|| self.guess_master()).unwrap_or(me);
+            let reply = if node == me {
+                let (answered, wait) = oneshot::channel();
+                let answer = move |reply, _: Bytes| drop(answered.send(reply));
+                self.ask_local(request.clone(), Box::new(answer));
+                R::Async::timeout(self.context.links().deadline(REQUEST_DEADLINE), wait)
+                    .await
+                    .ok()?
+                    .ok()
+            } else {
+                self.ask_node(node, Call::Master(request.clone())).await
+            };
+            match reply? {
+                Reply::Master(reply) => return Some(reply),
+                Reply::NotMaster { leader } if leader.is_some() && leader != Some(node) => {
+                    self.contact().set_master(leader);
+                    target = leader;
+                }
+                _ => return None,
+            }
+        }
+        None
+    }
+
+    /// What is known here of the other nodes, and of who leads.
+    pub(crate) fn members(&self) -> Members {
+        let mut addresses = self.context.links().addresses();
+        let mine = self.context.address();
+        addresses
+            .entry(self.context.identity().node)
+            .or_insert(mine);
+        let leader = |group: &Group<R>| {
+            let replica = group.replica();
+            let leader = replica.metrics().borrow_watched().current_leader?;
+            if leader == replica.id().0 {
+                return Some(self.context.identity().node);
+            }
+            self.context
+                .links()
+                .node_of(replica.group(), ReplicaId(leader))
+        };
+        let groups = self.groups.all();
+        // A dead leader is named until there is another.
+        let is_led = |group: &Group<R>| match leader(group) {
+            None => false,
+            Some(node) if node == self.context.identity().node => {
+                group.replica().is_quiet() || group.replica().hears_majority()
+            }
+            Some(node) => self.context.links().reaches(node),
+        };
+        let unled = groups.iter().filter(|group| !is_led(group));
+        Members {
+            addresses,
+            master: self.master_node(),
+            unled: unled.map(|group| group.replica().group()).collect(),
+        }
+    }
+}
+
+/// The master service of this node, as seen by the components that the service itself depends on.
+pub(crate) trait LocalMaster: Send + Sync {
+    /// Serves a request, or names the leader; `answer` is called once.
+    fn handle_request(self: Arc<Self>, request: MasterRequest, answer: Answerer);
+
+    /// Handles a heartbeat; `None` if this node does not lead group 0.
+    fn handle_heartbeat(
+        &self,
+        heartbeat: Heartbeat,
+        terms: Option<ReplicaTerms>,
+        slow_uplink: Option<u64>,
+    ) -> Option<Heard>;
+}

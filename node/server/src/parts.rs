@@ -1,0 +1,290 @@
+//! Builds the components of a node, and starts their tasks.
+//!
+//! A component holds only components that were built before it. The two references that point the other way are weak: from the
+//! router to the node, and from the master client to the master service. So a node is dropped once its tasks have ended.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use polyfs_access::Access;
+use polyfs_access::shard::ShardClient;
+use polyfs_net::runtime::Runtime;
+use polyfs_net::sessions::Sessions;
+use polyfs_net::wire::Reply;
+use polyfs_raft::full::FullNodes;
+use polyfs_raft::store::Found;
+use polyfs_schema::ids::NodeId;
+use polyfs_store::wal::Watermark;
+
+use crate::context::Context;
+use crate::erasure::context::ErasureContext;
+use crate::error::NodeError;
+use crate::gateway::Gateway;
+use crate::group::GroupServices;
+use crate::groups::Groups;
+use crate::heartbeat::Heartbeats;
+use crate::level;
+use crate::master::Master;
+use crate::master::controller::ControllerDriver;
+use crate::master::leader::MasterLeader;
+use crate::master::session_ends::SessionEnds;
+use crate::master_client::MasterClient;
+use crate::node_metrics::NodeMetrics;
+use crate::peers::PeerStore;
+use crate::quotas::Quotas;
+use crate::replicas::checkpoints::Checkpointer;
+use crate::replicas::directives::Directives;
+use crate::replicas::disk_faults::DiskFaults;
+use crate::replicas::disk_monitor::DiskMonitor;
+use crate::replicas::lifecycle::{Lifecycle, Machines};
+use crate::replicas::log_compaction::LogCompactor;
+use crate::replicas::marks::ReplicaMarks;
+use crate::replicas::pulses::Pulses;
+use crate::replicas::replica_gc::ReplicaGc;
+use crate::replicas::scrub::Scrubber;
+use crate::replicas::shutdown;
+use crate::replicas::splits::Splits;
+use crate::replicas::startup::Startup;
+use crate::rollback::Monitor;
+use crate::router::Router;
+use crate::shard::ShardStore;
+use crate::shard::service::ShardService;
+use crate::shard_health::{SealExchange, ShardReporter};
+use crate::usage_reporter::UsageReporter;
+
+/// The components of a node.
+pub(crate) struct Parts<R: Runtime> {
+    pub(crate) context: Arc<Context<R>>,
+    pub(crate) groups: Arc<Groups<R>>,
+    pub(crate) peers: Arc<PeerStore<R>>,
+    pub(crate) master_client: Arc<MasterClient<R>>,
+    pub(crate) router: Router<R>,
+    pub(crate) sessions: Arc<Sessions>,
+    pub(crate) full_nodes: Arc<FullNodes>,
+    pub(crate) metrics: Arc<NodeMetrics>,
+    pub(crate) quotas: Arc<Quotas>,
+    pub(crate) marks: Arc<ReplicaMarks<R>>,
+    pub(crate) rollback: Arc<Monitor<R>>,
+    pub(crate) lifecycle: Arc<Lifecycle<R>>,
+    pub(crate) gc: Arc<ReplicaGc<R>>,
+    pub(crate) faults: Arc<DiskFaults<R>>,
+    pub(crate) splits: Arc<Splits<R>>,
+    pub(crate) directives: Arc<Directives<R>>,
+    pub(crate) shard_store: Arc<ShardStore<R>>,
+    pub(crate) seal_exchange: Arc<SealExchange>,
+    pub(crate) shard_reporter: Arc<ShardReporter<R>>,
+    pub(crate) shards: Arc<ShardService<R>>,
+    pub(crate) pulses: Arc<Pulses<R>>,
+    pub(crate) scrubber: Arc<Scrubber<R>>,
+    pub(crate) heartbeats: Arc<Heartbeats<R>>,
+    pub(crate) master: Arc<Master<R>>,
+}
+
+/// The inputs of [`Parts::new`].
+pub(crate) struct Resources<'a, R: Runtime> {
+    pub(crate) context: Arc<Context<R>>,
+    pub(crate) sessions: Arc<Sessions>,
+    pub(crate) full_nodes: Arc<FullNodes>,
+    pub(crate) machines: Machines,
+    /// What opening the store has found.
+    pub(crate) found: &'a Found,
+    pub(crate) watermark: Arc<Watermark<R::Dir>>,
+    /// The last batch that recovery found in the log.
+    pub(crate) recovered: u64,
+}
+
+impl<R: Runtime> Parts<R> {
+    /// Builds the components without starting a task. `access` must not keep the node alive.
+    pub(crate) fn new(resources: Resources<'_, R>, access: Access<R>) -> Self {
+        let Resources {
+            context,
+            sessions,
+            full_nodes,
+            machines,
+            found,
+            watermark,
+            recovered,
+        } = resources;
+        let (metrics, quotas, seal_exchange) = (Arc::default(), Arc::default(), Arc::default());
+        let groups = Groups::new(&context);
+        let peers = PeerStore::new(&context);
+        let master_client = MasterClient::new(&context, &groups);
+        let router = Router::with(&context, &groups, &master_client, ShardClient::new(access));
+        let services = GroupServices {
+            links: context.links().clone(),
+            sessions: Arc::clone(&sessions),
+            full_nodes: Arc::clone(&full_nodes),
+            quotas: Arc::clone(&quotas),
+            router: router.clone(),
+            metrics: Arc::clone(&metrics),
+        };
+        let marks = ReplicaMarks::new(&context, &groups, found);
+        let rollback = Arc::new(Monitor::new(&context, &groups, watermark, recovered));
+        let lifecycle = Lifecycle::new(&context, &groups, &marks, &rollback, machines, services);
+        let gc = ReplicaGc::new(&context, &groups, &master_client, &lifecycle);
+        let faults = DiskFaults::new(&context, &groups, &marks, &rollback, &gc);
+        let splits = Splits::new(
+            &context,
+            &groups,
+            &peers,
+            &master_client,
+            &marks,
+            &lifecycle,
+            &faults,
+        );
+        let directives = Directives::new(
+            &context,
+            &groups,
+            &peers,
+            &master_client,
+            &lifecycle,
+            &splits,
+        );
+        let shard_store = ShardStore::new(
+            context.runtime().clone(),
+            context.state().clone(),
+            context.log().clone(),
+        );
+        let shard_reporter = ShardReporter::new(&context, &groups, &master_client, &seal_exchange);
+        let leader = MasterLeader::new(&context, &groups, &master_client, &router, &sessions);
+        let controller = ControllerDriver::new(
+            &context,
+            &master_client,
+            &rollback,
+            &directives,
+            &shard_reporter,
+            &leader,
+        );
+        let ends = SessionEnds::new(&context, &groups, &master_client, &leader);
+        Self {
+            shards: ShardService::new(&context, &groups, &router, &shard_store),
+            pulses: Pulses::new(&context, &groups),
+            scrubber: Scrubber::new(&context, &groups, &marks, &shard_store, &seal_exchange),
+            heartbeats: Heartbeats::new(&context, &groups, &peers, &master_client, &marks),
+            master: Master::new(&context, &groups, &leader, &controller, &ends),
+            context,
+            groups,
+            peers,
+            master_client,
+            router,
+            sessions,
+            full_nodes,
+            metrics,
+            quotas,
+            marks,
+            rollback,
+            lifecycle,
+            gc,
+            faults,
+            splits,
+            directives,
+            shard_store,
+            seal_exchange,
+            shard_reporter,
+        }
+    }
+
+    /// Loads the node's records, and opens its replicas.
+    pub(crate) async fn open(&self, torn: bool, found: &Found) -> Result<(), NodeError> {
+        level::load(&self.context)?;
+        self.peers.load()?;
+        let startup = Startup::new(
+            &self.context,
+            &self.marks,
+            &self.rollback,
+            &self.lifecycle,
+            &self.gc,
+            &self.faults,
+        );
+        let opened = startup.open_store(torn, found).await;
+        // The next start must also know of a disk failure during this one.
+        if opened.is_err()
+            && let Some(end) = self.context.health().ended()
+        {
+            shutdown::halt(&self.context, &self.groups, &end).await;
+        }
+        opened
+    }
+
+    /// Starts the background tasks. Seeded simulations depend on this order.
+    pub(crate) fn spawn_tasks(&self) {
+        let Self {
+            context,
+            groups,
+            master_client,
+            router,
+            quotas,
+            marks,
+            seal_exchange,
+            ..
+        } = self;
+        let runtime = context.runtime();
+        self.master.spawn_tasks();
+        master_client.set_local(Arc::<Master<R>>::downgrade(&self.master));
+        context.spawn(Arc::clone(&self.heartbeats).run());
+        runtime.spawn(Checkpointer::new(context).run(LogCompactor::new(context, groups, marks)));
+        let disk_monitor = DiskMonitor::new(context, groups);
+        context.spawn(Arc::clone(&disk_monitor).watch_stalls());
+        context.spawn(disk_monitor.announce_full());
+        runtime.spawn(Arc::clone(&self.faults).run());
+        runtime.spawn(Arc::clone(&self.splits).run());
+        context.spawn(Arc::clone(&self.scrubber).run());
+        context.spawn(crate::erasure::scheduler::run(ErasureContext::new(
+            context,
+            groups,
+            router,
+            seal_exchange,
+        )));
+        context.spawn(crate::shard::collector::run(Arc::clone(&self.shards)));
+        context.spawn(Arc::clone(&self.pulses).run());
+        context.spawn(UsageReporter::new(context, groups, master_client, quotas).run());
+    }
+
+    /// A new gateway for the calls of tokens.
+    pub(crate) fn gateway(&self) -> Arc<Gateway<R>> {
+        Gateway::new(
+            &self.context,
+            &self.groups,
+            &self.master_client,
+            &self.sessions,
+            &self.metrics,
+            &self.shards,
+            &self.master,
+        )
+    }
+
+    /// Reports on the node's clock and disk, and on its links to the nodes in `probe`.
+    pub(crate) fn diagnose(&self, probe: Vec<NodeId>) -> BoxFuture<'static, Reply> {
+        Box::pin(crate::diagnosis::respond(
+            Arc::clone(&self.context),
+            Arc::clone(self.master.leader()),
+            probe,
+        ))
+    }
+
+    /// Another master service on the same components.
+    pub(crate) fn new_master(&self) -> Arc<Master<R>> {
+        let Self {
+            context,
+            groups,
+            master_client,
+            router,
+            sessions,
+            rollback,
+            directives,
+            shard_reporter,
+            ..
+        } = self;
+        let leader = MasterLeader::new(context, groups, master_client, router, sessions);
+        let controller = ControllerDriver::new(
+            context,
+            master_client,
+            rollback,
+            directives,
+            shard_reporter,
+            &leader,
+        );
+        let ends = SessionEnds::new(context, groups, master_client, &leader);
+        Master::new(context, groups, &leader, &controller, &ends)
+    }
+}

@@ -1,0 +1,74 @@
+//! Saves where nodes and replicas are, and passes that to the links.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use polyfs_net::runtime::Runtime;
+use polyfs_schema::node::Peers;
+use polyfs_schema::stored::Stored;
+use polyfs_store::state::StoreError;
+
+use crate::context::Context;
+use crate::error::NodeError;
+
+/// The name of the record that keeps what is known of the others.
+pub(crate) const PEERS: &str = "peers";
+
+/// The addresses of nodes and the locations of replicas, as last saved.
+pub(crate) struct PeerStore<R: Runtime> {
+    context: Arc<Context<R>>,
+    known: Mutex<Peers>,
+}
+
+impl<R: Runtime> PeerStore<R> {
+    pub(crate) fn new(context: &Arc<Context<R>>) -> Arc<Self> {
+        Arc::new(Self {
+            context: Arc::clone(context),
+            known: Mutex::default(),
+        })
+    }
+
+    /// What it knows of the others.
+    pub(crate) fn get(&self) -> Peers {
+        self.known.lock().clone()
+    }
+
+    /// Takes note of where nodes and replicas are; durable with the next checkpoint.
+    pub(crate) async fn learn(&self, news: &Peers) -> Result<(), NodeError> {
+        {
+            let mut peers = self.known.lock();
+            let before = peers.clone();
+            peers.addresses.extend(news.addresses.clone());
+            peers
+                .replicas
+                .extend(news.replicas.iter().map(|(at, node)| (*at, *node)));
+            self.update_links(&peers);
+            if *peers == before {
+                return Ok(());
+            }
+        }
+        // As they are when it is their turn: an older list must not come last.
+        let latest = |_| Ok(self.known.lock().to_stored());
+        self.context.state().update_node(PEERS, latest).await?;
+        Ok(())
+    }
+
+    pub(crate) fn load(&self) -> Result<(), NodeError> {
+        let Some(bytes) = self.context.state().get_node(PEERS)? else {
+            return Ok(());
+        };
+        let peers = Stored::from_stored(&bytes).map_err(StoreError::from)?;
+        self.update_links(&peers);
+        *self.known.lock() = peers;
+        Ok(())
+    }
+
+    fn update_links(&self, peers: &Peers) {
+        for (node, address) in &peers.addresses {
+            self.context.links().set_address(*node, address);
+        }
+        for ((group, replica), node) in &peers.replicas {
+            self.context.links().set_replica(*group, *replica, *node);
+        }
+    }
+}

@@ -1,0 +1,281 @@
+//! What the master tells a node to do with its replicas.
+//!
+//! Owns the carrying out of directives, each idempotent and one at a time for a group, and the end of a replica.
+//! Deliberately decides nothing: one that no longer fits is ignored, and comes again while it is needed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::ChangeMembers;
+use openraft_rt::AsyncRuntime as _;
+use openraft_rt::watch::WatchReceiver as _;
+use polyfs_master::controller::Directive;
+use polyfs_net::links::Links;
+use polyfs_net::runtime::Runtime;
+use polyfs_raft::replica::Replica;
+use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
+use polyfs_schema::limits::{BULK_BYTES_MIN, RAFT_HEARTBEAT};
+use polyfs_schema::node::Peers;
+use polyfs_schema::planted;
+
+use crate::context::Context;
+use crate::error::NodeError;
+use crate::groups::{Groups, leader_report};
+use crate::master_client::MasterClient;
+use crate::peers::PeerStore;
+use crate::replicas::lifecycle::Lifecycle;
+use crate::replicas::splits::Splits;
+
+/// How often it is looked whether a log has been shortened, and how long at most.
+const SHORTEN_LOOK: Duration = Duration::from_millis(20);
+const SHORTEN_LOOKS: u32 = 100;
+
+/// The group a directive is about.
+const fn group_of(directive: &Directive) -> GroupId {
+    match directive {
+        Directive::CreateReplica { group, .. }
+        | Directive::DestroyReplica { group, .. }
+        | Directive::AddLearner { group, .. }
+        | Directive::ChangeVoters { group, .. }
+        | Directive::RemoveLearner { group, .. }
+        | Directive::TransferLeader { group, .. }
+        | Directive::Split { group, .. }
+        | Directive::CreateUnborn { group, .. } => *group,
+    }
+}
+
+/// A leader that has handed over answers nothing any more, and the master hears of a death a second or two later than the
+/// leader: just when that node seems to lead too little.
+async fn hand_over<R: Runtime>(links: &Links<R>, leader: &Replica<R>, to: ReplicaId) {
+    if leader.misses(to).await && !planted!("dead_heir") {
+        tracing::info!(group = %leader.group(), %to, "leadership transfer skipped: the target is unreachable");
+        return;
+    }
+    if is_backlogged(links, leader, to).await {
+        tracing::info!(group = %leader.group(), %to, "leadership transfer postponed: the link to the target is backlogged");
+        return;
+    }
+    // The word may be late. A learner never campaigns, and where this is the only voter nobody would.
+    if !leader.is_settled_voter(to) && !planted!("learner_heir") {
+        return;
+    }
+    // It comes again while it is needed.
+    let _ = leader.raft().trigger().transfer_leader(to.0).await;
+}
+
+/// Whether the data queued for a replica's node takes longer than a heartbeat to send. A transfer request would overtake
+/// the entries that its target needs, and the group would have no leader until an election.
+async fn is_backlogged<R: Runtime>(links: &Links<R>, leader: &Replica<R>, to: ReplicaId) -> bool {
+    let stats = || links.stats(links.node_of(leader.group(), to)?);
+    let Some(before) = stats().filter(|link| link.queued >= BULK_BYTES_MIN) else {
+        return false;
+    };
+    R::Async::sleep(RAFT_HEARTBEAT).await;
+    stats()
+        .is_none_or(|link| link.queued as u64 > link.transferred.saturating_sub(before.transferred))
+}
+
+/// Executes the master's directives.
+pub(crate) struct Directives<R: Runtime> {
+    context: Arc<Context<R>>,
+    groups: Arc<Groups<R>>,
+    peers: Arc<PeerStore<R>>,
+    master_client: Arc<MasterClient<R>>,
+    lifecycle: Arc<Lifecycle<R>>,
+    splits: Arc<Splits<R>>,
+}
+
+impl<R: Runtime> Directives<R> {
+    pub(crate) fn new(
+        context: &Arc<Context<R>>,
+        groups: &Arc<Groups<R>>,
+        peers: &Arc<PeerStore<R>>,
+        master_client: &Arc<MasterClient<R>>,
+        lifecycle: &Arc<Lifecycle<R>>,
+        splits: &Arc<Splits<R>>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            context: Arc::clone(context),
+            groups: Arc::clone(groups),
+            peers: Arc::clone(peers),
+            master_client: Arc::clone(master_client),
+            lifecycle: Arc::clone(lifecycle),
+            splits: Arc::clone(splits),
+        })
+    }
+
+    /// Carries out what the master says, if it is news: a node that stood still finds what was said to it before, and not
+    /// all of that is harmless by now. What is still wanted comes again.
+    pub(crate) fn receive(self: &Arc<Self>, directives: Vec<Directive>) {
+        let now = self.context.runtime().now().mono;
+        if self.master_client.contact().in_touch(now) {
+            self.start(directives);
+        } else {
+            tracing::info!(?directives, "ignoring a possibly stale directive");
+        }
+    }
+
+    /// Begins to carry out directives. A group that is still busy with an earlier one ignores the new one.
+    pub(crate) fn start(self: &Arc<Self>, directives: Vec<Directive>) {
+        for directive in directives {
+            let group = group_of(&directive);
+            if !self.groups.reserve(group) {
+                continue;
+            }
+            let node = Arc::clone(self);
+            self.context.runtime().spawn(async move {
+                tracing::info!(?directive, "executing directive");
+                if let Err(error) = node.execute(directive).await {
+                    tracing::warn!(%group, %error, "directive failed");
+                }
+                node.groups.release(group);
+            });
+        }
+    }
+
+    async fn execute(&self, directive: Directive) -> Result<(), NodeError> {
+        if let Some(replica) = self.groups.replica(group_of(&directive)) {
+            replica.rouse().await;
+        }
+        match directive {
+            Directive::CreateReplica { group, replica } => {
+                self.lifecycle.create_blank(group, replica).await
+            }
+            Directive::DestroyReplica { group, replica } => {
+                self.lifecycle.destroy_replica(group, replica).await
+            }
+            Directive::AddLearner {
+                group,
+                replica,
+                node,
+            } => self.add_learner(group, replica, node).await,
+            Directive::ChangeVoters {
+                group,
+                from,
+                voters,
+            } => {
+                self.change_voters(group, &from, &voters).await;
+                Ok(())
+            }
+            Directive::RemoveLearner { group, replica } => {
+                if let Some(leader) = self.groups.replica(group) {
+                    let gone = BTreeSet::from([replica.0]);
+                    let change = ChangeMembers::RemoveNodes(gone);
+                    let changed = leader.raft().change_membership(change, false).await;
+                    // It comes again while it is needed.
+                    drop(
+                        changed.inspect_err(
+                            |error| tracing::info!(%group, %error, "directive deferred"),
+                        ),
+                    );
+                }
+                Ok(())
+            }
+            Directive::Split {
+                group,
+                epoch,
+                by,
+                births,
+            } => {
+                self.splits.split(group, epoch, by, births).await;
+                Ok(())
+            }
+            Directive::CreateUnborn {
+                group,
+                replica,
+                region,
+            } => {
+                self.splits
+                    .create_missed_child(group, replica, region)
+                    .await
+            }
+            Directive::TransferLeader { group, to } => {
+                if let Some(leader) = self.groups.replica(group) {
+                    hand_over(self.context.links(), &leader, to).await;
+                }
+                Ok(())
+            }
+        }
+    }
+
+    async fn add_learner(
+        &self,
+        group: GroupId,
+        replica: ReplicaId,
+        node: NodeId,
+    ) -> Result<(), NodeError> {
+        let Some(leader) = self.groups.replica(group) else {
+            return Ok(());
+        };
+        let replicas = BTreeMap::from([((group, replica), node)]);
+        self.peers
+            .learn(&Peers {
+                replicas,
+                ..Peers::default()
+            })
+            .await?;
+        if !self.purge_first_entries(&leader).await? {
+            return Ok(());
+        }
+        let added = leader.raft().add_learner(replica.0, (), false).await;
+        // It comes again while it is needed.
+        drop(added.inspect_err(|error| tracing::info!(%group, %error, "directive deferred")));
+        Ok(())
+    }
+
+    /// What a founding wrote is in no log: a blank replica must begin with a snapshot, so the log's first entries go
+    /// before one is added. Whether they are gone.
+    async fn purge_first_entries(&self, leader: &Replica<R>) -> Result<bool, NodeError> {
+        let is_purged = || {
+            let metrics = leader.metrics();
+            metrics.borrow_watched().purged.is_some()
+        };
+        if is_purged() || planted!("blank_replica_fed_by_log") {
+            return Ok(true);
+        }
+        self.context.checkpoint().await?;
+        let applied = leader.metrics().borrow_watched().last_applied;
+        let Some(applied) = applied.map(|id| id.index()) else {
+            return Ok(false);
+        };
+        // A replica that is stopping needs no shorter log.
+        let _ = leader.raft().trigger().snapshot().await;
+        for _ in 0..SHORTEN_LOOKS {
+            if is_purged() {
+                return Ok(true);
+            }
+            let snapshot = leader.metrics().borrow_watched().snapshot;
+            if let Some(snapshot) = snapshot {
+                let upto = snapshot.index().min(applied);
+                let _ = leader.raft().trigger().purge_log(upto).await;
+            }
+            self.context.runtime().sleep(SHORTEN_LOOK).await;
+        }
+        Ok(is_purged())
+    }
+
+    /// One joint change, if it still fits; a joint change left behind is finished.
+    async fn change_voters(
+        &self,
+        group: GroupId,
+        from: &BTreeSet<ReplicaId>,
+        voters: &BTreeSet<ReplicaId>,
+    ) {
+        let Some(leader) = self.groups.replica(group) else {
+            return;
+        };
+        if !leader_report(&leader).is_some_and(|report| report.may_change(from, voters)) {
+            return;
+        }
+        let goal: BTreeSet<u64> = voters.iter().map(|replica| replica.0).collect();
+        // The master's news are seconds old, and a change that can't be finished stops the group.
+        if 2 * goal.intersection(&leader.answering()).count() <= goal.len() {
+            return;
+        }
+        let changed = leader.raft().change_membership(goal, false).await;
+        if let Err(error) = changed {
+            tracing::info!(%group, %error, "membership change is not complete");
+        }
+    }
+}

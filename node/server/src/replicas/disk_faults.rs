@@ -1,0 +1,292 @@
+//! What a node does about a disk that lies or fails (P1, P10).
+//!
+//! Owns the answers: a damaged replica is retired, durably and for good, its bytes kept, while everything else goes on;
+//! where nobody else could serve the node ends instead, as it does after a failed sync. What was verified after one is
+//! suspect: it serves, and leaves the votes to others for a while. Deliberately rebuilds nothing: a retired or suspect
+//! replica is replaced by another id, on the master's word.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft_rt::watch::WatchReceiver as _;
+use polyfs_net::replica::{Membership, ReplicaRecord};
+use polyfs_net::runtime::Runtime;
+use polyfs_raft::health::{Damage, NodeEnd};
+use polyfs_raft::log::GroupLog;
+use polyfs_raft::replica::{OpenError, Replica};
+use polyfs_raft::store::Found;
+use polyfs_schema::ids::{GroupId, ReplicaId};
+use polyfs_schema::planted;
+use polyfs_store::disk::DiskError;
+
+use crate::context::Context;
+use crate::error::NodeError;
+use crate::groups::Groups;
+use crate::replicas::marks::ReplicaMarks;
+use crate::replicas::replica_gc::ReplicaGc;
+use crate::replicas::shutdown;
+use crate::rollback::{Monitor, quarantine};
+
+/// A mark that found no room is written again after this.
+const FULL_PAUSE: Duration = Duration::from_millis(500);
+
+/// Whether a group can decide nothing without this replica: in one of its memberships, or in a half of a change from one
+/// to the next, it votes alone.
+fn needs(memberships: &[Membership], id: ReplicaId) -> bool {
+    let mut halves = memberships.iter().flat_map(Membership::get_joint_config);
+    halves.any(|voters| voters.iter().eq([&id.0]))
+}
+
+/// Responds to the disk faults that replicas report.
+pub(crate) struct DiskFaults<R: Runtime> {
+    context: Arc<Context<R>>,
+    groups: Arc<Groups<R>>,
+    marks: Arc<ReplicaMarks<R>>,
+    rollback: Arc<Monitor<R>>,
+    gc: Arc<ReplicaGc<R>>,
+}
+
+impl<R: Runtime> DiskFaults<R> {
+    pub(crate) fn new(
+        context: &Arc<Context<R>>,
+        groups: &Arc<Groups<R>>,
+        marks: &Arc<ReplicaMarks<R>>,
+        rollback: &Arc<Monitor<R>>,
+        gc: &Arc<ReplicaGc<R>>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            context: Arc::clone(context),
+            groups: Arc::clone(groups),
+            marks: Arc::clone(marks),
+            rollback: Arc::clone(rollback),
+            gc: Arc::clone(gc),
+        })
+    }
+
+    /// Retires what this start found damaged; an error where nobody else could serve.
+    pub(super) async fn retire_found(&self, found: &Found) -> Result<(), NodeError> {
+        for (group, record) in self.context.state().records()? {
+            if self.marks.is_retired(group, record.replica) {
+                continue;
+            }
+            let what = found.logs.get(&group);
+            let mut lineages = record.holding().lineages();
+            let Some(what) = what.or_else(|| lineages.find_map(|of| found.lineages.get(&of)))
+            else {
+                continue;
+            };
+            self.retire_unopened(group, &record, what).await?;
+        }
+        Ok(())
+    }
+
+    /// Retires a replica before it is in use; an error where nobody else could serve.
+    async fn retire_unopened(
+        &self,
+        group: GroupId,
+        record: &ReplicaRecord,
+        what: &str,
+    ) -> Result<(), NodeError> {
+        let memberships = self.possible_memberships(group, record).await;
+        let nobody = memberships.iter().all(|one| one.voter_ids().count() == 0);
+        if nobody || needs(&memberships, record.replica) {
+            let what = what.to_owned();
+            return Err(NodeEnd::OnlyVoter { group, what }.into());
+        }
+        self.marks.retire(group, record.replica, what).await
+    }
+
+    /// The memberships of a group that may be in force. The applied state may be older than its log.
+    async fn possible_memberships(
+        &self,
+        group: GroupId,
+        record: &ReplicaRecord,
+    ) -> Vec<Membership> {
+        let log = GroupLog::new(self.context.log().clone(), group);
+        match log.in_force(&record.membership).await {
+            Ok(memberships) if !planted!("old_state_says_who_votes") => memberships,
+            Ok(_) => vec![record.membership.membership().clone()],
+            Err(error) => {
+                tracing::warn!(%group, %error, "the log has no membership entry; using the stored membership");
+                vec![record.membership.membership().clone()]
+            }
+        }
+    }
+
+    /// A replica does not open. Where that is for damage which was met only now, it is retired like others, and the node
+    /// goes on without it.
+    pub(super) async fn on_open_failure(
+        &self,
+        group: GroupId,
+        error: OpenError,
+    ) -> Result<(), NodeError> {
+        let damage = self.context.health().take_damage_of(group);
+        let state = self.context.state();
+        // Some of its log may have been applied before.
+        let (Some(what), Some(record)) = (damage, state.record(group)?) else {
+            return Err(error.into());
+        };
+        if planted!("damaged_replica_prevents_start") {
+            return Err(error.into());
+        }
+        self.retire_unopened(group, &record, &what).await?;
+        state.keep_as_is(group, &record);
+        self.gc.schedule(group, record);
+        Ok(())
+    }
+
+    /// Waits for what groups report of the disk, and acts on it.
+    pub(crate) async fn run(self: Arc<Self>) {
+        while !self.context.is_stopped() {
+            if self
+                .context
+                .until_stopped(self.context.health().news())
+                .await
+                .is_none()
+            {
+                return;
+            }
+            for ((group, id), reason) in self.context.health().take_diverged() {
+                self.context.runtime().spawn(quarantine::set_aside(
+                    Arc::clone(&self.rollback),
+                    group,
+                    id,
+                    reason,
+                ));
+            }
+            for damage in self.context.health().take_damage() {
+                self.on_damage(damage).await;
+            }
+            for (group, what) in self.context.health().take_flaws() {
+                self.on_snapshot_damage(group, what).await;
+            }
+            if let Some(end) = self.context.health().ended() {
+                return shutdown::halt(&self.context, &self.groups, &end).await;
+            }
+        }
+    }
+
+    /// A leader has met damage in its snapshot. It is suspect, as after a scrub: the master moves leadership, and then replaces it.
+    async fn on_snapshot_damage(&self, group: GroupId, what: String) {
+        let held = self.groups.replica(group).map(|held| held.id());
+        let Some(replica) = held.filter(|id| !self.marks.is_suspect(group, *id)) else {
+            return;
+        };
+        tracing::warn!(%group, %replica, what, "found damage while sending a snapshot; this replica will be replaced from its peers");
+        if let Err(error) = self.marks.mark_suspect((group, replica), what).await {
+            tracing::warn!(%group, %error, "cannot record that the replica is suspect");
+        }
+    }
+
+    /// A replica has met damage: it goes, unless nobody else could serve.
+    async fn on_damage(self: &Arc<Self>, damage: Damage) {
+        let Damage {
+            group,
+            told_of,
+            what,
+        } = damage;
+        let Some(ailing) = self.groups.group(group) else {
+            return;
+        };
+        let replica = ailing.replica();
+        if told_of.is_some_and(|id| id != replica.id()) {
+            // Another has taken its place meanwhile.
+            return;
+        }
+        // Where somebody else leads it is not alone, whatever is left of its log says.
+        let takes_itself_for_alone = planted!("broken_takes_itself_for_alone");
+        if told_of.is_none() || takes_itself_for_alone {
+            let applied = replica.state().record().membership.membership().clone();
+            let metrics = replica.metrics();
+            let newest = metrics
+                .borrow_watched()
+                .membership_config
+                .membership()
+                .clone();
+            let memberships = [applied, newest];
+            let nobody = memberships.iter().all(|one| one.voter_ids().count() == 0);
+            if needs(&memberships, replica.id()) || (nobody && takes_itself_for_alone) {
+                return self
+                    .context
+                    .health()
+                    .end(NodeEnd::OnlyVoter { group, what });
+            }
+        }
+        // Silent first: the mark may take long on such a disk.
+        replica.fall_silent();
+        if planted!("ailing_leaves_early") {
+            self.groups.lock().remove(&group);
+        }
+        ailing.stop();
+        replica.state().end();
+        replica.close().await;
+        replica.drop_staged().await;
+        self.remove_retired(replica, &what);
+        match self.marks.retire(group, replica.id(), &what).await {
+            Ok(()) => {}
+            Err(NodeError::Disk(DiskError::Full)) => {
+                self.context
+                    .runtime()
+                    .spawn(Arc::clone(self).retry_write_retired());
+            }
+            Err(error) => self
+                .context
+                .health()
+                .end(NodeEnd::Poisoned(error.to_string())),
+        }
+    }
+
+    /// Only one that has ended leaves its place to another, and only when it is known that its id never comes back (P1).
+    fn remove_retired(&self, ended: &Replica<R>, what: &str) {
+        let (group, id) = (ended.group(), ended.id());
+        self.marks.add_retired([((group, id), what.into())]);
+        let mut groups = self.groups.lock();
+        let held = groups.get(&group).map(|held| held.replica().id());
+        // Else it was destroyed meanwhile, and what is here of the group is another's.
+        if held == Some(id) {
+            let record = ended.state().record();
+            self.context.state().keep_as_is(group, &record);
+            self.context.log().give_up(group);
+            groups.remove(&group);
+            self.gc.schedule(group, record);
+        }
+    }
+
+    /// A full disk is no failed one. Until the mark is written the replica is silent in this process; the next finds out
+    /// again what this one did.
+    async fn retry_write_retired(self: Arc<Self>) {
+        while !self.context.is_stopped() {
+            self.context.runtime().sleep(FULL_PAUSE).await;
+            match self.marks.write_retired().await {
+                Ok(()) => return,
+                Err(NodeError::Disk(DiskError::Full)) => {}
+                Err(error) => {
+                    return self
+                        .context
+                        .health()
+                        .end(NodeEnd::Poisoned(error.to_string()));
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    /// While a change is under way a majority of both halves decides.
+    #[test]
+    fn a_group_needs_who_votes_alone_in_a_half_of_a_change() {
+        let all = || BTreeSet::from([1, 2, 3]);
+        let growing = Membership::new_with_defaults(vec![BTreeSet::from([1]), all()], []);
+        let grown = Membership::new_with_defaults(vec![all()], []);
+        let both = [growing, grown];
+        assert!(needs(&both[..1], ReplicaId(1)));
+        assert!(!needs(&both[..1], ReplicaId(2)));
+        assert!(needs(&both, ReplicaId(1)));
+        assert!(!needs(&both[1..], ReplicaId(1)));
+    }
+}

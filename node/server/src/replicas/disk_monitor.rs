@@ -1,0 +1,82 @@
+//! Detects a stalled or full disk, and makes the groups and the peers respond to it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use polyfs_net::log_event::LogEvent;
+use polyfs_net::runtime::Runtime;
+use polyfs_net::wire::Message;
+use polyfs_raft::health::NodeEnd;
+use polyfs_schema::ids::{GroupId, ReplicaId};
+use polyfs_schema::limits::RAFT_HEARTBEAT;
+use polyfs_schema::planted;
+
+use crate::context::Context;
+use crate::groups::Groups;
+
+/// Watches a node's disk.
+pub(crate) struct DiskMonitor<R: Runtime> {
+    context: Arc<Context<R>>,
+    groups: Arc<Groups<R>>,
+}
+
+impl<R: Runtime> DiskMonitor<R> {
+    pub(crate) fn new(context: &Arc<Context<R>>, groups: &Arc<Groups<R>>) -> Arc<Self> {
+        Arc::new(Self {
+            context: Arc::clone(context),
+            groups: Arc::clone(groups),
+        })
+    }
+
+    /// P2: openraft's heartbeats need no disk, so a stalled one must be noticed here.
+    pub(crate) async fn watch_stalls(self: Arc<Self>) {
+        let mut silent = BTreeSet::new();
+        while !self.context.is_stopped() {
+            self.context.runtime().rest(RAFT_HEARTBEAT).await;
+            if let Err(error) = self.context.state().look_at_space().await {
+                tracing::info!(%error, "cannot read the disk's free space");
+            }
+            if let Some(why) = self.context.state().poisoned() {
+                self.context.health().end(NodeEnd::Poisoned(why));
+            }
+            self.update_heartbeats(&mut silent);
+        }
+    }
+
+    /// P10: the leaders of this node's groups take no more payloads then.
+    pub(crate) async fn announce_full(self: Arc<Self>) {
+        while !self.context.is_stopped() {
+            self.context.runtime().rest(RAFT_HEARTBEAT).await;
+            if self.context.state().reserve_only() {
+                self.context.links().tell_all(&Message::Full);
+            }
+        }
+    }
+
+    /// Heartbeats of groups that the disk keeps from going on stop, and begin again afterwards.
+    fn update_heartbeats(&self, silent: &mut BTreeSet<(GroupId, ReplicaId)>) {
+        let failed = self.context.failure().is_some();
+        if silent.is_empty() && !failed && !self.context.log().anything_stands_still() {
+            return;
+        }
+        for group in self.groups.all() {
+            let replica = group.replica();
+            let who = (replica.group(), replica.id());
+            let well = !failed && !self.context.log().stands_still(who.0);
+            let beat = well || planted!("heartbeats_without_disk");
+            let changed = if beat {
+                silent.remove(&who)
+            } else {
+                silent.insert(who)
+            };
+            if changed {
+                if beat {
+                    tracing::warn!(group = %who.0, "disk recovered; resuming heartbeats");
+                } else {
+                    tracing::warn!(name: LogEvent::DiskStalled.name(), group = %who.0, "disk stalled; suspending heartbeats");
+                }
+                replica.beat(beat);
+            }
+        }
+    }
+}

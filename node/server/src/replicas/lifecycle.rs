@@ -1,0 +1,266 @@
+//! Creates, starts and destroys replicas. The ID of a destroyed replica is never used again (P1).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use polyfs_net::replica::ReplicaRecord;
+use polyfs_net::runtime::Runtime;
+use polyfs_raft::replica::Replica;
+use polyfs_raft::state::{Gone, Machine, gone};
+use polyfs_raft::store::Found;
+use polyfs_schema::ids::{GroupId, Lineage, ReplicaId};
+use polyfs_schema::kv::{Kv, KvError};
+use polyfs_schema::limits::RAFT_HEARTBEAT;
+use polyfs_schema::planted;
+use polyfs_schema::stored::Stored as _;
+use polyfs_store::wal::Record;
+
+use crate::context::Context;
+use crate::error::NodeError;
+use crate::group::{Group, GroupServices};
+use crate::groups::Groups;
+use crate::replicas::marks::ReplicaMarks;
+use crate::rollback::{Monitor, quarantine};
+
+/// Says what the entries of a group do.
+pub type Machines = Arc<dyn Fn(GroupId) -> Arc<dyn Machine> + Send + Sync>;
+
+/// Creates and destroys the replicas of a node.
+pub(crate) struct Lifecycle<R: Runtime> {
+    context: Arc<Context<R>>,
+    groups: Arc<Groups<R>>,
+    marks: Arc<ReplicaMarks<R>>,
+    rollback: Arc<Monitor<R>>,
+    machines: Machines,
+    services: GroupServices<R>,
+}
+
+impl<R: Runtime> Lifecycle<R> {
+    pub(crate) fn new(
+        context: &Arc<Context<R>>,
+        groups: &Arc<Groups<R>>,
+        marks: &Arc<ReplicaMarks<R>>,
+        rollback: &Arc<Monitor<R>>,
+        machines: Machines,
+        services: GroupServices<R>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            context: Arc::clone(context),
+            groups: Arc::clone(groups),
+            marks: Arc::clone(marks),
+            rollback: Arc::clone(rollback),
+            machines,
+            services,
+        })
+    }
+
+    /// The state machine of a group.
+    pub(super) fn machine(&self, group: GroupId) -> Arc<dyn Machine> {
+        (self.machines)(group)
+    }
+
+    /// Starts the group of an open replica, and adds it to the table.
+    pub(super) fn start_group(&self, replica: Replica<R>, machine: Arc<dyn Machine>) {
+        let id = replica.group();
+        let group = Group::start(
+            self.context.runtime(),
+            replica,
+            machine,
+            self.services.clone(),
+        );
+        let mut table = self.groups.lock();
+        if self.context.is_stopped() {
+            // The shutdown has emptied the table, so nothing else would close this replica.
+            group.stop();
+            self.context
+                .runtime()
+                .spawn(async move { group.replica().close().await });
+        } else {
+            table.insert(id, group);
+        }
+    }
+
+    /// Makes a replica here (P1: a founding, a split or the master's directive; never a Raft message). `fill` sets its
+    /// first state; every replica of a founding gets the same. Durable when this returns.
+    pub(crate) async fn create_replica(
+        &self,
+        group: GroupId,
+        id: ReplicaId,
+        fill: impl FnOnce(&mut dyn Kv) -> Result<(), KvError> + Send,
+    ) -> Result<Replica<R>, NodeError> {
+        if self.groups.replica(group).is_some() {
+            return Err(NodeError::Exists(group));
+        }
+        self.marks.prepare_to_create(group, id).await?;
+        let ground = self.context.replica_context();
+        let record = ReplicaRecord::blank(id, Lineage(self.context.runtime().random()));
+        ground.state.create(group, &record, fill).await?;
+        let bytes: Bytes = record.replica.to_stored().into();
+        ground
+            .log
+            .push_durably(Record::Create { group, bytes })
+            .await?;
+        ground.state.checkpoint(&ground.log).await?;
+        let machine = self.machine(group);
+        let replica = Replica::open(ground, group, record, Arc::clone(&machine), true).await?;
+        self.start_group(replica.clone(), machine);
+        Ok(replica)
+    }
+
+    /// A replica that waits for its leader, unless it was destroyed here before (P1): the directive may be late.
+    pub(super) async fn create_blank(
+        self: &Arc<Self>,
+        group: GroupId,
+        replica: ReplicaId,
+    ) -> Result<(), NodeError> {
+        if self.was_destroyed(group, replica)? && !planted!("destroyed_replica_created_again") {
+            return Ok(());
+        }
+        self.replace_suspect(group, replica).await?;
+        if self.groups.replica(group).is_some()
+            || self.context.state().pending_children().has(group)
+        {
+            return Ok(());
+        }
+        self.create_replica(group, replica, |_| Ok(())).await?;
+        Ok(())
+    }
+
+    /// P10: a suspect replica ends when another is to take its place here.
+    async fn replace_suspect(
+        self: &Arc<Self>,
+        group: GroupId,
+        to: ReplicaId,
+    ) -> Result<(), NodeError> {
+        let Some(held) = self.groups.replica(group).map(|held| held.id()) else {
+            return Ok(());
+        };
+        if held >= to || !self.marks.is_suspect(group, held) {
+            return Ok(());
+        }
+        self.destroy_replica(group, held).await?;
+        self.marks.clear_suspect(group, held).await
+    }
+
+    /// Ends a replica for good: its state and log go, its id never comes back (P1). Whatever a crash leaves is cleared
+    /// away at the next start.
+    pub(crate) async fn destroy_replica(
+        self: &Arc<Self>,
+        group: GroupId,
+        replica: ReplicaId,
+    ) -> Result<(), NodeError> {
+        let held = {
+            let mut groups = self.groups.lock();
+            match groups.get(&group) {
+                Some(held) if held.replica().id() == replica => groups.remove(&group),
+                Some(_) | None => None,
+            }
+        };
+        let Some(held) = held else { return Ok(()) };
+        held.stop();
+        // A leader may still be feeding it: what consensus has taken in it answers first, or it logs errors.
+        held.replica().fall_silent();
+        self.context.runtime().sleep(RAFT_HEARTBEAT).await;
+        held.replica().state().end();
+        held.replica().close().await;
+        held.replica().drop_staged().await;
+        quarantine::keep_if_unverified(&self.rollback, held.replica()).await?;
+        self.erase(group, &held.replica().state().record()).await
+    }
+
+    /// Deletes state and log of a replica that has ended.
+    pub(super) async fn erase(
+        self: &Arc<Self>,
+        group: GroupId,
+        ended: &ReplicaRecord,
+    ) -> Result<(), NodeError> {
+        let ground = self.context.replica_context();
+        let (replica, holding) = (ended.replica, ended.holding());
+        let note = |gone: &mut Gone| {
+            gone.replicas.insert(group, replica);
+            gone.lineages.extend(holding.lineages());
+        };
+        ground
+            .state
+            .remove(group, Gone::NAME, gone::changed(note))
+            .await?;
+        // The state first: a state without its log would have forgotten its vote.
+        // Nobody takes up again what was given up here.
+        let wanted = || !self.context.is_stopped();
+        ground.state.checkpoint_in_time(&ground.log, wanted).await?;
+        ground.log.forget_group_durably(group).await?;
+        for lineage in holding.lineages() {
+            self.context
+                .runtime()
+                .spawn(Arc::clone(self).delete_lineage(lineage));
+        }
+        Ok(())
+    }
+
+    /// Whether a replica, or a later one of its group, was destroyed here.
+    pub(crate) fn was_destroyed(
+        &self,
+        group: GroupId,
+        replica: ReplicaId,
+    ) -> Result<bool, NodeError> {
+        Ok(self.tombstones()?.has(group, replica))
+    }
+
+    fn tombstones(&self) -> Result<Gone, NodeError> {
+        Ok(gone::decode(self.context.state().get_node(Gone::NAME)?)?)
+    }
+
+    async fn delete_lineage(self: Arc<Self>, lineage: Lineage) {
+        let ground = self.context.replica_context();
+        if !ground.state.sweep(lineage).await {
+            return;
+        }
+        let forget = |gone: &mut Gone| {
+            gone.lineages.remove(&lineage);
+        };
+        if let Err(error) = ground
+            .state
+            .update_node(Gone::NAME, gone::changed(forget))
+            .await
+        {
+            tracing::warn!(%error, "cannot remove the record of a deleted lineage");
+        }
+    }
+
+    /// Lineages that no replica here stands on: of snapshots on their way in, and what is being deleted.
+    pub(crate) fn unused_lineages(&self) -> Result<BTreeSet<Lineage>, NodeError> {
+        Ok(self.context.state().unused_lineages()?)
+    }
+
+    /// Goes on with what a crash interrupted.
+    pub(super) fn resume_deletions(self: &Arc<Self>, found: &Found) -> Result<(), NodeError> {
+        let gone = self.tombstones()?;
+        let state = self.context.state();
+        for lineage in self.unused_lineages()? {
+            // Of a damaged one it can't be told what it refers to: its bytes are kept.
+            if !gone.lineages.contains(&lineage) && !found.lineages.contains_key(&lineage) {
+                tracing::info!(%lineage, "removing state left by a crash");
+                state.sweep_later(lineage);
+            }
+        }
+        let shared = state.shared_lineages()?.into_iter();
+        for lineage in shared.filter(|lineage| !found.lineages.contains_key(lineage)) {
+            state.sweep_later(lineage);
+        }
+        let lost = self.marks.lost();
+        for group in gone.replicas.keys() {
+            // What a retired replica has is kept, an earlier one's end or not.
+            let keeps = lost.keys().any(|(of, _)| of == group);
+            if self.groups.replica(*group).is_none() && !keeps {
+                self.context.log().forget_group(*group)?;
+            }
+        }
+        for lineage in gone.lineages {
+            self.context
+                .runtime()
+                .spawn(Arc::clone(self).delete_lineage(lineage));
+        }
+        Ok(())
+    }
+}

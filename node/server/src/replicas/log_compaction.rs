@@ -1,0 +1,194 @@
+//! How much of their logs a node's groups keep after a checkpoint.
+//!
+//! Owns the decision. openraft purges, of what is durable in the state; the log itself drops files.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::metrics::RaftMetrics;
+use openraft_rt::Instant as _;
+use openraft_rt::watch::WatchReceiver as _;
+use polyfs_net::replica::LogId;
+use polyfs_net::runtime::Runtime;
+use polyfs_raft::types::TypeConfig;
+use polyfs_replication::forwarding::LOG_RETENTION;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::limits::{FOLLOWER_KEEPS_LOG, RAFT_ELECTION_MIN};
+use polyfs_schema::planted;
+use polyfs_schema::time::Instant;
+use polyfs_store::wal::Pressure;
+
+use crate::context::Context;
+use crate::groups::Groups;
+use crate::replicas::marks::ReplicaMarks;
+
+/// A group's log is shortened when it is longer than this.
+const LOG_ENTRIES_MAX: u64 = 8192;
+/// When a log is shortened, so many of its last entries stay for members that lack a little.
+const LOG_ENTRIES_KEPT: u64 = 1000;
+/// File data that only the log still refers to may take so many bytes; then the log is purged of what all members have.
+const KEPT_BYTES_MAX: u64 = 16 << 20;
+/// As [`KEPT_BYTES_MAX`], whatever a member lacks: it is brought up to date by a snapshot when it comes back.
+const KEPT_BYTES_AT_ALL: u64 = 4 << 30;
+/// A member that its leader has heard of so recently gets what it lacks from the log. One that a snapshot is on its way to
+/// needs what was written meanwhile: without it the snapshot would have to be sent again, and again.
+const HEARD: Duration = Duration::from_secs(5);
+
+/// The entries of a group's log, by index.
+struct Span {
+    applied: u64,
+    purged: u64,
+    /// What the slowest member has, as far as its leader knows; nothing where this replica does not lead.
+    slowest: Option<u64>,
+    /// ... of those it has heard of lately.
+    slowest_heard: Option<u64>,
+}
+
+impl Span {
+    fn of<R: Runtime>(metrics: &RaftMetrics<TypeConfig<R>>) -> Self {
+        let index = |id: Option<LogId>| id.map_or(0, |id| id.index());
+        let heard = |member: &u64| {
+            let acked = metrics.heartbeat.as_ref()?.get(member)?.as_ref()?;
+            Some(acked.elapsed() < HEARD)
+        };
+        let members = || metrics.replication.iter().flat_map(BTreeMap::iter);
+        let alive = members().filter(|(member, _)| heard(member) == Some(true));
+        Self {
+            applied: index(metrics.last_applied),
+            purged: index(metrics.purged),
+            slowest: members().map(|(_, matched)| index(*matched)).min(),
+            slowest_heard: alive.map(|(_, matched)| index(*matched)).min(),
+        }
+    }
+
+    /// Up to where it may go while the log has room; up to `wanted` its entries take space that is better used anew.
+    fn spare(&self, wanted: u64) -> u64 {
+        // What a member lacks stays in its leader's log: a snapshot would cost far more.
+        let all_have = self.slowest.unwrap_or(u64::MAX).min(self.applied);
+        let old = self.is_long().then(|| self.applied - LOG_ENTRIES_KEPT);
+        old.unwrap_or(0).max(wanted.min(all_have))
+    }
+
+    /// Whether it is to go, but for its last entries, which nobody who was heard of lacks more of.
+    fn is_long(&self) -> bool {
+        let lacks_no_more = |matched| matched + LOG_ENTRIES_KEPT >= self.applied;
+        self.applied.saturating_sub(self.purged) > LOG_ENTRIES_MAX
+            && self.slowest_heard.is_none_or(lacks_no_more)
+    }
+}
+
+/// How far the groups had applied at the last checkpoints. A follower does not know what the others lack, but it may be the
+/// next to lead: then whoever its leader had spared needs its latest entries, or a snapshot before anything is committed again.
+#[derive(Default)]
+struct Trail(VecDeque<(Instant, BTreeMap<GroupId, u64>)>);
+
+impl Trail {
+    /// How far a group had applied `keep` ago, or before; 0 when that is not known.
+    fn settled(&self, now: Instant, keep: Duration, group: GroupId) -> u64 {
+        let old = self.0.iter().rfind(|(at, _)| now.since(*at) >= keep);
+        old.and_then(|(_, applied)| applied.get(&group).copied())
+            .unwrap_or(0)
+    }
+
+    fn note(&mut self, now: Instant, keep: Duration, applied: BTreeMap<GroupId, u64>) {
+        while self.0.get(1).is_some_and(|(at, _)| now.since(*at) >= keep) {
+            self.0.pop_front();
+        }
+        self.0.push_back((now, applied));
+    }
+}
+
+/// Purges the logs of a node's groups.
+pub(crate) struct LogCompactor<R: Runtime> {
+    context: Arc<Context<R>>,
+    groups: Arc<Groups<R>>,
+    marks: Arc<ReplicaMarks<R>>,
+    trail: Trail,
+}
+
+impl<R: Runtime> LogCompactor<R> {
+    pub(crate) fn new(
+        context: &Arc<Context<R>>,
+        groups: &Arc<Groups<R>>,
+        marks: &Arc<ReplicaMarks<R>>,
+    ) -> Self {
+        Self {
+            context: Arc::clone(context),
+            groups: Arc::clone(groups),
+            marks: Arc::clone(marks),
+            trail: Trail::default(),
+        }
+    }
+
+    /// Lets openraft purge what a checkpoint has made unnecessary: of long logs, of those that would make the node's log
+    /// grow, and of all when it needs room or holds file data that nothing else refers to any more.
+    pub(super) async fn compact(&mut self) {
+        let kept = self.context.state().kept_by_log();
+        let tight = self.context.log().pressure() > Pressure::None
+            || kept > KEPT_BYTES_AT_ALL
+            || kept > 0 && self.context.state().reserve_only();
+        if tight {
+            self.marks.drop_lost_logs().await;
+        }
+        // Before the disk is full: by then writers would be told so.
+        let can_keep = kept < self.context.room().free && !planted!("follower_purges_at_once");
+        let (now, mut reached) = (self.context.runtime().now().mono, BTreeMap::new());
+        let keep = match self.context.links().uplink().is_forwarding(now) {
+            true => LOG_RETENTION,
+            false => FOLLOWER_KEEPS_LOG,
+        };
+        // A segment that is made costs the disk as much as one that is written, and every start reads it.
+        let in_the_way = self.context.log().in_the_way();
+        for group in self.groups.all() {
+            let (id, replica) = (group.replica().group(), group.replica());
+            let span = Span::of(&replica.metrics().borrow_watched());
+            reached.insert(id, span.applied);
+            let spare = span.spare(match kept > KEPT_BYTES_MAX {
+                true => span.applied,
+                false => in_the_way.get(&id).copied().unwrap_or(0),
+            });
+            let spare = match span.slowest {
+                _ if tight => span.applied,
+                None if can_keep => spare.min(self.trail.settled(now, keep, id)),
+                None | Some(_) => spare,
+            };
+            if spare > span.purged && replica.is_shelved() {
+                // Its turn comes after the next checkpoint.
+                replica.wake(RAFT_ELECTION_MIN);
+            } else if spare > span.purged {
+                let raft = replica.raft();
+                // A replica that is stopping needs no shorter log.
+                let _ = raft.trigger().snapshot().await;
+                let _ = raft.trigger().purge_log(spare).await;
+            }
+        }
+        self.trail.note(now, keep, reached);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_long(purged: u64, slowest_heard: Option<u64>) -> bool {
+        let span = Span {
+            applied: 20_000,
+            purged,
+            slowest: Some(0),
+            slowest_heard,
+        };
+        span.is_long()
+    }
+
+    #[test]
+    fn a_long_log_waits_for_whoever_is_there_and_for_nobody_else() {
+        assert!(!is_long(20_000 - LOG_ENTRIES_MAX, None), "not long");
+        assert!(is_long(1, None), "nobody is there, or others lead");
+        assert!(is_long(1, Some(19_900)));
+        assert!(!is_long(1, Some(0)), "a snapshot is on its way to it");
+        let installed = 15_000;
+        assert!(!is_long(1, Some(installed)), "what was written meanwhile");
+        assert!(is_long(1, Some(20_000 - LOG_ENTRIES_KEPT)));
+    }
+}

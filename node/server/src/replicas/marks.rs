@@ -1,0 +1,221 @@
+//! The durable marks on replicas whose disk has failed (P1, P10).
+//!
+//! A retired replica never serves again. A suspect replica serves until the master replaces it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use polyfs_net::log_event::LogEvent;
+use polyfs_net::runtime::{Lane, Runtime};
+use polyfs_raft::replica::Replica;
+use polyfs_raft::retired::{Mark, Marked};
+use polyfs_raft::store::Found;
+use polyfs_raft::{retired, sealed_file};
+use polyfs_schema::ids::{GroupId, ReplicaId};
+use polyfs_schema::planted;
+
+use crate::context::Context;
+use crate::error::NodeError;
+use crate::groups::Groups;
+
+/// The retired and the suspect replicas of a node.
+pub(crate) struct ReplicaMarks<R: Runtime> {
+    context: Arc<Context<R>>,
+    groups: Arc<Groups<R>>,
+    retired: Mutex<Marked>,
+    /// Replicas under which a sync failed, or in which a scrub found damage.
+    suspect: Mutex<Marked>,
+}
+
+impl<R: Runtime> ReplicaMarks<R> {
+    pub(crate) fn new(
+        context: &Arc<Context<R>>,
+        groups: &Arc<Groups<R>>,
+        found: &Found,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            context: Arc::clone(context),
+            groups: Arc::clone(groups),
+            retired: Mutex::new(found.retired.clone()),
+            suspect: Mutex::new(found.suspect.clone()),
+        })
+    }
+
+    /// Retires replicas in memory only.
+    pub(super) fn add_retired(
+        &self,
+        replicas: impl IntoIterator<Item = ((GroupId, ReplicaId), String)>,
+    ) {
+        self.retired.lock().extend(replicas);
+    }
+
+    /// Removes the mark of a suspect replica that was destroyed.
+    pub(super) async fn clear_suspect(
+        self: &Arc<Self>,
+        group: GroupId,
+        id: ReplicaId,
+    ) -> Result<(), NodeError> {
+        let left = {
+            let mut suspect = self.suspect.lock();
+            suspect.remove(&(group, id));
+            suspect.clone()
+        };
+        self.write_suspects(left).await
+    }
+
+    /// Replicas here that never speak again, and why.
+    pub(crate) fn lost(&self) -> BTreeMap<(GroupId, ReplicaId), String> {
+        self.retired.lock().clone()
+    }
+
+    pub(super) fn is_retired(&self, group: GroupId, id: ReplicaId) -> bool {
+        self.retired.lock().contains_key(&(group, id)) && !planted!("retired_speaks")
+    }
+
+    /// Whether a sync failed under a replica: it serves, and is to be replaced.
+    pub(crate) fn is_suspect(&self, group: GroupId, id: ReplicaId) -> bool {
+        self.suspect.lock().contains_key(&(group, id))
+    }
+
+    /// Writes down, for good, that a replica never speaks again.
+    pub(super) async fn retire(
+        self: &Arc<Self>,
+        group: GroupId,
+        id: ReplicaId,
+        what: &str,
+    ) -> Result<(), NodeError> {
+        tracing::warn!(name: LogEvent::ReplicaRetired.name(), %group, replica = %id, what, "replica is damaged and was retired; its data is kept, and the other replicas serve until it is replaced");
+        let who = (group, id);
+        self.retired.lock().insert(who, what.to_owned());
+        self.write_retired().await
+    }
+
+    pub(super) async fn write_retired(self: &Arc<Self>) -> Result<(), NodeError> {
+        let node = Arc::clone(self);
+        let written = self.context.runtime().blocking(Lane::Checkpoint, move || {
+            // Looked at in the lane's order: an older list must not come last.
+            let mark = node.retired.lock().clone();
+            let reserve = node.context.state().reserve();
+            let write = || retired::write(&*node.context.dir(), Mark::Retired, &mark);
+            sealed_file::with_reserve(reserve, write)
+        });
+        Ok(written.await?)
+    }
+
+    /// Whether a replica that was opened is suspect: a sync failed under it.
+    pub(super) fn check_suspect(&self, opened: &Replica<R>, found: &Found) -> bool {
+        let (group, replica) = (opened.group(), opened.id());
+        let mut suspect = self.suspect.lock();
+        if let Some(why) = &found.poisoned
+            && !planted!("poison_forgotten")
+        {
+            tracing::warn!(name: LogEvent::ReplicaSuspected.name(), %group, %replica, why, "a sync failed before this start; the replica passed verification and serves until it is replaced");
+            suspect.insert((group, replica), why.clone());
+        }
+        suspect.contains_key(&(group, replica))
+    }
+
+    /// Everything was verified: who is suspect is written down, and then the poison is forgotten.
+    pub(super) async fn save_suspects(self: &Arc<Self>, found: &Found) -> Result<(), NodeError> {
+        let held: BTreeSet<_> = {
+            let records = self.context.state().records()?;
+            let held = records.into_iter();
+            held.map(|(group, record)| (group, record.replica))
+                .collect()
+        };
+        let suspect = {
+            let mut suspect = self.suspect.lock();
+            suspect.retain(|id, _| held.contains(id));
+            suspect.clone()
+        };
+        // After poison in any case: the list may have been damaged.
+        if found.poisoned.is_some() || suspect != found.suspect {
+            self.write_suspects(suspect).await?;
+        }
+        if let Some(why) = &found.poisoned {
+            tracing::info!(
+                why,
+                "a sync failed before this start; everything here was verified"
+            );
+            retired::clear_poison(&*self.context.dir())?;
+        }
+        Ok(())
+    }
+
+    /// What a split gives birth to stands on the same bytes as its parent.
+    pub(super) async fn inherit_suspicion(
+        self: &Arc<Self>,
+        parent: GroupId,
+        born: (GroupId, ReplicaId),
+    ) -> Result<(), NodeError> {
+        let why = self.groups.replica(parent).and_then(|held| {
+            let suspect = self.suspect.lock();
+            suspect.get(&(parent, held.id())).cloned()
+        });
+        match why {
+            Some(why) => self.mark_suspect(born, why).await,
+            None => Ok(()),
+        }
+    }
+
+    /// A replica serves on, and is to be replaced.
+    pub(super) async fn mark_suspect(
+        self: &Arc<Self>,
+        who: (GroupId, ReplicaId),
+        why: String,
+    ) -> Result<(), NodeError> {
+        let all = {
+            let mut suspect = self.suspect.lock();
+            suspect.insert(who, why);
+            suspect.clone()
+        };
+        self.write_suspects(all).await
+    }
+
+    async fn write_suspects(self: &Arc<Self>, suspect: Marked) -> Result<(), NodeError> {
+        let node = Arc::clone(self);
+        let written = self.context.runtime().blocking(Lane::Checkpoint, move || {
+            let reserve = node.context.state().reserve();
+            let write = || retired::write(&*node.context.dir(), Mark::Suspect, &suspect);
+            sealed_file::with_reserve(reserve, write)
+        });
+        Ok(written.await?)
+    }
+
+    /// P1: a retired id is not made again; what the log still says of its group goes before another comes.
+    pub(super) async fn prepare_to_create(
+        self: &Arc<Self>,
+        group: GroupId,
+        id: ReplicaId,
+    ) -> Result<(), NodeError> {
+        let lost = self.lost();
+        if lost.contains_key(&(group, id)) {
+            return Err(NodeError::Retired(group, id));
+        }
+        if lost.keys().any(|(of, _)| *of == group) {
+            self.write_retired().await?;
+        }
+        // Also of one whose destruction was broken off: no replica, so nothing in the log counts.
+        self.context.log().forget_group(group)?;
+        Ok(())
+    }
+
+    /// A replica that never speaks again keeps its bytes, but not at the price of a log without room: its state stays,
+    /// its records go.
+    pub(super) async fn drop_lost_logs(self: &Arc<Self>) {
+        let lost = |group: &GroupId| {
+            self.groups.group(*group).is_none() && self.lost().keys().any(|(of, _)| of == group)
+        };
+        let holders = self.context.log().holders().into_iter();
+        let lost: Vec<_> = holders.filter(lost).collect();
+        // A start that finds no records and no mark would take the rest for a sound replica (P1).
+        if !lost.is_empty() && self.write_retired().await.is_ok() {
+            for group in lost {
+                tracing::warn!(%group, "log is short of space; dropping a lost replica's records and keeping its state");
+                // A log that has failed needs no room.
+                let _ = self.context.log().forget_group(group);
+            }
+        }
+    }
+}

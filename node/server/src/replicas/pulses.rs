@@ -1,0 +1,104 @@
+//! One frame for all quiet groups of a pair of nodes, in the place of their heartbeats.
+//!
+//! Owns its sending, and what follows when it comes or stays away. Who is quiet is [`polyfs_raft::quiet`]'s to say.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use polyfs_net::log_event::LogEvent;
+use polyfs_net::runtime::Runtime;
+use polyfs_net::wire::Message;
+use polyfs_raft::quiet::Pulse;
+use polyfs_schema::ids::{GroupId, NodeId};
+use polyfs_schema::limits::{RAFT_ELECTION_MAX, RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
+use polyfs_schema::planted;
+
+use crate::context::Context;
+use crate::groups::Groups;
+
+/// Sends and receives the coalesced heartbeats of quiescent groups.
+pub(crate) struct Pulses<R: Runtime> {
+    context: Arc<Context<R>>,
+    groups: Arc<Groups<R>>,
+}
+
+impl<R: Runtime> Pulses<R> {
+    pub(crate) fn new(context: &Arc<Context<R>>, groups: &Arc<Groups<R>>) -> Arc<Self> {
+        Arc::new(Self {
+            context: Arc::clone(context),
+            groups: Arc::clone(groups),
+        })
+    }
+
+    /// For as long as the node runs; it waits for no disk.
+    pub(crate) async fn run(self: Arc<Self>) {
+        while !self.context.is_stopped() {
+            let before = self.context.runtime().now().mono;
+            self.context.runtime().rest(RAFT_HEARTBEAT).await;
+            if self.context.runtime().now().mono.since(before) > RAFT_ELECTION_MAX {
+                // It has stood still, and others may lead by now: only who is awake finds that out.
+                let led = self
+                    .context
+                    .replica_context()
+                    .lull
+                    .heartbeats()
+                    .into_values();
+                self.wake(led.flat_map(Pulse::into_keys).collect(), RAFT_ELECTION_MIN);
+            }
+            self.send();
+        }
+    }
+
+    fn send(&self) {
+        let (ground, now) = (
+            self.context.replica_context(),
+            self.context.runtime().now().mono,
+        );
+        ground.lull.set_replica_count(self.groups.lock().len());
+        // P2: a node whose disk stands still is to lose its leaders.
+        if !ground.log.anything_stands_still() {
+            for (node, pulse) in ground.lull.heartbeats() {
+                if let Some(conn) = self.context.links().to(node) {
+                    // Who does not hear it now hears the next, or wakes.
+                    let _ = conn.send(&Message::Pulse(pulse), vec![]);
+                } else if !planted!("cut_off_leader_sleeps_on") {
+                    let led = pulse
+                        .into_keys()
+                        .filter_map(|group| self.groups.replica(group));
+                    for leader in led.filter(|leader| self.groups.is_partitioned(leader)) {
+                        leader.wake(RAFT_ELECTION_MIN);
+                    }
+                }
+            }
+        }
+        let forsaken = ground.lull.expired(now);
+        if !forsaken.is_empty() && !planted!("quiet_group_never_wakes") {
+            tracing::debug!(name: LogEvent::QuiescentGroupsWoken.name(), "waking quiescent groups: their leader's node is unreachable");
+            self.wake(forsaken, Duration::ZERO);
+        }
+    }
+
+    /// A node says which quiet groups it leads.
+    pub(crate) fn receive(&self, from: NodeId, pulse: Pulse) {
+        let (lull, now) = (
+            &self.context.replica_context().lull,
+            self.context.runtime().now().mono,
+        );
+        // Their leaders are awake, and will be heard; or they are gone.
+        self.wake(lull.receive(from, &pulse, now), RAFT_ELECTION_MIN);
+        for (group, last) in lull.still_awake(from, pulse) {
+            if let Some(replica) = self.groups.replica(group) {
+                replica.quiesce_follower(from, last);
+            }
+        }
+    }
+
+    fn wake(&self, groups: Vec<GroupId>, patience: Duration) {
+        for replica in groups
+            .into_iter()
+            .filter_map(|group| self.groups.replica(group))
+        {
+            replica.wake(patience);
+        }
+    }
+}

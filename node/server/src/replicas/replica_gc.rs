@@ -1,0 +1,120 @@
+//! The bytes of retired replicas: kept until their groups are whole, and no longer (P10).
+//!
+//! Owns the wait for that, which a successor on this node or the master's status tells. Deliberately leaves alone what a start has found damaged in its
+//! records: it can't be told what those refer to.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use polyfs_master::controller::LOST_AFTER;
+use polyfs_net::replica::ReplicaRecord;
+use polyfs_net::runtime::Runtime;
+use polyfs_schema::ids::{GroupId, ReplicaId};
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::planted;
+
+use crate::context::Context;
+use crate::error::NodeError;
+use crate::groups::Groups;
+use crate::master_client::MasterClient;
+use crate::replicas::lifecycle::Lifecycle;
+
+/// Deletes the data of retired replicas.
+pub(crate) struct ReplicaGc<R: Runtime> {
+    context: Arc<Context<R>>,
+    groups: Arc<Groups<R>>,
+    master_client: Arc<MasterClient<R>>,
+    lifecycle: Arc<Lifecycle<R>>,
+    /// The retired replicas whose data is still on disk.
+    remains: Mutex<BTreeMap<(GroupId, ReplicaId), ReplicaRecord>>,
+}
+
+impl<R: Runtime> ReplicaGc<R> {
+    pub(crate) fn new(
+        context: &Arc<Context<R>>,
+        groups: &Arc<Groups<R>>,
+        master_client: &Arc<MasterClient<R>>,
+        lifecycle: &Arc<Lifecycle<R>>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            context: Arc::clone(context),
+            groups: Arc::clone(groups),
+            master_client: Arc::clone(master_client),
+            lifecycle: Arc::clone(lifecycle),
+            remains: Mutex::default(),
+        })
+    }
+
+    /// Deletes what a retired replica has left, once nobody can need it.
+    pub(super) fn schedule(self: &Arc<Self>, group: GroupId, retired: ReplicaRecord) {
+        let mut remains = self.remains.lock();
+        if remains.is_empty() && !planted!("retired_bytes_stay") {
+            self.context.runtime().spawn(Arc::clone(self).run());
+        }
+        remains.insert((group, retired.replica), retired);
+    }
+
+    /// One task for all of them, for as long as there are any.
+    pub(crate) async fn run(self: Arc<Self>) {
+        while !self.context.is_stopped() {
+            // After this pause the master counts none of them as a copy.
+            let due = self.remains.lock().clone();
+            let pause = self.context.runtime().sleep(LOST_AFTER);
+            if self.context.until_stopped(pause).await.is_none() {
+                return;
+            }
+            let is_all_whole = self.is_fully_replicated().await;
+            for ((group, id), retired) in due {
+                // Without room for all successors at once, those that have come make it for the others.
+                let is_needless = is_all_whole || self.has_voting_successor(group);
+                if !is_needless || self.context.is_stopped() || !self.groups.reserve(group) {
+                    continue;
+                }
+                let cleared = self.delete(group, &retired).await;
+                self.groups.release(group);
+                if let Err(error) = cleared {
+                    tracing::warn!(%group, %error, "cannot delete a retired replica yet");
+                    continue;
+                }
+                let mut remains = self.remains.lock();
+                remains.remove(&(group, id));
+                if remains.is_empty() {
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Whether another replica of the group here has caught up, and got its vote.
+    fn has_voting_successor(&self, group: GroupId) -> bool {
+        self.groups
+            .replica(group)
+            .is_some_and(|held| held.is_settled_voter(held.id()))
+    }
+
+    async fn is_fully_replicated(&self) -> bool {
+        let Some(MasterReply::Status(status)) =
+            self.master_client.ask_master(MasterRequest::Status).await
+        else {
+            return false;
+        };
+        status.regions.under_replicated == 0 && status.regions.unavailable == 0
+    }
+
+    async fn delete(&self, group: GroupId, retired: &ReplicaRecord) -> Result<(), NodeError> {
+        tracing::info!(%group, replica = %retired.replica, "group is fully replicated; deleting the retired replica");
+        let state = self.context.state();
+        if state
+            .record(group)?
+            .is_some_and(|it| it.replica == retired.replica)
+        {
+            return self.lifecycle.erase(group, retired).await;
+        }
+        // Its successor has come here, and has the group's record and log.
+        for lineage in retired.holding().lineages() {
+            state.sweep_later(lineage);
+        }
+        Ok(())
+    }
+}

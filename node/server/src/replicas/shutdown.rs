@@ -1,0 +1,88 @@
+//! What a node does for its groups before it ends in order: others lead them at once, instead of after an election's timeout.
+//!
+//! Owns who takes over, and how long that is waited for. Nothing rests on it: whatever is left is elected as after a crash.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use openraft_rt::AsyncRuntime as _;
+use openraft_rt::watch::WatchReceiver as _;
+use polyfs_master::entry::Role;
+use polyfs_net::runtime::{Lane, Runtime};
+use polyfs_raft::health::NodeEnd;
+use polyfs_raft::replica::Replica;
+use polyfs_raft::retired;
+
+use crate::context::Context;
+use crate::groups::{Groups, leader_report};
+
+/// By then an election would have begun anyway.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// Hands every group that is led here to another voter; it takes at most a second and a few round trips.
+pub(crate) async fn transfer_leaderships<R: Runtime>(context: &Context<R>, groups: &Groups<R>) {
+    let groups = groups.all();
+    let all = join_all(
+        groups
+            .iter()
+            .map(|group| transfer_leadership(group.replica())),
+    );
+    let _ = R::Async::timeout(context.links().deadline(PATIENCE), all).await;
+}
+
+/// To the voter that answers and has most of the log; until that one is heard as the leader.
+async fn transfer_leadership<R: Runtime>(replica: &Replica<R>) -> Option<()> {
+    leader_report(replica)?;
+    replica.rouse().await;
+    let (own, answering) = (replica.id(), replica.answering());
+    let others = leader_report(replica)?.members.into_iter();
+    let others = others.filter(|member| member.role == Role::Voter && member.replica != own);
+    let heirs = others.filter(|member| answering.contains(&member.replica.0));
+    let heir = heirs.max_by_key(|member| member.matched)?.replica;
+    let (raft, mut metrics) = (replica.raft(), replica.metrics());
+    raft.trigger().transfer_leader(heir.0).await.ok()?;
+    loop {
+        let leader = metrics.borrow_watched().current_leader;
+        if leader.is_some_and(|leader| leader != own.0) {
+            return Some(());
+        }
+        metrics.changed().await.ok()?;
+    }
+}
+
+/// Ends replicas, connections and tasks, in order. The store stays; what no checkpoint made durable is replayed
+/// from the log.
+pub(crate) async fn stop<R: Runtime>(context: &Context<R>, groups: &Groups<R>) {
+    context.set_stopped();
+    context.links().stop();
+    context.log().leave();
+    let groups = std::mem::take(&mut *groups.lock());
+    for group in groups.into_values() {
+        group.stop();
+        group.replica().close().await;
+    }
+    context.log().stop();
+    context.links().close_mounts();
+    context.cancel_tasks();
+}
+
+/// P10: a failed sync poisons the node: it answers nothing more, and says so to the next start.
+pub(crate) async fn halt<R: Runtime>(context: &Context<R>, groups: &Groups<R>, end: &NodeEnd) {
+    context.links().stop();
+    context.log().leave();
+    for group in groups.all() {
+        group.stop();
+        group.replica().close().await;
+    }
+    if let NodeEnd::Poisoned(why) = end {
+        let (dir, why) = (context.dir(), why.clone());
+        let written = context
+            .runtime()
+            .blocking(Lane::Checkpoint, move || retired::write_poison(&*dir, &why));
+        if let Err(error) = written.await {
+            tracing::warn!(%error, "cannot write the POISON file");
+        }
+    }
+    stop(context, groups).await;
+    context.health().silent();
+}

@@ -1,0 +1,145 @@
+//! Opening the replicas that a start finds.
+//!
+//! Owns which of them are held back at first, and for how long (P10).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use polyfs_net::runtime::{Lane, Runtime};
+use polyfs_raft::health::NodeEnd;
+use polyfs_raft::replica::Replica;
+use polyfs_raft::retired;
+use polyfs_raft::store::Found;
+
+use crate::context::Context;
+use crate::error::NodeError;
+use crate::replicas::disk_faults::DiskFaults;
+use crate::replicas::lifecycle::Lifecycle;
+use crate::replicas::marks::ReplicaMarks;
+use crate::replicas::replica_gc::ReplicaGc;
+use crate::rollback::{Monitor, quarantine};
+
+/// After a torn tail nothing is promised for this long, unless a leader brings the replica level first (P10).
+const TORN_SILENCE: Duration = Duration::from_secs(5);
+/// P10: so long a suspect one leaves the votes to healthy ones, if no leader has brought it level before.
+const SUSPECT_SILENCE: Duration = Duration::from_secs(60);
+
+/// Opens the replicas that a starting node finds in its store.
+pub(crate) struct Startup<R: Runtime> {
+    context: Arc<Context<R>>,
+    marks: Arc<ReplicaMarks<R>>,
+    rollback: Arc<Monitor<R>>,
+    lifecycle: Arc<Lifecycle<R>>,
+    gc: Arc<ReplicaGc<R>>,
+    faults: Arc<DiskFaults<R>>,
+}
+
+impl<R: Runtime> Startup<R> {
+    pub(crate) fn new(
+        context: &Arc<Context<R>>,
+        marks: &Arc<ReplicaMarks<R>>,
+        rollback: &Arc<Monitor<R>>,
+        lifecycle: &Arc<Lifecycle<R>>,
+        gc: &Arc<ReplicaGc<R>>,
+        faults: &Arc<DiskFaults<R>>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            context: Arc::clone(context),
+            marks: Arc::clone(marks),
+            rollback: Arc::clone(rollback),
+            lifecycle: Arc::clone(lifecycle),
+            gc: Arc::clone(gc),
+            faults: Arc::clone(faults),
+        })
+    }
+
+    pub(crate) async fn open_store(
+        self: &Arc<Self>,
+        torn: bool,
+        found: &Found,
+    ) -> Result<(), NodeError> {
+        self.context.state().recall_holes().await?;
+        // A crash may have come between setting a replica aside and retiring it.
+        let set_aside = quarantine::load(&self.rollback)?;
+        self.marks.add_retired(set_aside);
+        self.open_replicas(torn, found).await?;
+        if torn {
+            self.context.spawn(Arc::clone(self).forget_torn_tail());
+        }
+        self.lifecycle.resume_deletions(found)?;
+        self.rollback.start(found.lost_tail)
+    }
+
+    /// No replica is held back for it any more: nor need the next start's be.
+    async fn forget_torn_tail(self: Arc<Self>) {
+        self.context.runtime().sleep(TORN_SILENCE).await;
+        if self.context.is_stopped() {
+            return;
+        }
+        let dir = self.context.dir();
+        let clear = move || retired::clear_torn(&*dir);
+        if let Err(error) = self
+            .context
+            .runtime()
+            .blocking(Lane::Checkpoint, clear)
+            .await
+        {
+            let why = format!("the data directory: {error}");
+            self.context.health().end(NodeEnd::Poisoned(why));
+        }
+    }
+
+    async fn open_replicas(&self, torn: bool, found: &Found) -> Result<(), NodeError> {
+        self.faults.retire_found(found).await?;
+        for (group, record) in self.context.state().records()? {
+            if self.marks.is_retired(group, record.replica) {
+                self.context.state().keep_as_is(group, &record);
+                let mut lineages = record.holding().lineages();
+                if !lineages.any(|lineage| found.lineages.contains_key(&lineage)) {
+                    self.gc.schedule(group, record);
+                }
+                continue;
+            }
+            let machine = self.lifecycle.machine(group);
+            let opened = Replica::open(
+                self.context.replica_context(),
+                group,
+                record,
+                Arc::clone(&machine),
+                false,
+            )
+            .await;
+            let opened = match opened {
+                Ok(opened) => opened,
+                Err(error) => {
+                    self.faults.on_open_failure(group, error).await?;
+                    continue;
+                }
+            };
+            let suspect = self
+                .marks
+                .check_suspect(&opened, found)
+                .then_some(SUSPECT_SILENCE);
+            let silence = suspect.or(torn.then_some(TORN_SILENCE));
+            // Nobody else has what its group's only voter has.
+            if let Some(silence) = silence.filter(|_| !opened.was_alone()) {
+                self.hold_back(&opened, silence);
+            }
+            self.lifecycle.start_group(opened, machine);
+        }
+        self.marks.save_suspects(found).await
+    }
+
+    /// P10: a replica that may have lost what it acknowledged grants no vote and starts no election for a while.
+    fn hold_back(&self, replica: &Replica<R>, silence: Duration) {
+        replica.hold_back();
+        let (replica, runtime) = (replica.clone(), self.context.runtime().clone());
+        let rollback = Arc::clone(&self.rollback);
+        self.context.spawn(async move {
+            runtime.sleep(silence).await;
+            if !rollback.holds(&replica) {
+                replica.let_go();
+            }
+        });
+    }
+}
